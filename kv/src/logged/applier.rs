@@ -80,6 +80,8 @@ pub(crate) struct Applier<'a, I> {
     repairs: &'a Repairs,
     /// The entries up to this write pointer may be applied as overwrites. With `None`, every write becomes a version.
     short_bound: Option<WritePointer>,
+    /// See [`Applier::stopping_at`].
+    stop: Option<u64>,
 }
 
 /// The state of one call of [`Applier::apply_to`], which brings some partitions of one store up to date.
@@ -92,8 +94,6 @@ struct CatchUp<'a> {
     entries: Vec<Decoded>,
     /// The commit number that the first of `entries` follows.
     entries_after: CommitNumber,
-    /// The last entry that counts as progress already.
-    counted_to: CommitNumber,
     /// The way in which `entries` are to be written.
     terms: Terms,
     /// The number of versions removed so far because a restore of the sequencer has undone their commits.
@@ -106,17 +106,16 @@ impl CatchUp<'_> {
         self.entries_after <= csn && self.entries.last().is_some_and(|last| last.csn > csn)
     }
 
-    /// The written bytes of the fetched entries up to `lowest` that no earlier call has counted.
-    fn count_progress(&mut self, lowest: CommitNumber) -> usize {
-        let after = std::mem::replace(&mut self.counted_to, lowest);
-        let uncounted = &self.entries[self.entries.partition_point(|entry| entry.csn <= after)..];
-        uncounted.iter().take_while(|entry| entry.csn <= lowest).map(Decoded::written_bytes).sum()
+    /// The number and the written bytes of each fetched entry up to `csn`, newest first.
+    fn entries_up_to(&self, csn: CommitNumber) -> impl Iterator<Item = (CommitNumber, usize)> {
+        let end = self.entries.partition_point(|entry| entry.csn <= csn);
+        self.entries[..end].iter().rev().map(|entry| (entry.csn, entry.written_bytes()))
     }
 }
 
 impl<'a, I: Io> Applier<'a, I> {
     pub fn new(db: &'a Logged, io: &'a I) -> Applier<'a, I> {
-        Applier { db, io, repairs: &db.repairs, short_bound: None }
+        Applier { db, io, repairs: &db.repairs, short_bound: None, stop: None }
     }
 
     /// Lets this applier overwrite with the entries up to the sequencer's short bound. The caller must have asked for
@@ -124,6 +123,11 @@ impl<'a, I: Io> Applier<'a, I> {
     /// that a restore has undone.
     pub fn overwriting_up_to(self, short_bound: Option<WritePointer>) -> Applier<'a, I> {
         Applier { short_bound, ..self }
+    }
+
+    /// Makes this applier stop early, once all threads of the process together have applied a total of `stop` bytes to the store.
+    pub fn stopping_at(self, stop: Option<u64>) -> Applier<'a, I> {
+        Applier { stop, ..self }
     }
 
     /// The layout of a store. A store that is not logged counts as of the first layout, and is refused for its missing
@@ -192,14 +196,15 @@ impl<'a, I: Io> Applier<'a, I> {
             if headers.iter().any(|header| header.timeline != end.timeline) {
                 break;
             }
-            self.db.maintenance.note_progress(store, catch_up.count_progress(lowest));
+            let applied_bytes = self.db.maintenance.note_progress(store, catch_up.entries_up_to(lowest));
             let reached = FeedPosition { csn: lowest, ..end };
             self.repairs.watch(self.db, self.io, store, released, reached).await;
             // A process that is ending does not finish the repair of a store, which can take minutes. The store keeps
             // what was written so far, and the next process goes on from there.
             let leaves_repair = self.io.is_ending() && self.repairs.is_under_way(store);
             let has_other_applier = last_seen.take().is_some_and(|seen| lowest > seen);
-            if lowest >= end.csn || leaves_repair || has_other_applier {
+            let has_done_enough = self.stop.is_some_and(|stop| applied_bytes >= stop);
+            if lowest >= end.csn || leaves_repair || has_other_applier || has_done_enough {
                 return Ok(Applied { lowest, undone: catch_up.undone });
             }
             let furthest_behind = headers.iter().position(|header| header.position.csn == lowest).expect("it is one");
@@ -268,7 +273,6 @@ impl<'a, I: Io> Applier<'a, I> {
             answered,
             entries: Vec::new(),
             entries_after: CommitNumber(0),
-            counted_to: CommitNumber(0),
             terms,
             undone: 0,
         })

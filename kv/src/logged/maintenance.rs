@@ -22,7 +22,7 @@
 //! sequencer shows the commits of all processes, including those that have died since. It cannot show that a store has
 //! lost data, so the store's positions are still read now and then, with growing pauses ([`IdleCheck`]).
 //!
-//! **Stores that hang.** A committing thread does not apply entries to a store on which a background thread is working.
+//! **Stores that hang.** A committing thread does not apply entries to a store on which another thread is working.
 //! It waits for that thread instead, which slows a fast writer just as well (`maintenance/pace.rs`), and stops waiting
 //! once the store is silent (`maintenance/attendance.rs`). From then on the store is left to the background threads
 //! until it works again. These rules do not hold in a process that has no such threads, or has not started them yet.
@@ -261,16 +261,26 @@ impl Schedule {
     }
 }
 
-/// Counts a background thread as running, until the thread drops this value at its end or in a panic.
-pub(crate) struct Running<'a>(&'a Maintenance);
+/// What a committing thread does next about a store that may be behind.
+enum Advice<'a> {
+    /// The store has taken enough, or seems to hang.
+    GoOn,
+    /// Another thread is working on the store.
+    Wait,
+    /// No thread is working on the store, so this thread applies entries.
+    Apply(Visit<'a>),
+}
 
-impl Drop for Running<'_> {
+/// Is part of a count of threads or turns, until its owner drops this value at its end or in a panic.
+pub(crate) struct Counted<'a>(&'a AtomicUsize);
+
+impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        self.0.background_threads.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Counts a background thread as working on a store, until the thread drops this value.
+/// Counts a thread as working on a store, until the thread drops this value.
 struct Visit<'a> {
     maintenance: &'a Maintenance,
     store: usize,
@@ -294,6 +304,8 @@ pub(crate) struct Maintenance {
     tail_bytes_max: AtomicU64,
     /// The number of background threads that are running.
     background_threads: AtomicUsize,
+    /// The number of turns that are applying entries, or waiting for another turn to do so.
+    applying_turns: AtomicUsize,
 }
 
 impl Maintenance {
@@ -304,13 +316,14 @@ impl Maintenance {
             unreleased: AtomicU64::new(0),
             tail_bytes_max: AtomicU64::new(u64::MAX),
             background_threads: AtomicUsize::new(0),
+            applying_turns: AtomicUsize::new(0),
         }
     }
 
     /// Must be called by each background thread at its start.
-    pub fn enter_background(&self) -> Running<'_> {
+    pub fn enter_background(&self) -> Counted<'_> {
         self.background_threads.fetch_add(1, Ordering::Relaxed);
-        Running(self)
+        Counted(&self.background_threads)
     }
 
     fn has_background_threads(&self) -> bool {
@@ -322,18 +335,33 @@ impl Maintenance {
         Visit { maintenance: self, store }
     }
 
-    /// Whether a store has reached neither its goal nor the end of `wait`, and answers the background threads that are
-    /// working on it.
-    fn is_worth_awaiting(&self, store: usize, goal: Goal, wait: &Wait, now: Duration) -> bool {
+    /// Decides what a committing thread does next about a store, for which it has begun `wait`.
+    fn advise(&self, store: usize, goal: Goal, wait: &Wait, now: Duration) -> Advice<'_> {
         let mut schedule = lock(&self.schedule);
         let StoreSchedule { last_seen, takes_overwrites, attendance, pace, .. } = schedule.of(store);
         let is_behind = *last_seen < Some(goal.target(*takes_overwrites).csn);
-        is_behind && !pace.has_reached(wait) && attendance.is_attended() && !attendance.is_silent(now)
+        if !is_behind || pace.has_reached(wait) || attendance.is_silent(now) {
+            Advice::GoOn
+        } else if attendance.is_attended() {
+            Advice::Wait
+        } else {
+            attendance.arrive(now);
+            Advice::Apply(Visit { maintenance: self, store })
+        }
     }
 
-    /// Notes that all partitions of a store have got further entries, whose rows and values have this many bytes.
-    pub fn note_progress(&self, store: usize, bytes: usize) {
-        lock(&self.schedule).of(store).pace.note_applied(bytes as u64);
+    /// See [`Pace::note_applied`].
+    pub fn note_progress(&self, store: usize, newest_first: impl Iterator<Item = (CommitNumber, usize)>) -> u64 {
+        lock(&self.schedule).of(store).pace.note_applied(newest_first)
+    }
+
+    /// Counts a turn as applying entries, until the turn drops the result. Only the first of concurrent turns takes over the
+    /// unapplied bytes. A further turn leaves a busy store out, so its start must not hide that this store is behind.
+    fn begin_applying(&self) -> Counted<'_> {
+        if self.applying_turns.fetch_add(1, Ordering::Relaxed) == 0 {
+            self.unapplied.store(0, Ordering::Relaxed);
+        }
+        Counted(&self.applying_turns)
     }
 
     /// Notes that a store has answered a write of entries that was sent at `sent`.
@@ -465,6 +493,10 @@ mod tests {
     const END: FeedPosition = FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) };
     const GOAL: Goal = Goal { end: END, due: CommitNumber(5), short_bound: Some(WritePointer(1)) };
 
+    fn is_waiting(maintenance: &Maintenance, wait: &Wait, now: Duration) -> bool {
+        matches!(maintenance.advise(0, GOAL, wait, now), Advice::Wait)
+    }
+
     fn begin_wait(maintenance: &Maintenance, bytes: u64) -> Wait {
         lock(&maintenance.schedule).of(0).pace.begin_wait(bytes)
     }
@@ -479,7 +511,7 @@ mod tests {
             schedule.of(0).last_seen = Some(GOAL.due);
             schedule.of(0).takes_overwrites = takes_overwrites;
             drop(schedule);
-            assert_eq!(maintenance.is_worth_awaiting(0, GOAL, &wait, Duration::ZERO), !takes_overwrites);
+            assert_eq!(is_waiting(&maintenance, &wait, Duration::ZERO), !takes_overwrites);
         }
     }
 
@@ -487,13 +519,37 @@ mod tests {
     fn committers_wait_for_their_own_bytes_of_a_long_backlog() {
         let maintenance = Maintenance::new();
         let _visit = maintenance.visit(0, Duration::ZERO);
-        let is_waiting = |wait| maintenance.is_worth_awaiting(0, GOAL, wait, Duration::ZERO);
-        maintenance.note_progress(0, 7_000);
+        let entries = [7_000, 99, 1, 50].into_iter().zip(1..5).map(|(bytes, csn)| (CommitNumber(csn), bytes));
+        let entries = Vec::from_iter(entries);
+        let apply_first = |count: usize| maintenance.note_progress(0, entries[..count].iter().rev().copied());
+        apply_first(1);
         let waits = [100, 50].map(|bytes| begin_wait(&maintenance, bytes));
-        for (bytes, expected) in [(99, [true, true]), (1, [false, true]), (50, [false, false])] {
-            maintenance.note_progress(0, bytes);
-            assert_eq!(waits.each_ref().map(is_waiting), expected);
+        for (count, expected) in [(2, [true, true]), (2, [true, true]), (3, [false, true]), (4, [false, false])] {
+            apply_first(count);
+            assert_eq!(waits.each_ref().map(|wait| is_waiting(&maintenance, wait, Duration::ZERO)), expected);
         }
+    }
+
+    #[test]
+    fn only_one_committer_applies_to_an_unattended_store() {
+        let maintenance = Maintenance::new();
+        let [first, second] = [100, 100].map(|bytes| begin_wait(&maintenance, bytes));
+        let advice = maintenance.advise(0, GOAL, &first, Duration::ZERO);
+        assert!(matches!(advice, Advice::Apply(_)) && is_waiting(&maintenance, &second, Duration::ZERO));
+        drop(advice);
+        assert!(matches!(maintenance.advise(0, GOAL, &second, Duration::ZERO), Advice::Apply(_)));
+    }
+
+    #[test]
+    fn turn_beside_a_long_turn_keeps_the_backlog() {
+        let maintenance = Maintenance::new();
+        let long_turn = maintenance.begin_applying();
+        maintenance.add_backlog(1_000);
+        drop(maintenance.begin_applying());
+        assert!(maintenance.unapplied_bytes() >= 1_000);
+        drop(long_turn);
+        drop(maintenance.begin_applying());
+        assert_eq!(maintenance.unapplied_bytes(), 0);
     }
 
     #[test]
@@ -504,13 +560,13 @@ mod tests {
         let _visit = maintenance.visit(0, ms(0));
         let wait = begin_wait(&maintenance, 100);
         for answered in (1..=10).map(|write| ms(100 * write)) {
-            assert!(maintenance.is_worth_awaiting(0, GOAL, &wait, answered));
+            assert!(is_waiting(&maintenance, &wait, answered));
             maintenance.note_write(0, answered - ms(100), answered);
         }
 
         let later = ms(1_500);
         let may = |store, duty, cause| maintenance.claim(store, duty, cause, later);
-        assert!(!maintenance.is_worth_awaiting(0, GOAL, &wait, later));
+        assert!(!is_waiting(&maintenance, &wait, later));
         assert!(!may(0, Duty::Apply(GOAL), Cause::Backlog) && !may(0, Duty::Release, Cause::Clock));
         assert!(may(1, Duty::Apply(GOAL), Cause::Backlog) && may(1, Duty::Release, Cause::Clock));
         assert!(may(0, Duty::Apply(GOAL), Cause::Urgency));

@@ -1,7 +1,8 @@
-//! Tells a store that hangs from a store that is merely busy, by how long it leaves the background threads waiting.
+//! Tells a store that hangs from a store that is merely busy, by how long it leaves its visitors waiting.
+//! These are the background threads, and a committing thread that stands in for them.
 //!
 //! A call to a store that hangs fails only after seconds, and other threads must keep away from the store long before
-//! that. So a store counts as *silent* once a background thread has waited there for much longer than the store's
+//! that. So a store counts as *silent* once a visitor has waited there for much longer than the store's
 //! recent writes took. A wrong verdict costs little: the store's next answer ends it.
 
 use std::time::Duration;
@@ -13,10 +14,10 @@ const PATIENCE_MIN: Duration = Duration::from_millis(500);
 /// The longest such time. The drivers give up on a request after about as long.
 const PATIENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The background threads that are working on one store, and the store's last signs of life.
+/// The threads that are working on one store, and the store's last signs of life.
 #[derive(Clone, Default)]
 pub(super) struct Attendance {
-    /// The number of background threads that are doing a maintenance task for the store.
+    /// The number of threads that are doing a maintenance task for the store.
     threads: u32,
     /// When the store last answered, or when the first of these threads arrived if that was later.
     silent_since: Duration,
@@ -52,7 +53,7 @@ impl Attendance {
         self.threads > 0
     }
 
-    /// Whether a background thread has been waiting for so long that the store probably hangs.
+    /// Whether a thread has been waiting for so long that the store probably hangs.
     pub fn is_silent(&self, now: Duration) -> bool {
         let patience = (PATIENCE_FACTOR * self.slowest_write).clamp(PATIENCE_MIN, PATIENCE_MAX);
         self.is_attended() && now >= self.silent_since + patience

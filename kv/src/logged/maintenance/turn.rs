@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::{Cause, Duty, Goal, IdleCheck, Maintenance, Times};
+use super::{Advice, Cause, Duty, Goal, IdleCheck, Maintenance, Times};
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
@@ -18,7 +18,7 @@ use crate::store::partitions::Layout;
 /// A background thread reports its progress in cleaning to the sequencer once in this many periods of garbage
 /// collection.
 const COLLECTIONS_PER_REPORT: u32 = 5;
-/// How often a committing thread that waits for a background thread looks whether it may go on.
+/// How often a committing thread that waits for another thread looks whether it may go on.
 const AWAIT_POLL: Duration = Duration::from_millis(1);
 
 /// Resets a count of bytes to zero if it is over `limit`, and then returns the count. Of several threads that find the
@@ -100,7 +100,7 @@ impl<'a, I: Io> Turn<'a, I> {
     /// Writes the entries that are not held back to the stores. Returns whether the next turn should follow soon,
     /// because the end of the feed has changed since this process last applied, or because entries are held back.
     pub async fn apply(&self) -> Result<bool, Error> {
-        self.maintenance.unapplied.store(0, Ordering::Relaxed);
+        let _applying = self.maintenance.begin_applying();
         let goal = self.choose_goal().await?;
         let has_new_entries = lock(&self.maintenance.schedule).note_end(goal.end, self.io.now());
         let applied = self.for_each_store(Duty::Apply(goal)).await;
@@ -177,19 +177,18 @@ impl<'a, I: Io> Turn<'a, I> {
             if cause.is_awaited() && db.repairs.is_under_way(store) {
                 continue;
             }
-            let began = io.now();
+            let mut began = io.now();
             if !maintenance.claim(store, duty, cause, began) {
-                continue;
-            }
-            if cause == Cause::Backlog
-                && let Duty::Apply(goal) = duty
-                && self.await_background(store, goal).await
-            {
                 continue;
             }
             let _visit = (cause == Cause::Clock).then(|| maintenance.visit(store, began));
             let result = match duty {
-                Duty::Apply(goal) => self.apply_store(store, goal).await,
+                Duty::Apply(goal) if cause == Cause::Backlog && maintenance.has_background_threads() => {
+                    let Some((since, applied)) = self.keep_pace(store, goal).await else { continue };
+                    began = since;
+                    applied
+                }
+                Duty::Apply(goal) => self.apply_store(store, goal, None).await,
                 Duty::Release => self.release_store(store, began).await,
                 Duty::Collect => self.collect_store(store, &mut cleaned).await,
             };
@@ -210,24 +209,28 @@ impl<'a, I: Io> Turn<'a, I> {
         }
     }
 
-    /// If a background thread is working on a store, waits until the store has reached its goal or has taken the bytes
-    /// that this thread has found. The wait also ends if the store is silent, or if the background threads leave the store
-    /// or begin to repair it. Returns false at once if no background thread is there.
-    async fn await_background(&self, store: usize, goal: Goal) -> bool {
-        let Turn { db, io, maintenance, .. } = *self;
-        let is_attended = lock(&maintenance.schedule).of(store).attendance.is_attended();
-        if !is_attended || !maintenance.has_background_threads() {
-            return false;
-        }
-        // This turn has reset the backlog, although it applies nothing. The applying thread must not take the load for
+    /// Holds a committing thread up until a store has reached its goal, or has taken the bytes that the thread has found.
+    /// The thread also goes on if the store is silent, has failed, or is being repaired. If no other thread is working on
+    /// the store, this thread applies entries itself, and returns when it began to do so, and the result.
+    async fn keep_pace(&self, store: usize, goal: Goal) -> Option<(Duration, Result<(), Error>)> {
+        let Turn { db, io, maintenance, cause, found_bytes } = *self;
+        // This thread has reset the backlog, although it may apply nothing. The applying thread must not take the load for
         // light, or it would make a long pause.
         maintenance.unapplied.fetch_max(db.settings.backlog_bytes / 2, Ordering::Relaxed);
-        let wait = lock(&maintenance.schedule).of(store).pace.begin_wait(self.found_bytes);
-        while maintenance.is_worth_awaiting(store, goal, &wait, io.now()) && !db.repairs.is_under_way(store) {
-            io.pause(AWAIT_POLL).await;
+        let wait = lock(&maintenance.schedule).of(store).pace.begin_wait(found_bytes);
+        let mut applied = None;
+        while !db.repairs.is_under_way(store) && maintenance.claim(store, Duty::Apply(goal), cause, io.now()) {
+            match maintenance.advise(store, goal, &wait, io.now()) {
+                Advice::GoOn => break,
+                Advice::Wait => io.pause(AWAIT_POLL).await,
+                Advice::Apply(_visit) => {
+                    applied = Some((io.now(), self.apply_store(store, goal, Some(wait.until)).await));
+                    break;
+                }
+            }
         }
         lock(&maintenance.schedule).of(store).pace.end_wait(wait);
-        true
+        applied
     }
 
     /// The time after which a background thread repeats a maintenance task that has succeeded.
@@ -239,7 +242,8 @@ impl<'a, I: Io> Turn<'a, I> {
         }
     }
 
-    async fn apply_store(&self, store: usize, goal: Goal) -> Result<(), Error> {
+    /// [`Applier::stopping_at`] explains `stop`.
+    async fn apply_store(&self, store: usize, goal: Goal, stop: Option<u64>) -> Result<(), Error> {
         let Turn { db, io, maintenance, cause, .. } = *self;
         let partitions = db.partitions_in(store);
         let mut last_seen = None;
@@ -258,7 +262,7 @@ impl<'a, I: Io> Turn<'a, I> {
             // that process, which will go on. So one process does nearly all the work.
             last_seen = schedule.last_seen;
         }
-        let applier = Applier::new(db, io).overwriting_up_to(goal.short_bound);
+        let applier = Applier::new(db, io).overwriting_up_to(goal.short_bound).stopping_at(stop);
         let mut target = goal.end;
         if goal.due < goal.end.csn && !partitions.is_empty() {
             // If the store cannot tell its layout, the applier meets the same failure, and looks for a newer map.
