@@ -10,3 +10,12 @@ fn power_cut_after_a_fetch_of_history_is_no_damage() {
     let run = RunOptions { nodes: 3, events: 2_000, ..RunOptions::default() };
     assert_passes(Campaign { first_seed: 55, seeds: 1, threads: 1, twice: false, until: None, run }.run_logged(None));
 }
+
+/// A deposed primary returns with a partition from before the history, and with a leftover copy of another partition. The
+/// checker must see that the store has fallen back, and expect no end of the move.
+#[test]
+fn store_that_falls_back_in_its_second_partition_is_refused() {
+    let run = RunOptions { events: 2_000, ..RunOptions::default() };
+    let campaign = Campaign { first_seed: 770_483, seeds: 1, threads: 1, twice: false, until: None, run };
+    assert_passes(campaign.run_logged(None));
+}

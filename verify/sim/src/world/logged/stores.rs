@@ -289,9 +289,9 @@ impl World {
         if !is_covered || store.nodes[node].is_retired {
             return;
         }
-        let positions =
-            |state: &State| Vec::from_iter(state.partitions.values().map(|contents| contents.header.position));
-        let before = positions(store.nodes[primary].state());
+        let partitions = &store.nodes[primary].state().partitions;
+        let before =
+            Vec::from_iter(partitions.iter().map(|(partition, contents)| (*partition, contents.header.position)));
         match fault {
             StoreFault::Crash => store.crash(node, &mut rng),
             _ if node == primary => {}
@@ -303,7 +303,10 @@ impl World {
             StoreFault::Lag => store.nodes[node].lags_to_us = until_us,
             StoreFault::Leave => store.change_standing(node, Standing::Absent),
         }
-        let fell_back = positions(store.nodes[store.primary].state()) < before;
+        let after = &store.nodes[store.primary].state().partitions;
+        let fell_back = before.iter().any(|(partition, position)| {
+            after.get(partition).is_none_or(|contents| contents.header.position < *position)
+        });
         logged.has_fallen_back |= fell_back;
         let is_crash = fault == StoreFault::Crash;
         self.probes
