@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Optional
+from typing import Callable, Optional
 
 from proxy import REPLY, replace
 
@@ -152,6 +152,11 @@ async def table_several_reads_in_one_request(stage: Stage) -> None:
     await fails(db.call("read", parts=[parts[0], {"op": "counter", "table": users, "key": "bob"}]), "invalid-argument")
 
 
+def _with_results(results: bytes) -> Callable[[bytes], bytes]:
+    """Replaces what follows the status and the pointer in the body of a reply."""
+    return lambda body: body[:9] + results
+
+
 @scenario()
 async def table_partial_replies(stage: Stage) -> None:
     proxy, db, other = await stage.proxied_tables()
@@ -176,8 +181,9 @@ async def table_partial_replies(stage: Stage) -> None:
 
     # The server would cut a count short only after many more keys.
     after_two, view = (await db.call("page", limit=2))["cursor"], await db.snapshot()
-    for selection, expected in (({}, 5), ({"limit": 4}, 4)):
-        trap = proxy.trap(EXTENDED_TRANSACTION + REPLY, replace(lambda body: body[:9] + text(after_two) + varint(2)))
+    for selection, limit_mark, expected in (({}, b"", 5), ({"limit": 4}, varint(0), 4)):
+        first_results = limit_mark + text(after_two) + varint(2)
+        trap = proxy.trap(EXTENDED_TRANSACTION + REPLY, replace(_with_results(first_results)))
         equal((await view.do("count", **selection))["count"], expected, f"a count of {selection} from two replies")
         await trap.first()
 

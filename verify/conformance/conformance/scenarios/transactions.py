@@ -149,7 +149,8 @@ async def expiry_and_limits(stage: Stage) -> None:
     server, client = await stage.direct()
     await fails(client.begin(lifetime_ms=2**31 - 1), "begin-refused", retryable=False)
     await fails(client.step("timestamps", count=0), "begin-refused", "invalid-argument", retryable=False)
-    tx = await client.writing("a", lifetime_ms=20)
+    # On a busy machine, a much shorter lifetime can end before the write.
+    tx = await client.writing("a", lifetime_ms=500)
     await server.reaches(tx.pointer, "invalid")
     await fails(tx.commit(), "expired", "not-in-progress", retryable=True, outcome="not-committed")
     await client.committed("a")
