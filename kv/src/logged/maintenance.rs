@@ -355,8 +355,9 @@ impl Maintenance {
         lock(&self.schedule).of(store).pace.note_applied(newest_first)
     }
 
-    /// Counts a turn as applying entries, until the turn drops the result. Only the first of concurrent turns takes over the
-    /// unapplied bytes. A further turn leaves a busy store out, so its start must not hide that this store is behind.
+    /// Counts a turn as applying entries, until the turn drops the result. Resets the count of unapplied bytes only if no
+    /// other turn is applying. A second turn skips the store on which the first turn works, so a reset would hide that
+    /// store's backlog from the committing threads.
     fn begin_applying(&self) -> Counted<'_> {
         if self.applying_turns.fetch_add(1, Ordering::Relaxed) == 0 {
             self.unapplied.store(0, Ordering::Relaxed);

@@ -1,8 +1,8 @@
-//! Tells a store that hangs from a store that is merely busy, by how long it leaves its visitors waiting.
-//! These are the background threads, and a committing thread that stands in for them.
+//! Tells a store that hangs from a store that is merely busy, by how long a thread that works on the store has to wait.
+//! That is a background thread, or a committing thread that applies entries itself.
 //!
 //! A call to a store that hangs fails only after seconds, and other threads must keep away from the store long before
-//! that. So a store counts as *silent* once a visitor has waited there for much longer than the store's
+//! that. So a store counts as *silent* once such a thread has waited there for much longer than the store's
 //! recent writes took. A wrong verdict costs little: the store's next answer ends it.
 
 use std::time::Duration;

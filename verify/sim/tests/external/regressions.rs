@@ -11,8 +11,8 @@ fn power_cut_after_a_fetch_of_history_is_no_damage() {
     assert_passes(Campaign { first_seed: 55, seeds: 1, threads: 1, twice: false, until: None, run }.run_logged(None));
 }
 
-/// A deposed primary returns with a partition from before the history, and with a leftover copy of another partition. The
-/// checker must see that the store has fallen back, and expect no end of the move.
+/// A deposed primary returns with a partition from before the history. The checker must see that the store has fallen
+/// back, and expect no end of the move.
 #[test]
 fn store_that_falls_back_in_its_second_partition_is_refused() {
     let run = RunOptions { events: 2_000, ..RunOptions::default() };
