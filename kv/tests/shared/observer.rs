@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedReply, FeedRequest, FeedWrites};
-use seriatim_core::{BeginOptions, ChangeIds, ChangeSet, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_core::{
+    BeginOptions, ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, Snapshot, Status,
+    StoreName, WritePointer,
+};
 use seriatim_kv::logged::{Io, Logged, Settings, ready};
 use seriatim_kv::store::partitions::{
     Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
@@ -29,6 +32,12 @@ pub struct Observer<S = Node> {
     pub now: Cell<Duration>,
     /// The time that a call with removals takes.
     pub removal_time: Cell<Duration>,
+    /// The time that a read takes for each row that it returns.
+    pub row_time: Cell<Duration>,
+    /// The time after which this process's transactions expire.
+    pub timeout: Cell<Duration>,
+    /// The time at which this process has last begun a transaction.
+    began: Cell<Duration>,
     /// The reads of each call to the store. This sequencer keeps no history, so the store's replicas are counted all
     /// the time, and these calls are left out.
     calls: RefCell<Vec<Vec<Read>>>,
@@ -53,6 +62,9 @@ impl<S: Store + Clone> Observer<S> {
             node,
             now: Cell::default(),
             removal_time: Cell::default(),
+            row_time: Cell::default(),
+            timeout: Cell::new(Duration::MAX),
+            began: Cell::default(),
             calls: RefCell::default(),
             reports: RefCell::default(),
             before_record_goes: Hook::default(),
@@ -115,7 +127,10 @@ impl<S: Store + Clone> Io for Observer<S> {
 
     async fn read(&self, _: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         self.calls.borrow_mut().push(reads.to_vec());
-        self.store().read(reads)
+        let answers = self.store().read(reads)?;
+        let rows = answers.iter().map(|answer| answer.page.rows.len() as u32).sum::<u32>();
+        self.now.set(self.now.get() + rows * self.row_time.get());
+        Ok(answers)
     }
 
     async fn scan(&self, _: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
@@ -148,6 +163,7 @@ impl<S: Store + Clone> Io for Observer<S> {
     }
 
     async fn begin(&self) -> Result<Begun, Error> {
+        self.began.set(self.now.get());
         Ok(Coordinator::begin(&*self.sequencer, BeginOptions { deferred: true, ..BeginOptions::default() })?)
     }
 
@@ -161,6 +177,9 @@ impl<S: Store + Clone> Io for Observer<S> {
         changes: ChangeSet,
         writes: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
+        if self.now.get() - self.began.get() > self.timeout.get() {
+            return Err(CommitError::NotInProgress { tx, ended: Status::Invalid(InvalidCause::Expired) }.into());
+        }
         Ok(Coordinator::commit_with_writes(&*self.sequencer, tx, changes, writes.feed, writes.bytes).unwrap())
     }
 

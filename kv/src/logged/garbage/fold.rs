@@ -12,12 +12,18 @@
 //!
 //! **Failovers.** A fold is a transaction so that no failover can undo a fold whose adds are gone. The price is that
 //! adds stay for twice the snapshot age.
+//!
+//! **Long backlogs.** After a long transaction, a counter may have more adds than a transaction can read before it times
+//! out. So a fold reads for a limited time. If that time is over within a counter, the older adds are folded first, by
+//! a transaction of their own. Such a *portion* is an ordinary fold up to a lower pointer, and lasts through a kill.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use seriatim_core::feed::PIECE_BYTES_MAX;
-use seriatim_core::{ChangeIds, CommitError, Snapshot, WritePointer};
+use seriatim_core::{ChangeIds, CommitError, InvalidCause, Snapshot, Status, WritePointer};
 
+use crate::counter::fold::Summed;
 use crate::error::Error;
 use crate::logged::feed::entry::encode_folds;
 use crate::logged::generations::Generation;
@@ -40,17 +46,45 @@ pub(crate) async fn fold_counters(
     counters: &BTreeSet<Vec<u8>>,
     visible: WritePointer,
 ) -> Result<(), Error> {
-    for batch in Vec::from_iter(counters).chunks(folds_per_commit(counters.iter())) {
-        let mut attempts = Attempts::default();
-        loop {
-            let begun = io.begin().await?;
-            let committed = commit_folds(db, io, &begun, batch, visible).await;
-            if attempts.conclude(io, begun.tx, committed).await? {
-                break;
-            }
+    let portion_of = |row| Portion { row, up_to: visible, was_cut: false };
+    // The portion to fold next is at the end.
+    let mut waiting = Vec::from_iter(counters.iter().rev().map(Vec::as_slice).map(portion_of));
+    let folds_max = folds_per_commit(counters.iter());
+    let mut folder = Folder { db, io, time_max: db.settings.collect_every / 2 };
+    while !waiting.is_empty() {
+        let mut batch = Vec::from_iter(waiting.iter().rev().take(folds_max).copied());
+        // The next portion of a counter builds on the fold of the previous portion, and so waits for its commit.
+        let second_portion = batch.windows(2).position(|pair| pair[0].row == pair[1].row).map(|index| index + 1);
+        batch.truncate(second_portion.unwrap_or(batch.len()));
+        let Progress { folded, cut_at } = folder.fold(&batch).await?;
+        waiting.truncate(waiting.len() - folded);
+        if let Some(up_to) = cut_at {
+            let interrupted = waiting.last_mut().expect("the portion that was interrupted");
+            interrupted.was_cut = true;
+            let older = Portion { up_to, was_cut: false, ..*interrupted };
+            waiting.push(older);
         }
     }
     Ok(())
+}
+
+/// The adds of a counter from its last fold up to a pointer.
+#[derive(Clone, Copy)]
+struct Portion<'r> {
+    /// The counter's main row.
+    row: &'r [u8],
+    up_to: WritePointer,
+    /// Whether an earlier read of the portion was interrupted, and the adds that it has not reached were folded since.
+    was_cut: bool,
+}
+
+/// How far one transaction has come in a batch of portions.
+#[derive(Default)]
+struct Progress {
+    /// The number of portions, from the first on, that need no further fold.
+    folded: usize,
+    /// If the time was over within the next portion, the pointer up to which the portion's adds must be folded first.
+    cut_at: Option<WritePointer>,
 }
 
 /// Counts the attempts to commit one batch of folds.
@@ -69,14 +103,18 @@ impl Attempts {
         self.0 += 1;
         match abort_unless_committed(io, tx, committed).await {
             Err(Error::Refused(CommitError::Conflict { .. } | CommitError::TooOld { .. })) => {
-                if self.0 < ATTEMPTS_MAX {
-                    Ok(false)
-                } else {
+                if self.are_used_up() {
                     Err(unsteady())
+                } else {
+                    Ok(false)
                 }
             }
             ended => ended.map(|()| true),
         }
+    }
+
+    fn are_used_up(&self) -> bool {
+        self.0 >= ATTEMPTS_MAX
     }
 }
 
@@ -136,45 +174,96 @@ pub(super) async fn abort_unless_committed(
     aborted
 }
 
-/// Sums up the adds of these counters, and commits the sums in the open transaction `begun`. Returns false, and leaves
-/// the transaction open, if no counter had anything to fold.
-async fn commit_folds(
-    db: &Logged,
-    io: &impl Io,
-    begun: &Begun,
-    counters: &[&Vec<u8>],
-    visible: WritePointer,
-) -> Result<bool, Error> {
-    let snapshot: &Snapshot = &begun.snapshot;
-    let mut source = db.view(io, snapshot).held_by(Some(begun.tx));
-    source.uses_mirror = db.hooks().fold_uses_mirror();
-    let reader = Reader { source, snapshot };
-    let visible = visible.min(snapshot.settled());
-    let mut folds = Folds::default();
-    let mut rest = counters;
-    while let Some(first) = rest.first() {
-        let named = Table::of_prefix(first)?;
-        let (of_table, others) = rest.split_at(rest.partition_point(|row| named.holds(row)).max(1));
-        rest = others;
-        let stored = db.kind(io, snapshot, &named).await?;
+/// Whether a transaction has failed because it took longer than its timeout.
+fn has_timed_out(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Refused(CommitError::NotInProgress { ended: Status::Invalid(InvalidCause::Expired), .. })
+            | Error::SnapshotTooOld { .. }
+    )
+}
+
+/// Commits folds in transactions that end before their timeout.
+struct Folder<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    /// The time after which a transaction stops reading. The sequencer's timeout is not known here, so this time is
+    /// shortened whenever a transaction has timed out.
+    time_max: Duration,
+}
+
+impl<I: Io> Folder<'_, I> {
+    /// Folds the first portions of a batch in one transaction. Each portion is of another counter.
+    async fn fold(&mut self, batch: &[Portion<'_>]) -> Result<Progress, Error> {
+        let mut attempts = Attempts::default();
+        loop {
+            let begun = self.io.begin().await?;
+            let mut progress = Progress::default();
+            let committed = self.commit_folds(&begun, batch, &mut progress).await;
+            match attempts.conclude(self.io, begun.tx, committed).await {
+                Ok(true) => return Ok(progress),
+                Ok(false) => {}
+                Err(error) if has_timed_out(&error) && !attempts.are_used_up() => self.time_max /= 4,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Sums up the adds of these portions until the time is over, and commits the sums in the open transaction `begun`.
+    /// Returns false, and leaves the transaction open, if there is no sum to commit.
+    async fn commit_folds(&self, begun: &Begun, batch: &[Portion<'_>], progress: &mut Progress) -> Result<bool, Error> {
+        let Folder { db, io, time_max } = *self;
+        let began = io.now();
+        let snapshot: &Snapshot = &begun.snapshot;
+        let mut source = db.view(io, snapshot).held_by(Some(begun.tx));
+        source.uses_mirror = db.hooks().fold_uses_mirror();
+        let reader = Reader { source, snapshot };
+        let mut folds = Folds::default();
+        'tables: while let Some(first) = batch.get(progress.folded) {
+            let named = Table::of_prefix(first.row)?;
+            let rest = &batch[progress.folded..];
+            let of_table = &rest[..rest.partition_point(|portion| named.holds(portion.row)).max(1)];
+            let Some(table) = self.foldable_table(reader, named).await? else {
+                progress.folded += of_table.len();
+                continue;
+            };
+            for &Portion { row, up_to, was_cut } in of_table {
+                // A portion that was cut has once taken `time_max`. Without a margin it would often be cut again.
+                let deadline = began + if was_cut { 2 * time_max } else { time_max };
+                match reader.restate(row, up_to.min(snapshot.settled()), || io.now() >= deadline).await? {
+                    Summed::Complete(None) => {}
+                    Summed::Complete(Some(mut version)) => {
+                        if let Some(end) = db.hooks().early_end_of_fold(version.pointer)
+                            && let Summed::Complete(Some(incomplete)) = reader.restate(row, end, || false).await?
+                        {
+                            version.value = incomplete.value;
+                        }
+                        folds.push(&table, row, version);
+                    }
+                    Summed::Interrupted { reached } => {
+                        progress.cut_at = Some(reached);
+                        break 'tables;
+                    }
+                }
+                progress.folded += 1;
+                if io.now() >= began + time_max {
+                    break 'tables;
+                }
+            }
+        }
+        folds.commit(db, io, begun).await
+    }
+
+    /// The table `named` with the kind that the reader's snapshot shows, or `None` if its adds must not be folded.
+    async fn foldable_table(&self, reader: Reader<'_, impl Source>, named: Table) -> Result<Option<Table>, Error> {
+        let stored = self.db.kind(self.io, reader.snapshot, &named).await?;
         // A fold must not write to an ended generation, whose rows may have been removed already (`cleared.rs`).
         if stored.is_none() && Generation::read(reader, &named).await?.number != named.generation() {
-            continue;
+            return Ok(None);
         }
         let table = stored.unwrap_or_else(|| named.with_adds());
         // Without a horizon, nothing tells which of these adds belong to keys that were deleted since (`retired.rs`).
-        if !table.is_counters() && reader.source.horizon(table.prefix()).await? == WritePointer(0) {
-            continue;
-        }
-        for &row in of_table {
-            let Some(mut version) = reader.restate(row, visible).await? else { continue };
-            if let Some(end) = db.hooks().early_end_of_fold(version.pointer)
-                && let Some(incomplete) = reader.restate(row, end).await?
-            {
-                version.value = incomplete.value;
-            }
-            folds.push(&table, row, version);
-        }
+        let is_foldable = table.is_counters() || reader.source.horizon(table.prefix()).await? != WritePointer(0);
+        Ok(is_foldable.then_some(table))
     }
-    folds.commit(db, io, begun).await
 }

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{Put, Query, Read, Step};
 use seriatim_kv::{Db, MemoryStore, Store, Table, logged};
 
 use super::Node;
+use crate::shared::observer::Observer;
 use crate::support::{Sequencer, name, version_count};
 
 fn table() -> Table {
@@ -90,6 +92,27 @@ fn routine_collection_removes_deleted_counters() {
     assert_eq!(counters.collect(), 1);
     assert_eq!(counters.read_from_store(b"added again"), 2);
     assert_eq!(counters.read_from_store(b"folded"), 0);
+}
+
+#[test]
+fn adds_that_outlast_a_timeout_are_folded_in_portions() {
+    // The first timeout is longer than the time for which a fold reads at first, and the second is shorter.
+    for timeout_ms in [3_500, 700] {
+        let (observer, db) = Observer::start();
+        let writer = observer.other_process();
+        for amount in 1..=4_000 {
+            writer.run(|tx| tx.add(&table(), b"hot", amount)).unwrap();
+        }
+        writer.run(|tx| [&b"before"[..], b"later"].iter().try_for_each(|key| tx.add(&table(), key, 7))).unwrap();
+        writer.catch_up().unwrap();
+        observer.timeout.set(Duration::from_millis(timeout_ms));
+        observer.row_time.set(Duration::from_millis(timeout_ms) / 3_500);
+        observer.maintain_for(&db, 60);
+        assert_eq!(version_count(&observer.node), 3, "only the folds are left");
+        let view = observer.other_process().snapshot().unwrap();
+        let sums = [&b"before"[..], b"hot", b"later"].map(|key| view.counter(&table(), key).unwrap());
+        assert_eq!(sums, [7, 4_000 * 4_001 / 2, 7]);
+    }
 }
 
 #[test]

@@ -19,3 +19,11 @@ fn store_that_falls_back_in_its_second_partition_is_refused() {
     let campaign = Campaign { first_seed: 770_483, seeds: 1, threads: 1, twice: false, until: None, run };
     assert_passes(campaign.run_logged(None));
 }
+
+/// A counter has more adds than a transaction can read before its timeout. Garbage collection must still fold them.
+#[test]
+fn long_backlog_of_adds_does_not_stop_collection() {
+    let run = RunOptions { nodes: 3, events: 2_000, ..RunOptions::default() };
+    let campaign = Campaign { first_seed: 770_417, seeds: 1, threads: 1, twice: false, until: None, run };
+    assert_passes(campaign.run_logged(None));
+}
