@@ -196,7 +196,7 @@ impl<'a, I: Io> Applier<'a, I> {
             if headers.iter().any(|header| header.timeline != end.timeline) {
                 break;
             }
-            let applied_bytes = self.db.maintenance.note_progress(store, catch_up.entries_up_to(lowest));
+            let applied_bytes = self.db.maintenance.note_progress(store, end.timeline, catch_up.entries_up_to(lowest));
             let reached = FeedPosition { csn: lowest, ..end };
             self.repairs.watch(self.db, self.io, store, released, reached).await;
             // A process that is ending does not finish the repair of a store, which can take minutes. The store keeps

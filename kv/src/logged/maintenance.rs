@@ -35,7 +35,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
+use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};
 
 use self::attendance::Attendance;
@@ -351,8 +351,13 @@ impl Maintenance {
     }
 
     /// See [`Pace::note_applied`].
-    pub fn note_progress(&self, store: usize, newest_first: impl Iterator<Item = (CommitNumber, usize)>) -> u64 {
-        lock(&self.schedule).of(store).pace.note_applied(newest_first)
+    pub fn note_progress(
+        &self,
+        store: usize,
+        timeline: Timeline,
+        newest_first: impl Iterator<Item = (CommitNumber, usize)>,
+    ) -> u64 {
+        lock(&self.schedule).of(store).pace.note_applied(timeline, newest_first)
     }
 
     /// Counts a turn as applying entries, until the turn drops the result. Resets the count of unapplied bytes only if no
@@ -487,7 +492,6 @@ impl Maintenance {
 
 #[cfg(test)]
 mod tests {
-    use seriatim_core::feed::Timeline;
 
     use super::*;
 
@@ -522,13 +526,25 @@ mod tests {
         let _visit = maintenance.visit(0, Duration::ZERO);
         let entries = [7_000, 99, 1, 50].into_iter().zip(1..5).map(|(bytes, csn)| (CommitNumber(csn), bytes));
         let entries = Vec::from_iter(entries);
-        let apply_first = |count: usize| maintenance.note_progress(0, entries[..count].iter().rev().copied());
+        let apply_first =
+            |count: usize| maintenance.note_progress(0, Timeline(1), entries[..count].iter().rev().copied());
         apply_first(1);
         let waits = [100, 50].map(|bytes| begin_wait(&maintenance, bytes));
         for (count, expected) in [(2, [true, true]), (2, [true, true]), (3, [false, true]), (4, [false, false])] {
             apply_first(count);
             assert_eq!(waits.each_ref().map(|wait| is_waiting(&maintenance, wait, Duration::ZERO)), expected);
         }
+    }
+
+    #[test]
+    fn entries_after_a_restore_count_as_progress() {
+        let maintenance = Maintenance::new();
+        let _visit = maintenance.visit(0, Duration::ZERO);
+        maintenance.note_progress(0, Timeline(1), [(CommitNumber(900), 10)].into_iter());
+        let wait = begin_wait(&maintenance, 100);
+        assert!(is_waiting(&maintenance, &wait, Duration::ZERO));
+        maintenance.note_progress(0, Timeline(2), [(CommitNumber(2), 100)].into_iter());
+        assert!(!is_waiting(&maintenance, &wait, Duration::ZERO));
     }
 
     #[test]

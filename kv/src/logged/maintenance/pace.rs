@@ -6,6 +6,7 @@
 //! process commits no faster than the store takes entries, and the wait does not depend on the backlog's length.
 
 use seriatim_core::CommitNumber;
+use seriatim_core::feed::Timeline;
 
 /// The progress of one store, and the committing threads that wait for it.
 #[derive(Clone, Default)]
@@ -14,6 +15,8 @@ pub(super) struct Pace {
     applied: u64,
     /// The last of those entries. Two threads may apply the same entry, which must count once.
     last_applied: CommitNumber,
+    /// The timeline of that entry. After a restore, new entries get the numbers of the undone entries.
+    timeline: Option<Timeline>,
     /// The bytes of all waits that have not ended.
     awaited: u64,
 }
@@ -27,7 +30,14 @@ pub(super) struct Wait {
 
 impl Pace {
     /// Counts the entries that the store has, each with its bytes, newest first. Returns the total of applied bytes.
-    pub fn note_applied(&mut self, newest_first: impl Iterator<Item = (CommitNumber, usize)>) -> u64 {
+    pub fn note_applied(
+        &mut self,
+        timeline: Timeline,
+        newest_first: impl Iterator<Item = (CommitNumber, usize)>,
+    ) -> u64 {
+        if self.timeline.replace(timeline) != Some(timeline) {
+            self.last_applied = CommitNumber(0);
+        }
         let counted = self.last_applied;
         for (csn, bytes) in newest_first.take_while(|(csn, _)| *csn > counted) {
             self.applied += bytes as u64;
