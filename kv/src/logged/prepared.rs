@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use seriatim_core::feed::rows::RANGES_BYTES_MAX;
 use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedId, FeedWrites};
-use seriatim_core::{ChangeSet, WritePointer};
+use seriatim_core::{ChangeSet, CommitNumber, WritePointer};
 
 use super::generations::{clearing_id, tables_of};
 use super::{encode, expiry, kind_conflicts, kind_write};
@@ -34,6 +34,9 @@ pub struct Prepared {
 pub(super) struct Checks {
     pub validation: Validation,
     pub first_expiry: Option<FirstExpiry>,
+    /// No entry after the snapshot and up to this number has changed an ID of the commit. The sequencer is told only once it
+    /// asks, because its index knows marks that no entry shows.
+    pub ids_unchanged_to: CommitNumber,
     /// How often the commit has been validated.
     pub rounds: u32,
     /// The entry with the validation behind it, while the commit is in a batch.

@@ -13,6 +13,9 @@
 //! This process reads only published entries, which no failover takes back, so `validated_to` holds for every later leader. A restore
 //! does take entries back, but it also ends every open transaction. A transaction is too old only if the history lacks an entry
 //! since its snapshot.
+//!
+//! The sequencer asks for the ranges first, and for the change IDs only in a second answer. The entries of a long transaction take
+//! seconds to read, so the pass for the ranges also notes how far the IDs are unchanged.
 
 use rustc_hash::FxHashSet;
 use seriatim_core::feed::rows::{ChangedRow, RowRanges};
@@ -34,32 +37,35 @@ use crate::tx::touched::FirstExpiry;
 /// A commit is too old if the sequencer forgets so quickly that this many validations do not catch up with it.
 const ROUNDS_MAX: u32 = 32;
 
+/// A row that an entry changes, with the value that the entry writes.
+type RowWithValue<'a> = (ChangedRow<'a>, Option<&'a [u8]>);
+
 /// What a transaction must not lose to, in the entries that it is not validated against yet.
 struct Watched<'a> {
     ranges: &'a RowRanges,
-    /// The change IDs that the transaction writes or reads. `None` while the sequencer's index still answers for them.
-    ids: Option<FxHashSet<ChangeId>>,
+    /// The change IDs that the transaction writes or reads.
+    ids: FxHashSet<ChangeId>,
     first_expiry: Option<FirstExpiry>,
     hooks: Hooks,
 }
 
 impl Watched<'_> {
-    /// The change ID of the key or range over which the transaction loses to this whole entry, if it loses.
-    fn lost_over(&self, entry: &FeedPiece) -> Result<Option<ChangeId>, Error> {
-        for (change, value) in changed_rows(&entry.bytes)? {
-            if let Some(range) = self.ranges.hit_by(change).filter(|_| self.hooks.checks_ranges_in_feed()) {
-                return Ok(Some(range.id()));
-            }
-            if let Some(ids) = self.ids.as_ref().filter(|_| self.hooks.checks_ids_in_feed())
-                && let Some(id) = declared_among(ids, entry, (change, value), self.hooks)?
-            {
+    /// The change ID of a range of the transaction that has any of these rows of an entry, if there is such a range.
+    fn changed_range(&self, rows: &[RowWithValue<'_>]) -> Option<ChangeId> {
+        let hit = rows.iter().find_map(|(change, _)| self.ranges.hit_by(*change));
+        hit.filter(|_| self.hooks.checks_ranges_in_feed()).map(|range| range.id())
+    }
+
+    /// A change ID of the transaction that this whole entry has written or marked, if there is any. `rows` are the entry's rows.
+    fn changed_id(&self, entry: &FeedPiece, rows: &[RowWithValue<'_>]) -> Result<Option<ChangeId>, Error> {
+        for row in rows.iter().filter(|_| self.hooks.checks_ids_in_feed()) {
+            if let Some(id) = declared_among(&self.ids, entry, *row, self.hooks)? {
                 return Ok(Some(id));
             }
         }
-        let Some(ids) = &self.ids else { return Ok(None) };
         // No entry shows the marks for expired values. But only a transaction that is younger than a deadline has such a mark.
         let expired = self.first_expiry.filter(|first| first.deadline < entry.tx).map(|first| first.id);
-        Ok(expired.or(is_empty(&entry.bytes).then(marker_id).filter(|marker| ids.contains(marker))))
+        Ok(expired.or(is_empty(&entry.bytes).then(marker_id).filter(|marker| self.ids.contains(marker))))
     }
 }
 
@@ -68,7 +74,7 @@ impl Watched<'_> {
 fn declared_among(
     ids: &FxHashSet<ChangeId>,
     entry: &FeedPiece,
-    (ChangedRow { row, .. }, value): (ChangedRow<'_>, Option<&[u8]>),
+    (ChangedRow { row, .. }, value): RowWithValue<'_>,
     hooks: Hooks,
 ) -> Result<Option<ChangeId>, Error> {
     let own = key_row(row).map_or_else(|| change_id(row), |counter| change_id(&counter).adds());
@@ -103,13 +109,14 @@ impl Logged {
         needs_ids: bool,
     ) -> Result<Option<CommitError>, Error> {
         let changes = &prepared.changes;
-        let ids = needs_ids.then(|| changes.writes.iter().chain(&changes.reads).copied().collect());
+        let ids = changes.writes.iter().chain(&changes.reads).copied().collect();
         let checks = prepared.checks.get_or_insert_default();
         checks.rounds += 1;
         let validation = &mut checks.validation;
         // The ranges are validated in every round, so they are never behind the IDs.
         let validated_to =
-            snapshot.csn.max(if needs_ids { validation.ids_validated_to } else { validation.ranges_validated_to });
+            snapshot.csn.max(if needs_ids { checks.ids_unchanged_to } else { validation.ranges_validated_to });
+        let mut watches_ids = snapshot.csn.max(checks.ids_unchanged_to) == validated_to;
         let watched =
             Watched { ranges: &validation.ranges, ids, first_expiry: checks.first_expiry, hooks: self.hooks() };
         let mut after = FeedPosition { timeline: self.cover(io, snapshot).await?, csn: validated_to };
@@ -133,12 +140,20 @@ impl Logged {
             goal.get_or_insert(page.last);
             for piece in page.pieces {
                 let Some(entry) = pieces.push(piece)? else { continue };
-                if let Some(ChangeId(change_id)) = watched.lost_over(&entry)? {
+                let rows = Vec::from_iter(changed_rows(&entry.bytes)?);
+                let changed_id = if watches_ids { watched.changed_id(&entry, &rows)? } else { None };
+                watches_ids &= changed_id.is_none();
+                if let Some(ChangeId(change_id)) =
+                    changed_id.filter(|_| needs_ids).or_else(|| watched.changed_range(&rows))
+                {
                     let FeedPiece { csn, tx: winner, label, .. } = entry;
                     return Ok(Some(CommitError::Conflict { tx, change_id, csn, winner: Some(winner), label }));
                 }
             }
             after.csn = after.csn.max(page.complete_to);
+            if watches_ids {
+                checks.ids_unchanged_to = after.csn;
+            }
         }
         if checks.rounds > ROUNDS_MAX {
             return Ok(Some(CommitError::TooOld { tx, snapshot: snapshot.csn, mark: after.csn }));

@@ -41,6 +41,8 @@ pub struct Observer<S = Node> {
     /// The reads of each call to the store. This sequencer keeps no history, so the store's replicas are counted all
     /// the time, and these calls are left out.
     calls: RefCell<Vec<Vec<Read>>>,
+    /// The number of pieces of entries that the process has fetched from the feed.
+    pub fetched: Cell<usize>,
     /// The clean bounds that the process has reported to the sequencer.
     pub reports: RefCell<Vec<WritePointer>>,
     /// What happens while the next step that removes an ordinary garbage record is on its way.
@@ -66,6 +68,7 @@ impl<S: Store + Clone> Observer<S> {
             timeout: Cell::new(Duration::MAX),
             began: Cell::default(),
             calls: RefCell::default(),
+            fetched: Cell::default(),
             reports: RefCell::default(),
             before_record_goes: Hook::default(),
         };
@@ -102,7 +105,11 @@ impl<S: Store + Clone> Observer<S> {
 
 impl<S: Store + Clone> Io for Observer<S> {
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
-        Ok(Coordinator::feed(&*self.sequencer, request)?)
+        let reply = Coordinator::feed(&*self.sequencer, request)?;
+        if let FeedReply::Page(page) = &reply {
+            self.fetched.set(self.fetched.get() + page.pieces.len());
+        }
+        Ok(reply)
     }
 
     async fn snapshot(&self) -> Result<Arc<Snapshot>, Error> {

@@ -3,13 +3,15 @@
 use std::thread;
 use std::time::Duration;
 
-use seriatim_core::CommitError;
+use seriatim_core::{ChangeSet, CommitError};
 use seriatim_kit::wait_until;
+use seriatim_kv::logged::{Io, Prepared, ready};
 use seriatim_kv::{Db, Error, MemoryStore, Table, Tx};
 use seriatim_net::{Embedded, Options};
 
 use super::phantoms::{Work, key, loss, rows, scan};
 use super::{Bank, tail_bytes};
+use crate::shared::observer::Observer;
 use crate::support::serving::{Serving, small};
 
 type WriteOf<'a> = &'a dyn Fn(&mut Tx<'_>, &[u8]) -> Result<(), Error>;
@@ -60,6 +62,26 @@ fn old_transaction_loses_only_to_a_real_conflict() {
         write_unrelated(&db);
     });
     assert!(matches!(lost, Some(Error::DropConflict { .. })), "{lost:?}");
+}
+
+#[test]
+fn pass_for_the_ranges_also_serves_the_change_ids() {
+    for (written_by_other, loses) in [(2, false), (1, true)] {
+        let (observer, db) = Observer::start();
+        let begun = ready(observer.begin()).unwrap();
+        observer.other_process().run(|tx| tx.put(&rows(), &key(written_by_other), b"")).unwrap();
+        write_unrelated(&observer.other_process());
+        let writes = [rows().change_id(&key(1)).unwrap()].into_iter().collect();
+        let mut prepared = Prepared::of(ChangeSet { writes, ..ChangeSet::default() }, Vec::new());
+        let mut validate =
+            |needs_ids| ready(db.validate(&observer, (begun.tx, &begun.snapshot), &mut prepared, needs_ids)).unwrap();
+
+        assert_eq!(validate(false), None, "the index still decides over the change IDs");
+        assert!(observer.fetched.take() >= 2);
+        let refusal = validate(true);
+        assert_eq!(matches!(refusal, Some(CommitError::Conflict { .. })), loses, "{refusal:?}");
+        assert_eq!(observer.fetched.take() > 0, loses, "only a page with a changed ID is read again");
+    }
 }
 
 #[test]
