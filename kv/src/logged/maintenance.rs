@@ -492,7 +492,6 @@ impl Maintenance {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     const END: FeedPosition = FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) };

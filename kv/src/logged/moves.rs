@@ -51,9 +51,10 @@
 //! which does no harm: that copy is either whole or a draft.
 //!
 //! **A restore** of the sequencer takes the map back, but not the stores. A copy is dropped only while the copy in
-//! service is durable at the end of the feed, and a store that lacks a partition releases nothing. So some store still
-//! has a whole copy from which the feed's entries continue. Clients refuse the partition until the next mover has found
-//! that copy and switched to it.
+//! service is durable at the end of the feed, and a store that lacks a partition releases nothing. If only a store's
+//! primary has the partition, the history keeps the entries until the replicas have it too. So some store still has a
+//! whole copy from which the feed's entries continue. Clients refuse the partition until the next mover has found that
+//! copy and switched to it.
 
 pub(crate) mod change;
 pub(crate) mod compare;

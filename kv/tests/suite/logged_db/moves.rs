@@ -285,6 +285,30 @@ fn restored_map_is_refused_until_a_mover_finds_the_copies() {
     assert_eq!((sum(&db).unwrap(), shares(&db)), (60, vec![("b".into(), 8), ("c".into(), 8)]));
 }
 
+/// The restored map has a partition in `b`, whose returned primary has missed the partition's move to `a`.
+#[test]
+fn copy_behind_the_tail_is_found_after_a_late_failover() {
+    let bank = bank_of_two_partitions();
+    let (image, deposed_primary) = (image_of(&bank.sequencer), bank.b.replica());
+    bank.open().remove_store(&name("b")).unwrap();
+    let emptied_replica = bank.b.replace(deposed_primary);
+    bank.b.set_unconfirmed(true);
+    let (bank, _directory) = restore(bank, &image);
+    let db = bank.open();
+    for coins in [2, 3] {
+        set(&db, coins).and_then(|()| db.catch_up()).unwrap();
+    }
+    assert_eq!(tail_bytes(&db), 0, "only the history has the entries that the copy in `a` lacks");
+    drop(db);
+
+    bank.b.replace(emptied_replica);
+    bank.b.set_unconfirmed(false);
+    assert_mismatch!(sum(&bank.open()), Mismatch::PartitionMissing { .. });
+    let db = bank.open();
+    assert_eq!(db.remove_store(&name("b")).unwrap().found.len(), 1);
+    assert_eq!(sum(&db).unwrap(), 180);
+}
+
 #[test]
 fn moved_partitions_lose_their_garbage_by_themselves() {
     let (bank, c) = (Bank::on(Embedded::in_memory(&forgetful(300)).unwrap()), Node::default());

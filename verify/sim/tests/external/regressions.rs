@@ -27,3 +27,12 @@ fn long_backlog_of_adds_does_not_stop_collection() {
     let campaign = Campaign { first_seed: 770_417, seeds: 1, threads: 1, twice: false, until: None, run };
     assert_passes(campaign.run_logged(None));
 }
+
+/// A restore puts a partition back into a store whose replicas have dropped it. The tail then passes the other store's
+/// copy, but the history still reaches back to that copy.
+#[test]
+fn copy_behind_the_tail_covers_a_restored_partition() {
+    let run = RunOptions { events: 2_000, ..RunOptions::default() };
+    let campaign = Campaign { first_seed: 784_061, seeds: 1, threads: 1, twice: false, until: None, run };
+    assert_passes(campaign.run_logged(None));
+}

@@ -346,7 +346,7 @@ impl World {
     }
 
     /// No state that a crash or a promotion can bring back may lack an entry that all replicas of its store have confirmed. Once a
-    /// restore has taken the map back, it is enough if the tail reaches back to another store's copy.
+    /// restore has taken the map back, it is enough if the entries that the sequencer must keep reach back to another store's copy.
     pub fn check_released(&self) -> CheckResult {
         let (feed, Some(logged)) = (&self.reference.feed, &self.logged) else { return Ok(()) };
         let are_stores_unreliable = self.history_knobs().is_some_and(|history| history.confirmations_lie);
@@ -365,7 +365,9 @@ impl World {
             let Some(holder) = feed.holders.get(name.as_str()) else { continue };
             let released = feed.last_up_to(holder.replicated);
             let Some((node, header)) = lacking(store_named(name), partition, released) else { continue };
-            let is_elsewhere = (0..logged.stores.len()).any(|other| lacking(other, partition, feed.start).is_none());
+            // The history keeps the entries that have left the tail until all replicas have confirmed them.
+            let kept_after = feed.start.min(released);
+            let is_elsewhere = (0..logged.stores.len()).any(|other| lacking(other, partition, kept_after).is_none());
             ensure(logged.is_map_undone && is_elsewhere, invariants::RELEASED, || {
                 format!(
                     "store {name} has released {released}, but partition {partition} of node {node} may fall back to {header:?}"
