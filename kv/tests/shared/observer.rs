@@ -13,7 +13,7 @@ use seriatim_kv::logged::{Io, Logged, Settings, ready};
 use seriatim_kv::store::partitions::{
     Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
 };
-use seriatim_kv::{Begun, Coordinator, Db, Error, Store, StoreError, Table};
+use seriatim_kv::{Begun, Coordinator, Db, Error, Store, StoreError, Table, TransportError};
 
 use super::bank::{Hook, Node, run_hook};
 use crate::support::{Sequencer, name};
@@ -36,6 +36,10 @@ pub struct Observer<S = Node> {
     pub row_time: Cell<Duration>,
     /// The time after which this process's transactions expire.
     pub timeout: Cell<Duration>,
+    /// Whether the sequencer has ended an expired transaction before its commit arrives.
+    pub expires_before_commit: Cell<bool>,
+    /// The time from which this process is ending.
+    pub ends_at: Cell<Duration>,
     /// The time at which this process has last begun a transaction.
     began: Cell<Duration>,
     /// The reads of each call to the store. This sequencer keeps no history, so the store's replicas are counted all
@@ -66,6 +70,8 @@ impl<S: Store + Clone> Observer<S> {
             removal_time: Cell::default(),
             row_time: Cell::default(),
             timeout: Cell::new(Duration::MAX),
+            expires_before_commit: Cell::default(),
+            ends_at: Cell::new(Duration::MAX),
             began: Cell::default(),
             calls: RefCell::default(),
             fetched: Cell::default(),
@@ -169,6 +175,10 @@ impl<S: Store + Clone> Io for Observer<S> {
         self.now.get()
     }
 
+    fn is_ending(&self) -> bool {
+        self.now.get() >= self.ends_at.get()
+    }
+
     async fn begin(&self) -> Result<Begun, Error> {
         self.began.set(self.now.get());
         Ok(Coordinator::begin(&*self.sequencer, BeginOptions { deferred: true, ..BeginOptions::default() })?)
@@ -185,7 +195,12 @@ impl<S: Store + Clone> Io for Observer<S> {
         writes: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
         if self.now.get() - self.began.get() > self.timeout.get() {
-            return Err(CommitError::NotInProgress { tx, ended: Status::Invalid(InvalidCause::Expired) }.into());
+            // These are the two errors of a `Db`'s internal commits.
+            let ended = CommitError::NotInProgress { tx, ended: Status::Invalid(InvalidCause::Expired) };
+            return Err(match self.expires_before_commit.get() {
+                true => Error::Transport(TransportError::new(ended, true)),
+                false => CommitError::Expired { tx }.into(),
+            });
         }
         Ok(Coordinator::commit_with_writes(&*self.sequencer, tx, changes, writes.feed, writes.bytes).unwrap())
     }

@@ -31,13 +31,15 @@ use crate::logged::io::Io;
 use crate::logged::{ATTEMPTS_MAX, Logged, kind_conflicts, unsteady};
 use crate::read::row::{Table, change_id};
 use crate::read::{Reader, Source};
-use crate::sequencer::Begun;
+use crate::sequencer::{Begun, TransportError};
 use crate::store::Version;
 
 /// The most counters that one transaction folds.
 const COUNTERS_PER_FOLD: usize = 64;
 /// The most bytes that the folded value of one counter takes in an entry of the feed, not counting the counter's row.
 const FOLD_BYTES_MAX: usize = 64;
+/// The time after which a process that is ending begins no further portion.
+const ENDING_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Commits, for each counter whose row is in `counters`, the sum of its adds up to the pointer `visible`.
 pub(crate) async fn fold_counters(
@@ -51,7 +53,12 @@ pub(crate) async fn fold_counters(
     let mut waiting = Vec::from_iter(counters.iter().rev().map(Vec::as_slice).map(portion_of));
     let folds_max = folds_per_commit(counters.iter());
     let mut folder = Folder { db, io, time_max: db.settings.collect_every / 2 };
+    let began = io.now();
     while !waiting.is_empty() {
+        // This must be an error, because the callers go on to remove the records of adds that are folded.
+        if io.is_ending() && io.now() >= began + ENDING_TIME_MAX {
+            return Err(Error::Transport(TransportError::new("the process is ending, and leaves a long fold", true)));
+        }
         let mut batch = Vec::from_iter(waiting.iter().rev().take(folds_max).copied());
         // The next portion of a counter builds on the fold of the previous portion, and so waits for its commit.
         let second_portion = batch.windows(2).position(|pair| pair[0].row == pair[1].row).map(|index| index + 1);
@@ -176,10 +183,19 @@ pub(super) async fn abort_unless_committed(
 
 /// Whether a transaction has failed because it took longer than its timeout.
 fn has_timed_out(error: &Error) -> bool {
+    let refusal = match error {
+        Error::SnapshotTooOld { .. } => return true,
+        Error::Refused(refusal) => Some(refusal),
+        // An internal commit reports a transaction that has ended before the commit as a transient failure.
+        Error::Transport(transport) => transport.source.downcast_ref(),
+        _ => None,
+    };
     matches!(
-        error,
-        Error::Refused(CommitError::NotInProgress { ended: Status::Invalid(InvalidCause::Expired), .. })
-            | Error::SnapshotTooOld { .. }
+        refusal,
+        Some(
+            CommitError::Expired { .. }
+                | CommitError::NotInProgress { ended: Status::Invalid(InvalidCause::Expired), .. }
+        )
     )
 }
 

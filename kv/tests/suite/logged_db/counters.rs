@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
+use seriatim_kv::logged::ready;
 use seriatim_kv::store::partitions::{Put, Query, Read, Step};
 use seriatim_kv::{Db, MemoryStore, Store, Table, logged};
 
@@ -94,25 +95,53 @@ fn routine_collection_removes_deleted_counters() {
     assert_eq!(counters.read_from_store(b"folded"), 0);
 }
 
+/// Commits 4 000 adds to the counter `hot`, and an add to each of its two neighbours.
+fn commit_backlog(observer: &Observer) {
+    let writer = observer.other_process();
+    for amount in 1..=4_000 {
+        writer.run(|tx| tx.add(&table(), b"hot", amount)).unwrap();
+    }
+    writer.run(|tx| [&b"before"[..], b"later"].iter().try_for_each(|key| tx.add(&table(), key, 7))).unwrap();
+    writer.catch_up().unwrap();
+}
+
+#[track_caller]
+fn assert_backlog_is_folded(observer: &Observer) {
+    assert_eq!(version_count(&observer.node), 3, "only the folds are left");
+    let view = observer.other_process().snapshot().unwrap();
+    let sums = [&b"before"[..], b"hot", b"later"].map(|key| view.counter(&table(), key).unwrap());
+    assert_eq!(sums, [7, 4_000 * 4_001 / 2, 7]);
+}
+
 #[test]
 fn adds_that_outlast_a_timeout_are_folded_in_portions() {
-    // The first timeout is longer than the time for which a fold reads at first, and the second is shorter.
-    for timeout_ms in [3_500, 700] {
+    // The first timeout is longer than the time for which a fold reads at first, and the others are shorter.
+    for (timeout_ms, expires_before_commit) in [(3_500, false), (700, false), (700, true)] {
         let (observer, db) = Observer::start();
-        let writer = observer.other_process();
-        for amount in 1..=4_000 {
-            writer.run(|tx| tx.add(&table(), b"hot", amount)).unwrap();
-        }
-        writer.run(|tx| [&b"before"[..], b"later"].iter().try_for_each(|key| tx.add(&table(), key, 7))).unwrap();
-        writer.catch_up().unwrap();
+        commit_backlog(&observer);
         observer.timeout.set(Duration::from_millis(timeout_ms));
+        observer.expires_before_commit.set(expires_before_commit);
         observer.row_time.set(Duration::from_millis(timeout_ms) / 3_500);
         observer.maintain_for(&db, 60);
-        assert_eq!(version_count(&observer.node), 3, "only the folds are left");
-        let view = observer.other_process().snapshot().unwrap();
-        let sums = [&b"before"[..], b"hot", b"later"].map(|key| view.counter(&table(), key).unwrap());
-        assert_eq!(sums, [7, 4_000 * 4_001 / 2, 7]);
+        assert_backlog_is_folded(&observer);
     }
+}
+
+#[test]
+fn process_that_ends_leaves_a_long_fold_to_the_next() {
+    let (observer, db) = Observer::start();
+    commit_backlog(&observer);
+    // Reading all adds takes 20 s, and the process begins to end within the first second.
+    observer.row_time.set(Duration::from_millis(5));
+    observer.now.set(Duration::from_secs(10));
+    observer.ends_at.set(Duration::from_secs(11));
+    let stopped = ready(db.maintain(&observer));
+    assert!(observer.now.get() < Duration::from_secs(20), "{:?}: {stopped:?}", observer.now);
+    assert!(observer.now.get() > observer.ends_at.get(), "no fold has begun");
+
+    observer.ends_at.set(Duration::MAX);
+    observer.maintain_for(&db, 60);
+    assert_backlog_is_folded(&observer);
 }
 
 #[test]
