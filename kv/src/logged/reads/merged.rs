@@ -62,6 +62,8 @@ pub struct Merged<'a, I> {
     pub(crate) uses_mirror: bool,
     /// Whether the rows that are read belong to a table with a time to live.
     reads_expiring_rows: bool,
+    /// Whether the reader judges expiry by the snapshot's settled pointer, and not by a time of its own.
+    is_timeless: bool,
     /// A transaction that began no later than the snapshot was taken, and keeps its values from being overwritten.
     holder: Option<WritePointer>,
     /// Whether `holder` was found open after the answers that are being checked had arrived.
@@ -105,6 +107,7 @@ impl Logged {
             snapshot,
             uses_mirror: true,
             reads_expiring_rows: false,
+            is_timeless: false,
             holder: None,
             is_vouched_for: false,
             accepts_overwrites: false,
@@ -161,6 +164,12 @@ impl<I: Io> Merged<'_, I> {
     #[must_use]
     pub fn opening_envelopes(self) -> Self {
         Merged { envelopes: Envelopes::Opened, ..self }
+    }
+
+    /// For a reader that shows values to an application, and has neither a transaction nor a clock to judge their expiry.
+    #[must_use]
+    pub fn timeless(self, is_timeless: bool) -> Self {
+        Merged { is_timeless, ..self }
     }
 
     /// Makes reads go on where a later commit has overwritten the snapshot's version. Such a row is then missing, or has
@@ -476,13 +485,13 @@ impl<I: Io> Merged<'_, I> {
         if !doubtful.is_empty() {
             return Some(Obstacle::Doubtful(doubtful));
         }
-        // A reader's time may be as early as `settled`, up to which all transactions have ended. After a restore that
-        // time has gone back, but the values that have expired meanwhile are already gone from some partitions. A
-        // header's `bound` tells how far that removal may have gone. Reading on would show a transaction's values in
-        // one partition and not in another.
+        // A reader's time may be as early as the read pointer. After a restore that time has gone back, but the values
+        // that have expired meanwhile are already gone from some partitions. A header's `bound` tells how far that
+        // removal may have gone. Reading on would show a transaction's values in one partition and not in another.
         if self.reads_expiring_rows && timeline != self.logged.manifest.first_timeline() {
             let mut headers = answers.iter().filter_map(|answer| answer.header);
-            if headers.any(|header| header.bound > self.snapshot.settled()) {
+            let earliest_time = if self.is_timeless { self.snapshot.settled() } else { self.snapshot.read_pointer };
+            if headers.any(|header| header.bound > earliest_time) {
                 return Some(Obstacle::ExpiredLater);
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seriatim_core::BeginOptions;
+use seriatim_core::{BeginOptions, Kind};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, Mismatch, Table};
 use seriatim_net::{Embedded, SavedState};
@@ -29,12 +29,16 @@ struct Saved {
 
 impl Saved {
     fn after(fill: impl FnOnce(&Db) -> Result<(), Error>) -> Saved {
+        Saved::after_both(|db, _| fill(db))
+    }
+
+    fn after_both(fill: impl FnOnce(&Db, &Embedded) -> Result<(), Error>) -> Saved {
         let home = tempfile::tempdir().unwrap();
         let open = || Embedded::open(home.path().join("data"), &forgetful(50)).unwrap();
         let bank = Bank::on(open());
         bank.stop_appliers();
         let db = bank.open();
-        fill(&db).and_then(|()| db.catch_up()).unwrap();
+        fill(&db, &bank.sequencer).and_then(|()| db.catch_up()).unwrap();
         drop(db);
         let (image, Bank { sequencer, a, b }) = (image_of(&bank.sequencer), bank);
         drop(sequencer);
@@ -173,6 +177,28 @@ fn running_program_never_sees_half_of_an_expired_commit() {
         assert!(matches!(first, Err(Error::SnapshotUndone)), "{first:?}");
         assert_eq!(count().unwrap(), 0);
     }
+}
+
+/// The copy brings back a transaction that had ended. That transaction may stay open for a day.
+#[test]
+fn old_transaction_of_a_copy_blocks_no_expiring_table() {
+    let table = sessions(Duration::from_millis(1));
+    let mut old = None;
+    let saved = Saved::after_both(|db, sequencer| {
+        add_sessions(db, &table)?;
+        old = Some(sequencer.begin(&BeginOptions { kind: Kind::Long, ..BeginOptions::default() }).unwrap().first);
+        Ok(())
+    });
+    saved.bank.sequencer.abort(old.unwrap()).unwrap();
+    saved.bank.b.0.refuses_steps.store(true, Ordering::SeqCst);
+    saved.await_removal_in(&[&saved.bank.a]);
+    saved.bank.b.0.refuses_steps.store(false, Ordering::SeqCst);
+    let bank = saved.on_copy();
+    let db = bank.open();
+    assert!(bank.sequencer.snapshot().in_progress.contains(old.unwrap()));
+    assert_eq!(count_sessions(&db).unwrap(), 0);
+    let keys: Vec<_> = (0..60).map(|key| [key]).collect();
+    assert_eq!(db.run(|tx| tx.get_many(&table, &keys)).unwrap(), vec![None; 60]);
 }
 
 /// An idle database cannot tell a copy that was started by mistake from one that replaces the original.

@@ -36,3 +36,11 @@ fn copy_behind_the_tail_covers_a_restored_partition() {
     let campaign = Campaign { first_seed: 784_061, seeds: 1, threads: 1, twice: false, until: None, run };
     assert_passes(campaign.run_logged(None));
 }
+
+/// A restore brings back an atomic batch that is not applied yet. Tables with a time to live must stay readable.
+#[test]
+fn restored_batch_blocks_no_expiring_table() {
+    let run = RunOptions { events: 2_000, ..RunOptions::default() };
+    let campaign = Campaign { first_seed: 785_812, seeds: 1, threads: 1, twice: false, until: None, run };
+    assert_passes(campaign.run_logged(None));
+}

@@ -135,10 +135,10 @@ impl World {
         Ok(Some(observed))
     }
 
-    /// Whether a restore has taken the sequencer back, and a store has removed versions by a later bound than `settled`. A
-    /// snapshot with that settled pointer may then miss expired values that it takes for alive, so a `Db` may refuse to read them.
-    pub fn has_expired_beyond(&mut self, settled: WritePointer) -> bool {
-        !self.reference.feed.forks.is_empty() && self.logged().bounds.values().any(|bound| *bound > settled)
+    /// Whether a restore has taken the sequencer back, and a store has removed versions by a later bound than `time`. A
+    /// reader with that time may then miss expired values that it takes for alive, so a `Db` may refuse to read them.
+    pub fn has_expired_beyond(&mut self, time: WritePointer) -> bool {
+        !self.reference.feed.forks.is_empty() && self.logged().bounds.values().any(|bound| *bound > time)
     }
 
     /// A `Db` may refuse a store that has fallen back to before the history. Otherwise only a restore may make it refuse its stores

@@ -61,7 +61,7 @@ impl<'a> View<'a> {
 
     fn reader(&self) -> Reader<'_, Merged<'_, SimIo>> {
         let source = self.db.view(self.io, &self.snapshot).held_by(self.expected.tx).opening_envelopes();
-        Reader { source, snapshot: &self.snapshot }
+        Reader { source: source.timeless(self.expected.tx.is_none()), snapshot: &self.snapshot }
     }
 
     async fn resolve(&self, table: &Table) -> Result<Table, Error> {
@@ -72,8 +72,8 @@ impl<'a> View<'a> {
     async fn check(&mut self, keys: Vec<Key>, read: Result<Vec<Entry>, Error>) -> Result<Option<Vec<i64>>, Violation> {
         let expected = self.expected.clone();
         if matches!(read, Err(Error::SnapshotUndone)) && keys.iter().any(|key| EXPIRING.contains(key)) {
-            let settled = self.snapshot.settled();
-            if self.io.world.with(move |world| world.has_expired_beyond(settled)).await {
+            let time = if expected.tx.is_some() { self.snapshot.read_pointer } else { self.snapshot.settled() };
+            if self.io.world.with(move |world| world.has_expired_beyond(time)).await {
                 return Ok(None);
             }
         }
