@@ -18,7 +18,7 @@
 //! seconds to read, so the pass for the ranges also notes how far the IDs are unchanged.
 
 use rustc_hash::FxHashSet;
-use seriatim_core::feed::rows::{ChangedRow, RowRanges};
+use seriatim_core::feed::rows::{ChangedRow, RowRange, RowRanges};
 use seriatim_core::feed::{FeedError, FeedPiece, FeedPosition, Follow};
 use seriatim_core::{ChangeId, CommitError, CommitNumber, Snapshot, WritePointer};
 
@@ -30,12 +30,14 @@ use super::prepared::Prepared;
 use super::{Hooks, Logged, kind_conflicts, owners};
 use crate::counter::rows::key_row;
 use crate::error::Error;
-use crate::read::row::change_id;
+use crate::read::row::{KeysPrefix, change_id};
 use crate::store::is_reserved;
 use crate::tx::touched::FirstExpiry;
 
 /// A commit is too old if the sequencer forgets so quickly that this many validations do not catch up with it.
 const ROUNDS_MAX: u32 = 32;
+/// A validation asks for pages of this many times the usual size, because the history searches a file for each page's start.
+const PAGE_FACTOR: u32 = 4;
 
 /// A row that an entry changes, with the value that the entry writes.
 type RowWithValue<'a> = (ChangedRow<'a>, Option<&'a [u8]>);
@@ -49,23 +51,60 @@ struct Watched<'a> {
     hooks: Hooks,
 }
 
-impl Watched<'_> {
-    /// The change ID of a range of the transaction that has any of these rows of an entry, if there is such a range.
-    fn changed_range(&self, rows: &[RowWithValue<'_>]) -> Option<ChangeId> {
-        let hit = rows.iter().find_map(|(change, _)| self.ranges.hit_by(*change));
-        hit.filter(|_| self.hooks.checks_ranges_in_feed()).map(|range| range.id())
-    }
+/// The first change ID and the first range of a transaction that an entry has changed. A range is named by a change ID too.
+#[derive(Default)]
+struct Changed {
+    id: Option<ChangeId>,
+    range: Option<ChangeId>,
+}
 
-    /// A change ID of the transaction that this whole entry has written or marked, if there is any. `rows` are the entry's rows.
-    fn changed_id(&self, entry: &FeedPiece, rows: &[RowWithValue<'_>]) -> Result<Option<ChangeId>, Error> {
-        for row in rows.iter().filter(|_| self.hooks.checks_ids_in_feed()) {
-            if let Some(id) = declared_among(&self.ids, entry, *row, self.hooks)? {
-                return Ok(Some(id));
+/// What is the same for all keys of a table. An entry has the keys of a table one after the other.
+#[derive(Clone, Copy)]
+struct KeysOfTable<'a> {
+    prefix: KeysPrefix<'a>,
+    /// Whether any range of the transaction reaches into the table.
+    has_ranges: bool,
+}
+
+impl Watched<'_> {
+    /// Compares a whole entry with the ranges and, if `watches_ids`, with the change IDs.
+    fn changed_by(&self, entry: &FeedPiece, watches_ids: bool) -> Result<Changed, Error> {
+        let checks_ids = watches_ids && self.hooks.checks_ids_in_feed();
+        let checks_ranges = self.hooks.checks_ranges_in_feed();
+        let mut changed = Changed::default();
+        let mut table = None::<KeysOfTable<'_>>;
+        for (change, value) in changed_rows(&entry.bytes)? {
+            if !table.is_some_and(|table| change.row.starts_with(table.prefix.bytes)) {
+                table = self.table_of(change.row);
+            }
+            if checks_ranges && changed.range.is_none() && table.is_none_or(|table| table.has_ranges) {
+                changed.range = self.ranges.hit_by(change).map(|range| range.id());
+            }
+            if checks_ids && changed.id.is_none() {
+                changed.id = match table {
+                    Some(table) => Some(table.prefix.change_id(change.row)).filter(|id| self.ids.contains(id)),
+                    None => declared_among(&self.ids, entry, (change, value), self.hooks)?,
+                };
             }
         }
+        if watches_ids && changed.id.is_none() {
+            changed.id = self.marked_without_row(entry);
+        }
+        Ok(changed)
+    }
+
+    /// `None` if this is not the row of a key.
+    fn table_of<'r>(&self, row: &'r [u8]) -> Option<KeysOfTable<'r>> {
+        let prefix = KeysPrefix::of(row)?;
+        let reaches_into = |range: RowRange<'_>| range.start < prefix.bytes || range.start.starts_with(prefix.bytes);
+        Some(KeysOfTable { prefix, has_ranges: self.ranges.reaching(prefix.bytes).is_some_and(reaches_into) })
+    }
+
+    /// A change ID of the transaction that this entry's commit has declared without writing a row for it, if there is any.
+    fn marked_without_row(&self, entry: &FeedPiece) -> Option<ChangeId> {
         // No entry shows the marks for expired values. But only a transaction that is younger than a deadline has such a mark.
         let expired = self.first_expiry.filter(|first| first.deadline < entry.tx).map(|first| first.id);
-        Ok(expired.or(is_empty(&entry.bytes).then(marker_id).filter(|marker| self.ids.contains(marker))))
+        expired.or(is_empty(&entry.bytes).then(marker_id).filter(|marker| self.ids.contains(marker)))
     }
 }
 
@@ -123,7 +162,9 @@ impl Logged {
         let mut pieces = Pieces::default();
         let mut goal = None::<CommitNumber>;
         while goal.is_none_or(|goal| after.csn < goal) {
-            let follow = Follow { after: Some(after), skip: pieces.skip(), ..self.follow_request() };
+            let usual = self.follow_request();
+            let bytes_max = usual.bytes_max.saturating_mul(PAGE_FACTOR);
+            let follow = Follow { after: Some(after), skip: pieces.skip(), bytes_max, ..usual };
             let page = match io::follow(io, follow).await {
                 Ok(page) if page.timeline == after.timeline => page,
                 Err(Error::Feed(FeedError::BeforeTail { start })) => {
@@ -140,12 +181,9 @@ impl Logged {
             goal.get_or_insert(page.last);
             for piece in page.pieces {
                 let Some(entry) = pieces.push(piece)? else { continue };
-                let rows = Vec::from_iter(changed_rows(&entry.bytes)?);
-                let changed_id = if watches_ids { watched.changed_id(&entry, &rows)? } else { None };
-                watches_ids &= changed_id.is_none();
-                if let Some(ChangeId(change_id)) =
-                    changed_id.filter(|_| needs_ids).or_else(|| watched.changed_range(&rows))
-                {
+                let changed = watched.changed_by(&entry, watches_ids)?;
+                watches_ids &= changed.id.is_none();
+                if let Some(ChangeId(change_id)) = changed.id.filter(|_| needs_ids).or(changed.range) {
                     let FeedPiece { csn, tx: winner, label, .. } = entry;
                     return Ok(Some(CommitError::Conflict { tx, change_id, csn, winner: Some(winner), label }));
                 }

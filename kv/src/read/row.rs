@@ -287,6 +287,28 @@ pub(crate) fn change_id(row: &[u8]) -> ChangeId {
     ChangeId::of(split_generation(row).1)
 }
 
+/// The bytes with which the rows of all keys of a table begin, in one generation.
+#[derive(Clone, Copy)]
+pub(crate) struct KeysPrefix<'a> {
+    pub bytes: &'a [u8],
+    generation_bytes: usize,
+}
+
+impl KeysPrefix<'_> {
+    /// The prefix of a key's row. `None` for a reserved row, and for the row of a counter's add.
+    pub fn of(row: &[u8]) -> Option<KeysPrefix<'_>> {
+        let bytes = &row[..=table_end(row)?];
+        let generation_bytes = row.len() - split_generation(row).1.len();
+        (bytes.ends_with(&END) && !crate::store::is_reserved(row)).then_some(KeysPrefix { bytes, generation_bytes })
+    }
+
+    /// The [`change_id`] of a row with this prefix.
+    #[inline]
+    pub fn change_id(&self, row: &[u8]) -> ChangeId {
+        ChangeId::of(&row[self.generation_bytes..])
+    }
+}
+
 /// Returns the bound that sorts right after a key's row, and before the row of any other key. It serves as the excluded
 /// end of a range that includes the key.
 pub(crate) fn after(row: &[u8]) -> Vec<u8> {

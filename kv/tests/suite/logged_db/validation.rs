@@ -129,3 +129,22 @@ fn transaction_is_too_old_once_the_feed_lacks_an_entry() {
     });
     assert!(matches!(lost, Some(Error::Refused(CommitError::TooOld { .. }))), "{lost:?}");
 }
+
+/// One commit writes to tables whose names begin alike, of which one is in a later generation.
+#[test]
+fn each_table_of_an_entry_is_compared_by_itself() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = Bank::on(Embedded::open(directory.path(), &forgetful()).unwrap()).open();
+    let tables = ["row", "rows", "rows2"].map(Table::new);
+    db.run(|tx| tx.put(&tables[1], &key(0), b"")).and_then(|()| db.empty_table("rows")).unwrap();
+    for (own, other) in (0..3).flat_map(|own| (0..3).map(move |other| (own, other))) {
+        let work = |tx: &mut Tx<'_>| scan(tx, &tables[own], 5..7).and_then(|_| tx.put(&tables[own], &key(1), b""));
+        for number in [1, 5] {
+            let change = |tx: &mut Tx<'_>| {
+                tables.iter().try_for_each(|table| tx.put(table, &key(0), b""))?;
+                tx.put(&tables[other], &key(number), b"")
+            };
+            assert_eq!(loss_to(&db, &work, &change).is_some(), own == other, "{own}, {other}, {number}");
+        }
+    }
+}
