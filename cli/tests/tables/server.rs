@@ -69,23 +69,27 @@ fn consumer_of_embedded_tables_may_be_away_for_days() {
 }
 
 #[test]
-fn embedded_store_that_cannot_write_ends_the_server() {
-    let (home, noise) = (tempfile::tempdir().unwrap(), Vec::from_iter((0..3 << 20).map(|_| fastrand::u8(..))));
-    let served = serve(&home, "");
-    feed(&format!("tables put t a --value-file - --addr {}", served.address), &noise).prints(0, "committed");
-    served.stop();
-    // The store's journal is beyond this limit of a file's size, and the log's new segment is not.
-    let shell = |script: &str| {
-        let mut shell = std::process::Command::new("sh");
-        shell.current_dir(&home).args(["-c", script, crate::common::BINARY]);
-        shell
-    };
-    let served = Served::tables(&mut shell("trap '' XFSZ; echo $$ >pid; exec \"$0\" tables serve \"$@\" 2>log"));
-    assert!(shell("prlimit --fsize=2000000 --pid $(cat pid)").status().unwrap().success());
-    served.run("tables put t b kept").prints(0, "committed");
-    wait_until("it has ended", || fs::read_to_string(home.path().join("log")).unwrap().contains("and start again"));
-    drop(served);
-    assert_eq!(serve(&home, "").run("tables get t b").out(), "kept\n");
+fn embedded_store_that_cannot_write_keeps_serving() {
+    let home = tempfile::tempdir().unwrap();
+    let mut shell = std::process::Command::new("sh");
+    shell.current_dir(&home).args(["-c", "exec \"$0\" tables serve \"$@\" 2>log", crate::common::BINARY]);
+    let served = Served::tables(&mut shell);
+    let data = fs::read_dir(&home).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.join("store").exists());
+    let keyspace = data.unwrap().join("store/keyspaces/1");
+    // Each flush fails while a folder has the name of its list of tables.
+    let lists = (0..20).map(|version| keyspace.join(format!("v{version}")));
+    let obstacles = Vec::from_iter(lists.filter(|list| fs::create_dir(list).is_ok()));
+    served.run("tables put t a kept").prints(0, "committed");
+    let log = || fs::read_to_string(home.path().join("log")).unwrap();
+    wait_until("a flush has failed", || log().contains("the store keeps trying"));
+    served.run("tables put t b later").prints(0, "committed");
+    assert_eq!(served.run("tables get t a").out(), "kept\n");
+
+    let current = || fs::read(keyspace.join("current")).unwrap();
+    let before = current();
+    obstacles.iter().for_each(|obstacle| fs::remove_dir(obstacle).unwrap());
+    wait_until("a flush has succeeded", || current() != before);
+    assert_eq!(served.run("tables get t b").out(), "later\n");
 }
 
 #[test]

@@ -76,6 +76,12 @@ pub trait Io {
     /// Tells the sequencer's registry of stores that the database `name` has been cleaned up to the pointer `bound`.
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error>;
 
+    /// Makes an embedded store flush its memtable. In a background thread, [`Io::confirm`] leaves the time of a flush to
+    /// such a store, and returns the headers that are flushed already.
+    async fn flush(&self, _store: usize) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Whether this process is shutting down. It then leaves long work, such as the repair of a store, to other
     /// processes.
     fn is_ending(&self) -> bool {

@@ -420,7 +420,7 @@ impl Maintenance {
 
     /// A quarter of the size at which the sequencer refuses commits. The entries that are held back may take as much,
     /// and so may those that wait for a release.
-    fn tail_share(&self) -> u64 {
+    pub fn tail_share(&self) -> u64 {
         self.tail_bytes_max.load(Ordering::Relaxed) / 4
     }
 

@@ -469,7 +469,7 @@ pub trait Partitions: Send + Sync {
 
     /// Like [`Partitions::confirm`], for a caller that repeats the call about once a second. A store that syncs only
     /// periodically may return the headers that the previous call has read. Those have been synced in the meantime, so
-    /// the call need not wait for the next sync.
+    /// the call need not wait for the next sync. The embedded store returns the headers of its last flush.
     ///
     /// # Errors
     /// As for [`Partitions::confirm`], and if `is_closing` returns true while the call waits for a periodic sync.

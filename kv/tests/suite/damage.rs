@@ -1,6 +1,6 @@
 //! `Db::open` after torn writes, damage and lost files: it has every commit, or refuses and changes nothing.
 //!
-//! The databases are logged, unless a test names another [`Kind`].
+//! Only a direct database writes to its store's journal. So the databases are direct, unless a test names a [`Kind`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::core::feed::FeedRequest;
 use seriatim_kv::store::fjall::OpenError;
-use seriatim_kv::store::partitions::{Answer, Header, Put, Query, Read, Step};
 use seriatim_kv::{Coordinator, Db, Durability, Error, FjallStore, Mismatch, PageLimits, Store};
 use tempfile::TempDir;
 
@@ -43,7 +42,7 @@ impl Directory {
     }
 
     fn with(commits: u64) -> Directory {
-        Directory::of(Kind::Logged, commits)
+        Directory::of(Kind::Direct, commits)
     }
 
     fn of(kind: Kind, commits: u64) -> Directory {
@@ -86,29 +85,14 @@ impl Directory {
         fs::write(self.path(name), content).unwrap();
     }
 
-    /// Writes a row that belongs to no table, as one record of the journal.
+    /// Writes a row that belongs to no table into a direct store, as one record of the journal.
     fn put(&self, store: &FjallStore, row: &[u8], value: &[u8]) {
-        if self.kind == Kind::Direct {
-            return store.put(row, WritePointer::MAX, Some(value)).unwrap();
-        }
-        let Header { timeline, position, bound, .. } = ask(store, Query::Header).header.unwrap();
-        let step = Step {
-            partition: 0,
-            timeline,
-            from: position,
-            to: position,
-            puts: vec![Put { row, version: WritePointer::MAX, value: Some(value) }],
-            overwrites: Vec::new(),
-            removals: Vec::new(),
-            bound,
-        };
-        store.partitions().unwrap().apply(&[step]).unwrap();
+        store.put(row, WritePointer::MAX, Some(value)).unwrap();
     }
 
-    /// Whether a logged store has a row that [`Directory::put`] has written.
+    /// Whether the store has a row that [`Directory::put`] has written.
     fn has_row(&self, row: &[u8]) -> bool {
-        let query = Query::Row { row: row.into(), at_most: WritePointer::MAX, limit: 1 };
-        !ask(&self.store(), query).page.rows.is_empty()
+        !self.store().versions(row, WritePointer::MAX, 1).unwrap().newest.is_empty()
     }
 
     /// Appends a record of 20 kB that the mark does not cover, as if the machine had stopped before its sync.
@@ -154,6 +138,14 @@ impl Directory {
         files
     }
 
+    /// Replaces one half of the database with its content in an earlier result of [`Directory::files`].
+    fn put_back(&self, half: &str, files: &BTreeMap<PathBuf, Option<Vec<u8>>>) {
+        fs::remove_dir_all(self.path(half)).unwrap();
+        for (path, content) in files.iter().filter(|(path, _)| path.starts_with(self.path(half))) {
+            content.as_ref().map_or_else(|| fs::create_dir(path), |content| fs::write(path, content)).unwrap();
+        }
+    }
+
     #[track_caller]
     fn assert_whole(&self) {
         let db = Db::open(&self.root).unwrap();
@@ -174,10 +166,6 @@ impl Directory {
             _ => panic!("{source}"),
         }
     }
-}
-
-fn ask(store: &FjallStore, query: Query) -> Answer {
-    store.partitions().unwrap().read(&[Read { partition: 0, query }]).unwrap().remove(0)
 }
 
 /// The offsets at which the records of a journal start, and its end.
@@ -237,11 +225,10 @@ fn log_notices_the_loss_of_the_last_commit() {
 
 #[test]
 fn history_repairs_the_loss_of_the_last_commit() {
-    let mut directory = Directory::with(3);
-    let (journal, mark) = (directory.read(JOURNAL), directory.read(MARK));
+    let mut directory = Directory::of(Kind::Logged, 3);
+    let older = directory.files();
     directory.commit(1);
-    directory.write(MARK, &mark);
-    directory.write(JOURNAL, &journal);
+    directory.put_back("store", &older);
     directory.assert_whole();
 }
 
@@ -272,9 +259,16 @@ fn records_beyond_the_mark_are_copied_to_a_new_file() {
 
 #[test]
 fn every_damaged_or_missing_file_is_refused_by_name() {
-    let mut directory = Directory::with(100);
-    directory.flush();
-    directory.commit(2);
+    let mut direct = Directory::with(100);
+    direct.flush();
+    direct.commit(2);
+    assert_eq!(damage_each_file(&direct), 9, "the journal, the mark, the version, and three files of each keyspace");
+    let logged = Directory::of(Kind::Logged, 100);
+    assert!(damage_each_file(&logged) >= 8, "the same, apart from the journal");
+}
+
+/// Returns the number of files that it has damaged.
+fn damage_each_file(directory: &Directory) -> usize {
     let mut tried = 0;
     for (path, content) in directory.files() {
         let name = path.strip_prefix(&directory.root).unwrap().to_str().unwrap();
@@ -288,7 +282,9 @@ fn every_damaged_or_missing_file_is_refused_by_name() {
             assert!(file.starts_with(&path), "{name} is missing: {}", file.display());
             fs::rename(aside.path().join("moved"), &path).unwrap();
         }
-        let Some(content) = content.filter(|_| name.starts_with("store")) else { continue };
+        let Some(content) = content.filter(|content| name.starts_with("store") && !content.is_empty()) else {
+            continue;
+        };
         let middle = content.len() / 2;
         overwrite(&path, middle, &[!content[middle]]);
         let (file, offset) = directory.refusal();
@@ -300,9 +296,9 @@ fn every_damaged_or_missing_file_is_refused_by_name() {
         fs::write(&path, content).unwrap();
         tried += 1;
     }
-    assert_eq!(tried, 9, "the journal, the mark, the version, and three files of each keyspace");
     fs::remove_file(directory.path("store/lock")).unwrap();
     directory.assert_whole();
+    tried
 }
 
 #[test]
@@ -525,16 +521,12 @@ fn store_alone_notices_damage_before_its_last_sync() {
 fn refusal_of_an_older_log_leaves_the_store_unchanged() {
     for (kind, is_flushed) in [Kind::Logged, Kind::Direct].into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
         let mut directory = Directory::of(kind, 1);
-        let log = directory.path("log");
-        let older: Vec<_> = directory.files().into_iter().filter(|(path, _)| path.starts_with(&log)).collect();
+        let older = directory.files();
         directory.commit(1);
         if is_flushed {
             directory.flush();
         }
-        fs::remove_dir_all(&log).unwrap();
-        for (path, content) in older {
-            content.map_or_else(|| fs::create_dir(&path), |content| fs::write(&path, content)).unwrap();
-        }
+        directory.put_back("log", &older);
         // A torn tail, which opening would drop.
         directory.write(JOURNAL, &[directory.read(JOURNAL), vec![1; 9]].concat());
         let (before, error) = (directory.files(), Db::open(&directory.root).err().expect("a refusal"));

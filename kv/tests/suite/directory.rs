@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use seriatim_kv::store::partitions::{Layout, UpgradeStage};
+use seriatim_kv::core::WritePointer;
+use seriatim_kv::store::partitions::{Layout, Query, Read, UpgradeStage};
 use seriatim_kv::{Durability, FjallStore, Store};
 
 use crate::shared::partitions::{PARTITIONS, create, create_in, entry, header, header_of, pointers};
@@ -14,36 +15,74 @@ fn open(directory: &Path) -> FjallStore {
     FjallStore::open(directory, Durability::Sync).unwrap()
 }
 
-/// The length of a journal without the zeros at its end.
-fn journal_len(directory: &Path) -> u64 {
-    let mut start = Vec::new();
-    std::io::copy(&mut std::io::Read::take(File::open(directory.join("0.jnl")).unwrap(), 1 << 16), &mut start).unwrap();
-    start.iter().rposition(|byte| *byte != 0).unwrap() as u64 + 1
-}
-
 #[test]
-fn crash_keeps_whole_steps_and_all_that_were_confirmed() {
+fn crash_keeps_the_steps_up_to_the_last_confirmation() {
     let parent = tempfile::tempdir().unwrap();
-    let directory = parent.path().join("store");
+    let [directory, crashed] = ["store", "crashed"].map(|name| parent.path().join(name));
     let store = open(&directory);
     let partitions = create_in(&store, Layout::Two);
     partitions.apply(&entry(1)).unwrap();
     assert_eq!(partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap().headers, [Some(header(1))]);
-    let confirmed = journal_len(&directory);
     partitions.apply(&[entry(2), entry(3)].concat()).unwrap();
-    let written = journal_len(&directory);
-    let crashed = |len: u64| {
-        let copy = parent.path().join(len.to_string());
-        assert!(Command::new("cp").arg("-R").args([&directory, &copy]).status().unwrap().success());
-        File::options().write(true).open(copy.join("0.jnl")).unwrap().set_len(len).unwrap();
-        FjallStore::open(copy, Durability::Process)
-    };
-    for (len, csn) in [(confirmed + 60, 1), (written - 1, 2), (written, 3)] {
-        let store = crashed(len).unwrap();
+    // The store may still be moving its last table to a lower level, and a copy of its files at rest does not change.
+    seriatim_kit::wait_until("a copy of one moment opens", || {
+        fs::remove_dir_all(&crashed).ok();
+        Command::new("cp").arg("-R").args([&directory, &crashed]).output().unwrap();
+        FjallStore::open(&crashed, Durability::Sync).is_ok()
+    });
+    drop(store);
+    for (path, csn) in [(crashed, 1), (directory, 3)] {
+        let store = open(&path);
         let partitions = store.partitions().unwrap();
         assert_eq!((header_of(partitions, 0), pointers(partitions)), (Some(header(csn)), (1..=csn).rev().collect()));
     }
-    assert!(crashed(confirmed - 1).err().unwrap().to_string().contains("damaged"));
+}
+
+#[test]
+fn routine_confirmation_names_only_flushed_steps() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    let partitions = create_in(&store, Layout::Two);
+    let manifest = || fs::read(directory.path().join("keyspaces/1/current")).unwrap();
+    let before = manifest();
+    partitions.apply(&entry(1)).unwrap();
+    seriatim_kit::wait_until("the store flushes by itself", || {
+        partitions.confirm_routinely(&[0], 0, &|| Duration::ZERO, &|| false).unwrap().headers == [Some(header(1))]
+    });
+    assert_ne!(manifest(), before);
+}
+
+/// Earlier releases wrote a logged store through fjall, and compressed its long values in the journal.
+#[test]
+fn journal_of_an_earlier_release_is_emptied_by_the_first_flush() {
+    let directory = tempfile::tempdir().unwrap();
+    let [version, journal] = ["version", "0.jnl"].map(|name| directory.path().join(name));
+    create_in(&open(directory.path()), Layout::Two);
+    fs::write(&version, b"FJL\x03").unwrap();
+    let database = fjall::Database::builder(&directory).open().unwrap();
+    let rows = database.keyspace("seriatim_rows", Default::default).unwrap();
+    let long_value = [&[0, 0][..], &1_u64.to_be_bytes(), &[0, 1], &[7; 50_000]].concat();
+    for row in [b"\xfckept", b"\xfcgone"] {
+        rows.insert(row, &long_value).unwrap();
+    }
+    rows.remove(b"\xfcgone").and_then(|()| rows.insert([0xff; 32], [0])).unwrap();
+    drop((rows, database));
+    fs::write(&version, b"SRT2").unwrap();
+
+    for (has_records, flushes) in [(true, false), (true, true), (false, false)] {
+        let store = open(directory.path());
+        let partitions = store.partitions().unwrap();
+        let value_of = |row: &[u8]| {
+            let query = Query::Row { row: row.into(), at_most: WritePointer::MAX, limit: 1 };
+            let page = partitions.read(&[Read { partition: 0, query }]).unwrap().remove(0).page;
+            page.rows.into_iter().next().and_then(|mut found| found.versions.newest.remove(0).value)
+        };
+        assert_eq!([value_of(b"kept"), value_of(b"gone")], [Some(vec![7; 50_000]), None]);
+        assert_eq!(journal.metadata().unwrap().len() > 0, has_records);
+        if flushes {
+            partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap();
+        }
+    }
 }
 
 /// Earlier releases hand the directory straight to fjall.
@@ -89,20 +128,26 @@ fn file_version_follows_the_layout_and_the_upgrade() {
     assert_eq!(version(), b"SRT2");
 }
 
-/// fjall panics at a journal that is a directory, before it opens any keyspace.
+/// Such a release takes the fence out of the file `version` while it opens a store, and keeps a file among the tables.
 #[test]
-fn opening_that_is_cut_off_keeps_earlier_releases_out() {
+fn interrupted_opening_by_an_earlier_release_is_completed() {
     let directory = tempfile::tempdir().unwrap();
     create(&open(directory.path())).apply(&entry(1)).unwrap();
-    for _ in 0..2 {
-        let obstacle = directory.path().join("x.jnl");
-        fs::create_dir(&obstacle).unwrap();
-        assert!(std::panic::catch_unwind(|| drop(open(directory.path()))).is_err());
-        fs::remove_dir(obstacle).unwrap();
-        assert!(fjall::Database::builder(&directory).open().is_err());
-    }
+    File::create(directory.path().join("keyspaces/1/tables/logged")).unwrap();
+    fs::write(directory.path().join("version"), b"FJL\x03").unwrap();
     assert_eq!(pointers(open(directory.path()).partitions().unwrap()), [1]);
     assert!(matches!(fjall::Database::builder(&directory).open(), Err(fjall::Error::InvalidVersion(_))));
+}
+
+/// A crash has come between the fence and the manifest.
+#[test]
+fn fence_without_a_manifest_is_lowered() {
+    let directory = tempfile::tempdir().unwrap();
+    let version = directory.path().join("version");
+    open(directory.path()).put(b"row", WritePointer(1), Some(b"direct")).unwrap();
+    fs::write(&version, b"SRTL").unwrap();
+    assert_eq!(open(directory.path()).versions(b"row", WritePointer(1), 1).unwrap().newest.len(), 1);
+    assert_eq!(fs::read(version).unwrap(), b"FJL\x03");
 }
 
 #[cfg(feature = "embedded")]

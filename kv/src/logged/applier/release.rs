@@ -40,6 +40,8 @@ pub(crate) struct RecordedStore {
     pub replicas: u32,
     /// The last entry that the store has released, and so no longer needs.
     pub released: CommitNumber,
+    /// The size of the entries after that entry.
+    pub unreleased_bytes: u64,
 }
 
 impl RecordedStore {
@@ -48,7 +50,7 @@ impl RecordedStore {
         if let Some(holder) = info.holders.iter().find(|holder| holder.name == *name)
             && let HolderKind::Store { replicas } = holder.kind
         {
-            return Ok(RecordedStore { replicas, released: holder.released });
+            return Ok(RecordedStore { replicas, released: holder.released, unreleased_bytes: holder.bytes });
         }
         Err(FeedError::UnknownHolder(name.clone()).into())
     }
@@ -119,6 +121,10 @@ impl<'a, I: Io> Releaser<'a, I> {
         }
 
         let partitions = db.hooks().released(partitions_by_old_map, map.partitions_in(&holder));
+        // Entries that overwrite the same rows fill the tail long before they fill an embedded store's memtable.
+        if recorded.unreleased_bytes > db.maintenance.tail_share() && !partitions.is_empty() {
+            io.flush(store).await?;
+        }
         let Confirmation { headers, replicas, confirmed } = if partitions.is_empty() {
             // A store without partitions is joining or leaving the database. It is not asked to sync, because it has
             // nothing to lose and this program may not have its address.

@@ -472,6 +472,15 @@ impl Io for Blocking {
         self.store(store).and_then(|store| store.call_logged(reclaim)).ok();
     }
 
+    async fn flush(&self, store: usize) -> Result<(), StoreError> {
+        self.store(store)?.call_logged(|store| {
+            if self.is_background && !store.is_remote() {
+                store.confirm(&[], 0, &|| Duration::ZERO)?;
+            }
+            Ok(())
+        })
+    }
+
     fn note_failure(&self, store: usize, error: &Error) {
         self.report(Some(store), error);
     }

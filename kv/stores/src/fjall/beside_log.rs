@@ -8,13 +8,17 @@ use std::sync::{Arc, PoisonError};
 use seriatim_core::WritePointer;
 
 use super::FjallStore;
+use super::engine::Engine;
 pub use super::error::{failed_to, missing};
 pub use super::files::{Lock, create_private, if_found};
+use super::logged::LoggedStore;
+use super::memory::Sizes;
 use super::partitions::headers_in;
 pub use super::preview::reserved_rows;
 pub use super::recovery::Verified;
+use super::rows::scan_rows;
 use crate::memory::MemoryStore;
-use crate::partitions::Header;
+use crate::partitions::{Header, READ};
 use crate::{BoxError, Durability, Store, StoreError};
 
 /// The position up to which a store is synced. The store advances it, and the log records it with each commit.
@@ -25,7 +29,7 @@ pub struct SyncedPosition {
 
 /// Opens a verified store, with a cache of `cache_bytes`.
 pub fn open(directory: &Path, verified: Verified, cache_bytes: u64) -> Result<FjallStore, BoxError> {
-    FjallStore::open_verified(directory, verified, Durability::Sync, cache_bytes)
+    FjallStore::open_verified(directory, verified, Durability::Sync, Sizes::with_cache(cache_bytes))
 }
 
 /// The headers of the partitions among the [reserved rows](reserved_rows) of a closed store.
@@ -35,15 +39,23 @@ pub fn previewed_headers(rows: &MemoryStore) -> Result<Vec<Header>, StoreError> 
 
 /// The headers of an open store's partitions, or `None` if the store belongs to no logged database.
 pub fn headers(store: &FjallStore) -> Result<Option<Vec<Header>>, StoreError> {
-    if !store.kind.is_logged() {
-        return Ok(None);
-    }
-    headers_in(|start, end, limits| store.scan_rows(start, end, WritePointer::MAX, limits)).map(Some)
+    let of_logged = |logged: &LoggedStore| {
+        headers_in(|start, end, limits| scan_rows(&logged.tree, start, end, WritePointer::MAX, limits)).map(Some)
+    };
+    store.with_engine(READ, |_| Ok(None), of_logged)
 }
 
 /// Tells the store that a log records its synced position from now on, and returns that position.
 pub fn entrust_position(store: &mut FjallStore) -> SyncedPosition {
-    let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
-    durable.has_log = true;
-    SyncedPosition { store_id: durable.mark.id, position: durable.position.clone() }
+    store.opening.has_log = true;
+    let store_id = match store.engine.get_mut().unwrap_or_else(PoisonError::into_inner) {
+        Engine::Direct(direct) => {
+            let durable = direct.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
+            durable.has_log = true;
+            durable.mark.id
+        }
+        Engine::Logged(logged) => logged.id,
+        Engine::Closed => unreachable!("the store has just been opened"),
+    };
+    SyncedPosition { store_id, position: Arc::clone(&store.opening.synced_position) }
 }

@@ -1,9 +1,9 @@
-//! Turns a step, which is one atomic change of a partition, into the keys that fjall must insert and remove.
+//! Turns a step, which is one atomic change of a partition, into the keys that the tree must insert and remove.
 //!
 //! In layout 2, a table's row has older versions only if it has a newest version, and their pointers are lower. So a
 //! put or a removal first looks the newest version up. An overwrite with a value looks nothing up.
 //!
-//! A search for older versions takes an iterator over all of fjall's runs. Two facts spare most of these searches: the
+//! A search for older versions takes an iterator over all of the tree's runs. Two facts spare most of these searches: the
 //! partition's exact number of older versions, and [`Newest::may_have_older`].
 
 use std::array;
@@ -12,10 +12,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use fjall::{Keyspace, Slice};
+use lsm_tree::Slice;
 use seriatim_core::WritePointer;
 
 use super::keys::{NEWEST, Newest, has_newest_key, newest_key, stored_row};
+use super::rows::Rows;
+use super::tree::{KeyChange, Tree};
 use super::{doubtful, encode, key, split, value_in};
 use crate::StoreError;
 use crate::partitions::{APPLY, Layout, Partition, Put, StepRows};
@@ -26,16 +28,9 @@ const FLOORS_MAX: usize = 256;
 /// A cache that maps a [stored row](stored_row) to its *floor*: a write pointer below which the row has no version. A
 /// row is added when one removal takes several of its versions.
 ///
-/// fjall's iterators step over each removed key until a compaction drops it. Reads and removals stop at the floor
+/// The tree's iterators step over each removed key until a compaction drops it. Reads and removals stop at the floor
 /// instead. Without that, a row that is written often would get slower with every removal.
 pub(super) type Floors = HashMap<Arc<[u8]>, WritePointer>;
-
-/// The new state of one of fjall's keys.
-pub(super) struct KeyChange {
-    pub key: Slice,
-    /// `None` means that the key is removed.
-    pub value: Option<Slice>,
-}
 
 /// The outcome of a step, ready to be written.
 pub(super) struct Prepared {
@@ -51,7 +46,7 @@ pub(super) struct Prepared {
 
 /// The unwritten changes of one step. Lookups see them on top of the stored rows.
 pub(super) struct Changes<'a> {
-    rows: &'a Keyspace,
+    rows: &'a Tree,
     layout: Layout,
     partition: Partition,
     /// The overwrites that have a value, in the order of their keys. A change in `values` takes precedence.
@@ -61,7 +56,7 @@ pub(super) struct Changes<'a> {
     floors: Cow<'a, Floors>,
     older_versions: u64,
     removed_bytes: u64,
-    /// The space in which values are assembled, so that each takes only the allocation that fjall keeps.
+    /// The space in which values are assembled, so that each takes only the allocation that the tree keeps.
     buffer: Vec<u8>,
 }
 
@@ -73,7 +68,7 @@ struct Found {
 
 impl<'a> Changes<'a> {
     pub fn new(
-        rows: &'a Keyspace,
+        rows: &'a Tree,
         layout: Layout,
         partition: Partition,
         older_versions: u64,
@@ -189,8 +184,8 @@ impl<'a> Changes<'a> {
             }
         }
         let mut stored_keys = 0;
-        for entry in self.rows.range(keys) {
-            let (key, value) = entry.into_inner().map_err(doubtful(APPLY))?;
+        for entry in self.rows.range_inclusive(keys.start(), keys.end()) {
+            let (key, value) = entry.map_err(doubtful(APPLY))?;
             if self.values.insert(key.to_vec(), None).is_none() {
                 self.removed_bytes += (key.len() + value.len()) as u64;
                 removed += 1;
@@ -251,8 +246,8 @@ impl<'a> Changes<'a> {
         let keys = key(&row, WritePointer(limit.0 - 1))..=key(&row, floor);
         let mut changed = self.values.range(keys.clone());
         let unwritten = changed.find_map(|(key, value)| Some(Found { key: key.clone(), encoded: value.clone()? }));
-        for entry in self.rows.range(keys) {
-            let (key, encoded) = entry.into_inner().map_err(doubtful(APPLY))?;
+        for entry in self.rows.range_inclusive(keys.start(), keys.end()) {
+            let (key, encoded) = entry.map_err(doubtful(APPLY))?;
             if unwritten.as_ref().is_some_and(|unwritten| unwritten.key.as_slice() <= key.as_slice()) {
                 break;
             }
@@ -277,7 +272,7 @@ impl StepRows for Changes<'_> {
 
     fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), StoreError> {
         self.overwritten.reserve(overwrites.len());
-        // `get` needs the order for its binary search. The order also speeds up the write: fjall's memtable is a skip
+        // `get` needs the order for its binary search. The order also speeds up the write: the memtable is a skip
         // list, in which neighbouring keys share most of their search path.
         for put in in_row_order(overwrites) {
             if put.value.is_some() {
@@ -287,7 +282,7 @@ impl StepRows for Changes<'_> {
                 self.buffer.extend_from_slice(put.row);
                 self.overwritten.push(KeyChange { key: Slice::new(&self.buffer), value });
             } else {
-                // The lookup tells how much space is freed. It also saves a removed key in fjall, which scans would
+                // The lookup tells how much space is freed. It also saves a removed key in the tree, which scans would
                 // have to step over, if the row has come and gone between two steps.
                 self.remove_in_table(put.row, WritePointer(0)..=WritePointer::MAX)?;
             }

@@ -1,32 +1,35 @@
 //! The calls that convert the fjall store of a direct database into the store of a logged database. The direct rows
 //! need not be moved aside, because no key of a logged store collides with their keys.
 //!
-//! The [`fence`], a deliberate defect that keeps earlier releases from opening the store, is durable before the
+//! The [`fence`](super::fence), a deliberate defect that keeps earlier releases from opening the store, is durable before the
 //! manifest (the description of the logged database) is written. When a conversion is undone, the fence is lowered only
 //! after the removal of the manifest is durable. The manifest is written before any row of a partition, and removed
-//! after all of them. A crash keeps the journal up to some record, so it never leaves rows of a partition without the
+//! after all of them. A crash keeps the writes up to some batch, so it never leaves rows of a partition without the
 //! manifest.
 
-use std::ops::Range;
-use std::sync::PoisonError;
+use std::ops::{Bound, Range};
 
 use seriatim_core::WritePointer;
 
+use super::direct::DirectStore;
+use super::engine::Engine;
 use super::hints::Hints;
 use super::keys::{PARTITION_ROWS, header_key, manifest_key};
-use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence, files};
-use crate::lock;
+use super::logged::LoggedStore;
+use super::rows::{Rows, scan_rows};
+use super::tree::KeyChange;
+use super::{FjallStore, REMOVALS_PER_BATCH, check_lengths, doubtful, encode, files, key};
 use crate::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
 use crate::partitions::convertible::{Convertible, Room, Size};
 use crate::partitions::{Header, Layout, Partition, UpgradeStage};
-use crate::{Page, PageLimits, RESERVED, Store, StoreError, Write};
+use crate::{Page, PageLimits, RESERVED, StoreError, Write};
 
-/// An estimate of the bytes that one version takes in fjall's table files, in addition to its row and its value.
+/// An estimate of the bytes that one version takes in the table files, in addition to its row and its value.
 const VERSION_BYTES: u64 = 24;
 
-impl FjallStore {
-    /// Removes all keys in a range, in batches. After each batch, `progress` gets the number of keys that the batch has
-    /// removed.
+impl LoggedStore {
+    /// Removes all keys in a range that no partition in service has. After each batch, `progress` gets the number of
+    /// keys that the batch has removed.
     pub(super) fn remove_range(
         &self,
         action: &'static str,
@@ -35,66 +38,61 @@ impl FjallStore {
     ) -> Result<(), StoreError> {
         let Range { mut start, end } = keys;
         loop {
-            let mut batch = self.database.batch();
-            let mut count = 0;
+            let mut batch = Vec::new();
             let mut removed_bytes = 0;
-            for entry in self.rows.range(start.clone()..end.clone()).take(REMOVALS_PER_RECORD) {
-                let (key, value) = entry.into_inner().map_err(doubtful(action))?;
+            let lower = if start.is_empty() { Bound::Unbounded } else { Bound::Included(&start[..]) };
+            for entry in self.tree.range((lower, Bound::Excluded(&end))).take(REMOVALS_PER_BATCH) {
+                let (key, value) = entry.map_err(doubtful(action))?;
                 removed_bytes += (key.len() + value.len()) as u64;
-                start = key.to_vec();
-                batch.remove(&self.rows, &start[..]);
-                count += 1;
+                batch.push(KeyChange::remove(key));
             }
-            if count == 0 {
-                return Ok(());
-            }
-            batch.insert(&self.rows, ANCHOR, encode(None));
-            self.write_batch(action, batch)?;
-            self.reclaimer.note_change(0, removed_bytes);
+            let Some(last) = batch.last() else { return Ok(()) };
+            start = last.key.to_vec();
+            let count = batch.len() as u64;
+            self.write_unlocked(action, batch)?;
+            self.reclaimer.note_change(&self.tree, 0, removed_bytes);
             progress(count);
         }
+    }
+
+    /// Removes the partitions and the manifest. No other call may run meanwhile.
+    fn remove_partitions(&mut self, partitions: &[Partition]) -> Result<(), StoreError> {
+        self.locks.fill_with(|| Hints::default().into());
+        self.remove_range(PUT_BACK, vec![PARTITION_ROWS.start]..vec![PARTITION_ROWS.end], &mut drop)?;
+        let headers = partitions.iter().map(|partition| header_key(Layout::One, *partition));
+        self.write_unlocked(PUT_BACK, headers.chain([manifest_key(Layout::One)]).map(KeyChange::remove).collect())?;
+        self.stage.set(None);
+        Ok(())
     }
 }
 
 impl Convertible for FjallStore {
-    /// Estimates that the conversion needs twice the size of the copied rows on disk. The rows are written both to the
-    /// journal and to tables, and a compaction writes its output before it deletes its input.
+    /// Estimates that the conversion needs twice the size of the copied rows on disk, because a compaction writes its
+    /// output before it deletes its input.
     fn inspect(&self, Size { rows, key_bytes, value_bytes }: Size) -> Result<Room, StoreError> {
-        let free_bytes = files::free_bytes(&self.directory);
+        let free_bytes = files::free_bytes(&self.opening.directory);
         Ok(Room { needed_bytes: 2 * (rows * VERSION_BYTES + key_bytes + value_bytes), free_bytes })
     }
 
     fn set_aside(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<(), StoreError> {
-        self.check_process(SET_ASIDE)?;
-        let _all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
-        if !self.rows.contains_key(manifest_key(Layout::One)).map_err(doubtful(SET_ASIDE))? {
-            self.write_manifest(SET_ASIDE, Layout::One, manifest, partitions, header)?;
-            self.kind.set_logged(UpgradeStage::NotBegun);
-        }
-        self.flush()
+        let mut engine = self.lock_engine(SET_ASIDE)?;
+        let logged = engine.become_logged(&self.opening, Layout::One).map_err(doubtful(SET_ASIDE))?;
+        logged.create(SET_ASIDE, Layout::One, manifest, partitions, header)?;
+        Ok(())
     }
 
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
-        let _writers = self.writers.each_ref().map(lock);
-        let mut all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
-        let is_unchanged = self.header(PUT_BACK, Layout::One, partitions[0])? == Some(header);
-        if !is_unchanged || self.kind.stage() != Some(UpgradeStage::NotBegun) {
-            return Ok(());
+        let mut engine = self.lock_engine(PUT_BACK)?;
+        let Engine::Logged(logged) = &mut *engine else { return Ok(()) };
+        let is_unchanged = logged.header(PUT_BACK, Layout::One, partitions[0])? == Some(header);
+        match logged.stage.get() {
+            Some(UpgradeStage::NotBegun) if is_unchanged => logged.remove_partitions(partitions)?,
+            Some(_) => return Ok(()),
+            // An earlier call has failed to flush.
+            None => {}
         }
-        for hints in &mut all {
-            **hints = Hints::default();
-        }
-        self.remove_range(PUT_BACK, vec![PARTITION_ROWS.start]..vec![PARTITION_ROWS.end], &mut drop)?;
-        let mut batch = self.database.batch();
-        for partition in partitions {
-            batch.remove(&self.rows, header_key(Layout::One, *partition));
-        }
-        batch.remove(&self.rows, manifest_key(Layout::One));
-        batch.insert(&self.rows, ANCHOR, encode(None));
-        self.write_batch(PUT_BACK, batch)?;
-        self.kind.set_direct();
-        self.sync().map_err(doubtful(PUT_BACK))?;
-        fence::lower(&self.directory).map_err(doubtful(PUT_BACK))
+        logged.flush()?;
+        engine.become_direct(&self.opening).map_err(doubtful(PUT_BACK))
     }
 
     fn scan_aside(
@@ -104,38 +102,40 @@ impl Convertible for FjallStore {
         at_most: WritePointer,
         limits: PageLimits,
     ) -> Result<Page, StoreError> {
-        self.check_process(SCAN_ASIDE)?;
         // Direct rows sort both before and after the rows of the partitions. A page that starts before the partitions
         // ends at them, and the next page starts after them.
         let partitions_start = &[PARTITION_ROWS.start][..];
         let partitions_end = &[PARTITION_ROWS.end][..];
         let rest = (start < partitions_end && partitions_end < end).then(|| partitions_end.to_vec());
         let page_end = if start < partitions_end { end.min(partitions_start) } else { end };
-        let page = self.scan_rows(start, page_end, at_most, limits)?;
+        let scan = |rows: &dyn Rows| scan_rows(rows, start, page_end, at_most, limits);
+        let page = self.with_engine(SCAN_ASIDE, |direct| scan(direct), |logged| scan(&logged.tree))?;
         Ok(Page { next: page.next.or(rest), ..page })
     }
 
     fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        self.check_process(PUT_ASIDE)?;
-        for (row, value) in writes {
-            self.write_version(PUT_ASIDE, row, version, *value)?;
-        }
-        Ok(())
+        let put_direct = |direct: &DirectStore| {
+            writes.iter().try_for_each(|(row, value)| direct.put(PUT_ASIDE, row, version, *value))
+        };
+        let put_logged = |logged: &LoggedStore| {
+            writes.iter().try_for_each(|(row, value)| check_lengths(PUT_ASIDE, row, *value))?;
+            let batch = writes.iter().map(|(row, value)| KeyChange::insert(key(row, version), encode(*value)));
+            logged.write_unlocked(PUT_ASIDE, batch.collect())
+        };
+        self.with_engine(PUT_ASIDE, put_direct, put_logged)
     }
 
     fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
-        self.check_process(DROP_ASIDE)?;
         let reserved = |tag: u8| [&RESERVED[..], &[tag]].concat();
         // The reserved rows of the direct database: `i` is its identity, `p` the numbers that reveal an older copy of
         // the store (its progress), and `t` its table kinds. The identity is removed before the progress, because a
         // store that has an identity and no progress would be refused.
         let records = b"ipt".map(|tag| reserved(tag)..reserved(tag + 1));
         let ranges = [Vec::new()..vec![PARTITION_ROWS.start], vec![PARTITION_ROWS.end]..RESERVED.to_vec()];
-        for keys in ranges.into_iter().chain(records) {
-            if self.kind.is_logged() {
-                self.remove_range(DROP_ASIDE, keys, progress)?;
-            }
-        }
-        Ok(())
+        let remove = |logged: &LoggedStore| {
+            let mut ranges = ranges.into_iter().chain(records).filter(|_| logged.stage.get().is_some());
+            ranges.try_for_each(|keys| logged.remove_range(DROP_ASIDE, keys, progress))
+        };
+        self.with_engine(DROP_ASIDE, |_| Ok(()), remove)
     }
 }

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree, Database, Keyspace, PersistMode};
 
+use super::engine::Opening;
 use super::error::{OpenError, failed_to, missing};
 use super::files::{if_found, numbered, sync_directory_of};
 use super::journal::{JOURNAL_SUFFIX, first_number, journal_path, sealed_position};
@@ -46,7 +47,7 @@ pub(super) struct Durable {
     /// file still exists.
     memtable: Option<u64>,
     /// A shared copy of `mark.position`. An embedded sequencer reads it, and writes it to its log with each commit.
-    pub position: Arc<AtomicU64>,
+    position: Arc<AtomicU64>,
 }
 
 /// The journal to which fjall appends, opened a second time for syncing.
@@ -101,13 +102,23 @@ impl ActiveJournal {
 impl Durable {
     /// Opens the active journal and writes `mark` durably. The caller must have made all records before `mark.position`
     /// durable.
-    pub fn new(directory: &Path, rows: &Keyspace, mut mark: Mark) -> Result<Durable, OpenError> {
-        let directory = std::path::absolute(directory).map_err(failed_to("find", directory))?;
+    pub fn new(opening: &Opening, rows: &Keyspace, mut mark: Mark) -> Result<Durable, OpenError> {
+        let directory = opening.directory.clone();
         let journal = ActiveJournal::open(&directory, rows, &mut mark)?;
         let mark_file = mark.write(&directory)?;
         let marked_at = Instant::now();
-        let position = Arc::new(AtomicU64::new(mark.position));
-        Ok(Durable { directory, journal, mark, mark_file, marked_at, has_log: false, memtable: None, position })
+        let position = Arc::clone(&opening.synced_position);
+        position.store(mark.position, Ordering::Relaxed);
+        Ok(Durable {
+            directory,
+            journal,
+            mark,
+            mark_file,
+            marked_at,
+            has_log: opening.has_log,
+            memtable: None,
+            position,
+        })
     }
 
     /// Makes every write durable that has returned before this call, and records the new synced position in

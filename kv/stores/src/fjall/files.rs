@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use super::error::{OpenError, failed_to};
@@ -77,6 +77,49 @@ pub(super) fn replace(file: &Path, mut content: impl Read) -> io::Result<()> {
         return Err(error);
     }
     sync_directory_of(file)
+}
+
+pub(super) fn truncate(file: &File, length: u64) -> io::Result<()> {
+    file.set_len(length)?;
+    file.sync_all()
+}
+
+/// Deletes a file, if it exists.
+pub(super) fn remove_durably(file: &Path) -> io::Result<()> {
+    if_found(fs::remove_file(file))?;
+    sync_directory_of(file)
+}
+
+/// Gives root's files in another user's directory to that user, so that the server can still use them after
+/// `sudo seriatim …`. A failure is ignored, because the next opening names the file.
+pub(super) fn give_to_owner(directory: &Path) {
+    if rustix::process::geteuid().is_root()
+        && let Ok(owner) = directory.metadata()
+        && owner.uid() != 0
+    {
+        give_entries(directory, &owner).ok();
+    }
+}
+
+fn give_entries(directory: &Path, owner: &fs::Metadata) -> io::Result<()> {
+    for entry in directory.read_dir()? {
+        let entry = entry?;
+        let Some(found) = if_found(entry.metadata())? else { continue };
+        // A file with a second link may be any file of root's.
+        if found.uid() == 0 && (found.is_dir() || (found.is_file() && found.nlink() == 1)) {
+            lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
+        }
+        if found.is_dir() {
+            give_entries(&entry.path(), owner)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether `path` still names this open file or directory.
+pub(super) fn is_at(file: &File, path: &Path) -> io::Result<bool> {
+    let open = file.metadata()?;
+    Ok(if_found(path.metadata())?.is_some_and(|named| (open.dev(), open.ino()) == (named.dev(), named.ino())))
 }
 
 /// Whether the disk is full, or the user's quota is used up.

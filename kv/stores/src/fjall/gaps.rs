@@ -1,6 +1,6 @@
 //! Remembers *gaps*: ranges without any key, which were costly for a scan to cross.
 //!
-//! fjall's iterators step over each removed key until a compaction drops it, so the head of a queue would get slower
+//! The tree's iterators step over each removed key until a compaction drops it, so the head of a queue would get slower
 //! with every removal. They also cannot return a key without reading its value. A gap spares the next scan both costs:
 //! the scan jumps to the gap's end, and if a large value is stored there, learns its size without reading it.
 //!

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::{OpenError, damaged, failed_to};
+use super::tree::KeyChange;
 use crate::is_reserved;
 
 pub(super) const JOURNAL_SUFFIX: &str = ".jnl";
@@ -27,8 +28,8 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
-/// The bytes for kind and compression in an item that inserts an uncompressed value. fjall compresses only long values.
-const PLAIN_VALUE: [u8; 2] = [0, 0];
+/// The kind of an item that inserts a value. The other kinds remove a key.
+const INSERT: u8 = 0;
 const TRAILER: &[u8] = b"FJL\x03";
 const START_BYTES: usize = 13;
 /// The largest plausible difference between the sequence numbers of two consecutive records. Flushes, compactions and
@@ -73,7 +74,7 @@ pub(super) struct SequenceNumbers {
 /// An insert or a removal of one key of a reserved row, as found in a journal.
 pub(super) struct ReservedChange {
     pub sequence_number: u64,
-    /// The inserted value. `None` if the key was removed, or if the value is so long that fjall has compressed it.
+    /// The inserted value. `None` if the key was removed.
     pub value: Option<Vec<u8>>,
 }
 
@@ -104,15 +105,33 @@ impl Journal {
             }
             for item in &record.items {
                 keyspaces.insert(item.keyspace);
-                let (key, value) = record.bytes[item.bytes.clone()].split_at(item.key_bytes);
+                let key = record.key_of(item);
                 if is_reserved(key) {
-                    let value = item.is_plain_value.then(|| value.to_vec());
+                    let value = record.value_of(item).map_err(failed_to("read", &path))?;
                     reserved.insert(key.to_vec(), ReservedChange { sequence_number: number, value });
                 }
             }
             end += record.bytes.len() as u64;
         }
         Ok(Journal { id, path, end, numbers, index, keyspaces, reserved })
+    }
+
+    /// Passes the sequence number and the changes of each valid record from `position` on to `apply`, in order.
+    pub fn replay(&self, position: u64, mut apply: impl FnMut(u64, Vec<KeyChange>)) -> Result<(), OpenError> {
+        let mut replay = || {
+            let start = self.offset_before(position);
+            let mut file = File::open(&self.path)?;
+            file.seek(SeekFrom::Start(start))?;
+            let mut input = BufReader::with_capacity(CHUNK_BYTES, file.take(self.end.saturating_sub(start)));
+            let mut record = Record::default();
+            while let Some(number) = record.read(&mut input)? {
+                if number >= position {
+                    apply(number, record.changes()?);
+                }
+            }
+            Ok(())
+        };
+        replay().map_err(failed_to("read", &self.path))
     }
 
     /// The offset of a record that lies shortly before `position`, or 0 if few records lie before that position.
@@ -209,13 +228,36 @@ struct Record {
 #[derive(Default)]
 struct Item {
     keyspace: u64,
-    is_plain_value: bool,
+    is_insert: bool,
+    /// The length of the value, if it is stored in compressed form. fjall compresses only long values.
+    uncompressed_bytes: Option<usize>,
     /// The range of [`Record::bytes`] that holds the item's key, followed by its value.
     bytes: Range<usize>,
     key_bytes: usize,
 }
 
 impl Record {
+    fn key_of(&self, item: &Item) -> &[u8] {
+        &self.bytes[item.bytes.clone()][..item.key_bytes]
+    }
+
+    /// `None` if the item is no insert.
+    fn value_of(&self, item: &Item) -> io::Result<Option<Vec<u8>>> {
+        let stored = &self.bytes[item.bytes.clone()][item.key_bytes..];
+        match item.uncompressed_bytes {
+            _ if !item.is_insert => Ok(None),
+            Some(length) => lz4_flex::decompress(stored, length).map(Some).map_err(io::Error::other),
+            None => Ok(Some(stored.to_vec())),
+        }
+    }
+
+    /// The record's inserts and removals. No release has cleared a keyspace, or has written to a second keyspace.
+    fn changes(&self) -> io::Result<Vec<KeyChange>> {
+        let change =
+            |item| Ok(KeyChange { key: self.key_of(item).into(), value: self.value_of(item)?.map(Into::into) });
+        self.items.iter().filter(|item| item.key_bytes > 0).map(change).collect()
+    }
+
     /// Reads the next record and returns its sequence number. Returns `None` if the record is invalid or incomplete.
     fn read(&mut self, input: &mut impl Read) -> io::Result<Option<u64>> {
         match self.parse(input) {
@@ -237,13 +279,15 @@ impl Record {
             let item = match self.take(input, 1)?[0] {
                 ITEM => {
                     let header = self.take(input, 20)?;
-                    let is_plain_value = header[..2] == PLAIN_VALUE;
+                    let is_insert = header[0] == INSERT;
+                    let uncompressed_bytes = (header[1] != 0).then(|| number(&header[12..16]) as usize);
                     let keyspace = number(&header[2..10]);
                     let key_bytes = number(&header[10..12]);
                     let value_bytes = number(&header[16..]);
                     let from = self.bytes.len();
                     self.take(input, key_bytes + value_bytes)?;
-                    Item { keyspace, is_plain_value, bytes: from..self.bytes.len(), key_bytes: key_bytes as usize }
+                    let bytes = from..self.bytes.len();
+                    Item { keyspace, is_insert, uncompressed_bytes, bytes, key_bytes: key_bytes as usize }
                 }
                 CLEAR => Item { keyspace: number(self.take(input, 8)?), ..Item::default() },
                 _ => return Ok(None),

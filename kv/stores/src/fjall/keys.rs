@@ -22,9 +22,9 @@ use std::ops::Range;
 
 use seriatim_core::WritePointer;
 
-use super::{FjallStore, ShortBytes, TOMBSTONE, VALUE, key, value_in};
+use super::{ShortBytes, TOMBSTONE, VALUE, key, value_in};
 use crate::partitions::{Layout, Partition};
-use crate::{RESERVED, Store, StoreError, is_reserved};
+use crate::{RESERVED, StoreError, is_reserved};
 
 /// The first byte of the keys that end with a write pointer, in layout 2.
 const SECOND_VERSIONS: u8 = 0xfb;
@@ -38,7 +38,7 @@ pub(super) const PARTITION_ROWS: Range<u8> = SECOND_VERSIONS..FIRST_VERSIONS + 1
 /// The length of the prefix that [`stored_row`] puts before a row.
 pub(super) const PREFIX_BYTES: usize = 3;
 /// The longest row that a partition can hold.
-pub(super) const ROW_BYTES_MAX: usize = FjallStore::ROW_BYTES_MAX - PREFIX_BYTES;
+pub(super) const ROW_BYTES_MAX: usize = super::ROW_BYTES_MAX - PREFIX_BYTES;
 /// The name of the record that earlier releases take for the header of a partition. It sorts after all real headers.
 pub(super) const FALSE_HEADER: &[u8] = b"h~";
 

@@ -33,6 +33,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use lsm_tree::coding::Decode;
+use lsm_tree::table::block::Header;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::error::{OpenError, damaged, failed_to, missing};
@@ -41,10 +43,21 @@ use super::journal::number;
 
 pub(super) const CURRENT_FILE: &str = "current";
 const TABLE_ENTRY_BYTES: usize = 33;
-const BLOCK_HEADER_BYTES: usize = 33;
 /// The bytes that precede a table's highest sequence number in its block of properties: the name of that property, and
 /// the length of its value, which is 8.
 const HIGHEST_NUMBER: &[u8] = b"seqno#max\x08";
+/// The same for the table's ID.
+const TABLE_ID: &[u8] = b"table_id\x08";
+
+/// What shows that a table is intact, if it does not match the checksum in the manifest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proof {
+    /// Nothing does, because the checksum also has to confirm the manifest's entry.
+    Checksum,
+    /// The checksums of its blocks do. `lsm-tree` computes a wrong checksum for a table if the operating system has
+    /// taken only a part of some write, as it does on a disk that is full for a moment.
+    Blocks,
+}
 
 /// A keyspace whose tables match their checksums.
 pub(super) struct VerifiedKeyspace {
@@ -68,12 +81,10 @@ impl Fallback {
         mismatch(&self.mismatched)
     }
 
-    /// Makes `current` name the earlier manifest. The file is overwritten in place, which also works on a full disk.
-    /// Such a small write cannot tear.
+    /// Makes `current` name the earlier manifest.
     pub fn install(&self) -> Result<(), OpenError> {
         let path = self.mismatched.with_file_name(CURRENT_FILE);
-        let file = File::options().write(true).open(&path).map_err(failed_to("open", &path))?;
-        file.write_all_at(&self.current, 0).and_then(|()| file.sync_data()).map_err(failed_to("rewrite", &path))?;
+        overwrite_current(&path, &self.current).map_err(failed_to("rewrite", &path))?;
         tracing::warn!(
             "{} does not match its checksum, as after failed writes; the store opens with the manifest before it \
             and loses no synced data; check its disk",
@@ -102,7 +113,7 @@ pub(super) fn verify_keyspace(directory: &Path) -> Result<VerifiedKeyspace, Open
         return verify_earlier(directory, version, &file).ok_or_else(|| mismatch(&file));
     }
     let tables = tables_in(&manifest).ok_or_else(|| mismatch(&file))?;
-    Ok(VerifiedKeyspace { flushed_to: verify_tables(directory, &tables)?, fallback: None })
+    Ok(VerifiedKeyspace { flushed_to: verify_tables(directory, &tables, Proof::Blocks)?, fallback: None })
 }
 
 /// Verifies the keyspace as the manifest before `version` describes it. `mismatched` is the manifest of `version`.
@@ -116,31 +127,47 @@ fn verify_earlier(directory: &Path, version: u64, mismatched: &Path) -> Option<V
     if tables.iter().any(|entry| entry[8] != 0 || number(&entry[25..]) != 0) {
         return None;
     }
-    let flushed_to = verify_tables(directory, &tables).ok()?;
-    let checksum = xxh3_128(&manifest).to_le_bytes();
-    let current = [&earlier.to_le_bytes()[..], &checksum[..], &[0][..]].concat();
+    let flushed_to = verify_tables(directory, &tables, Proof::Checksum).ok()?;
+    let current = current_naming(earlier, &manifest);
     Some(VerifiedKeyspace { flushed_to, fallback: Some(Fallback { mismatched: mismatched.into(), current }) })
 }
 
 /// Fails if the file of any of these entries of a manifest is missing or does not match its checksum. Returns one more
 /// than the highest sequence number in the tables, or 0 if there are no tables.
-fn verify_tables(directory: &Path, tables: &[&[u8]]) -> Result<u64, OpenError> {
+fn verify_tables(directory: &Path, tables: &[&[u8]], proof: Proof) -> Result<u64, OpenError> {
     let mut flushed_to = 0;
     for entry in tables {
         let id = number(&entry[..8]);
         let checksum = &entry[9..25];
         let number_offset = number(&entry[25..]);
         let file = directory.join("tables").join(id.to_string());
-        let highest_number = verify_table(&file, checksum)? + number_offset;
+        let highest_number = verify_table(&file, id, checksum, proof)? + number_offset;
         flushed_to = flushed_to.max(highest_number + 1);
     }
     Ok(flushed_to)
 }
 
-/// The number of the manifest that the next opening of the keyspace in `directory` would use, if that can be read.
-pub(super) fn current_manifest(directory: &Path) -> Option<u64> {
-    let current = std::fs::read(directory.join(CURRENT_FILE)).ok()?;
-    current.get(..8).map(number)
+/// Makes the file `current` of the keyspace in `directory` name this manifest, unless it does so already.
+pub(super) fn make_current(directory: &Path, version: u64) -> io::Result<()> {
+    let content = current_naming(version, &std::fs::read(directory.join(format!("v{version}")))?);
+    let file = directory.join(CURRENT_FILE);
+    if std::fs::read(&file)? == content {
+        // An earlier call may have failed in its sync.
+        return File::open(&file)?.sync_data();
+    }
+    overwrite_current(&file, &content)
+}
+
+/// The content of a file `current` that names this manifest.
+fn current_naming(version: u64, manifest: &[u8]) -> Vec<u8> {
+    [&version.to_le_bytes()[..], &xxh3_128(manifest).to_le_bytes()[..], &[0][..]].concat()
+}
+
+/// The file is overwritten in place, which also works on a full disk. Such a small write cannot tear.
+fn overwrite_current(path: &Path, content: &[u8]) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    file.write_all_at(content, 0)?;
+    file.sync_data()
 }
 
 /// Writes the file `current` of the keyspace in `directory` again, because its last sync may have failed. Returns
@@ -172,7 +199,7 @@ fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
 
 /// Fails if a table file is missing or does not match its checksum from the manifest. Otherwise returns the highest
 /// sequence number in the table.
-fn verify_table(path: &Path, checksum: &[u8]) -> Result<u64, OpenError> {
+fn verify_table(path: &Path, id: u64, checksum: &[u8], proof: Proof) -> Result<u64, OpenError> {
     let file = files::if_found(File::open(path)).map_err(failed_to("open", path))?;
     let mut file = file.ok_or_else(|| missing(path, "the keyspace's manifest lists it"))?;
     let mut hasher = Xxh3Default::new();
@@ -181,29 +208,48 @@ fn verify_table(path: &Path, checksum: &[u8]) -> Result<u64, OpenError> {
         hasher.update(&chunk[..length]);
     }
     if hasher.digest128().to_le_bytes() != checksum {
-        let offset = intact_bytes(&files::read(path)?.unwrap_or_default());
-        return Err(damaged(path, offset as u64, "the table fails its checksum, here or further on"));
+        let table = files::read(path)?.unwrap_or_default();
+        if proof == Proof::Checksum || !has_intact_sections(&table, id) {
+            return Err(damaged(path, intact_bytes(&table) as u64, "the table fails its checksum, here or further on"));
+        }
     }
     let properties = sfa::Reader::from_reader(&mut file).ok().and_then(|archive| {
         let mut bytes = Vec::new();
         archive.toc().section(b"meta")?.reader(path).ok()?.read_to_end(&mut bytes).ok()?;
         Some(bytes)
     });
+    let highest = properties.and_then(|bytes| property(&bytes, HIGHEST_NUMBER));
+    highest.ok_or_else(|| damaged(path, 0, "the table's properties cannot be read"))
+}
+
+/// The number that follows `name` in a table's block of properties.
+fn property(properties: &[u8], name: &[u8]) -> Option<u64> {
     // Search from the end. Earlier properties contain keys of the table, and a key could contain the same bytes as the
     // property's name.
-    let highest = properties.as_ref().and_then(|bytes| {
-        bytes.windows(HIGHEST_NUMBER.len() + 8).rev().find_map(|window| window.strip_prefix(HIGHEST_NUMBER))
-    });
-    highest.map(number).ok_or_else(|| damaged(path, 0, "the table's properties cannot be read"))
+    properties.windows(name.len() + 8).rev().find_map(|window| window.strip_prefix(name)).map(number)
+}
+
+/// Whether a file is the table with this ID, and every block of that table matches its own checksum.
+fn has_intact_sections(table: &[u8], id: u64) -> bool {
+    let Ok(archive) = sfa::Reader::from_reader(&mut io::Cursor::new(table)) else { return false };
+    archive.toc().iter().all(|section| {
+        let bytes = table.get(section.pos() as usize..).and_then(|rest| rest.get(..section.len() as usize));
+        bytes.is_some_and(|bytes| match section.name() {
+            b"table_version" => bytes == [3],
+            b"meta" if property(bytes, TABLE_ID) != Some(id) => false,
+            _ => intact_bytes(bytes) == bytes.len(),
+        })
+    })
 }
 
 /// The total length of the blocks at the start of a table that match their checksums. An error message reports it as
 /// the offset of the damage.
 fn intact_bytes(table: &[u8]) -> usize {
     let block_bytes = |block: &[u8]| {
-        let (header, rest) = block.split_at_checked(BLOCK_HEADER_BYTES)?;
-        let data = rest.get(..number(&header[21..25]) as usize)?;
-        (xxh3_128(data).to_le_bytes() == header[5..21]).then_some(header.len() + data.len())
+        let mut rest = block;
+        let header = Header::decode_from(&mut rest).ok()?;
+        let data = rest.get(..header.data_length as usize)?;
+        (xxh3_128(data) == header.checksum.into_u128()).then_some(Header::serialized_len() + data.len())
     };
     let mut offset = 0;
     while let Some(bytes) = block_bytes(&table[offset..]) {

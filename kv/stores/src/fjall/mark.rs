@@ -50,7 +50,7 @@ pub(super) struct Mark {
     /// The end of a journal that fjall has deleted is unknown. The newest such journal gets a substitute: a position
     /// that fjall's tables have reached, and that is not beyond the first record of the next journal. All further
     /// entries are zero. While journal 0 exists, such a substitute follows the ends, for the records that were
-    /// dropped from journal 0 by a [trim](super::trim) or by an opening. The last entry is no end of a journal: see
+    /// dropped from journal 0 by an opening, or by an earlier release when it closed. The last entry is no end of a journal: see
     /// [`Mark::requiring_tables_to`].
     pub sealed: [u64; SEALED_MAX],
 }

@@ -1,6 +1,6 @@
 //! Reads the rows of tables in layout 2, where the newest versions of all partitions are in one order.
 //!
-//! A read of one row is a point lookup, which fjall's Bloom filters direct to one table file. A scan is one iterator.
+//! A read of one row is a point lookup, which the Bloom filters direct to one table file. A scan is one iterator.
 //! Both search among the older versions only if the newest version is too new for the reader. A range of one partition
 //! returns older versions too, and passes over the rows of all other partitions.
 //!
@@ -13,8 +13,9 @@ use seriatim_core::WritePointer;
 use super::gaps::Gaps;
 use super::hints::{Hints, PartitionState};
 use super::keys::{Newest, ROW_BYTES_MAX, newest_key, stored_row};
+use super::logged::LoggedStore;
 use super::scan::{Cursor, Entry, SKIPS_BEFORE_SEEK};
-use super::{FjallStore, decode, doubtful, short_key, split};
+use super::{decode, doubtful, short_key, split};
 use crate::partitions::{Layout, Order, Partition, READ, Scanned, StoreScan};
 use crate::{Budget, Page, PageLimits, RESERVED, Row, StoreError, VERSIONS_FIRST, Version, Versions};
 
@@ -61,7 +62,7 @@ impl Newest<'_> {
     }
 }
 
-impl FjallStore {
+impl LoggedStore {
     /// Reads the newest versions of a row at or below `at_most`. A reader that asks for only a few gets at most one.
     pub(super) fn read_table_row(
         &self,
@@ -70,11 +71,11 @@ impl FjallStore {
         at_most: WritePointer,
         limit: usize,
     ) -> Result<Versions, StoreError> {
-        // A longer row cannot have been stored, and its key would make fjall panic.
+        // A longer row cannot have been stored, and its key would cause a panic.
         if row.len() > ROW_BYTES_MAX {
             return Ok(Versions::default());
         }
-        let stored = hints.unflushed.get(&self.rows, &newest_key(row)).map_err(doubtful(READ))?;
+        let stored = hints.unflushed.get(&self.tree.view(), &newest_key(row)).map_err(doubtful(READ))?;
         let newest = stored.as_deref().map(Newest::decode).transpose()?;
         let Some(newest) = newest.filter(|newest| newest.partition == partition) else {
             return Ok(Versions::default());
@@ -104,7 +105,7 @@ impl FjallStore {
     ) -> Result<Page, StoreError> {
         let older_start = stored_row(Layout::Two, partition, range.start);
         let older_end = stored_row(Layout::Two, partition, &RESERVED);
-        let cursor = Cursor::new(&self.rows, Some(&hints.gaps), &older_start, &older_end);
+        let cursor = Cursor::new(&self.tree, Some(&hints.gaps), &older_start, &older_end);
         let mut older = OlderVersions { cursor, peeked: None, is_at_end: false };
         self.read_newest(gaps, range, budget, |row, newest, budget| {
             if newest.partition != partition {
@@ -174,7 +175,7 @@ impl FjallStore {
     ) -> Result<Page, StoreError> {
         let start = newest_key(range.start);
         let end = newest_key(range.end);
-        let mut cursor = Cursor::in_order(&self.rows, Some(gaps), &start..&end, range.order);
+        let mut cursor = Cursor::in_order(&self.tree, Some(gaps), &start..&end, range.order);
         let mut page = Page::default();
         page.rows.reserve(range.limits.rows.min(RESERVED_ROWS_MAX));
         let mut passed_bytes = 0;

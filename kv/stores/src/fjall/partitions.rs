@@ -1,10 +1,10 @@
 //! The locks and the calls of a logged database. `keys.rs` has the layouts in which its partitions are stored.
 //!
 //! A partition's header records how far the partition has applied the feed of commits. A [`Step`] is one atomic change
-//! of a partition's rows and header. It is written as one record of fjall's journal, so a crash keeps all steps up to
-//! some point and loses the later ones.
+//! of a partition's rows and header. It is written as one batch, so a crash keeps all steps up to some point and loses
+//! the later ones.
 //!
-//! fjall's readers can see a part of a record, so locks keep them out while a step is written. A thread takes the locks
+//! The tree's readers can see a part of a batch, so locks keep them out while a step is written. A thread takes the locks
 //! in the order of this table.
 //!
 //! | lock | a step | a read of a row or header | a range of one partition | a scan of layout 2 |
@@ -14,33 +14,32 @@
 //! | the partition's entry in `locks` | holds it to write | shares it | shares it | shares it for a moment |
 //!
 //! Before the write, a step looks up the versions that it moves or removes. That takes much longer than the write, so
-//! the step only shares the partition's lock meanwhile, and gives the lock up before it takes `newest_lock`.
+//! the step only shares the partition's lock meanwhile, and gives the lock up before it waits for room in the tree.
 
 use std::sync::{Mutex, PoisonError, RwLockReadGuard};
 
-use fjall::{OwnedWriteBatch, PersistMode};
 use seriatim_core::WritePointer;
 
-use super::changes::{Changes, KeyChange, Prepared};
+use super::changes::{Changes, Prepared};
 use super::gaps::Gaps;
 use super::hints::{Hints, PartitionState, lock_index};
 use super::keys::{
-    FALSE_HEADER, NEWEST, PREFIX_BYTES, ROW_BYTES_MAX, has_newest_key, header_key, manifest_key, older_count_key,
-    record_key, stored_row,
+    FALSE_HEADER, NEWEST, PREFIX_BYTES, has_newest_key, header_key, manifest_key, older_count_key, record_key,
+    stored_row,
 };
+use super::logged::LoggedStore;
 use super::newest::{Locked, RowRange};
+use super::rows::{Rows, read_row};
 use super::scan::{Cursor, read_page};
-use super::unflushed::KeyHash;
-use super::{ANCHOR, FjallStore, decode, doubtful, encode, fence};
+use super::tree::{KeyChange, key_hash};
+use super::{decode, doubtful, encode, fence};
 use crate::lock;
-use crate::partitions::convertible::Convertible;
-use crate::partitions::sides::{Access, Sided};
+use crate::partitions::sides::Access;
 use crate::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, Query, READ, REPLACE,
-    Read, Scanned, Step, StoreIsDirect, StoreScan, Upgradable, UpgradeStage, Wait, check_overwrites, check_steps,
-    row_page, scan_each_partition, without_prefix,
+    ADD, APPLY, Answer, CONFIRM, Confirmation, Header, Layout, Partition, Query, READ, REPLACE, Read, Scanned, Step,
+    StoreScan, UpgradeStage, check_overwrites, row_page, scan_each_partition, without_prefix,
 };
-use crate::{Budget, Page, PageLimits, RESERVED, Store, StoreError, Versions};
+use crate::{Budget, Page, PageLimits, RESERVED, StoreError, Versions};
 
 /// The text that a store of layout 2 has where earlier releases look for a manifest and for headers. They meet it only
 /// if they get past the [`fence`], and quote it when they fail to decode it.
@@ -63,21 +62,23 @@ pub(super) fn headers_in(
     Ok(headers)
 }
 
-impl FjallStore {
+fn header_change(layout: Layout, partition: Partition, header: Header) -> KeyChange {
+    KeyChange::insert(header_key(layout, partition), encode(Some(&header.encode())))
+}
+
+impl LoggedStore {
     /// Shares a partition's lock.
     pub(super) fn shared_hints(&self, partition: Partition) -> RwLockReadGuard<'_, Hints> {
         self.locks[lock_index(partition)].read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The layout in which a call finds its partitions. Fails in a forked child, and if the upgrade rules the call out.
-    fn layout_for(&self, access: Access, action: &'static str) -> Result<Layout, StoreError> {
-        self.check_process(action)?;
-        access.layout(self.kind.stage(), action)
+    /// The layout in which a call finds its partitions. Fails if the upgrade rules the call out.
+    pub(super) fn layout_for(&self, access: Access, action: &'static str) -> Result<Layout, StoreError> {
+        access.layout(self.stage.get(), action)
     }
 
     fn value(&self, action: &'static str, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.check_process(action)?;
-        self.rows.get(key).map_err(doubtful(action))?.map_or(Ok(None), |value| decode(&value))
+        self.tree.get(key).map_err(doubtful(action))?.map_or(Ok(None), |value| decode(&value))
     }
 
     pub(super) fn header(
@@ -120,31 +121,42 @@ impl FjallStore {
         action: &'static str,
         layout: Layout,
         manifest: &[u8],
-    ) -> Result<OwnedWriteBatch, StoreError> {
+    ) -> Result<Vec<KeyChange>, StoreError> {
         fence::raise(&self.directory, layout).map_err(doubtful(action))?;
-        let mut batch = self.database.batch();
-        batch.insert(&self.rows, manifest_key(layout), encode(Some(manifest)));
+        let mut batch = vec![KeyChange::insert(manifest_key(layout), encode(Some(manifest)))];
         if layout == Layout::Two {
-            batch.insert(&self.rows, manifest_key(Layout::One), encode(Some(NOTICE)));
-            batch.insert(&self.rows, record_key(FALSE_HEADER), encode(Some(NOTICE)));
+            let keys = [manifest_key(Layout::One), record_key(FALSE_HEADER)];
+            batch.extend(keys.map(|key| KeyChange::insert(key, encode(Some(NOTICE)))));
         }
         Ok(batch)
     }
 
-    /// Makes the store logged. The manifest and the partitions' first headers are written as one atomic record.
-    pub(super) fn write_manifest(
+    /// Gives a store without a manifest this manifest and its partitions' first headers, atomically and durably. Returns
+    /// the manifest that the store has afterwards. No other call may run meanwhile.
+    pub(super) fn create(
         &self,
         action: &'static str,
         layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
-    ) -> Result<(), StoreError> {
-        let mut batch = self.manifest_batch(action, layout, manifest)?;
-        for partition in partitions {
-            batch.insert(&self.rows, header_key(layout, *partition), encode(Some(&header.encode())));
+    ) -> Result<Vec<u8>, StoreError> {
+        let earlier = self.manifest()?;
+        if earlier.is_none() {
+            let mut batch = self.manifest_batch(action, layout, manifest)?;
+            batch.extend(partitions.iter().map(|partition| header_change(layout, *partition, header)));
+            self.write_unlocked(action, batch)?;
+            self.stage.set(Some(UpgradeStage::of_new_store(layout)));
         }
-        self.write_batch(action, batch)
+        self.flush()?;
+        Ok(earlier.unwrap_or_else(|| manifest.to_vec()))
+    }
+
+    pub(super) fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        // The notice replaces the manifest of layout 1 only after the manifest of layout 2 has been inserted. So a
+        // reader that finds the notice first also finds that manifest.
+        let first = self.value(READ, &manifest_key(Layout::One))?;
+        Ok(self.value(READ, &manifest_key(Layout::Two))?.or(first))
     }
 
     /// Reads a partition's header and the rows that `query` asks for. The partition's lock is held for both, so the
@@ -193,7 +205,7 @@ impl FjallStore {
         budget: &mut Budget,
     ) -> Result<Versions, StoreError> {
         let at_least = hints.floors.get(stored_row).map_or(WritePointer(0), |floor| at_most.min(*floor));
-        self.read_row(stored_row, at_least..=at_most, limit, budget)
+        read_row(&self.tree, stored_row, at_least..=at_most, limit, budget)
     }
 
     /// Reads a page of a partition's rows from the keys that have a write pointer.
@@ -206,7 +218,7 @@ impl FjallStore {
     ) -> Result<Page, StoreError> {
         let start = stored_row(layout, locked.partition, range.start);
         let end = stored_row(layout, locked.partition, range.end);
-        let cursor = Cursor::in_order(&self.rows, Some(&locked.hints.gaps), &start..&end, range.order);
+        let cursor = Cursor::in_order(&self.tree, Some(&locked.hints.gaps), &start..&end, range.order);
         Ok(without_prefix(read_page(cursor, range.at_most, range.limits, budget)?, PREFIX_BYTES))
     }
 
@@ -233,7 +245,7 @@ impl FjallStore {
     }
 
     /// Changes a partition atomically. The closure `change` gets the current header, collects puts and removals in
-    /// [`Changes`], and returns the new header. All of that is then written as one record of the journal.
+    /// [`Changes`], and returns the new header. All of that is then written as one batch.
     ///
     /// Returns the new header, or `None` if the store does not have the partition.
     fn change(
@@ -243,12 +255,11 @@ impl FjallStore {
         partition: Partition,
         change: impl FnOnce(Header, &mut Changes<'_>) -> Result<Header, StoreError>,
     ) -> Result<Option<Header>, StoreError> {
-        self.check_process(action)?;
         let _writer = lock(&self.writers[lock_index(partition)]);
-        let layout = access.layout(self.kind.stage(), action)?;
+        let layout = self.layout_for(access, action)?;
         let hints = self.shared_hints(partition);
         let Some(old) = self.cached_state(action, layout, partition, &hints)? else { return Ok(None) };
-        let mut changes = Changes::new(&self.rows, layout, partition, old.older_versions, &hints.floors);
+        let mut changes = Changes::new(&self.tree, layout, partition, old.older_versions, &hints.floors);
         let header = change(old.header, &mut changes)?;
         let prepared = changes.finish();
         drop(hints);
@@ -266,69 +277,57 @@ impl FjallStore {
         partition: Partition,
         old: PartitionState,
         header: Header,
-        Prepared { keys, floors, older_versions, removed_bytes }: Prepared,
+        Prepared { mut keys, floors, older_versions, removed_bytes }: Prepared,
     ) -> Result<(), StoreError> {
-        // `Database::batch` has this durability too, but no capacity.
-        let batch = OwnedWriteBatch::with_capacity(self.database.clone(), keys.len() + 2);
-        let mut batch = batch.durability(Some(PersistMode::Buffer));
+        let written_bytes = keys.iter().filter(|change| change.value.is_some()).map(KeyChange::bytes).sum();
         let newest_keys = keys.iter().filter(|change| change.key[0] == NEWEST);
-        let newest_hashes = Vec::from_iter(newest_keys.map(|change| KeyHash::of(&change.key)));
+        let newest_hashes = Vec::from_iter(newest_keys.map(|change| key_hash(&change.key)));
+        self.admit(action, &keys)?;
         let mut newest_gaps =
             (layout == Layout::Two).then(|| self.newest_lock.write().unwrap_or_else(PoisonError::into_inner));
         let mut hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
-        // If the write below fails, it may or may not have taken effect, so the partition's state and the floors
-        // of its rows are unknown. They therefore stay out of the hints until the write has succeeded.
-        let old_floors = std::mem::take(&mut hints.floors);
-        lock(&hints.states).remove(&(layout as u8, partition));
-        let mut written_bytes = 0;
-        for KeyChange { key, value } in keys {
+        for KeyChange { key, value } in &keys {
             let gaps = match &mut newest_gaps {
                 Some(gaps) if key[0] == NEWEST => gaps.get_mut(),
                 _ => hints.gaps.get_mut(),
             };
             let gaps = gaps.unwrap_or_else(PoisonError::into_inner);
-            if let Some(value) = value {
-                written_bytes += (key.len() + value.len()) as u64;
-                gaps.note_put(&key);
-                batch.insert(&self.rows, key, value);
-            } else {
-                gaps.note_removal(&key);
-                batch.remove(&self.rows, key);
-            }
+            if value.is_some() { gaps.note_put(key) } else { gaps.note_removal(key) }
         }
         if older_versions != old.older_versions {
-            batch.insert(&self.rows, older_count_key(partition), encode(Some(&older_versions.to_be_bytes())));
+            keys.push(KeyChange::insert(older_count_key(partition), encode(Some(&older_versions.to_be_bytes()))));
         }
-        // The header is written even if it is unchanged. This insert keeps the record's sequence number in fjall's
-        // tables after compaction has dropped the removals. Otherwise the next opening would take the record for lost.
-        batch.insert(&self.rows, header_key(layout, partition), encode(Some(&header.encode())));
-        let written = self.write_batch(action, batch);
+        // The header is written even if it is unchanged, because every batch needs an insert.
+        keys.push(header_change(layout, partition, header));
+        let memtable = self.tree.write(keys);
         if layout == Layout::Two {
-            hints.unflushed.note_writes(&self.rows, &newest_hashes);
+            hints.unflushed.note_writes(memtable, &newest_hashes);
         }
-        written?;
-        hints.floors = floors.unwrap_or(old_floors);
+        if let Some(floors) = floors {
+            hints.floors = floors;
+        }
         lock(&hints.states).insert((layout as u8, partition), PartitionState { header, older_versions });
         drop(hints);
         drop(newest_gaps);
-        self.reclaimer.note_change(written_bytes, removed_bytes);
+        self.reclaimer.note_change(&self.tree, written_bytes, removed_bytes);
         Ok(())
     }
-}
 
-impl Sided for FjallStore {
-    fn add_by(&self, access: Access, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        self.check_process(ADD)?;
+    pub(super) fn add(
+        &self,
+        access: Access,
+        partition: Partition,
+        header: Header,
+    ) -> Result<Option<Header>, StoreError> {
         let _writer = lock(&self.writers[lock_index(partition)]);
-        let _alone = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
-        let layout = access.layout(self.kind.stage(), ADD)?;
-        if self.kind.is_logged() && self.header(ADD, layout, partition)?.is_none() {
-            self.rows.insert(header_key(layout, partition), encode(Some(&header.encode()))).map_err(doubtful(ADD))?;
+        let layout = self.layout_for(access, ADD)?;
+        if self.stage.get().is_some() && self.header(ADD, layout, partition)?.is_none() {
+            self.write_unlocked(ADD, vec![header_change(layout, partition, header)])?;
         }
         self.header(ADD, layout, partition)
     }
 
-    fn read_by(&self, access: Access, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+    pub(super) fn read(&self, access: Access, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         let layout = self.layout_for(access, READ)?;
         let mut answers = Vec::with_capacity(reads.len());
         for read in reads {
@@ -344,17 +343,22 @@ impl Sided for FjallStore {
         };
         let searches = reads.iter().filter(searches_all_runs).count();
         if searches > 0 {
-            self.reclaimer.note_reads(searches as u64);
+            self.reclaimer.note_reads(&self.tree, searches as u64);
         }
         Ok(answers)
     }
 
-    fn apply_by(&self, access: Access, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        check_steps(steps, ROW_BYTES_MAX)?;
-        let layout = self.layout_for(access, APPLY)?;
-        if self.kind.is_logged() {
-            check_overwrites(steps, layout)?;
+    pub(super) fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        if self.layout_for(Access::InService, READ)? == Layout::One {
+            return scan_each_partition(scan, |reads| self.read(Access::InService, reads));
         }
+        let scanned = self.scan_table_rows(scan)?;
+        self.reclaimer.note_reads(&self.tree, 1);
+        Ok(scanned)
+    }
+
+    pub(super) fn apply(&self, access: Access, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        check_overwrites(steps, self.layout_for(access, APPLY)?)?;
         let apply = |step: &Step<'_>| {
             // This loop over atomic changes (steps) can run for long without ever blocking. Yield before each step, or
             // other threads that are ready to run on this processor would wait for whole time slices.
@@ -364,7 +368,7 @@ impl Sided for FjallStore {
         steps.iter().map(apply).collect()
     }
 
-    fn replace_header_by(
+    pub(super) fn replace_header(
         &self,
         access: Access,
         partition: Partition,
@@ -374,7 +378,7 @@ impl Sided for FjallStore {
         self.change(REPLACE, access, partition, |found, _| Ok(if found == old { new } else { found }))
     }
 
-    fn confirm_by(&self, access: Access, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
+    pub(super) fn confirm(&self, access: Access, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
         let layout = self.layout_for(access, CONFIRM)?;
         let mut headers = Vec::with_capacity(partitions.len());
         for &partition in partitions {
@@ -383,89 +387,19 @@ impl Sided for FjallStore {
         self.flush()?;
         Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
     }
-}
 
-impl Partitions for FjallStore {
-    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        // The notice replaces the manifest of layout 1 only after the manifest of layout 2 has been inserted. So a
-        // reader that finds the notice first also finds that manifest.
-        let first = self.value(READ, &manifest_key(Layout::One))?;
-        Ok(self.value(READ, &manifest_key(Layout::Two))?.or(first))
-    }
-
-    /// Returns the store's memory address as its unique name. A directory can be open only once, so no two values of
-    /// this type are the same store.
-    fn check_creation(&self) -> Result<String, StoreError> {
-        Ok(format!("{self:p}"))
-    }
-
-    fn create(
-        &self,
-        layout: Layout,
-        manifest: &[u8],
-        partitions: &[Partition],
-        header: Header,
-    ) -> Result<Vec<u8>, StoreError> {
-        self.layout_for(Access::InService, CREATE)?;
-        let _all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
-        let earlier = self.manifest()?;
-        if earlier.is_none() {
-            let has_rows = self.rows.range(..ANCHOR.to_vec()).next().is_some();
-            if has_rows || !self.kind.claim_logged(UpgradeStage::of_new_store(layout)) {
-                return Err(StoreIsDirect::refusal());
-            }
-            self.write_manifest(CREATE, layout, manifest, partitions, header)?;
+    /// Returns the headers that the tables have, without waiting for a flush.
+    pub(super) fn confirm_flushed(&self, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
+        let layout = self.layout_for(Access::InService, CONFIRM)?;
+        self.tree.flush_if_overdue().map_err(|error| self.failed_flush(CONFIRM, error))?;
+        let view = self.tree.view();
+        let mut headers = Vec::with_capacity(partitions.len());
+        for &partition in partitions {
+            let key = header_key(layout, partition);
+            let stored = view.tables.get(&key, key_hash(&key)).map_err(doubtful(CONFIRM))?;
+            headers.push(stored.map_or(Ok(None), |value| decode(&value))?.as_deref().map(Header::decode).transpose()?);
         }
-        self.flush()?;
-        Ok(earlier.unwrap_or_else(|| manifest.to_vec()))
-    }
-
-    fn layout(&self) -> Result<Option<Layout>, StoreError> {
-        self.check_process(READ)?;
-        self.kind.stage().map(|stage| Access::InService.layout(Some(stage), READ)).transpose()
-    }
-
-    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        self.add_by(Access::InService, partition, header)
-    }
-
-    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.read_by(Access::InService, reads)
-    }
-
-    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        if self.layout_for(Access::InService, READ)? == Layout::One {
-            return scan_each_partition(scan, |reads| self.read(reads));
-        }
-        let scanned = self.scan_table_rows(scan)?;
-        self.reclaimer.note_reads(1);
-        Ok(scanned)
-    }
-
-    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        self.apply_by(Access::InService, steps)
-    }
-
-    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        self.replace_header_by(Access::InService, partition, old, new)
-    }
-
-    fn confirm(&self, partitions: &[Partition], _: u32, _: Wait<'_>) -> Result<Confirmation, StoreError> {
-        self.confirm_by(Access::InService, partitions)
-    }
-
-    fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
-        if self.check_process("give space back").is_ok() {
-            self.reclaimer.clean(is_stopping);
-        }
-    }
-
-    fn convertible(&self) -> Option<&dyn Convertible> {
-        Some(self)
-    }
-
-    fn upgradable(&self) -> Option<&dyn Upgradable> {
-        Some(self)
+        Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
     }
 }
 
@@ -473,16 +407,18 @@ impl Partitions for FjallStore {
 mod tests {
     use seriatim_core::feed::Timeline;
 
+    use super::super::FjallStore;
     use super::super::changes::Floors;
     use super::*;
     use crate::Durability;
-    use crate::partitions::{Position, Put, Reach, Removal, StepRows};
+    use crate::partitions::convertible::Convertible;
+    use crate::partitions::{Partitions, Position, Put, Reach, Removal, StepRows};
 
     #[test]
     fn cached_header_follows_changes_and_an_undone_conversion() {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
-        let header_of = |partition| store.answer(READ, Layout::One, partition, &Query::Header).unwrap().header;
+        let header_of = |partition| store.read(&[Read { partition, query: Query::Header }]).unwrap()[0].header;
         let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
         store.set_aside(b"manifest", &[0], old).unwrap();
         assert_eq!([0, 16].map(header_of), [Some(old), None]);
@@ -496,9 +432,8 @@ mod tests {
     #[test]
     fn readers_go_on_while_a_step_is_prepared() {
         let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory, Durability::Process).unwrap();
         let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
-        store.create(Layout::Two, b"manifest", &[0], old).unwrap();
+        let store = LoggedStore::of_one_partition(directory.path(), old);
         let can_read = || store.locks[0].try_read().is_ok() && store.newest_lock.try_read().is_ok();
         let prepare = |_, _: &mut Changes<'_>| Ok(if can_read() { new } else { old });
         assert_eq!(store.change(APPLY, Access::InService, 0, prepare).unwrap(), Some(new));
@@ -509,9 +444,8 @@ mod tests {
     fn count_of_older_versions_is_exact() {
         const ROWS: [&[u8]; 3] = [b"a", b"b", b"c"];
         let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory, Durability::Process).unwrap();
         let timeline = Timeline(1);
-        store.create(Layout::Two, b"manifest", &[0], Header::draft(timeline)).unwrap();
+        let store = LoggedStore::of_one_partition(directory.path(), Header::draft(timeline));
         let mut random = fastrand::Rng::with_seed(1);
         let at = Position::default();
         let bound = WritePointer(0);
@@ -527,8 +461,11 @@ mod tests {
                 removals.push(Removal { row: ROWS[random.usize(..3)], version: WritePointer(random.u64(..8)), reach });
             }
             let step = Step { partition: 0, timeline, from: at, to: at, puts, overwrites: Vec::new(), removals, bound };
-            store.apply(&[step]).unwrap();
-            let older = store.rows.prefix(stored_row(Layout::Two, 0, &[])).count();
+            store.apply(Access::InService, &[step]).unwrap();
+            let older = store
+                .tree
+                .range_inclusive(&stored_row(Layout::Two, 0, b"a"), &stored_row(Layout::Two, 0, b"d"))
+                .count();
             assert_eq!(store.older_count(READ, 0).unwrap(), older as u64);
         }
     }
@@ -536,9 +473,9 @@ mod tests {
     #[test]
     fn overwriting_delete_of_an_absent_row_writes_no_key() {
         let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let store = LoggedStore::of_one_partition(directory.path(), Header::draft(Timeline(1)));
         let floors = Floors::new();
-        let mut changes = Changes::new(&store.rows, Layout::Two, 0, 1, &floors);
+        let mut changes = Changes::new(&store.tree, Layout::Two, 0, 1, &floors);
         changes.overwrite(&[Put { row: b"job", version: WritePointer(1), value: None }]).unwrap();
         assert!(changes.finish().keys.is_empty());
     }

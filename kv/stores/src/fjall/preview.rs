@@ -24,8 +24,7 @@ use crate::{RESERVED, Store};
 /// files that it does not need. The tree is opened in this directory, so that only links are deleted.
 const LINKS: &str = "preview.tmp";
 
-/// The newest encoded value of each key. `None` means that a journal has removed the key, or holds its value in
-/// compressed form.
+/// The newest encoded value of each key. `None` means that a journal has removed the key.
 type Entries = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Returns a copy of the reserved rows that the store in `directory` will have once it is open. Returns `None` if the

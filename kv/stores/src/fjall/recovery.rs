@@ -1,4 +1,4 @@
-//! Prepares a directory before fjall opens it: first a verification that changes nothing, then the repair of what a
+//! Prepares a directory before an engine opens it: first a verification that changes nothing, then the repair of what a
 //! crash has left.
 //!
 //! A *position* is one more than the sequence number of a journal record. The [sync mark](super::mark), and the log of
@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use super::error::{OpenError, damaged, failed_to, missing};
 use super::fence::{self, VERSION_FILE};
-use super::files::{self, Lock, if_found, numbered};
+use super::files::{self, Lock, if_found, numbered, truncate};
 use super::journal::{JOURNAL_SUFFIX, Journal, holds_record, journal_path};
 use super::keyspace::{CURRENT_FILE, Fallback, rewrite_current, verify_keyspace};
 use super::mark::Mark;
@@ -53,7 +53,7 @@ const META_KEYSPACE: u64 = 0;
 const LOCK_ATTEMPTS: u32 = 3;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
-/// A store's directory in which no synced data was found damaged or missing, and which fjall has not opened yet.
+/// A store's directory in which no synced data was found damaged or missing, and which no engine has opened yet.
 pub struct Verified {
     directory: PathBuf,
     pub(super) mark: Option<Mark>,
@@ -157,6 +157,25 @@ impl Content {
         if is_certain { self.journals[0].offset_before(self.flushed_to) } else { 0 }
     }
 
+    /// Makes each keyspace's file `current` durable. That file names the newest manifest, and the engine is about to
+    /// delete the tables that only older manifests list. Returns false if the disk is too full for that.
+    fn rewrite_current(&self) -> Result<bool, OpenError> {
+        self.keyspaces.iter().try_fold(true, |are_durable, keyspace| Ok(rewrite_current(keyspace)? && are_durable))
+    }
+
+    /// Deletes the dropped journals, has `cut` shorten each other journal, and installs the fallbacks.
+    fn repair_files(&self, cut: impl Fn(usize, &Journal) -> io::Result<()>) -> Result<(), OpenError> {
+        // Journals are dropped newest first, and before a fallback is installed. After a crash in between, the next
+        // opening thus finds the same hole, and no journal missing between two others.
+        for path in self.dropped_journals.iter().rev() {
+            files::remove_durably(path).map_err(failed_to("remove", path))?;
+        }
+        for (index, journal) in self.journals.iter().enumerate() {
+            cut(index, journal).map_err(failed_to("rewrite", &journal.path))?;
+        }
+        self.fallbacks.iter().try_for_each(Fallback::install)
+    }
+
     /// Leaves the records of all journals out of this summary, so that the repair drops them.
     fn drop_journals(&mut self) {
         self.dropped_journals = self.journals.drain(1..).map(|journal| journal.path).collect();
@@ -213,7 +232,7 @@ impl Verified {
         }
     }
 
-    /// Whether valid records follow an invalid record in the active journal. `Verified::repair` would drop those
+    /// Whether valid records follow an invalid record in the active journal. The repair would drop those
     /// valid records, because it cuts the journal at the invalid record.
     pub fn has_records_after_damage(&self) -> Result<bool, OpenError> {
         let Some(content) = &self.content else { return Ok(false) };
@@ -233,55 +252,71 @@ impl Verified {
         self.content.as_ref().is_some_and(|content| content.end() > position)
     }
 
-    /// Drops the torn end of a journal or the files of an unfinished creation, makes the remaining data durable, and
-    /// unlocks the directory for fjall.
-    ///
-    /// Returns the sync mark, the record of how much is durable, to write once fjall has opened the directory. For a
-    /// logged store it also returns the inner [`fence`], a file that keeps earlier releases from opening the store
-    /// until then.
-    pub(super) fn repair(self) -> Result<(Mark, Option<fence::Inner>), OpenError> {
-        let directory = &self.directory;
-        if self.lock.is_none() {
-            files::create_private(directory)?;
-            let file = directory.join(LOCK_FILE);
-            File::options().create(true).append(true).open(&file).map_err(failed_to("create", &file))?;
-            // The directory was verified without a lock, because the lock file was missing. Another process may have
-            // changed the directory meanwhile, so verify it again under the lock.
-            return Verified::read(directory, self.has_log)?.repair();
+    /// This store with its directory locked. The directory and its lock file are created if they are missing.
+    pub(super) fn locked(self) -> Result<Verified, OpenError> {
+        if self.lock.is_some() {
+            return Ok(self);
         }
-        let mark = self.mark.unwrap_or_else(|| Mark { id: fastrand::u64(..), ..Mark::default() });
+        files::create_private(&self.directory)?;
+        let file = self.directory.join(LOCK_FILE);
+        File::options().create(true).append(true).open(&file).map_err(failed_to("create", &file))?;
+        // The directory was verified without a lock, because the lock file was missing. Another process may have
+        // changed the directory meanwhile, so verify it again under the lock.
+        Verified::read(&self.directory, self.has_log)?.locked()
+    }
+
+    fn mark_or_new(&self) -> Mark {
+        self.mark.unwrap_or_else(|| Mark { id: fastrand::u64(..), ..Mark::default() })
+    }
+
+    /// Whether the store has a [`fence`], and so belongs to a logged database, unless a crash has intervened.
+    pub(super) fn is_fenced(&self) -> Result<bool, OpenError> {
+        let Some(content) = &self.content else { return Ok(false) };
+        fence::is_up(&self.directory, &content.keyspaces[0])
+    }
+
+    /// Drops the torn end of a journal or the files of an unfinished creation, makes the remaining data durable, and
+    /// unlocks the directory for fjall. Returns the sync mark to write once fjall has opened the directory.
+    pub(super) fn repair_for_fjall(self) -> Result<Mark, OpenError> {
+        let directory = &self.directory;
+        let mark = self.mark_or_new();
         let Some(content) = &self.content else {
             discard(directory).map_err(failed_to("remove the unfinished store in", directory))?;
-            return Ok((mark, None));
+            return Ok(mark);
         };
-        // The file `current` names a keyspace's newest manifest, and fjall is about to delete the tables that only
-        // older manifests list.
-        let mut is_current_durable = true;
-        for keyspace in &content.keyspaces {
-            is_current_durable &= rewrite_current(keyspace)?;
-        }
+        let is_current_durable = content.rewrite_current()?;
         // A compaction may drop the newest deletions, which lowers the highest sequence number in the tables. The key
         // `ANCHOR` prevents that, but a store without a mark may lack that key.
         let flushed_bytes = if is_current_durable && self.mark.is_some() { content.flushed_bytes() } else { 0 };
         if flushed_bytes > 0 {
             mark.requiring_tables_to(content.flushed_to).write(directory)?;
         }
-        // Journals are dropped newest first, and before a fallback is installed. After a crash in between, the next
-        // opening thus finds the same hole, and no journal missing between two others.
-        for path in content.dropped_journals.iter().rev() {
-            fs::remove_file(path).and_then(|()| files::sync_directory_of(path)).map_err(failed_to("remove", path))?;
-        }
-        for (index, journal) in content.journals.iter().enumerate() {
-            let start = if index == 0 { flushed_bytes } else { 0 };
-            cut_journal(journal, start, &mark).map_err(failed_to("rewrite", &journal.path))?;
-        }
-        for fallback in &content.fallbacks {
-            fallback.install()?;
-        }
-        let mark = Mark { position: content.end(), ..mark };
-        let inner_fence = fence::move_inside(directory, &content.keyspaces[0])?;
-        Ok((mark, inner_fence))
+        content
+            .repair_files(|index, journal| cut_journal(journal, if index == 0 { flushed_bytes } else { 0 }, &mark))?;
+        Ok(Mark { position: content.end(), ..mark })
     }
+
+    /// Repairs a [fenced](Verified::is_fenced) store for an engine that appends to no journal. This needs no free
+    /// space. The journals' last records may stay unsynced, because only a flush will count them as durable.
+    pub(super) fn repair_for_tree(self) -> Result<Repaired, OpenError> {
+        let mark = self.mark_or_new();
+        let (Some(content), Some(lock)) = (self.content, self.lock) else {
+            unreachable!("the store is fenced and locked");
+        };
+        content.rewrite_current()?;
+        content.repair_files(|_, journal| match journal.path.metadata()?.len() > journal.end {
+            true => truncate(&File::options().write(true).open(&journal.path)?, journal.end),
+            false => Ok(()),
+        })?;
+        Ok(Repaired { content, mark, lock })
+    }
+}
+
+/// A logged store that is ready to be opened.
+pub(super) struct Repaired {
+    pub content: Content,
+    pub mark: Mark,
+    pub lock: Lock,
 }
 
 /// Cuts a journal after its last valid record, and makes it durable. A journal with records beyond the synced position
@@ -297,12 +332,11 @@ fn cut_journal(journal: &Journal, start: u64, mark: &Mark) -> io::Result<()> {
             copied => return copied,
         }
     }
-    file.set_len(journal.end)?;
-    file.sync_all()
+    truncate(&file, journal.end)
 }
 
 /// Locks the file that fjall itself locks when it opens the directory. Returns `None` if that file is missing.
-pub(super) fn lock(directory: &Path) -> Result<Option<Lock>, OpenError> {
+fn lock(directory: &Path) -> Result<Option<Lock>, OpenError> {
     let path = directory.join(LOCK_FILE);
     let file = if_found(File::options().read(true).write(true).open(&path)).map_err(failed_to("open", &path))?;
     let Some(file) = file else { return Ok(None) };
@@ -446,21 +480,22 @@ mod tests {
     use seriatim_core::WritePointer;
     use xxhash_rust::xxh3::xxh3_128;
 
-    use super::super::FjallStore;
+    use super::super::direct::DirectStore;
+    use super::super::direct::tests::opening;
     use super::super::durable::Durable;
     use super::*;
-    use crate::{Durability, Store};
+    use crate::Durability;
 
     const VERSION: WritePointer = WritePointer(1);
 
-    fn manifest_path(store: &FjallStore, number: u64) -> PathBuf {
+    fn manifest_path(store: &DirectStore, number: u64) -> PathBuf {
         store.rows.path().join(format!("v{number}"))
     }
 
     /// Puts a row, and flushes it to a table. fjall's workers do not learn of that, so they start no compaction and
     /// delete no manifest. Returns the path of the new manifest.
-    fn put_into_table(store: &FjallStore, row: &[u8]) -> PathBuf {
-        store.put(row, VERSION, Some(b"value")).unwrap();
+    fn put_into_table(store: &DirectStore, row: &[u8]) -> PathBuf {
+        store.write(row, VERSION, Some(b"value"));
         store.rows.tree.flush_active_memtable(0).unwrap();
         manifest_path(store, store.rows.tree.current_version().id())
     }
@@ -474,7 +509,7 @@ mod tests {
     fn store_opens_after_fjall_has_overwritten_its_manifest() {
         for written_bytes in [0, 100, usize::MAX] {
             let directory = tempfile::tempdir().unwrap();
-            let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+            let store = DirectStore::at(&directory, Durability::Sync);
             put_into_table(&store, b"flushed");
             let number = store.rows.tree.current_version().id() + 1;
             let manifest = manifest_path(&store, number);
@@ -484,7 +519,7 @@ mod tests {
             fs::create_dir(&current).unwrap();
             store.rows.tree.major_compact(1 << 20, SeqNo::MAX).unwrap_err();
             let of_compaction = fs::read(&manifest).unwrap();
-            store.put(b"in journal", VERSION, Some(b"value")).and_then(|()| store.flush()).unwrap();
+            store.write_synced(b"in journal", VERSION, Some(b"value"));
             store.rows.tree.flush_active_memtable(0).unwrap_err();
             let of_flush = fs::read(&manifest).unwrap();
             assert_ne!(of_flush, of_compaction);
@@ -496,7 +531,7 @@ mod tests {
             fs::write(&current, [&number.to_le_bytes()[..], &checksum[..], &[0][..]].concat()).unwrap();
             fs::write(&manifest, &of_flush[..written_bytes.min(of_flush.len())]).unwrap();
             for _opening in 0..2 {
-                let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+                let store = DirectStore::at(&directory, Durability::Sync);
                 for row in [&b"flushed"[..], &b"in journal"[..]] {
                     assert_eq!(store.versions(row, VERSION, 1).unwrap().newest.len(), 1, "{written_bytes}");
                 }
@@ -507,8 +542,8 @@ mod tests {
     #[test]
     fn earlier_manifest_is_refused_if_it_loses_synced_records() {
         let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
-        store.put(b"row", VERSION, None).and_then(|()| store.flush()).unwrap();
+        let store = DirectStore::at(&directory, Durability::Sync);
+        store.write_synced(b"row", VERSION, None);
         store.rows.tree.flush_active_memtable(0).unwrap();
         let manifest = manifest_path(&store, store.rows.tree.current_version().id());
         drop(store);
@@ -523,11 +558,11 @@ mod tests {
     fn flush_and_trim(directory: &Path) -> PathBuf {
         let journal = journal_path(directory, 0);
         let journal_end = || Journal::read(0, journal.clone(), None).unwrap().end as usize;
-        let store = FjallStore::open(directory, Durability::Process).unwrap();
+        let store = DirectStore::at(directory, Durability::Process);
         let unsynced_mark = Mark::read(directory).unwrap().unwrap();
         let manifest = put_into_table(&store, b"flushed");
         let flushed_end = journal_end();
-        store.put(b"later", VERSION, None).unwrap();
+        store.write(b"later", VERSION, None);
         let later_record = fs::read(&journal).unwrap()[flushed_end..journal_end()].to_vec();
         drop(store);
         fs::write(&journal, later_record).unwrap();
@@ -570,7 +605,7 @@ mod tests {
     #[test]
     fn earlier_manifest_opens_if_it_reaches_into_the_journal() {
         let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let store = DirectStore::at(&directory, Durability::Process);
         let unsynced_mark = Mark::read(directory.path()).unwrap().unwrap();
         put_into_table(&store, b"first");
         let manifest = put_into_table(&store, b"second");
@@ -578,7 +613,7 @@ mod tests {
         renumber_journal(directory.path());
         unsynced_mark.write(directory.path()).unwrap();
         fs::write(&manifest, b"").unwrap();
-        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let store = DirectStore::at(&directory, Durability::Process);
         for row in [&b"first"[..], &b"second"[..]] {
             assert_eq!(store.versions(row, VERSION, 1).unwrap().newest.len(), 1);
         }
@@ -587,10 +622,10 @@ mod tests {
     /// Leaves a store with the rows `0..20` of 64 KiB each, of which the last two are only in the journal. Returns the
     /// path of the manifest that has added the table.
     fn flush_most_rows(directory: &Path) -> PathBuf {
-        let store = FjallStore::open(directory, Durability::Process).unwrap();
+        let store = DirectStore::at(directory, Durability::Process);
         let mut value = vec![0; 64 << 10];
         fastrand::fill(&mut value);
-        let put = |row| store.put(&[row], VERSION, Some(&value)).unwrap();
+        let put = |row| store.write(&[row], VERSION, Some(&value));
         (0..18).for_each(put);
         let manifest = put_into_table(&store, b"flushed");
         (18..20).for_each(put);
@@ -606,15 +641,15 @@ mod tests {
             if was_killed {
                 Mark { position: 0, ..Mark::read(directory).unwrap().unwrap() }.write(directory).unwrap();
                 // The next process is killed too, before it writes its mark.
-                Verified::new(directory).unwrap().repair().unwrap();
+                Verified::new(directory).unwrap().repair_for_fjall().unwrap();
             }
             for new_row in 20..23 {
-                let store = FjallStore::open(directory, Durability::Sync).unwrap();
+                let store = DirectStore::at(directory, Durability::Sync);
                 assert!(journal_path(directory, 0).metadata().unwrap().len() < 5 * (64 << 10));
                 for row in 0..new_row {
                     assert_eq!(store.versions(&[row], VERSION, 1).unwrap().newest.len(), 1, "{row}");
                 }
-                store.put(&[new_row], VERSION, None).unwrap();
+                store.write(&[new_row], VERSION, None);
             }
         }
     }
@@ -629,7 +664,7 @@ mod tests {
         chown(&journal, Some(1), Some(1)).ok();
         let access = || journal.metadata().map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
         let before = access();
-        drop(FjallStore::open(&directory, Durability::Sync).unwrap());
+        drop(DirectStore::at(&directory, Durability::Sync));
         assert_eq!(access(), before);
     }
 
@@ -637,7 +672,7 @@ mod tests {
     fn earlier_manifest_is_refused_once_records_are_dropped() {
         let directory = tempfile::tempdir().unwrap();
         let manifest = flush_most_rows(directory.path());
-        Verified::new(directory.path()).unwrap().repair().unwrap();
+        Verified::new(directory.path()).unwrap().repair_for_fjall().unwrap();
         fs::write(&manifest, b"").unwrap();
         assert_refused_for(directory.path(), &manifest);
     }
@@ -649,12 +684,18 @@ mod tests {
             let directory = directory.path();
             let earlier = flush_most_rows(directory).with_file_name("v0");
             let without_tables = fs::read(&earlier).unwrap();
-            let store = FjallStore::open(directory, Durability::Sync).unwrap();
+            let store = DirectStore::at(directory, Durability::Sync);
             if is_sealed {
                 // Imitate that fjall has begun its second journal, and that a sync has noticed it.
                 fs::write(journal_path(directory, 1), b"").unwrap();
             }
-            let mark = Durable::new(directory, &store.rows, Mark::read(directory).unwrap().unwrap()).unwrap().mark;
+            let mark = Durable::new(
+                &opening(directory, Durability::Sync),
+                &store.rows,
+                Mark::read(directory).unwrap().unwrap(),
+            )
+            .unwrap()
+            .mark;
             drop(store);
             mark.write(directory).unwrap();
             assert!(Verified::new(directory).is_ok());
@@ -668,7 +709,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let earlier = flush_most_rows(directory.path()).with_file_name("v0");
         let without_tables = fs::read(&earlier).unwrap();
-        Verified::new(directory.path()).unwrap().repair().unwrap();
+        Verified::new(directory.path()).unwrap().repair_for_fjall().unwrap();
         assert_refused_with_first_manifest(directory.path(), &earlier, &without_tables);
     }
 
@@ -685,7 +726,7 @@ mod tests {
     #[test]
     fn earlier_manifest_is_refused_if_its_list_is_damaged() {
         let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        let store = DirectStore::at(&directory, Durability::Sync);
         let earlier = put_into_table(&store, b"first");
         let manifest = put_into_table(&store, b"second");
         drop(store);

@@ -9,12 +9,12 @@ use std::ops::{Bound, Range};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use fjall::{Keyspace, Slice};
+use lsm_tree::Slice;
 use seriatim_core::WritePointer;
 
 use super::gaps::{Ahead, Gaps, successor};
-use super::writes::KEY_BYTES_MAX;
-use super::{ANCHOR, POINTER_BYTES, decode, doubtful, key, split};
+use super::rows::{Entries, KeyBounds, Rows};
+use super::{ANCHOR, KEY_BYTES_MAX, POINTER_BYTES, decode, doubtful, key, split};
 use crate::lock;
 use crate::partitions::Order;
 use crate::{Budget, Page, PageLimits, Row, StoreError, Version, Versions};
@@ -23,11 +23,11 @@ const SCAN: &str = "scan rows";
 /// The number of unwanted versions of one row that a scan skips one by one. At that number the scan seeks past the
 /// rest, so that a row with many versions does not slow it down.
 pub(super) const SKIPS_BEFORE_SEEK: usize = 16;
-/// The length from which a value is large. fjall's cache holds the next few smaller values of all partitions.
+/// The length from which a value is large. The cache holds the next few smaller values of all partitions.
 const LARGE_BYTES: usize = 128 << 10;
 /// The bytes of large values after which [`Cursor::survey`] stops. The partition's writer waits for a survey.
 const SURVEY_BYTES: usize = 16 << 20;
-/// The time from which a search for the next key is worth a gap. fjall does not tell how many removed keys it has
+/// The time from which a search for the next key is worth a gap. The tree does not tell how many removed keys it has
 /// stepped over, so only the time shows that. A search that was slow for another reason leaves a harmless gap.
 const SLOW_SEARCH: Duration = Duration::from_micros(50);
 
@@ -151,19 +151,19 @@ pub(super) struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Previous {
     NotLarge,
-    LargeFromFjall,
+    LargeFromTree,
     LargeFromGap,
 }
 
-/// An iterator of fjall that ends at the next known gap, or at the end of the cursor's range.
+/// An iterator of the tree that ends at the next known gap, or at the end of the cursor's range.
 struct Stretch {
-    entries: fjall::Iter,
+    entries: Entries,
     next_gap: Option<Vec<u8>>,
 }
 
 /// Goes through the keys in `start..end`.
 pub(super) struct Cursor<'a> {
-    rows: &'a Keyspace,
+    rows: &'a dyn Rows,
     gaps: Option<&'a Mutex<Gaps>>,
     start: &'a [u8],
     end: &'a [u8],
@@ -178,12 +178,12 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     /// A caller that passes `gaps` must share the lock that guards them for as long as the cursor lives.
-    pub fn new(rows: &'a Keyspace, gaps: Option<&'a Mutex<Gaps>>, start: &'a [u8], end: &'a [u8]) -> Cursor<'a> {
+    pub fn new(rows: &'a dyn Rows, gaps: Option<&'a Mutex<Gaps>>, start: &'a [u8], end: &'a [u8]) -> Cursor<'a> {
         Cursor::in_order(rows, gaps, start..end, Order::Ascending)
     }
 
     /// Like [`Cursor::new`], for either direction.
-    pub fn in_order(rows: &'a Keyspace, gaps: Option<&'a Mutex<Gaps>>, keys: Range<&'a [u8]>, order: Order) -> Self {
+    pub fn in_order(rows: &'a dyn Rows, gaps: Option<&'a Mutex<Gaps>>, keys: Range<&'a [u8]>, order: Order) -> Self {
         let Range { start, end } = keys;
         let position = order.origin(start..end).to_vec();
         Cursor {
@@ -217,7 +217,7 @@ impl<'a> Cursor<'a> {
         value.ok_or_else(|| StoreError::Corrupt { what: "key of a large value", bytes: entry.key.to_vec() })
     }
 
-    pub fn next_entry(&mut self) -> fjall::Result<Option<Entry>> {
+    pub fn next_entry(&mut self) -> lsm_tree::Result<Option<Entry>> {
         if self.previous == Previous::LargeFromGap && self.is_next_key_unknown() {
             self.survey()?;
         }
@@ -233,9 +233,9 @@ impl<'a> Cursor<'a> {
         matches!(ahead, Ahead::Unknown { .. })
     }
 
-    /// Notes the keys of the next large values as gaps, once a scan has used up the known keys. An iterator of fjall
+    /// Notes the keys of the next large values as gaps, once a scan has used up the known keys. An iterator of the tree
     /// reads two values beyond the value that it returns, so learning one key at a time would read each value thrice.
-    fn survey(&self) -> fjall::Result<()> {
+    fn survey(&self) -> lsm_tree::Result<()> {
         let mut scout = Cursor::in_order(self.rows, self.gaps, self.rest(), self.order);
         scout.previous = self.previous;
         let mut bytes = 0;
@@ -249,7 +249,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Moves past the next key and returns it. Notes the range before that key as a gap, if it was costly to cross.
-    fn advance(&mut self) -> fjall::Result<Option<Entry>> {
+    fn advance(&mut self) -> lsm_tree::Result<Option<Entry>> {
         if self.rest().is_empty() {
             return Ok(None);
         }
@@ -266,7 +266,7 @@ impl<'a> Cursor<'a> {
         let Some(entry) = found else { return Ok(None) };
         self.previous = match (large_bytes, &entry.value) {
             (None, _) => Previous::NotLarge,
-            (Some(_), Some(_)) => Previous::LargeFromFjall,
+            (Some(_), Some(_)) => Previous::LargeFromTree,
             (Some(_), None) => Previous::LargeFromGap,
         };
         entry.key.as_slice().clone_into(&mut self.position);
@@ -291,14 +291,14 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Finds the next key beyond `self.position`, by taking turns between fjall's iterators and the known gaps.
-    fn search(&mut self) -> fjall::Result<Option<Entry>> {
+    /// Finds the next key beyond `self.position`, by taking turns between the tree's iterators and the known gaps.
+    fn search(&mut self) -> lsm_tree::Result<Option<Entry>> {
         // The bound up to which the search has found nothing, once that is beyond `self.position`.
         let mut reached: Option<Vec<u8>> = None;
         loop {
             if let Some(stretch) = &mut self.stretch {
                 if let Some(found) = self.order.next_of(&mut stretch.entries) {
-                    let (key, value) = found.into_inner()?;
+                    let (key, value) = found?;
                     return Ok(Some(Entry { key, value_bytes: value.len(), value: Some(value) }));
                 }
                 let Some(next_gap) = stretch.next_gap.take() else { return Ok(None) };
@@ -322,7 +322,7 @@ impl<'a> Cursor<'a> {
                 Ahead::Unknown { next_gap } => {
                     let next_gap = next_gap.filter(|bound| rest.contains(&bound.as_slice()));
                     let unknown = self.order.covered(rest, next_gap.as_deref());
-                    let entries = self.rows.range::<&[u8], _>(key_bounds(unknown.start, unknown.end));
+                    let entries = self.rows.range(key_bounds(unknown.start, unknown.end));
                     self.stretch = Some(Stretch { entries, next_gap });
                 }
             }
@@ -338,11 +338,11 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The bounds for the keys in `start..end`, in a form that fjall accepts.
+/// The bounds for the keys in `start..end`, in a form that the tree accepts.
 ///
-/// A bound that is longer than fjall's longest key is cut to that length. No stored key lies between the cut bound and
+/// A bound that is longer than the longest key is cut to that length. No stored key lies between the cut bound and
 /// the original, so the range keeps its keys if a cut start is excluded and a cut end is included.
-fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
+fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> KeyBounds<'k> {
     let cut = |bound: &'k [u8]| (bound.len() > KEY_BYTES_MAX).then(|| &bound[..KEY_BYTES_MAX]);
     let lower = cut(start).map_or(Bound::Included(start), Bound::Excluded);
     let upper = cut(end).map_or(Bound::Excluded(end), Bound::Included);
@@ -351,38 +351,37 @@ fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k
 
 #[cfg(test)]
 mod tests {
-    use fjall::{Database, KeyspaceCreateOptions};
     use tempfile::TempDir;
 
     use super::super::encode;
+    use super::super::memory::Sizes;
+    use super::super::tree::{KeyChange, Tree};
     use super::*;
 
     const VERSION: WritePointer = WritePointer(1);
 
-    /// A keyspace whose cache holds no block, with its gaps.
+    /// A tree whose cache holds no block, with its gaps.
     struct Fixture {
-        rows: Keyspace,
+        rows: Tree,
         gaps: Mutex<Gaps>,
-        database: Database,
         _directory: TempDir,
     }
 
     impl Fixture {
         fn new() -> Fixture {
             let directory = tempfile::tempdir().unwrap();
-            let database = Database::builder(&directory).cache_size(1024).open().unwrap();
-            let rows = database.keyspace("rows", KeyspaceCreateOptions::default).unwrap();
-            Fixture { rows, gaps: Mutex::default(), database, _directory: directory }
+            let rows = Tree::open(directory.path(), Sizes::with_cache(1024), Box::new(|_| Ok(()))).unwrap();
+            Fixture { rows, gaps: Mutex::default(), _directory: directory }
         }
 
         fn put(&self, row: &[u8], value: &[u8]) {
             lock(&self.gaps).note_put(&key(row, VERSION));
-            self.rows.insert(key(row, VERSION), encode(Some(value))).unwrap();
+            self.rows.write([KeyChange::insert(key(row, VERSION), encode(Some(value)))]);
         }
 
         fn remove(&self, row: &[u8]) {
             lock(&self.gaps).note_removal(&key(row, VERSION));
-            self.rows.remove(key(row, VERSION)).unwrap();
+            self.rows.write([KeyChange::remove(key(row, VERSION))]);
         }
 
         fn scan(&self, start: &[u8], end: &[u8], order: Order, share: Option<usize>) -> Page {
@@ -399,12 +398,8 @@ mod tests {
 
     fn step_over_removed_keys(order: Order) {
         let fixture = Fixture::new();
-        let mut batch = fixture.database.batch();
-        for job in 0..5_000_u16 {
-            batch.remove(&fixture.rows, key(&job.to_be_bytes(), VERSION));
-            batch.remove(&fixture.rows, key(&(20_000 + job).to_be_bytes(), VERSION));
-        }
-        batch.commit().unwrap();
+        let removed = (0..5_000_u16).chain(20_000..25_000);
+        fixture.rows.write(removed.map(|job| KeyChange::remove(key(&job.to_be_bytes(), VERSION))));
         let jobs = || {
             let page = fixture.scan(&[0], &[0xff], order, None);
             Vec::from_iter(
@@ -415,7 +410,7 @@ mod tests {
         assert_eq!(jobs(), [10_000]);
         // The gaps do not learn of these keys, so a scan returns them only if it visits the removed keys again.
         for job in [2_500_u16, 22_500] {
-            fixture.rows.insert(key(&job.to_be_bytes(), VERSION), encode(None)).unwrap();
+            fixture.rows.write([KeyChange::insert(key(&job.to_be_bytes(), VERSION), encode(None))]);
         }
         fixture.put(&10_001_u16.to_be_bytes(), b"job");
         fixture.put(&10_002_u16.to_be_bytes(), b"job");
@@ -467,7 +462,7 @@ mod tests {
         for row in 1..=ROWS {
             fixture.put(&[row % PARTITIONS, row], &value);
         }
-        fixture.rows.rotate_memtable_and_wait().unwrap();
+        fixture.rows.flush().unwrap();
         let before = bytes_read();
         let mut returned = Vec::new();
         let mut unread = Some(vec![0]..vec![0xff]);

@@ -1,16 +1,16 @@
-//! Lets a point lookup skip fjall's memtables if its key cannot be in them.
+//! Lets a point lookup skip the memtables if its key cannot be in them.
 //!
 //! A memtable is a skip list without a Bloom filter, so a search misses the processor's cache at nearly every node.
 //! Most rows of a large table were not written lately, and are searched there in vain. So each key has a *slot*, chosen
-//! by its hash, which names the last memtable that any key of that slot was written to. fjall numbers its memtables
-//! without gaps, and flushes them in order. A key whose slot names a flushed memtable is therefore only in the tables.
+//! by its hash, which names the last memtable that any key of that slot was written to. Memtables are numbered
+//! in the order of their flushes. A key whose slot names a flushed memtable is therefore only in the tables.
 //!
-//! A writer notes its keys while it holds their partition's lock exclusively, and a reader shares that lock. Only
-//! sealing and flushing go on during a lookup. [`oldest_memtable`] stays a lower bound meanwhile, and a flush replaces
-//! its memtables by their tables in one step.
+//! A writer notes its keys while it holds their partition's lock exclusively, and a reader shares that lock. So no key
+//! of the partition is written during a lookup, and the lookup's [`View`] has each key in a memtable or a table.
 
-use fjall::{AbstractTree, Keyspace, SeqNo, Slice};
-use lsm_tree::table::filter::standard_bloom::Builder;
+use lsm_tree::{MemtableId, Slice};
+
+use super::tree::{View, key_hash};
 
 /// The number of slots under one lock. All locks together have seven slots for each row of 400 bytes in a full
 /// memtable, and take 2 MiB.
@@ -24,64 +24,27 @@ pub(super) struct Unflushed {
     last_memtable: Vec<u32>,
 }
 
-/// The hash that fjall's Bloom filters use for a key.
-#[derive(Clone, Copy)]
-pub(super) struct KeyHash(u64);
-
-impl KeyHash {
-    pub fn of(key: &[u8]) -> KeyHash {
-        KeyHash(Builder::get_hash(key))
-    }
-
-    fn slot(self) -> usize {
-        self.0 as usize % SLOTS
-    }
-}
-
 impl Unflushed {
-    /// Notes keys that were inserted or removed. Call this after the write, even if the write has failed.
-    pub fn note_writes(&mut self, rows: &Keyspace, keys: &[KeyHash]) {
-        let active = rows.tree.active_memtable().id() as u32;
+    /// Notes the [hashes](key_hash) of keys that were inserted into this memtable, or removed in it.
+    pub fn note_writes(&mut self, memtable: MemtableId, hashes: &[u64]) {
         if self.last_memtable.is_empty() {
-            // Nothing is known about earlier writes, such as those that fjall has replayed from its journal.
-            self.last_memtable = vec![active; SLOTS];
+            // Nothing is known about earlier writes, such as those that were replayed from a journal.
+            self.last_memtable = vec![memtable as u32; SLOTS];
         }
-        for key in keys {
-            self.last_memtable[key.slot()] = active;
+        for hash in hashes {
+            self.last_memtable[*hash as usize % SLOTS] = memtable as u32;
         }
     }
 
-    /// Returns the same as `rows.get(key)`, for a key whose writes are all noted.
-    pub fn get(&self, rows: &Keyspace, key: &[u8]) -> fjall::Result<Option<Slice>> {
-        let hash = KeyHash::of(key);
-        if !self.is_flushed(rows, hash) {
-            return rows.get(key);
-        }
-        let tables = rows.tree.current_version();
-        // Levels, and the runs within a level, are in order from new to old.
-        for level in tables.iter_levels() {
-            for run in level.iter() {
-                if let Some(table) = run.get_for_key(key)
-                    && let Some(entry) = table.get(key, SeqNo::MAX, hash.0)?
-                {
-                    return Ok(if entry.is_tombstone() { None } else { Some(entry.value) });
-                }
-            }
-        }
-        Ok(None)
+    /// Returns the same as `view.get(key)`, for a key whose writes are all noted.
+    pub fn get(&self, view: &View, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
+        let hash = key_hash(key);
+        if self.is_flushed(view, hash) { view.tables.get(key, hash) } else { view.get(key) }
     }
 
-    fn is_flushed(&self, rows: &Keyspace, key: KeyHash) -> bool {
-        self.last_memtable.get(key.slot()).is_some_and(|last| u64::from(*last) < oldest_memtable(rows))
+    fn is_flushed(&self, view: &View, hash: u64) -> bool {
+        self.last_memtable.get(hash as usize % SLOTS).is_some_and(|last| u64::from(*last) < view.oldest_memtable())
     }
-}
-
-/// A lower bound of the IDs of the memtables that are not flushed yet.
-fn oldest_memtable(rows: &Keyspace) -> u64 {
-    // In this order, a memtable that is sealed between the two calls makes the result too low, which is safe.
-    let active = rows.tree.active_memtable().id();
-    let sealed = rows.tree.sealed_memtable_count();
-    active.saturating_sub(sealed as u64)
 }
 
 #[cfg(test)]
@@ -92,38 +55,33 @@ mod tests {
     use seriatim_core::feed::Timeline;
 
     use super::super::FjallStore;
+    use super::super::memory::Sizes;
+    use super::super::tree::{KeyChange, Tree};
     use super::*;
-    use crate::Durability;
     use crate::partitions::{Header, Layout, Partition, Partitions, Position, Put, Query, Read, Step};
+    use crate::{Durability, Store};
 
     #[test]
-    fn lookups_equal_those_of_fjall_and_skip_memtables() {
+    fn lookups_equal_those_of_the_tree_and_skip_memtables() {
         let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory, Durability::Process).unwrap();
-        let rows = &store.rows;
+        let tree = Tree::open(directory.path(), Sizes::with_cache(1 << 20), Box::new(|_| Ok(()))).unwrap();
         let mut unflushed = Unflushed::default();
         let mut random = fastrand::Rng::with_seed(1);
         let mut skips = 0;
         for step in 1..=120_u8 {
-            let key = vec![random.u8(..16)];
-            if random.u8(..4) == 0 {
-                rows.remove(key.clone()).unwrap();
-            } else {
-                rows.insert(key.clone(), vec![step]).unwrap();
-            }
-            unflushed.note_writes(rows, &[KeyHash::of(&key)]);
-            if step % 10 == 0 {
-                rows.tree.rotate_memtable().unwrap();
-            }
+            let key = [random.u8(..16)];
+            let change = KeyChange { key: key.into(), value: (random.u8(..4) > 0).then(|| [step].into()) };
+            unflushed.note_writes(tree.write([change, KeyChange::insert("other", "")]), &[key_hash(&key)]);
             if step % 25 == 0 {
-                rows.tree.flush(&rows.tree.get_flush_lock(), 0).unwrap();
+                tree.flush().unwrap();
             }
             if step == 60 {
                 unflushed = Unflushed::default();
             }
+            let view = tree.view();
             for key in 0..16_u8 {
-                assert_eq!(unflushed.get(rows, &[key]).unwrap(), rows.get([key]).unwrap(), "step {step}, key {key}");
-                skips += usize::from(unflushed.is_flushed(rows, KeyHash::of(&[key])));
+                assert_eq!(unflushed.get(&view, &[key]).unwrap(), view.get(&[key]).unwrap(), "step {step}, key {key}");
+                skips += usize::from(unflushed.is_flushed(&view, key_hash(&[key])));
             }
         }
         assert!(skips > 50, "{skips}");
@@ -158,13 +116,9 @@ mod tests {
                 Step { partition, timeline, from, to, puts: Vec::new(), overwrites, removals: Vec::new(), bound };
             assert_eq!(store.apply(&[step]).unwrap()[0].unwrap().position, to);
             versions.insert(written_row, value.map(|_| version));
-            if number % 5 == 0 {
-                store.rows.tree.rotate_memtable().unwrap();
-            }
             if number % 12 == 0 {
-                store.rows.tree.flush(&store.rows.tree.get_flush_lock(), 0).unwrap();
+                store.flush().unwrap();
             }
-            // The last steps are only in the journal now, and the tables have older values of their rows.
             if number == 33 {
                 drop(store);
                 store = FjallStore::open(&directory, Durability::Process).unwrap();

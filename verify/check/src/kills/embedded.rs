@@ -7,8 +7,9 @@
 //! Some faults strike while the database opens. Each thread of the program commits numbered rows together with their count,
 //! and prints `THREAD COUNT` for what it has read or committed.
 //!
-//! The load alone takes minutes to fill a journal. So with `--power`, some runs add ballast until the store has gone on to its
-//! next journal. The first fault waits until the sealed journal is flushed and deleted; the others strike meanwhile.
+//! The load alone takes minutes to fill a memtable. So with `--power`, some runs add ballast. A direct store gets ballast until
+//! it has gone on to its next journal. The first fault waits until the sealed journal is flushed and deleted; the others strike
+//! meanwhile. A logged store writes no journal, and gets ballast until the fault, which strikes amid flushes and compactions.
 //!
 //! A logged database writes a commit to its store only after a second, and then syncs the store and releases the commit.
 //! Most runs are over by then. So some runs last longer, under a light load that keeps the database small.
@@ -48,7 +49,9 @@ const LOADS_REPEAT_EVERY: usize = 3;
 /// Three runs have ballast, and one more for this many cycles. Every opening reads it.
 const CYCLES_PER_BALLAST: usize = 50;
 const BALLAST_BYTES: usize = 1 << 20;
-/// How long a run under light load goes on at most, once the store has been written. The store is synced every second.
+/// The tables that a logged store begins under ballast before the fault. Every fourth flush is followed by a compaction.
+const BALLAST_TABLES: u64 = 5;
+/// How long a run under light load goes on at most, once the store has been written. The store is first synced within that time.
 const LIGHT_RUN_MS_MAX: u64 = 2_000;
 /// The longest pause of a thread between two commits, under light load.
 const LIGHT_PAUSE_MS_MAX: u64 = 100;
@@ -62,7 +65,7 @@ const APPLIED: &str = "applied";
 enum Load {
     /// Rows, as fast as possible
     Full,
-    /// Also large values, until the store has gone on to its next journal
+    /// Also large values, which fill the store's journal or its memtables
     Ballast,
     /// Rows, with pauses between them
     Light,
@@ -194,15 +197,24 @@ impl Observer {
 
 /// The IDs of the store's journals, in ascending order.
 fn journals(data: &Path) -> Vec<u64> {
-    let files = data.join("store").read_dir().into_iter().flatten().flatten();
+    ids_in(&data.join("store"), ".jnl")
+}
+
+/// The IDs of the store's table files, in ascending order.
+fn tables(data: &Path) -> Vec<u64> {
+    ids_in(&data.join("store/keyspaces/1/tables"), "")
+}
+
+fn ids_in(folder: &Path, suffix: &str) -> Vec<u64> {
+    let files = folder.read_dir().into_iter().flatten().flatten();
     let mut ids: Vec<_> =
-        files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".jnl")?.parse().ok()).collect();
+        files.filter_map(|file| file.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect();
     ids.sort_unstable();
     ids
 }
 
-fn newest(journals: &[u64]) -> u64 {
-    journals.last().copied().unwrap_or(0)
+fn newest(ids: &[u64]) -> u64 {
+    ids.last().copied().unwrap_or(0)
 }
 
 pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, CheckError> {
@@ -219,9 +231,13 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
             1 if kind.is_logged() => Load::Light,
             _ => Load::Full,
         };
-        let active = newest(&journals(&data));
+        let (active, last_table) = (newest(&journals(&data)), newest(&tables(&data)));
         let program = Program::start(args, &data, load)?;
-        if load == Load::Ballast {
+        if load == Load::Ballast && kind.is_logged() {
+            let has_begun_tables = |_: &_| newest(&tables(&data)) >= last_table + BALLAST_TABLES;
+            observer.run_until(&program, "the store did not flush its memtables", has_begun_tables)?;
+            observer.run(&program, Duration::from_millis(random.u64(..=args.load_ms / 10)))?;
+        } else if load == Load::Ballast {
             observer.run_until(&program, "the store did not replace its journal", |_| {
                 let ids = journals(&data);
                 newest(&ids) > active && (number > 0 || ids[0] > active)
@@ -249,7 +265,9 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
         let (left, report) = (journals(&data), &mut observer.report);
         report.journal_rotations = newest(&left);
         report.faults_while_sealed += u64::from(left.len() > 1);
-        report.faults_after_flush += u64::from(left.first().is_some_and(|oldest| *oldest > 0));
+        // The first table of a logged store is from its creation.
+        let has_flushed = if kind.is_logged() { newest(&tables(&data)) > 0 } else { left.first() > Some(&0) };
+        report.faults_after_flush += u64::from(has_flushed);
     }
     observer.run(&Program::start(args, &data, Load::Full)?, Duration::ZERO)?;
     let Observer { mut recoveries, report, .. } = observer;

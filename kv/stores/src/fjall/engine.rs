@@ -1,0 +1,261 @@
+//! Chooses the engine that has a store open, changes that engine, and passes the calls of a logged database to it.
+//!
+//! The [`fence`] says which engine opens a directory. It is raised before a store gets the manifest of a logged
+//! database, and lowered after the removal of that manifest is durable. So a crash may leave a fence without a manifest,
+//! which the next opening lowers.
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, PoisonError, RwLockWriteGuard};
+
+use super::direct::DirectStore;
+use super::logged::LoggedStore;
+use super::memory::Sizes;
+use super::recovery::Verified;
+use super::stage::{required_layout, stored_stage};
+use super::{FjallStore, doubtful, fence};
+use crate::fork::process_id;
+use crate::partitions::convertible::Convertible;
+use crate::partitions::sides::{Access, Sided};
+use crate::partitions::{
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, READ, REPLACE, Read,
+    Scanned, Step, StoreIsDirect, StoreScan, Upgradable, Wait, check_steps, scan_each_partition,
+};
+use crate::{BoxError, Durability, StoreError};
+
+/// What an engine needs to open a store, and what outlasts a change of the engine.
+pub(super) struct Opening {
+    /// An absolute path.
+    pub directory: PathBuf,
+    pub durability: Durability,
+    pub sizes: Sizes,
+    /// The position up to which the store is durable. An embedded sequencer writes it to its log with each commit.
+    pub synced_position: Arc<AtomicU64>,
+    /// Whether there is such a sequencer.
+    pub has_log: bool,
+}
+
+impl Opening {
+    pub fn new(directory: PathBuf, durability: Durability, sizes: Sizes) -> Opening {
+        Opening { directory, durability, sizes, synced_position: Arc::default(), has_log: false }
+    }
+
+    fn verify(&self) -> Result<Verified, BoxError> {
+        Ok(Verified::new(&self.directory)?.locked()?)
+    }
+}
+
+pub(super) enum Engine {
+    Direct(Box<DirectStore>),
+    Logged(Box<LoggedStore>),
+    /// One engine has closed, and the other has failed to open.
+    Closed,
+}
+
+impl Engine {
+    pub fn open(opening: &Opening, verified: Verified) -> Result<Engine, BoxError> {
+        let verified = verified.locked()?;
+        if verified.is_fenced()? {
+            let logged = LoggedStore::open(opening, verified)?;
+            let has_manifest = logged.stage.get().is_some();
+            let mut engine = Engine::Logged(Box::new(logged));
+            if !has_manifest {
+                engine.become_direct(opening)?;
+            }
+            return Ok(engine);
+        }
+        let direct = DirectStore::open(opening, verified)?;
+        let stage = stored_stage(&direct)?;
+        let mut engine = Engine::Direct(Box::new(direct));
+        // The fence of a logged store is down only if its file was changed by hand.
+        if let Some(stage) = stage {
+            engine.become_logged(opening, required_layout(stage))?;
+        }
+        Ok(engine)
+    }
+
+    /// Fences a direct store for this layout, and opens it as a logged store. A logged store stays as it is.
+    pub fn become_logged(&mut self, opening: &Opening, layout: Layout) -> Result<&LoggedStore, BoxError> {
+        if let Engine::Direct(direct) = self {
+            direct.sync()?;
+            fence::raise(&opening.directory, layout)?;
+            *self = Engine::Closed;
+            *self = Engine::Logged(Box::new(LoggedStore::open(opening, opening.verify()?)?));
+        }
+        match self {
+            Engine::Logged(logged) => Ok(logged),
+            _ => Err(CLOSED.into()),
+        }
+    }
+
+    /// Lowers the fence of a store whose lack of a manifest is durable, and lets fjall open the store.
+    pub fn become_direct(&mut self, opening: &Opening) -> Result<(), BoxError> {
+        fence::lower(&opening.directory)?;
+        *self = Engine::Closed;
+        *self = Engine::Direct(Box::new(DirectStore::open(opening, opening.verify()?)?));
+        Ok(())
+    }
+}
+
+const CLOSED: &str = "it could not be opened again after its kind of database had changed: restart the process";
+
+impl FjallStore {
+    /// Refuses a call from a process that was forked after the store was opened. Such a child would read a stale copy
+    /// of the memtable and write into its parent's files.
+    fn check_process(&self, action: &'static str) -> Result<(), StoreError> {
+        if self.pid == process_id() {
+            return Ok(());
+        }
+        let why = "the store was opened before fork(): open it in the one process that uses it";
+        Err(StoreError::Refused { action, source: why.into() })
+    }
+
+    /// Makes the call for the engine that has the store open.
+    pub(super) fn with_engine<T>(
+        &self,
+        action: &'static str,
+        if_direct: impl FnOnce(&DirectStore) -> Result<T, StoreError>,
+        if_logged: impl FnOnce(&LoggedStore) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        self.check_process(action)?;
+        match &*self.engine.read().unwrap_or_else(PoisonError::into_inner) {
+            Engine::Direct(direct) => if_direct(direct),
+            Engine::Logged(logged) => if_logged(logged),
+            Engine::Closed => Err(StoreError::Refused { action, source: CLOSED.into() }),
+        }
+    }
+
+    /// Waits until no other call runs, and keeps all other calls out.
+    pub(super) fn lock_engine(&self, action: &'static str) -> Result<RwLockWriteGuard<'_, Engine>, StoreError> {
+        self.check_process(action)?;
+        Ok(self.engine.write().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Makes a call about partitions. A store that is not logged has none, and answers with `absent`.
+    fn with_partitions<T>(
+        &self,
+        (access, action): (Access, &'static str),
+        absent: impl FnOnce() -> T,
+        call: impl FnOnce(&LoggedStore) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        self.with_engine(action, |_| access.layout(None, action).map(|_| absent()), call)
+    }
+}
+
+fn without_headers(partitions: &[Partition]) -> Confirmation {
+    Confirmation { headers: vec![None; partitions.len()], replicas: 0, confirmed: 0 }
+}
+
+impl Sided for FjallStore {
+    fn add_by(&self, access: Access, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.with_partitions((access, ADD), || None, |logged| logged.add(access, partition, header))
+    }
+
+    fn read_by(&self, access: Access, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        let absent = || vec![Answer::default(); reads.len()];
+        self.with_partitions((access, READ), absent, |logged| logged.read(access, reads))
+    }
+
+    fn apply_by(&self, access: Access, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        check_steps(steps, super::keys::ROW_BYTES_MAX)?;
+        self.with_partitions((access, APPLY), || vec![None; steps.len()], |logged| logged.apply(access, steps))
+    }
+
+    fn replace_header_by(
+        &self,
+        access: Access,
+        partition: Partition,
+        old: Header,
+        new: Header,
+    ) -> Result<Option<Header>, StoreError> {
+        self.with_partitions((access, REPLACE), || None, |logged| logged.replace_header(access, partition, old, new))
+    }
+
+    fn confirm_by(&self, access: Access, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
+        let absent = || without_headers(partitions);
+        self.with_partitions((access, CONFIRM), absent, |logged| logged.confirm(access, partitions))
+    }
+}
+
+impl Partitions for FjallStore {
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.with_engine(READ, |_| Ok(None), LoggedStore::manifest)
+    }
+
+    /// Returns the store's memory address as its unique name. A directory can be open only once, so no two values of
+    /// this type are the same store.
+    fn check_creation(&self) -> Result<String, StoreError> {
+        Ok(format!("{self:p}"))
+    }
+
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        let mut engine = self.lock_engine(CREATE)?;
+        if matches!(&*engine, Engine::Direct(direct) if !direct.is_unused()) {
+            return Err(StoreIsDirect::refusal());
+        }
+        let logged = engine.become_logged(&self.opening, layout).map_err(doubtful(CREATE))?;
+        Access::InService.layout(logged.stage.get(), CREATE)?;
+        logged.create(CREATE, layout, manifest, partitions, header)
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        self.with_engine(READ, |_| Ok(None), |logged| logged.layout_for(Access::InService, READ).map(Some))
+    }
+
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.add_by(Access::InService, partition, header)
+    }
+
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        self.read_by(Access::InService, reads)
+    }
+
+    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        let absent = |_: &_| scan_each_partition(scan, |reads| Ok(vec![Answer::default(); reads.len()]));
+        self.with_engine(READ, absent, |logged| logged.scan_partitions(scan))
+    }
+
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        self.apply_by(Access::InService, steps)
+    }
+
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        self.replace_header_by(Access::InService, partition, old, new)
+    }
+
+    fn confirm(&self, partitions: &[Partition], _: u32, _: Wait<'_>) -> Result<Confirmation, StoreError> {
+        self.confirm_by(Access::InService, partitions)
+    }
+
+    fn confirm_routinely(
+        &self,
+        partitions: &[Partition],
+        _: u32,
+        _: Wait<'_>,
+        _: &dyn Fn() -> bool,
+    ) -> Result<Confirmation, StoreError> {
+        self.with_engine(CONFIRM, |_| Ok(without_headers(partitions)), |logged| logged.confirm_flushed(partitions))
+    }
+
+    fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
+        let clean = |logged: &LoggedStore| {
+            logged.reclaimer.clean(&logged.tree, is_stopping);
+            Ok(())
+        };
+        self.with_engine("give space back", |_| Ok(()), clean).ok();
+    }
+
+    fn convertible(&self) -> Option<&dyn Convertible> {
+        Some(self)
+    }
+
+    fn upgradable(&self) -> Option<&dyn Upgradable> {
+        Some(self)
+    }
+}

@@ -1,0 +1,156 @@
+//! The engine of a logged store: opening it, writing its batches, and recording how much of it is durable.
+//!
+//! A logged store keeps one empty journal, so that its directory stays in fjall's format. A store that was direct, or
+//! that an earlier release has written, has journals with records. The opening replays these into the memtable, and the
+//! first flush makes the journals needless.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, RwLock};
+
+use super::engine::Opening;
+use super::files::{self, Lock};
+use super::gaps::Gaps;
+use super::hints::{Hints, LOCKS};
+use super::journal::Journal;
+use super::mark::Mark;
+use super::reclaim::Reclaimer;
+use super::recovery::{Repaired, Verified};
+use super::stage::{Stage, required_layout, stored_stage};
+use super::tree::{KeyChange, Tree};
+use super::{ANCHOR, doubtful, encode, fence};
+use crate::{BoxError, StoreError};
+
+pub(super) struct LoggedStore {
+    pub tree: Tree,
+    pub directory: PathBuf,
+    /// The store's ID in its sync mark.
+    pub id: u64,
+    pub stage: Stage,
+    /// The locks that keep readers out of a partition while a change is written to it. Partition `n` uses the lock at
+    /// `n % LOCKS`. Each lock also guards the [`Hints`] about its partitions.
+    pub locks: [RwLock<Hints>; LOCKS],
+    /// The mutexes that let only one thread at a time change an existing partition, indexed like `locks`. A writer
+    /// holds its mutex while it prepares and writes the change, and takes it before the partition's entry in `locks`.
+    pub writers: [Mutex<()>; LOCKS],
+    /// The lock that keeps scans of the second layout out while a change is written to any partition. It also guards
+    /// the gaps among the newest versions, which all partitions share.
+    pub newest_lock: RwLock<Mutex<Gaps>>,
+    pub reclaimer: Reclaimer,
+    /// This must be the last field, so that the directory stays locked until the tree has closed.
+    _lock: Lock,
+}
+
+impl LoggedStore {
+    /// Opens a fenced store, which may still lack its manifest.
+    pub fn open(opening: &Opening, verified: Verified) -> Result<LoggedStore, BoxError> {
+        let directory = opening.directory.clone();
+        let Repaired { content, mark, lock } = verified.repair_for_tree()?;
+        let keyspace = &content.keyspaces[0];
+        fence::replace_inner(&directory, keyspace)?;
+        let mut progress = Progress::new(opening, mark, &content.journals)?;
+        let tree = Tree::open(keyspace, opening.sizes, Box::new(move |position| progress.note_flush(position)))?;
+        for journal in &content.journals {
+            journal.replay(content.flushed_to, |number, batch| tree.replay(number, batch))?;
+        }
+        let stage = stored_stage(&tree)?;
+        // The fence may be that of another layout if a crash has interrupted a creation, an upgrade or an opening.
+        if let Some(stage) = stage {
+            fence::raise(&directory, required_layout(stage))?;
+        }
+        Ok(LoggedStore {
+            tree,
+            directory,
+            id: mark.id,
+            stage: Stage::new(stage),
+            locks: Default::default(),
+            writers: Default::default(),
+            newest_lock: RwLock::default(),
+            reclaimer: Reclaimer::default(),
+            _lock: lock,
+        })
+    }
+
+    /// Waits until the tree has room for this batch. The caller must hold no lock that a reader needs.
+    pub fn admit(&self, action: &'static str, batch: &[KeyChange]) -> Result<(), StoreError> {
+        let admitted = self.tree.admit(batch.iter().map(KeyChange::bytes).sum());
+        admitted.map_err(|error| self.failed_flush(action, error))
+    }
+
+    /// Writes a batch that changes no row of a partition in service. The batch need not have an insert.
+    pub fn write_unlocked(&self, action: &'static str, mut batch: Vec<KeyChange>) -> Result<(), StoreError> {
+        batch.push(KeyChange::insert(ANCHOR, encode(None)));
+        self.admit(action, &batch)?;
+        self.tree.write(batch);
+        Ok(())
+    }
+
+    /// Makes every write durable that has returned.
+    pub fn flush(&self) -> Result<(), StoreError> {
+        self.tree.flush().map_err(|error| self.failed_flush("sync its rows", error))
+    }
+
+    /// A failed flush changes nothing, and is tried again. A table server exits after a doubtful call to its embedded
+    /// store, which is right only if no further attempt will follow.
+    pub fn failed_flush(&self, action: &'static str, error: io::Error) -> StoreError {
+        if self.tree.has_failed_for_good() {
+            return doubtful(action)(error);
+        }
+        StoreError::Refused { action, source: error.into() }
+    }
+}
+
+/// Records how far the tables reach, in the sync mark and for an embedded sequencer.
+struct Progress {
+    mark: Mark,
+    mark_file: File,
+    synced_position: Arc<AtomicU64>,
+    /// The ID and the path of each journal, oldest first, until the journals' records are in the tables.
+    journals: Vec<(u64, PathBuf)>,
+}
+
+impl Progress {
+    fn new(opening: &Opening, mark: Mark, journals: &[Journal]) -> Result<Progress, BoxError> {
+        let has_records = journals.iter().any(|journal| journal.end > 0);
+        let journals = journals.iter().filter(|_| has_records).map(|journal| (journal.id, journal.path.clone()));
+        opening.synced_position.store(mark.position, Ordering::Relaxed);
+        Ok(Progress {
+            mark,
+            mark_file: mark.write(&opening.directory)?,
+            synced_position: Arc::clone(&opening.synced_position),
+            journals: journals.collect(),
+        })
+    }
+
+    /// Every flush includes the replayed records. The mark is durable before a journal loses them, so that an earlier
+    /// manifest, or an older copy of the tables, is refused afterwards.
+    fn note_flush(&mut self, position: u64) -> io::Result<()> {
+        let journal = self.journals.last().map_or(self.mark.journal, |(id, _)| *id);
+        self.mark = Mark { id: self.mark.id, position, journal, ..Mark::default() };
+        self.mark.update(&self.mark_file)?;
+        self.mark_file.sync_data()?;
+        // The flush is durable whenever the sequencer reads this value, so relaxed ordering is enough.
+        self.synced_position.store(position, Ordering::Relaxed);
+        if let Some(((_, newest), older)) = self.journals.split_last() {
+            older.iter().try_for_each(|(_, path)| files::remove_durably(path))?;
+            files::truncate(&File::options().write(true).open(newest)?, 0)?;
+            self.journals.clear();
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+impl LoggedStore {
+    /// Opens or creates a store of the second layout with the partition 0.
+    pub fn of_one_partition(directory: &std::path::Path, header: crate::partitions::Header) -> LoggedStore {
+        use crate::partitions::{Layout, Partitions};
+        let store = super::FjallStore::open(directory, crate::Durability::Sync).unwrap();
+        store.create(Layout::Two, b"manifest", &[0], header).unwrap();
+        drop(store);
+        let opening = super::direct::tests::opening(directory, crate::Durability::Sync);
+        LoggedStore::open(&opening, Verified::new(directory).unwrap()).unwrap()
+    }
+}

@@ -1,0 +1,66 @@
+//! What readers need of a sorted map of keys, and the reads of versions that both kinds of database make with it.
+
+use std::ops::{Bound, RangeInclusive};
+
+use lsm_tree::Slice;
+use seriatim_core::WritePointer;
+
+use super::scan::{Cursor, read_page};
+use super::{ROW_BYTES_MAX, decode, doubtful, short_key, split};
+use crate::{Budget, Page, PageLimits, StoreError, Version, Versions};
+
+/// The lower and the upper bound of a range of keys.
+pub(super) type KeyBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+/// Keys with their values, in the order of the keys.
+pub(super) type Entries = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<(Slice, Slice)>>>;
+
+/// The keys of a store. No key or bound may be longer than [`KEY_BYTES_MAX`](super::KEY_BYTES_MAX).
+pub(super) trait Rows {
+    fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>>;
+
+    /// The result may or may not show writes that are made while it is in use.
+    fn range(&self, bounds: KeyBounds<'_>) -> Entries;
+
+    fn range_inclusive(&self, first: &[u8], last: &[u8]) -> Entries {
+        self.range((Bound::Included(first), Bound::Included(last)))
+    }
+}
+
+/// Reads the versions of a row whose write pointers are in `pointers`, newest first. The read ends after `limit`
+/// versions, or when `budget` has no bytes left.
+pub(super) fn read_row(
+    rows: &dyn Rows,
+    row: &[u8],
+    pointers: RangeInclusive<WritePointer>,
+    limit: usize,
+    budget: &mut Budget,
+) -> Result<Versions, StoreError> {
+    let mut versions = Versions::default();
+    if row.len() > ROW_BYTES_MAX {
+        return Ok(versions);
+    }
+    // Keys hold the inverted pointer, so the newest version has the lowest key.
+    for entry in rows.range_inclusive(&short_key(row, *pointers.end()), &short_key(row, *pointers.start())) {
+        let (key, value) = entry.map_err(doubtful("read the versions of a row"))?;
+        if versions.newest.len() == limit || !budget.take(row, value.len()) {
+            versions.more = true;
+            break;
+        }
+        let (_, pointer) = split(&key)?;
+        versions.newest.push(Version { pointer, value: decode(&value)? });
+    }
+    Ok(versions)
+}
+
+/// Reads one page of the rows in `start..end`, each with its newest versions at or below `at_most`. This is for rows
+/// outside of the partitions, which have no lock and therefore no gaps.
+pub(super) fn scan_rows(
+    rows: &dyn Rows,
+    start: &[u8],
+    end: &[u8],
+    at_most: WritePointer,
+    limits: PageLimits,
+) -> Result<Page, StoreError> {
+    read_page(Cursor::new(rows, None, start, end), at_most, limits, Budget::page())
+}

@@ -1,0 +1,280 @@
+//! The keys of a logged store, in an LSM tree of `lsm-tree` whose flushes and compactions this store schedules.
+//!
+//! A write goes only to the *active* memtable. The sequencer's log has the same commits, so the tree needs no journal.
+//! One background thread, the *worker*, *seals* the active memtable, *flushes* it to a table file, and compacts tables.
+//!
+//! # What a crash leaves
+//!
+//! All changes of a batch have one sequence number, and go to one memtable. Memtables are flushed in order, and a flush
+//! or a compaction takes effect when a manifest that lists its tables is durable. So a crash leaves all batches up to
+//! some point, and none after it. A *position* is one more than the sequence number of a batch.
+//!
+//! A failed flush or compaction changes nothing, and is tried again. Reads go on meanwhile, and so do writes until the
+//! memtables are full.
+//!
+//! # Threads
+//!
+//! `lsm-tree` syncs files while it holds the lock of its list of tables. So only the worker calls the library's tree,
+//! and then publishes a [`View`] for all other threads.
+//!
+//! | state | changed by | read by |
+//! |---|---|---|
+//! | the view | the worker; a sealing holds `next_number` too | readers, without a lock; writers, under `next_number` |
+//! | the active memtable | writers, under `next_number` | readers, without a lock |
+//! | [`Requests`] | all threads, under its mutex | all threads, under its mutex |
+//!
+//! A thread that waits checks its condition under the mutex of the requests. A thread that makes such a condition true
+//! locks that mutex afterwards, and then notifies. No thread holds `next_number` and that mutex at once.
+//!
+//! | file in `tree/` | job |
+//! |---|---|
+//! | `view.rs` | the memtables and tables that a reader sees |
+//! | `requests.rs` | what other threads ask of the worker, and what the worker reports |
+//! | `worker.rs` | flushing and compacting, and cleaning up after a failure |
+//! | `schedule.rs` | choosing the next compaction, and the delay of a write |
+//! | `output.rs` | syncing a new table while it grows |
+
+mod output;
+mod requests;
+mod schedule;
+mod view;
+mod worker;
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use lsm_tree::{InternalValue, MemtableId, SeqNo, Slice, ValueType};
+
+use self::requests::Requests;
+use self::schedule::{Admission, admission};
+pub(super) use self::view::{View, key_hash};
+pub(super) use self::worker::FlushListener;
+use self::worker::Worker;
+use super::memory::Sizes;
+use super::rows::{Entries, KeyBounds, Rows};
+use crate::{BoxError, lock};
+
+/// How often a thread that waits for a rewrite asks its caller whether to go on waiting.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+/// The new state of one key.
+pub(super) struct KeyChange {
+    pub key: Slice,
+    /// `None` means that the key is removed.
+    pub value: Option<Slice>,
+}
+
+impl KeyChange {
+    pub fn insert(key: impl Into<Slice>, value: impl Into<Slice>) -> KeyChange {
+        KeyChange { key: key.into(), value: Some(value.into()) }
+    }
+
+    pub fn remove(key: impl Into<Slice>) -> KeyChange {
+        KeyChange { key: key.into(), value: None }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        (self.key.len() + self.value.as_ref().map_or(0, |value| value.len())) as u64
+    }
+
+    fn numbered(self, number: SeqNo) -> InternalValue {
+        match self.value {
+            Some(value) => InternalValue::from_components(self.key, value, number, ValueType::Value),
+            None => InternalValue::new_tombstone(self.key, number),
+        }
+    }
+}
+
+pub(super) struct Tree {
+    shared: Arc<Shared>,
+    worker: Option<JoinHandle<()>>,
+}
+
+/// What the worker shares with all other threads.
+struct Shared {
+    sizes: Sizes,
+    view: ArcSwap<View>,
+    /// The sequence number of the next batch.
+    next_number: Mutex<SeqNo>,
+    requests: Mutex<Requests>,
+    has_changed: Condvar,
+}
+
+impl Shared {
+    /// Changes the requests, and wakes the threads that wait for such a change or for a new view.
+    fn announce<T>(&self, change: impl FnOnce(&mut Requests) -> T) -> T {
+        let result = change(&mut lock(&self.requests));
+        self.has_changed.notify_all();
+        result
+    }
+
+    fn wait<'a>(&self, requests: MutexGuard<'a, Requests>, time_max: Option<Duration>) -> MutexGuard<'a, Requests> {
+        match time_max {
+            Some(time) => self.has_changed.wait_timeout(requests, time).unwrap_or_else(PoisonError::into_inner).0,
+            None => self.has_changed.wait(requests).unwrap_or_else(PoisonError::into_inner),
+        }
+    }
+}
+
+impl Tree {
+    /// Opens the tree in the folder of a keyspace, whose manifest the caller has verified. This deletes the tables that
+    /// the manifest does not list, and needs no free space.
+    pub fn open(directory: &Path, sizes: Sizes, on_flush: FlushListener) -> Result<Tree, BoxError> {
+        let worker = Worker::open(directory, sizes, on_flush)?;
+        let shared = worker.shared();
+        let worker = thread::Builder::new().name("seriatim-store".into()).spawn(move || worker.run())?;
+        Ok(Tree { shared, worker: Some(worker) })
+    }
+
+    pub fn view(&self) -> arc_swap::Guard<Arc<View>> {
+        self.shared.view.load()
+    }
+
+    /// Puts a batch from an earlier release's journal into the memtable. This must precede all writes.
+    pub fn replay(&self, number: SeqNo, batch: impl IntoIterator<Item = KeyChange>) {
+        *lock(&self.shared.next_number) = number;
+        self.insert(batch);
+    }
+
+    /// Delays a writer of this many bytes while the worker is behind. The caller must hold no lock that a reader needs.
+    ///
+    /// # Errors
+    /// If the memtables are full, and the last flush has failed.
+    pub fn admit(&self, bytes: u64) -> io::Result<()> {
+        let mut requests = lock(&self.shared.requests);
+        if requests.note_write() {
+            self.shared.has_changed.notify_all();
+        }
+        loop {
+            match admission(&self.view(), self.shared.sizes, requests.can_compact(), bytes) {
+                Admission::After(delay) => {
+                    drop(requests);
+                    if !delay.is_zero() {
+                        thread::sleep(delay);
+                    }
+                    return Ok(());
+                }
+                Admission::Stopped => {
+                    requests.flush_result()?;
+                    requests = self.shared.wait(requests, None);
+                }
+            }
+        }
+    }
+
+    /// Writes a batch that was [admitted](Tree::admit), and returns the memtable that has it. Readers may see a part of
+    /// the batch meanwhile.
+    ///
+    /// The batch must have an insert. A compaction drops removals, so without an insert the highest sequence number in
+    /// the tables could fall, which the next opening would take for lost data.
+    pub fn write(&self, batch: impl IntoIterator<Item = KeyChange>) -> MemtableId {
+        let memtable = self.insert(batch);
+        if self.view().active.size() >= self.shared.sizes.memtable_bytes {
+            self.shared.announce(|_| ());
+        }
+        memtable
+    }
+
+    fn insert(&self, batch: impl IntoIterator<Item = KeyChange>) -> MemtableId {
+        let mut next_number = lock(&self.shared.next_number);
+        let view = self.view();
+        for change in batch {
+            view.active.insert(change.numbered(*next_number));
+        }
+        *next_number += 1;
+        view.active.id()
+    }
+
+    /// Waits until every write that has returned is durable.
+    ///
+    /// # Errors
+    /// If an attempt to flush fails meanwhile.
+    pub fn flush(&self) -> io::Result<()> {
+        let position = *lock(&self.shared.next_number);
+        let mut requests = lock(&self.shared.requests);
+        let failures = requests.failed_flushes();
+        while !requests.is_flushed_to(position) {
+            if requests.failed_flushes() > failures || requests.has_worker_ended() {
+                requests.flush_result()?;
+            }
+            if requests.ask_for_flush(position) {
+                self.shared.has_changed.notify_all();
+            }
+            requests = self.shared.wait(requests, None);
+        }
+        Ok(())
+    }
+
+    /// Has the worker flush the writes so far, if its last flush was long ago. Does not wait for the flush.
+    ///
+    /// # Errors
+    /// If the last flush has failed.
+    pub fn flush_if_overdue(&self) -> io::Result<()> {
+        let position = *lock(&self.shared.next_number);
+        let mut requests = lock(&self.shared.requests);
+        if requests.is_flush_overdue() && requests.ask_for_flush(position) {
+            self.shared.has_changed.notify_all();
+        }
+        requests.flush_result()
+    }
+
+    /// Whether a panic has ended the worker, so that no flush will succeed any more.
+    pub fn has_failed_for_good(&self) -> bool {
+        lock(&self.shared.requests).has_worker_ended()
+    }
+
+    /// Has the worker flush the memtable, and then rewrite all tables without the removed keys.
+    pub fn begin_rewrite(&self) {
+        let position = *lock(&self.shared.next_number);
+        self.shared.announce(|requests| {
+            requests.ask_for_flush(position);
+            requests.ask_for_rewrite();
+        });
+    }
+
+    /// Whether a rewrite is under way, or the last rewrite has failed.
+    pub fn is_rewrite_pointless(&self) -> bool {
+        let requests = lock(&self.shared.requests);
+        requests.is_rewriting() || requests.has_rewrite_failed()
+    }
+
+    /// Waits for the end of the requested rewrites, or until `is_stopping` returns true. Returns whether they have ended.
+    pub fn await_rewrite(&self, is_stopping: &mut dyn FnMut() -> bool) -> bool {
+        loop {
+            let requests = lock(&self.shared.requests);
+            let waited = self.shared.has_changed.wait_timeout_while(requests, ASK_EVERY, |it| it.is_rewriting());
+            let is_rewriting = waited.unwrap_or_else(PoisonError::into_inner).0.is_rewriting();
+            if !is_rewriting || is_stopping() {
+                return !is_rewriting;
+            }
+        }
+    }
+}
+
+impl Rows for Tree {
+    fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
+        self.view().get(key)
+    }
+
+    fn range(&self, bounds: KeyBounds<'_>) -> Entries {
+        self.shared.view.load_full().range(bounds)
+    }
+}
+
+impl Drop for Tree {
+    /// Gives up a compaction that is under way, and tries once to flush what this process has written.
+    fn drop(&mut self) {
+        let position = *lock(&self.shared.next_number);
+        self.shared.announce(|requests| requests.close(position));
+        if let Some(worker) = self.worker.take() {
+            worker.join().ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,227 @@
+//! What other threads ask of the worker, and what the worker reports to them. This file does no I/O.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+/// The pause after a failed flush.
+const FLUSH_REST: Duration = Duration::from_millis(500);
+/// The first and the longest pause after a failed compaction, which may have written much before it failed.
+const COMPACTION_REST_MIN: Duration = Duration::from_secs(1);
+const COMPACTION_REST_MAX: Duration = Duration::from_secs(120);
+/// The longest time between two flushes under a light load. Each flush adds a table, which compactions have to merge.
+const FLUSH_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The time between two such flushes is also at most the time since the opening, divided by this. So a program that
+/// runs briefly leaves little for its successor to apply again.
+const UPTIME_PER_FLUSH_PAUSE: u32 = 4;
+
+/// The next thing for the worker to do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Job {
+    Flush,
+    Rewrite,
+    Compact,
+    /// Wait for a change, but at most for this time.
+    Wait(Option<Duration>),
+    End,
+}
+
+/// The last attempt at a kind of job, if that has failed.
+struct Failure {
+    kind: io::ErrorKind,
+    message: String,
+    rest: Duration,
+    retry_at: Instant,
+}
+
+impl Failure {
+    fn new(error: &io::Error, rest: Duration) -> Failure {
+        Failure { kind: error.kind(), message: error.to_string(), rest, retry_at: Instant::now() + rest }
+    }
+}
+
+/// The time until a job may be tried again. `None` if the job may be tried now.
+fn rest_after(failure: Option<&Failure>) -> Option<Duration> {
+    failure?.retry_at.checked_duration_since(Instant::now())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Life {
+    Open,
+    Closing,
+    /// The store is closing, and the worker has begun its last flush.
+    LastFlush,
+    Ended,
+}
+
+pub(super) struct Requests {
+    life: Life,
+    opened_at: Instant,
+    /// Until its first write, a process changes no file, unless it asks for a flush or a rewrite.
+    has_written: bool,
+    wanted_position: u64,
+    flushed_position: u64,
+    flushed_at: Instant,
+    failed_flushes: u64,
+    flush_failure: Option<Failure>,
+    /// Whether the tables have changed since the worker last found nothing to compact.
+    may_need_compaction: bool,
+    compaction_failure: Option<Failure>,
+    is_rewrite_wanted: bool,
+    is_rewrite_running: bool,
+    has_rewrite_failed: bool,
+}
+
+impl Requests {
+    pub fn new(flushed_position: u64) -> Requests {
+        Requests {
+            life: Life::Open,
+            opened_at: Instant::now(),
+            has_written: false,
+            wanted_position: 0,
+            flushed_position,
+            flushed_at: Instant::now(),
+            failed_flushes: 0,
+            flush_failure: None,
+            may_need_compaction: false,
+            compaction_failure: None,
+            is_rewrite_wanted: false,
+            is_rewrite_running: false,
+            has_rewrite_failed: false,
+        }
+    }
+
+    /// Returns whether this is the first write, which the worker has to learn of.
+    pub fn note_write(&mut self) -> bool {
+        let is_first = !std::mem::replace(&mut self.has_written, true);
+        self.may_need_compaction |= is_first;
+        is_first
+    }
+
+    /// Returns whether the request is new to the worker.
+    pub fn ask_for_flush(&mut self, position: u64) -> bool {
+        let is_new = position > self.wanted_position.max(self.flushed_position);
+        self.wanted_position = self.wanted_position.max(position);
+        is_new
+    }
+
+    pub fn ask_for_rewrite(&mut self) {
+        self.is_rewrite_wanted = true;
+    }
+
+    /// Asks the worker to end. `position` is that of the last write.
+    pub fn close(&mut self, position: u64) {
+        if self.has_written {
+            self.ask_for_flush(position);
+        }
+        if self.life == Life::Open {
+            self.life = Life::Closing;
+        }
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.life != Life::Open
+    }
+
+    pub fn has_worker_ended(&self) -> bool {
+        self.life == Life::Ended
+    }
+
+    pub fn is_flushed_to(&self, position: u64) -> bool {
+        self.flushed_position >= position
+    }
+
+    pub fn is_flush_overdue(&self) -> bool {
+        self.flushed_at.elapsed() >= FLUSH_PAUSE_MAX.min(self.opened_at.elapsed() / UPTIME_PER_FLUSH_PAUSE)
+    }
+
+    pub fn failed_flushes(&self) -> u64 {
+        self.failed_flushes
+    }
+
+    /// The result of the last attempt to flush.
+    pub fn flush_result(&self) -> io::Result<()> {
+        match &self.flush_failure {
+            Some(Failure { kind, message, .. }) => Err(io::Error::new(*kind, message.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the last attempt to compact has succeeded, so that a writer gains by waiting for compactions.
+    pub fn can_compact(&self) -> bool {
+        self.compaction_failure.is_none()
+    }
+
+    pub fn is_rewriting(&self) -> bool {
+        (self.is_rewrite_wanted || self.is_rewrite_running) && !self.has_worker_ended()
+    }
+
+    pub fn has_rewrite_failed(&self) -> bool {
+        self.has_rewrite_failed
+    }
+
+    /// Whether the worker should flush now. `is_memtable_due` says whether a memtable is sealed or full.
+    pub fn is_flush_due(&self, is_memtable_due: bool) -> bool {
+        self.needs_flush(is_memtable_due) && rest_after(self.flush_failure.as_ref()).is_none()
+    }
+
+    fn needs_flush(&self, is_memtable_due: bool) -> bool {
+        let has_failed = self.flush_failure.is_some();
+        (is_memtable_due && self.has_written) || !self.is_flushed_to(self.wanted_position) || has_failed
+    }
+
+    /// Chooses the worker's next job, and counts that job as begun.
+    pub fn take_job(&mut self, is_memtable_due: bool) -> Job {
+        let needs_flush = self.needs_flush(is_memtable_due);
+        if self.is_closing() {
+            let has_failed = self.life == Life::LastFlush && self.flush_failure.is_some();
+            self.life = Life::LastFlush;
+            return if needs_flush && !has_failed { Job::Flush } else { Job::End };
+        }
+        if self.is_flush_due(is_memtable_due) {
+            return Job::Flush;
+        }
+        if std::mem::take(&mut self.is_rewrite_wanted) {
+            self.is_rewrite_running = true;
+            return Job::Rewrite;
+        }
+        let compaction_rest = rest_after(self.compaction_failure.as_ref());
+        if self.may_need_compaction && compaction_rest.is_none() {
+            self.may_need_compaction = false;
+            return Job::Compact;
+        }
+        let flush_rest = needs_flush.then(|| rest_after(self.flush_failure.as_ref()).unwrap_or_default());
+        Job::Wait(flush_rest.into_iter().chain(compaction_rest).min())
+    }
+
+    /// Notes the position that a flush has reached, or the flush's failure.
+    pub fn note_flush(&mut self, result: &io::Result<u64>) {
+        self.flush_failure = result.as_ref().err().map(|error| Failure::new(error, FLUSH_REST));
+        match result {
+            Ok(position) => {
+                self.flushed_position = *position;
+                self.flushed_at = Instant::now();
+                self.may_need_compaction = true;
+            }
+            Err(_) => self.failed_flushes += 1,
+        }
+    }
+
+    /// Notes whether a compaction has changed the tables, or the compaction's failure.
+    pub fn note_compaction(&mut self, result: &io::Result<bool>) {
+        let last_rest = self.compaction_failure.take().map_or(Duration::ZERO, |failure| failure.rest);
+        let rest = (2 * last_rest).clamp(COMPACTION_REST_MIN, COMPACTION_REST_MAX);
+        self.compaction_failure = result.as_ref().err().map(|error| Failure::new(error, rest));
+        self.may_need_compaction |= !matches!(result, Ok(false));
+    }
+
+    pub fn note_rewrite(&mut self, has_failed: bool) {
+        self.is_rewrite_running = false;
+        self.has_rewrite_failed = has_failed;
+    }
+
+    /// Notes that the worker has ended, as it also does by a panic. No thread must wait for the worker afterwards.
+    pub fn note_end(&mut self) {
+        self.life = Life::Ended;
+        self.note_flush(&Err(io::Error::other("the store's background thread has ended: restart the process")));
+    }
+}

@@ -1,0 +1,116 @@
+//! Chooses the next compaction, and delays writers while flushes or compactions are behind.
+//!
+//! Each flush adds a table to level 0. `lsm-tree`'s leveled strategy merges these tables into the *base*, which is the
+//! next level with tables, and moves the excess of each further level down, a few tables at a time. The strategy has
+//! fixed sizes for its levels. This file sets them anew for each compaction, from the size of the last level.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
+
+use super::super::memory::Sizes;
+use super::view::{Tables, View};
+
+/// The number of tables in level 0 at which they are merged. The base is as large as that many full memtables.
+const FLUSHED_TABLES: usize = 4;
+/// The greatest ratio of the sizes of two neighbouring levels. A larger tree gets a further level.
+const RATIO_MAX: f64 = 8.0;
+/// The numbers of tables in level 0 from which writers are delayed, and at which they are stopped.
+const DELAYING_TABLES: usize = 10;
+const STOPPING_TABLES: usize = 26;
+/// The number of tables in level 0 at which flushes fail. A manifest can list at most 255 runs in a level.
+pub(super) const FLUSHED_TABLES_MAX: usize = 250;
+/// The delay for each byte at the least pressure, in ns. This lets 400 MB a second through.
+const DELAY_NS_MIN: f64 = 2.5;
+/// How often the delay doubles between the least and the greatest pressure.
+const DOUBLINGS: f64 = 7.0;
+const DELAY_MAX: Duration = Duration::from_millis(200);
+
+pub(super) struct Compaction {
+    pub strategy: Arc<dyn CompactionStrategy>,
+    /// Whether the result goes to level 0. No flush may run meanwhile, because its table would count as the older one.
+    pub stays_in_level_0: bool,
+}
+
+impl Compaction {
+    fn into_lower_level(strategy: impl CompactionStrategy + 'static) -> Compaction {
+        Compaction { strategy: Arc::new(strategy), stays_in_level_0: false }
+    }
+}
+
+/// The compactions to try, in order, until one of them has changed the tables.
+pub(super) fn compactions(tables: &Tables, sizes: Sizes) -> Vec<Compaction> {
+    let level_bytes = tables.level_bytes();
+    let last = level_bytes.len() - 1;
+    let base = (1..last).find(|level| level_bytes[*level] > 0).unwrap_or(last);
+    // A light load flushes small tables. Merging these into the base would rewrite the base for next to nothing.
+    let is_level_0_small = level_bytes[0] < sizes.memtable_bytes.min(level_bytes[base] / FLUSHED_TABLES as u64);
+    if tables.flushed_count() >= FLUSHED_TABLES && is_level_0_small {
+        return vec![Compaction { strategy: Arc::new(PullDown(0, 0)), stays_in_level_0: true }];
+    }
+    let base_bytes = FLUSHED_TABLES as u64 * sizes.memtable_bytes;
+    let leveled = Leveled::default()
+        .with_l0_threshold(FLUSHED_TABLES as u8)
+        .with_table_target_size(sizes.memtable_bytes)
+        .with_level_ratio_policy(ratios(level_bytes[last] as f64 / base_bytes as f64, last - base));
+    let mut compactions = vec![Compaction::into_lower_level(leveled)];
+    // The leveled strategy does nothing if it finds no small merge for its fullest level, even if level 0 is due.
+    if tables.flushed_count() >= FLUSHED_TABLES {
+        compactions.push(Compaction::into_lower_level(PullDown(0, base as u8)));
+    }
+    compactions
+}
+
+/// The ratio of the size of each level below the base to the size of the level above. `growth` is the ratio of the last
+/// level to the base, and `steps` is the number of levels below the base.
+///
+/// The ratios are equal, which writes least and keeps most rows in the last level. Only the last level's ratio is
+/// greater, because the strategy adds a level once the last level exceeds its size.
+fn ratios(growth: f64, steps: usize) -> Vec<f32> {
+    let steps = steps.max(1) as i32;
+    let ratio = growth.max(1.0).powf(1.0 / f64::from(steps)).min(RATIO_MAX);
+    let last = RATIO_MAX.powi(steps) / ratio.powi(steps - 1);
+    (1..steps).map(|_| ratio).chain([last]).map(|ratio| ratio as f32).collect()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Admission {
+    After(Duration),
+    /// The writer has to wait for a flush or a compaction.
+    Stopped,
+}
+
+/// When a write of this many bytes may go on. A tree that cannot compact is not worth waiting for.
+pub(super) fn admission(view: &View, sizes: Sizes, can_compact: bool, bytes: u64) -> Admission {
+    let memtable_bytes: u64 = view.memtables().map(|memtable| memtable.size()).sum();
+    let of_memtables = pressure(memtable_bytes as f64 / sizes.memtable_bytes as f64, 1.5, 2.0);
+    let flushed_count = if can_compact { view.tables.flushed_count() } else { 0 };
+    let of_tables = pressure(flushed_count as f64, DELAYING_TABLES as f64, STOPPING_TABLES as f64);
+    match of_memtables.max(of_tables) {
+        ..=0.0 => Admission::After(Duration::ZERO),
+        1.0.. => Admission::Stopped,
+        pressure => {
+            let delay_ns = bytes as f64 * DELAY_NS_MIN * (DOUBLINGS * pressure).exp2();
+            Admission::After(Duration::from_nanos(delay_ns as u64).min(DELAY_MAX))
+        }
+    }
+}
+
+/// Maps `delaying` to 0 and `stopping` to 1.
+fn pressure(value: f64, delaying: f64, stopping: f64) -> f64 {
+    (value - delaying) / (stopping - delaying)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn levels_grow_evenly_until_a_further_level_is_due() {
+        assert_eq!(ratios(0.5, 0), [8.0]);
+        assert_eq!(ratios(7.0, 1), [8.0]);
+        assert_eq!(ratios(16.0, 2), [4.0, 16.0]);
+        assert_eq!(ratios(125.0, 3), [5.0, 5.0, 20.48]);
+    }
+}

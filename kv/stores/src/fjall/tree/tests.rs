@@ -1,0 +1,198 @@
+use std::collections::BTreeMap;
+use std::fs;
+use std::ops::Bound::Unbounded;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use seriatim_kit::wait_until;
+
+use super::*;
+
+const SIZES: Sizes = Sizes { cache_bytes: 1 << 20, memtable_bytes: 16 << 10 };
+
+fn open(directory: &Path, sizes: Sizes) -> Tree {
+    Tree::open(directory, sizes, Box::new(|_| Ok(()))).unwrap()
+}
+
+/// Writes the change, together with the insert that every batch needs.
+fn write(tree: &Tree, change: KeyChange) -> io::Result<()> {
+    tree.admit(change.bytes())?;
+    tree.write([change, KeyChange::insert([0xff; 8], "")]);
+    Ok(())
+}
+
+fn put(tree: &Tree, key: u32, value: &[u8]) {
+    write(tree, KeyChange::insert(key.to_be_bytes(), value)).unwrap();
+}
+
+fn content(tree: &Tree) -> BTreeMap<u32, Vec<u8>> {
+    let entries = tree.range((Unbounded, Unbounded)).map(Result::unwrap);
+    entries.filter_map(|(key, value)| Some((u32::from_be_bytes(key[..].try_into().ok()?), value.to_vec()))).collect()
+}
+
+fn table_files(directory: &Path) -> usize {
+    directory.join("tables").read_dir().unwrap().count()
+}
+
+#[test]
+fn reads_match_a_model_through_compactions_and_openings() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut tree = open(directory.path(), SIZES);
+    let mut model = BTreeMap::new();
+    let mut random = fastrand::Rng::with_seed(1);
+    for step in 1..=3_000_u32 {
+        let key = random.u32(..1_000);
+        if random.u8(..5) == 0 {
+            write(&tree, KeyChange::remove(key.to_be_bytes())).unwrap();
+            model.remove(&key);
+        } else {
+            let value = step.to_be_bytes().repeat(100);
+            put(&tree, key, &value);
+            model.insert(key, value);
+        }
+        let probe = random.u32(..1_000);
+        assert_eq!(tree.get(&probe.to_be_bytes()).unwrap().as_deref(), model.get(&probe).map(Vec::as_slice));
+        if step % 1_000 == 0 {
+            drop(tree);
+            tree = open(directory.path(), SIZES);
+        }
+        if step % 250 == 0 {
+            assert!(content(&tree) == model, "after step {step}");
+        }
+    }
+    let levels = tree.view().tables.level_bytes();
+    assert!(levels[1..].iter().filter(|bytes| **bytes > 0).count() >= 2, "{levels:?}");
+}
+
+#[test]
+fn small_flushes_leave_the_lower_levels_alone() {
+    let directory = tempfile::tempdir().unwrap();
+    let tree = open(directory.path(), Sizes { memtable_bytes: 1 << 20, ..SIZES });
+    (0..500).for_each(|key| put(&tree, key, &[0; 1_000]));
+    tree.begin_rewrite();
+    tree.await_rewrite(&mut || false);
+    let last_table = || tree.view().tables.iter().last().unwrap().id();
+    let before = last_table();
+    for round in 0..10 {
+        put(&tree, 250, &[round]);
+        tree.flush().unwrap();
+    }
+    wait_until("the small tables are merged", || tree.view().tables.flushed_count() < 4);
+    assert_eq!(last_table(), before);
+    assert_eq!(content(&tree)[&250], [9]);
+}
+
+#[test]
+fn reads_and_writes_go_on_while_the_worker_waits_for_a_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let is_waiting = Arc::new(AtomicBool::new(false));
+    let waits = Arc::clone(&is_waiting);
+    let hang = move |_| {
+        waits.store(true, Ordering::SeqCst);
+        released.recv().ok();
+        Ok(())
+    };
+    let tree = Tree::open(directory.path(), SIZES, Box::new(hang)).unwrap();
+    put(&tree, 1, &[1; 16 << 10]);
+    wait_until("the flush hangs", || is_waiting.load(Ordering::SeqCst));
+    put(&tree, 2, b"later");
+    assert_eq!(Vec::from_iter(content(&tree).into_keys()), [1, 2]);
+    drop(release);
+    tree.flush().unwrap();
+}
+
+#[test]
+fn failed_flush_keeps_its_rows_and_is_tried_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let tree = open(directory.path(), SIZES);
+    // The flush fails after it has written its table.
+    let obstacle = directory.path().join("v1");
+    fs::create_dir(&obstacle).unwrap();
+    put(&tree, 0, b"first");
+    tree.flush().unwrap_err();
+    assert_eq!(table_files(directory.path()), 0);
+    let is_taken = |key: &u32| write(&tree, KeyChange::insert(key.to_be_bytes(), [0; 1_000])).is_ok();
+    let taken = (1..100).take_while(is_taken).count();
+    assert!((20..40).contains(&taken), "the memtables hold 32 KiB, and have taken {taken} rows");
+    assert_eq!(content(&tree).len(), 1 + taken);
+
+    fs::remove_dir(obstacle).unwrap();
+    wait_until("a flush succeeds", || tree.flush().is_ok());
+    put(&tree, 100, b"last");
+    drop(tree);
+    assert_eq!(content(&open(directory.path(), SIZES)).len(), 2 + taken);
+}
+
+/// A failed sync may leave the file `current` naming a manifest that the tree has not taken over.
+#[test]
+fn failed_flush_takes_its_manifest_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let tree = open(directory.path(), SIZES);
+    put(&tree, 0, b"flushed");
+    tree.flush().unwrap();
+    wait_until("the table is in the last level", || tree.view().tables.flushed_count() == 0);
+    let current = directory.path().join("current");
+    let before = fs::read(&current).unwrap();
+    fs::create_dir(directory.path().join("v3")).unwrap();
+    fs::write(&current, [9; 25]).unwrap();
+    put(&tree, 1, b"unflushed");
+    tree.flush().unwrap_err();
+    assert_eq!(fs::read(&current).unwrap(), before);
+}
+
+#[test]
+fn failed_report_of_a_flush_is_tried_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let (report, reports) = std::sync::mpsc::channel();
+    let mut failure = Some(io::Error::other("injected"));
+    let listener = move |position| failure.take().map_or_else(|| report.send(position).or(Ok(())), Err);
+    let tree = Tree::open(directory.path(), SIZES, Box::new(listener)).unwrap();
+    put(&tree, 1, &[1; 16 << 10]);
+    assert_eq!(reports.recv_timeout(Duration::from_secs(60)), Ok(1));
+}
+
+#[test]
+fn flush_passes_a_long_compaction() {
+    let directory = tempfile::tempdir().unwrap();
+    let sizes = Sizes { memtable_bytes: 8 << 20, ..SIZES };
+    let tree = open(directory.path(), sizes);
+    (0..40).for_each(|key| put(&tree, key, &[0; 100_000]));
+    drop(tree);
+    // This thread is the worker, so that the flush is due when the rewrite has begun.
+    let worker = Worker::open(directory.path(), sizes, Box::new(|_| Ok(()))).unwrap();
+    let tree = Tree { shared: worker.shared(), worker: None };
+    put(&tree, 7, b"newer");
+    let position = *lock(&tree.shared.next_number);
+    lock(&tree.shared.requests).ask_for_flush(position);
+    assert!(worker.rewrite().unwrap());
+    assert!(lock(&tree.shared.requests).is_flushed_to(position));
+    assert_eq!((tree.view().tables.flushed_count(), table_files(directory.path())), (1, 2));
+    assert_eq!((content(&tree).len(), &content(&tree)[&7][..]), (40, &b"newer"[..]));
+
+    // A rewrite that gives up leaves no table behind.
+    lock(&tree.shared.requests).close(position);
+    assert_eq!(worker.with_cleanup(|| worker.rewrite()).unwrap_err().kind(), io::ErrorKind::Interrupted);
+    assert_eq!((content(&tree).len(), table_files(directory.path())), (40, 2));
+}
+
+#[test]
+fn closing_spares_another_store_at_the_same_path() {
+    let parent = tempfile::tempdir().unwrap();
+    let directory = parent.path().join("tree");
+    let moved = open(&directory, SIZES);
+    put(&moved, 1, b"moved");
+    fs::rename(&directory, parent.path().join("moved")).unwrap();
+    put(&open(&directory, SIZES), 2, b"other");
+    drop(moved);
+    assert_eq!(Vec::from_iter(content(&open(&directory, SIZES)).into_keys()), [2]);
+}
+
+#[test]
+fn reader_changes_no_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let tree = open(directory.path(), SIZES);
+    tree.replay(7, [KeyChange::insert(1_u32.to_be_bytes(), [0; 20 << 10])]);
+    assert_eq!(content(&tree).len(), 1);
+    drop(tree);
+    assert_eq!(table_files(directory.path()), 0);
+}
