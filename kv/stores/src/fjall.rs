@@ -23,7 +23,7 @@
 //!
 //! fjall trusts the page cache, and takes a damaged record for the end of its journal, so it could drop acknowledged
 //! writes without an error. This store therefore records how much is synced, in a file called the *sync mark*, and
-//! refuses to open if its files are damaged or lack a write that the mark covers.
+//! refuses to open if its files lack a write that the mark covers. A direct store also refuses any damaged file.
 //!
 //! # Which changes belong here
 //!
@@ -52,13 +52,17 @@
 //! | `fjall/newest.rs` | reading and scanning the rows of tables in the second layout |
 //! | `fjall/unflushed.rs` | skipping the memtables in a lookup of a row that was not written lately |
 //! | `fjall/reclaim.rs` | deciding when to give the space of removed versions back |
+//! | `fjall/space.rs` | watching the volume, and setting space aside for deletes |
+//! | `fjall/damage.rs` | confining damage to the rows of the damaged blocks |
 //! | `fjall/convert.rs` | turning a direct store into a logged store |
 //! | `fjall/stage.rs`, `fjall/upgrade.rs` | taking a logged store from the first layout to the second |
 //! | `fjall/fence.rs` | keeping earlier releases from opening a logged store |
 //! | **files** | |
 //! | `fjall/mark.rs` | the format of the sync mark |
 //! | `fjall/recovery.rs` | verifying and repairing a directory before an engine opens it |
-//! | `fjall/journal.rs`, `fjall/keyspace.rs` | parsers of journals, manifests and tables |
+//! | `fjall/keyspace.rs` | verifying a keyspace, and choosing its manifest |
+//! | `fjall/journal.rs`, `fjall/manifest.rs`, `fjall/table_file.rs` | parsers of journals, manifests and tables |
+//! | `fjall/new_table.rs`, `fjall/fields.rs` | writing a copy of a table; the format of the store's own small files |
 //! | `fjall/beside_log.rs` | what an embedded database needs to compare its store with its log |
 //! | `fjall/preview.rs` | reading a store's identity and partition headers before it is open |
 //! | `fjall/files.rs`, `fjall/error.rs` | file operations, and the errors of opening |
@@ -67,11 +71,13 @@
 pub mod beside_log;
 mod changes;
 mod convert;
+mod damage;
 mod direct;
 mod durable;
 mod engine;
 mod error;
 mod fence;
+mod fields;
 mod files;
 mod gaps;
 mod hints;
@@ -79,8 +85,10 @@ mod journal;
 mod keys;
 mod keyspace;
 mod logged;
+mod manifest;
 mod mark;
 mod memory;
+mod new_table;
 mod newest;
 mod partitions;
 mod preview;
@@ -89,7 +97,9 @@ mod recovery;
 mod rows;
 mod scan;
 mod shared_sync;
+mod space;
 mod stage;
+mod table_file;
 mod tree;
 mod unflushed;
 mod upgrade;
@@ -149,7 +159,7 @@ pub struct FjallStore {
 
 impl FjallStore {
     /// Opens the store in a directory. A missing directory is created with mode 0700. Opening verifies the checksums of
-    /// the store's files, and drops a write that a crash has torn.
+    /// a direct store's files, and drops a write that a crash has torn.
     ///
     /// `durability` applies to a direct database. The store of a logged database always syncs what it confirms.
     ///
@@ -158,8 +168,7 @@ impl FjallStore {
     /// cases. See [`OpenError`].
     pub fn open(directory: impl AsRef<Path>, durability: Durability) -> Result<FjallStore, StoreError> {
         let directory = directory.as_ref();
-        let sizes = Sizes::with_cache(CACHE_BYTES_DEFAULT);
-        let open = || FjallStore::open_verified(directory, Verified::new(directory)?, durability, sizes);
+        let open = || FjallStore::open_verified(directory, Verified::new(directory)?, durability, Sizes::default());
         open().map_err(|source| StoreError::Refused { action: "open", source })
     }
 

@@ -479,6 +479,12 @@ impl StoreError {
         self.cause_as::<partitions::StoreIsUpgrading>().is_some()
     }
 
+    /// The range of rows that a read has needed, if the read has failed because damage has cost rows in that range.
+    #[doc(hidden)]
+    pub fn lost_range(&self) -> Option<&partitions::LostRange> {
+        self.cause_as()
+    }
+
     /// True if a logged database could not be created because the store already holds the rows of a direct database.
     #[doc(hidden)]
     pub fn is_direct(&self) -> bool {

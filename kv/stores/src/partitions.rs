@@ -24,6 +24,7 @@
 //! | `replicas.rs` | counting the replicas of a Redis or PostgreSQL primary that have a write |
 //! | `convertible.rs` | the interface for converting a direct store into a logged store |
 //! | `layout.rs` | the two layouts of a store, and the interface for upgrading a store from the first to the second |
+//! | `local.rs` | the interface to a store with local files: free space, and the rows that damage has cost |
 //! | `order.rs` | the direction of a scan, and where its pages end |
 //! | `scan.rs` | a scan of all partitions of a store, and its form for a store that keeps each partition apart |
 //! | `sides.rs` | which layout a call uses during an upgrade, for fjall and memory |
@@ -37,6 +38,7 @@ pub mod convertible;
 mod encoding;
 mod in_memory;
 mod layout;
+mod local;
 pub mod order;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) mod replicas;
@@ -55,6 +57,7 @@ pub use self::in_memory::MemoryPartition;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) use self::layout::LATER_FORMAT;
 pub use self::layout::{Layout, StoreIsUpgrading, Upgradable, UpgradeStage};
+pub use self::local::{FileDamage, LocalFiles, LossEnding, LostRange, Volume};
 pub use self::order::{Arranged, Order};
 pub(super) use self::rules::{StepRows, check_overwrites, check_steps};
 pub use self::scan::{Scanned, StoreScan, scan_each_partition};
@@ -291,6 +294,10 @@ pub enum Reach {
     Below,
 }
 
+/// The bytes after [`RESERVED`](crate::RESERVED) in the rows of garbage records, in ascending order. Unlike other
+/// reserved rows, these rows may be many, and a database can do without them.
+pub const GARBAGE_TAGS: [u8; 2] = *b"eg";
+
 /// One atomic change of a partition.
 ///
 /// The step changes nothing if the partition is missing, is on another timeline (branch of the feed's history), or has
@@ -519,6 +526,11 @@ pub trait Partitions: Send + Sync {
     /// Gives the space of removed versions back to the disk, in a store that does not do that promptly by itself. The
     /// call may read the whole store, and returns early once `is_stopping` returns true. A failure is only logged.
     fn reclaim_space(&self, _is_stopping: &mut dyn FnMut() -> bool) {}
+
+    /// The interface to the store's files, or `None` if this process does not have them open.
+    fn local_files(&self) -> Option<&dyn LocalFiles> {
+        None
+    }
 
     /// The interface for converting this store from a direct into a logged database, or `None` if the store does not
     /// support that.

@@ -12,7 +12,7 @@ use super::engine::Engine;
 pub use super::error::{failed_to, missing};
 pub use super::files::{Lock, create_private, if_found};
 use super::logged::LoggedStore;
-use super::memory::Sizes;
+pub use super::memory::Sizes;
 use super::partitions::headers_in;
 pub use super::preview::reserved_rows;
 pub use super::recovery::Verified;
@@ -27,9 +27,9 @@ pub struct SyncedPosition {
     pub position: Arc<AtomicU64>,
 }
 
-/// Opens a verified store, with a cache of `cache_bytes`.
-pub fn open(directory: &Path, verified: Verified, cache_bytes: u64) -> Result<FjallStore, BoxError> {
-    FjallStore::open_verified(directory, verified, Durability::Sync, Sizes::with_cache(cache_bytes))
+/// Opens a verified store.
+pub fn open(directory: &Path, verified: Verified, sizes: Sizes) -> Result<FjallStore, BoxError> {
+    FjallStore::open_verified(directory, verified, Durability::Sync, sizes)
 }
 
 /// The headers of the partitions among the [reserved rows](reserved_rows) of a closed store.

@@ -17,7 +17,7 @@ use seriatim_core::WritePointer;
 
 use super::keys::{NEWEST, Newest, has_newest_key, newest_key, stored_row};
 use super::rows::Rows;
-use super::tree::{KeyChange, Tree};
+use super::tree::{KeyChange, Tree, Unchecked};
 use super::{doubtful, encode, key, split, value_in};
 use crate::StoreError;
 use crate::partitions::{APPLY, Layout, Partition, Put, StepRows};
@@ -46,7 +46,7 @@ pub(super) struct Prepared {
 
 /// The unwritten changes of one step. Lookups see them on top of the stored rows.
 pub(super) struct Changes<'a> {
-    rows: &'a Tree,
+    rows: Unchecked<'a>,
     layout: Layout,
     partition: Partition,
     /// The overwrites that have a value, in the order of their keys. A change in `values` takes precedence.
@@ -75,7 +75,7 @@ impl<'a> Changes<'a> {
         floors: &'a Floors,
     ) -> Changes<'a> {
         Changes {
-            rows,
+            rows: rows.unchecked(),
             layout,
             partition,
             overwritten: Vec::new(),

@@ -7,6 +7,7 @@
 //! after all of them. A crash keeps the writes up to some batch, so it never leaves rows of a partition without the
 //! manifest.
 
+use std::cell::RefCell;
 use std::ops::{Bound, Range};
 
 use seriatim_core::WritePointer;
@@ -41,7 +42,7 @@ impl LoggedStore {
             let mut batch = Vec::new();
             let mut removed_bytes = 0;
             let lower = if start.is_empty() { Bound::Unbounded } else { Bound::Included(&start[..]) };
-            for entry in self.tree.range((lower, Bound::Excluded(&end))).take(REMOVALS_PER_BATCH) {
+            for entry in self.tree.unchecked().range((lower, Bound::Excluded(&end))).take(REMOVALS_PER_BATCH) {
                 let (key, value) = entry.map_err(doubtful(action))?;
                 removed_bytes += (key.len() + value.len()) as u64;
                 batch.push(KeyChange::remove(key));
@@ -132,9 +133,10 @@ impl Convertible for FjallStore {
         // store that has an identity and no progress would be refused.
         let records = b"ipt".map(|tag| reserved(tag)..reserved(tag + 1));
         let ranges = [Vec::new()..vec![PARTITION_ROWS.start], vec![PARTITION_ROWS.end]..RESERVED.to_vec()];
+        let progress = RefCell::new(progress);
         let remove = |logged: &LoggedStore| {
-            let mut ranges = ranges.into_iter().chain(records).filter(|_| logged.stage.get().is_some());
-            ranges.try_for_each(|keys| logged.remove_range(DROP_ASIDE, keys, progress))
+            let mut ranges = ranges.iter().chain(&records).filter(|_| logged.stage.get().is_some());
+            ranges.try_for_each(|keys| logged.remove_range(DROP_ASIDE, keys.clone(), *progress.borrow_mut()))
         };
         self.with_engine(DROP_ASIDE, |_| Ok(()), remove)
     }

@@ -205,12 +205,12 @@ pub(super) mod tests {
 
     use super::super::memory::Sizes;
     use super::super::rows::{read_row, scan_rows};
-    use super::super::{CACHE_BYTES_DEFAULT, VALUE, journal, mark};
+    use super::super::{VALUE, journal, mark};
     use super::*;
     use crate::{Budget, PageLimits, Versions};
 
     pub fn opening(directory: impl AsRef<Path>, durability: Durability) -> Opening {
-        Opening::new(directory.as_ref().into(), durability, Sizes::with_cache(CACHE_BYTES_DEFAULT))
+        Opening::new(directory.as_ref().into(), durability, Sizes::default())
     }
 
     impl DirectStore {

@@ -4,6 +4,7 @@
 //! database, and lowered after the removal of that manifest is durable. So a crash may leave a fence without a manifest,
 //! which the next opening lowers.
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError, RwLockWriteGuard};
@@ -12,14 +13,15 @@ use super::direct::DirectStore;
 use super::logged::LoggedStore;
 use super::memory::Sizes;
 use super::recovery::Verified;
+use super::space::Space;
 use super::stage::{required_layout, stored_stage};
 use super::{FjallStore, doubtful, fence};
 use crate::fork::process_id;
 use crate::partitions::convertible::Convertible;
 use crate::partitions::sides::{Access, Sided};
 use crate::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, READ, REPLACE, Read,
-    Scanned, Step, StoreIsDirect, StoreScan, Upgradable, Wait, check_steps, scan_each_partition,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, LocalFiles, Partition, Partitions, READ,
+    REPLACE, Read, Scanned, Step, StoreIsDirect, StoreScan, Upgradable, Wait, check_steps, scan_each_partition,
 };
 use crate::{BoxError, Durability, StoreError};
 
@@ -29,6 +31,7 @@ pub(super) struct Opening {
     pub directory: PathBuf,
     pub durability: Durability,
     pub sizes: Sizes,
+    pub space: Arc<Space>,
     /// The position up to which the store is durable. An embedded sequencer writes it to its log with each commit.
     pub synced_position: Arc<AtomicU64>,
     /// Whether there is such a sequencer.
@@ -37,7 +40,8 @@ pub(super) struct Opening {
 
 impl Opening {
     pub fn new(directory: PathBuf, durability: Durability, sizes: Sizes) -> Opening {
-        Opening { directory, durability, sizes, synced_position: Arc::default(), has_log: false }
+        let space = Arc::new(Space::new(directory.clone()));
+        Opening { directory, durability, sizes, space, synced_position: Arc::default(), has_log: false }
     }
 
     fn verify(&self) -> Result<Verified, BoxError> {
@@ -110,17 +114,17 @@ impl FjallStore {
         Err(StoreError::Refused { action, source: why.into() })
     }
 
-    /// Makes the call for the engine that has the store open.
+    /// Makes the call for the engine that has the store open. The call for a logged store may be made several times.
     pub(super) fn with_engine<T>(
         &self,
         action: &'static str,
         if_direct: impl FnOnce(&DirectStore) -> Result<T, StoreError>,
-        if_logged: impl FnOnce(&LoggedStore) -> Result<T, StoreError>,
+        if_logged: impl Fn(&LoggedStore) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         self.check_process(action)?;
         match &*self.engine.read().unwrap_or_else(PoisonError::into_inner) {
             Engine::Direct(direct) => if_direct(direct),
-            Engine::Logged(logged) => if_logged(logged),
+            Engine::Logged(logged) => logged.mending(if_logged),
             Engine::Closed => Err(StoreError::Refused { action, source: CLOSED.into() }),
         }
     }
@@ -136,7 +140,7 @@ impl FjallStore {
         &self,
         (access, action): (Access, &'static str),
         absent: impl FnOnce() -> T,
-        call: impl FnOnce(&LoggedStore) -> Result<T, StoreError>,
+        call: impl Fn(&LoggedStore) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         self.with_engine(action, |_| access.layout(None, action).map(|_| absent()), call)
     }
@@ -244,11 +248,16 @@ impl Partitions for FjallStore {
     }
 
     fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
+        let is_stopping = RefCell::new(is_stopping);
         let clean = |logged: &LoggedStore| {
-            logged.reclaimer.clean(&logged.tree, is_stopping);
+            logged.reclaimer.clean(&logged.tree, *is_stopping.borrow_mut());
             Ok(())
         };
         self.with_engine("give space back", |_| Ok(()), clean).ok();
+    }
+
+    fn local_files(&self) -> Option<&dyn LocalFiles> {
+        Some(self)
     }
 
     fn convertible(&self) -> Option<&dyn Convertible> {

@@ -31,7 +31,7 @@ fn bytes_of(layout: Layout) -> &'static [u8] {
     }
 }
 
-fn has_fence(version: &[u8]) -> bool {
+pub(super) fn has_fence(version: &[u8]) -> bool {
     [Layout::One, Layout::Two].into_iter().any(|layout| version.starts_with(bytes_of(layout)))
 }
 
@@ -68,6 +68,23 @@ pub(super) fn replace_inner(directory: &Path, keyspace: &Path) -> Result<(), Ope
         files::remove_durably(&file).map_err(failed_to("remove", &file))?;
     }
     Ok(())
+}
+
+/// Gives a store that has been logged its fence back, if the file `version` is damaged. Returns whether it was.
+pub(super) fn mend(directory: &Path) -> Result<bool, OpenError> {
+    let path = directory.join(VERSION_FILE);
+    if files::read(&path)?.is_none_or(|version| is_known(&version) || !is_damaged(&version)) {
+        return Ok(false);
+    }
+    // The opening corrects the layout, or lowers the fence of a store that has become direct again.
+    raise(directory, Layout::Two)?;
+    tracing::error!("{} was damaged, and is made anew; no row is lost; check its disk", path.display());
+    Ok(true)
+}
+
+/// Whether unknown bytes in the file `version` are no fence of a later release, which has another digit at the end.
+fn is_damaged(version: &[u8]) -> bool {
+    !matches!(version, [b'S', b'R', b'T', b'3'..=b'9', ..])
 }
 
 fn overwrite(directory: &Path, bytes: &[u8]) -> Result<(), OpenError> {

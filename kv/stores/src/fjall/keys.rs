@@ -18,16 +18,16 @@
 //! The keys that start with `FF×8` are *records*. Each is stored as version 0 of a direct database's row, so the
 //! preview of a closed store can read it. The two layouts share no key, so a store holds both during its upgrade.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use seriatim_core::WritePointer;
 
-use super::{ShortBytes, TOMBSTONE, VALUE, key, value_in};
-use crate::partitions::{Layout, Partition};
+use super::{POINTER_BYTES, ShortBytes, TOMBSTONE, VALUE, key, value_in};
+use crate::partitions::{GARBAGE_TAGS, Layout, LostRange, Partition};
 use crate::{RESERVED, StoreError, is_reserved};
 
 /// The first byte of the keys that end with a write pointer, in layout 2.
-const SECOND_VERSIONS: u8 = 0xfb;
+pub(super) const SECOND_VERSIONS: u8 = 0xfb;
 /// The first byte of the keys of the newest versions, in layout 2.
 pub(super) const NEWEST: u8 = 0xfc;
 /// The first byte of the keys of all versions, in layout 1.
@@ -102,6 +102,55 @@ pub(super) fn first_layout_keys(partition: Partition) -> Range<Vec<u8>> {
         Some(next) => start..stored_row(Layout::One, next, &[]).to_vec(),
         None => start..vec![FIRST_VERSIONS + 1],
     }
+}
+
+/// The row and the pointer in the key of a version that has a pointer.
+fn after_partition(key: &[u8]) -> Option<&[u8]> {
+    key.get(PREFIX_BYTES..).filter(|_| [SECOND_VERSIONS, FIRST_VERSIONS].contains(&key[0]))
+}
+
+/// Whether a key is a record, or belongs to a reserved row of a partition.
+pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
+    is_reserved(after_partition(key).unwrap_or(key))
+}
+
+/// Whether a key is [bookkeeping](is_bookkeeping) that the database cannot do without. Such keys are few.
+pub(super) fn is_vital(key: &[u8]) -> bool {
+    let tag = after_partition(key).and_then(|row| row.get(RESERVED.len()));
+    is_bookkeeping(key) && tag.is_none_or(|tag| !GARBAGE_TAGS.contains(tag))
+}
+
+/// Whether a key from `first` to `last` can be vital.
+pub(super) fn may_have_vital_keys(first: &[u8], last: &[u8]) -> bool {
+    let is_among_newest = first.starts_with(&[NEWEST]) && last.starts_with(&[NEWEST]);
+    !is_among_newest && (is_bookkeeping(last) || first.get(..PREFIX_BYTES) != last.get(..PREFIX_BYTES))
+}
+
+/// If `record` is the key of a partition's header, returns the ranges of that partition's vital rows.
+pub(super) fn vital_rows_of(record: &[u8]) -> Vec<Range<Vec<u8>>> {
+    let Some(&[b'h', digit @ (b'2' | b'3'), high, low, ..]) = record.get(RESERVED.len()..) else { return Vec::new() };
+    let layout = if digit == b'2' { Layout::One } else { Layout::Two };
+    let reserved = stored_row(layout, Partition::from_be_bytes([high, low]), &RESERVED);
+    let with_tag = |tag: u8| [&reserved[..], &[tag]].concat();
+    let starts = [0].into_iter().chain(GARBAGE_TAGS.map(|tag| tag + 1));
+    let ends = GARBAGE_TAGS.into_iter().chain([u8::MAX]);
+    starts.zip(ends).map(|(start, end)| with_tag(start)..with_tag(end)).collect()
+}
+
+/// The rows that a range of keys can have. `None` if all keys in the range are bookkeeping.
+pub(super) fn lost_range_of(loss: u64, keys: &RangeInclusive<Vec<u8>>) -> Option<LostRange> {
+    let (first, last) = (&keys.start()[..], &keys.end()[..]);
+    let is_in_one_partition = after_partition(first).is_some() && first.get(..PREFIX_BYTES) == last.get(..PREFIX_BYTES);
+    if is_reserved(first) || (is_in_one_partition && is_bookkeeping(first)) {
+        return None;
+    }
+    let row_of = |key: &[u8]| match after_partition(key) {
+        Some(row) if is_in_one_partition && !is_reserved(row) => Some(row[..row.len() - POINTER_BYTES].to_vec()),
+        Some(_) => None,
+        None => key.strip_prefix(&[NEWEST]).map(<[u8]>::to_vec),
+    };
+    let has_newest_versions = !(first.starts_with(&[SECOND_VERSIONS]) && last.starts_with(&[SECOND_VERSIONS]));
+    Some(LostRange { loss, first: row_of(first), last: row_of(last), has_newest_versions })
 }
 
 /// The newest version of a table's row, in layout 2.

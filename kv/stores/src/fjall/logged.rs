@@ -9,6 +9,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::Instant;
 
 use super::engine::Opening;
 use super::files::{self, Lock};
@@ -39,6 +40,8 @@ pub(super) struct LoggedStore {
     /// the gaps among the newest versions, which all partitions share.
     pub newest_lock: RwLock<Mutex<Gaps>>,
     pub reclaimer: Reclaimer,
+    /// When the opening has mended damaged files, if it has.
+    pub mended_at: Option<Instant>,
     /// This must be the last field, so that the directory stays locked until the tree has closed.
     _lock: Lock,
 }
@@ -47,30 +50,34 @@ impl LoggedStore {
     /// Opens a fenced store, which may still lack its manifest.
     pub fn open(opening: &Opening, verified: Verified) -> Result<LoggedStore, BoxError> {
         let directory = opening.directory.clone();
-        let Repaired { content, mark, lock } = verified.repair_for_tree()?;
+        let Repaired { content, mark, lock, was_mended } = verified.repair_for_tree()?;
         let keyspace = &content.keyspaces[0];
         fence::replace_inner(&directory, keyspace)?;
         let mut progress = Progress::new(opening, mark, &content.journals)?;
-        let tree = Tree::open(keyspace, opening.sizes, Box::new(move |position| progress.note_flush(position)))?;
+        let on_flush = Box::new(move |position| progress.note_flush(position));
+        let tree = Tree::open(keyspace, opening.sizes, Arc::clone(&opening.space), on_flush)?;
         for journal in &content.journals {
             journal.replay(content.flushed_to, |number, batch| tree.replay(number, batch))?;
         }
-        let stage = stored_stage(&tree)?;
-        // The fence may be that of another layout if a crash has interrupted a creation, an upgrade or an opening.
-        if let Some(stage) = stage {
-            fence::raise(&directory, required_layout(stage))?;
-        }
-        Ok(LoggedStore {
+        let store = LoggedStore {
             tree,
             directory,
             id: mark.id,
-            stage: Stage::new(stage),
+            stage: Stage::new(None),
             locks: Default::default(),
             writers: Default::default(),
             newest_lock: RwLock::default(),
             reclaimer: Reclaimer::default(),
+            mended_at: was_mended.then(Instant::now),
             _lock: lock,
-        })
+        };
+        let stage = store.mending(|store| stored_stage(&store.tree).map_err(doubtful("read its layout")))?;
+        // The fence may be that of another layout if a crash has interrupted a creation, an upgrade or an opening.
+        if let Some(stage) = stage {
+            fence::raise(&store.directory, required_layout(stage))?;
+        }
+        store.stage.set(stage);
+        Ok(store)
     }
 
     /// Waits until the tree has room for this batch. The caller must hold no lock that a reader needs.

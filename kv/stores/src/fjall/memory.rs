@@ -21,7 +21,7 @@ use lsm_tree::{Cache, Config, DescriptorTable};
 /// and 10 bits for each row, so this cache holds those of 2 GB with room to spare.
 pub const CACHE_BYTES_DEFAULT: u64 = 64 << 20;
 /// The size of a block of rows. A get reads and checks a whole block, and a scan makes a system call for each block.
-const BLOCK_BYTES: u32 = 4 << 10;
+pub(super) const BLOCK_BYTES: u32 = 4 << 10;
 /// The first level whose indexes and filters are split into parts. Tables are moved down without being rewritten, so
 /// with a higher level here, the whole indexes of rows that are inserted in order would all stay in memory.
 const FIRST_SPLIT_LEVEL: usize = 1;
@@ -31,16 +31,18 @@ const MEMTABLE_BYTES: u64 = 32 << 20;
 /// The most table files that a logged store keeps open. fjall has the same limit.
 const OPEN_TABLES_MAX: usize = 900;
 
-#[derive(Clone, Copy)]
-pub(super) struct Sizes {
+/// The memory that a store may use.
+#[derive(Clone, Copy, Debug)]
+pub struct Sizes {
+    /// The size of the cache for blocks of the store's files.
     pub cache_bytes: u64,
     /// The size at which a logged store flushes its memtable, which is also the size of its tables.
     pub memtable_bytes: u64,
 }
 
-impl Sizes {
-    pub fn with_cache(cache_bytes: u64) -> Sizes {
-        Sizes { cache_bytes, memtable_bytes: MEMTABLE_BYTES }
+impl Default for Sizes {
+    fn default() -> Sizes {
+        Sizes { cache_bytes: CACHE_BYTES_DEFAULT, memtable_bytes: MEMTABLE_BYTES }
     }
 }
 
@@ -68,9 +70,9 @@ pub(super) fn keyspace_options() -> KeyspaceCreateOptions {
 }
 
 /// The options of a logged store whose keyspace is in `directory`.
-pub(super) fn tree_config(directory: &Path, sizes: Sizes) -> Config {
+pub(super) fn tree_config(directory: &Path, cache: Arc<Cache>) -> Config {
     with_table_options!(Config::new(directory, Default::default(), Default::default()))
-        .use_cache(Arc::new(Cache::with_capacity_bytes(sizes.cache_bytes)))
+        .use_cache(cache)
         .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_TABLES_MAX))))
 }
 
@@ -84,7 +86,8 @@ mod tests {
     #[test]
     fn compacted_tables_keep_no_filter_or_whole_index_in_memory() {
         let directory = tempfile::tempdir().unwrap();
-        let tree = tree_config(directory.path(), Sizes::with_cache(CACHE_BYTES_DEFAULT)).open().unwrap();
+        let tree =
+            tree_config(directory.path(), Arc::new(Cache::with_capacity_bytes(CACHE_BYTES_DEFAULT))).open().unwrap();
         for run in 0..4_u64 {
             for row in 0..500_u64 {
                 tree.insert(&(4 * row + run).to_be_bytes()[..], vec![0_u8; 400], run);

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use seriatim_core::WritePointer;
 
-use super::gaps::Gaps;
+use super::gaps::{Gaps, successor};
 use super::hints::{Hints, PartitionState};
 use super::keys::{Newest, ROW_BYTES_MAX, newest_key, stored_row};
 use super::logged::LoggedStore;
@@ -75,18 +75,25 @@ impl LoggedStore {
         if row.len() > ROW_BYTES_MAX {
             return Ok(Versions::default());
         }
-        let stored = hints.unflushed.get(&self.tree.view(), &newest_key(row)).map_err(doubtful(READ))?;
+        let (view, key) = (self.tree.view(), newest_key(row));
+        let stored = hints.unflushed.entry(&view, &key).and_then(|entry| view.trusted(&key, entry));
+        let stored = stored.map_err(doubtful(READ))?;
         let newest = stored.as_deref().map(Newest::decode).transpose()?;
         let Some(newest) = newest.filter(|newest| newest.partition == partition) else {
             return Ok(Versions::default());
         };
         let mut budget = Budget::page();
         let mut versions = newest.up_to(at_most, row, &mut budget);
-        if newest.is_only_version(state) {
+        // A row that was written after a damage may still lack the version before that write.
+        let lost = view.losses.newer_than(&key, 0);
+        if newest.is_only_version(state) && lost.is_none() {
             return Ok(versions);
         }
         if !versions.newest.is_empty() && limit <= VERSIONS_FIRST {
             return Ok(Versions { more: true, ..versions });
+        }
+        if let Some(lost) = lost {
+            return Err(StoreError::Refused { action: READ, source: lost.into() });
         }
         let stored_row = stored_row(Layout::Two, partition, row);
         let older = self.read_versions(hints, &stored_row, at_most, limit - versions.newest.len(), &mut budget)?;
@@ -179,7 +186,18 @@ impl LoggedStore {
         let mut page = Page::default();
         page.rows.reserve(range.limits.rows.min(RESERVED_ROWS_MAX));
         let mut passed_bytes = 0;
-        while let Some(entry) = cursor.next_entry().map_err(doubtful(READ))? {
+        loop {
+            let entry = match (cursor.next_entry(), page.rows.last()) {
+                (Ok(Some(entry)), _) => entry,
+                (Ok(None), _) => break,
+                // The caller may need no further row, so only the next page fails.
+                (Err(_), Some(last)) => {
+                    page.next =
+                        Some(if range.order == Order::Ascending { successor(&last.row) } else { last.row.clone() });
+                    break;
+                }
+                (Err(error), None) => return Err(doubtful(READ)(error)),
+            };
             let row = entry.key[1..].to_vec();
             let is_full = page.rows.len() >= range.limits.rows.max(1) || passed_bytes >= PASSED_BYTES_MAX;
             // Only the value tells whether the row is wanted. An unread value that cannot fit is left to the next page.

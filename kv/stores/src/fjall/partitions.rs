@@ -31,7 +31,7 @@ use super::logged::LoggedStore;
 use super::newest::{Locked, RowRange};
 use super::rows::{Rows, read_row};
 use super::scan::{Cursor, read_page};
-use super::tree::{KeyChange, key_hash};
+use super::tree::{KeyChange, key_hash, value_of};
 use super::{decode, doubtful, encode, fence};
 use crate::lock;
 use crate::partitions::sides::Access;
@@ -248,7 +248,7 @@ impl LoggedStore {
     /// [`Changes`], and returns the new header. All of that is then written as one batch.
     ///
     /// Returns the new header, or `None` if the store does not have the partition.
-    fn change(
+    pub(super) fn change(
         &self,
         action: &'static str,
         access: Access,
@@ -294,6 +294,9 @@ impl LoggedStore {
             let gaps = gaps.unwrap_or_else(PoisonError::into_inner);
             if value.is_some() { gaps.note_put(key) } else { gaps.note_removal(key) }
         }
+        // Damage can bring removed versions back, whose second removal would make the count too low.
+        let has_losses = !self.tree.view().losses.0.is_empty();
+        let older_versions = if has_losses { older_versions.max(old.older_versions) } else { older_versions };
         if older_versions != old.older_versions {
             keys.push(KeyChange::insert(older_count_key(partition), encode(Some(&older_versions.to_be_bytes()))));
         }
@@ -396,7 +399,7 @@ impl LoggedStore {
         let mut headers = Vec::with_capacity(partitions.len());
         for &partition in partitions {
             let key = header_key(layout, partition);
-            let stored = view.tables.get(&key, key_hash(&key)).map_err(doubtful(CONFIRM))?;
+            let stored = value_of(view.tables.entry(&key, key_hash(&key)).map_err(doubtful(CONFIRM))?);
             headers.push(stored.map_or(Ok(None), |value| decode(&value))?.as_deref().map(Header::decode).transpose()?);
         }
         Ok(Confirmation { headers, replicas: 0, confirmed: 0 })

@@ -21,6 +21,8 @@ use crate::lock;
 
 /// The least waste that starts a rewrite by itself.
 const WASTE_BYTES_MIN: u64 = 8 << 20;
+/// The same on a volume that is nearly full, whatever the size of the tables.
+const URGENT_WASTE_BYTES: u64 = 256 << 10;
 /// The waste that one needless search of a run counts as: an estimate of half the bytes that a rewrite handles in the
 /// same time. Reads then start a rewrite when their needless searches have cost about as much as the rewrite will.
 const SEARCH_BYTES: u64 = 512;
@@ -79,7 +81,8 @@ impl Reclaimer {
 }
 
 fn is_rewrite_due(tree: &Tree, waste_bytes: u64) -> bool {
-    waste_bytes >= WASTE_BYTES_MIN && waste_bytes >= tree.view().tables.bytes / 2
+    let is_half_waste = waste_bytes >= WASTE_BYTES_MIN && waste_bytes >= tree.view().tables.bytes / 2;
+    is_half_waste || (waste_bytes >= URGENT_WASTE_BYTES && tree.space().is_nearly_full())
 }
 
 /// Reads the whole store, to compare the bytes of all its entries with the bytes of those that a read can return. The
@@ -95,7 +98,8 @@ fn is_much_obsolete(tree: &Tree, is_stopping: &mut dyn FnMut() -> bool) -> lsm_t
         stored_bytes += bytes;
     }
     drop(view);
-    let live = tree.range((Unbounded, Unbounded)).map(|entry| entry.map(|(key, value)| bytes_of(&key, &value)));
+    let live =
+        tree.unchecked().range((Unbounded, Unbounded)).map(|entry| entry.map(|(key, value)| bytes_of(&key, &value)));
     let Some(live_bytes) = sum_unless_stopped(live, is_stopping)? else { return Ok(false) };
     Ok(stored_bytes.saturating_sub(live_bytes) >= OBSOLETE_BYTES_MIN.max(stored_bytes / OBSOLETE_ONE_IN))
 }

@@ -1,5 +1,5 @@
 //! Prepares a directory before an engine opens it: first a verification that changes nothing, then the repair of what a
-//! crash has left.
+//! crash has left. Only in a logged store, damaged files are [mended](super::damage) before the verification.
 //!
 //! A *position* is one more than the sequence number of a journal record. The [sync mark](super::mark), and the log of
 //! an embedded database, name positions that were synced. A store that lacks the records before such a position is
@@ -37,17 +37,16 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::damage::opening::mend;
 use super::error::{OpenError, damaged, failed_to, missing};
 use super::fence::{self, VERSION_FILE};
 use super::files::{self, Lock, if_found, numbered, truncate};
 use super::journal::{JOURNAL_SUFFIX, Journal, holds_record, journal_path};
-use super::keyspace::{CURRENT_FILE, Fallback, rewrite_current, verify_keyspace};
+use super::keyspace::{Fallback, KEYSPACES, META_KEYSPACE, Proof, rewrite_current, verify_keyspace};
+use super::manifest::CURRENT_FILE;
 use super::mark::Mark;
 
-const KEYSPACES: &str = "keyspaces";
 const LOCK_FILE: &str = "lock";
-/// The ID of the keyspace in which fjall keeps the names and options of all other keyspaces.
-const META_KEYSPACE: u64 = 0;
 /// The number of attempts to lock the directory. A process that was just killed may hold the lock for another moment,
 /// so fjall makes several attempts too.
 const LOCK_ATTEMPTS: u32 = 3;
@@ -64,6 +63,8 @@ pub struct Verified {
     lock: Option<Lock>,
     /// Whether the caller compares the store with the synced position in the log of an embedded database.
     has_log: bool,
+    /// Whether damaged files of a logged store were mended before the verification.
+    was_mended: bool,
 }
 
 /// A summary of the verified files of a store.
@@ -202,6 +203,7 @@ impl Verified {
 
     fn read(directory: &Path, has_log: bool) -> Result<Verified, OpenError> {
         let lock = lock(directory)?;
+        let was_mended = lock.is_some() && mend(directory)?;
         let mark = Mark::read(directory)?;
         let mut journals: Vec<Journal> = Vec::new();
         for (id, path) in numbered(directory, JOURNAL_SUFFIX)? {
@@ -210,7 +212,7 @@ impl Verified {
         }
         let is_unfinished = mark.is_none() && is_blank(directory, &journals)?;
         let content = if is_unfinished { None } else { Some(verify(directory, journals, mark, has_log)?) };
-        Ok(Verified { directory: directory.into(), mark, content, lock, has_log })
+        Ok(Verified { directory: directory.into(), mark, content, lock, has_log, was_mended })
     }
 
     /// The store's random ID, or `None` if the store has no sync mark yet.
@@ -308,7 +310,7 @@ impl Verified {
             true => truncate(&File::options().write(true).open(&journal.path)?, journal.end),
             false => Ok(()),
         })?;
-        Ok(Repaired { content, mark, lock })
+        Ok(Repaired { content, mark, lock, was_mended: self.was_mended })
     }
 }
 
@@ -317,6 +319,7 @@ pub(super) struct Repaired {
     pub content: Content,
     pub mark: Mark,
     pub lock: Lock,
+    pub was_mended: bool,
 }
 
 /// Cuts a journal after its last valid record, and makes it durable. A journal with records beyond the synced position
@@ -389,9 +392,9 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>, has_log:
     let file = directory.join(VERSION_FILE);
     let version = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
     if !fence::is_known(&version) {
-        return Err(damaged(&file, 0, "it does not name format 3 of fjall"));
+        return Err(damaged(&file, 0, "it names neither format 3 of fjall nor a layout of this release, such as SRT2"));
     }
-    let mut content = verify_keyspaces(&directory.join(KEYSPACES), journals)?;
+    let mut content = verify_keyspaces(&directory.join(KEYSPACES), journals, fence::has_fence(&version))?;
     let journals = &content.journals;
     for (sealed, next) in journals.iter().zip(journals.iter().skip(1)) {
         if next.id != sealed.id + 1 {
@@ -438,15 +441,10 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>, has_log:
 
 /// Fails if a file of any keyspace in `directory` is missing or does not match its checksum. Returns the summary of the
 /// keyspaces that hold rows, together with `journals`, which the caller has yet to verify.
-fn verify_keyspaces(directory: &Path, journals: Vec<Journal>) -> Result<Content, OpenError> {
-    let meta = directory.join(META_KEYSPACE.to_string());
-    let verified_meta = verify_keyspace(&meta)?;
-    // No journal has the records of the meta keyspace, so nothing could show that an earlier manifest is complete.
-    if let Some(fallback) = verified_meta.fallback {
-        return Err(fallback.refusal());
-    }
-    if verified_meta.flushed_to == 0 {
-        return Err(missing(&meta, "the store has data"));
+fn verify_keyspaces(directory: &Path, journals: Vec<Journal>, is_logged: bool) -> Result<Content, OpenError> {
+    // Only fjall reads the meta keyspace.
+    if !is_logged {
+        verify_meta_keyspace(&directory.join(META_KEYSPACE.to_string()))?;
     }
     let mut ids: Vec<u64> = journals.iter().flat_map(|journal| &journal.keyspaces).copied().collect();
     for (id, keyspace) in numbered(directory, "")? {
@@ -465,11 +463,20 @@ fn verify_keyspaces(directory: &Path, journals: Vec<Journal>) -> Result<Content,
     let mut flushed_to = 0;
     let mut fallbacks = Vec::new();
     for keyspace in &keyspaces {
-        let verified = verify_keyspace(keyspace)?;
+        let verified = verify_keyspace(keyspace, if is_logged { Proof::Properties } else { Proof::Blocks })?;
         flushed_to = flushed_to.max(verified.flushed_to);
         fallbacks.extend(verified.fallback);
     }
     Ok(Content { journals, flushed_to, keyspaces, fallbacks, dropped_journals: Vec::new() })
+}
+
+fn verify_meta_keyspace(directory: &Path) -> Result<(), OpenError> {
+    let verified = verify_keyspace(directory, Proof::Blocks)?;
+    // No journal has the records of the meta keyspace, so nothing could show that an earlier manifest is complete.
+    if let Some(fallback) = verified.fallback {
+        return Err(fallback.refusal());
+    }
+    if verified.flushed_to == 0 { Err(missing(directory, "the store has data")) } else { Ok(()) }
 }
 
 #[cfg(test)]

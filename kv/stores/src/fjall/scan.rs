@@ -355,6 +355,7 @@ mod tests {
 
     use super::super::encode;
     use super::super::memory::Sizes;
+    use super::super::space::Space;
     use super::super::tree::{KeyChange, Tree};
     use super::*;
 
@@ -370,7 +371,10 @@ mod tests {
     impl Fixture {
         fn new() -> Fixture {
             let directory = tempfile::tempdir().unwrap();
-            let rows = Tree::open(directory.path(), Sizes::with_cache(1024), Box::new(|_| Ok(()))).unwrap();
+            let sizes = Sizes { cache_bytes: 1024, ..Sizes::default() };
+            let rows =
+                Tree::open(directory.path(), sizes, Space::new(directory.path().into()).into(), Box::new(|_| Ok(())))
+                    .unwrap();
             Fixture { rows, gaps: Mutex::default(), _directory: directory }
         }
 

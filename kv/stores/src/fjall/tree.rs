@@ -19,7 +19,7 @@
 //!
 //! | state | changed by | read by |
 //! |---|---|---|
-//! | the view | the worker; a sealing holds `next_number` too | readers, without a lock; writers, under `next_number` |
+//! | the view | the worker, and the end of a loss, under `next_number` | readers, without a lock; writers, under `next_number` |
 //! | the active memtable | writers, under `next_number` | readers, without a lock |
 //! | [`Requests`] | all threads, under its mutex | all threads, under its mutex |
 //!
@@ -29,33 +29,47 @@
 //! | file in `tree/` | job |
 //! |---|---|
 //! | `view.rs` | the memtables and tables that a reader sees |
+//! | `failure.rs` | why a read has failed, and which tables it suspects |
 //! | `requests.rs` | what other threads ask of the worker, and what the worker reports |
-//! | `worker.rs` | flushing and compacting, and cleaning up after a failure |
+//! | `worker.rs` | the worker's jobs |
+//! | `files.rs` | opening the library's tree, and cleaning up after a failed job |
+//! | `filter.rs` | calling the worker in the middle of a compaction |
+//! | `purge.rs` | freeing space without room for a compaction |
+//! | `scrub.rs` | verifying the tables in the background |
 //! | `schedule.rs` | choosing the next compaction, and the delay of a write |
 //! | `output.rs` | syncing a new table while it grows |
 
+mod failure;
+mod files;
+mod filter;
 mod output;
+mod purge;
 mod requests;
 mod schedule;
+mod scrub;
 mod view;
 mod worker;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use lsm_tree::{InternalValue, MemtableId, SeqNo, Slice, ValueType};
+use lsm_tree::{InternalValue, MemtableId, SeqNo, Slice, TableId, ValueType};
 
+pub(super) use self::failure::ReadFailure;
 use self::requests::Requests;
 use self::schedule::{Admission, admission};
-pub(super) use self::view::{View, key_hash};
+pub(super) use self::view::{Tables, View, key_hash, value_of};
 pub(super) use self::worker::FlushListener;
 use self::worker::Worker;
+use super::damage::loss::{Loss, Losses};
 use super::memory::Sizes;
 use super::rows::{Entries, KeyBounds, Rows};
+use super::space::Space;
 use crate::{BoxError, lock};
 
 /// How often a thread that waits for a rewrite asks its caller whether to go on waiting.
@@ -96,8 +110,12 @@ pub(super) struct Tree {
 
 /// What the worker shares with all other threads.
 struct Shared {
+    directory: PathBuf,
     sizes: Sizes,
+    space: Arc<Space>,
     view: ArcSwap<View>,
+    /// How often the worker has replaced tables whose files a reader of an earlier view may miss.
+    replacements: AtomicU64,
     /// The sequence number of the next batch.
     next_number: Mutex<SeqNo>,
     requests: Mutex<Requests>,
@@ -105,6 +123,14 @@ struct Shared {
 }
 
 impl Shared {
+    /// Publishes a changed copy of the view while no batch is written. Returns the earlier view.
+    fn change_view(&self, change: impl FnOnce(&mut View)) -> Arc<View> {
+        let _no_writer = lock(&self.next_number);
+        let mut view = View::clone(&self.view.load());
+        change(&mut view);
+        self.view.swap(Arc::new(view))
+    }
+
     /// Changes the requests, and wakes the threads that wait for such a change or for a new view.
     fn announce<T>(&self, change: impl FnOnce(&mut Requests) -> T) -> T {
         let result = change(&mut lock(&self.requests));
@@ -123,8 +149,8 @@ impl Shared {
 impl Tree {
     /// Opens the tree in the folder of a keyspace, whose manifest the caller has verified. This deletes the tables that
     /// the manifest does not list, and needs no free space.
-    pub fn open(directory: &Path, sizes: Sizes, on_flush: FlushListener) -> Result<Tree, BoxError> {
-        let worker = Worker::open(directory, sizes, on_flush)?;
+    pub fn open(directory: &Path, sizes: Sizes, space: Arc<Space>, on_flush: FlushListener) -> Result<Tree, BoxError> {
+        let worker = Worker::open(directory, sizes, space, on_flush)?;
         let shared = worker.shared();
         let worker = thread::Builder::new().name("seriatim-store".into()).spawn(move || worker.run())?;
         Ok(Tree { shared, worker: Some(worker) })
@@ -132,6 +158,15 @@ impl Tree {
 
     pub fn view(&self) -> arc_swap::Guard<Arc<View>> {
         self.shared.view.load()
+    }
+
+    /// The keys as they are stored, for a writer. Unlike a read of the tree itself, a read of these ignores losses.
+    pub fn unchecked(&self) -> Unchecked<'_> {
+        Unchecked(self)
+    }
+
+    pub fn space(&self) -> &Space {
+        &self.shared.space
     }
 
     /// Puts a batch from an earlier release's journal into the memtable. This must precede all writes.
@@ -145,6 +180,8 @@ impl Tree {
     /// # Errors
     /// If the memtables are full, and the last flush has failed.
     pub fn admit(&self, bytes: u64) -> io::Result<()> {
+        // Committing threads learn from this measurement that the volume is full.
+        self.shared.space.recent();
         let mut requests = lock(&self.shared.requests);
         if requests.note_write() {
             self.shared.has_changed.notify_all();
@@ -229,11 +266,7 @@ impl Tree {
 
     /// Has the worker flush the memtable, and then rewrite all tables without the removed keys.
     pub fn begin_rewrite(&self) {
-        let position = *lock(&self.shared.next_number);
-        self.shared.announce(|requests| {
-            requests.ask_for_flush(position);
-            requests.ask_for_rewrite();
-        });
+        self.shared.announce(Requests::ask_for_rewrite);
     }
 
     /// Whether a rewrite is under way, or the last rewrite has failed.
@@ -255,13 +288,78 @@ impl Tree {
     }
 }
 
+/// The calls about [damage](super::damage).
+impl Tree {
+    /// A count that rises whenever a damaged table is replaced.
+    #[inline]
+    pub fn replacements(&self) -> u64 {
+        self.shared.replacements.load(Ordering::Acquire)
+    }
+
+    /// Has the worker examine the tables that a failed read suspects, and waits for that. `before` is the count of
+    /// [replacements](Tree::replacements) before the read. Returns whether the read may succeed now.
+    pub fn await_replacement(&self, suspects: &[TableId], before: u64) -> bool {
+        let mut requests = lock(&self.shared.requests);
+        if self.replacements() == before && requests.suspect(suspects) {
+            self.shared.has_changed.notify_all();
+        }
+        while self.replacements() == before && requests.is_examining() {
+            requests = self.shared.wait(requests, None);
+        }
+        self.replacements() != before
+    }
+
+    /// Has the worker examine every table, and waits for that.
+    pub fn verify(&self) -> io::Result<()> {
+        let ids = self.view().tables.ids();
+        for id in ids {
+            // The replacement of another table ends the wait before this table's turn.
+            while self.await_replacement(&[id], self.replacements()) {}
+            lock(&self.shared.requests).examination_result()?;
+        }
+        Ok(())
+    }
+
+    pub fn damage_found_at(&self) -> Option<Instant> {
+        lock(&self.shared.requests).damage_found_at
+    }
+
+    pub fn losses(&self) -> Arc<Losses> {
+        Arc::clone(&self.view().losses)
+    }
+
+    /// Lets the reads succeed that this loss has failed.
+    pub fn end_loss(&self, loss: &Loss) -> io::Result<()> {
+        loss.delete(&self.shared.directory)?;
+        self.shared.change_view(|view| Arc::make_mut(&mut view.losses).0.retain(|it| !std::ptr::eq(&**it, loss)));
+        Ok(())
+    }
+}
+
 impl Rows for Tree {
     fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
-        self.view().get(key)
+        let view = self.view();
+        view.trusted(key, view.entry(key)?)
     }
 
     fn range(&self, bounds: KeyBounds<'_>) -> Entries {
-        self.shared.view.load_full().range(bounds)
+        let view = self.shared.view.load_full();
+        let barrier = view.losses.barrier(bounds);
+        view.range(bounds, barrier)
+    }
+}
+
+/// See [`Tree::unchecked`].
+#[derive(Clone, Copy)]
+pub(super) struct Unchecked<'a>(&'a Tree);
+
+impl Rows for Unchecked<'_> {
+    fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
+        self.0.view().entry(key).map(value_of)
+    }
+
+    fn range(&self, bounds: KeyBounds<'_>) -> Entries {
+        self.0.shared.view.load_full().range(bounds, None)
     }
 }
 

@@ -8,7 +8,7 @@
 //! A writer notes its keys while it holds their partition's lock exclusively, and a reader shares that lock. So no key
 //! of the partition is written during a lookup, and the lookup's [`View`] has each key in a memtable or a table.
 
-use lsm_tree::{MemtableId, Slice};
+use lsm_tree::{InternalValue, MemtableId};
 
 use super::tree::{View, key_hash};
 
@@ -36,10 +36,10 @@ impl Unflushed {
         }
     }
 
-    /// Returns the same as `view.get(key)`, for a key whose writes are all noted.
-    pub fn get(&self, view: &View, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
+    /// Returns the same as `view.entry(key)`, for a key whose writes are all noted.
+    pub fn entry(&self, view: &View, key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
         let hash = key_hash(key);
-        if self.is_flushed(view, hash) { view.tables.get(key, hash) } else { view.get(key) }
+        if self.is_flushed(view, hash) { view.tables.entry(key, hash) } else { view.entry(key) }
     }
 
     fn is_flushed(&self, view: &View, hash: u64) -> bool {
@@ -56,7 +56,8 @@ mod tests {
 
     use super::super::FjallStore;
     use super::super::memory::Sizes;
-    use super::super::tree::{KeyChange, Tree};
+    use super::super::space::Space;
+    use super::super::tree::{KeyChange, Tree, value_of};
     use super::*;
     use crate::partitions::{Header, Layout, Partition, Partitions, Position, Put, Query, Read, Step};
     use crate::{Durability, Store};
@@ -64,7 +65,8 @@ mod tests {
     #[test]
     fn lookups_equal_those_of_the_tree_and_skip_memtables() {
         let directory = tempfile::tempdir().unwrap();
-        let tree = Tree::open(directory.path(), Sizes::with_cache(1 << 20), Box::new(|_| Ok(()))).unwrap();
+        let space = Space::new(directory.path().into()).into();
+        let tree = Tree::open(directory.path(), Sizes::default(), space, Box::new(|_| Ok(()))).unwrap();
         let mut unflushed = Unflushed::default();
         let mut random = fastrand::Rng::with_seed(1);
         let mut skips = 0;
@@ -80,7 +82,9 @@ mod tests {
             }
             let view = tree.view();
             for key in 0..16_u8 {
-                assert_eq!(unflushed.get(&view, &[key]).unwrap(), view.get(&[key]).unwrap(), "step {step}, key {key}");
+                let [found, expected] =
+                    [unflushed.entry(&view, &[key]), view.entry(&[key])].map(|it| value_of(it.unwrap()));
+                assert_eq!(found, expected, "step {step}, key {key}");
                 skips += usize::from(unflushed.is_flushed(&view, key_hash(&[key])));
             }
         }

@@ -20,13 +20,18 @@ pub(super) struct Output {
     next_id: TableId,
     /// The table that the job is writing.
     table: Option<File>,
+    synced_bytes: u64,
     unsynced_bytes: u64,
 }
 
 impl Output {
     /// This must be called before the job creates its first table.
-    pub fn new(files: &AnyTree, folder: PathBuf) -> Output {
-        Output { files: files.clone(), folder, next_id: files.next_table_id(), table: None, unsynced_bytes: 0 }
+    pub fn new(files: AnyTree, folder: PathBuf) -> Output {
+        Output { next_id: files.next_table_id(), files, folder, table: None, synced_bytes: 0, unsynced_bytes: 0 }
+    }
+
+    pub fn written_bytes(&self) -> u64 {
+        self.synced_bytes + self.unsynced_bytes
     }
 
     /// Counts the bytes of an entry. Returns whether they have completed a portion, which is then synced.
@@ -35,7 +40,7 @@ impl Output {
         if self.unsynced_bytes < PORTION_BYTES {
             return Ok(false);
         }
-        self.unsynced_bytes = 0;
+        self.synced_bytes += std::mem::take(&mut self.unsynced_bytes);
         let next_id = self.files.next_table_id();
         if std::mem::replace(&mut self.next_id, next_id) != next_id {
             self.table = Some(File::open(self.folder.join((next_id - 1).to_string()))?);

@@ -1,10 +1,17 @@
 //! What other threads ask of the worker, and what the worker reports to them. This file does no I/O.
 
-use std::io;
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
+
+use lsm_tree::TableId;
+
+use super::scrub::FIRST_PAUSE;
 
 /// The pause after a failed flush.
 const FLUSH_REST: Duration = Duration::from_millis(500);
+/// The pause after a damaged table could not be replaced.
+const EXAMINATION_REST: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a failed compaction, which may have written much before it failed.
 const COMPACTION_REST_MIN: Duration = Duration::from_secs(1);
 const COMPACTION_REST_MAX: Duration = Duration::from_secs(120);
@@ -18,16 +25,28 @@ const UPTIME_PER_FLUSH_PAUSE: u32 = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Job {
     Flush,
+    /// Find out whether this table is damaged, and replace it if it is.
+    Examine(TableId),
     Rewrite,
     Compact,
+    Scrub,
     /// Wait for a change, but at most for this time.
-    Wait(Option<Duration>),
+    Wait(Duration),
     End,
+}
+
+/// What an attempt to compact has done.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Compacted {
+    Some,
+    Nothing,
+    /// A compaction is due, but does not fit on the volume.
+    NoRoom,
 }
 
 /// The last attempt at a kind of job, if that has failed.
 struct Failure {
-    kind: io::ErrorKind,
+    kind: ErrorKind,
     message: String,
     rest: Duration,
     retry_at: Instant,
@@ -37,6 +56,10 @@ impl Failure {
     fn new(error: &io::Error, rest: Duration) -> Failure {
         Failure { kind: error.kind(), message: error.to_string(), rest, retry_at: Instant::now() + rest }
     }
+}
+
+fn result_of(failure: Option<&Failure>) -> io::Result<()> {
+    failure.map_or(Ok(()), |Failure { kind, message, .. }| Err(io::Error::new(*kind, message.clone())))
 }
 
 /// The time until a job may be tried again. `None` if the job may be tried now.
@@ -66,9 +89,18 @@ pub(super) struct Requests {
     /// Whether the tables have changed since the worker last found nothing to compact.
     may_need_compaction: bool,
     compaction_failure: Option<Failure>,
+    lacks_room_to_compact: bool,
     is_rewrite_wanted: bool,
     is_rewrite_running: bool,
+    /// Whether the last rewrite has failed, or has only purged the tables.
     has_rewrite_failed: bool,
+    /// The tables that are yet to be examined. The first stays here while it is examined.
+    suspects: VecDeque<TableId>,
+    examination_failure: Option<Failure>,
+    /// Whether the files of the current view may be gone.
+    pub is_replacing: bool,
+    pub damage_found_at: Option<Instant>,
+    pub scrub_at: Instant,
 }
 
 impl Requests {
@@ -84,9 +116,15 @@ impl Requests {
             flush_failure: None,
             may_need_compaction: false,
             compaction_failure: None,
+            lacks_room_to_compact: false,
             is_rewrite_wanted: false,
             is_rewrite_running: false,
             has_rewrite_failed: false,
+            suspects: VecDeque::new(),
+            examination_failure: None,
+            is_replacing: false,
+            damage_found_at: None,
+            scrub_at: Instant::now() + FIRST_PAUSE,
         }
     }
 
@@ -106,6 +144,31 @@ impl Requests {
 
     pub fn ask_for_rewrite(&mut self) {
         self.is_rewrite_wanted = true;
+    }
+
+    /// Asks the worker to examine these tables. Returns false if there are none, or if an examination has just failed.
+    pub fn suspect(&mut self, tables: &[TableId]) -> bool {
+        if tables.is_empty() || rest_after(self.examination_failure.as_ref()).is_some() {
+            return false;
+        }
+        let new = Vec::from_iter(tables.iter().filter(|id| !self.suspects.contains(id)));
+        self.suspects.extend(new);
+        true
+    }
+
+    /// Whether a table may be about to be replaced.
+    pub fn is_examining(&self) -> bool {
+        (self.is_replacing || !self.suspects.is_empty()) && !self.is_closing()
+    }
+
+    /// The result of the last examination.
+    pub fn examination_result(&self) -> io::Result<()> {
+        result_of(self.examination_failure.as_ref())
+    }
+
+    /// Whether a long job must give up, because the store is closing or a reader may be waiting for an examination.
+    pub fn must_interrupt(&self) -> bool {
+        self.is_closing() || !self.suspects.is_empty()
     }
 
     /// Asks the worker to end. `position` is that of the last write.
@@ -140,15 +203,12 @@ impl Requests {
 
     /// The result of the last attempt to flush.
     pub fn flush_result(&self) -> io::Result<()> {
-        match &self.flush_failure {
-            Some(Failure { kind, message, .. }) => Err(io::Error::new(*kind, message.clone())),
-            None => Ok(()),
-        }
+        result_of(self.flush_failure.as_ref())
     }
 
     /// Whether the last attempt to compact has succeeded, so that a writer gains by waiting for compactions.
     pub fn can_compact(&self) -> bool {
-        self.compaction_failure.is_none()
+        self.compaction_failure.is_none() && !self.lacks_room_to_compact
     }
 
     pub fn is_rewriting(&self) -> bool {
@@ -180,6 +240,9 @@ impl Requests {
         if self.is_flush_due(is_memtable_due) {
             return Job::Flush;
         }
+        if let Some(suspect) = self.suspects.front() {
+            return Job::Examine(*suspect);
+        }
         if std::mem::take(&mut self.is_rewrite_wanted) {
             self.is_rewrite_running = true;
             return Job::Rewrite;
@@ -190,7 +253,8 @@ impl Requests {
             return Job::Compact;
         }
         let flush_rest = needs_flush.then(|| rest_after(self.flush_failure.as_ref()).unwrap_or_default());
-        Job::Wait(flush_rest.into_iter().chain(compaction_rest).min())
+        let Some(scrub_rest) = self.scrub_at.checked_duration_since(Instant::now()) else { return Job::Scrub };
+        Job::Wait(flush_rest.into_iter().chain(compaction_rest).fold(scrub_rest, Duration::min))
     }
 
     /// Notes the position that a flush has reached, or the flush's failure.
@@ -206,17 +270,36 @@ impl Requests {
         }
     }
 
-    /// Notes whether a compaction has changed the tables, or the compaction's failure.
-    pub fn note_compaction(&mut self, result: &io::Result<bool>) {
-        let last_rest = self.compaction_failure.take().map_or(Duration::ZERO, |failure| failure.rest);
-        let rest = (2 * last_rest).clamp(COMPACTION_REST_MIN, COMPACTION_REST_MAX);
-        self.compaction_failure = result.as_ref().err().map(|error| Failure::new(error, rest));
-        self.may_need_compaction |= !matches!(result, Ok(false));
+    /// Notes whether the first suspect was damaged and is replaced, or why the examination has failed.
+    pub fn note_examination(&mut self, result: &io::Result<bool>) {
+        self.examination_failure = result.as_ref().err().map(|error| Failure::new(error, EXAMINATION_REST));
+        self.suspects.pop_front();
+        // The other tables were suspected of the same damage. A call that fails again names them again.
+        if !matches!(result, Ok(false)) {
+            self.suspects.clear();
+        }
+        if matches!(result, Ok(true)) {
+            self.compaction_failure = None;
+            self.is_rewrite_wanted |= std::mem::take(&mut self.has_rewrite_failed);
+        }
     }
 
-    pub fn note_rewrite(&mut self, has_failed: bool) {
+    pub fn note_compaction(&mut self, result: &io::Result<Compacted>) {
+        let last_rest = self.compaction_failure.take().map_or(Duration::ZERO, |failure| failure.rest);
+        let rest = (2 * last_rest).clamp(COMPACTION_REST_MIN, COMPACTION_REST_MAX);
+        let failure = result.as_ref().err().filter(|error| error.kind() != ErrorKind::Interrupted);
+        self.compaction_failure = failure.map(|error| Failure::new(error, rest));
+        self.lacks_room_to_compact = matches!(result, Ok(Compacted::NoRoom));
+        self.may_need_compaction |= matches!(result, Ok(Compacted::Some) | Err(_));
+    }
+
+    /// Notes whether a rewrite has merged all tables, or its failure.
+    pub fn note_rewrite(&mut self, result: &io::Result<bool>) {
+        let has_given_way = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Interrupted);
         self.is_rewrite_running = false;
-        self.has_rewrite_failed = has_failed;
+        self.is_rewrite_wanted |= has_given_way && !self.suspects.is_empty();
+        self.has_rewrite_failed = !has_given_way && !matches!(result, Ok(true));
+        self.may_need_compaction |= self.has_written;
     }
 
     /// Notes that the worker has ended, as it also does by a panic. No thread must wait for the worker afterwards.

@@ -11,6 +11,7 @@ use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
 
 use super::super::memory::Sizes;
 use super::view::{Tables, View};
+use crate::partitions::Volume;
 
 /// The number of tables in level 0 at which they are merged. The base is as large as that many full memtables.
 const FLUSHED_TABLES: usize = 4;
@@ -72,6 +73,35 @@ fn ratios(growth: f64, steps: usize) -> Vec<f32> {
     let ratio = growth.max(1.0).powf(1.0 / f64::from(steps)).min(RATIO_MAX);
     let last = RATIO_MAX.powi(steps) / ratio.powi(steps - 1);
     (1..steps).map(|_| ratio).chain([last]).map(|ratio| ratio as f32).collect()
+}
+
+/// Decides when a store that is written to needs a [purge](super::purge).
+#[derive(Default)]
+pub(super) struct PurgeClock {
+    /// The flushes since the last purge began, and their bytes.
+    flushes: usize,
+    flushed_bytes: u64,
+}
+
+impl PurgeClock {
+    pub fn note_flush(&mut self, bytes: u64) {
+        self.flushes += 1;
+        self.flushed_bytes += bytes;
+    }
+
+    pub fn restart(&mut self) {
+        *self = PurgeClock::default();
+    }
+
+    /// A purge reads the whole store. So it is due only if compactions seem to lack room, and much may be obsolete.
+    pub fn is_due(&self, tables: &Tables, volume: Option<Volume>) -> bool {
+        let may_free_much = |volume: Volume| self.flushed_bytes >= (volume.reserve_bytes() / 4).max(tables.bytes / 64);
+        let is_level_0_filling = tables.flushed_count() > 2 * STOPPING_TABLES && self.flushes >= STOPPING_TABLES;
+        let is_level_0_full = tables.flushed_count() >= FLUSHED_TABLES_MAX;
+        volume.is_some_and(|volume| volume.is_nearly_full() && may_free_much(volume))
+            || is_level_0_filling
+            || is_level_0_full
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,8 +9,19 @@ use super::*;
 
 const SIZES: Sizes = Sizes { cache_bytes: 1 << 20, memtable_bytes: 16 << 10 };
 
+fn space_of(directory: &Path) -> Arc<Space> {
+    Arc::new(Space::new(directory.into()))
+}
+
 fn open(directory: &Path, sizes: Sizes) -> Tree {
-    Tree::open(directory, sizes, Box::new(|_| Ok(()))).unwrap()
+    Tree::open(directory, sizes, space_of(directory), Box::new(|_| Ok(()))).unwrap()
+}
+
+/// The test's thread does the worker's jobs.
+fn open_without_thread(directory: &Path, sizes: Sizes) -> (Arc<Worker>, Tree) {
+    let worker = Worker::open(directory, sizes, space_of(directory), Box::new(|_| Ok(()))).unwrap();
+    let tree = Tree { shared: worker.shared(), worker: None };
+    (worker, tree)
 }
 
 /// Writes the change, together with the insert that every batch needs.
@@ -92,7 +103,7 @@ fn reads_and_writes_go_on_while_the_worker_waits_for_a_disk() {
         released.recv().ok();
         Ok(())
     };
-    let tree = Tree::open(directory.path(), SIZES, Box::new(hang)).unwrap();
+    let tree = Tree::open(directory.path(), SIZES, space_of(directory.path()), Box::new(hang)).unwrap();
     put(&tree, 1, &[1; 16 << 10]);
     wait_until("the flush hangs", || is_waiting.load(Ordering::SeqCst));
     put(&tree, 2, b"later");
@@ -146,7 +157,7 @@ fn failed_report_of_a_flush_is_tried_again() {
     let (report, reports) = std::sync::mpsc::channel();
     let mut failure = Some(io::Error::other("injected"));
     let listener = move |position| failure.take().map_or_else(|| report.send(position).or(Ok(())), Err);
-    let tree = Tree::open(directory.path(), SIZES, Box::new(listener)).unwrap();
+    let tree = Tree::open(directory.path(), SIZES, space_of(directory.path()), Box::new(listener)).unwrap();
     put(&tree, 1, &[1; 16 << 10]);
     assert_eq!(reports.recv_timeout(Duration::from_secs(60)), Ok(1));
 }
@@ -158,20 +169,18 @@ fn flush_passes_a_long_compaction() {
     let tree = open(directory.path(), sizes);
     (0..40).for_each(|key| put(&tree, key, &[0; 100_000]));
     drop(tree);
-    // This thread is the worker, so that the flush is due when the rewrite has begun.
-    let worker = Worker::open(directory.path(), sizes, Box::new(|_| Ok(()))).unwrap();
-    let tree = Tree { shared: worker.shared(), worker: None };
+    let (worker, tree) = open_without_thread(directory.path(), sizes);
     put(&tree, 7, b"newer");
     let position = *lock(&tree.shared.next_number);
     lock(&tree.shared.requests).ask_for_flush(position);
-    assert!(worker.rewrite().unwrap());
+    assert!(worker.merge_all().unwrap());
     assert!(lock(&tree.shared.requests).is_flushed_to(position));
     assert_eq!((tree.view().tables.flushed_count(), table_files(directory.path())), (1, 2));
     assert_eq!((content(&tree).len(), &content(&tree)[&7][..]), (40, &b"newer"[..]));
 
     // A rewrite that gives up leaves no table behind.
     lock(&tree.shared.requests).close(position);
-    assert_eq!(worker.with_cleanup(|| worker.rewrite()).unwrap_err().kind(), io::ErrorKind::Interrupted);
+    assert_eq!(worker.files.with_cleanup(|| worker.merge_all()).unwrap_err().kind(), io::ErrorKind::Interrupted);
     assert_eq!((content(&tree).len(), table_files(directory.path())), (40, 2));
 }
 
@@ -195,4 +204,58 @@ fn reader_changes_no_file() {
     assert_eq!(content(&tree).len(), 1);
     drop(tree);
     assert_eq!(table_files(directory.path()), 0);
+}
+
+#[test]
+fn purge_frees_what_is_obsolete_and_keeps_every_value() {
+    let directory = tempfile::tempdir().unwrap();
+    let sizes = Sizes { memtable_bytes: 64 << 10, ..SIZES };
+    let tree = open(directory.path(), sizes);
+    let mut model = BTreeMap::from_iter((0..1_000_u32).map(|key| (key, vec![1; 500])));
+    model.iter().for_each(|(key, value)| put(&tree, *key, value));
+    tree.begin_rewrite();
+    tree.await_rewrite(&mut || false);
+    drop(tree);
+
+    let (worker, tree) = open_without_thread(directory.path(), sizes);
+    for key in 0..900 {
+        if key % 10 == 0 {
+            put(&tree, key, b"small");
+            model.insert(key, b"small".to_vec());
+        } else {
+            write(&tree, KeyChange::remove(key.to_be_bytes())).unwrap();
+            model.remove(&key);
+        }
+        if key % 100 == 99 {
+            worker.flush().unwrap();
+        }
+    }
+    assert!(worker.purge().unwrap());
+    let tables = Arc::clone(&tree.view().tables);
+    assert!(tables.bytes < 56_000, "100 rows of 500 bytes remain, and take {}", tables.bytes);
+    assert_eq!((tables.flushed_count(), tables.iter().map(|table| table.metadata.tombstone_count).sum()), (1, 0));
+    assert_eq!(table_files(directory.path()), tables.iter().count());
+    assert!(content(&tree) == model && !worker.purge().unwrap());
+    drop((tree, worker));
+    assert!(content(&open(directory.path(), sizes)) == model);
+}
+
+#[test]
+fn scrub_suspects_only_the_damaged_table() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), Sizes { memtable_bytes: 8 << 20, ..SIZES });
+    for round in 0..3 {
+        (0..15).for_each(|key| put(&tree, key, &[round; 100_000]));
+        worker.flush().unwrap();
+    }
+    let damaged = directory.path().join("tables/1");
+    let mut bytes = fs::read(&damaged).unwrap();
+    bytes[1_200_000] ^= 1;
+    fs::write(damaged, bytes).unwrap();
+    let mut scrub = scrub::Scrub::default();
+    let mut suspects = Vec::from_iter(scrub.read_portion(&tree.view().tables).suspect);
+    while !scrub.is_between_passes() {
+        suspects.extend(scrub.read_portion(&tree.view().tables).suspect);
+    }
+    assert_eq!(suspects, [1]);
 }

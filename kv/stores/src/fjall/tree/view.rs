@@ -4,27 +4,39 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use lsm_tree::table::filter::standard_bloom::Builder;
-use lsm_tree::{AbstractTree, InternalValue, Memtable, MemtableId, SeqNo, Slice, Table};
+use lsm_tree::{AbstractTree, InternalValue, Memtable, MemtableId, SeqNo, Slice, Table, TableId};
 
+use super::super::damage::loss::{Barrier, Losses};
 use super::super::rows::{Entries, KeyBounds};
+use super::failure::ReadFailure;
+use crate::partitions::Order;
 
 /// Tables whose keys do not overlap, in the order of their keys.
-type Run = Vec<Table>;
+pub(super) type Run = Vec<Table>;
+
+type OwnedBounds = (Bound<Slice>, Bound<Slice>);
+
+/// The newest entry of each key that is not removed.
+type Merged = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
 
 /// Merges the tables with the older of two memtables, or with the only memtable, and with a newer memtable.
-type Merge = dyn Fn(Arc<Memtable>, Option<Arc<Memtable>>, (Bound<Slice>, Bound<Slice>)) -> Entries + Send + Sync;
+type Merge = dyn Fn(Arc<Memtable>, Option<Arc<Memtable>>, &OwnedBounds) -> Merged + Send + Sync;
 
+#[derive(Clone)]
 pub(in crate::fjall) struct View {
     pub(super) active: Arc<Memtable>,
     /// The memtable before `active`, until its flush has succeeded.
     pub(super) sealed: Option<Arc<Memtable>>,
     pub tables: Arc<Tables>,
+    pub losses: Arc<Losses>,
 }
 
 /// The tables of one manifest.
 pub(in crate::fjall) struct Tables {
-    /// The runs of each level. Levels and runs are in order from new to old.
-    levels: Vec<Vec<Run>>,
+    /// All runs, from new to old.
+    pub(super) runs: Vec<Run>,
+    /// The number of runs in each level.
+    levels: Vec<usize>,
     /// `lsm-tree` does not export the type of its list of tables, so only a closure can keep that list.
     merge: Box<Merge>,
     /// The size of all tables, without their indexes and filters.
@@ -35,59 +47,93 @@ impl Tables {
     /// The current tables of the library's tree.
     pub(super) fn of(files: &lsm_tree::AnyTree) -> Tables {
         let version = files.current_version();
-        let levels = version.iter_levels().map(|level| level.iter().map(|run| run.to_vec()).collect()).collect();
+        let runs = version.iter_levels().flat_map(|level| level.iter().map(|run| run.to_vec())).collect();
+        let levels = version.iter_levels().map(|level| level.run_count()).collect();
         let bytes = version.iter_levels().map(|level| level.size()).sum();
         let listed = files.get_version_history_lock().latest_version();
-        let merge = move |older, newer: Option<Arc<Memtable>>, bounds| -> Entries {
+        let merge = move |older, newer: Option<Arc<Memtable>>, bounds: &OwnedBounds| -> Merged {
             let mut listed = listed.clone();
             listed.active_memtable = older;
             let newer = newer.map(|memtable| (memtable, SeqNo::MAX));
-            let entries = lsm_tree::Tree::create_internal_range(listed, &bounds, SeqNo::MAX, newer);
-            Box::new(entries.map(|entry| entry.map(|entry| (entry.key.user_key, entry.value))))
+            Box::new(lsm_tree::Tree::create_internal_range(listed, bounds, SeqNo::MAX, newer))
         };
-        Tables { levels, merge: Box::new(merge), bytes }
+        Tables { runs, levels, merge: Box::new(merge), bytes }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Table> {
-        self.runs().flatten()
+        self.runs.iter().flatten()
     }
 
-    fn runs(&self) -> impl Iterator<Item = &Run> {
-        self.levels.iter().flatten()
+    pub(super) fn ids(&self) -> Vec<TableId> {
+        self.iter().map(Table::id).collect()
     }
 
     /// The number of runs, each of which a read of a range has to search.
     pub fn run_count(&self) -> usize {
-        self.runs().count()
+        self.runs.len()
     }
 
-    /// The number of tables in level 0, to which each flush adds a table.
+    /// The runs of level 0, to which each flush adds a table.
+    pub(super) fn flushed_runs(&self) -> &[Run] {
+        &self.runs[..self.levels[0]]
+    }
+
+    /// The number of tables in level 0.
     pub(super) fn flushed_count(&self) -> usize {
-        self.levels[0].iter().map(Vec::len).sum()
+        self.flushed_runs().iter().map(Vec::len).sum()
     }
 
     pub(super) fn level_bytes(&self) -> Vec<u64> {
-        let bytes_of = |level: &Vec<Run>| level.iter().flatten().map(|table| table.metadata.file_size).sum();
+        let mut runs = self.runs.iter();
+        let bytes_of = |count: &usize| runs.by_ref().take(*count).flatten().map(|table| table.metadata.file_size).sum();
         self.levels.iter().map(bytes_of).collect()
     }
 
     /// The position up to which the tables have all batches.
-    pub(super) fn position(&self) -> u64 {
+    pub fn position(&self) -> u64 {
         self.iter().map(|table| table.get_highest_seqno() + 1).max().unwrap_or(0)
     }
 
-    /// The durable value of a key. `hash` is the key's [`key_hash`].
-    pub fn get(&self, key: &[u8], hash: u64) -> lsm_tree::Result<Option<Slice>> {
-        for run in self.runs() {
-            let index = run.partition_point(|table| table.metadata.key_range.max().as_slice() < key);
-            if let Some(table) = run.get(index).filter(|table| table.metadata.key_range.min().as_slice() <= key)
-                && let Some(entry) = table.get(key, SeqNo::MAX, hash)?
-            {
-                return Ok(value_of(entry));
-            }
-        }
-        Ok(None)
+    /// The newest durable entry of a key, which may be a removal. `hash` is the key's [`key_hash`].
+    pub fn entry(&self, key: &[u8], hash: u64) -> lsm_tree::Result<Option<InternalValue>> {
+        entry_in(&self.runs, key, hash)
     }
+
+    /// The newest durable entries of the keys within these bounds that are not removed.
+    pub fn entries(&self, (lower, upper): KeyBounds<'_>) -> Merged {
+        (self.merge)(Arc::new(Memtable::new(0)), None, &(lower.map(Slice::from), upper.map(Slice::from)))
+    }
+
+    /// The tables that a scan in this order reads, in about the order in which the scan reaches them.
+    fn passed_by(&self, (lower, upper): &OwnedBounds, order: Order) -> Vec<TableId> {
+        let bounds = (lower.as_ref().map(|key| &key[..]), upper.as_ref().map(|key| &key[..]));
+        let mut ranked = Vec::new();
+        for run in &self.runs {
+            let mut passed =
+                Vec::from_iter(run.iter().filter(|it| it.metadata.key_range.overlaps_with_bounds(&bounds)));
+            if order == Order::Descending {
+                passed.reverse();
+            }
+            ranked.extend(passed.into_iter().map(Table::id).enumerate());
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, id)| id).collect()
+    }
+}
+
+/// The newest entry of a key in these runs.
+#[inline]
+pub(super) fn entry_in(runs: &[Run], key: &[u8], hash: u64) -> lsm_tree::Result<Option<InternalValue>> {
+    for run in runs {
+        let index = run.partition_point(|table| table.metadata.key_range.max().as_slice() < key);
+        if let Some(table) = run.get(index).filter(|table| table.metadata.key_range.min().as_slice() <= key)
+            && let Some(entry) =
+                table.get(key, SeqNo::MAX, hash).map_err(|error| ReadFailure::among(error, || vec![table.id()]))?
+        {
+            return Ok(Some(entry));
+        }
+    }
+    Ok(None)
 }
 
 /// The hash that the tables' Bloom filters use for a key.
@@ -95,8 +141,8 @@ pub(in crate::fjall) fn key_hash(key: &[u8]) -> u64 {
     Builder::get_hash(key)
 }
 
-fn value_of(entry: InternalValue) -> Option<Slice> {
-    (!entry.is_tombstone()).then_some(entry.value)
+pub(in crate::fjall) fn value_of(entry: Option<InternalValue>) -> Option<Slice> {
+    entry.filter(|entry| !entry.is_tombstone()).map(|entry| entry.value)
 }
 
 impl View {
@@ -110,40 +156,76 @@ impl View {
         self.sealed.as_ref().unwrap_or(&self.active).id()
     }
 
-    pub fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
+    /// The newest entry of a key, which may be a removal, and may be older than a lost entry.
+    pub fn entry(&self, key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
         match self.memtables().find_map(|memtable| memtable.get(key, SeqNo::MAX)) {
-            Some(entry) => Ok(value_of(entry)),
-            None => self.tables.get(key, key_hash(key)),
+            Some(entry) => Ok(Some(entry)),
+            None => self.tables.entry(key, key_hash(key)),
         }
     }
 
-    pub(super) fn range(self: Arc<View>, (lower, upper): KeyBounds<'_>) -> Entries {
+    /// The value in the newest `entry` of a key. Fails if a newer entry may have been lost.
+    ///
+    /// A removal proves nothing, because garbage collection may have removed an outdated value in place of the lost one.
+    #[inline]
+    pub fn trusted(&self, key: &[u8], entry: Option<InternalValue>) -> lsm_tree::Result<Option<Slice>> {
+        let number = entry.as_ref().filter(|entry| !entry.is_tombstone()).map_or(0, |entry| entry.key.seqno);
+        match self.losses.newer_than(key, number) {
+            Some(lost) => Err(ReadFailure::Lost(lost).into()),
+            None => Ok(value_of(entry)),
+        }
+    }
+
+    /// With a `barrier`, the entries end in an error there.
+    pub(super) fn range(self: Arc<View>, (lower, upper): KeyBounds<'_>, barrier: Option<Barrier>) -> Entries {
         let bounds = (lower.map(Slice::from), upper.map(Slice::from));
         let active = Arc::clone(&self.active);
         let entries = match &self.sealed {
-            Some(sealed) => (self.tables.merge)(Arc::clone(sealed), Some(active), bounds),
-            None => (self.tables.merge)(active, None, bounds),
+            Some(sealed) => (self.tables.merge)(Arc::clone(sealed), Some(active), &bounds),
+            None => (self.tables.merge)(active, None, &bounds),
         };
-        Box::new(EntriesOfView { entries, _view: self })
+        Box::new(EntriesOfView { entries, bounds, barrier: barrier.map(Box::new), view: self })
     }
 }
 
 /// Keeps a view referenced while its entries are read, so that the worker can tell when the view is unused.
 struct EntriesOfView {
-    entries: Entries,
-    _view: Arc<View>,
+    entries: Merged,
+    bounds: OwnedBounds,
+    barrier: Option<Box<Barrier>>,
+    view: Arc<View>,
+}
+
+impl EntriesOfView {
+    #[inline]
+    fn next_in(&mut self, order: Order) -> lsm_tree::Result<Option<(Slice, Slice)>> {
+        let found = order.next_of(&mut self.entries).transpose();
+        let found =
+            found.map_err(|error| ReadFailure::among(error, || self.view.tables.passed_by(&self.bounds, order)))?;
+        if let Some(barrier) = &self.barrier {
+            let key = found.as_ref().map(|entry| &entry.key.user_key[..]);
+            let (is_reached, lost) = match order {
+                Order::Ascending => (key.is_none_or(|key| key >= &barrier.first.0[..]), &barrier.first.1),
+                Order::Descending => (key.is_none_or(|key| key <= &barrier.last.0[..]), &barrier.last.1),
+            };
+            if is_reached {
+                return Err(ReadFailure::Lost(lost.clone()).into());
+            }
+        }
+        Ok(found.map(|entry| (entry.key.user_key, entry.value)))
+    }
 }
 
 impl Iterator for EntriesOfView {
     type Item = lsm_tree::Result<(Slice, Slice)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.entries.next()
+        self.next_in(Order::Ascending).transpose()
     }
 }
 
 impl DoubleEndedIterator for EntriesOfView {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.entries.next_back()
+        self.next_in(Order::Descending).transpose()
     }
 }

@@ -1,29 +1,38 @@
-//! The background thread that flushes and compacts, and cleans up after a failure of either.
+//! The background thread that flushes, compacts, purges, verifies tables, and replaces damaged tables.
 //!
-//! `lsm-tree` has no call that pauses or stops a compaction, but shows each kept entry to a *compaction filter*. The
-//! worker's filter changes no entry. After each portion of entries the filter does a flush that is waiting, or fails
-//! the compaction if the store closes or the disk runs short. So one thread is enough, and a flush never waits long.
+//! A long job looks after each portion whether a flush is waiting, and does that flush. So one thread is enough, and a
+//! flush never waits long.
 
-use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use arc_swap::ArcSwap;
-use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
+use lsm_tree::compaction::Choice;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::{AbstractTree, AnyTree, Memtable, SeqNo, TableId};
 
-use super::super::files::{free_bytes, give_to_owner, is_at, numbered};
-use super::super::keyspace::make_current;
-use super::super::memory::{Sizes, tree_config};
+use super::super::damage::loss::{Loss, Losses};
+use super::super::damage::salvage::Salvage;
+use super::super::damage::spare::{self, SpareKeys};
+use super::super::files::give_to_owner;
+use super::super::manifest::{Manifest, table_path, tables_folder};
+use super::super::memory::Sizes;
+use super::super::new_table::{NewTable, to_io};
+use super::super::space::Space;
+use super::super::table_file::TableFile;
 use super::Shared;
+use super::failure::{ReadFailure, suspects_in};
+use super::files::Files;
+use super::filter::Filters;
 use super::output::Output;
-use super::requests::{Job, Requests};
-use super::schedule::{FLUSHED_TABLES_MAX, compactions};
+use super::purge::{self, Group};
+use super::requests::{Compacted, Job, Requests};
+use super::schedule::{Compaction, FLUSHED_TABLES_MAX, PurgeClock, compactions};
+use super::scrub::Scrub;
 use super::view::{Tables, View};
 use crate::lock;
 
@@ -35,36 +44,39 @@ const REWRITE_FLUSHED_TABLES_MAX: usize = 12;
 /// Is told each position that has become durable. If it fails, the flush counts as failed, and it is told again.
 pub(in crate::fjall) type FlushListener = Box<dyn FnMut(u64) -> io::Result<()> + Send>;
 
+/// Only the worker's thread locks the mutexes. A compaction's filter needs their content through a shared reference.
 pub(super) struct Worker {
     shared: Arc<Shared>,
-    directory: PathBuf,
-    /// `directory` as it was opened.
-    opened: File,
-    files: AnyTree,
+    pub files: Files,
     filters: Arc<Filters>,
-    /// Only the worker's thread locks these two. A compaction's filter needs them through a shared reference.
     on_flush: Mutex<FlushListener>,
-    /// If the files of a failed job have not been removed yet, the lowest ID that a table of that job can have.
-    unremoved_from: Mutex<Option<TableId>>,
+    purge_clock: Mutex<PurgeClock>,
+}
+
+/// What a compaction has to allow, and when it gives up.
+#[derive(Clone, Copy)]
+struct Terms {
+    allows_flushes: bool,
+    flushed_tables_max: usize,
 }
 
 impl Worker {
-    pub fn open(directory: &Path, sizes: Sizes, on_flush: FlushListener) -> io::Result<Arc<Worker>> {
+    pub fn open(directory: &Path, sizes: Sizes, space: Arc<Space>, on_flush: FlushListener) -> io::Result<Arc<Worker>> {
         let filters = Arc::new(Filters::default());
-        let config = tree_config(directory, sizes).with_compaction_filter_factory(Some(filters.clone()));
-        let directory = config.path.clone();
-        let files = config.open().map_err(to_io)?;
-        let opened = File::open(&directory)?;
-        let tables = Arc::new(Tables::of(&files));
+        let files = Files::open(directory, sizes.cache_bytes, filters.clone())?;
+        let tables = Arc::new(Tables::of(&files.tree()));
+        let losses = Arc::new(Losses::read(&files.directory, tables.position())?);
         let shared = Arc::new(Shared {
+            directory: files.directory.clone(),
             sizes,
+            space,
             next_number: Mutex::new(tables.position()),
             requests: Mutex::new(Requests::new(tables.position())),
-            view: ArcSwap::from_pointee(View { active: Arc::new(Memtable::new(1)), sealed: None, tables }),
+            view: ArcSwap::from_pointee(View { active: Arc::new(Memtable::new(1)), sealed: None, tables, losses }),
+            replacements: AtomicU64::new(0),
             has_changed: Condvar::new(),
         });
-        let on_flush = Mutex::new(on_flush);
-        Ok(Arc::new(Worker { shared, directory, opened, files, filters, on_flush, unremoved_from: Mutex::default() }))
+        Ok(Arc::new(Worker { shared, files, filters, on_flush: Mutex::new(on_flush), purge_clock: Mutex::default() }))
     }
 
     pub fn shared(&self) -> Arc<Shared> {
@@ -73,20 +85,24 @@ impl Worker {
 
     pub fn run(self: Arc<Worker>) {
         let _end = ReportsEnd(&self.shared);
+        let mut scrub = Scrub::default();
         loop {
             let mut requests = lock(&self.shared.requests);
             let job = requests.take_job(self.is_memtable_due());
-            if let Job::Wait(time_max) = job {
-                requests = self.shared.wait(requests, time_max);
+            if let Job::Wait(time) = job {
+                requests = self.shared.wait(requests, Some(time));
             }
             drop(requests);
             match job {
-                Job::Flush => self.report_flush(&self.with_cleanup(|| self.flush())),
-                Job::Compact => self.report_compaction(&self.with_cleanup(|| self.compact())),
-                Job::Rewrite => self.report_rewrite(self.with_cleanup(|| self.rewrite())),
+                Job::Flush => self.report_flush(&self.files.with_cleanup(|| self.flush())),
+                Job::Examine(id) => self.report_examination(&self.files.with_cleanup(|| self.examine(id))),
+                Job::Compact => self.report_compaction(&self.files.with_cleanup(|| self.compact())),
+                Job::Rewrite => self.report_rewrite(&self.files.with_cleanup(|| self.rewrite())),
+                Job::Scrub => self.scrub(&mut scrub),
                 Job::Wait(_) => {}
                 Job::End => return,
             }
+            scrub.forget_deleted(&self.tables());
         }
     }
 
@@ -99,21 +115,20 @@ impl Worker {
         Arc::clone(&self.shared.view.load().tables)
     }
 
-    fn tables_folder(&self) -> PathBuf {
-        self.directory.join("tables")
-    }
-
-    fn free_bytes(&self) -> u64 {
-        free_bytes(&self.directory).unwrap_or(u64::MAX)
+    fn new_output(&self) -> Output {
+        Output::new(self.files.tree(), tables_folder(&self.files.directory))
     }
 
     /// Flushes the sealed memtable, or else seals and flushes the active memtable. Returns the durable position.
-    fn flush(&self) -> io::Result<u64> {
+    pub fn flush(&self) -> io::Result<u64> {
         if let Some(memtable) = self.seal() {
             self.check_room(&memtable)?;
             self.write_table(&memtable).map_err(to_io)?;
+            lock(&self.purge_clock).note_flush(memtable.size());
             drop(memtable);
-            self.publish_tables(None);
+            self.publish_tables(|view| view.sealed = None);
+            self.save_spare_keys();
+            self.shared.space.grow_ballast(self.tables().bytes);
         }
         let position = self.tables().position();
         lock(&self.on_flush)(position)?;
@@ -123,7 +138,7 @@ impl Worker {
     /// Fails if the table of this memtable would not fit on the disk, or into the manifest.
     fn check_room(&self, memtable: &Memtable) -> io::Result<()> {
         // A flush that filled the disk before it failed would make the sequencer's log fail too.
-        if self.free_bytes() < memtable.size() {
+        if self.shared.space.room() < memtable.size() {
             return Err(ErrorKind::StorageFull.into());
         }
         if self.tables().flushed_count() >= FLUSHED_TABLES_MAX {
@@ -134,35 +149,48 @@ impl Worker {
 
     /// Returns the sealed memtable, after sealing the active memtable if there is none. `None` if nothing is unflushed.
     fn seal(&self) -> Option<Arc<Memtable>> {
-        let _no_writer = lock(&self.shared.next_number);
-        let view = self.shared.view.load_full();
-        if view.sealed.is_some() || view.active.is_empty() {
-            return view.sealed.clone();
-        }
-        let active = Arc::new(Memtable::new(view.active.id() + 1));
-        let sealed = Some(Arc::clone(&view.active));
-        self.shared.view.store(Arc::new(View { active, sealed: sealed.clone(), tables: Arc::clone(&view.tables) }));
-        sealed
+        self.shared.change_view(|view| {
+            if view.sealed.is_none() && !view.active.is_empty() {
+                let next = Arc::new(Memtable::new(view.active.id() + 1));
+                view.sealed = Some(std::mem::replace(&mut view.active, next));
+            }
+        });
+        self.shared.view.load().sealed.clone()
     }
 
     fn write_table(&self, memtable: &Memtable) -> lsm_tree::Result<()> {
-        let mut output = Output::new(&self.files, self.tables_folder());
+        let mut output = self.new_output();
         let newest_entries = MvccStream::new(memtable.iter().map(Ok)).map(|entry| {
             let entry = entry?;
             output.add(entry.key.user_key.len() + entry.value.len())?;
             Ok(entry)
         });
-        let tables = self.files.flush_to_tables(newest_entries)?.map(|(tables, _)| tables).unwrap_or_default();
-        self.files.register_tables(&tables, None, None, &[], SeqNo::MAX)
+        let tree = self.files.tree();
+        let tables = tree.flush_to_tables(newest_entries)?.map(|(tables, _)| tables).unwrap_or_default();
+        tree.register_tables(&tables, None, None, &[], SeqNo::MAX)
     }
 
-    /// Publishes the library's current tables, together with the memtable that remains sealed.
-    fn publish_tables(&self, sealed: Option<Arc<Memtable>>) {
-        give_to_owner(&self.directory);
-        let active = Arc::clone(&self.shared.view.load().active);
-        let tables = Arc::new(Tables::of(&self.files));
-        let replaced = self.shared.view.swap(Arc::new(View { active, sealed, tables }));
+    /// Does a flush that is waiting, in the middle of another job. That job must fail if the flush fails, so that it
+    /// installs no manifest before the cleanup. A flush without room waits, because the job may be what makes the room.
+    fn flush_meanwhile(&self) -> io::Result<()> {
+        let is_due = lock(&self.shared.requests).is_flush_due(self.is_memtable_due());
+        if !is_due || self.seal().is_some_and(|memtable| self.check_room(&memtable).is_err()) {
+            return Ok(());
+        }
+        let flushed = self.flush();
+        self.report_flush(&flushed);
+        flushed.map(drop)
+    }
+
+    /// Publishes the library's current tables, together with a further `change` of the view.
+    fn publish_tables(&self, change: impl FnOnce(&mut View)) {
+        let tables = Arc::new(Tables::of(&self.files.tree()));
+        let replaced = self.shared.change_view(|view| {
+            view.tables = tables;
+            change(view);
+        });
         self.shared.announce(|_| ());
+        self.save_spare_manifest();
         // The last reference frees a memtable or deletes files, which takes too long for a reader's thread.
         let began = Instant::now();
         while Arc::strong_count(&replaced) > 1 && began.elapsed() < READERS_WAIT_MAX {
@@ -170,78 +198,172 @@ impl Worker {
         }
     }
 
-    /// Does the next compaction that is due. Returns whether there was any.
-    fn compact(self: &Arc<Worker>) -> io::Result<bool> {
-        let compactions = compactions(&self.tables(), self.shared.sizes);
-        for compaction in compactions {
-            let terms = Terms {
-                allows_flushes: !compaction.stays_in_level_0,
-                // Leave room for the sequencer's log and for the next flush.
-                free_bytes_min: self.shared.sizes.memtable_bytes,
-                flushed_tables_max: usize::MAX,
-            };
-            if self.merge(terms, || self.files.compact(compaction.strategy, SeqNo::MAX))? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    /// A failure leaves the store without a spare until the next attempt, which harms no intact store.
+    fn save_spare_manifest(&self) {
+        self.files.manifest().and_then(|manifest| spare::save_manifest(&self.files.directory, &manifest)).ok();
+        give_to_owner(&self.files.directory);
     }
 
-    /// Merges all tables into the last level, which drops the removed keys.
-    pub fn rewrite(self: &Arc<Worker>) -> io::Result<bool> {
-        let terms = Terms {
-            allows_flushes: true,
-            free_bytes_min: self.free_bytes() / 4,
-            flushed_tables_max: REWRITE_FLUSHED_TABLES_MAX,
-        };
-        self.merge(terms, || self.files.major_compact(self.shared.sizes.memtable_bytes, SeqNo::MAX))
+    fn save_spare_keys(&self) {
+        if let Ok(spare) = SpareKeys::of(&self.tables()) {
+            spare.save(&self.files.directory).ok();
+            give_to_owner(&self.files.directory);
+        }
+    }
+
+    /// Puts tables that the library has not chosen out of service. Readers that fail meanwhile make their call again.
+    fn replace_tables(&self, manifest: &Manifest, loss: Option<Loss>) -> io::Result<()> {
+        lock(&self.shared.requests).is_replacing = true;
+        let installed = self.files.install(manifest);
+        if installed.is_ok() {
+            self.publish_tables(|view| Arc::make_mut(&mut view.losses).0.extend(loss.map(Arc::new)));
+            // Release, paired with the acquire in `Tree::replacements`: a call that sees this count has the new view.
+            self.shared.replacements.fetch_add(1, Ordering::Release);
+        }
+        self.shared.announce(|requests| requests.is_replacing = false);
+        installed
+    }
+
+    /// Does the next compaction that is due.
+    fn compact(self: &Arc<Worker>) -> io::Result<Compacted> {
+        let volume = self.shared.space.measure();
+        if lock(&self.purge_clock).is_due(&self.tables(), volume) && self.purge()? {
+            return Ok(Compacted::Some);
+        }
+        let compactions = compactions(&self.tables(), self.shared.sizes);
+        let mut result = Compacted::Nothing;
+        for compaction in compactions {
+            let terms = Terms { allows_flushes: !compaction.stays_in_level_0, flushed_tables_max: usize::MAX };
+            if self.input_bytes(&compaction) > self.shared.space.room_for_compaction() {
+                result = Compacted::NoRoom;
+            } else if self.merge(terms, |tree| tree.compact(compaction.strategy, SeqNo::MAX))? {
+                return Ok(Compacted::Some);
+            }
+        }
+        Ok(result)
+    }
+
+    /// The size of the tables that a compaction would merge.
+    fn input_bytes(&self, compaction: &Compaction) -> u64 {
+        let tree = self.files.tree();
+        let choice = compaction.strategy.choose(&tree.current_version(), tree.tree_config(), &Default::default());
+        let Choice::Merge(input) = choice else { return 0 };
+        let tables = self.tables();
+        tables.iter().filter(|table| input.table_ids.contains(&table.id())).map(|table| table.metadata.file_size).sum()
+    }
+
+    /// Flushes, and merges all tables into the last level, which drops the removed keys. Without room for that, purges
+    /// the tables instead, and returns false.
+    fn rewrite(self: &Arc<Worker>) -> io::Result<bool> {
+        let position = *lock(&self.shared.next_number);
+        lock(&self.shared.requests).ask_for_flush(position);
+        // The sealed memtable and the active memtable take a flush each.
+        self.flush_meanwhile()?;
+        self.flush_meanwhile()?;
+        if self.shared.space.is_nearly_full() || self.tables().bytes > self.shared.space.room_for_compaction() {
+            return self.purge().map(|_| false);
+        }
+        self.merge_all().map(|_| true)
+    }
+
+    pub fn merge_all(self: &Arc<Worker>) -> io::Result<bool> {
+        let terms = Terms { allows_flushes: true, flushed_tables_max: REWRITE_FLUSHED_TABLES_MAX };
+        self.merge(terms, |tree| tree.major_compact(self.shared.sizes.memtable_bytes, SeqNo::MAX))
     }
 
     /// Runs a compaction of the library under these terms. Returns whether the tables have changed.
-    fn merge(self: &Arc<Worker>, terms: Terms, compact: impl FnOnce() -> lsm_tree::Result<()>) -> io::Result<bool> {
-        let manifest = self.files.current_version().id();
-        let output = Output::new(&self.files, self.tables_folder());
-        *lock(&self.filters.0) = Some(Watch { worker: Arc::clone(self), terms, output });
-        let result = compact();
-        // The library's tree refers to the filters, so an unused filter would keep the tree open for ever.
-        *lock(&self.filters.0) = None;
-        let has_changed = self.files.current_version().id() != manifest;
+    fn merge(
+        self: &Arc<Worker>,
+        terms: Terms,
+        compact: impl FnOnce(&AnyTree) -> lsm_tree::Result<()>,
+    ) -> io::Result<bool> {
+        let tree = self.files.tree();
+        let manifest = tree.current_version().id();
+        let worker = Arc::clone(self);
+        let after_portion = Box::new(move |output: &mut Output| worker.after_portion(terms, output));
+        let result = self.filters.watch(self.new_output(), after_portion, || compact(&tree));
+        let has_changed = tree.current_version().id() != manifest;
         if has_changed {
-            let sealed = self.shared.view.load().sealed.clone();
-            self.publish_tables(sealed);
+            self.publish_tables(|_| ());
         }
-        result.map(|()| has_changed).map_err(to_io)
+        self.shared.space.set_scratch_bytes(0);
+        result.map(|()| has_changed).map_err(|error| ReadFailure::among(error, || self.tables().ids()).into())
     }
 
-    /// Runs a job once the files of earlier failures are gone, and removes the job's own files if it fails.
-    pub fn with_cleanup<T>(&self, job: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        // The library finds its files by their paths, and would overwrite the manifest of another store.
-        if !is_at(&self.opened, &self.directory)? {
-            return Err(io::Error::new(ErrorKind::NotFound, "its folder was moved or replaced while it was open"));
+    fn after_portion(&self, terms: Terms, output: &mut Output) -> io::Result<()> {
+        if lock(&self.shared.requests).must_interrupt() || self.tables().flushed_count() >= terms.flushed_tables_max {
+            return Err(ErrorKind::Interrupted.into());
         }
-        let mut unremoved_from = lock(&self.unremoved_from);
-        if let Some(first_id) = *unremoved_from {
-            self.clean_up(first_id)?;
+        self.shared.space.set_scratch_bytes(output.written_bytes());
+        if self.shared.space.room_for_compaction() == 0 {
+            return Err(ErrorKind::StorageFull.into());
         }
-        let first_id = self.files.next_table_id();
-        let result = job();
-        *unremoved_from = (result.is_err() && self.clean_up(first_id).is_err()).then_some(first_id);
-        result
-    }
-
-    /// Deletes the tables from `first_id` on that the current manifest does not list. The library would leave them until
-    /// the next opening.
-    fn clean_up(&self, first_id: TableId) -> io::Result<()> {
-        let version = self.files.current_version();
-        // A job can fail after it has replaced the manifest on disk, and the next opening would then need its tables.
-        make_current(&self.directory, version.id())?;
-        let listed = BTreeSet::from_iter(version.iter_tables().map(|table| table.id()));
-        for (id, path) in numbered(&self.tables_folder(), "").map_err(io::Error::other)? {
-            if id >= first_id && !listed.contains(&id) {
-                fs::remove_file(path)?;
-            }
+        if terms.allows_flushes {
+            self.flush_meanwhile()?;
+            output.skip_other_tables();
         }
         Ok(())
+    }
+
+    /// See [`purge`]. Returns whether the tables have changed.
+    pub fn purge(&self) -> io::Result<bool> {
+        let mut has_changed = false;
+        loop {
+            let (mut has_copied, mut has_lacked_room) = (false, false);
+            lock(&self.purge_clock).restart();
+            let groups = purge::groups(&self.tables(), self.shared.sizes.memtable_bytes);
+            for ids in groups {
+                if lock(&self.shared.requests).must_interrupt() {
+                    return Err(ErrorKind::Interrupted.into());
+                }
+                self.flush_meanwhile()?;
+                let tables = self.tables();
+                let Some(group) = Group::find(&tables, &ids) else { continue };
+                let Some(bytes) = group.copy_bytes().map_err(to_io)? else { continue };
+                if bytes > self.shared.space.room() {
+                    has_lacked_room = true;
+                    continue;
+                }
+                let mut copy = NewTable::create(&self.files.directory, self.files.take_table_id())?;
+                group
+                    .for_each(|entry, is_needed| if is_needed { Ok(copy.add(entry)?) } else { Ok(()) })
+                    .map_err(to_io)?;
+                drop(tables);
+                self.replace_tables(&self.files.manifest()?.replacing(&ids, copy.finish()?)?, None)?;
+                has_copied = true;
+            }
+            has_changed |= has_copied;
+            if !(has_copied && has_lacked_room) {
+                return Ok(has_changed);
+            }
+        }
+    }
+
+    /// Reads a table that may be damaged, and replaces it if it is. Returns whether it was.
+    fn examine(&self, id: TableId) -> io::Result<bool> {
+        let keyspace = &self.files.directory;
+        if !self.tables().ids().contains(&id) || TableFile::open(&table_path(keyspace, id))?.first_damage()?.is_none() {
+            return Ok(false);
+        }
+        lock(&self.shared.requests).damage_found_at = Some(Instant::now());
+        let manifest = &self.files.manifest()?;
+        let (new_id, flushed_to) = (self.files.take_table_id(), self.tables().position());
+        let (manifest, loss) = Salvage { keyspace, manifest, damaged: id, new_id, flushed_to }.run()?;
+        self.replace_tables(&manifest, loss)?;
+        self.save_spare_keys();
+        Ok(true)
+    }
+
+    fn scrub(&self, scrub: &mut Scrub) {
+        if scrub.is_between_passes() && self.files.check_place().is_ok() {
+            self.save_spare_manifest();
+            self.save_spare_keys();
+            self.shared.space.grow_ballast(self.tables().bytes);
+        }
+        let scrubbed = scrub.read_portion(&self.tables());
+        let mut requests = lock(&self.shared.requests);
+        requests.suspect(scrubbed.suspect.as_slice());
+        requests.scrub_at = Instant::now() + scrubbed.pause;
     }
 
     fn report_flush(&self, result: &io::Result<u64>) {
@@ -253,28 +375,35 @@ impl Worker {
         if let Err(error) = result
             && is_first_failure
         {
-            self.warn("write to", error, "the store keeps trying, and reads go on");
+            self.report_failure("write to", error, "the store keeps trying, and reads go on");
         }
     }
 
-    fn report_compaction(&self, result: &io::Result<bool>) {
+    fn report_examination(&self, result: &io::Result<bool>) {
+        self.shared.announce(|requests| requests.note_examination(result));
+        if let Err(error) = result {
+            self.report_failure("replace a damaged file of", error, "reads of the damaged blocks fail meanwhile");
+        }
+    }
+
+    fn report_compaction(&self, result: &io::Result<Compacted>) {
         self.shared.announce(|requests| requests.note_compaction(result));
         if let Err(error) = result {
-            self.warn("compact", error, "the store tries again later");
+            self.report_failure("compact", error, "the store tries again later");
         }
     }
 
-    fn report_rewrite(&self, result: io::Result<bool>) {
-        let failure = result.err().filter(|error| error.kind() != ErrorKind::Interrupted);
-        self.shared.announce(|requests| requests.note_rewrite(failure.is_some()));
-        if let Some(error) = failure {
-            self.warn("shrink", &error, "then run `seriatim tables clean`");
+    fn report_rewrite(&self, result: &io::Result<bool>) {
+        if let Err(error) = result {
+            self.report_failure("shrink", error, "then run `seriatim tables clean`");
         }
+        self.shared.announce(|requests| requests.note_rewrite(result));
     }
 
-    fn warn(&self, action: &str, error: &io::Error, advice: &str) {
-        if error.kind() != ErrorKind::Interrupted {
-            let directory = self.directory.display();
+    /// Logs a failure, unless the job has given way or has met damage, which the next job looks for.
+    fn report_failure(&self, action: &str, error: &io::Error, advice: &str) {
+        if error.kind() != ErrorKind::Interrupted && !lock(&self.shared.requests).suspect(suspects_in(error)) {
+            let directory = self.files.directory.display();
             tracing::warn!("cannot {action} the embedded store in {directory}: {error}; check its disk; {advice}");
         }
     }
@@ -285,76 +414,5 @@ struct ReportsEnd<'a>(&'a Shared);
 impl Drop for ReportsEnd<'_> {
     fn drop(&mut self) {
         self.0.announce(Requests::note_end);
-    }
-}
-
-/// The library's error for a failed system call hides the kind, by which callers recognise a full disk.
-fn to_io(error: lsm_tree::Error) -> io::Error {
-    match error {
-        lsm_tree::Error::Io(error) => error,
-        error => io::Error::other(error),
-    }
-}
-
-/// What a compaction has to allow, and when it gives up.
-#[derive(Clone, Copy)]
-struct Terms {
-    allows_flushes: bool,
-    free_bytes_min: u64,
-    flushed_tables_max: usize,
-}
-
-/// Holds the filter for the compaction that is about to begin.
-#[derive(Default)]
-struct Filters(Mutex<Option<Watch>>);
-
-impl Factory for Filters {
-    fn name(&self) -> &str {
-        "seriatim"
-    }
-
-    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(lock(&self.0).take().expect("only the worker compacts, and prepares a filter first"))
-    }
-}
-
-/// The compaction filter. The library holds none of its locks while it calls the filter.
-struct Watch {
-    worker: Arc<Worker>,
-    terms: Terms,
-    output: Output,
-}
-
-impl Watch {
-    fn after_portion(&mut self) -> io::Result<()> {
-        let Watch { worker, terms, output } = self;
-        let requests = lock(&worker.shared.requests);
-        if requests.is_closing() || worker.tables().flushed_count() >= terms.flushed_tables_max {
-            return Err(ErrorKind::Interrupted.into());
-        }
-        let is_flush_due = requests.is_flush_due(worker.is_memtable_due());
-        drop(requests);
-        if worker.free_bytes() < terms.free_bytes_min {
-            return Err(ErrorKind::StorageFull.into());
-        }
-        // A flush without room waits, because this compaction may be what makes the room.
-        let has_room = || worker.seal().is_none_or(|memtable| worker.check_room(&memtable).is_ok());
-        if is_flush_due && terms.allows_flushes && has_room() {
-            let flushed = worker.flush();
-            worker.report_flush(&flushed);
-            // The compaction must fail too, so that it installs no manifest before the cleanup.
-            flushed?;
-            output.skip_other_tables();
-        }
-        Ok(())
-    }
-}
-
-impl CompactionFilter for Watch {
-    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        if self.output.add(item.key().len() + item.value()?.len())? {
-            self.after_portion()?;
-        }
-        Ok(Verdict::Keep)
     }
 }

@@ -1,0 +1,197 @@
+//! Repeats a call that has met a damaged table, and answers the calls with which `seriatim-kv` ends a loss.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included};
+use std::sync::{Mutex, RwLock};
+
+use seriatim_core::WritePointer;
+
+use super::super::engine::Engine;
+use super::super::keys::{
+    NEWEST, PARTITION_ROWS, PREFIX_BYTES, ROW_BYTES_MAX, SECOND_VERSIONS, is_bookkeeping, newest_key, older_count_key,
+    stored_row,
+};
+use super::super::logged::LoggedStore;
+use super::super::rows::Rows;
+use super::super::tree::{KeyChange, ReadFailure};
+use super::super::{FjallStore, doubtful, encode, key, split};
+use super::loss::Loss;
+use crate::StoreError;
+use crate::partitions::sides::Access;
+use crate::partitions::{FileDamage, Header, Layout, LocalFiles, LossEnding, Partition, Put, StepRows, Volume};
+
+const REPAIR: &str = "repair lost rows";
+/// How often a call is made again because it has met a table that was then replaced.
+const REPETITIONS_MAX: usize = 16;
+
+impl LoggedStore {
+    /// Makes a call, and makes it again once a damaged table that it has met is replaced. The call must be idempotent.
+    ///
+    /// A failed read has changed nothing, so its error says so. A table server would exit after a doubtful call.
+    #[inline]
+    pub(in crate::fjall) fn mending<T>(
+        &self,
+        call: impl Fn(&LoggedStore) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut repetitions = 0;
+        loop {
+            let replacements = self.tree.replacements();
+            let (action, source) = match call(self) {
+                Err(StoreError::Doubtful { action, source }) => (action, source),
+                result => return result,
+            };
+            let failure = match source.downcast::<lsm_tree::Error>() {
+                Ok(error) => ReadFailure::of(*error),
+                Err(source) => return Err(StoreError::Doubtful { action, source }),
+            };
+            let source = match failure {
+                ReadFailure::Lost(range) => range.into(),
+                ReadFailure::Unreadable { suspects, cause } => {
+                    repetitions += 1;
+                    if repetitions <= REPETITIONS_MAX && self.tree.await_replacement(&suspects, replacements) {
+                        continue;
+                    }
+                    format!("a file in {} cannot be read: {cause}; check its disk", self.directory.display()).into()
+                }
+            };
+            return Err(StoreError::Refused { action, source });
+        }
+    }
+
+    /// Whether `key` still has an entry from before the loss, although the damaged table may have had a newer entry.
+    fn is_outdated(&self, loss: &Loss, key: &[u8]) -> Result<bool, StoreError> {
+        // Direct rows, which a conversion has set aside, are not repaired.
+        if !PARTITION_ROWS.contains(&key[0]) || loss.range_with(key).is_none() {
+            return Ok(false);
+        }
+        let entry = self.tree.view().entry(key).map_err(doubtful(REPAIR))?;
+        Ok(entry.is_some_and(|entry| entry.key.seqno < loss.position))
+    }
+
+    fn outdated_keys(&self, loss: &Loss) -> Result<Vec<Vec<u8>>, StoreError> {
+        let mut outdated = Vec::new();
+        for keys in &loss.ranges {
+            for entry in self.tree.unchecked().range_inclusive(keys.start(), keys.end()) {
+                let (key, _) = entry.map_err(doubtful(REPAIR))?;
+                if self.is_outdated(loss, &key)? {
+                    outdated.push(key.to_vec());
+                }
+            }
+        }
+        Ok(outdated)
+    }
+
+    /// The batch that counts the older versions of each partition anew, and removes those whose row has no newest version.
+    fn recount_older_versions(&self) -> Result<Vec<KeyChange>, StoreError> {
+        let rows = self.tree.unchecked();
+        let mut counts = BTreeMap::<Vec<u8>, u64>::new();
+        for entry in rows.range_inclusive(&older_count_key(0), &older_count_key(Partition::MAX)) {
+            counts.insert(entry.map_err(doubtful(REPAIR))?.0.to_vec(), 0);
+        }
+        let mut batch = Vec::new();
+        for entry in rows.range((Included(&[SECOND_VERSIONS]), Excluded(&[NEWEST]))) {
+            let (key, _) = entry.map_err(doubtful(REPAIR))?;
+            if is_bookkeeping(&key) {
+                continue;
+            }
+            let row = &split(&key)?.0[PREFIX_BYTES..];
+            if rows.get(&newest_key(row)).map_err(doubtful(REPAIR))?.is_some() {
+                *counts.entry(older_count_key(Partition::from_be_bytes([key[1], key[2]]))).or_default() += 1;
+            } else {
+                batch.push(KeyChange::remove(key));
+            }
+        }
+        batch.extend(counts.into_iter().map(|(key, count)| KeyChange::insert(key, encode(Some(&count.to_be_bytes())))));
+        Ok(batch)
+    }
+
+    /// Removes the keys that are still outdated, and corrects what depends on them. No other call may run meanwhile.
+    fn remove_outdated(&self, loss: &Loss, outdated: &[Vec<u8>]) -> Result<(), StoreError> {
+        let mut removals = Vec::new();
+        for key in outdated {
+            if self.is_outdated(loss, key)? {
+                removals.push(KeyChange::remove(&key[..]));
+            }
+        }
+        self.write_unlocked(REPAIR, removals)?;
+        self.write_unlocked(REPAIR, self.recount_older_versions()?)
+    }
+}
+
+impl FjallStore {
+    fn if_logged<T: Default>(&self, call: impl Fn(&LoggedStore) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        self.with_engine(REPAIR, |_| Ok(T::default()), call)
+    }
+}
+
+impl LocalFiles for FjallStore {
+    fn volume(&self) -> Option<Volume> {
+        self.opening.space.measure()
+    }
+
+    #[inline]
+    fn full_volume(&self) -> Option<Volume> {
+        self.opening.space.full_volume()
+    }
+
+    fn damage(&self) -> FileDamage {
+        let of_logged = |logged: &LoggedStore| {
+            let found_at = logged.tree.damage_found_at().or(logged.mended_at);
+            Ok(FileDamage { found_at, lost: logged.tree.losses().describe() })
+        };
+        self.if_logged(of_logged).unwrap_or_default()
+    }
+
+    fn verify(&self) -> Result<(), StoreError> {
+        let refused = |error: std::io::Error| StoreError::Refused { action: "verify its files", source: error.into() };
+        self.if_logged(|logged| logged.tree.verify().map_err(refused))
+    }
+
+    fn may_have_lost(&self, partition: Partition, row: &[u8]) -> bool {
+        let of_logged = |logged: &LoggedStore| {
+            let losses = logged.tree.losses();
+            Ok(match logged.layout_for(Access::InService, REPAIR)? {
+                Layout::Two => losses.newer_than(&newest_key(row), 0).is_some(),
+                Layout::One => {
+                    let stored = stored_row(Layout::One, partition, row);
+                    let versions = [WritePointer::MAX, WritePointer(0)].map(|pointer| key(&stored, pointer));
+                    losses.barrier((Included(&versions[0]), Included(&versions[1]))).is_some()
+                }
+            })
+        };
+        // If the store cannot tell, writing the row again does no harm.
+        row.len() <= ROW_BYTES_MAX && self.if_logged(of_logged).unwrap_or(true)
+    }
+
+    fn restore(&self, partition: Partition, header: Header, versions: &[Put<'_>]) -> Result<bool, StoreError> {
+        let is_in_place = |found: Header| Header { bound: header.bound, ..found } == header;
+        self.if_logged(|logged| {
+            let found = logged.change(REPAIR, Access::InService, partition, |found, rows| {
+                if is_in_place(found) {
+                    versions.iter().try_for_each(|version| rows.put(version))?;
+                }
+                Ok(found)
+            })?;
+            Ok(found.is_some_and(is_in_place))
+        })
+    }
+
+    fn end_loss(&self, number: u64, ending: LossEnding) -> Result<(), StoreError> {
+        let find = |logged: &LoggedStore| Ok(logged.tree.losses().0.iter().find(|loss| loss.number == number).cloned());
+        let Some(loss) = self.if_logged(find)? else { return Ok(()) };
+        // A range may be long, so it is searched while other calls go on.
+        let outdated = match ending {
+            LossEnding::Repaired => self.if_logged(|logged| logged.outdated_keys(&loss))?,
+            LossEnding::Accepted => Vec::new(),
+        };
+        if let Engine::Logged(logged) = &mut *self.lock_engine(REPAIR)? {
+            logged.locks = Default::default();
+            logged.newest_lock = RwLock::new(Mutex::default());
+            logged.mending(|logged| logged.remove_outdated(&loss, &outdated))?;
+        }
+        self.if_logged(|logged| {
+            logged.flush()?;
+            logged.tree.end_loss(&loss).map_err(|error| StoreError::Refused { action: REPAIR, source: error.into() })
+        })
+    }
+}

@@ -1,0 +1,179 @@
+//! The record of the keys that a damaged table has lost, and the reads that must fail because of it.
+//!
+//! ```text
+//! damaged/N.loss     a position · (first key · last key) …        as `fields.rs` encodes them
+//! damaged/N.table    the damaged table, if it could be kept
+//! ```
+//!
+//! Each range reaches from the last intact key before a damage to the first intact key after it. An older table may have
+//! an outdated value for any key in between, so only a value that was written after the position can be trusted. Most
+//! keys of a range were never in the damaged table. Its Bloom filter tells these apart, which is why the table is kept.
+
+use std::ops::{Bound, RangeInclusive};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use lsm_tree::{Cache, Checksum, SeqNo, Table};
+
+use super::super::fields::Fields;
+use super::super::files::{self, numbered};
+use super::super::journal::number;
+use super::super::keys::{is_bookkeeping, lost_range_of};
+use super::super::rows::KeyBounds;
+use super::super::table_file::TableFile;
+use super::super::tree::key_hash;
+use crate::partitions::LostRange;
+
+const FOLDER: &str = "damaged";
+const RECORD_SUFFIX: &str = ".loss";
+const TABLE_SUFFIX: &str = ".table";
+/// The cache for the parts of a damaged table's index and filter.
+const CACHE_BYTES: u64 = 1 << 20;
+
+pub type Keys = RangeInclusive<Vec<u8>>;
+
+/// All keys that a store can have.
+pub fn all_keys() -> Keys {
+    vec![0]..=vec![0xff; 64]
+}
+
+fn path_of(keyspace: &Path, loss: u64, suffix: &str) -> PathBuf {
+    keyspace.join(FOLDER).join(format!("{loss}{suffix}"))
+}
+
+fn recorded_numbers(keyspace: &Path) -> io::Result<Vec<u64>> {
+    let records = numbered(&keyspace.join(FOLDER), RECORD_SUFFIX).map_err(io::Error::other)?;
+    Ok(records.into_iter().map(|(number, _)| number).collect())
+}
+
+pub struct Loss {
+    pub number: u64,
+    /// An entry with at least this sequence number is newer than the lost entries.
+    pub position: SeqNo,
+    pub ranges: Vec<Keys>,
+    table: Option<Table>,
+}
+
+impl Loss {
+    /// Durably records that the table at `damaged` has lost keys in these ranges.
+    pub fn record(keyspace: &Path, damaged: &Path, position: SeqNo, ranges: &[Keys]) -> io::Result<Loss> {
+        let folder = keyspace.join(FOLDER);
+        fs::create_dir_all(&folder)?;
+        files::sync_directory_of(&folder)?;
+        let number = recorded_numbers(keyspace)?.last().map_or(1, |last| last + 1);
+        let kept = path_of(keyspace, number, TABLE_SUFFIX);
+        files::if_found(fs::remove_file(&kept))?;
+        // Without the table, every key in the ranges counts as lost.
+        fs::hard_link(damaged, &kept).ok();
+        let mut fields = Fields::default();
+        fields.push_number(position);
+        for range in ranges {
+            fields.push(range.start());
+            fields.push(range.end());
+        }
+        files::replace(&path_of(keyspace, number, RECORD_SUFFIX), &fields.into_file()[..])?;
+        Ok(Loss { number, position, ranges: ranges.to_vec(), table: open_damaged(kept) })
+    }
+
+    /// If the record is damaged, any key may have been lost up to `tables_position`.
+    fn read(keyspace: &Path, loss: u64, tables_position: SeqNo) -> io::Result<Loss> {
+        let file = fs::read(path_of(keyspace, loss, RECORD_SUFFIX))?;
+        let fields = Fields::parse(&file).unwrap_or_default();
+        let table = open_damaged(path_of(keyspace, loss, TABLE_SUFFIX));
+        let Some((position, bounds)) = fields.split_first() else {
+            return Ok(Loss { number: loss, position: tables_position, ranges: vec![all_keys()], table });
+        };
+        let ranges = bounds.as_chunks().0.iter().map(|[first, last]| first.to_vec()..=last.to_vec()).collect();
+        Ok(Loss { number: loss, position: number(position), ranges, table })
+    }
+
+    pub fn delete(&self, keyspace: &Path) -> io::Result<()> {
+        files::remove_durably(&path_of(keyspace, self.number, RECORD_SUFFIX))?;
+        files::remove_durably(&path_of(keyspace, self.number, TABLE_SUFFIX))
+    }
+
+    /// The range in which the damaged table may have had an entry for this key.
+    pub fn range_with(&self, key: &[u8]) -> Option<&Keys> {
+        let range = self.ranges.iter().find(|range| (&range.start()[..]..=&range.end()[..]).contains(&key))?;
+        let may_have_had = match self.table.as_ref().map(|table| table.get(key, SeqNo::MAX, key_hash(key))) {
+            Some(Ok(None)) => false,
+            // Inside the range, the disk has delivered a block that it could not deliver before.
+            Some(Ok(Some(_))) => (key != range.start() && key != range.end()) || self.is_edge_of_table(key),
+            Some(Err(_)) | None => true,
+        };
+        (may_have_had && !is_bookkeeping(key)).then_some(range)
+    }
+
+    /// A range that begins or ends with the table has no intact key on that side.
+    fn is_edge_of_table(&self, key: &[u8]) -> bool {
+        let is_edge = |table: &Table| {
+            [table.metadata.key_range.min(), table.metadata.key_range.max()].iter().any(|edge| **edge == key)
+        };
+        self.table.as_ref().is_some_and(is_edge)
+    }
+
+    fn describe(&self, range: &Keys) -> Option<LostRange> {
+        lost_range_of(self.number, range)
+    }
+}
+
+fn open_damaged(path: PathBuf) -> Option<Table> {
+    TableFile::open(&path).and_then(|file| file.can_be_opened()).ok().filter(|can| *can)?;
+    let cache = Arc::new(Cache::with_capacity_bytes(CACHE_BYTES));
+    let (number_offset, tree, pins_filter, pins_index) = (0, 0, true, true);
+    Table::recover(path, Checksum::from_raw(0), number_offset, tree, cache, None, pins_filter, pins_index).ok()
+}
+
+/// The losses that have not ended.
+#[derive(Clone, Default)]
+pub struct Losses(pub Vec<Arc<Loss>>);
+
+/// Where a scan must fail: at its first key that is not before, or not after, a lost range.
+pub struct Barrier {
+    pub first: (Vec<u8>, LostRange),
+    pub last: (Vec<u8>, LostRange),
+}
+
+impl Losses {
+    pub fn read(keyspace: &Path, tables_position: SeqNo) -> io::Result<Losses> {
+        let read = |number| Loss::read(keyspace, number, tables_position).map(Arc::new);
+        recorded_numbers(keyspace)?.into_iter().map(read).collect::<io::Result<_>>().map(Losses)
+    }
+
+    pub fn describe(&self) -> Vec<LostRange> {
+        self.0.iter().flat_map(|loss| loss.ranges.iter().filter_map(|range| loss.describe(range))).collect()
+    }
+
+    /// The range that may have had a newer entry for `key` than the entry with this sequence number.
+    #[inline]
+    pub fn newer_than(&self, key: &[u8], number: SeqNo) -> Option<LostRange> {
+        self.0.iter().filter(|loss| number < loss.position).find_map(|loss| loss.describe(loss.range_with(key)?))
+    }
+
+    /// Returns `None` if a scan within these bounds misses no lost key.
+    #[inline]
+    pub fn barrier(&self, (lower, upper): KeyBounds<'_>) -> Option<Barrier> {
+        if self.0.is_empty() || matches!(lower, Bound::Included(key) | Bound::Excluded(key) if is_bookkeeping(key)) {
+            return None;
+        }
+        let overlaps = |range: &&Keys| {
+            let starts_in_time = match upper {
+                Bound::Included(key) => &range.start()[..] <= key,
+                Bound::Excluded(key) => &range.start()[..] < key,
+                Bound::Unbounded => true,
+            };
+            starts_in_time && !matches!(lower, Bound::Included(key) | Bound::Excluded(key) if key > &range.end()[..])
+        };
+        let mut crossed = Vec::new();
+        for loss in &self.0 {
+            crossed.extend(loss.ranges.iter().filter(overlaps).filter_map(|keys| Some((keys, loss.describe(keys)?))));
+        }
+        let (first, first_lost) = crossed.iter().min_by_key(|(keys, _)| keys.start())?;
+        let (last, last_lost) = crossed.iter().max_by_key(|(keys, _)| keys.end())?;
+        Some(Barrier {
+            first: (first.start().clone(), first_lost.clone()),
+            last: (last.end().clone(), last_lost.clone()),
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! Keeps a second copy of what the whole store depends on: the manifest, and the [vital](is_vital) keys.
+//!
+//! ```text
+//! spare-manifest    the manifest's number · the manifest                         as `fields.rs` encodes them
+//! spare-keys        the tables' position · (key · sequence number · value) …
+//! ```
+//!
+//! The files are not synced, because only a crash and damage together would need that. A spare that a crash has torn or
+//! left behind is not used, and is written again soon after the opening.
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::path::Path;
+use std::{fs, io};
+
+use lsm_tree::{InternalValue, ValueType};
+
+use super::super::fields::Fields;
+use super::super::journal::number;
+use super::super::keys::{is_vital, vital_rows_of};
+use super::super::manifest::Manifest;
+use super::super::tree::Tables;
+use crate::RESERVED;
+
+const MANIFEST_FILE: &str = "spare-manifest";
+const KEYS_FILE: &str = "spare-keys";
+
+/// Writes a file unless it has this content already, so that a store which is only read stays unchanged.
+fn update(path: &Path, fields: Fields) -> io::Result<()> {
+    let content = fields.into_file();
+    if fs::read(path).is_ok_and(|found| found == content) { Ok(()) } else { fs::write(path, content) }
+}
+
+pub fn save_manifest(keyspace: &Path, manifest: &Manifest) -> io::Result<()> {
+    let mut fields = Fields::default();
+    fields.push_number(manifest.version);
+    fields.push(&manifest.bytes);
+    update(&keyspace.join(MANIFEST_FILE), fields)
+}
+
+pub fn read_manifest(keyspace: &Path) -> Option<Manifest> {
+    let file = fs::read(keyspace.join(MANIFEST_FILE)).ok()?;
+    let [version, bytes] = Fields::parse(&file)?[..] else { return None };
+    Manifest::parse(number(version), bytes.to_vec())
+}
+
+/// The vital keys that the tables had at some position.
+pub struct SpareKeys {
+    pub position: u64,
+    /// In the order of their keys.
+    pub entries: Vec<InternalValue>,
+}
+
+impl SpareKeys {
+    pub fn of(tables: &Tables) -> lsm_tree::Result<SpareKeys> {
+        let records: Vec<_> = tables.entries((Included(&RESERVED), Unbounded)).collect::<Result<_, _>>()?;
+        let mut entries = Vec::new();
+        for keys in records.iter().flat_map(|record| vital_rows_of(&record.key.user_key)) {
+            for entry in tables.entries((Included(&keys.start), Excluded(&keys.end))) {
+                entries.push(entry?);
+            }
+        }
+        entries.extend(records);
+        entries.sort_by(|left, right| left.key.user_key.cmp(&right.key.user_key));
+        debug_assert!(entries.iter().all(|entry| is_vital(&entry.key.user_key)));
+        Ok(SpareKeys { position: tables.position(), entries })
+    }
+
+    pub fn save(&self, keyspace: &Path) -> io::Result<()> {
+        let mut fields = Fields::default();
+        fields.push_number(self.position);
+        for entry in &self.entries {
+            fields.push(&entry.key.user_key);
+            fields.push_number(entry.key.seqno);
+            fields.push(&entry.value);
+        }
+        update(&keyspace.join(KEYS_FILE), fields)
+    }
+
+    /// Returns `None` if the file is missing or damaged.
+    pub fn read(keyspace: &Path) -> Option<SpareKeys> {
+        let file = fs::read(keyspace.join(KEYS_FILE)).ok()?;
+        let fields = Fields::parse(&file)?;
+        let (position, rest) = fields.split_first()?;
+        let entry = |[key, sequence, value]: &[&[u8]; 3]| {
+            InternalValue::from_components(*key, *value, number(sequence), ValueType::Value)
+        };
+        Some(SpareKeys { position: number(position), entries: rest.as_chunks().0.iter().map(entry).collect() })
+    }
+}

@@ -1,0 +1,122 @@
+//! Watches the free space of a logged store's volume, and sets some of it aside for deletes.
+//!
+//! The database refuses new rows early enough to leave a [reserve](Volume::reserve_bytes). But another program may fill
+//! the volume to its last byte. So the store keeps a part of the reserve as *ballast*, a file without content, and
+//! drops that file when the volume is full. The file has no name, so its space is free after any end of the process.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{FallocateFlags, Mode, OFlags};
+
+use crate::lock;
+use crate::partitions::Volume;
+
+/// For how long a measurement serves writers.
+const MEASUREMENT_LASTS: Duration = Duration::from_millis(20);
+/// The ballast grows in steps of this size, so a store that is smaller has none.
+const BALLAST_STEP_BYTES: u64 = 4 << 20;
+
+pub(super) struct Space {
+    directory: PathBuf,
+    /// A hint that guards no other memory, so its accesses are relaxed.
+    was_full: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    last: Option<(Instant, Option<Volume>)>,
+    ballast: Option<Ballast>,
+    /// What the running compaction has written so far. Its inputs are at least as large, and are deleted at its end.
+    scratch_bytes: u64,
+}
+
+struct Ballast {
+    _file: File,
+    bytes: u64,
+}
+
+impl Space {
+    pub fn new(directory: PathBuf) -> Space {
+        Space { directory, was_full: AtomicBool::new(false), state: Mutex::default() }
+    }
+
+    /// The volume as the operating system reports it.
+    fn read_volume(&self) -> Option<Volume> {
+        let disk = rustix::fs::statvfs(&self.directory).ok().filter(|disk| disk.f_blocks > 0)?;
+        Some(Volume { total_bytes: disk.f_blocks * disk.f_frsize, free_bytes: disk.f_bavail * disk.f_frsize })
+    }
+
+    /// Measures the volume, and drops the ballast if its space is needed.
+    pub fn measure(&self) -> Option<Volume> {
+        let mut state = lock(&self.state);
+        let volume = self.read_volume().map(|read| {
+            let ballast_bytes = state.ballast.as_ref().map_or(0, |ballast| ballast.bytes);
+            if read.free_bytes + ballast_bytes < read.reserve_bytes() {
+                state.ballast = None;
+            }
+            Volume { free_bytes: read.free_bytes + ballast_bytes + state.scratch_bytes, ..read }
+        });
+        state.last = Some((Instant::now(), volume));
+        self.was_full.store(volume.is_some_and(Volume::is_full), Ordering::Relaxed);
+        volume
+    }
+
+    /// The last measurement, or a new one if that is too old.
+    pub fn recent(&self) -> Option<Volume> {
+        let last = lock(&self.state).last;
+        match last {
+            Some((at, volume)) if at.elapsed() < MEASUREMENT_LASTS => volume,
+            _ => self.measure(),
+        }
+    }
+
+    pub fn is_nearly_full(&self) -> bool {
+        self.recent().is_some_and(Volume::is_nearly_full)
+    }
+
+    #[inline]
+    pub fn full_volume(&self) -> Option<Volume> {
+        if !self.was_full.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.recent().filter(|volume| volume.is_full())
+    }
+
+    /// The bytes that a flush, or the copy of a table that frees space, may take now.
+    pub fn room(&self) -> u64 {
+        self.measure();
+        self.read_volume().map_or(u64::MAX, |volume| volume.free_bytes)
+    }
+
+    /// The bytes that a compaction may take now. It leaves half of the reserve to the log and to flushes.
+    pub fn room_for_compaction(&self) -> u64 {
+        self.measure();
+        self.read_volume().map_or(u64::MAX, |volume| volume.free_bytes.saturating_sub(volume.reserve_bytes() / 2))
+    }
+
+    pub fn set_scratch_bytes(&self, bytes: u64) {
+        lock(&self.state).scratch_bytes = bytes;
+    }
+
+    /// Lets the ballast grow with the store, up to half of the reserve. A failure leaves the ballast as it is.
+    pub fn grow_ballast(&self, store_bytes: u64) {
+        let Some(volume) = self.read_volume() else { return };
+        let bytes = store_bytes.min(volume.reserve_bytes() / 2) / BALLAST_STEP_BYTES * BALLAST_STEP_BYTES;
+        let held_bytes = lock(&self.state).ballast.as_ref().map_or(0, |ballast| ballast.bytes);
+        if bytes <= held_bytes || volume.free_bytes < volume.reserve_bytes() + bytes {
+            return;
+        }
+        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+        if let Ok(file) = rustix::fs::open(&self.directory, flags, Mode::WUSR)
+            && rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes).is_ok()
+        {
+            // The earlier file is closed after the lock is free again.
+            let _earlier = lock(&self.state).ballast.replace(Ballast { _file: file.into(), bytes });
+        }
+    }
+}

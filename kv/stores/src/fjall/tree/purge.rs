@@ -1,0 +1,91 @@
+//! Frees space on a volume that has no room for a compaction.
+//!
+//! A compaction deletes its inputs only once it has written all its output, and may so need as much space as the whole
+//! store. A *purge* instead copies one table at a time, without the entries that newer tables have replaced or removed.
+//! It needs room for what remains of one table, and none for a table of which nothing remains.
+//!
+//! The oldest tables come first. A removal that no older table needs any more is then dropped in the same pass. Small
+//! tables of level 0 are copied together, or the flushes of a store that cannot compact would fill that level.
+
+use std::ops::Range;
+
+use lsm_tree::merge::Merger;
+use lsm_tree::{InternalValue, Table, TableId};
+
+use super::failure::ReadFailure;
+use super::view::{Tables, entry_in, key_hash};
+
+/// A table is copied if that frees this many bytes, or one in [`FREED_ONE_IN`] of its bytes.
+const FREED_BYTES_ENOUGH: u64 = 256 << 10;
+const FREED_ONE_IN: u64 = 16;
+/// About what an entry takes in a table besides its key and its value.
+const ENTRY_BYTES: u64 = 8;
+
+/// The tables that are copied together, oldest first. No group exceeds `bytes_max`, unless it is a single table.
+pub(super) fn groups(tables: &Tables, bytes_max: u64) -> Vec<Vec<TableId>> {
+    let mut groups: Vec<Vec<TableId>> = Vec::new();
+    // The size of the last group, if a further table may join that group.
+    let mut open_bytes = None;
+    for (index, run) in tables.runs.iter().enumerate().rev() {
+        let may_share = index < tables.flushed_runs().len() && run.len() == 1;
+        for table in run {
+            let bytes = table.metadata.file_size;
+            let joined = open_bytes.map(|open| open + bytes).filter(|sum| may_share && *sum <= bytes_max);
+            match groups.last_mut().filter(|_| joined.is_some()) {
+                Some(group) => group.push(table.id()),
+                None => groups.push(vec![table.id()]),
+            }
+            open_bytes = joined.or(may_share.then_some(bytes));
+        }
+    }
+    groups
+}
+
+/// A group among the current tables.
+pub(super) struct Group<'a> {
+    tables: &'a Tables,
+    members: Vec<&'a Table>,
+    /// The indexes of the members' runs.
+    runs: Range<usize>,
+}
+
+impl<'a> Group<'a> {
+    /// Returns `None` if a member is gone, or another table has come between the members.
+    pub fn find(tables: &'a Tables, ids: &[TableId]) -> Option<Group<'a>> {
+        let in_runs = tables.runs.iter().enumerate().flat_map(|(index, run)| run.iter().map(move |it| (index, it)));
+        let (indexes, members): (Vec<_>, Vec<_>) = in_runs.filter(|(_, table)| ids.contains(&table.id())).unzip();
+        let runs = *indexes.first()?..indexes.last()? + 1;
+        let is_alone_in_runs = ids.len() == 1 || tables.runs[runs.clone()].iter().flatten().count() == ids.len();
+        (members.len() == ids.len() && is_alone_in_runs).then_some(Group { tables, members, runs })
+    }
+
+    /// Passes each entry on, in the order of the keys, and says whether the entry is still needed.
+    pub fn for_each(&self, mut each: impl FnMut(InternalValue, bool) -> lsm_tree::Result<()>) -> lsm_tree::Result<()> {
+        let unreadable = |error| ReadFailure::among(error, || self.members.iter().map(|table| table.id()).collect());
+        let scans = self.members.iter().map(|table| table.scan()).collect::<Result<_, _>>().map_err(unreadable)?;
+        let (newer, older) = (&self.tables.runs[..self.runs.start], &self.tables.runs[self.runs.end..]);
+        let mut last_key = None;
+        for entry in Merger::new(scans) {
+            let entry = entry.map_err(unreadable)?;
+            let key = &entry.key.user_key;
+            let hash = key_hash(key);
+            let is_newest =
+                last_key.replace(key.clone()).as_ref() != Some(key) && entry_in(newer, key, hash)?.is_none();
+            let is_needed = is_newest && (!entry.is_tombstone() || entry_in(older, key, hash)?.is_some());
+            each(entry, is_needed)?;
+        }
+        Ok(())
+    }
+
+    /// The size of the copy, or `None` if a copy gains too little.
+    pub fn copy_bytes(&self) -> lsm_tree::Result<Option<u64>> {
+        let (mut kept, mut freed) = (0, 0);
+        self.for_each(|entry, is_needed| {
+            let bytes = (entry.key.user_key.len() + entry.value.len()) as u64 + ENTRY_BYTES;
+            *(if is_needed { &mut kept } else { &mut freed }) += bytes;
+            Ok(())
+        })?;
+        let gains_enough = freed >= FREED_BYTES_ENOUGH.min((kept + freed).div_ceil(FREED_ONE_IN));
+        Ok((gains_enough || self.members.len() > 1).then_some(kept))
+    }
+}
