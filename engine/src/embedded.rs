@@ -24,6 +24,7 @@ mod log_writer;
 mod maintenance;
 mod monitoring;
 mod queues;
+mod rest;
 mod sliced;
 pub(crate) mod statistics;
 mod sync;
@@ -105,6 +106,9 @@ struct Shared {
     is_out_of_space: AtomicBool,
     /// At the last maintenance, no pointer had been taken since the last tick.
     is_idle: AtomicBool,
+    /// Whether the pointer window may have run out. Only the log writer changes this, and sets it a second before the
+    /// window ends, so relaxed accesses are enough. A caller that misses it takes a pointer from the time of its call.
+    is_resting: AtomicBool,
     /// A write is in flight. Relaxed: the maintenance thread only times it, and cannot take the lock while a caller
     /// waits for the disk.
     is_writing: AtomicBool,
@@ -187,6 +191,9 @@ impl Embedded {
         let mut group_commit = GroupCommit::new(ready, options, 1);
         group_commit.batch_snapshots();
         group_commit.has_log = has_log;
+        if group_commit.log().is_durable() {
+            group_commit.allow_rest();
+        }
         group_commit.inject_at_start(&BugFlags::default(), options.batch_plant);
         let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
         let feeds = SharedFeeds::new(group_commit.history.shared().cloned());
@@ -205,6 +212,7 @@ impl Embedded {
             released_to: AtomicU64::new(0),
             is_out_of_space: AtomicBool::new(false),
             is_idle: AtomicBool::new(true),
+            is_resting: AtomicBool::new(false),
             is_writing: AtomicBool::new(false),
             has_log,
             writer: Mutex::new(LogWriter::new(group_commit, times, clock)),
@@ -297,6 +305,7 @@ impl Embedded {
             return Err(shared.refuse_begin(BeginError::Overloaded(Full::Disk)));
         }
         let admit = || shared.core.admit(shared.now(), options, writer, &[(count, owner)]);
+        shared.wake()?;
         shared.tick_if_idle();
         let admitted = match admit() {
             Err(BeginError::Overloaded(_)) => {
@@ -472,6 +481,7 @@ impl Embedded {
         if shared.has_run_out_of_space() {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
+        shared.wake()?;
         shared.tick_if_idle();
         let (first, _) = shared.core.timestamps(count).map_err(EmbeddedError::Refused)?;
         if shared.monitoring.is_on() {
@@ -588,6 +598,9 @@ impl Shared {
         self.is_writing.store(stepped.is_ok() && Activity::of_log(group_commit.log()).is_pending, Ordering::Relaxed);
         // Relaxed: a hint that may be one step late, which the log's reserve covers.
         self.is_out_of_space.store(group_commit.is_out_of_space(), Ordering::Relaxed);
+        if group_commit.is_resting() {
+            self.is_resting.store(true, Ordering::Relaxed);
+        }
         self.hand_over.note_volume(group_commit.log().pace().slow_write.is_some());
         if step != Step::Paced && self.hand_over.is_on() {
             self.hand_over.ring();

@@ -79,6 +79,8 @@ use writer::Writer;
 
 /// Log bytes between two images, whichever runs wrote them.
 const IMAGE_EVERY_BYTES: u64 = 256 << 20;
+/// The same in segments, on a volume that is too small for segments of the full length.
+const IMAGE_EVERY_SHORT_SEGMENTS: u64 = 4;
 
 /// The log, the published state, and the events on their way from the ring to both.
 pub struct GroupCommit<S: Storage> {
@@ -672,7 +674,9 @@ impl<S: Storage> GroupCommit<S> {
             Some(Err(error)) => warn!("{error}: {}", error.source),
             None => {}
         }
-        if !self.log().wants_image(IMAGE_EVERY_BYTES) && !self.run.history.wants_image {
+        let short_bytes = self.log().segment_bytes_for_volume();
+        let every_bytes = short_bytes.map_or(IMAGE_EVERY_BYTES, |bytes| IMAGE_EVERY_SHORT_SEGMENTS * bytes);
+        if !self.log().wants_image(every_bytes) && !self.run.history.wants_image {
             return;
         }
         self.start_image();

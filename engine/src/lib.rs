@@ -25,6 +25,8 @@ mod embedded;
 mod failure;
 mod group_commit;
 mod history;
+#[doc(hidden)]
+pub mod machine;
 mod monitoring;
 mod options;
 mod queues;

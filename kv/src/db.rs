@@ -44,6 +44,8 @@ use std::time::Instant;
 use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_core::retry::Next;
 use seriatim_core::{BeginOptions, CommitNumber, StoreName, WritePointer, nesting};
+#[cfg(feature = "embedded")]
+use seriatim_engine::machine::{Machine, Part};
 
 use crate::db::backend::{Backend, Mode};
 use crate::db::cleaned::Cleaned;
@@ -64,7 +66,9 @@ use crate::sequencer::Coordinator;
 use crate::store::AnyStore;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use crate::store::BoxError;
-use crate::store::partitions::Layout;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+use crate::store::fjall::beside_log::Sizes;
+use crate::store::partitions::{Layout, LocalFiles};
 use crate::tx::Tx;
 use crate::tx::attempt::{Beginning, Origin};
 use crate::tx::contest::{Contest, Loss};
@@ -166,7 +170,7 @@ impl Db {
     /// is then a [`fjall::OpenError`](crate::store::fjall::OpenError) or the log's error, and nothing was changed.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     pub fn open(directory: impl AsRef<Path>) -> Result<Db, Error> {
-        Db::open_with(directory.as_ref(), &seriatim_engine::Options::default())
+        Db::open_with(directory.as_ref(), &Machine::with_directory(None).options_beside_tables())
     }
 
     /// Opens an embedded database as [`Db::open`] does, but trusts the system clock even if it is more than 300 days
@@ -177,7 +181,8 @@ impl Db {
     /// As [`Db::open`].
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     pub fn open_accepting_clock(directory: impl AsRef<Path>) -> Result<Db, Error> {
-        Db::open_with(directory.as_ref(), &seriatim_engine::Options { accept_clock: true, ..Default::default() })
+        let usual = Machine::with_directory(None).options_beside_tables();
+        Db::open_with(directory.as_ref(), &seriatim_engine::Options { accept_clock: true, ..usual })
     }
 
     /// Opens an embedded database as [`Db::open`] does, with the given options for its sequencer. It is meant for
@@ -185,39 +190,34 @@ impl Db {
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     #[doc(hidden)]
     pub fn open_with(directory: &Path, options: &seriatim_engine::Options) -> Result<Db, Error> {
-        Db::open_with_store_cache(directory, options, crate::store::fjall::CACHE_BYTES_DEFAULT)
-    }
-
-    /// Opens an embedded database as [`Db::open_with`] does, with a cache of `cache_bytes` for the files of its store.
-    /// It is meant for the table server, and is not a stable API.
-    #[cfg(all(feature = "fjall", feature = "embedded"))]
-    #[doc(hidden)]
-    pub fn open_with_store_cache(
-        directory: &Path,
-        options: &seriatim_engine::Options,
-        cache_bytes: u64,
-    ) -> Result<Db, Error> {
         let outlasts_losses = false;
-        Db::open_embedded(directory, options, cache_bytes, outlasts_losses)
+        Db::open_embedded(directory, options, None, outlasts_losses)
     }
 
-    /// As [`Db::open_with_store_cache`]. With `outlasts_losses`, a logged database also opens if its store has lost
+    /// As [`Db::open_with`], with the size of the store's cache unless that is to follow the machine.
+    /// With `outlasts_losses`, a logged database also opens if its store has lost
     /// partitions or is gone, as [`outlast_losses`](crate::logged::rebuild::outlast_losses) describes. Not a stable API.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     #[doc(hidden)]
     pub fn open_embedded(
         directory: &Path,
         options: &seriatim_engine::Options,
-        cache_bytes: u64,
+        cache_bytes: Option<u64>,
         outlasts_losses: bool,
     ) -> Result<Db, Error> {
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
         #[cfg(feature = "_servers")]
         crate::admin::moved_stores::refuse_copy(directory).map_err(failed)?;
-        let halves = halves::open_database(directory, options, cache_bytes, outlasts_losses).map_err(failed)?;
+        let (machine, usual) = (Machine::with_directory(Some(directory)), Sizes::default());
+        let sizes = Sizes {
+            cache_bytes: cache_bytes.unwrap_or_else(|| machine.fit(Part::Cache, usual.cache_bytes)),
+            memtable_bytes: machine.fit(Part::Memtable, usual.memtable_bytes),
+        };
+        let halves = halves::open_database(directory, options, sizes, outlasts_losses).map_err(failed)?;
         crate::admin::backup::remove_restore_journal(directory).map_err(|error| failed(error.into()))?;
         let (store, sequencer, is_store_lost) = (halves.store, halves.sequencer, halves.is_store_lost);
         sequencer.abort_own_survivors().map_err(|error| failed(error.into()))?;
+        sequencer.fit_tails(machine).map_err(|error| failed(error.into()))?;
         let db = Db::over(sequencer, |sequencer| {
             let mut shards = Shards::one(store.into(), sequencer);
             shards.owns_sequencer = true;
@@ -227,6 +227,7 @@ impl Db {
         });
         #[cfg(feature = "_servers")]
         let db = db.with_moved_stores(directory);
+        db.fit_to(machine);
         if outlasts_losses {
             db.shards().losses.outlast();
         }
@@ -247,12 +248,28 @@ impl Db {
     /// the database is dropped.
     ///
     /// # Errors
-    /// If the sequencer cannot reserve 256 MiB for its conflict index. Only the used part takes physical memory.
+    /// If the sequencer cannot reserve memory for its conflict index. Only the used part takes physical memory.
     #[cfg(feature = "embedded")]
     pub fn in_memory() -> Result<Db, Error> {
-        let sequencer = seriatim_engine::Embedded::in_memory(&seriatim_engine::Options::default())
+        let sequencer = seriatim_engine::Embedded::in_memory(&Machine::with_directory(None).options_beside_tables())
             .map_err(|error| Error::Open { directory: PathBuf::new(), source: error.into() })?;
         Ok(Db::new(crate::store::memory::MemoryStore::new(), sequencer))
+    }
+
+    /// Lowers the default sizes of the cache and of the mirror of recent commits to what this machine allows. It is
+    /// meant for the table server, and is not a stable API.
+    #[cfg(feature = "embedded")]
+    #[doc(hidden)]
+    pub fn fit_to(&self, machine: Machine) {
+        let usual = crate::logged::Settings::default();
+        self.backend.set_cache_bytes(machine.fit(Part::Cache, usual.cache_bytes as u64) as usize);
+        self.backend.set_mirror_bytes(machine.fit(Part::Mirror, usual.mirror_bytes as u64) as usize);
+    }
+
+    /// The files of the embedded store, if this process has such a store open. Not a stable API.
+    #[doc(hidden)]
+    pub fn local_files(&self) -> Option<&dyn LocalFiles> {
+        self.shards().all().iter().find_map(|store| store.local_files())
     }
 
     /// The database's sequencer, if that runs in this process. It is meant for the table server, and is not a stable
@@ -342,7 +359,7 @@ impl Db {
     }
 
     /// Sets the size of the cache in which a logged database keeps rows that it has read, for this `Db` and its clones.
-    /// The default is 64 MiB, and 0 turns the cache off. The call empties the cache.
+    /// The default is 64 MiB, or less on a small machine, and 0 turns the cache off. The call empties the cache.
     ///
     /// The feed keeps cached rows up to date, so a read returns the same result with and without the cache. Scans,
     /// counters and tables with a time to live are not cached, and neither is a direct database.
@@ -354,7 +371,8 @@ impl Db {
     /// is not a stable API.
     #[doc(hidden)]
     pub fn set_mirror_bytes(&self, bytes: usize) -> Result<(), Error> {
-        self.backend.logged("limit the mirror")?.set_mirror_bytes(bytes);
+        self.backend.logged("limit the mirror")?;
+        self.backend.set_mirror_bytes(bytes);
         Ok(())
     }
 

@@ -23,6 +23,7 @@ pub use seriatim_stores::BoxError;
 use crate::admin::upgrade::error::UpgradeError;
 use crate::identity::mismatch::Mismatch;
 use crate::logged::moves::change::MoveError;
+use crate::read::row::LostKeys;
 use crate::sequencer::{BeginFailure, FeedFailure, StoreFailure, TransportError};
 use crate::store::StoreError;
 
@@ -263,6 +264,26 @@ pub enum Error {
     /// A call to a store failed.
     #[error("{0}")]
     Store(#[source] StoreError),
+    /// Damage to the embedded store's files has cost rows, and the read may need such a row. All other rows can be
+    /// read, and all rows can be written.
+    #[error(
+        "damage to the embedded store has cost {0}: a table server repairs them by itself if its history or its backup \
+         has them; otherwise stop the program, and run `seriatim tables rebuild --data DIR`"
+    )]
+    Damaged(Box<LostKeys>),
+    /// The volume of the embedded store has no room for new rows. Reads, deletes and dropping tables still work, and
+    /// the store takes rows again once there is room.
+    #[error(
+        "the volume of the embedded store is full, with {} MiB free of the {} MiB that it keeps for deletes: delete \
+         rows, drop a table, remove other files, or enlarge the volume",
+        free_bytes >> 20, reserve_bytes >> 20
+    )]
+    VolumeFull {
+        /// The free space on the volume.
+        free_bytes: u64,
+        /// The free space from which the store takes new rows again.
+        reserve_bytes: u64,
+    },
     /// A store, the sequencer or a table is not the one that the others expect: for example, a store was wiped, is an
     /// older copy, or belongs to another database. Nothing was read or committed.
     #[error("{0}")]
@@ -462,7 +483,10 @@ impl From<StoreError> for Error {
             StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } if source.is::<Error>() => {
                 *source.downcast().expect("it has this type")
             }
-            error => Error::Store(error),
+            error => match error.lost_range() {
+                Some(range) => Error::Damaged(Box::new(LostKeys::of(range))),
+                None => Error::Store(error),
+            },
         }
     }
 }

@@ -320,7 +320,7 @@ impl Host {
         }
     }
 
-    /// Whether the error reports a missing partition that this server is about to rebuild by itself, so that the client
+    /// Whether the error reports a missing partition or damaged rows that this server is about to rebuild by itself, so that the client
     /// should ask again shortly.
     pub fn may_heal(&self, error: &Error) -> bool {
         self.db.shards().losses.may_heal(error)

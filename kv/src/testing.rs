@@ -15,8 +15,8 @@ pub use crate::logged::INJECTED_BUG;
 pub use crate::logged::applier::ON_APPLIED;
 use crate::store::partitions::convertible::{Convertible, Markers, Room, Size};
 use crate::store::partitions::{
-    AddressSource, Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
-    Upgradable, UpgradeStage, Wait,
+    AddressSource, Answer, Confirmation, Header, Layout, LocalFiles, Partition, Partitions, Read, Scanned, Step,
+    StoreScan, Upgradable, UpgradeStage, Wait,
 };
 use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write, is_reserved};
 
@@ -270,6 +270,10 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         if let Some(partitions) = self.store.partitions() {
             partitions.reclaim_space(is_stopping);
         }
+    }
+
+    fn local_files(&self) -> Option<&dyn LocalFiles> {
+        self.store.partitions()?.local_files()
     }
 
     fn convertible(&self) -> Option<&dyn Convertible> {

@@ -37,8 +37,10 @@ mod sequencer;
 mod starting;
 mod status;
 pub mod tables;
+mod volume;
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::sync::Arc;
 
 use hyper::body::Incoming;
@@ -56,12 +58,14 @@ use json::{check_csrf, invalidation, json_or_error};
 use metrics::Process;
 use sequencer::Sequencer;
 use status::Names;
+use volume::Volume;
 
 /// An admin port that is bound but not served yet.
 pub struct Admin {
     listener: TcpListener,
     address: SocketAddr,
     dropped_log_lines: fn() -> u64,
+    volume: Volume,
 }
 
 impl Admin {
@@ -76,13 +80,20 @@ impl Admin {
         let listener = retry_while_in_use(|| TcpListener::bind(address).map_err(failed))?;
         listener.set_nonblocking(true).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Admin { listener, address, dropped_log_lines: || 0 })
+        Ok(Admin { listener, address, dropped_log_lines: || 0, volume: Volume::default() })
     }
 
     /// Sets the source of the metric `seriatim_dropped_log_lines`: the program decides where log lines go.
     #[must_use]
     pub fn with_dropped_log_lines(self, dropped_log_lines: fn() -> u64) -> Admin {
         Admin { dropped_log_lines, ..self }
+    }
+
+    /// Reports the space on the volume of the server's data directory, if the server has one. Not a stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_data_directory(self, directory: Option<&Path>) -> Admin {
+        Admin { volume: Volume(directory.map(Path::to_owned)), ..self }
     }
 
     /// Checks that listening on `address` is allowed.
@@ -124,21 +135,23 @@ impl Admin {
     pub fn serve(self, server: &Server, revision: &'static str) -> Result<AdminThread, StartError> {
         let sequencer = Sequencer::of_server(server);
         let process = Process {
-            has_alarm: |alarm| !AlarmInfo::OF_TABLES.contains(&alarm),
+            has_alarm: |alarm| !alarm.is_of_tables(),
             counts: sequencer.counts().clone(),
             rejections: Vec::from_iter(sequencer.rejections()),
             dropped_log_lines: self.dropped_log_lines,
+            volume: self.volume.clone(),
         };
         let mut registry = process.registry(revision, server.write_path(), server.is_durable());
         sequencer.register(&mut registry);
-        let site = Site { registry, sequencer, revision, on_loopback: self.address.ip().is_loopback() };
+        let site =
+            Site { registry, sequencer, revision, volume: self.volume, on_loopback: self.address.ip().is_loopback() };
         AdminThread::start(self.listener, site.on_loopback, site)
     }
 
     /// As [`Admin::serve`], for a table server. Not a stable API.
     #[doc(hidden)]
     pub fn serve_tables(self, reporter: Arc<tables::Reporter>) -> Result<AdminThread, StartError> {
-        let site = tables::Site::new(reporter, self.dropped_log_lines);
+        let site = tables::Site::new(reporter, self.dropped_log_lines, self.volume);
         AdminThread::start(self.listener, self.address.ip().is_loopback(), site)
     }
 }
@@ -148,6 +161,7 @@ struct Site {
     registry: Registry,
     sequencer: Sequencer,
     revision: &'static str,
+    volume: Volume,
     on_loopback: bool,
 }
 
@@ -168,7 +182,7 @@ impl Routes for Site {
         let sequencer = &self.sequencer;
         match request.uri().path() {
             "/metrics" => metrics::reply(&self.registry, &request),
-            "/status" => json_or_error(Ok(sequencer.status(self.revision, Names::Shown).await)),
+            "/status" => json_or_error(Ok(self.volume.add_to(sequencer.status(self.revision, Names::Shown).await))),
             "/transactions" => json_or_error(sequencer.transactions(Names::Shown).await),
             "/conflicts" => json_or_error(Ok(sequencer.conflicts(Names::Shown))),
             "/healthz" => health(&sequencer.counts().keeps).await,

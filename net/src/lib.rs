@@ -66,7 +66,7 @@ pub use seriatim_engine::{
 #[cfg(feature = "cluster")]
 pub use seriatim_engine::{ClusterOptions, ClusterStart, RecoveredMember, force_new};
 #[doc(hidden)]
-pub use seriatim_engine::{Slicing, testing};
+pub use seriatim_engine::{Slicing, machine, testing};
 #[cfg(feature = "cluster")]
 pub use server::PeerPort;
 pub use server::{Server, ServerOptions, StorageKind};

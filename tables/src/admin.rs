@@ -80,6 +80,7 @@ impl Observed for TableCounts {
         let database = lock(&self.monitoring.database);
         let (lost_stores, last_backup_s) =
             (database.troubles.len() as u64, database.last_backup_ms.unwrap_or(0) / 1000);
+        let damaged_ranges = database.damaged_ranges;
         drop(database);
         let slow = self.monitoring.slow_transactions.get();
         let failures = FAILURES.into_iter().zip(&self.failures).chain([("forbidden", &self.forbidden)]);
@@ -104,6 +105,11 @@ impl Observed for TableCounts {
             ("buffered_bytes", "Memory of open transactions and requests", Gauge(self.buffered_bytes.get())),
             ("threads", "Worker threads", Gauge(self.threads.get())),
             ("lost_stores", "Stores that are unreachable or have lost data", Gauge(lost_stores)),
+            (
+                "damaged_ranges",
+                "Ranges of keys in which damage has cost rows that are not repaired",
+                Gauge(damaged_ranges),
+            ),
             (
                 "last_backup_timestamp_seconds",
                 "Unix time up to which the last backup is complete; 0 if there is none",

@@ -61,8 +61,8 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
         // The commit is in doubt. The client sends the commit again, and the server then asks the sequencer for the
         // outcome.
         Error::Unknown { .. } => return again(error),
-        // The server is rebuilding the missing partition. The transaction has ended, but another attempt may succeed.
-        Error::Mismatch(_) if host.may_heal(error) => {
+        // The server is rebuilding the missing partition or rows. The transaction has ended, but another attempt may succeed.
+        Error::Mismatch(_) | Error::Damaged(_) if host.may_heal(error) => {
             return Failure {
                 is_retryable: true,
                 pause_ms: HEALING_PAUSE_MS,
@@ -97,6 +97,7 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
         | Error::Refused(CommitError::Overloaded(_))
         | Error::Feed(FeedError::TailFull { .. } | FeedError::Overloaded(_)) => FailureKind::Unavailable,
         Error::Feed(FeedError::UnknownFeed(_)) | Error::Store(_) | Error::StoreRefused(_) => FailureKind::Store,
+        Error::Damaged(_) | Error::VolumeFull { .. } => FailureKind::Store,
         Error::Mismatch(mismatch) if !matches!(**mismatch, Mismatch::TableKind { .. }) => FailureKind::Store,
         Error::Feed(FeedError::OverLimit { .. }) => FailureKind::Invalid,
         Error::Feed(FeedError::Dropped { start, .. } | FeedError::BeforeTail { start }) => {

@@ -81,6 +81,7 @@ mod segments;
 mod storage;
 mod tail_check;
 mod verification;
+mod volume;
 
 pub use archive::{ArchiveError, Archived, archive};
 #[doc(hidden)]
@@ -114,3 +115,5 @@ pub use storage::stallable::{Stall, Stallable};
 pub use storage::{
     Buffer, Content, FileBytes, Files, Finished, Job, Listing, LockError, Pace, SegmentWrite, Source, Storage, Wait,
 };
+#[doc(hidden)]
+pub use volume::disk_space;

@@ -50,6 +50,8 @@ const OVERLAP_BYTES_MAX: usize = 256 << 10;
 pub struct Log<S: Storage> {
     storage: S,
     options: Options,
+    /// See [`Log::segment_bytes_for_volume`].
+    bytes_for_volume: Option<u64>,
     store: SequencerId,
     segments: Segments,
     open: OpenGroup,
@@ -333,6 +335,12 @@ impl<S: Storage> Log<S> {
     fn image_header(&self, durable: Lsn) -> ImageHeader {
         let (stamp, covers) = (self.stamp.unwrap_or_default(), durable.plus(self.unlogged));
         ImageHeader { store: self.store, covers, token: stamp.token, created_ms: self.latest_time_ms }
+    }
+
+    /// The length of segments that suits the volume, if that is less than [`Options::segment_bytes`].
+    #[inline]
+    pub fn segment_bytes_for_volume(&self) -> Option<u64> {
+        self.bytes_for_volume
     }
 
     /// The log's storage.

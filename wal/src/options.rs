@@ -18,7 +18,8 @@ pub const RECORD_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Length of new segments, or their maximum length in a growing log: a multiple of 4 KiB from 64 KiB to 1 GiB,
-    /// default 64 MiB. Segments of other lengths stay readable.
+    /// default 64 MiB. A volume of less than 128 such segments gets shorter ones. Segments of other lengths stay
+    /// readable.
     pub segment_bytes: u64,
     /// Maximum record bytes in the open group. A record that would exceed it gets `Full`, unless it is the group's
     /// first. At least 4 KiB, default 8 MiB; capped to fit a segment.

@@ -11,6 +11,8 @@ const GROWTH_FACTOR: u64 = 2;
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct SegmentSizes {
     min: u64,
+    /// Only a group that needs more gets a longer segment than this.
+    ceiling: u64,
     pub max: u64,
 }
 
@@ -18,16 +20,39 @@ impl SegmentSizes {
     /// `min` is [`crate::Storage::initial_segment_bytes`]; `None` gives every segment `max` bytes.
     pub(crate) fn new(min: Option<u64>, max: u64) -> SegmentSizes {
         let block = BLOCK_BYTES as u64;
-        SegmentSizes { min: min.map_or(max, |min| min.clamp(2 * block, max).next_multiple_of(block)), max }
+        SegmentSizes {
+            min: min.map_or(max, |min| min.clamp(2 * block, max).next_multiple_of(block)),
+            ceiling: max,
+            max,
+        }
     }
 
-    /// The length of the next segment once the run has `log_bytes` of groups. Any one of those groups fits into it.
-    pub(crate) fn after(self, log_bytes: u64) -> u64 {
-        log_bytes.saturating_mul(GROWTH_FACTOR).clamp(self.min, self.max).next_multiple_of(self.min).min(self.max)
+    /// Lets the segments of a growing log stop growing at `bytes`.
+    pub(crate) fn with_ceiling(self, bytes: u64) -> SegmentSizes {
+        SegmentSizes { ceiling: bytes.clamp(self.min, self.max), ..self }
+    }
+
+    /// The length of the next segment once the run has placed `placed_bytes` of groups. The group of `waiting_bytes`,
+    /// which has no place yet, fits into that segment.
+    pub(crate) fn after(self, placed_bytes: u64, waiting_bytes: u64) -> u64 {
+        let grown = (placed_bytes + waiting_bytes).saturating_mul(GROWTH_FACTOR).clamp(self.min, self.ceiling);
+        grown.max(BLOCK_BYTES as u64 + waiting_bytes).next_multiple_of(self.min).min(self.max)
     }
 
     /// Whether this run could have prepared a segment of this length.
     pub(crate) fn contains(self, bytes: u64) -> bool {
         bytes == self.max || ((self.min..self.max).contains(&bytes) && bytes.is_multiple_of(self.min))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_group_gets_a_segment_above_the_ceiling() {
+        let sizes = SegmentSizes::new(Some(1 << 20), 64 << 20).with_ceiling(4 << 20);
+        assert_eq!([sizes.after(0, 0), sizes.after(1 << 30, 4096)], [1 << 20, 4 << 20]);
+        assert_eq!(sizes.after(1 << 30, 8 << 20), 9 << 20);
     }
 }

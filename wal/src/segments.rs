@@ -191,7 +191,7 @@ impl Segments {
         if self.preparing.is_some() || (self.ready.len() >= self.ahead && !is_urgent) {
             return;
         }
-        let usual_bytes = self.sizes.after(self.placed_bytes + self.waiting_bytes);
+        let usual_bytes = self.sizes.after(self.placed_bytes, self.waiting_bytes);
         let mut bytes = self.short_bytes.filter(|_| is_urgent).unwrap_or(usual_bytes);
         let next = |segments: &mut Segments| {
             segments.failed.take().unwrap_or_else(|| {
@@ -290,7 +290,7 @@ impl Segments {
     /// Makes the next segment only `bytes` long; the caller places a group in it as soon as it is ready. False if that saves
     /// nothing or was tried.
     pub(crate) fn shorten_next(&mut self, bytes: u64) -> bool {
-        bytes < self.sizes.after(self.waiting_bytes) && self.short_bytes.replace(bytes).is_none()
+        bytes < self.sizes.after(0, self.waiting_bytes) && self.short_bytes.replace(bytes).is_none()
     }
 
     pub(crate) fn is_preparing(&self) -> bool {

@@ -160,6 +160,12 @@ pub trait Storage: Files + Send {
         None
     }
 
+    /// The size of the volume that holds the files. On a small volume the log takes shorter segments. Default: `None`,
+    /// the size is unknown.
+    fn volume_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Describes the I/O engine and sync method in use, for the operator.
     fn write_path(&self) -> String;
 
@@ -289,6 +295,10 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 
     fn initial_segment_bytes(&self) -> Option<u64> {
         (**self).initial_segment_bytes()
+    }
+
+    fn volume_bytes(&self) -> Option<u64> {
+        (**self).volume_bytes()
     }
 
     fn write_path(&self) -> String {

@@ -43,6 +43,7 @@ use seriatim_server::serve::listeners::not_started;
 use seriatim_server::serve::panics;
 use seriatim_server::serve::process::handle_signals;
 use seriatim_server::serve::reload::Reload;
+use seriatim_server::serve::sizes::{EMBEDDED_VOLUME_MIB_MIN, SEQUENCER_VOLUME_MIB_MIN};
 use seriatim_server::settings::{Settings, TABLES_PREFIX};
 use seriatim_wire::SequencerId;
 
@@ -98,12 +99,14 @@ fn serve(args: &TableServerArgs) -> Outcome {
     if args.mode() == Mode::Embedded {
         check_embedded(&args.data)?;
     }
+    let volume_mib_min = if args.mode() == Mode::Embedded { EMBEDDED_VOLUME_MIB_MIN } else { SEQUENCER_VOLUME_MIB_MIN };
+    args.sizes().check(directory, volume_mib_min)?;
     panics::exit_on_panic(directory.map(Path::to_owned));
     let (mut options, stores) = args.read(&mut reload)?;
     options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
     options.limits.connections_max = args.connections_max();
     // A trial, so that an address in use leaves no new database behind. Keeping the port would make clients wait during a recovery.
-    let admin = args.listeners.bind_admin();
+    let admin = args.listeners.bind_admin(directory);
     Port::listen(&options, SequencerId(0)).map_err(|error| not_started(error, "--listen"))?;
     let admin = admin?;
 

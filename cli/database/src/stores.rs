@@ -19,6 +19,7 @@ use seriatim_console::target::TargetArgs;
 use seriatim_core::feed::{FeedReply, FeedRequest};
 use seriatim_kv::salvage::MOVED_STORES_FILE;
 use seriatim_kv::{AnyStore, Db, Durability, FjallStore, Mismatch, StoreError, StoreName, stores_file};
+use seriatim_net::machine::Machine;
 use seriatim_net::{Embedded, Options};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -127,7 +128,8 @@ impl History {
     }
 
     pub fn options(self) -> Options {
-        Options { read_only_history: matches!(self, History::ReadOnly), ..Options::default() }
+        let usual = Machine::with_directory(None).options_beside_tables();
+        Options { read_only_history: matches!(self, History::ReadOnly), ..usual }
     }
 }
 
@@ -205,7 +207,7 @@ pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
 pub fn open_or_create(
     data: &Path,
     options: &Options,
-    store_cache_bytes: u64,
+    store_cache_bytes: Option<u64>,
     outlasts_losses: bool,
 ) -> Result<Db, Box<dyn Error>> {
     check_embedded(data)?;

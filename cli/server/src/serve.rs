@@ -11,6 +11,7 @@ pub mod panics;
 pub mod process;
 pub mod reload;
 pub mod sequencer;
+pub mod sizes;
 pub mod supervisor;
 pub mod tephra;
 pub mod warnings;
@@ -24,6 +25,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use seriatim_discovery::Announcer;
+use seriatim_net::machine::{OPEN_TRANSACTION_BYTES, Part};
 use seriatim_net::{Admin, AdminThread, Server, ServerOptions, StorageKind};
 
 use listeners::ListenArgs;
@@ -33,6 +35,7 @@ use sequencer::SequencerArgs;
 use seriatim_console::logs::LogFormat;
 use seriatim_console::open_files::{OTHER_FILES, connections_beside};
 use seriatim_console::output::{Outcome, OutputArgs};
+use sizes::{SEQUENCER_VOLUME_MIB_MIN, Sizes};
 use supervisor::Progress;
 use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
 
@@ -61,7 +64,7 @@ pub struct ServeArgs {
     /// Keep all state in memory, for development (same as --storage memory)
     #[arg(long, conflicts_with = "storage")]
     dev: bool,
-    /// Maximum number of open transactions
+    /// Maximum number of open transactions. The default shrinks on a small machine
     #[arg(long, value_name = "N", default_value_t = 1 << 20, value_parser = clap::value_parser!(u32).range(1..=1 << 28))]
     open_max: u32,
     /// Format of log messages on stderr. SERIATIM_LOG sets the filter, such as `debug` or `info,seriatim_net=debug`
@@ -88,6 +91,16 @@ impl ServeArgs {
         if self.dev { StorageKind::Memory } else { self.sequencer.storage(&self.data) }
     }
 
+    /// The data directory, unless the server keeps everything in memory.
+    fn directory(&self) -> Option<&Path> {
+        (self.storage() != StorageKind::Memory).then_some(&self.data)
+    }
+
+    fn sizes(&self) -> Sizes<'_> {
+        let is_beside_tables = false;
+        Sizes::new(&self.given, self.directory(), is_beside_tables)
+    }
+
     /// Builds the server options: reads all files and checks all limits, but starts nothing.
     ///
     /// # Errors
@@ -98,7 +111,8 @@ impl ServeArgs {
             self.given.warn_ignored(&DISK_ONLY, "with --dev or --storage memory nothing is written to disk");
         }
         self.listeners.describe(&mut options, reload)?;
-        self.sequencer.describe(&self.given, self.open_max, &mut options)?;
+        let open_max = self.sizes().items("open-max", self.open_max, Part::OpenAlone, OPEN_TRANSACTION_BYTES);
+        self.sequencer.describe(self.sizes(), open_max, &mut options)?;
         self.listeners.check_admin()?;
         Ok(options)
     }
@@ -116,22 +130,23 @@ impl ServeArgs {
 
 /// Runs the command.
 pub fn run(args: &ServeArgs) -> Outcome {
-    let directory = (args.storage() != StorageKind::Memory).then_some(args.data.as_path());
+    let directory = args.directory();
     if directory.is_some_and(|data| data.join("log/identity").exists() && !data.join("identity").exists()) {
         return Err(
             format!("{} is a table server's directory: use `seriatim tables serve`", args.data.display()).into()
         );
     }
+    args.sizes().check(directory, SEQUENCER_VOLUME_MIB_MIN)?;
     panics::exit_on_panic(directory.map(Path::to_owned));
     let mut reload = Reload::default();
     let mut options = args.options(&mut reload)?;
     options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
     directory.map_or(Ok(()), |directory| args.sequencer.check_marks(directory))?;
     let joining = args.sequencer.member().join(&mut options, directory)?;
-    let admin = args.listeners.bind_admin()?;
+    let admin = args.listeners.bind_admin(directory)?;
     let admin_address = admin.as_ref().map(Admin::address);
     options.limits.connections_max = options.limits.connections_max.min(connections_beside(OTHER_FILES));
-    let server = args.sequencer.start(&args.given, options, "--listen, --peers or --tephra")?;
+    let server = args.sequencer.start(args.sizes(), options, "--listen, --peers or --tephra")?;
     let stop = server.stop_handle();
     handle_signals(move || stop.stop(), reload)?;
     joining.iter().for_each(membership::Joining::release_signals);

@@ -7,9 +7,7 @@ use seriatim_database::running::advise_if_locked;
 use seriatim_database::stores::{DatabaseArgs, History, Place, fail_on_mismatch, open_or_create};
 use seriatim_kv::StoreName;
 use seriatim_kv::logged::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
-use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_kv::upgrade::{self, UpgradeStage};
-use seriatim_net::Options;
 
 /// No table server could serve a second database on the sequencer that is built into an embedded one.
 const SEQUENCER_IS_TAKEN: &str = "this table server's sequencer belongs to its embedded database: give the address of \
@@ -47,7 +45,7 @@ pub fn run(args: &InitArgs) -> Outcome {
 
 fn init(args: &InitArgs) -> Outcome {
     let db = match args.database.place_to_create()? {
-        Place::Embedded(data) => open_or_create(data, &Options::default(), CACHE_BYTES_DEFAULT, false)
+        Place::Embedded(data) => open_or_create(data, &History::Maintained.options(), None, false)
             .map_err(|error| advise_if_locked(error, data))?,
         Place::Served(stores, target) => {
             let client = target.connect()?;

@@ -1,4 +1,4 @@
-//! `seriatim tables rebuild`: brings back a wiped store or a lost partition, while the other rows stay in service.
+//! `seriatim tables rebuild`: brings back a wiped store, a lost partition or damaged rows, while the other rows stay in service.
 //!
 //! | file | job |
 //! |---|---|
@@ -27,7 +27,6 @@ use seriatim_database::stores::{
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::PARTITIONS_MAX;
 use seriatim_kv::logged::rebuild::{self, RebuildError, Rebuilt, Request};
-use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::Embedded;
 
@@ -49,7 +48,8 @@ pub struct RebuildArgs {
     /// A backup of the database. It is needed unless the sequencer's history reaches back to the database's creation
     #[arg(long, value_name = "DIR")]
     backup: Option<PathBuf>,
-    /// Rebuild from what exists even if commits are missing. Their writes to the lost partitions are gone for good
+    /// Rebuild from what exists even if commits are missing. Their writes to the lost partitions or to
+    /// damaged rows are gone for good
     #[arg(long)]
     accept_loss: bool,
     /// The number of the database's partitions. The command asks for it if nothing else tells it
@@ -99,6 +99,7 @@ fn open_and_rebuild(args: &RebuildArgs) -> Outcome {
         Place::Embedded(data) => open_embedded(data, history).map_err(|error| advise_if_locked(error, data))?,
         place => place.open_unchecked(history)?.0,
     };
+    rebuild::verify_files(&db)?;
     let report = if args.dry_run {
         let plan = rebuild::plan(&db, &args.request(backup.as_mut())).map_err(inner_error);
         plan.map(|plan| Report::of_dry_run(&plan, args.accept_loss))
@@ -138,7 +139,7 @@ fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
         return Ok(Db::new(MemoryStore::new(), Embedded::open(data.join("log"), &history.options())?));
     }
     let outlasts_losses = true;
-    match Db::open_embedded(data, &history.options(), CACHE_BYTES_DEFAULT, outlasts_losses) {
+    match Db::open_embedded(data, &history.options(), None, outlasts_losses) {
         Err(error) if error.mismatch().is_some() => Ok(open_halves(data, true, history)?.0),
         opened => Ok(opened?),
     }

@@ -1,4 +1,5 @@
-//! `seriatim tables verify`: each store of a logged database against its identity and the feed. It changes nothing.
+//! `seriatim tables verify`: each store of a logged database against its identity and the feed, and the files of an
+//! embedded store against their checksums. It changes nothing, except that it replaces a damaged file.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -9,6 +10,7 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, quoted};
 use seriatim_database::stores::{DatabaseArgs, History, Place};
+use seriatim_kv::logged::rebuild;
 use seriatim_kv::{AnyStore, Db, MemoryStore, PartitionReport, PartitionState, StoreName, StoreReport};
 
 use crate::feed::list::Feed;
@@ -32,6 +34,8 @@ struct Report {
     unfinished: Option<String>,
     feed: Option<Feed>,
     stores: Vec<Store>,
+    /// The ranges in which damage to the embedded store has cost rows, in words.
+    damaged: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -56,9 +60,11 @@ type Unreachable = BTreeMap<StoreName, String>;
 /// Runs the command.
 pub fn run(args: &VerifyArgs) -> Outcome {
     let (db, mut unreachable) = open(&args.database.place()?)?;
+    let damaged = Vec::from_iter(rebuild::verify_files(&db)?.iter().map(ToString::to_string));
     let report = match db.feed_report() {
         Ok(found) => Report {
-            ok: found.is_sound(),
+            ok: found.is_sound() && damaged.is_empty(),
+            damaged,
             mismatch: None,
             warning: Feed::of(&found.feed, found.history.as_ref()).warning(),
             unfinished: found.change.as_ref().map(ToString::to_string),
@@ -74,6 +80,7 @@ pub fn run(args: &VerifyArgs) -> Outcome {
             unfinished: None,
             feed: None,
             stores: Vec::new(),
+            damaged,
         },
         Err(error) => return Err(error.into()),
     };
@@ -160,6 +167,9 @@ impl Report {
                 writeln!(out, "  {state}: partitions {}", numbers.join(", "))?;
                 next.iter().try_for_each(|next| writeln!(out, "    {next}"))?;
             }
+        }
+        for range in &self.damaged {
+            writeln!(out, "damage to the embedded store has cost {}: use `seriatim tables rebuild`", escape(range))?;
         }
         self.warning.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
         if let Some(change) = &self.unfinished {

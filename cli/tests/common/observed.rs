@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::Value;
 use seriatim_client::ClientOptions;
@@ -13,7 +14,7 @@ use crate::common::{Ended, Served, command, http};
 
 /// A table server whose log is in a file. It is killed when this is dropped.
 pub struct Observed {
-    _process: Process,
+    pub process: Process,
     pub home: PathBuf,
     pub address: String,
     pub admin: String,
@@ -21,11 +22,17 @@ pub struct Observed {
 
 impl Observed {
     pub fn start(home: &Path, flags: &str) -> Observed {
+        Observed::start_by(home, flags, |serve| serve)
+    }
+
+    /// `wrap` returns the command that runs the given command of the server.
+    pub fn start_by(home: &Path, flags: &str, wrap: impl FnOnce(Command) -> Command) -> Observed {
         let small = "--conflict-index-mb 4 --open-max 64 --no-busy-poll";
-        let mut serve = command(&format!("tables serve --listen 127.0.0.1:0 --admin 127.0.0.1:0 {small} {flags}"));
+        let mut serve =
+            wrap(command(&format!("tables serve --listen 127.0.0.1:0 --admin 127.0.0.1:0 {small} {flags}")));
         serve.current_dir(home).stderr(open_log(&home.join("server.log")).unwrap());
         let (process, Ports { client, admin, .. }) = seriatim_kit::serve(&mut serve, &home.join("ports")).unwrap();
-        Observed { _process: process, home: home.to_owned(), address: client, admin: admin.unwrap() }
+        Observed { process, home: home.to_owned(), address: client, admin: admin.unwrap() }
     }
 
     pub fn open(&self, token: Option<&str>) -> Tables {

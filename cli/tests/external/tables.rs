@@ -20,6 +20,7 @@ mod sequencer;
 mod server;
 mod transfers;
 mod upgrades;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The metrics, alarms, log lines and reports of `seriatim tables serve`, and `seriatim top` against it.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use seriatim_client::Error;
@@ -158,4 +158,28 @@ fn waiting_or_returning_consumer_raises_no_false_alarm() {
         consume(Duration::ZERO);
         !server.has_alarm("consumer_dropped")
     });
+}
+
+#[test]
+fn idle_server_stops_writing_and_keeps_the_time() {
+    let home = tempfile::tempdir().unwrap();
+    let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let assert_begins_now = |server: &Observed| {
+        let before_ms = now_ms();
+        let tx =
+            server.open(None).run_with(RunOptions::default(), |tx| tx.put("t", "key", "value")).unwrap().tx.unwrap();
+        assert!((before_ms..=now_ms()).contains(&tx.ms_since_epoch()), "{tx} at {before_ms}");
+    };
+    let await_rest = |server: &Observed| {
+        let window_left_ms = || server.json("/status", None)["sequencer"]["gauges"]["window_left_ms"].clone();
+        wait_until("the window is in the metrics", || window_left_ms() != 0);
+        wait_until("the window has run out", || window_left_ms() == 0);
+    };
+    let server = Observed::start(home.path(), "");
+    await_rest(&server);
+    assert_begins_now(&server);
+    await_rest(&server);
+    // The kill skips no pointer of the future, so no value expires early.
+    drop(server);
+    assert_begins_now(&Observed::start(home.path(), ""));
 }

@@ -15,6 +15,7 @@ use super::{Embedded, EmbeddedError, SLEEP_MAX, Shared};
 use crate::decide::not_in_progress;
 use crate::failure::Failure;
 use crate::history::{SharedHistory, locate};
+use crate::machine::{Machine, Part};
 use crate::options::FeedSettings;
 
 /// The feeds as of a commit.
@@ -154,5 +155,13 @@ impl Embedded {
     /// If a size is out of range, or the log failed.
     pub fn set_feed_settings(&self, settings: FeedSettings) -> Result<(), EmbeddedError<LimitsError>> {
         self.inner.shared.lock_writer()?.group_commit.set_feed_settings(settings).map_err(EmbeddedError::Refused)
+    }
+
+    /// Lowers the default size of a feed's tail to what this machine allows. Not a stable API.
+    #[doc(hidden)]
+    pub fn fit_tails(&self, machine: Machine) -> Result<(), Failure> {
+        let bytes = machine.fit(Part::Tail, FeedSettings::default().tail_bytes_max);
+        self.inner.shared.lock_writer()?.group_commit.limit_tails(bytes);
+        Ok(())
     }
 }

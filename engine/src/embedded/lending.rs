@@ -28,6 +28,12 @@ impl Embedded {
         Ok(replace_with_or_abort_and_return(&mut *writer.group_commit, |log| decide(log, now)))
     }
 
+    /// Makes sure that a borrower of the log finds pointers of the present. This may wait for one sync.
+    #[doc(hidden)]
+    pub fn wake(&self) -> Result<(), Failure> {
+        self.inner.shared.wake()
+    }
+
     /// Waits until all decisions so far are durable and published. Fails at once while the disk is full.
     #[doc(hidden)]
     pub fn publish_decided(&self) -> Result<(), Failure> {

@@ -110,6 +110,7 @@ impl Embedded {
         let lease_max = shared.queues.lease_max.get().copied().unwrap_or(LEASE_MAX);
         let entrant = Entrant::new(id, Duration::from_millis(options.queue_wait_ms()), priority, lease_max);
         let wait = entrant.wait;
+        shared.wake()?;
         shared.tick_if_idle();
         let mut queues = shared.queues.lock();
         shared.queues.is_used.store(true, Ordering::Relaxed);

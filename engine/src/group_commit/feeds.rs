@@ -190,6 +190,12 @@ impl<S: Storage> GroupCommit<S> {
         Ok(())
     }
 
+    /// Sets [`FeedSettings::tail_bytes_max`] alone, which leaves the stored settings of the history as they are.
+    pub(crate) fn limit_tails(&mut self, bytes: u64) {
+        self.settings.feeds.tail_bytes_max = bytes;
+        self.pass_feed_limits();
+    }
+
     /// Gives the limits to the decided state of this run.
     pub(super) fn pass_feed_limits(&mut self) {
         let group_bytes_max = self.log().record_bytes_max() - GROUP_FRAMING_BYTES;

@@ -24,10 +24,7 @@ impl<S: Storage> GroupCommit<S> {
             return;
         }
         if !self.is_out_of_space() {
-            // A crash skips the rest of the window, and the values of tables expire by pointers. So a sequencer with a
-            // feed never takes the long window of an idle sequencer.
-            let is_idle = self.demand.is_idle(now) && self.published.feeds().is_empty();
-            self.run.window.renew(&mut self.run.publisher, is_idle, self.tally.expected_sync(), now);
+            self.renew_window(now);
         }
         if !self.run.appender.lacks_space() {
             self.reporter.log_shortage(self.log.log(), self.log.log().shortage());
@@ -49,6 +46,33 @@ impl<S: Storage> GroupCommit<S> {
         }
         self.holds.maintain(run, published, is_open, now);
         self.reporter.log_statistics(published, &run.publisher, run.snapshots.newest(), self.log.log(), now);
+    }
+
+    #[inline]
+    fn renew_window(&mut self, now: Now) {
+        let (is_idle, has_feeds) = (self.demand.is_idle(now), !self.published.feeds().is_empty());
+        // An open transaction may take a further pointer, or hand a hot key on to a begin that is waiting.
+        self.demand.is_resting = is_idle && has_feeds && self.demand.may_rest && self.core().open_len() == 0;
+        if !self.demand.is_resting || self.run.window.is_renewal_at_rest_due(now) {
+            self.run.window.renew(&mut self.run.publisher, is_idle && !has_feeds, self.tally.expected_sync(), now);
+        }
+    }
+
+    /// Lets an idle sequencer with a feed rest (`window.rs`). The owner must call [`Self::wake`] before each pointer that
+    /// it takes while [`Self::is_resting`] is true.
+    pub(crate) fn allow_rest(&mut self) {
+        self.demand.may_rest = true;
+    }
+
+    pub(crate) fn is_resting(&self) -> bool {
+        self.demand.is_resting
+    }
+
+    /// Ends a rest. Returns true once the window has pointers of the present again, or cannot get any for lack of space.
+    pub(crate) fn wake(&mut self, now: Now) -> bool {
+        self.demand.note(now);
+        self.demand.is_resting = false;
+        self.run.window.is_ahead_of_clock(&self.run.publisher, now) || !self.is_open()
     }
 
     /// Logs that a remote client of an embedded sequencer is about to begin a transaction, which may outlive this

@@ -1,6 +1,10 @@
 //! The pointer window, which the log reserves ahead of the clock so that begins need no sync.
 //!
-//! Values expire by write pointers, and must still expire after a run whose clock was ahead. So in a sequencer with a
+//! A crash skips the rest of the window. Values expire by write pointers, so a sequencer with a feed never takes the long
+//! window of an idle sequencer. An embedded one *rests* instead: it lets its window run out, and writes nothing. The
+//! next caller that needs a pointer then waits for one sync.
+//!
+//! Values must also still expire after a run whose clock was ahead. So in a sequencer with a
 //! feed, pointers that are over 5 min ahead of the clock go on at 99 % of real time. They then stay ahead of the dates
 //! of commits for a hundred times as long as their lead.
 
@@ -18,6 +22,9 @@ const COUNTER_AHEAD_MS_MAX: u64 = 60_000;
 const WINDOW_AHEAD_MS: u64 = 100;
 /// Time without a request for pointers after which the sequencer counts as idle: 5 s.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
+/// How often a resting sequencer renews its window all the same. The log then shows for how long the sequencer has run,
+/// by which the history expires.
+const RENEWAL_AT_REST_EVERY_MS: u64 = 600_000;
 /// The lead of the counter over the clock from which a [`Pace`] begins: 5 min. Crashes and restores leave less.
 const PACED_LEAD_MS_MIN: u64 = 300_000;
 /// A [`Pace`] is slower than real time by one part in this many, so that the clock catches up in the end.
@@ -100,6 +107,16 @@ impl Window {
         }
     }
 
+    /// Whether a resting sequencer should renew its window.
+    pub fn is_renewal_at_rest_due(&self, now: Now) -> bool {
+        self.clock_ms(now) >= self.requested.ms_since_epoch() + RENEWAL_AT_REST_EVERY_MS
+    }
+
+    /// Whether the durable window reaches beyond the clock.
+    pub fn is_ahead_of_clock(&self, publisher: &Publisher, now: Now) -> bool {
+        publisher.window_end().ms_since_epoch() > self.clock_ms(now).max(publisher.next_pointer().ms_since_epoch())
+    }
+
     /// Queues the stop event, unless the ring is full.
     pub fn stop(&mut self, publisher: &mut Publisher) {
         self.has_stopped = publisher.push(Event::Stop { next: publisher.next_pointer() }).is_ok();
@@ -117,6 +134,9 @@ pub(super) struct Demand {
     /// When a client last may have requested a pointer.
     requested_at: Duration,
     is_never_idle: bool,
+    /// Whether the owner wakes the sequencer before it takes a pointer.
+    pub may_rest: bool,
+    pub is_resting: bool,
 }
 
 impl Demand {

@@ -4,13 +4,13 @@
 //! mapping succeed and kills the process without a message when it touches the pages, so its limit is read.
 
 use std::io;
-use std::path::Path;
 
 use memmap2::MmapOptions;
 use seriatim_core::Limits;
 use seriatim_wal::{Options as LogOptions, Storage};
 
 use crate::failure::StartError;
+use crate::machine::MemoryLimit;
 
 /// Memory that a sequencer needs beside its tables in order to start: stacks, buffers of the log, code.
 const OTHER_BYTES: usize = 24 << 20;
@@ -70,50 +70,5 @@ fn too_little(limits: &Limits, source: io::Error) -> StartError {
 
 /// The memory and swap that this process may use, in bytes.
 fn resident_limit() -> u64 {
-    // Not from /proc/meminfo, which systemd's `ProcSubset=pid` hides.
-    let machine = rustix::system::sysinfo();
-    let [memory, swap] = [machine.totalram, machine.totalswap].map(|units| units as usize * machine.mem_unit as usize);
-    limit_of_cgroups(Path::new("/"), memory as u64, swap as u64)
-}
-
-/// The sum of a machine's `memory` and `swap`, each lowered to the limit of the tightest cgroup above this process.
-fn limit_of_cgroups(root: &Path, mut memory: u64, mut swap: u64) -> u64 {
-    let read = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-    let mut both = u64::MAX;
-    for line in read("proc/self/cgroup".as_ref()).lines() {
-        let (mount, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("sys/fs/cgroup", group),
-            [_, "memory", group] => ("sys/fs/cgroup/memory", group),
-            _ => continue,
-        };
-        for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let limit = |file| read(&Path::new(mount).join(group).join(file)).trim().parse().unwrap_or(u64::MAX);
-            memory = memory.min(limit("memory.max")).min(limit("memory.limit_in_bytes"));
-            swap = swap.min(limit("memory.swap.max"));
-            both = both.min(limit("memory.memsw.limit_in_bytes"));
-        }
-    }
-    both.min(memory + swap)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn limit_is_that_of_the_tightest_cgroup_plus_swap() {
-        let root = tempfile::tempdir().unwrap();
-        let limit_with = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-            limit_of_cgroups(root.path(), 1000 << 10, 1 << 10)
-        };
-        assert_eq!(limit_with("proc/self/cgroup", "4:memory:/docker/a\n1:cpu:/\n0::/pod/server\n"), 1001 << 10);
-        assert_eq!(limit_with("sys/fs/cgroup/pod/server/memory.max", "max\n"), 1001 << 10);
-        assert_eq!(limit_with("sys/fs/cgroup/pod/memory.max", "8192\n"), 9 << 10);
-        assert_eq!(limit_with("sys/fs/cgroup/memory/memory.limit_in_bytes", "4096\n"), 5 << 10);
-        assert_eq!(limit_with("sys/fs/cgroup/memory/docker/memory.memsw.limit_in_bytes", "4608\n"), 4608);
-        assert_eq!(limit_with("sys/fs/cgroup/pod/memory.swap.max", "0\n"), 4 << 10);
-    }
+    MemoryLimit::of_process().with_swap
 }

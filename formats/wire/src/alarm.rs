@@ -231,8 +231,40 @@ impl AlarmInfo {
         next_step: "check the log of the program that takes the backups, or take one with `seriatim tables backup`",
     };
 
-    /// The alarms that only a table server raises.
+    /// The volume of a table server's embedded store will soon have no room for new rows.
+    pub const VOLUME_NEARLY_FULL: AlarmInfo = AlarmInfo {
+        bit: 25,
+        name: "volume_nearly_full",
+        what: "the volume of the embedded store is nearly full",
+        next_step: AlarmInfo::VOLUME_FULL.next_step,
+    };
+
+    /// That volume has only the space left that deletes need.
+    pub const VOLUME_FULL: AlarmInfo = AlarmInfo {
+        bit: 26,
+        name: "volume_full",
+        what: "the volume of the embedded store is full: new rows are refused, while reads and deletes go on",
+        next_step: "enlarge the volume, remove other files from it, delete rows, or drop a table",
+    };
+
+    /// A file of the embedded store was found damaged within the last day, or has cost rows that are not repaired.
+    pub const STORE_DAMAGED: AlarmInfo = AlarmInfo {
+        bit: 27,
+        name: "store_damaged",
+        what: "a file of the embedded store was damaged",
+        next_step: "check the disk (`dmesg`); the server's log names any rows that it could not repair, and the remedy",
+    };
+
+    /// The alarms that a table server raises about any kind of store. See also [`AlarmInfo::is_of_tables`].
     pub const OF_TABLES: [AlarmInfo; 2] = [AlarmInfo::STORE_LOST, AlarmInfo::BACKUP_OLD];
+
+    const OF_EMBEDDED_STORE: [AlarmInfo; 3] =
+        [AlarmInfo::VOLUME_FULL, AlarmInfo::STORE_DAMAGED, AlarmInfo::VOLUME_NEARLY_FULL];
+
+    /// Whether only a table server raises this alarm.
+    pub fn is_of_tables(self) -> bool {
+        AlarmInfo::OF_TABLES.contains(&self) || AlarmInfo::OF_EMBEDDED_STORE.contains(&self)
+    }
 
     /// Every alarm, the most urgent first.
     pub fn all() -> impl Iterator<Item = AlarmInfo> {
@@ -240,6 +272,7 @@ impl AlarmInfo {
             .into_iter()
             .chain(Alarm::ALL.map(AlarmInfo::from))
             .chain([AlarmInfo::STORE_LOST])
+            .chain(AlarmInfo::OF_EMBEDDED_STORE)
             .chain([AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::REPLICAS_ABSENT])
             .chain([AlarmInfo::REPLICA_GIVEN_UP, AlarmInfo::HISTORY_DAMAGED, AlarmInfo::HISTORY_INCOMPLETE])
             .chain([AlarmInfo::BACKUP_OLD, AlarmInfo::CONSUMER_DROPPED, AlarmInfo::TEPHRA_INVALID_LIST])

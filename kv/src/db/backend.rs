@@ -46,6 +46,8 @@ pub(crate) struct Backend {
     /// ordering is enough: the value is written, and handed to the driver, under the lock of
     /// `store.binding.take_turn()`.
     cache_bytes: AtomicUsize,
+    /// The same for the mirror of recent commits.
+    mirror_bytes: AtomicUsize,
 }
 
 /// The kind of database, with the object through which transactions and views reach its rows. Stores that are still
@@ -65,6 +67,7 @@ impl Backend {
             backoff: StoreBackoff::default(),
             hot_keys: Arc::default(),
             cache_bytes: AtomicUsize::new(Settings::default().cache_bytes),
+            mirror_bytes: AtomicUsize::new(Settings::default().mirror_bytes),
         }
     }
 
@@ -73,6 +76,14 @@ impl Backend {
         self.cache_bytes.store(bytes, Ordering::Relaxed);
         if let Some(driver) = self.logged.get() {
             driver.set_cache_bytes(bytes);
+        }
+    }
+
+    pub fn set_mirror_bytes(&self, bytes: usize) {
+        let _turn = self.store.binding.take_turn();
+        self.mirror_bytes.store(bytes, Ordering::Relaxed);
+        if let Some(driver) = self.logged.get() {
+            driver.set_mirror_bytes(bytes);
         }
     }
 
@@ -101,7 +112,13 @@ impl Backend {
         }
         let _turn = self.store.binding.take_turn();
         if self.logged.get().is_none() {
-            match Driver::open(&self.store, &self.coordinator, self.cache_bytes.load(Ordering::Relaxed)) {
+            let [cache_bytes, mirror_bytes] =
+                [&self.cache_bytes, &self.mirror_bytes].map(|it| it.load(Ordering::Relaxed));
+            match Driver::open(
+                &self.store,
+                &self.coordinator,
+                Settings { cache_bytes, mirror_bytes, ..Settings::default() },
+            ) {
                 Ok(Some(driver)) => drop(self.logged.set(driver)),
                 // The stores are not logged. If a conversion was under way, it may have been cancelled, so the stores
                 // no longer count as converting.

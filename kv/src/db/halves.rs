@@ -24,7 +24,7 @@ use crate::identity::guard::check_before_start;
 use crate::sequencer::registry::Entries;
 use crate::store::BoxError;
 use crate::store::fjall::beside_log::{
-    self, Lock, Verified, create_private, failed_to, if_found, missing, previewed_headers, reserved_rows,
+    self, Lock, Sizes, Verified, create_private, failed_to, if_found, missing, previewed_headers, reserved_rows,
 };
 use crate::store::fjall::{FjallStore, OpenError};
 use crate::store::partitions::Header;
@@ -42,14 +42,14 @@ pub(crate) struct Halves {
     pub is_store_lost: bool,
 }
 
-/// Opens or creates the store and the sequencer below `directory`. The store gets a cache of `cache_bytes`.
+/// Opens or creates the store and the sequencer below `directory`.
 ///
 /// With `accepts_lost_store`, a logged database also opens if its store is missing or empty. The log then keeps no
 /// bookmark for the empty store, so that every other opening goes on refusing the database until it is rebuilt.
 pub(crate) fn open_database(
     directory: &Path,
     options: &Options,
-    cache_bytes: u64,
+    sizes: Sizes,
     accepts_lost_store: bool,
 ) -> Result<Halves, BoxError> {
     create_private(directory)?;
@@ -59,7 +59,7 @@ pub(crate) fn open_database(
     let _opening = File::open(directory).ok().filter(|directory| directory.lock().is_ok()).map(Lock);
     let store_path = directory.join("store");
     let log_path = directory.join("log");
-    let open_store = |verified| beside_log::open(&store_path, verified, cache_bytes);
+    let open_store = |verified| beside_log::open(&store_path, verified, sizes);
     let identity = log_path.join("identity");
     let has_log = if_found(identity.metadata()).map_err(failed_to("read", &identity))?.is_some();
     let is_store_lost = Cell::new(false);

@@ -25,6 +25,7 @@ use super::{Identity, Mismatch, Progress, StoreIdentity};
 use crate::error::Error;
 use crate::sequencer::registry::{self, Entries};
 use crate::sequencer::{Coordinator, TransportError};
+use crate::store::partitions::LocalFiles;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{Partitions, Upgradable};
 use crate::store::{
@@ -278,6 +279,12 @@ impl Guarded {
     pub fn call_logged<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let refused = || StoreError::Refused { action: "keep partitions", source: "it has none".into() };
         self.unguarded().partitions().ok_or_else(refused).and_then(call).map_err(|error| self.named(error))
+    }
+
+    /// The store's files, if this process has them open.
+    #[inline]
+    pub fn local_files(&self) -> Option<&dyn LocalFiles> {
+        self.unguarded().partitions()?.local_files()
     }
 
     /// Adds this store's name to an error, unless the program has not named the store.

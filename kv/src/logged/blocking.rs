@@ -186,16 +186,16 @@ impl Driver {
     pub fn open(
         shards: &Shards,
         sequencer: &Arc<dyn Coordinator>,
-        cache_bytes: usize,
+        settings: Settings,
     ) -> Result<Option<Driver>, Error> {
         let io = Blocking::of(shards, sequencer);
-        let settings = Settings { cache_bytes, bug: INJECTED_BUG.get().copied(), ..Settings::default() };
+        let settings = Settings { bug: INJECTED_BUG.get().copied(), ..settings };
         let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), settings))?;
         Ok(core.map(|core| Driver {
             first: Some(Process::new(core, io)),
             kinds: Kinds::default(),
             has_all_kinds: false.into(),
-            cache_bytes: cache_bytes.into(),
+            cache_bytes: settings.cache_bytes.into(),
             opened: Instant::now(),
             second: AtomicU64::new(0),
             timeline: AtomicU64::new(0),

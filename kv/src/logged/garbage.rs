@@ -78,13 +78,13 @@ use super::feed::entry::{Kind, Write};
 use crate::counter::rows;
 use crate::identity::records;
 use crate::read::row::table_end;
-use crate::store::partitions::{Header, Layout, Position, Put, Reach, Removal};
+use crate::store::partitions::{GARBAGE_TAGS, Header, Layout, Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};
 
 /// The tag in the rows of ordinary garbage records, which list all versions that were written.
-const WRITTEN: u8 = b'g';
+const WRITTEN: u8 = GARBAGE_TAGS[1];
 /// The tag in the rows of the garbage records that list the versions of one table with a time to live.
-const EXPIRING: u8 = b'e';
+const EXPIRING: u8 = GARBAGE_TAGS[0];
 /// The length of an item's fields if the item lists the deletion of a counter. Earlier releases take the version from
 /// the start of the pointers and the writer from their end, and so pass over the extra byte in between.
 const DELETION_BYTES: usize = 26;

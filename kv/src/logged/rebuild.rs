@@ -14,6 +14,7 @@
 //! | `rebuild/search.rs` | finds the database and its lost partitions |
 //! | `rebuild/coverage.rs` | decides which commits the backup and the history have, and makes the plan |
 //! | `rebuild/attempt.rs` | one attempt: takes the partitions over, fills them, and puts them into service |
+//! | `rebuild/rows.rs` | writes the rows again that damage to the embedded store's files has cost |
 //! | `rebuild/gap.rs` | what an accepted loss needs besides: table kinds, older copies, and the notice in the feed |
 //!
 //! **Crashes.** All state is in the stores' manifests and headers, so a rebuild can be killed and repeated.
@@ -53,6 +54,7 @@ mod attempt;
 mod coverage;
 mod gap;
 mod report;
+mod rows;
 mod search;
 
 use std::ops::ControlFlow;
@@ -69,6 +71,7 @@ use super::blocking::io::Blocking;
 use super::{ATTEMPTS_MAX, unsteady};
 use crate::db::Db;
 use crate::error::Error;
+use crate::read::row::LostKeys;
 
 /// Lets `db` open and commit although stores or partitions are lost, as it does while a store is down. Reads of the
 /// lost rows fail. Call it before the first use of `db`.
@@ -87,6 +90,22 @@ pub fn claim_sequencer(db: &Db) {
 /// since the last call.
 pub fn take_suspicion(db: &Db) -> bool {
     db.shards().losses.take_suspicion()
+}
+
+/// Reads all files of the embedded store, if this process has it open, and returns the ranges that damage has cost.
+///
+/// # Errors
+/// If a file cannot be read, or a damaged file cannot be replaced.
+pub fn verify_files(db: &Db) -> Result<Vec<LostKeys>, Error> {
+    let Some(files) = db.local_files() else { return Ok(Vec::new()) };
+    files.verify()?;
+    Ok(files.damage().lost.iter().map(LostKeys::of).collect())
+}
+
+/// The numbers of the losses that damage to the embedded store's files has caused, and that have not ended.
+pub fn losses_in_files(db: &Db) -> Vec<u64> {
+    let ranges = db.local_files().map(|files| files.damage().lost).unwrap_or_default();
+    ranges.iter().map(|range| range.loss).collect()
 }
 
 /// Says whether this process is likely to rebuild a missing partition by itself. While it is, a table server asks its
@@ -118,7 +137,8 @@ fn examine(
     let mut found = Found::search(db, request)?;
     let mut coverage = Coverage::of(&found, request)?;
     let needed_after = found.history_start.max(coverage.backup.map(|backup| backup.reach).unwrap_or_default());
-    if !found.lost.is_empty() && reads_history(&coverage) && !found.has_history_after(needed_after, tracker)? {
+    let needs_sources = !found.lost.is_empty() || !found.damaged.is_empty();
+    if needs_sources && reads_history(&coverage) && !found.has_history_after(needed_after, tracker)? {
         found = Found::search(db, request)?;
         coverage = Coverage::of(&found, request)?;
     }
@@ -195,7 +215,12 @@ fn advance(db: &Db, request: &mut Request<'_>, tracker: &mut Tracker<'_>) -> Res
         return Ok(Some(Outcome::Incomplete));
     }
     let mut attempt = Attempt { found: &found, coverage: &coverage, tracker };
-    if !found.empty_stores.is_empty() {
+    if let Some((store, ranges)) = found.damaged.first() {
+        if !attempt.repair_rows(request, *store, ranges)? {
+            return Ok(Some(Outcome::Incomplete));
+        }
+        attempt.tracker.rebuilt.has_filled = true;
+    } else if !found.empty_stores.is_empty() {
         attempt.give_manifests()?;
     } else if attempt.is_another_at_work()? {
         return Ok(None);

@@ -11,7 +11,7 @@ use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::logged::feed::entry::TokenName;
 use crate::read::Buffer;
-use crate::read::row::Table;
+use crate::read::row::{Table, split};
 use crate::tx::predicate::Predicate;
 use crate::tx::scanned::Scans;
 
@@ -114,6 +114,19 @@ impl Touched {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.messages.is_empty()
+    }
+
+    /// Whether the transaction does more than delete. The small records that go with a delete do not count, such as an
+    /// idempotency key, a consumer's position, the empty value of a deleted counter, or the drop of a table.
+    #[cold]
+    pub fn adds_rows(&self) -> bool {
+        let is_of_user = |row: &[u8]| match split(key_row(row).as_deref().unwrap_or(row)) {
+            Ok((table, _)) => !table.starts_with("seriatim."),
+            Err(_) => false,
+        };
+        let is_counter = |row: &[u8]| self.tables.iter().any(|it| it.is_counters() && row.starts_with(it.prefix()));
+        let has_value = |row: &[u8], value: Option<&[u8]>| value.is_some_and(|it| !(it.is_empty() && is_counter(row)));
+        !self.messages.is_empty() || self.writes.iter().any(|(row, value)| has_value(row, value) && is_of_user(row))
     }
 }
 

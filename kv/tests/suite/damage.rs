@@ -1,14 +1,17 @@
-//! `Db::open` after torn writes, damage and lost files: it has every commit, or refuses and changes nothing.
+//! `Db::open` after torn writes, damage and lost files: it has every commit, or refuses and changes nothing. Only
+//! a logged database opens with damaged rows, and then refuses to read these.
 //!
 //! Only a direct database writes to its store's journal. So the databases are direct, unless a test names a [`Kind`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::ops::ControlFlow;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::core::feed::FeedRequest;
+use seriatim_kv::logged::rebuild::{self, Outcome, Request};
 use seriatim_kv::store::fjall::OpenError;
 use seriatim_kv::{Coordinator, Db, Durability, Error, FjallStore, Mismatch, PageLimits, Store};
 use tempfile::TempDir;
@@ -263,8 +266,78 @@ fn every_damaged_or_missing_file_is_refused_by_name() {
     direct.flush();
     direct.commit(2);
     assert_eq!(damage_each_file(&direct), 9, "the journal, the mark, the version, and three files of each keyspace");
-    let logged = Directory::of(Kind::Logged, 100);
-    assert!(damage_each_file(&logged) >= 8, "the same, apart from the journal");
+}
+
+#[test]
+fn missing_table_of_a_logged_store_is_refused_or_given_up() {
+    let directory = Directory::of(Kind::Logged, 100);
+    let tables = directory.files().into_keys().filter(|path| path.parent().unwrap().ends_with("keyspaces/1/tables"));
+    let largest = tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    fs::remove_file(&largest).unwrap();
+    assert_eq!(directory.refusal(), (largest.clone(), None));
+    fs::write(largest, "").unwrap();
+    let db = Db::open(&directory.root).unwrap();
+    let read = db.snapshot().unwrap().get(&db.table("rows"), &7_u64.to_be_bytes());
+    assert!(matches!(read, Err(Error::Damaged(_))), "{read:?}");
+    let rebuilt = rebuild::run(&db, Request::default(), &mut |_| ControlFlow::Continue(())).unwrap();
+    assert_eq!((rebuilt.outcome, rebuilt.has_changed_rows), (Outcome::Done, false));
+    drop(db);
+    directory.assert_whole();
+}
+
+/// The history has all that the damaged block had, and writers change the same rows during the repair.
+#[test]
+fn repair_beside_writers_restores_values_and_counters() {
+    const KEYS: u64 = 300;
+    let directory = Directory::empty();
+    let db = Db::open(&directory.root).unwrap();
+    db.init_logged().unwrap();
+    let (rows, counters) = (db.table("rows"), db.table("counters").with_adds());
+    let fill = |tx: &mut seriatim_kv::Tx<'_>| {
+        (0..KEYS).try_for_each(|key| {
+            tx.put(&rows, &key.to_be_bytes(), &value(key, 100))?;
+            tx.add(&counters, &key.to_be_bytes(), 5)
+        })
+    };
+    db.run(fill).unwrap();
+    db.catch_up().unwrap();
+    drop(db);
+    let files =
+        directory.files().into_iter().filter(|(path, _)| path.parent().unwrap().ends_with("keyspaces/1/tables"));
+    for (path, content) in files {
+        let length = content.unwrap().len();
+        (length / 10..length * 9 / 10).step_by(8_192).for_each(|offset| overwrite(&path, offset, b"damage"));
+    }
+
+    let db = Db::open(&directory.root).unwrap();
+    assert!(!rebuild::verify_files(&db).unwrap().is_empty());
+    let expected = |key: u64| match key % 3 {
+        0 => None,
+        1 => Some(value(key + 1, 50)),
+        _ => Some(value(key, 100)),
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| rebuild::run(&db, Request::default(), &mut |_| ControlFlow::Continue(())).unwrap());
+        for key in (0..KEYS).filter(|key| key % 3 != 2) {
+            let write = |tx: &mut seriatim_kv::Tx<'_>| {
+                tx.add(&counters, &key.to_be_bytes(), 1)?;
+                match expected(key) {
+                    Some(value) => tx.put(&rows, &key.to_be_bytes(), &value),
+                    None => tx.delete(&rows, &key.to_be_bytes()),
+                }
+            };
+            db.run(write).unwrap();
+        }
+    });
+    db.catch_up().unwrap();
+    drop(db);
+    let db = Db::open(&directory.root).unwrap();
+    let view = db.snapshot().unwrap();
+    let found = Vec::from_iter(view.scan(&rows, ..).unwrap().map(|entry| entry.unwrap().value));
+    assert!(found == Vec::from_iter((0..KEYS).filter_map(expected)));
+    for key in 0..KEYS {
+        assert_eq!(view.counter(&counters, &key.to_be_bytes()).unwrap(), if key % 3 == 2 { 5 } else { 6 }, "{key}");
+    }
 }
 
 /// Returns the number of files that it has damaged.

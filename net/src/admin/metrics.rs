@@ -21,6 +21,7 @@ use seriatim_tephra::Method;
 use seriatim_wire::{AlarmInfo, Alarms};
 
 use super::http::{Reply, text, typed};
+use super::volume::Volume;
 use crate::monitoring::rejections::REASONS;
 use crate::monitoring::saturation::SaturationCounts;
 use crate::mutex::lock;
@@ -48,6 +49,7 @@ pub(super) struct Process {
     /// The rejected connections of each port, by reason.
     pub rejections: Vec<Arc<[Count]>>,
     pub dropped_log_lines: fn() -> u64,
+    pub volume: Volume,
 }
 
 impl Process {
@@ -113,6 +115,7 @@ impl Collector for Process {
         let resident = ConstGauge::new(resident_bytes());
         let help = "Resident set size of the process";
         resident.encode(out.encode_descriptor("resident_memory", help, Some(&Unit::Bytes), MetricType::Gauge)?)?;
+        self.volume.encode(&mut out)?;
 
         let (help, alarms) = ("1 while the alarm is active, else 0", Alarms(counts.alarms.get()));
         let mut family = out.encode_descriptor("alarm", help, None, MetricType::Gauge)?;

@@ -32,6 +32,7 @@ use super::json::{check_csrf, invalidation, json_or_error, json_text};
 use super::metrics::{self, Process};
 pub use super::sequencer::Sequencer;
 use super::status::{self, Names};
+use super::volume::Volume;
 use crate::monitoring::process::ProcessAlarms;
 use crate::server::ServerOptions;
 use crate::transport::tokens::Authenticator;
@@ -301,27 +302,34 @@ impl Reporter {
 pub(super) struct Site {
     reporter: Arc<Reporter>,
     registry: Registry,
+    volume: Volume,
 }
 
 impl Site {
-    pub fn new(reporter: Arc<Reporter>, dropped_log_lines: fn() -> u64) -> Site {
+    pub fn new(reporter: Arc<Reporter>, dropped_log_lines: fn() -> u64, volume: Volume) -> Site {
         let Reporter { server, about, sequencer, alarms, .. } = &*reporter;
         let has_alarm: fn(AlarmInfo) -> bool = match sequencer {
             Some(_) => |_: AlarmInfo| true,
             None => |alarm: AlarmInfo| {
                 let name = alarm.name();
-                AlarmInfo::OF_TABLES.contains(&alarm) || name.starts_with("certificate") || name == "panicked"
+                alarm.is_of_tables() || name.starts_with("certificate") || name == "panicked"
             },
         };
         let of_member = sequencer.as_ref().and_then(Sequencer::rejections);
         let rejections = Vec::from_iter([server.rejections()].into_iter().chain(of_member));
-        let process = Process { has_alarm, counts: alarms.counts().clone(), rejections, dropped_log_lines };
+        let process = Process {
+            has_alarm,
+            counts: alarms.counts().clone(),
+            rejections,
+            dropped_log_lines,
+            volume: volume.clone(),
+        };
         let mut registry = process.registry(about.revision, &about.storage, about.durable);
         if let Some(sequencer) = sequencer {
             sequencer.register(&mut registry);
         }
         registry.sub_registry_with_prefix("tables").register_collector(Box::new(TableMetrics(server.clone())));
-        Site { reporter, registry }
+        Site { reporter, registry, volume }
     }
 }
 
@@ -339,7 +347,7 @@ impl Routes for Site {
         let access = reporter.access(&request);
         match request.uri().path() {
             "/metrics" => metrics::reply(&self.registry, &request),
-            "/status" => json_or_error(Ok(reporter.status(access).await)),
+            "/status" => json_or_error(Ok(self.volume.add_to(reporter.status(access).await))),
             "/details" => json_or_error(access.require_admin().map(|()| reporter.server.details())),
             "/transactions" => json_or_error(reporter.transactions(access).await),
             "/conflicts" => json_or_error(reporter.sequencer().map(|sequencer| sequencer.conflicts(access.names()))),

@@ -1,5 +1,5 @@
 //! The state of the database as a whole: how far its stores and consumers have come in the feed, which stores are lost,
-//! and when it was last backed up. Also raises the alarms about the last two.
+//! when it was last backed up, and how the embedded store's files are. Also raises the alarms about the last three.
 //!
 //! The positions and the backup come from the sequencer, so they are right on every table server of the database, and
 //! cost the stores nothing.
@@ -17,6 +17,9 @@ use seriatim_wire::AlarmInfo;
 use super::{Monitoring, Thresholds};
 use crate::lock;
 
+/// For how long repaired damage is an alarm, so that an operator learns of a failing disk.
+const DAMAGE_ALARM_LASTS: Duration = Duration::from_secs(24 * 3600);
+
 /// The latest knowledge of the database.
 #[derive(Default)]
 pub(crate) struct DatabaseState {
@@ -28,6 +31,8 @@ pub(crate) struct DatabaseState {
     pub troubles: BTreeMap<StoreName, StoreTrouble>,
     /// The moment up to which the last backup is complete, in ms since the Unix epoch. `None` if there has been none.
     pub last_backup_ms: Option<u64>,
+    /// The number of ranges of keys in which damage to the embedded store has cost rows.
+    pub damaged_ranges: u64,
 }
 
 impl Monitoring {
@@ -37,6 +42,7 @@ impl Monitoring {
     pub fn watch_database(&self, host: &Host, uptime: Duration) {
         let Some(setup) = self.setup.get() else { return };
         setup.alarms.update();
+        self.watch_files(host);
         let (feed, last_backup) = (host.feed_info(), host.db().last_backup_ms());
         let now_ms = SystemClock::default().wall_ms();
         let mut state = lock(&self.database);
@@ -49,6 +55,19 @@ impl Monitoring {
         drop(state);
         let age = last_backup_ms.map(|ms| Duration::from_millis(now_ms.saturating_sub(ms)));
         setup.alarms.set(AlarmInfo::BACKUP_OLD, is_backup_overdue(&setup.thresholds, age, uptime));
+    }
+
+    fn watch_files(&self, host: &Host) {
+        let (Some(setup), Some(files)) = (self.setup.get(), host.db().local_files()) else { return };
+        // A direct database refuses no row for its volume.
+        let is_logged = lock(&self.database).feed.is_some();
+        let volume = files.volume();
+        setup.alarms.set(AlarmInfo::VOLUME_NEARLY_FULL, volume.is_some_and(|volume| volume.is_nearly_full()));
+        setup.alarms.set(AlarmInfo::VOLUME_FULL, is_logged && volume.is_some_and(|volume| volume.is_full()));
+        let damage = files.damage();
+        let is_recent = damage.found_at.is_some_and(|at| at.elapsed() < DAMAGE_ALARM_LASTS);
+        setup.alarms.set(AlarmInfo::STORE_DAMAGED, is_recent || !damage.lost.is_empty());
+        lock(&self.database).damaged_ranges = damage.lost.len() as u64;
     }
 
     /// Takes the stores that the server cannot use now, logs each new one, and updates the alarm.

@@ -34,6 +34,11 @@ use crate::recovery::{Findings, recover};
 use crate::segment::{SegmentFlags, SegmentHeader};
 use crate::segments::{Handover, Place, Segments};
 use crate::storage::{Buffer, Job, SegmentWrite, Storage, Wait, is_out_of_space};
+use crate::volume::short_segment_bytes;
+
+/// The shortest segments that a small volume gets if they cannot grow. They hold the largest group, which a member may
+/// get from a leader with longer segments.
+const FIXED_SEGMENT_BYTES_MIN: u64 = crate::options::RECORD_BYTES_MAX as u64 + (1 << 20);
 
 /// Space after the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and
 /// on a copy-on-write file system truncating the previous one may free nothing.
@@ -72,13 +77,18 @@ impl<S: Storage> Log<S> {
     /// As [`Log::open`], or that of `replay`.
     pub fn try_open_with<T, E: From<OpenError>>(
         mut storage: S,
-        options: Options,
+        mut options: Options,
         replay: impl FnOnce(&Recovered) -> Result<T, E>,
     ) -> Result<(Log<S>, Recovered, T), E> {
         options.check().map_err(OpenError::from)?;
         let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
         let pin = Arc::new(());
         let (initial_bytes, bug) = (storage.initial_segment_bytes(), storage.pace().bug);
+        let bytes_for_volume =
+            storage.volume_bytes().and_then(|bytes| short_segment_bytes(bytes, options.segment_bytes));
+        if let (Some(bytes), None) = (bytes_for_volume, initial_bytes) {
+            options.segment_bytes = options.segment_bytes.min(bytes.max(FIXED_SEGMENT_BYTES_MIN));
+        }
         let (mut findings, tail_checks) =
             recover(&mut storage, store, &listing, &options, initial_bytes, bug, Arc::clone(&pin))?;
         let replayed = thread::scope(|scope| {
@@ -101,7 +111,8 @@ impl<S: Storage> Log<S> {
         let [open, other]: [Buffer; 2] = buffers
             .and_then(|buffers| buffers.try_into().map_err(|_| io::ErrorKind::OutOfMemory.into()))
             .map_err(|source| OpenError::Io { action: "open the writer of", file: storage.directory(), source })?;
-        let segments = Segments::new(findings.sizes, options.segments_ahead, handover, pin);
+        let sizes = findings.sizes.with_ceiling(bytes_for_volume.unwrap_or(u64::MAX));
+        let segments = Segments::new(sizes, options.segments_ahead, handover, pin);
         let durable = recovered.durable;
         let damaged = recovered.bad_images.iter().map(|bad| bad.covers).collect();
         let images = Images::new(findings.images, damaged, options.images_kept, findings.backlog);
@@ -109,6 +120,7 @@ impl<S: Storage> Log<S> {
             segments: segments.with_found(findings.used, findings.empty_tail, findings.ready, findings.next_segment),
             storage,
             options,
+            bytes_for_volume,
             store,
             open: OpenGroup::new(open, None, durable.plus(1)),
             flights: VecDeque::new(),

@@ -364,6 +364,10 @@ impl Storage for DiskStorage {
         self.is_growing.then_some(INITIAL_SEGMENT_BYTES)
     }
 
+    fn volume_bytes(&self) -> Option<u64> {
+        crate::volume::disk_space(self.directory.path()).map(|space| space.total_bytes)
+    }
+
     fn write_path(&self) -> String {
         match self.kind {
             _ if self.writer.is_none() => String::new(),

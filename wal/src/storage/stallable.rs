@@ -163,6 +163,10 @@ impl<S: Storage> Storage for Stallable<S> {
         self.inner.initial_segment_bytes()
     }
 
+    fn volume_bytes(&self) -> Option<u64> {
+        self.inner.volume_bytes()
+    }
+
     fn write_path(&self) -> String {
         self.inner.write_path()
     }

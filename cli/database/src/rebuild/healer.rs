@@ -1,5 +1,5 @@
 //! The thread with which a table server rebuilds a missing partition by itself, as after a Redis Cluster has failed
-//! over just after a slot migration.
+//! over just after a slot migration, and repairs the rows that damage to the embedded store has cost.
 //!
 //! The thread does only what is provably safe. The store must still have the database's manifest, which proves its
 //! address right, and no commit may be missing. Everything else is left to `seriatim tables rebuild`. The thread asks
@@ -62,11 +62,23 @@ impl Work {
     fn run(&self) {
         // After a failure, the next attempt follows even if no further loss is met. It may find the database whole.
         let mut retry_after = None;
+        // The sources will not gain rows that they lack, so each loss in the files is worked on once.
+        let mut known_losses = Vec::new();
         while self.running.recv_timeout(retry_after.unwrap_or(LOOK_EVERY)) == Err(RecvTimeoutError::Timeout) {
-            if !rebuild::take_suspicion(&self.db) && retry_after.is_none() {
+            let losses = rebuild::losses_in_files(&self.db);
+            if !rebuild::take_suspicion(&self.db) && retry_after.is_none() && losses == known_losses {
                 continue;
             }
-            let obstacle = match self.heal() {
+            let healed = self.heal();
+            known_losses = rebuild::losses_in_files(&self.db);
+            known_losses.retain(|loss| losses.contains(loss));
+            let obstacle = match healed {
+                Ok(rebuilt) if rebuilt.outcome == Outcome::Incomplete && rebuilt.plan.lost.is_empty() => {
+                    rebuild::expect_healing(&self.db, false);
+                    warn_of_damaged_rows(&rebuilt);
+                    retry_after = None;
+                    continue;
+                }
                 Ok(rebuilt) => explain(&rebuilt),
                 Err(error) => Some(escape(&chain(&*error)).into_owned()),
             };
@@ -76,7 +88,7 @@ impl Work {
                 && (retry_after.is_none() || pause == PAUSE_MAX)
             {
                 tracing::warn!(
-                    "reads of lost partitions fail, and this server cannot rebuild them by itself: {why}. Check the \
+                    "reads of lost partitions or rows fail, and this server cannot rebuild them by itself: {why}. Check the \
                      stores' addresses, and run `seriatim tables rebuild`"
                 );
             }
@@ -101,7 +113,7 @@ impl Work {
             if !has_announced && at.stage != Stage::Watching {
                 has_announced = true;
                 rebuild::expect_healing(&self.db, true);
-                tracing::warn!("a store has lost partitions, which this server is rebuilding without any loss");
+                tracing::warn!("a store has lost partitions or rows, which this server is rebuilding");
             }
             let is_running = self.running.try_recv() == Err(TryRecvError::Empty);
             if is_running { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -111,11 +123,25 @@ impl Work {
     }
 }
 
+fn warn_of_damaged_rows(rebuilt: &Rebuilt) {
+    for range in &rebuilt.plan.damaged {
+        tracing::error!(
+            "damage to the embedded store has cost {}, and no backup and no history here has all commits: stop the \
+             server, and run `seriatim tables rebuild --data DIR` with --backup or --accept-loss",
+            escape(&range.to_string())
+        );
+    }
+}
+
 /// Logs a success. Returns the reason if partitions are still lost.
 fn explain(rebuilt: &Rebuilt) -> Option<String> {
     let plan = &rebuilt.plan;
     let partitions = list(plan.lost.iter().map(|lost| lost.partition));
     match (rebuilt.outcome, plan.empty_stores.first()) {
+        (Outcome::Done, _) if rebuilt.has_filled && plan.lost.is_empty() => {
+            tracing::info!("repaired the damaged rows; no commit was lost");
+            None
+        }
         (Outcome::Done, _) if rebuilt.has_filled => {
             tracing::info!("rebuilt {partitions}; no commit was lost");
             None

@@ -104,7 +104,7 @@ impl<'a> BuiltIn<'a> {
                 None => given_listen.unwrap_or((Ipv4Addr::LOCALHOST, SEQUENCER_PORT).into()),
             };
         }
-        args.built_in.describe(&args.given, args.sequencer_open_max(), &mut options)?;
+        args.built_in.describe(args.sizes(), args.sequencer_open_max(), &mut options)?;
         options.pipeline.panicked_ms = tables.pipeline.panicked_ms;
         options.limits.connections_max = options.limits.connections_max.min(connections_beside(OTHER_FILES));
         if let Some(listed) = listed {
@@ -140,14 +140,14 @@ impl<'a> BuiltIn<'a> {
         lifecycle: &Lifecycle,
         waiting: &Waiting,
     ) -> Result<(OwnSequencer, Client), Box<dyn Error>> {
-        let (given, settings) = (&self.args.given, &self.args.built_in);
+        let settings = &self.args.built_in;
         settings.check_marks(&self.log.path)?;
         let joining = match self.listed {
             Some(listed) => Some(self.join_or_create(listed, stores, waiting)?),
             None => self.follow_flags(stores)?,
         };
         self.log.mark()?;
-        let mut server = settings.start(given, self.options.clone(), ADDRESS_FLAGS)?;
+        let mut server = settings.start(self.args.sizes(), self.options.clone(), ADDRESS_FLAGS)?;
         if self.is_member {
             server.expect_nearby_clients();
         }

@@ -26,7 +26,7 @@ impl Database {
     pub fn embedded(args: &TableServerArgs) -> Result<Database, Box<dyn Error>> {
         let db = match args.directory() {
             Some(directory) => {
-                let (cache_bytes, outlasts_losses) = (u64::from(args.store_cache_mb) << 20, true);
+                let (cache_bytes, outlasts_losses) = (Some(args.store_cache_bytes()), true);
                 let db = open_or_create(directory, &args.embedded_options(), cache_bytes, outlasts_losses)?;
                 refuse_half_upgraded(&db, directory)?;
                 check_directory(directory);
@@ -36,7 +36,7 @@ impl Database {
         };
         let embedded = db.embedded_sequencer().expect("the database was opened with an embedded sequencer");
         // Before the database is created: a new feed must not begin a history that the flags turn off.
-        args.built_in.adjust(&args.given, Adjustable::Embedded(&embedded))?;
+        args.built_in.adjust(args.sizes(), Adjustable::Embedded(&embedded))?;
         Database::prepare(db)
     }
 

@@ -10,11 +10,13 @@ use seriatim_console::output::OutputArgs;
 use seriatim_console::target::{TABLE_SERVER_ADDRESS, TargetArgs};
 use seriatim_core::Limits;
 use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
+use seriatim_net::machine::{Machine, OPEN_TRANSACTION_BYTES, Part};
 use seriatim_net::{Options, ServerOptions, StorageKind};
 use seriatim_server::serve::listen_address::ListenAddress;
 use seriatim_server::serve::listeners::ListenArgs;
 use seriatim_server::serve::reload::Reload;
 use seriatim_server::serve::sequencer::{SequencerArgs, names_of};
+use seriatim_server::serve::sizes::Sizes;
 use seriatim_server::serve::warnings::{DISK_ONLY, Given};
 use seriatim_tables::TableLimits;
 
@@ -33,6 +35,8 @@ const STORE_FILES: u64 = 1024;
 const RUNS_WITH_OPEN_TRANSACTIONS: u32 = 3;
 /// The built-in sequencer's further room, for the server's own transactions and for ends that are not durable yet.
 const OTHER_TRANSACTIONS: u32 = 1 << 16;
+/// The memory that the built-in sequencer reserves for each transaction of `--open-max`, with its share of that room.
+const BYTES_PER_OPEN_TRANSACTION: u64 = (RUNS_WITH_OPEN_TRANSACTIONS as u64 + 1) * OPEN_TRANSACTION_BYTES;
 /// The flags that make sense only for a built-in sequencer with `--stores`, by their IDs.
 const OF_OWN_PORT: [&str; 4] = ["members", "cluster_init", "join", "sequencer_listen"];
 /// The flags that name lasting data, or another place for the data than a temporary directory, by their IDs.
@@ -84,19 +88,20 @@ pub struct TableServerArgs {
     /// Maximum number of client connections, as far as the limit of open files allows
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = value_parser!(u32).range(1..))]
     connections_max: u32,
-    /// Maximum number of open transactions; one connection may have half of them. Further begins wait
+    /// Maximum number of open transactions; one connection may have half of them. Further begins wait. The default
+    /// shrinks on a small machine
     #[arg(long, value_name = "N", default_value_t = TableLimits::default().open_max as u32, value_parser = value_parser!(u32).range(1..))]
     open_max: u32,
-    /// Megabytes for all open transactions and requests
+    /// Megabytes for all open transactions and requests. The default shrinks on a small machine
     #[arg(long, value_name = "MB", default_value_t = (TableLimits::default().buffer_bytes_max >> 20) as u32, value_parser = value_parser!(u32).range(1..=1 << 20))]
     buffer_mb: u32,
-    /// Megabytes for the rows that a logged database has read; 0 turns the cache off
+    /// Megabytes for the rows that a logged database has read; 0 turns the cache off. The default shrinks on a small machine
     #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
-    pub(super) cache_mb: u32,
-    /// Megabytes for the parts of its files that the embedded store has read
+    cache_mb: u32,
+    /// Megabytes for the parts of its files that the embedded store has read. The default shrinks on a small machine
     #[arg(long, value_name = "MB", default_value_t = (CACHE_BYTES_DEFAULT >> 20) as u32)]
     #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
-    pub(super) store_cache_mb: u32,
+    store_cache_mb: u32,
     #[command(flatten)]
     pub(super) backup: BackgroundArgs,
     #[command(flatten)]
@@ -136,7 +141,9 @@ fn adapt(arg: Arg) -> Arg {
         }
         "token_file" => of_stores(arg, "File with the token for the sequencer. Default: the value of SERIATIM_TOKEN"),
         "tls_ca" => of_stores(arg, "Connect to the sequencer over TLS, and verify it against this CA file (PEM)"),
-        "conflict_index_mb" => arg.help("Size of the built-in sequencer's conflict index in megabytes"),
+        "conflict_index_mb" => arg
+            .help("Size of the built-in sequencer's conflict index in megabytes. The default shrinks on a small machine")
+            .default_value(&*(Machine::INDEX_BYTES_BESIDE_TABLES >> 20).to_string().leak()),
         "no_busy_poll" => arg.help(
             "Do not busy-poll for fast syncs, or for the next request of a lone, quick client; saves CPU time, and adds \
              a wake-up to each request",
@@ -174,6 +181,23 @@ impl TableServerArgs {
     /// The data directory, if the server has one.
     pub(super) fn directory(&self) -> Option<&Path> {
         matches!(self.mode(), Mode::Embedded | Mode::BuiltInSequencer).then_some(&self.data)
+    }
+
+    pub(super) fn sizes(&self) -> Sizes<'_> {
+        let is_beside_tables = true;
+        Sizes::new(&self.given, self.directory(), is_beside_tables)
+    }
+
+    pub(super) fn cache_bytes(&self) -> usize {
+        self.sizes().bytes("cache-mb", self.cache_mb, Part::Cache) as usize
+    }
+
+    pub(super) fn store_cache_bytes(&self) -> u64 {
+        self.sizes().bytes("store-cache-mb", self.store_cache_mb, Part::Cache)
+    }
+
+    fn open_max(&self) -> u32 {
+        self.sizes().items("open-max", self.open_max, Part::OpenBesideTables, BYTES_PER_OPEN_TRANSACTION)
     }
 
     /// Whether acknowledged commits outlast the process.
@@ -234,27 +258,31 @@ impl TableServerArgs {
 
     /// The open transactions for which the built-in sequencer has room. A cluster's leader has those of all members.
     pub(super) fn sequencer_open_max(&self) -> u32 {
-        let most = Limits::default().open_max;
+        let (most, machine) = (Limits::default().open_max, self.sizes().machine);
         let servers = match &self.members {
             Some(members) => members.all().len() as u32,
             // The number of table servers is unknown.
-            None if self.sequencer_listen.is_some() || self.built_in.member().asks_for_cluster() => return most,
+            None if self.sequencer_listen.is_some() || self.built_in.member().asks_for_cluster() => {
+                return self.sizes().items("open-max", most, Part::OpenAlone, OPEN_TRANSACTION_BYTES);
+            }
             None => 1,
         };
-        let wanted = self.open_max.saturating_mul(servers * RUNS_WITH_OPEN_TRANSACTIONS);
+        let wanted = self.open_max().saturating_mul(servers * RUNS_WITH_OPEN_TRANSACTIONS);
+        let others = machine.fit_items(Part::OpenBesideTables, OTHER_TRANSACTIONS, BYTES_PER_OPEN_TRANSACTION);
         // The whole table is used in turn. Without the upper limit, a huge `--open-max` that is meant as "no limit"
         // would take gigabytes. The table's size is a power of two, so rounding up costs nothing.
-        wanted.saturating_add(OTHER_TRANSACTIONS).min(most).next_power_of_two()
+        wanted.saturating_add(others).min(most).next_power_of_two()
     }
 
     /// The options of an embedded database's sequencer.
     pub(super) fn embedded_options(&self) -> Options {
-        self.built_in.options(self.sequencer_open_max())
+        self.built_in.options(self.sizes(), self.sequencer_open_max())
     }
 
     pub(super) fn limits(&self) -> TableLimits {
         let mut limits = TableLimits::default();
-        (limits.open_max, limits.buffer_bytes_max) = (self.open_max as usize, (self.buffer_mb as usize) << 20);
+        limits.open_max = self.open_max() as usize;
+        limits.buffer_bytes_max = self.sizes().bytes("buffer-mb", self.buffer_mb, Part::Buffers) as usize;
         limits
     }
 }
@@ -279,7 +307,7 @@ mod tests {
 
     #[test]
     fn snapshot_age_that_is_set_to_its_default_keeps_versions() {
-        let short_age_ms = |args: TableServerArgs| args.built_in.feed_settings(&args.given).short_age_ms;
+        let short_age_ms = |args: TableServerArgs| args.built_in.feed_settings(args.sizes()).short_age_ms;
         assert_eq!(short_age_ms(parse(&[])), None);
         assert_eq!(short_age_ms(parse(&["--snapshot-age-secs", "60"])), Some(60_000));
     }
@@ -309,7 +337,7 @@ mod tests {
     #[test]
     fn settings_size_the_embedded_sequencer() {
         let limits = |flags: &[&str]| parse(flags).embedded_options().limits;
-        assert_eq!(limits(&[]).index_bytes(), Limits::default().index_bytes());
+        assert_eq!(limits(&[]).index_bytes(), 32 << 20);
         assert_eq!(limits(&["--conflict-index-mb", "16"]).index_bytes(), 16 << 20);
         assert_eq!(limits(&[]).table_bytes() >> 20, 42);
         assert_eq!(limits(&["--open-max", "20000"]).table_bytes() >> 20, 31);

@@ -38,7 +38,8 @@ impl Running<'_> {
     pub fn serve(self) -> Result<(), Box<dyn Error>> {
         let Running { args, options, stores, database, mut own_sequencer, admin, lifecycle } = self;
         let Database { db, is_logged, is_new } = database;
-        db.set_cache_bytes((args.cache_mb as usize) << 20);
+        db.fit_to(args.sizes().machine);
+        db.set_cache_bytes(args.cache_bytes());
         let backup = args.backup.start(&db, is_logged)?;
         let healer = Healer::start(&db, args.backup.directory())?;
         let mut server = TableServer::start(db.clone(), &options, args.limits())?;

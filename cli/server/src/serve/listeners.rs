@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::Args;
@@ -93,7 +93,7 @@ impl ListenArgs {
     }
 
     /// Binds the admin port, unless it is off.
-    pub fn bind_admin(&self) -> Result<Option<Admin>, String> {
+    pub fn bind_admin(&self, directory: Option<&Path>) -> Result<Option<Admin>, String> {
         let Some(address) = self.admin()? else { return Ok(None) };
         let admin = Admin::listen(address, self.trust_network).map_err(|error| {
             format!(
@@ -102,7 +102,7 @@ impl ListenArgs {
                 chain(&error)
             )
         })?;
-        Ok(Some(admin.with_dropped_log_lines(logs::dropped_lines)))
+        Ok(Some(admin.with_dropped_log_lines(logs::dropped_lines).with_data_directory(directory)))
     }
 
     /// Writes the ports file atomically, if there is one.

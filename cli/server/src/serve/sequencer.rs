@@ -18,6 +18,7 @@ use super::feeds::FeedArgs;
 use super::injected_bugs::{self, Bug};
 use super::listeners::not_started;
 use super::membership::MemberArgs;
+use super::sizes::Sizes;
 use super::tephra::{self, TephraArgs};
 use super::warnings::{self, Given, MEMBER_ONLY};
 
@@ -147,7 +148,7 @@ impl SequencerArgs {
     }
 
     /// The options with which any sequencer starts.
-    pub fn options(&self, open_max: u32) -> Options {
+    pub fn options(&self, sizes: Sizes<'_>, open_max: u32) -> Options {
         let mut options = Options {
             accept_clock: self.accept_clock,
             on_replay: |commits| tracing::info!(commits, "recovering: commits replayed so far"),
@@ -157,7 +158,8 @@ impl SequencerArgs {
             ..Options::default()
         };
         options.limits.open_max = open_max;
-        options.limits.conflict_index_bytes = self.conflict_index.bytes();
+        options.limits.conflict_index_bytes = self.conflict_index.bytes(sizes);
+        sizes.machine.fit_recent_events(&mut options);
         options.limits.labels = match self.labels {
             Labels::Off => LabelRetention::Off,
             Labels::Active => LabelRetention::Active,
@@ -167,9 +169,9 @@ impl SequencerArgs {
     }
 
     /// The settings of the feeds.
-    pub fn feed_settings(&self, given: &Given) -> FeedSettings {
-        let mut settings = self.feeds.settings();
-        let chosen_age_ms = given.has("snapshot-age-secs").then_some(self.snapshot_age_secs * 1000);
+    pub fn feed_settings(&self, sizes: Sizes<'_>) -> FeedSettings {
+        let mut settings = self.feeds.settings(sizes);
+        let chosen_age_ms = sizes.given.has("snapshot-age-secs").then_some(self.snapshot_age_secs * 1000);
         settings.short_age_ms = self.short_age_ms.or(chosen_age_ms);
         settings
     }
@@ -178,19 +180,19 @@ impl SequencerArgs {
     ///
     /// # Errors
     /// If a limit of the feeds is out of range, or the log has failed.
-    pub fn adjust(&self, given: &Given, sequencer: Adjustable<'_>) -> Result<(), Box<dyn Error>> {
+    pub fn adjust(&self, sizes: Sizes<'_>, sequencer: Adjustable<'_>) -> Result<(), Box<dyn Error>> {
         let mut alarms = CleaningAlarms::default();
         alarms.after = Duration::from_secs(self.cleaning_alarm_secs.into());
         alarms.invalid_max = self.invalid_alarm;
         let reservation_max = Duration::from_millis(self.reservation_max_ms.into());
         match sequencer {
             Adjustable::Embedded(embedded) => {
-                embedded.set_feed_settings(self.feed_settings(given))?;
+                embedded.set_feed_settings(self.feed_settings(sizes))?;
                 embedded.set_cleaning_alarms(alarms)?;
                 embedded.set_reservation_max(reservation_max);
             }
             Adjustable::Server(server) => {
-                server.set_feed_settings(self.feed_settings(given))?;
+                server.set_feed_settings(self.feed_settings(sizes))?;
                 server.set_cleaning_alarms(alarms);
                 server.set_reservation_max(reservation_max);
                 if self.threads > 0 {
@@ -221,8 +223,9 @@ impl SequencerArgs {
     ///
     /// # Errors
     /// If a server would refuse the settings.
-    pub fn describe(&self, given: &Given, open_max: u32, options: &mut ServerOptions) -> Result<(), Box<dyn Error>> {
-        options.pipeline = self.options(open_max);
+    pub fn describe(&self, sizes: Sizes<'_>, open_max: u32, options: &mut ServerOptions) -> Result<(), Box<dyn Error>> {
+        let given = sizes.given;
+        options.pipeline = self.options(sizes, open_max);
         // In-memory servers are for experiments and start often, so they skip huge pages.
         options.pipeline.limits.large_pages = matches!(options.storage, StorageKind::Disk(_));
         options.spin = Duration::from_micros(self.spin_us.into());
@@ -253,7 +256,12 @@ impl SequencerArgs {
     ///
     /// # Errors
     /// If the server cannot listen or recover.
-    pub fn start(&self, given: &Given, options: ServerOptions, address_flags: &str) -> Result<Server, Box<dyn Error>> {
+    pub fn start(
+        &self,
+        sizes: Sizes<'_>,
+        options: ServerOptions,
+        address_flags: &str,
+    ) -> Result<Server, Box<dyn Error>> {
         let directory = match &options.storage {
             StorageKind::Disk(directory) | StorageKind::Lossy(directory) => Some(directory.clone()),
             StorageKind::Memory => None,
@@ -263,7 +271,7 @@ impl SequencerArgs {
         let wrap = |storage| self.disk_faults.wrap(storage);
         let mut server =
             Server::start_with(options, tephra.as_ref(), &wrap).map_err(|error| not_started(error, address_flags))?;
-        self.adjust(given, Adjustable::Server(&mut server))?;
+        self.adjust(sizes, Adjustable::Server(&mut server))?;
         if let Some(directory) = &directory {
             if self.inject_bug.is_some() {
                 injected_bugs::write_mark(directory)?;
@@ -277,7 +285,7 @@ impl SequencerArgs {
             );
         }
         if server.member().is_none() {
-            given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
+            sizes.given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
         } else if directory.is_none() {
             tracing::warn!(
                 "this member has no disk, but counts towards a majority: its cluster can lose acknowledged commits"

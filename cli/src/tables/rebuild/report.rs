@@ -73,6 +73,10 @@ pub struct Report {
     empty_stores: Vec<String>,
     unreachable: Vec<Unreachable>,
     lost: Vec<Group>,
+    /// The ranges in which damage to the embedded store has cost rows, in words.
+    damaged: Vec<String>,
+    /// Whether some of those rows may be in no source.
+    may_lack_damaged_rows: bool,
     /// Null if no commit is missing.
     missing: Option<Missing>,
     rows_read: u64,
@@ -175,6 +179,8 @@ impl Report {
                 .map(|(store, error)| Unreachable { store: store.to_string(), error: error.clone() })
                 .collect(),
             lost: groups(plan),
+            damaged: plan.damaged.iter().map(ToString::to_string).collect(),
+            may_lack_damaged_rows: plan.may_lack_damaged_rows,
             missing: plan.gap.as_ref().map(Missing::of),
             rows_read: 0,
             entries_read: 0,
@@ -185,9 +191,9 @@ impl Report {
     }
 
     pub fn of_dry_run(plan: &Plan, accepts_loss: bool) -> Report {
-        let result = match plan.gap {
+        let result = match plan.gap.is_some() || plan.may_lack_damaged_rows {
             _ if plan.is_whole() => Verdict::NothingLost,
-            Some(_) if !accepts_loss => Verdict::Incomplete,
+            true if !accepts_loss => Verdict::Incomplete,
             _ => Verdict::WouldRebuild,
         };
         Report::new(plan, result)
@@ -253,6 +259,15 @@ impl Report {
                 "that {was} {count} of {all} partitions, with about {percent:.1} % of the keys of every table"
             )?;
         }
+        for range in &self.damaged {
+            writeln!(out, "damage to the embedded store has cost {}", escape(range))?;
+        }
+        if self.may_lack_damaged_rows {
+            writeln!(
+                out,
+                "a key there that the history has is right; any other may have an older value, or be absent"
+            )?;
+        }
         match &self.missing {
             Some(missing) => self.write_missing(missing, out)?,
             None if self.lost.is_empty() => {}
@@ -313,17 +328,22 @@ impl Report {
         if self.consumers_told {
             writeln!(out, "consumers of the feed are told, as after a restore, that their copies no longer match")?;
         }
-        let line = match (self.result, self.missing.is_some()) {
+        let line = match (self.result, self.missing.is_some() || self.may_lack_damaged_rows) {
             (Verdict::NothingLost, _) if !self.unreachable.is_empty() => "the other stores have all their partitions",
             (Verdict::NothingLost, _) => "no partition is lost",
             (Verdict::WouldRebuild, false) => {
                 "dry run: nothing was changed. Without --dry-run, no commit would be lost"
             }
             (Verdict::WouldRebuild, true) => "dry run: nothing was changed. Without --dry-run, these writes are lost",
+            (Verdict::Incomplete, _) if self.lost.is_empty() && self.may_lack_damaged_rows => {
+                "the history does not reach back far enough: pass --backup, or --accept-loss to do without the other rows"
+            }
             (Verdict::Incomplete, _) => {
                 "nothing was rebuilt: pass --backup with a backup that has these writes, or --accept-loss to do without them"
             }
-            (Verdict::Rebuilt, _) if self.lost.is_empty() => "the store has its manifest again, and all its partitions",
+            (Verdict::Rebuilt, _) if self.lost.is_empty() && self.damaged.is_empty() => {
+                "the store has its manifest again, and all its partitions"
+            }
             (Verdict::Rebuilt, false) => "rebuilt; no commit was lost",
             (Verdict::Rebuilt, true) => "rebuilt without these writes: take a new backup",
             (Verdict::Interrupted, _) => "interrupted: run the command again",

@@ -63,8 +63,9 @@ impl Losses {
         self.may_heal.store(may_heal, Ordering::Relaxed);
     }
 
-    /// Whether `error` reports a missing partition that this process is about to rebuild.
+    /// Whether `error` reports a missing partition or damaged rows that this process is about to rebuild.
     pub fn may_heal(&self, error: &Error) -> bool {
-        self.may_heal.load(Ordering::Relaxed) && matches!(error.mismatch(), Some(Mismatch::PartitionMissing { .. }))
+        let is_missing = matches!(error.mismatch(), Some(Mismatch::PartitionMissing { .. }));
+        self.may_heal.load(Ordering::Relaxed) && (is_missing || matches!(error, Error::Damaged(_)))
     }
 }

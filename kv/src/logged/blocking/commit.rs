@@ -29,6 +29,7 @@ use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{CommitFailure, WritesFailure};
+use crate::store::partitions::LocalFiles;
 use crate::store::{DynStore, PageLimits};
 use crate::tx::finish::{End, Open, conclude, refused};
 use crate::tx::retry::RetryPolicy;
@@ -266,12 +267,28 @@ impl Driver {
         // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no
         // store, so it would not notice, and would add writes that can never be applied.
         self.process().io.failures.resolve(|| self.check_mismatches())?;
+        self.check_space(touched)?;
         let mut prepared = Prepared::new(tx, touched, new_kinds)?;
         self.check_rows(&touched.writes, &mut prepared.changes)?;
         if touched.writes.bytes() > KEPT_TWICE_BYTES_MAX {
             touched.writes.drop_values();
         }
         Ok(prepared)
+    }
+
+    /// Fails if a transaction adds to an embedded store whose volume is full.
+    #[inline]
+    fn check_space(&self, touched: &Touched) -> Result<(), Error> {
+        let Process { core, io, .. } = self.process();
+        for (number, store) in io.stores().iter().enumerate() {
+            if let Some(volume) = store.local_files().and_then(LocalFiles::full_volume)
+                && touched.adds_rows()
+                && core.members().contains(&number)
+            {
+                return Err(Error::VolumeFull { free_bytes: volume.free_bytes, reserve_bytes: volume.reserve_bytes() });
+            }
+        }
+        Ok(())
     }
 
     /// Tells the operator once that scans are not checked against every writer.

@@ -28,7 +28,7 @@ pub(super) struct Failures {
     warned: Warnings,
     warned_of_replicas: Warnings,
     /// The message of the first I/O error after which the state of a store without a name was in doubt. It is never
-    /// cleared. An embedded store has no name, and does not recover. The external stores beside it have names, and do.
+    /// cleared. An embedded store has no name, and reports doubt only if it cannot recover. External stores have names.
     pub first_of_store: OnceLock<String>,
 }
 

@@ -446,7 +446,7 @@ impl Io for Blocking {
                 // second longer to end. The next process that runs for longer waits for the sync of these writes
                 // instead.
                 return Err(StoreError::Refused { action: "sync", source: "the database is closing".into() });
-            } else if self.is_background {
+            } else if self.is_background && !self.is_stopping() {
                 store.confirm_routinely(partitions, replicas, &wait, &|| self.is_stopping())?
             } else {
                 store.confirm(partitions, replicas, &wait)?

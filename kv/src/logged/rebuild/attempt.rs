@@ -10,7 +10,7 @@ use seriatim_wire::StoreRefusal;
 
 use super::coverage::{Coverage, first_writer_after};
 use super::gap;
-use super::report::{Base, Damage, Halt, Progress, RebuildError, Request, Stage, Tracker};
+use super::report::{Base, Damage, Halt, Progress, RebuildError, Request, Stage, Stopped, Tracker};
 use super::search::{Found, Lost};
 use crate::error::Error;
 use crate::logged::applier::PartitionCopy;
@@ -31,7 +31,7 @@ use crate::store::BoxError;
 use crate::store::partitions::{Header, Layout, Position};
 
 /// The pause between two looks at another rebuild's drafts, or at the sequencer's bounds.
-const POLL: Duration = Duration::from_millis(100);
+pub(super) const POLL: Duration = Duration::from_millis(100);
 /// A draft whose header stays the same for this many looks counts as abandoned. After setbacks it takes up to five
 /// times as many, so that two slow rebuilds do not keep taking the drafts from each other.
 const LOOKS_AT_DRAFTS: u32 = 20;
@@ -51,12 +51,16 @@ pub(super) struct Attempt<'a, 't> {
 
 /// Keeps the history after a position from expiring, through the request with which a store's repair does that. A
 /// consumer's holder would not do, because the history passes consumers when it reaches its limits.
-struct HistoryKeeper<'a> {
+pub(super) struct HistoryKeeper<'a> {
     found: &'a Found,
     due: Duration,
 }
 
 impl HistoryKeeper<'_> {
+    pub fn new(found: &Found) -> HistoryKeeper<'_> {
+        HistoryKeeper { found, due: Duration::ZERO }
+    }
+
     fn keep_if_due(&mut self, after: CommitNumber) {
         if self.found.io.now() >= self.due {
             self.keep(after);
@@ -74,13 +78,8 @@ impl HistoryKeeper<'_> {
     }
 }
 
-/// The error with which a callback ends the reading of a backup, because the caller has asked to stop.
-#[derive(Debug, thiserror::Error)]
-#[error("the rebuild was stopped: repeat it")]
-struct Stopped;
-
 /// Sorts out an error that has come through the reader of a backup.
-fn halt_of(error: BoxError) -> Halt {
+pub(super) fn halt_of(error: BoxError) -> Halt {
     match error.downcast::<Error>() {
         Ok(error) => Halt::from(*error),
         Err(error) if error.is::<Stopped>() => Halt::Stopped,
@@ -89,7 +88,7 @@ fn halt_of(error: BoxError) -> Halt {
 }
 
 /// Whether an entry is the notice of a loss.
-fn is_notice(entry: &Decoded) -> bool {
+pub(super) fn is_notice(entry: &Decoded) -> bool {
     entry.writes().any(|write| loss::is_row(write.row))
 }
 
@@ -193,7 +192,7 @@ impl Attempt<'_, '_> {
         // The history starts here or earlier, and so does the part of the backup that could be left out.
         let based_at = found.history_start.max(coverage.backup.map(|backup| backup.copied_at).unwrap_or_default());
         self.tracker.rebuilt.progress = Progress { goal: found.end.csn, ..Progress::default() };
-        let mut history = HistoryKeeper { found, due: Duration::ZERO };
+        let mut history = HistoryKeeper::new(found);
         history.keep(based_at);
         if let Some(backup) = &mut request.backup
             && emptied.iter().any(|lost| matches!(lost.damage, Damage::Behind(_)))
@@ -282,7 +281,7 @@ impl Attempt<'_, '_> {
             count += 1;
             if count.is_multiple_of(CHECKS_PER_REPORT) {
                 history.keep_if_due(based_at);
-                self.tracker.report(Stage::Checking).map_err(|_| Stopped)?;
+                self.tracker.report_in_backup(Stage::Checking)?;
             }
             Ok(())
         };
@@ -305,7 +304,7 @@ impl Attempt<'_, '_> {
     ///
     /// A snapshot that sees a later entry sees these commits too, so the transaction of the next entry is a witness.
     /// So is the read pointer of a new snapshot, which serves if no entry follows.
-    fn await_readers(
+    pub fn await_readers(
         &mut self,
         request: &Request<'_>,
         history: &mut HistoryKeeper<'_>,
@@ -411,7 +410,7 @@ impl Attempt<'_, '_> {
             let Loaded { rows, entries, position, .. } = *loaded;
             tracker.rebuilt.progress = Progress { rows, entries, position, ..tracker.rebuilt.progress };
             history.keep_if_due(based_at);
-            Ok(tracker.report(Stage::Backup).map_err(|_| Stopped)?)
+            tracker.report_in_backup(Stage::Backup)
         };
         let loaded = loader.load_source(io, backup, &|_| true, &mut note).map_err(halt_of)?;
         note(&loaded).map_err(halt_of)?;

@@ -19,7 +19,7 @@ use crate::logged::blocking::bookmarks;
 use crate::logged::io;
 use crate::logged::setup::source::{Extent, HOLDER_PREFIX};
 use crate::read::ready;
-use crate::read::row::Table;
+use crate::read::row::{LostKeys, Table};
 
 /// What the sources of a rebuild have.
 pub(super) struct Coverage {
@@ -76,7 +76,10 @@ impl Coverage {
         let lost = Vec::from_iter(found.lost.iter().map(describe));
         let gap = if self.is_complete || lost.is_empty() { None } else { Some(self.gap(found, &lost)?) };
         let unreachable = found.unreachable.iter().map(|(store, error)| (db.name_of(*store), error.to_string()));
+        let damaged = Vec::from_iter(found.damaged.iter().flat_map(|(_, ranges)| ranges).map(LostKeys::of));
         Ok(Plan {
+            may_lack_damaged_rows: !self.is_complete && damaged.iter().any(|keys| keys.has_current_values),
+            damaged,
             database: db.manifest.identity.database,
             partitions: db.manifest.places.len(),
             last: found.end.csn,

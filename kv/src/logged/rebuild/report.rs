@@ -9,7 +9,7 @@ use seriatim_core::{CommitNumber, StoreName};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::setup::source::BackupSource;
-use crate::read::row::Table;
+use crate::read::row::{LostKeys, Table};
 use crate::store::{BoxError, StoreError};
 
 /// What a rebuild may use and do.
@@ -42,14 +42,18 @@ pub struct Plan {
     pub unreachable: Vec<(StoreName, String)>,
     /// The lost partitions.
     pub lost: Vec<LostPartition>,
-    /// What no source has. `None` if the rebuild loses nothing.
+    /// The ranges in which damage to the embedded store's files has cost rows.
+    pub damaged: Vec<LostKeys>,
+    /// Whether commits are missing that may have written some of those rows.
+    pub may_lack_damaged_rows: bool,
+    /// What no source has for the lost partitions. `None` if their rebuild loses nothing.
     pub gap: Option<Gap>,
 }
 
 impl Plan {
     /// Whether there is nothing to rebuild.
     pub fn is_whole(&self) -> bool {
-        self.lost.is_empty() && self.empty_stores.is_empty()
+        self.lost.is_empty() && self.empty_stores.is_empty() && self.damaged.is_empty()
     }
 }
 
@@ -168,7 +172,7 @@ pub struct Rebuilt {
     pub plan: Plan,
     /// The empty stores that have got the database's manifest.
     pub joined: Vec<StoreName>,
-    /// Whether this rebuild has put a partition into service. Another rebuild may have come first.
+    /// Whether this rebuild has put a partition or a damaged range into service. Another rebuild may have come first.
     pub has_filled: bool,
     /// The counts of the last attempt.
     pub progress: Progress,
@@ -291,6 +295,11 @@ impl From<StoreError> for Halt {
     }
 }
 
+/// The error with which a callback ends the reading of a backup, because the caller has asked to stop.
+#[derive(Debug, thiserror::Error)]
+#[error("the rebuild was stopped: repeat it")]
+pub(super) struct Stopped;
+
 /// The state that lasts through all attempts of one rebuild.
 pub(super) struct Tracker<'a> {
     pub rebuilt: Rebuilt,
@@ -308,5 +317,10 @@ impl<'a> Tracker<'a> {
     pub fn report(&mut self, stage: Stage) -> Result<(), Halt> {
         self.rebuilt.progress.stage = stage;
         if (self.progress)(&self.rebuilt.progress).is_break() { Err(Halt::Stopped) } else { Ok(()) }
+    }
+
+    /// Like [`Tracker::report`], for a callback that the reader of a backup calls.
+    pub fn report_in_backup(&mut self, stage: Stage) -> Result<(), BoxError> {
+        self.report(stage).map_err(|_| Stopped.into())
     }
 }

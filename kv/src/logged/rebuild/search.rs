@@ -19,7 +19,7 @@ use crate::logged::setup::{Survey, survey};
 use crate::logged::{ATTEMPTS_MAX, Logged, Settings, unsteady};
 use crate::read::catalog;
 use crate::read::ready;
-use crate::store::partitions::{Header, Partition, Query, Read};
+use crate::store::partitions::{Header, LocalFiles, LostRange, Partition, Query, Read};
 use crate::store::{PageLimits, Row, StoreError};
 
 /// The most versions of a reserved row that [`Found::rows_in`] returns.
@@ -46,6 +46,8 @@ pub(super) struct Found {
     pub history_start: CommitNumber,
     pub intact: Vec<PartitionCopy>,
     pub lost: Vec<Lost>,
+    /// The stores whose files have lost rows, each with the ranges of those rows.
+    pub damaged: Vec<(usize, Vec<LostRange>)>,
     /// The stores that have the database's manifest.
     pub own_stores: Vec<usize>,
     /// The stores that should have partitions, and have no manifest.
@@ -83,6 +85,7 @@ impl Found {
                 history_start: before.start,
                 intact: Vec::new(),
                 lost: Vec::new(),
+                damaged: Vec::new(),
                 own_stores: Vec::new(),
                 empty_stores: Vec::new(),
                 unreachable: Vec::new(),
@@ -167,6 +170,10 @@ impl Found {
         }
         self.intact.extend(intact);
         self.lost.extend(lost);
+        let damage = self.io.store(store)?.local_files().map(LocalFiles::damage).unwrap_or_default();
+        if !damage.lost.is_empty() {
+            self.damaged.push((store, damage.lost));
+        }
         if is_empty {
             self.empty_stores.push(store)
         } else {

@@ -288,9 +288,12 @@ async function ask(path, options = {}) {
   return answer;
 }
 
-function showFacts({ version, revision, address, uptime_ms, storage, durable, gauges, alarms }) {
+function showFacts({ version, revision, address, uptime_ms, storage, durable, gauges, alarms, volume }) {
   document.title = `${alarms.length > 0 ? `(${alarms.length}) ` : ""}${address} – Seriatim`;
   setText(byId("address"), address);
+  setText(byId("free"), volume ? bytesText(volume.free_bytes) : "–");
+  const isAboutSpace = ({ name }) => name === "disk_full" || name.startsWith("volume_");
+  byId("free").classList.toggle("trouble", alarms.some(isAboutSpace));
   setText(byId("uptime"), span(uptime_ms));
   setText(byId("connections"), short(gauges.connections));
   setText(byId("version"), `${version} (${revision})`);

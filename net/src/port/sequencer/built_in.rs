@@ -113,12 +113,17 @@ impl Responder for BuiltIn {
         if !self.has_work(connections) {
             return None;
         }
-        if self.handler.as_ref().is_some_and(Handler::is_waiting) || connections.values().any(asks_for_list) {
+        // A list has other threads' transactions only once their begins are published.
+        if self.handler.as_ref().is_some_and(Handler::is_waiting) || asks_for(connections, &[Op::List]) {
             // After a failure for good the loan fails too. On a full disk the replies wait for a later turn.
             let is_published = self.embedded.publish_decided().is_ok();
             if !is_published {
                 std::thread::sleep(LOOK_EVERY);
             }
+        }
+        if asks_for(connections, &[Op::Begin, Op::Timestamps]) {
+            // After a failure for good the loan fails too. On a full disk the request is refused.
+            drop(self.embedded.wake());
         }
         let BuiltIn { embedded, handler: idle, clients, .. } = self;
         let turn = embedded.lend_log(|log, now| {
@@ -136,11 +141,13 @@ impl Responder for BuiltIn {
     }
 }
 
-/// Whether a connection has sent a request for a list. The handler finds other threads' transactions only once their
-/// begins are published.
-fn asks_for_list(connection: &Connection) -> bool {
-    let mut frames = connection.input.frames();
-    std::iter::from_fn(|| frames.next().ok().flatten()).any(|frame| frame.op == Op::List as u8)
+/// Whether any connection has sent a request for one of these operations.
+fn asks_for(connections: &ConnectionTable, operations: &[Op]) -> bool {
+    connections.values().any(|connection| {
+        let mut frames = connection.input.frames();
+        std::iter::from_fn(|| frames.next().ok().flatten())
+            .any(|frame| operations.iter().any(|op| frame.op == *op as u8))
+    })
 }
 
 impl Clients {

@@ -25,7 +25,6 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use seriatim_console::output::{Outcome, chain};
 use seriatim_kit::Process;
-use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_kv::testing::ON_APPLIED;
 use seriatim_kv::{BoxError, Db};
 use seriatim_net::Options;
@@ -327,7 +326,7 @@ fn open_database(args: &ProgramArgs) -> Result<Db, BoxError> {
     }
     ON_APPLIED.get_or_init(|| |_| say(APPLIED));
     let outlasts_losses = true;
-    let db = Db::open_embedded(&args.data, &Options::default(), CACHE_BYTES_DEFAULT, outlasts_losses)?;
+    let db = Db::open_embedded(&args.data, &Options::default(), None, outlasts_losses)?;
     if !db.is_logged()? {
         args.kind.choose(args.inject_bug).create(&db)?;
     }

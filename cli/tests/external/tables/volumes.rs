@@ -1,0 +1,107 @@
+//! An embedded database on a small volume, which is a tmpfs that only the server's process sees.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use seriatim_client::tables::Tables;
+use seriatim_kit::wait_until;
+
+use crate::common::observed::Observed;
+use crate::common::{Ended, command};
+
+const VALUE_BYTES: usize = 50_000;
+const ROWS_PER_COMMIT: u32 = 10;
+
+/// Runs a command with a volume of this size at `volume` in the directory `home`.
+fn on_volume(home: &Path, mebibytes: u32, inner: Command) -> Command {
+    fs::create_dir_all(home.join("volume")).unwrap();
+    let script = format!("mount -t tmpfs -o size={mebibytes}m tmpfs volume && exec \"$@\"");
+    let mut outer = Command::new("unshare");
+    outer.args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"]).current_dir(home);
+    outer.arg(inner.get_program()).args(inner.get_args()).stderr(std::process::Stdio::piped());
+    outer
+}
+
+fn serve(home: &Path) -> Observed {
+    Observed::start_by(home, "--data volume/data", |serve| on_volume(home, 64, serve))
+}
+
+/// A file of another program on the server's volume.
+fn neighbour_of(server: &Observed) -> PathBuf {
+    PathBuf::from(format!("/proc/{}/cwd/volume/neighbour", server.process.id()))
+}
+
+fn put_rows(tables: &Tables, commit: u32, value: &[u8]) -> Result<(), seriatim_client::Error> {
+    let rows = commit * ROWS_PER_COMMIT..(commit + 1) * ROWS_PER_COMMIT;
+    tables.run(|tx| rows.clone().try_for_each(|row| tx.put("t", row.to_be_bytes(), value)))
+}
+
+/// Deletes all rows but every fourth, so that no file of the store becomes empty, and waits until new rows are taken.
+fn assert_deletes_make_room(server: &Observed, tables: &Tables, rows: u32) {
+    wait_until("that is an alarm", || server.has_alarm("volume_full") && server.has_alarm("volume_nearly_full"));
+    let refusal = tables.put("t", "new", "row").unwrap_err().to_string();
+    assert!(refusal.contains("is full") && refusal.contains("delete rows"), "{refusal}");
+    assert_eq!(tables.get("t", 1_u32.to_be_bytes()).unwrap().map(|value| value.len()), Some(VALUE_BYTES));
+    tables
+        .run(|tx| (0..rows).filter(|row| row % 4 != 0).try_for_each(|row| tx.delete("t", row.to_be_bytes())))
+        .unwrap();
+    wait_until("new rows are taken", || tables.put("t", "new", "row").is_ok());
+    for row in 0..rows {
+        assert_eq!(tables.get("t", row.to_be_bytes()).unwrap().is_some(), row % 4 == 0, "{row}");
+    }
+}
+
+#[test]
+fn store_that_fills_its_volume_takes_deletes() {
+    let home = tempfile::tempdir().unwrap();
+    let server = serve(home.path());
+    let tables = server.open(None);
+    let commits = (0..200).take_while(|commit| put_rows(&tables, *commit, &[1; VALUE_BYTES]).is_ok()).count() as u32;
+    assert!((60..128).contains(&commits), "64 MiB have taken {commits} commits of 0.5 MB");
+    // The log and the history may still give a little back, so another program takes what is left of the reserve.
+    wait_until("the volume is full", || {
+        let mut neighbour = File::options().create(true).append(true).open(neighbour_of(&server)).unwrap();
+        io::copy(&mut io::Read::take(io::repeat(0), 1 << 20), &mut neighbour).ok();
+        server.metrics()["seriatim_volume_free_bytes"] < f64::from(4 << 20)
+    });
+    assert_deletes_make_room(&server, &tables, commits * ROWS_PER_COMMIT);
+}
+
+#[test]
+fn volume_that_another_program_fills_keeps_room_for_deletes() {
+    let home = tempfile::tempdir().unwrap();
+    let server = serve(home.path());
+    let tables = server.open(None);
+    (0..48).for_each(|commit| put_rows(&tables, commit, &[1; VALUE_BYTES]).unwrap());
+    let mut neighbour = File::create(neighbour_of(&server)).unwrap();
+    assert_eq!(io::copy(&mut io::repeat(0), &mut neighbour).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    wait_until("the history and the ballast have made room", || server.metrics()["seriatim_volume_free_bytes"] > 0.0);
+    let fill = |bytes| io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut &neighbour).ok();
+    wait_until("the history is gone", || {
+        fill((server.metrics()["seriatim_volume_free_bytes"] as u64).saturating_sub(4 << 20));
+        server.json("/status", None)["sequencer"]["feeds"][0]["history_bytes"] == 0
+    });
+    assert_deletes_make_room(&server, &tables, 48 * ROWS_PER_COMMIT);
+}
+
+#[test]
+fn overwrites_never_fill_a_small_volume() {
+    let home = tempfile::tempdir().unwrap();
+    let server = serve(home.path());
+    let tables = server.open(None);
+    for commit in 0..300 {
+        put_rows(&tables, commit % 24, &[commit as u8; VALUE_BYTES]).unwrap();
+    }
+    assert_eq!(tables.get("t", 0_u32.to_be_bytes()).unwrap(), Some(vec![288_u32 as u8; VALUE_BYTES]));
+}
+
+#[test]
+fn volume_that_is_too_small_is_refused_with_the_size_needed() {
+    let home = tempfile::tempdir().unwrap();
+    for (server, needed) in [("tables serve", "needs 16 MiB"), ("serve", "needs 64 MiB")] {
+        let serve = command(&format!("{server} --data volume/data --listen 127.0.0.1:0"));
+        Ended::after(&mut on_volume(home.path(), 8, serve)).fails(1, needed);
+    }
+}

@@ -1,0 +1,22 @@
+//! The volume that holds a data directory: its space, and the length of segments that suits its size.
+
+use std::path::Path;
+
+use crate::history::DiskSpace;
+
+/// A log has up to about 13 segments, which then take a tenth of the volume.
+const SEGMENTS_IN_VOLUME: u64 = 128;
+const SEGMENT_BYTES_MIN: u64 = 256 << 10;
+
+/// The space of the volume on which `directory` is, or would be created. `None` if the volume does not tell its size.
+pub fn disk_space(directory: &Path) -> Option<DiskSpace> {
+    let directory = std::path::absolute(directory).ok()?;
+    let found = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok()).filter(|it| it.f_blocks > 0)?;
+    Some(DiskSpace { free_bytes: found.f_bavail * found.f_frsize, total_bytes: found.f_blocks * found.f_frsize })
+}
+
+/// The length of segments for a volume that is too small for segments of `usual_bytes`. It is a power of two.
+pub(crate) fn short_segment_bytes(volume_bytes: u64, usual_bytes: u64) -> Option<u64> {
+    let bytes = 1 << (volume_bytes / SEGMENTS_IN_VOLUME).max(SEGMENT_BYTES_MIN).ilog2();
+    (bytes < usual_bytes).then_some(bytes)
+}
