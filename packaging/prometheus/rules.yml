@@ -57,6 +57,28 @@ groups:
             Reads of their rows fail. The server's log and its live page name each store and the cause. Bring back a store that is
             unreachable. For one that has lost data, read docs/backup.md.
 
+      - alert: SeriatimStoreDamaged
+        expr: seriatim_alarm{name="store_damaged"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "A file of the embedded store of {{ $labels.instance }} was damaged"
+          description: Check the disk. The server's log names any rows that it could not repair, and the remedy.
+
+      - alert: SeriatimVolumeFull
+        expr: seriatim_alarm{name="volume_full"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The table server {{ $labels.instance }} refuses new rows, because its volume is full"
+          description: Reads and deletes go on. Enlarge the volume, remove other files from it, delete rows, or drop a table.
+
+      - alert: SeriatimVolumeNearlyFull
+        expr: seriatim_alarm{name="volume_nearly_full"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The volume of the table server {{ $labels.instance }} is nearly full"
+          description: Enlarge the volume, remove other files from it, delete rows, or drop a table.
+
       - alert: SeriatimDiskFull
         expr: seriatim_alarm{name="disk_full"} == 1
         labels: {severity: critical}

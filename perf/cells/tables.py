@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from perf import ROOT, table_report
 from perf.rounds import Figures, fail, memory_mib, ratios
+from perf.runner import sustained
 from perf.runner.loads import ROWS_WRITTEN, GoProgram, figures_of
 from perf.runner.run import Run, program
 from perf.runner.servers import ACCOUNTS, InTables, Table, require_store
@@ -73,6 +74,7 @@ TARGETS: dict[tuple[int, str], dict[str, float]] = {
 BRIEF = [
     f"--rows 1000 --callers 2 --rounds 1 --secs 0.2 --setups embedded --cells {','.join(cell.name for cell in CELLS)}",
     "--rows 1000 --callers 2 --rounds 1 --secs 0.2 --setups valkey,postgres --cells get,put,transfer,scan,reverse-scan",
+    "--sustained --rows 1000 --rounds 1 --secs 1",
 ]
 
 
@@ -90,6 +92,7 @@ class Settings:
     before: str | None
     no_baseline: bool
     finish_each_turn: bool
+    sustained: bool
     dir: str
     as_json: bool
 
@@ -224,7 +227,6 @@ class Plan:
         sides = list(self.sides.values())
         servers = {side.name: side.servers.table_server() for side in sides if isinstance(side.servers, InTables)}
         return {
-            "settings": dataclasses.asdict(self.settings),
             "results": [self.result(each, callers) for each in self.comparisons for callers in self.callers_of(each.cell)],
             "peak_memory_mib": {name: memory_mib(server, "VmHWM") for name, server in servers.items()},
             "last_memory_mib": {name: memory_mib(server, "VmRSS") for name, server in servers.items()},
@@ -245,16 +247,25 @@ def parse(words: list[str]) -> argparse.Namespace:
         fail(f"--secs must be at least {SECONDS_MIN}")
     for binary in filter(None, (settings.seriatim, settings.before)):
         program(binary)
-    for place in plan.places(CELLS):
-        require_store(place.setup)
+    if settings.sustained and settings.secs < 1:
+        fail("with --sustained, --secs must be at least 1")
+    of_sustained = [] if settings.no_baseline else [sustained.BASELINE]
+    for setup in of_sustained if settings.sustained else [place.setup for place in plan.places(CELLS)]:
+        require_store(setup)
     return argparse.Namespace(**dataclasses.asdict(settings))
 
 
 def measure(run: Run) -> None:
     plan, began = Plan(Settings(**vars(run.options))), time.monotonic()
-    plan.measure(run)
-    report = plan.report()
-    report["seconds"] = time.monotonic() - began
-    print(json.dumps(report) if plan.settings.as_json else table_report.markdown(report))
+    settings = plan.settings
+    if settings.sustained:
+        before = program(settings.before) if settings.before else None
+        report = sustained.measure(run, plan.tables["uncached"], before, not settings.no_baseline)
+    else:
+        plan.measure(run)
+        report = plan.report()
+    report |= {"settings": dataclasses.asdict(settings), "seconds": time.monotonic() - began}
+    markdown = sustained.markdown if settings.sustained else table_report.markdown
+    print(json.dumps(report) if settings.as_json else markdown(report))
     if report["wrong_sums"]:
         run.exit_code = EXIT_WRONG_SUM

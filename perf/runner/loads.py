@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections import defaultdict
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import kit
 
@@ -84,11 +84,22 @@ class GoProgram:
 
         return Load(side, make, ROWS_WRITTEN[operation])
 
-    def _ask(self, *arguments: object) -> Figures:
+    def sustain(self, side: Side, table: Table, callers: int, seconds: tuple[float, float], rate: int) -> dict[str, Any]:
+        """Makes transfers, and also returns the figures of each second. `seconds` has the warm-up and the load.
+
+        The transfers are due at `rate` a second. With 0, each is due when its caller has the last reply.
+        """
+        client = side.servers.kind, side.servers.address, callers
+        return self._figures(*client, *seconds, "transfer", table.name, table.rows, table.value_bytes, rate)
+
+    def _figures(self, *arguments: object) -> dict[str, Any]:
         assert self.process.stdin and self.process.stdout
-        start = cpu_seconds(self)
         print(*arguments, file=self.process.stdin, flush=True)
-        printed = json.loads(self.process.stdout.readline() or fail(f"this load has failed: {' '.join(map(str, arguments))}"))
+        return dict(json.loads(self.process.stdout.readline() or fail(f"this load has failed: {' '.join(map(str, arguments))}")))
+
+    def _ask(self, *arguments: object) -> Figures:
+        start = cpu_seconds(self)
+        printed = self._figures(*arguments)
         # The printed rate leaves out the operations that were in flight at the end, which matter in a short turn.
         per_second = printed["operations"] / printed.pop("seconds")
         return dict(printed, per_second=per_second, client_seconds=cpu_seconds(self) - start)

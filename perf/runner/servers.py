@@ -104,9 +104,13 @@ class Redis(kit.Store):
 
 
 class Postgres(kit.Process, kit.Listener):
-    """A new server with the default settings, except that `finish` vacuums, since autovacuum would run in another side's turn."""
+    """A new server with the default settings, except that `finish` vacuums, since autovacuum would run in another side's turn.
 
-    def __init__(self, directory: Path) -> None:
+    A server whose turns are long can have autovacuum.
+    """
+
+    def __init__(self, directory: Path, has_autovacuum: bool = False) -> None:
+        self._autovacuum = "on" if has_autovacuum else "off"
         directory.mkdir()
         os.chown(directory, UNPRIVILEGED.get("user", -1), -1)
         super().__init__(directory / "postgres.log")
@@ -116,7 +120,7 @@ class Postgres(kit.Process, kit.Listener):
         options = {"cwd": self.log.parent, **UNPRIVILEGED}
         initdb = "-D data -U bench -A trust -E UTF8 --no-locale --no-sync".split()
         subprocess.run([POSTGRES_PROGRAMS / "initdb", *initdb], check=True, stdout=subprocess.DEVNULL, **options)
-        settings = f"-D data -h {self.host} -p {self.port} -c unix_socket_directories= -c autovacuum=off".split()
+        settings = f"-D data -h {self.host} -p {self.port} -c unix_socket_directories= -c autovacuum={self._autovacuum}".split()
         self.spawn(POSTGRES_PROGRAMS / "postgres", *settings, **options).says("ready to accept")
 
     def __exit__(self, *_: object) -> None:
@@ -253,8 +257,8 @@ class InRedis(Servers):
 class InPostgres(Servers):
     kind = "postgres"
 
-    def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
-        self._store = started(stack, Postgres(directory / "store"))
+    def __init__(self, stack: contextlib.ExitStack, directory: Path, has_autovacuum: bool = False) -> None:
+        self._store = started(stack, Postgres(directory / "store", has_autovacuum))
         self.address, self._processes = self._store.url(), {"stores": [self._store]}
         self._tables: set[str] = set()
 
@@ -393,6 +397,7 @@ def start(stack: contextlib.ExitStack, directory: Path, binary: Path, setup: str
         "postgres": lambda: OnStores(stack, directory, binary, [started(stack, Postgres(directory / "store"))]),
         "valkey-alone": lambda: InRedis(stack, directory),
         "postgres-alone": lambda: InPostgres(stack, directory),
+        "postgres-vacuuming": lambda: InPostgres(stack, directory, has_autovacuum=True),
     }
     require_store(setup)
     directory.mkdir()

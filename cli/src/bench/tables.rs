@@ -23,6 +23,10 @@ const SCRIPT: &str = "perf/clients/tables.py";
 /// PostgreSQL, and Valkey or Redis 7.2. Work that a side defers is charged to it, and never runs in another's turn.
 #[derive(Args)]
 pub struct TablesArgs {
+    /// In place of the cells, measure transfers without a pause on the default server and on PostgreSQL: from 64
+    /// callers, and at 1 000 a second. The defaults are then 5 000 000 rows and 3 rounds of 600 s, which take two hours
+    #[arg(long, conflicts_with_all = ["cells", "setups", "callers", "finish_each_turn"])]
+    sustained: bool,
     /// What to measure [default: all but the reverse scans]
     #[arg(long, value_enum, value_name = "CELL,...", value_delimiter = ',')]
     cells: Vec<Cell>,
@@ -35,12 +39,15 @@ pub struct TablesArgs {
     callers: Vec<u16>,
     /// Number of rows in the large table, each of 400 bytes. The targets apply only to the default
     #[arg(long, value_name = "N", default_value_t = 500_000, value_parser = value_parser!(u32).range(1000..))]
+    #[arg(default_value_if("sustained", "true", "5000000"))]
     rows: u32,
     /// Number of rounds, in each of which every side has one turn
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = value_parser!(u16).range(1..))]
+    #[arg(default_value_if("sustained", "true", "3"))]
     rounds: u16,
     /// Seconds of load in each turn
     #[arg(long, value_name = "S", default_value = "0.3", value_parser = seconds)]
+    #[arg(default_value_if("sustained", "true", "600"))]
     secs: Duration,
     /// The program to measure [default: this one]
     #[arg(long, value_name = "FILE")]
@@ -129,6 +136,7 @@ pub fn run(args: &TablesArgs) -> Outcome {
         "before": args.before.as_deref().map(json_of).transpose()?,
         "no_baseline": args.no_baseline,
         "finish_each_turn": args.finish_each_turn,
+        "sustained": args.sustained,
         "dir": json_of(&directory)?,
         "as_json": args.output.format == Format::Json,
     });

@@ -24,9 +24,11 @@ import (
 )
 
 const usage = `usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS
-       bench tables|redis|postgres ADDRESS CALLERS WARMUP_SECS SECS get|put|transfer|scan|reverse-scan TABLE ROWS VALUE_BYTES
+       bench tables|redis|postgres ADDRESS CALLERS WARMUP_SECS SECS get|put|transfer|scan|reverse-scan TABLE ROWS VALUE_BYTES [RATE]
        bench pipelined|bare-redis ADDRESS CALLERS WARMUP_SECS SECS transfer TABLE ROWS VALUE_BYTES
-       bench -    (takes the arguments of one load after another from the lines of standard input)`
+       bench -    (takes the arguments of one load after another from the lines of standard input)
+With RATE, the figures of each second are printed too. Unless RATE is 0, that many operations a second are due, and the latency of
+each counts from when it was due.`
 
 // A caller does one operation at a time. An operation on a table chooses its own keys.
 type caller struct {
@@ -85,6 +87,14 @@ func connect(ctx context.Context, side, address string, callers int, more []stri
 }
 
 func bench(ctx context.Context, arguments []string) error {
+	rate, hasRate := 0, len(arguments) == 10
+	if hasRate {
+		var err error
+		if rate, err = strconv.Atoi(arguments[9]); err != nil {
+			return err
+		}
+		arguments = arguments[:9]
+	}
 	if len(arguments) != 5 && len(arguments) != 9 {
 		return errors.New(usage)
 	}
@@ -107,10 +117,12 @@ func bench(ctx context.Context, arguments []string) error {
 	defer client.close()
 
 	measured := newWindow(warmUp, length)
+	measured.isBySecond = hasRate
+	due := newSchedule(measured, rate)
 	tallies, failures := make([]tally, count), make([]error, count)
 	var callers sync.WaitGroup
 	for i := range count {
-		callers.Go(func() { tallies[i], failures[i] = loop(client, i, measured) })
+		callers.Go(func() { tallies[i], failures[i] = loop(client, i, measured, due) })
 	}
 	callers.Wait()
 	if err := errors.Join(failures...); err != nil {
@@ -120,11 +132,14 @@ func bench(ctx context.Context, arguments []string) error {
 }
 
 // A window has the times of a load. The warm-up lasts from began to start, and no operation begins after end.
-type window struct{ began, start, end time.Time }
+type window struct {
+	began, start, end time.Time
+	isBySecond        bool
+}
 
 func newWindow(warmUp, length time.Duration) window {
 	now := time.Now()
-	return window{now, now.Add(warmUp), now.Add(warmUp + length)}
+	return window{began: now, start: now.Add(warmUp), end: now.Add(warmUp + length)}
 }
 
 // A tally counts finished operations.
@@ -132,6 +147,7 @@ type tally struct {
 	operations, inWindow int
 	// latencies includes the operations that finish after the end. Leaving them out would hide the slowest ones.
 	latencies []time.Duration
+	bySecond  timeline
 }
 
 func (t *tally) add(measured window, began, finished time.Time) {
@@ -140,6 +156,9 @@ func (t *tally) add(measured window, began, finished time.Time) {
 		t.latencies = append(t.latencies, finished.Sub(began))
 		if !finished.After(measured.end) {
 			t.inWindow++
+			if measured.isBySecond {
+				t.bySecond.add(int(finished.Sub(measured.start)/time.Second), finished.Sub(began))
+			}
 		}
 	}
 }
@@ -153,17 +172,22 @@ func report(measured window, tallies ...tally) error {
 		all.operations += each.operations
 		all.inWindow += each.inWindow
 		all.latencies = append(all.latencies, each.latencies...)
+		for second, latencies := range each.bySecond {
+			all.bySecond.add(second, latencies...)
+		}
 	}
 	if len(all.latencies) == 0 {
 		return errors.New("no operation finished after the warm-up")
 	}
 	slices.Sort(all.latencies)
-	micros := func(percent int) float64 {
-		return float64(all.latencies[len(all.latencies)*percent/100]) / float64(time.Microsecond)
-	}
 	perSecond := float64(all.inWindow) / measured.end.Sub(measured.start).Seconds()
-	format := `{"per_second":%.0f,"p50_us":%.1f,"p99_us":%.1f,"operations":%d,"seconds":%.6f}` + "\n"
-	fmt.Printf(format, perSecond, micros(50), micros(99), all.operations, seconds)
+	format := `{"per_second":%.0f,"p50_us":%.1f,"p99_us":%.1f,"operations":%d,"seconds":%.6f`
+	fmt.Printf(format, perSecond, micros(all.latencies, 500), micros(all.latencies, 990), all.operations, seconds)
+	if measured.isBySecond {
+		wholeSeconds := int(measured.end.Sub(measured.start) / time.Second)
+		fmt.Printf(`,"p999_us":%.1f,"by_second":%s`, micros(all.latencies, 999), all.bySecond.json(wholeSeconds))
+	}
+	fmt.Println("}")
 	return nil
 }
 
@@ -191,7 +215,7 @@ func connectChain(ctx context.Context, address string, _ int) (shared, error) {
 }
 
 // loop is the load of one caller.
-func loop(client shared, number int, measured window) (done tally, err error) {
+func loop(client shared, number int, measured window, due *schedule) (done tally, err error) {
 	c, err := client.newCaller(number)
 	if err != nil {
 		return done, err
@@ -201,12 +225,18 @@ func loop(client shared, number int, measured window) (done tally, err error) {
 	binary.LittleEndian.PutUint64(key[:], rand.Uint64())
 	for n, before := uint64(0), time.Now(); ; n++ {
 		binary.LittleEndian.PutUint64(key[8:], n)
+		if due != nil {
+			if before = due.await(); before.After(measured.end) {
+				return done, nil
+			}
+		}
 		if err := c.operate(string(key[:])); err != nil {
 			return done, err
 		}
 		now := time.Now()
 		done.add(measured, before, now)
-		if now.After(measured.end) {
+		// An operation that was due in the window is made however late, or a stall at the end would not count.
+		if due == nil && now.After(measured.end) {
 			return done, nil
 		}
 		before = now

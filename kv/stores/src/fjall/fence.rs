@@ -4,6 +4,9 @@
 //! that fjall refuses. The bytes name the store's layout. Releases that know only the first layout get past their own
 //! fence, but refuse any other bytes before they change a file.
 //!
+//! While the store has a [loss](super::damage), the fence has bytes that all earlier releases refuse. They would take the
+//! lost rows for absent.
+//!
 //! The releases that open a logged store with fjall take these bytes away during the opening. Meanwhile they keep an
 //! *inner* fence up, an empty file among the tables, which a crash may leave behind.
 //!
@@ -15,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::{OpenError, failed_to};
 use super::files;
+use super::keyspace::{has_losses, keyspace_of_rows};
 use crate::partitions::Layout;
 
 pub(super) const VERSION_FILE: &str = "version";
@@ -22,6 +26,8 @@ pub(super) const VERSION_FILE: &str = "version";
 pub(super) const INNER_FILE: &str = "logged";
 /// The bytes with which fjall's format 3 starts the file `version`.
 const FJALL: &[u8] = b"FJL\x03";
+/// The fence of a store with a loss.
+const WITH_LOSS: &[u8] = b"SRTD";
 
 /// The bytes that replace fjall's own in the file `version` of a logged store.
 fn bytes_of(layout: Layout) -> &'static [u8] {
@@ -32,7 +38,7 @@ fn bytes_of(layout: Layout) -> &'static [u8] {
 }
 
 pub(super) fn has_fence(version: &[u8]) -> bool {
-    [Layout::One, Layout::Two].into_iter().any(|layout| version.starts_with(bytes_of(layout)))
+    [bytes_of(Layout::One), bytes_of(Layout::Two), WITH_LOSS].into_iter().any(|fence| version.starts_with(fence))
 }
 
 /// Whether this content of the file `version` belongs to a store in fjall's format 3, with or without a fence.
@@ -50,9 +56,16 @@ pub(super) fn is_up(directory: &Path, keyspace: &Path) -> Result<bool, OpenError
     Ok(has_fence(&version) || files::read(&inner_file(keyspace))?.is_some())
 }
 
-/// Durably gives the store the fence of this layout.
+/// Durably gives the store the fence of this layout, or the fence of a store with a loss.
 pub(super) fn raise(directory: &Path, layout: Layout) -> Result<(), OpenError> {
-    overwrite(directory, bytes_of(layout))
+    let keyspace = keyspace_of_rows(directory)?;
+    let has_loss = keyspace.map_or(Ok(false), |keyspace| has_losses(&keyspace))?;
+    overwrite(directory, if has_loss { WITH_LOSS } else { bytes_of(layout) })
+}
+
+/// Durably gives the store with this keyspace the fence of a store with a loss.
+pub(super) fn raise_for_loss(keyspace: &Path) -> Result<(), OpenError> {
+    overwrite(&keyspace.join("../.."), WITH_LOSS)
 }
 
 /// Durably puts fjall's own bytes back.

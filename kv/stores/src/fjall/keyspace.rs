@@ -43,6 +43,14 @@ pub(super) fn keyspace_of_rows(directory: &Path) -> Result<Option<PathBuf>, Open
     Ok(keyspaces.into_iter().rev().find(|(id, _)| *id != META_KEYSPACE).map(|(_, path)| path))
 }
 
+/// The folder in a keyspace that has the records of [losses](super::damage), and the end of their names.
+pub(super) const LOSSES: &str = "damaged";
+pub(super) const LOSS_SUFFIX: &str = ".loss";
+
+pub(super) fn has_losses(keyspace: &Path) -> Result<bool, OpenError> {
+    Ok(!files::numbered(&keyspace.join(LOSSES), LOSS_SUFFIX)?.is_empty())
+}
+
 /// What shows that a table is the one that a manifest lists, and is fit for use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Proof {

@@ -13,8 +13,9 @@ use super::super::keys::{
 };
 use super::super::logged::LoggedStore;
 use super::super::rows::Rows;
+use super::super::stage::required_layout;
 use super::super::tree::{KeyChange, ReadFailure};
-use super::super::{FjallStore, doubtful, encode, key, split};
+use super::super::{FjallStore, doubtful, encode, fence, key, split};
 use super::loss::Loss;
 use crate::StoreError;
 use crate::partitions::sides::Access;
@@ -191,7 +192,13 @@ impl LocalFiles for FjallStore {
         }
         self.if_logged(|logged| {
             logged.flush()?;
-            logged.tree.end_loss(&loss).map_err(|error| StoreError::Refused { action: REPAIR, source: error.into() })
+            logged
+                .tree
+                .end_loss(&loss)
+                .map_err(|error| StoreError::Refused { action: REPAIR, source: error.into() })?;
+            let layout = logged.stage.get().map_or(Layout::Two, required_layout);
+            fence::raise(&logged.directory, layout)
+                .map_err(|error| StoreError::Refused { action: REPAIR, source: error.into() })
         })
     }
 }

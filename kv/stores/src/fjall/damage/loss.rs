@@ -16,17 +16,17 @@ use std::{fs, io};
 
 use lsm_tree::{Cache, Checksum, SeqNo, Table};
 
+use super::super::fence;
 use super::super::fields::Fields;
 use super::super::files::{self, numbered};
 use super::super::journal::number;
 use super::super::keys::{is_bookkeeping, lost_range_of};
+use super::super::keyspace::{LOSS_SUFFIX, LOSSES};
 use super::super::rows::KeyBounds;
 use super::super::table_file::TableFile;
 use super::super::tree::key_hash;
 use crate::partitions::LostRange;
 
-const FOLDER: &str = "damaged";
-const RECORD_SUFFIX: &str = ".loss";
 const TABLE_SUFFIX: &str = ".table";
 /// The cache for the parts of a damaged table's index and filter.
 const CACHE_BYTES: u64 = 1 << 20;
@@ -39,11 +39,11 @@ pub fn all_keys() -> Keys {
 }
 
 fn path_of(keyspace: &Path, loss: u64, suffix: &str) -> PathBuf {
-    keyspace.join(FOLDER).join(format!("{loss}{suffix}"))
+    keyspace.join(LOSSES).join(format!("{loss}{suffix}"))
 }
 
 fn recorded_numbers(keyspace: &Path) -> io::Result<Vec<u64>> {
-    let records = numbered(&keyspace.join(FOLDER), RECORD_SUFFIX).map_err(io::Error::other)?;
+    let records = numbered(&keyspace.join(LOSSES), LOSS_SUFFIX).map_err(io::Error::other)?;
     Ok(records.into_iter().map(|(number, _)| number).collect())
 }
 
@@ -58,7 +58,7 @@ pub struct Loss {
 impl Loss {
     /// Durably records that the table at `damaged` has lost keys in these ranges.
     pub fn record(keyspace: &Path, damaged: &Path, position: SeqNo, ranges: &[Keys]) -> io::Result<Loss> {
-        let folder = keyspace.join(FOLDER);
+        let folder = keyspace.join(LOSSES);
         fs::create_dir_all(&folder)?;
         files::sync_directory_of(&folder)?;
         let number = recorded_numbers(keyspace)?.last().map_or(1, |last| last + 1);
@@ -72,13 +72,14 @@ impl Loss {
             fields.push(range.start());
             fields.push(range.end());
         }
-        files::replace(&path_of(keyspace, number, RECORD_SUFFIX), &fields.into_file()[..])?;
+        files::replace(&path_of(keyspace, number, LOSS_SUFFIX), &fields.into_file()[..])?;
+        fence::raise_for_loss(keyspace).map_err(io::Error::other)?;
         Ok(Loss { number, position, ranges: ranges.to_vec(), table: open_damaged(kept) })
     }
 
     /// If the record is damaged, any key may have been lost up to `tables_position`.
     fn read(keyspace: &Path, loss: u64, tables_position: SeqNo) -> io::Result<Loss> {
-        let file = fs::read(path_of(keyspace, loss, RECORD_SUFFIX))?;
+        let file = fs::read(path_of(keyspace, loss, LOSS_SUFFIX))?;
         let fields = Fields::parse(&file).unwrap_or_default();
         let table = open_damaged(path_of(keyspace, loss, TABLE_SUFFIX));
         let Some((position, bounds)) = fields.split_first() else {
@@ -89,7 +90,7 @@ impl Loss {
     }
 
     pub fn delete(&self, keyspace: &Path) -> io::Result<()> {
-        files::remove_durably(&path_of(keyspace, self.number, RECORD_SUFFIX))?;
+        files::remove_durably(&path_of(keyspace, self.number, LOSS_SUFFIX))?;
         files::remove_durably(&path_of(keyspace, self.number, TABLE_SUFFIX))
     }
 

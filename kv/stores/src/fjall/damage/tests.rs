@@ -227,7 +227,10 @@ fn accepted_loss_keeps_the_other_rows_for_good() {
     let damage = store.damage();
     let ([range], Some(_)) = (&damage.lost[..], damage.found_at) else { panic!("{damage:?}") };
     model.retain(|row, _| get(&store, row).is_ok());
+    let fence = || fs::read(directory.path().join("version")).unwrap();
+    assert_eq!(fence(), b"SRTD", "earlier releases would take the lost rows for absent");
     store.end_loss(range.loss, LossEnding::Accepted).unwrap();
+    assert_eq!(fence(), b"SRT2");
     drop(store);
     let store = open(directory.path());
     assert!(store.damage().lost.is_empty() && scan(&store, Order::Ascending).0 == model);
