@@ -23,7 +23,7 @@ pub use seriatim_stores::BoxError;
 use crate::admin::upgrade::error::UpgradeError;
 use crate::identity::mismatch::Mismatch;
 use crate::logged::moves::change::MoveError;
-use crate::read::row::LostKeys;
+use crate::read::lost::LostKeys;
 use crate::sequencer::{BeginFailure, FeedFailure, StoreFailure, TransportError};
 use crate::store::StoreError;
 

@@ -102,7 +102,8 @@ pub use logged::follower::{Change, ChangeKind, Cleared, Committed, FollowOptions
 pub use logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
 pub use read::Entry;
 pub use read::key_range::KeyRange;
-pub use read::row::{KEY_BYTES_MAX, LostKeys, TABLE_BYTES_MAX, Table};
+pub use read::lost::LostKeys;
+pub use read::row::{KEY_BYTES_MAX, TABLE_BYTES_MAX, Table};
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub use sequencer::embedded_service::EmbeddedService;
 pub use sequencer::registry::Registry;

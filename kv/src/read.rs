@@ -33,6 +33,7 @@
 //! | `key_range.rs` | the ranges of keys that callers pass to a scan |
 //! | `range.rs` | starts a scan, of a plain table or of a table of counters |
 //! | `row.rs` | [`Table`], its table kind, and the encoding of keys as rows |
+//! | `lost.rs` | naming the rows that damage has cost, by tables and keys |
 //! | `row/checked.rs` | the methods of [`Table`] that can fail, such as encoding a key that is too long |
 //! | `row/generation.rs` | the rows of a table that was emptied or dropped |
 //! | `source.rs` | the [`Source`] that blocking reads use, for both kinds of database |
@@ -44,6 +45,7 @@ pub(crate) mod envelope;
 pub(crate) mod expiry;
 pub(crate) mod internal;
 pub(crate) mod key_range;
+pub(crate) mod lost;
 pub(crate) mod range;
 pub(crate) mod row;
 pub(crate) mod source;

@@ -87,8 +87,11 @@ pub fn assert_has_whole_sequencer(server: &Observed) {
     let theirs = samples(&sequencer.http("GET /metrics", &[]).1);
     let missing = Vec::from_iter(theirs.keys().filter(|name| !ours.contains_key(*name)));
     assert!(missing.is_empty(), "`tables serve` lacks {missing:?}");
-    let their_status: Value = sequencer.http("GET /status", &[]).1.parse().unwrap();
-    assert_eq!(field_names(&server.json("/status", None)["sequencer"]), field_names(&their_status));
+    let mut their_fields = field_names(&sequencer.http("GET /status", &[]).1.parse().unwrap());
+    let our_status = server.json("/status", None);
+    // The volume belongs to the process, and not to its sequencer.
+    assert!(their_fields.remove("volume") && field_names(&our_status).contains("volume"));
+    assert_eq!(field_names(&our_status["sequencer"]), their_fields);
     let (_, not_found) = sequencer.http("GET /nothing", &[]);
     let routes = not_found.trim_end().split_once("try ").unwrap().1.split(", ");
     for route in routes.chain(["/readyz?write=1"]) {

@@ -23,6 +23,7 @@
 //! | `blocking/expiry.rs` | which commits write reminders for the deletion of expired values |
 //! | `blocking/memory.rs` | the calls with which a table server reads from memory, and gathers what it lacks |
 //! | `blocking/threads.rs` | the background threads, and their pauses |
+//! | `blocking/throttle.rs` | slowing commits down while old versions crowd a volume |
 //! | `blocking/shared_reads.rs` | lets concurrent readers share round trips to a store |
 //! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
 //! | `blocking/holds.rs` | the holds that keep the values of views from being overwritten |
@@ -57,6 +58,7 @@ pub(crate) mod probe;
 pub(crate) mod report;
 mod shared_reads;
 mod threads;
+mod throttle;
 mod unlisted;
 
 use std::collections::HashSet;
@@ -75,6 +77,7 @@ use self::holds::Holds;
 use self::io::Blocking;
 use self::report::Glance;
 use self::threads::BackgroundThreads;
+use self::throttle::Throttle;
 use crate::db::cleaned::{Cleaned, register_alias};
 use crate::error::Error;
 use crate::identity::Identity;
@@ -125,6 +128,7 @@ struct Process {
     io: Blocking,
     threads: BackgroundThreads,
     holds: Holds,
+    throttle: Throttle,
     /// The runs that have passed [`Driver::admit`]. A forked child checks again, so that its own mirror learns the run.
     checked_runs: CheckedRuns,
     /// The state of a forked child. Only the child sets this field, in its own copy of the parent's memory.
@@ -136,6 +140,7 @@ impl Process {
         Box::new(Process {
             pid: process_id(),
             core: Arc::new(core),
+            throttle: Throttle::default(),
             io,
             threads: BackgroundThreads::default(),
             holds: Holds::default(),

@@ -71,7 +71,7 @@ use super::blocking::io::Blocking;
 use super::{ATTEMPTS_MAX, unsteady};
 use crate::db::Db;
 use crate::error::Error;
-use crate::read::row::LostKeys;
+use crate::read::lost::LostKeys;
 
 /// Lets `db` open and commit although stores or partitions are lost, as it does while a store is down. Reads of the
 /// lost rows fail. Call it before the first use of `db`.

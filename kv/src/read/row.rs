@@ -10,7 +10,6 @@
 
 mod checked;
 mod generation;
-mod lost;
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -22,7 +21,6 @@ pub(crate) use seriatim_stores::table_end;
 
 use self::generation::split_generation;
 pub(crate) use self::generation::{GENERATION_BYTES_MAX, row_in_generation};
-pub use self::lost::LostKeys;
 use crate::store::StoreError;
 
 /// The longest key: 16 KiB. Even if escaping doubles it, the row fits the 64 KiB key limit of stores like fjall. Some

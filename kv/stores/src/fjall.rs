@@ -34,7 +34,7 @@
 //! | file | job |
 //! |---|---|
 //! | `fjall.rs` | the public type, the calls of a direct database, and the bytes of keys and values |
-//! | `fjall/engine.rs` | choosing and changing the engine; passing the calls of a logged database on |
+//! | `fjall/engine.rs`, `fjall/opening.rs` | choosing and changing the engine; passing the calls of a logged database on |
 //! | `fjall/rows.rs`, `fjall/scan.rs` | reading a row, and a page of rows, from either engine |
 //! | `fjall/gaps.rs` | remembering ranges without keys, so that scans skip removed keys and large values |
 //! | `fjall/memory.rs` | what bounds the store's memory, and the options of its tables |
@@ -90,6 +90,7 @@ mod mark;
 mod memory;
 mod new_table;
 mod newest;
+mod opening;
 mod partitions;
 mod preview;
 mod reclaim;
@@ -111,12 +112,14 @@ use seriatim_core::WritePointer;
 use smallvec::SmallVec;
 
 use self::direct::DirectStore;
-use self::engine::{Engine, Opening};
+use self::engine::Engine;
 pub use self::error::OpenError;
 pub use self::memory::CACHE_BYTES_DEFAULT;
 use self::memory::Sizes;
+use self::opening::Opening;
 use self::recovery::Verified;
-use self::rows::{read_row, scan_rows};
+use self::rows::read_row;
+use self::scan::scan_rows;
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Versions};
 use crate::BoxError;

@@ -91,10 +91,11 @@ fn overwrites_never_fill_a_small_volume() {
     let home = tempfile::tempdir().unwrap();
     let server = serve(home.path());
     let tables = server.open(None);
-    for commit in 0..300 {
+    // Without the pauses that the server makes, the old versions would fill the volume by the 80th commit.
+    for commit in 0..100 {
         put_rows(&tables, commit % 24, &[commit as u8; VALUE_BYTES]).unwrap();
     }
-    assert_eq!(tables.get("t", 0_u32.to_be_bytes()).unwrap(), Some(vec![288_u32 as u8; VALUE_BYTES]));
+    assert_eq!(tables.get("t", 0_u32.to_be_bytes()).unwrap(), Some(vec![96; VALUE_BYTES]));
 }
 
 #[test]

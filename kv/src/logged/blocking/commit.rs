@@ -23,6 +23,7 @@ use crate::identity::shards::kinds::{self, KindStore};
 use crate::logged::garbage::retired::retire_adds;
 use crate::logged::generations::all_clearing_ids;
 use crate::logged::generations::clearing::{Clearing, ClearingCommit};
+use crate::logged::io::Io;
 use crate::logged::moves::marker_id;
 use crate::logged::prepared::Prepared;
 use crate::read::row::{Table, split};
@@ -139,6 +140,7 @@ impl Driver {
         }
         let under_way = io.own_commits.enter();
         let mut outcomes = built_in.commit_all(&requests, next).into_iter();
+        let entry_bytes = preparations.iter().flatten().map(|prepared| prepared.entry.len()).sum();
         let mut ends = Vec::with_capacity(batch.len());
         ends.extend(batch.into_iter().zip(preparations).enumerate().map(|(index, (commit, preparation))| {
             // The prepared commit is large, so it is borrowed in its place instead of being moved out.
@@ -176,6 +178,7 @@ impl Driver {
         }));
         drop(under_way);
         self.keep_up();
+        self.spare_volume(entry_bytes);
         ends
     }
 
@@ -276,6 +279,15 @@ impl Driver {
         Ok(prepared)
     }
 
+    /// Pauses after a commit of this size, if old versions crowd the volume of an embedded store.
+    #[inline]
+    fn spare_volume(&self, entry_bytes: usize) {
+        let Process { core, io, throttle, .. } = self.process();
+        if io.stores().iter().any(|store| store.local_files().is_some_and(LocalFiles::is_crowded_by_versions)) {
+            ready(io.pause(throttle.pause_after(entry_bytes, core.maintenance.tail_share(), io.now())));
+        }
+    }
+
     /// Fails if a transaction adds to an embedded store whose volume is full.
     #[inline]
     fn check_space(&self, touched: &Touched) -> Result<(), Error> {
@@ -363,8 +375,10 @@ impl Driver {
         if prepared.entry.len() > KEPT_TWICE_BYTES_MAX {
             *touched = Touched::default();
         }
+        let entry_bytes = prepared.entry.len();
         drop(prepared);
         self.keep_up();
+        self.spare_volume(entry_bytes);
         Ok(end)
     }
 

@@ -18,8 +18,9 @@ use crate::logged::applier::standing::Examiner;
 use crate::logged::blocking::bookmarks;
 use crate::logged::io;
 use crate::logged::setup::source::{Extent, HOLDER_PREFIX};
+use crate::read::lost::LostKeys;
 use crate::read::ready;
-use crate::read::row::{LostKeys, Table};
+use crate::read::row::Table;
 
 /// What the sources of a rebuild have.
 pub(super) struct Coverage {

@@ -9,7 +9,8 @@ use seriatim_core::{CommitNumber, StoreName};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::setup::source::BackupSource;
-use crate::read::row::{LostKeys, Table};
+use crate::read::lost::LostKeys;
+use crate::read::row::Table;
 use crate::store::{BoxError, StoreError};
 
 /// What a rebuild may use and do.

@@ -26,7 +26,7 @@ use crate::logged::io::Io;
 use crate::logged::setup::source::BackupSource;
 use crate::read::ready;
 use crate::store::partitions::{LocalFiles, LossEnding, LostRange, Partition, Position, Put, Step};
-use crate::store::{BoxError, Version};
+use crate::store::{BoxError, Version, is_reserved};
 
 /// The memory for the rows that one pass over the sources collects. Further rows take further passes.
 const PASS_BYTES_MAX: usize = 16 << 20;
@@ -98,8 +98,9 @@ impl Repair<'_, '_> {
         let manifest = &self.found.db.manifest;
         let Repair { partitions, tracker, .. } = self;
         let mut each_row = |row: &[u8], version: &Version| -> Result<(), BoxError> {
-            let partition = manifest.partition_of(row);
-            if partitions.contains(&partition) {
+            // The store has a spare copy of the reserved rows.
+            let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
+            if let Some(partition) = partition.filter(|partition| partitions.contains(partition)) {
                 rows.note(partition, Put { row, version: version.pointer, value: version.value.as_deref() });
             }
             tracker.rebuilt.progress.rows += 1;

@@ -16,7 +16,7 @@ pub use super::memory::Sizes;
 use super::partitions::headers_in;
 pub use super::preview::reserved_rows;
 pub use super::recovery::Verified;
-use super::rows::scan_rows;
+use super::scan::scan_rows;
 use crate::memory::MemoryStore;
 use crate::partitions::{Header, READ};
 use crate::{BoxError, Durability, Store, StoreError};

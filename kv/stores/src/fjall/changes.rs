@@ -42,6 +42,8 @@ pub(super) struct Prepared {
     pub older_versions: u64,
     /// The bytes of the stored keys and values that the step removes, as far as it has looked them up.
     pub removed_bytes: u64,
+    /// By how many bytes the older versions of tables' rows grow, in layout 2.
+    pub older_growth_bytes: i64,
 }
 
 /// The unwritten changes of one step. Lookups see them on top of the stored rows.
@@ -56,6 +58,7 @@ pub(super) struct Changes<'a> {
     floors: Cow<'a, Floors>,
     older_versions: u64,
     removed_bytes: u64,
+    older_growth_bytes: i64,
     /// The space in which values are assembled, so that each takes only the allocation that the tree keeps.
     buffer: Vec<u8>,
 }
@@ -83,19 +86,22 @@ impl<'a> Changes<'a> {
             floors: Cow::Borrowed(floors),
             older_versions,
             removed_bytes: 0,
+            older_growth_bytes: 0,
             buffer: Vec::new(),
         }
     }
 
     pub fn finish(self) -> Prepared {
-        let Changes { overwritten: mut keys, values, floors, older_versions, removed_bytes, .. } = self;
+        let Changes {
+            overwritten: mut keys, values, floors, older_versions, removed_bytes, older_growth_bytes, ..
+        } = self;
         keys.retain(|change| !values.contains_key(change.key.as_slice()));
         keys.extend(values.into_iter().map(|(key, value)| KeyChange { key: key.into(), value }));
         let floors = match floors {
             Cow::Owned(floors) => Some(floors),
             Cow::Borrowed(_) => None,
         };
-        Prepared { keys, floors, older_versions, removed_bytes }
+        Prepared { keys, floors, older_versions, removed_bytes, older_growth_bytes }
     }
 
     /// The encoded value that a key has with the changes so far.
@@ -145,6 +151,7 @@ impl<'a> Changes<'a> {
         } else if put.version > present.version {
             self.put_version(&present);
             self.older_versions += 1;
+            self.older_growth_bytes += (put.row.len() + present.value.map_or(0, <[u8]>::len)) as i64;
             self.removed_bytes += (put.row.len() + stored.len()) as u64;
             self.set_newest(put, true);
         } else {
@@ -216,7 +223,9 @@ impl<'a> Changes<'a> {
         let oldest = *versions.start();
         let may_have_older = newest.may_have_older && self.older_versions > 0;
         if may_have_older && oldest < newest.pointer {
+            let bytes_before = self.removed_bytes;
             let removed = self.remove_versions(row, versions.clone())?;
+            self.older_growth_bytes -= (self.removed_bytes - bytes_before) as i64;
             self.older_versions = self.older_versions.saturating_sub(removed);
         }
         if !versions.contains(&newest.pointer) {

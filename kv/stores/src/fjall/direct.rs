@@ -16,10 +16,10 @@ use lsm_tree::Guard;
 use seriatim_core::WritePointer;
 
 use super::durable::Durable;
-use super::engine::Opening;
 use super::error::failed_to;
 use super::files::{free_bytes, sync_parents};
 use super::memory::keyspace_options;
+use super::opening::Opening;
 use super::recovery::Verified;
 use super::rows::{Entries, KeyBounds, Rows};
 use super::shared_sync::{SharedSync, SyncError};
@@ -204,7 +204,8 @@ pub(super) mod tests {
     use std::path::Path;
 
     use super::super::memory::Sizes;
-    use super::super::rows::{read_row, scan_rows};
+    use super::super::rows::read_row;
+    use super::super::scan::scan_rows;
     use super::super::{VALUE, journal, mark};
     use super::*;
     use crate::{Budget, PageLimits, Versions};

@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree, Database, Keyspace, PersistMode};
 
-use super::engine::Opening;
 use super::error::{OpenError, failed_to, missing};
 use super::files::{if_found, numbered, sync_directory_of};
 use super::journal::{JOURNAL_SUFFIX, first_number, journal_path, sealed_position};
 use super::mark::{Mark, SEALED_MAX};
+use super::opening::Opening;
 use super::{ANCHOR, encode};
 use crate::BoxError;
 

@@ -5,15 +5,12 @@
 //! which the next opening lowers.
 
 use std::cell::RefCell;
-use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, PoisonError, RwLockWriteGuard};
+use std::sync::{PoisonError, RwLockWriteGuard};
 
 use super::direct::DirectStore;
 use super::logged::LoggedStore;
-use super::memory::Sizes;
+use super::opening::Opening;
 use super::recovery::Verified;
-use super::space::Space;
 use super::stage::{required_layout, stored_stage};
 use super::{FjallStore, doubtful, fence};
 use crate::fork::process_id;
@@ -23,31 +20,7 @@ use crate::partitions::{
     ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, LocalFiles, Partition, Partitions, READ,
     REPLACE, Read, Scanned, Step, StoreIsDirect, StoreScan, Upgradable, Wait, check_steps, scan_each_partition,
 };
-use crate::{BoxError, Durability, StoreError};
-
-/// What an engine needs to open a store, and what outlasts a change of the engine.
-pub(super) struct Opening {
-    /// An absolute path.
-    pub directory: PathBuf,
-    pub durability: Durability,
-    pub sizes: Sizes,
-    pub space: Arc<Space>,
-    /// The position up to which the store is durable. An embedded sequencer writes it to its log with each commit.
-    pub synced_position: Arc<AtomicU64>,
-    /// Whether there is such a sequencer.
-    pub has_log: bool,
-}
-
-impl Opening {
-    pub fn new(directory: PathBuf, durability: Durability, sizes: Sizes) -> Opening {
-        let space = Arc::new(Space::new(directory.clone()));
-        Opening { directory, durability, sizes, space, synced_position: Arc::default(), has_log: false }
-    }
-
-    fn verify(&self) -> Result<Verified, BoxError> {
-        Ok(Verified::new(&self.directory)?.locked()?)
-    }
-}
+use crate::{BoxError, StoreError};
 
 pub(super) enum Engine {
     Direct(Box<DirectStore>),

@@ -38,3 +38,10 @@ impl Fields {
         Some(fields)
     }
 }
+
+/// Decodes a little-endian number of up to 8 bytes.
+pub(super) fn number(bytes: &[u8]) -> u64 {
+    let mut word = [0; 8];
+    word[..bytes.len()].copy_from_slice(bytes);
+    u64::from_le_bytes(word)
+}

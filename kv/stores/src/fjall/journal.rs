@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::{OpenError, damaged, failed_to};
+use super::fields::number;
 use super::tree::KeyChange;
 use crate::is_reserved;
 
@@ -311,11 +312,4 @@ impl Record {
         }
         Ok(&self.bytes[from..])
     }
-}
-
-/// Decodes a little-endian number of up to 8 bytes.
-pub(super) fn number(bytes: &[u8]) -> u64 {
-    let mut word = [0; 8];
-    word[..bytes.len()].copy_from_slice(bytes);
-    u64::from_le_bytes(word)
 }

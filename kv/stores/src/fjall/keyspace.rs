@@ -27,8 +27,8 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::error::{OpenError, damaged, failed_to, missing};
+use super::fields::number;
 use super::files;
-use super::journal::number;
 use super::manifest::{CURRENT_BYTES, CURRENT_FILE, Listed, Manifest, manifest_path, table_path};
 use super::table_file::TableFile;
 

@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Instant;
 
-use super::engine::Opening;
 use super::files::{self, Lock};
 use super::gaps::Gaps;
 use super::hints::{Hints, LOCKS};
 use super::journal::Journal;
 use super::mark::Mark;
+use super::opening::Opening;
 use super::reclaim::Reclaimer;
 use super::recovery::{Repaired, Verified};
 use super::stage::{Stage, required_layout, stored_stage};

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use lsm_tree::TableId;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::fields::number;
 use super::files;
-use super::journal::number;
 use super::table_file::{Section, sections_in};
 
 pub(super) const CURRENT_FILE: &str = "current";

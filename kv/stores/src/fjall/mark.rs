@@ -24,8 +24,8 @@ use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::{OpenError, damaged, failed_to};
+use super::fields::number;
 use super::files;
-use super::journal::number;
 
 const MARK_FILE: &str = "synced";
 const MAGIC: u64 = u64::from_le_bytes(*b"SRTMSYN1");

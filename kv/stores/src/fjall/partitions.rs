@@ -31,7 +31,8 @@ use super::logged::LoggedStore;
 use super::newest::{Locked, RowRange};
 use super::rows::{Rows, read_row};
 use super::scan::{Cursor, read_page};
-use super::tree::{KeyChange, key_hash, value_of};
+use super::table_file::key_hash;
+use super::tree::{KeyChange, value_of};
 use super::{decode, doubtful, encode, fence};
 use crate::lock;
 use crate::partitions::sides::Access;
@@ -277,7 +278,7 @@ impl LoggedStore {
         partition: Partition,
         old: PartitionState,
         header: Header,
-        Prepared { mut keys, floors, older_versions, removed_bytes }: Prepared,
+        Prepared { mut keys, floors, older_versions, removed_bytes, older_growth_bytes }: Prepared,
     ) -> Result<(), StoreError> {
         let written_bytes = keys.iter().filter(|change| change.value.is_some()).map(KeyChange::bytes).sum();
         let newest_keys = keys.iter().filter(|change| change.key[0] == NEWEST);
@@ -312,6 +313,7 @@ impl LoggedStore {
         lock(&hints.states).insert((layout as u8, partition), PartitionState { header, older_versions });
         drop(hints);
         drop(newest_gaps);
+        self.tree.space().note_older_versions(older_growth_bytes);
         self.reclaimer.note_change(&self.tree, written_bytes, removed_bytes);
         Ok(())
     }

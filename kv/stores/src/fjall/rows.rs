@@ -1,13 +1,12 @@
-//! What readers need of a sorted map of keys, and the reads of versions that both kinds of database make with it.
+//! What readers need of a sorted map of keys, and the read of one row's versions.
 
 use std::ops::{Bound, RangeInclusive};
 
 use lsm_tree::Slice;
 use seriatim_core::WritePointer;
 
-use super::scan::{Cursor, read_page};
 use super::{ROW_BYTES_MAX, decode, doubtful, short_key, split};
-use crate::{Budget, Page, PageLimits, StoreError, Version, Versions};
+use crate::{Budget, StoreError, Version, Versions};
 
 /// The lower and the upper bound of a range of keys.
 pub(super) type KeyBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -51,16 +50,4 @@ pub(super) fn read_row(
         versions.newest.push(Version { pointer, value: decode(&value)? });
     }
     Ok(versions)
-}
-
-/// Reads one page of the rows in `start..end`, each with its newest versions at or below `at_most`. This is for rows
-/// outside of the partitions, which have no lock and therefore no gaps.
-pub(super) fn scan_rows(
-    rows: &dyn Rows,
-    start: &[u8],
-    end: &[u8],
-    at_most: WritePointer,
-    limits: PageLimits,
-) -> Result<Page, StoreError> {
-    read_page(Cursor::new(rows, None, start, end), at_most, limits, Budget::page())
 }

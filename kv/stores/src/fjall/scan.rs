@@ -349,6 +349,18 @@ fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> KeyBounds<'k> {
     (lower, upper)
 }
 
+/// Reads one page of the rows in `start..end`, each with its newest versions at or below `at_most`. This is for rows
+/// outside of the partitions, which have no lock and therefore no gaps.
+pub(super) fn scan_rows(
+    rows: &dyn Rows,
+    start: &[u8],
+    end: &[u8],
+    at_most: WritePointer,
+    limits: PageLimits,
+) -> Result<Page, StoreError> {
+    read_page(Cursor::new(rows, None, start, end), at_most, limits, Budget::page())
+}
+
 #[cfg(test)]
 mod tests {
     use tempfile::TempDir;

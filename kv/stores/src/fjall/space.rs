@@ -22,8 +22,9 @@ const BALLAST_STEP_BYTES: u64 = 4 << 20;
 
 pub(super) struct Space {
     directory: PathBuf,
-    /// A hint that guards no other memory, so its accesses are relaxed.
+    /// Hints that guard no other memory, so their accesses are relaxed.
     was_full: AtomicBool,
+    was_crowded: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -33,6 +34,8 @@ struct State {
     ballast: Option<Ballast>,
     /// What the running compaction has written so far. Its inputs are at least as large, and are deleted at its end.
     scratch_bytes: u64,
+    /// About the size of the older versions that this process has left in the store.
+    older_version_bytes: u64,
 }
 
 struct Ballast {
@@ -42,7 +45,12 @@ struct Ballast {
 
 impl Space {
     pub fn new(directory: PathBuf) -> Space {
-        Space { directory, was_full: AtomicBool::new(false), state: Mutex::default() }
+        Space {
+            directory,
+            was_full: AtomicBool::new(false),
+            was_crowded: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
     }
 
     /// The volume as the operating system reports it.
@@ -63,6 +71,8 @@ impl Space {
         });
         state.last = Some((Instant::now(), volume));
         self.was_full.store(volume.is_some_and(Volume::is_full), Ordering::Relaxed);
+        let is_crowded = volume.is_some_and(|volume| volume.is_crowded_by(state.older_version_bytes));
+        self.was_crowded.store(is_crowded, Ordering::Relaxed);
         volume
     }
 
@@ -85,6 +95,18 @@ impl Space {
             return None;
         }
         self.recent().filter(|volume| volume.is_full())
+    }
+
+    #[inline]
+    pub fn is_crowded_by_versions(&self) -> bool {
+        self.was_crowded.load(Ordering::Relaxed)
+    }
+
+    pub fn note_older_versions(&self, growth_bytes: i64) {
+        if growth_bytes != 0 {
+            let mut state = lock(&self.state);
+            state.older_version_bytes = state.older_version_bytes.saturating_add_signed(growth_bytes);
+        }
     }
 
     /// The bytes that a flush, or the copy of a table that frees space, may take now.

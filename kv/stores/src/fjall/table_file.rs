@@ -16,12 +16,13 @@ use std::path::Path;
 use lsm_tree::coding::Decode;
 use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::block::{BlockType, Header};
+use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::table::{Block, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, InternalValue, SeqNo, TableId};
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::journal::number;
+use super::fields::number;
 
 /// An archive ends with a magic number, two versions, and the checksum, offset and length of its table of contents.
 const TRAILER_BYTES: usize = 38;
@@ -229,4 +230,9 @@ impl TableFile {
         }
         Ok(())
     }
+}
+
+/// The hash that the tables' Bloom filters use for a key.
+pub(super) fn key_hash(key: &[u8]) -> u64 {
+    Builder::get_hash(key)
 }

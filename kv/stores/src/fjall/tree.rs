@@ -47,7 +47,7 @@ mod purge;
 mod requests;
 mod schedule;
 mod scrub;
-mod view;
+pub(super) mod view;
 mod worker;
 
 use std::io;
@@ -63,7 +63,7 @@ use lsm_tree::{InternalValue, MemtableId, SeqNo, Slice, TableId, ValueType};
 pub(super) use self::failure::ReadFailure;
 use self::requests::Requests;
 use self::schedule::{Admission, admission};
-pub(super) use self::view::{Tables, View, key_hash, value_of};
+pub(super) use self::view::{View, value_of};
 pub(super) use self::worker::FlushListener;
 use self::worker::Worker;
 use super::damage::loss::{Loss, Losses};

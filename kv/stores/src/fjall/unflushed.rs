@@ -10,7 +10,8 @@
 
 use lsm_tree::{InternalValue, MemtableId};
 
-use super::tree::{View, key_hash};
+use super::table_file::key_hash;
+use super::tree::View;
 
 /// The number of slots under one lock. All locks together have seven slots for each row of 400 bytes in a full
 /// memtable, and take 2 MiB.

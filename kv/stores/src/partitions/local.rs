@@ -31,6 +31,11 @@ impl Volume {
         self.free_bytes < self.reserve_bytes()
     }
 
+    /// Whether old versions of this size take more than the space that is left for new rows.
+    pub fn is_crowded_by(self, version_bytes: u64) -> bool {
+        version_bytes > self.free_bytes.saturating_sub(self.reserve_bytes()).max(self.reserve_bytes() / 8)
+    }
+
     /// Whether an operator should be warned. The history of feeds has given its space back by then.
     pub fn is_nearly_full(self) -> bool {
         let on_large_volume = Volume::WARNING_BYTES_MAX.min(self.total_bytes / 16);
@@ -79,6 +84,9 @@ pub trait LocalFiles {
 
     /// The volume, if it is full. This is cheap unless the volume was full at the store's last write.
     fn full_volume(&self) -> Option<Volume>;
+
+    /// Whether the volume [was crowded](Volume::is_crowded_by) by old versions at the store's last write. This is cheap.
+    fn is_crowded_by_versions(&self) -> bool;
 
     /// The damage that has been found so far. This reads no file.
     fn damage(&self) -> FileDamage;

@@ -135,6 +135,11 @@ impl LocalFiles for FjallStore {
         self.opening.space.full_volume()
     }
 
+    #[inline]
+    fn is_crowded_by_versions(&self) -> bool {
+        self.opening.space.is_crowded_by_versions()
+    }
+
     fn damage(&self) -> FileDamage {
         let of_logged = |logged: &LoggedStore| {
             let found_at = logged.tree.damage_found_at().or(logged.mended_at);

@@ -17,14 +17,12 @@ use std::{fs, io};
 use lsm_tree::{Cache, Checksum, SeqNo, Table};
 
 use super::super::fence;
-use super::super::fields::Fields;
+use super::super::fields::{Fields, number};
 use super::super::files::{self, numbered};
-use super::super::journal::number;
 use super::super::keys::{is_bookkeeping, lost_range_of};
 use super::super::keyspace::{LOSS_SUFFIX, LOSSES};
 use super::super::rows::KeyBounds;
-use super::super::table_file::TableFile;
-use super::super::tree::key_hash;
+use super::super::table_file::{TableFile, key_hash};
 use crate::partitions::LostRange;
 
 const TABLE_SUFFIX: &str = ".table";

@@ -14,11 +14,10 @@ use std::{fs, io};
 
 use lsm_tree::{InternalValue, ValueType};
 
-use super::super::fields::Fields;
-use super::super::journal::number;
+use super::super::fields::{Fields, number};
 use super::super::keys::{is_vital, vital_rows_of};
 use super::super::manifest::Manifest;
-use super::super::tree::Tables;
+use super::super::tree::view::Tables;
 use crate::RESERVED;
 
 const MANIFEST_FILE: &str = "spare-manifest";

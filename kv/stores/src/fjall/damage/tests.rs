@@ -1,3 +1,5 @@
+//! Tests of what damaged files cost a logged store, and of their repair.
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -12,8 +12,9 @@ use std::ops::Range;
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, Table, TableId};
 
+use super::super::table_file::key_hash;
 use super::failure::ReadFailure;
-use super::view::{Tables, entry_in, key_hash};
+use super::view::{Tables, entry_in};
 
 /// A table is copied if that frees this many bytes, or one in [`FREED_ONE_IN`] of its bytes.
 const FREED_BYTES_ENOUGH: u64 = 256 << 10;

@@ -1,3 +1,5 @@
+//! Tests of the tree with its worker.
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound::Unbounded;

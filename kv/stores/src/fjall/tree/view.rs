@@ -3,11 +3,11 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::{AbstractTree, InternalValue, Memtable, MemtableId, SeqNo, Slice, Table, TableId};
 
 use super::super::damage::loss::{Barrier, Losses};
 use super::super::rows::{Entries, KeyBounds};
+use super::super::table_file::key_hash;
 use super::failure::ReadFailure;
 use crate::partitions::Order;
 
@@ -134,11 +134,6 @@ pub(super) fn entry_in(runs: &[Run], key: &[u8], hash: u64) -> lsm_tree::Result<
         }
     }
     Ok(None)
-}
-
-/// The hash that the tables' Bloom filters use for a key.
-pub(in crate::fjall) fn key_hash(key: &[u8]) -> u64 {
-    Builder::get_hash(key)
 }
 
 pub(in crate::fjall) fn value_of(entry: Option<InternalValue>) -> Option<Slice> {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use seriatim_core::text::{quote, quote_key};
 
-use super::split;
+use super::row::split;
 use crate::counter::rows::key_row;
 use crate::store::partitions::LostRange;
 
