@@ -13,6 +13,7 @@ from readability import prose
 # Words of each loss, and of its best remedy. An operator takes the first row that fits, so the restore comes last.
 BEST_REMEDIES = {
     "wrong delete": "`tables put-back`",
+    "a block": "`tables rebuild`",
     "a store": "`tables rebuild`",
     "one member": "empty directory",
     "majority": "compare survivor, stores and backup",

@@ -235,8 +235,9 @@ impl Embedded {
         Ok((Embedded { inner: Arc::new(Inner { shared, maintenance: Some(maintenance) }) }, report))
     }
 
-    /// Begins a transaction. Waits for the disk only if its timeout is longer than the default one of SHORT transactions, or
-    /// if it is the first for a while whose stores may not be [registered](Embedded::begin_registered).
+    /// Begins a transaction. Waits for the disk only if its timeout is longer than the default one of SHORT transactions,
+    /// if a sequencer with a feed has been idle for seconds, or if the transaction is
+    /// the first for a while whose stores may not be [registered](Embedded::begin_registered).
     ///
     /// # Errors
     /// See [`BeginError`].

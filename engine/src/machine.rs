@@ -17,6 +17,9 @@ pub enum Part {
     IndexAlone,
     /// The conflict index of a sequencer beside tables.
     IndexBesideTables,
+    /// The same, if all transactions belong to a logged database with a history. A transaction that outlasts the index is
+    /// then validated against the feed, so a large index would only spare long transactions some time.
+    IndexBesideHistory,
     /// The table of open transactions of a sequencer that has its process to itself.
     OpenAlone,
     /// The same beside tables.
@@ -44,12 +47,16 @@ impl Part {
             Part::IndexAlone => (Some(4), None),
             Part::OpenAlone | Part::Buffers => (Some(8), None),
             Part::Mirror | Part::Cache => (Some(16), None),
-            Part::IndexBesideTables | Part::OpenBesideTables => (Some(32), None),
+            Part::IndexBesideTables | Part::IndexBesideHistory | Part::OpenBesideTables => (Some(32), None),
             Part::RecentEvents => (Some(64), None),
             Part::Tail => (Some(16), Some(32)),
             Part::Memtable => (Some(32), Some(128)),
             Part::History => (None, Some(8)),
         }
+    }
+
+    fn bytes_max(self) -> u64 {
+        if self == Part::IndexBesideHistory { 32 << 20 } else { u64::MAX }
     }
 
     /// Below this size the part does not work well, whatever the machine.
@@ -68,10 +75,6 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Beside tables, the conflict index has at most this size by default. A transaction that outlasts the index is
-    /// validated against the feed, so a larger index would spare only long transactions some time.
-    pub const INDEX_BYTES_BESIDE_TABLES: u64 = 32 << 20;
-
     /// The machine of this process. `directory` need not exist yet.
     pub fn with_directory(directory: Option<&Path>) -> Machine {
         let volume_bytes = directory.and_then(seriatim_wal::disk_space).map(|space| space.total_bytes);
@@ -83,7 +86,7 @@ impl Machine {
         let (of_memory, of_volume) = part.divisors();
         let in_memory = of_memory.map_or(u64::MAX, |divisor| self.memory_bytes / divisor);
         let on_volume = of_volume.zip(self.volume_bytes).map_or(u64::MAX, |(divisor, bytes)| bytes / divisor);
-        usual_bytes.min(in_memory.min(on_volume).max(part.bytes_min()))
+        usual_bytes.min(in_memory.min(on_volume).clamp(part.bytes_min(), part.bytes_max()))
     }
 
     /// The number of items of `item_bytes` in a part that has `usual` items on a large machine. If the part has to
@@ -105,7 +108,7 @@ impl Machine {
     pub fn options_beside_tables(self) -> Options {
         let mut options = Options::default();
         let limits = &mut options.limits;
-        limits.conflict_index_bytes = self.fit(Part::IndexBesideTables, Machine::INDEX_BYTES_BESIDE_TABLES) as usize;
+        limits.conflict_index_bytes = self.fit(Part::IndexBesideTables, limits.conflict_index_bytes as u64) as usize;
         limits.open_max = self.fit_items(Part::OpenBesideTables, limits.open_max, OPEN_TRANSACTION_BYTES);
         self.fit_recent_events(&mut options);
         options

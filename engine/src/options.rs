@@ -101,6 +101,10 @@ impl Options {
 pub struct FeedSettings {
     /// The size that the stores of a feed may hold, with staged pieces. Beyond it, commits with writes are refused. Default 256 MiB.
     pub tail_bytes_max: u64,
+    /// If this exceeds the tail's size, one entry may have this size all the same. So a tail that has shrunk to fit a small
+    /// machine does not limit transactions. Not a stable API.
+    #[doc(hidden)]
+    pub entry_bytes_max: u64,
     /// The default limits of a consumer, which are also the greatest. Default [`HolderLimits::NONE`]: a consumer may lag for as
     /// long as the history lasts, or without a history by 1 h and 64 MiB.
     pub consumer: HolderLimits,
@@ -126,6 +130,7 @@ impl Default for FeedSettings {
     fn default() -> FeedSettings {
         FeedSettings {
             tail_bytes_max: 256 << 20,
+            entry_bytes_max: 0,
             consumer: HolderLimits::NONE,
             history: HistorySettings::default(),
             short_age_ms: None,

@@ -282,7 +282,7 @@ impl Db {
 
     /// Sets all limits of the feed, for a database whose sequencer runs in this process. The limits in
     /// `settings.history` are also saved on disk, and still apply after a restart. The other limits are not saved, so
-    /// set them at every start.
+    /// set them at every start. The limits are taken as they are, so lower the tail's size yourself on a small machine.
     ///
     /// # Errors
     /// [`Error::Transport`] if the sequencer is a server, which has flags for these settings, or if a size is out of

@@ -267,8 +267,8 @@ pub enum Error {
     /// Damage to the embedded store's files has cost rows, and the read may need such a row. All other rows can be
     /// read, and all rows can be written.
     #[error(
-        "damage to the embedded store has cost {0}: a table server repairs them by itself if its history or its backup \
-         has them; otherwise stop the program, and run `seriatim tables rebuild --data DIR`"
+        "damage to the embedded store has cost {0}: wait for the table server to repair them from its history or its \
+         backup, or stop the program, and run `seriatim tables rebuild --data DIR`"
     )]
     Damaged(Box<LostKeys>),
     /// The volume of the embedded store has no room for new rows. Reads, deletes and dropping tables still work, and

@@ -95,7 +95,9 @@ class GoProgram:
     def _figures(self, *arguments: object) -> dict[str, Any]:
         assert self.process.stdin and self.process.stdout
         print(*arguments, file=self.process.stdin, flush=True)
-        return dict(json.loads(self.process.stdout.readline() or fail(f"this load has failed: {' '.join(map(str, arguments))}")))
+        return dict(
+            json.loads(self.process.stdout.readline() or fail(f"this load has failed: {' '.join(map(str, arguments))}"))
+        )
 
     def _ask(self, *arguments: object) -> Figures:
         start = cpu_seconds(self)

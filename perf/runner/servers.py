@@ -120,7 +120,9 @@ class Postgres(kit.Process, kit.Listener):
         options = {"cwd": self.log.parent, **UNPRIVILEGED}
         initdb = "-D data -U bench -A trust -E UTF8 --no-locale --no-sync".split()
         subprocess.run([POSTGRES_PROGRAMS / "initdb", *initdb], check=True, stdout=subprocess.DEVNULL, **options)
-        settings = f"-D data -h {self.host} -p {self.port} -c unix_socket_directories= -c autovacuum={self._autovacuum}".split()
+        settings = (
+            f"-D data -h {self.host} -p {self.port} -c unix_socket_directories= -c autovacuum={self._autovacuum}".split()
+        )
         self.spawn(POSTGRES_PROGRAMS / "postgres", *settings, **options).says("ready to accept")
 
     def __exit__(self, *_: object) -> None:

@@ -116,7 +116,9 @@ def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> 
         return found
 
     turns = alternate(run.options.rounds, sides, turn)
-    memory = {side.name: memory_mib(side.servers.table_server(), "VmHWM") for side in sides if isinstance(side.servers, InTables)}
+    memory = {
+        side.name: memory_mib(side.servers.table_server(), "VmHWM") for side in sides if isinstance(side.servers, InTables)
+    }
     wrong_sums = []
     for side in sides:
         with side.running():

@@ -97,8 +97,7 @@ impl ServeArgs {
     }
 
     fn sizes(&self) -> Sizes<'_> {
-        let is_beside_tables = false;
-        Sizes::new(&self.given, self.directory(), is_beside_tables)
+        Sizes::new(&self.given, self.directory(), Part::IndexAlone)
     }
 
     /// Builds the server options: reads all files and checks all limits, but starts nothing.

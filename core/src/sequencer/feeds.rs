@@ -41,6 +41,8 @@ pub(super) struct Ledger {
     /// What all accounts use. It is kept, so that a commit need not visit every feed.
     used: u64,
     tail_bytes_max: u64,
+    /// Counts only if it is greater than `tail_bytes_max`.
+    entry_bytes_max: u64,
     /// The size of the records that one group is certain to take.
     group_bytes_max: usize,
     pub ranges: Ranges,
@@ -128,9 +130,12 @@ impl Ledger {
             None => {}
         }
         let (size, own) = (piece_size(piece.bytes.len()), size_of_all(staged));
-        check_limit(FeedLimit::EntryBytes, own + size, self.tail_bytes_max)?;
+        check_limit(FeedLimit::EntryBytes, own + size, self.tail_bytes_max.max(self.entry_bytes_max))?;
         let bytes_max = usage.limit(self.used, self.tail_bytes_max);
-        if usage.bytes() + size <= bytes_max {
+        // A large entry may exceed a small tail, and then keeps the others out until the stores have it.
+        let exempt =
+            if self.entry_bytes_max > self.tail_bytes_max && bytes_max == self.tail_bytes_max { own } else { 0 };
+        if usage.bytes() - exempt + size <= bytes_max {
             return Ok(());
         }
         // The transaction's own pieces are not in its way.
@@ -338,6 +343,12 @@ impl Publisher {
     pub fn set_feed_limits(&mut self, tail_bytes_max: u64, group_bytes_max: usize) {
         let mut ledger = self.sequencer().ledger();
         (ledger.tail_bytes_max, ledger.group_bytes_max) = (tail_bytes_max, group_bytes_max);
+    }
+
+    /// Lets one entry have this size even if the limit of a tail is lower. Not a stable API.
+    #[doc(hidden)]
+    pub fn allow_entries_up_to(&mut self, bytes: u64) {
+        self.sequencer().ledger().entry_bytes_max = bytes;
     }
 
     /// Logs a change of a feed. Its answer is known when its record is [applied](Published::keep_feed_answers).

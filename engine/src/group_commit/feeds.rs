@@ -190,9 +190,9 @@ impl<S: Storage> GroupCommit<S> {
         Ok(())
     }
 
-    /// Sets [`FeedSettings::tail_bytes_max`] alone, which leaves the stored settings of the history as they are.
+    /// Lowers [`FeedSettings::tail_bytes_max`], but not the limit of one entry. The stored settings of the history stay.
     pub(crate) fn limit_tails(&mut self, bytes: u64) {
-        self.settings.feeds.tail_bytes_max = bytes;
+        self.settings.feeds.entry_bytes_max = std::mem::replace(&mut self.settings.feeds.tail_bytes_max, bytes);
         self.pass_feed_limits();
     }
 
@@ -200,6 +200,7 @@ impl<S: Storage> GroupCommit<S> {
     pub(super) fn pass_feed_limits(&mut self) {
         let group_bytes_max = self.log().record_bytes_max() - GROUP_FRAMING_BYTES;
         self.run.publisher.set_feed_limits(self.settings.feeds.tail_bytes_max, group_bytes_max);
+        self.run.publisher.allow_entries_up_to(self.settings.feeds.entry_bytes_max);
     }
 
     /// Whether every member can replay the records of feeds. Otherwise none is created, or looked up by its ID.

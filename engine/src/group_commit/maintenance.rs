@@ -10,6 +10,7 @@ use super::fences::FenceId;
 use crate::clock::Now;
 use crate::decide::Due;
 use crate::monitoring::counts::Counts;
+use crate::run::window_ms;
 
 /// Bytes of one table slot. There are [`Limits::open_max`](seriatim_core::Limits::open_max) of them.
 const OPEN_BYTES: u64 = 88;
@@ -170,7 +171,8 @@ impl<S: Storage> GroupCommit<S> {
         let oldest = self.snapshot().in_progress.first();
         let ahead = published.window_end().ms_since_epoch().saturating_sub(now.wall_ms);
         counts.oldest_ms.set(oldest.map_or(0, |oldest| now.wall_ms.saturating_sub(oldest.ms_since_epoch())));
-        counts.window_left_ms.set(ahead);
+        // A resting sequencer gets a window with the next begin, so an operator must not take it for stuck.
+        counts.window_left_ms.set(if self.is_resting() { window_ms(self.tally.expected_sync()) } else { ahead });
         let limits = self.core().limits();
         counts.conflict_index_bytes.set(limits.conflict_index_bytes as u64);
         counts.open_transactions_bytes.set(u64::from(limits.open_max) * OPEN_BYTES);

@@ -106,6 +106,7 @@ mod unflushed;
 mod upgrade;
 
 use std::path::Path;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{PoisonError, RwLock};
 
 use seriatim_core::WritePointer;
@@ -152,8 +153,10 @@ type ShortBytes = SmallVec<[u8; 128]>;
 
 /// A store in the files of a fjall database.
 pub struct FjallStore {
-    /// Every call shares this lock. Only a change of the engine takes it exclusively.
+    /// Every call shares this lock. Only a change of the engine, or the end of a loss, takes it exclusively.
     engine: RwLock<Engine>,
+    /// The threads that wait for the exclusive lock. They keep all new calls out, so a long call gives way to them.
+    engine_waiters: AtomicUsize,
     opening: Opening,
     /// The ID of the process that opened the store. A forked child has another ID, and its calls are refused.
     pid: u32,
@@ -185,7 +188,7 @@ impl FjallStore {
         let opening = Opening::new(std::path::absolute(directory)?, durability, sizes);
         let engine = RwLock::new(Engine::open(&opening, verified)?);
         let location = Location::of(&directory.canonicalize()?.to_string_lossy());
-        Ok(FjallStore { engine, opening, pid: process_id(), location })
+        Ok(FjallStore { engine, engine_waiters: AtomicUsize::new(0), opening, pid: process_id(), location })
     }
 
     /// Makes a call of a direct database. Refuses it if the store belongs to a logged database.

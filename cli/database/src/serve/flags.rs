@@ -9,8 +9,8 @@ use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit}
 use seriatim_console::output::OutputArgs;
 use seriatim_console::target::{TABLE_SERVER_ADDRESS, TargetArgs};
 use seriatim_core::Limits;
-use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
-use seriatim_net::machine::{Machine, OPEN_TRANSACTION_BYTES, Part};
+use seriatim_kv::store::fjall::{CACHE_BYTES_DEFAULT, beside_log};
+use seriatim_net::machine::{OPEN_TRANSACTION_BYTES, Part};
 use seriatim_net::{Options, ServerOptions, StorageKind};
 use seriatim_server::serve::listen_address::ListenAddress;
 use seriatim_server::serve::listeners::ListenArgs;
@@ -141,9 +141,10 @@ fn adapt(arg: Arg) -> Arg {
         }
         "token_file" => of_stores(arg, "File with the token for the sequencer. Default: the value of SERIATIM_TOKEN"),
         "tls_ca" => of_stores(arg, "Connect to the sequencer over TLS, and verify it against this CA file (PEM)"),
-        "conflict_index_mb" => arg
-            .help("Size of the built-in sequencer's conflict index in megabytes. The default shrinks on a small machine")
-            .default_value(&*(Machine::INDEX_BYTES_BESIDE_TABLES >> 20).to_string().leak()),
+        "conflict_index_mb" => arg.help(
+            "Size of the built-in sequencer's conflict index in megabytes. The default shrinks on a small machine, and is \
+             at most 32 for an embedded logged database with a history",
+        ),
         "no_busy_poll" => arg.help(
             "Do not busy-poll for fast syncs, or for the next request of a lone, quick client; saves CPU time, and adds \
              a wake-up to each request",
@@ -184,8 +185,11 @@ impl TableServerArgs {
     }
 
     pub(super) fn sizes(&self) -> Sizes<'_> {
-        let is_beside_tables = true;
-        Sizes::new(&self.given, self.directory(), is_beside_tables)
+        let store = self.data.join("store");
+        let is_logged = self.mode() == Mode::Embedded && (!store.exists() || beside_log::is_logged(&store));
+        let index =
+            if is_logged && self.built_in.has_history() { Part::IndexBesideHistory } else { Part::IndexBesideTables };
+        Sizes::new(&self.given, self.directory(), index)
     }
 
     pub(super) fn cache_bytes(&self) -> usize {

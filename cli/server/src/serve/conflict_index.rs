@@ -1,7 +1,6 @@
 //! The flag for the conflict index, which `serve` and the built-in sequencer of `tables serve` share.
 
 use clap::{Args, value_parser};
-use seriatim_net::machine::Part;
 
 use super::sizes::Sizes;
 
@@ -16,7 +15,6 @@ pub struct ConflictIndexArgs {
 impl ConflictIndexArgs {
     /// The size in bytes.
     pub fn bytes(&self, sizes: Sizes<'_>) -> usize {
-        let part = if sizes.is_beside_tables { Part::IndexBesideTables } else { Part::IndexAlone };
-        sizes.bytes("conflict-index-mb", self.conflict_index_mb, part) as usize
+        sizes.bytes("conflict-index-mb", self.conflict_index_mb, sizes.index) as usize
     }
 }

@@ -39,10 +39,15 @@ pub struct FeedArgs {
 }
 
 impl FeedArgs {
+    pub(super) fn has_history(&self) -> bool {
+        self.feed_history_mb > 0
+    }
+
     /// The settings for a sequencer.
     pub fn settings(&self, sizes: Sizes<'_>) -> FeedSettings {
         let mut settings = FeedSettings::default();
         settings.tail_bytes_max = sizes.bytes("feed-tail-mb", self.feed_tail_mb, Part::Tail);
+        settings.entry_bytes_max = u64::from(self.feed_tail_mb) << 20;
         settings.history.age_ms_max = u64::from(self.feed_history_secs) * 1000;
         settings.history.bytes_max = sizes.bytes("feed-history-mb", self.feed_history_mb, Part::History);
         settings.history.strict_replicas = self.feed_strict_replicas;

@@ -168,6 +168,11 @@ impl SequencerArgs {
         options
     }
 
+    /// Whether the feeds keep a history on disk.
+    pub fn has_history(&self) -> bool {
+        self.feeds.has_history()
+    }
+
     /// The settings of the feeds.
     pub fn feed_settings(&self, sizes: Sizes<'_>) -> FeedSettings {
         let mut settings = self.feeds.settings(sizes);

@@ -8,8 +8,8 @@ use super::warnings::Given;
 
 /// The least memory with which a server starts.
 const MEMORY_MIB_MIN: u64 = 64;
-/// The least volume for a new log whose segments are allocated in advance.
-pub const SEQUENCER_VOLUME_MIB_MIN: u64 = 64;
+/// The least volume for a new log whose segments are allocated in advance. It needs four of them, and its reserve.
+pub const SEQUENCER_VOLUME_MIB_MIN: u64 = 128;
 /// The least volume for a new embedded database, whose segments grow with use.
 pub const EMBEDDED_VOLUME_MIB_MIN: u64 = 16;
 
@@ -20,14 +20,14 @@ pub struct Sizes<'a> {
     pub given: &'a Given,
     /// The server's machine.
     pub machine: Machine,
-    /// Whether the sequencer shares its process with tables.
-    pub is_beside_tables: bool,
+    /// The kind of the server's conflict index.
+    pub index: Part,
 }
 
 impl<'a> Sizes<'a> {
     /// The sizes of a server with this data directory, which need not exist yet.
-    pub fn new(given: &'a Given, directory: Option<&Path>, is_beside_tables: bool) -> Sizes<'a> {
-        Sizes { given, machine: Machine::with_directory(directory), is_beside_tables }
+    pub fn new(given: &'a Given, directory: Option<&Path>, index: Part) -> Sizes<'a> {
+        Sizes { given, machine: Machine::with_directory(directory), index }
     }
 
     /// The bytes for a setting whose flag has the value `megabytes`, by default or as it was given.
@@ -79,7 +79,11 @@ mod tests {
     }
 
     fn sizes(given: &Given, memory_mib: u64) -> Sizes<'_> {
-        Sizes { given, machine: Machine { memory_bytes: memory_mib << 20, volume_bytes: None }, is_beside_tables: true }
+        Sizes {
+            given,
+            machine: Machine { memory_bytes: memory_mib << 20, volume_bytes: None },
+            index: Part::IndexAlone,
+        }
     }
 
     #[test]

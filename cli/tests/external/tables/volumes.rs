@@ -99,9 +99,21 @@ fn overwrites_never_fill_a_small_volume() {
 }
 
 #[test]
+fn transaction_may_exceed_the_tail_of_a_small_volume() {
+    let home = tempfile::tempdir().unwrap();
+    let server = serve(home.path());
+    let tables = server.open(None);
+    for key in ["first", "second"] {
+        tables.put("t", key, vec![7; 6 << 20]).unwrap();
+    }
+    tables.put("t", "small", "row").unwrap();
+    assert!(tables.get("t", "second").unwrap() == Some(vec![7; 6 << 20]));
+}
+
+#[test]
 fn volume_that_is_too_small_is_refused_with_the_size_needed() {
     let home = tempfile::tempdir().unwrap();
-    for (server, needed) in [("tables serve", "needs 16 MiB"), ("serve", "needs 64 MiB")] {
+    for (server, needed) in [("tables serve", "needs 16 MiB"), ("serve", "needs 128 MiB")] {
         let serve = command(&format!("{server} --data volume/data --listen 127.0.0.1:0"));
         Ended::after(&mut on_volume(home.path(), 8, serve)).fails(1, needed);
     }

@@ -25,7 +25,7 @@ use crate::logged::feed::entry::Decoded;
 use crate::logged::io::Io;
 use crate::logged::setup::source::BackupSource;
 use crate::read::ready;
-use crate::store::partitions::{LocalFiles, LossEnding, LostRange, Partition, Position, Put, Step};
+use crate::store::partitions::{LocalFiles, LostRange, Partition, Position, Put, Step};
 use crate::store::{BoxError, Version, is_reserved};
 
 /// The memory for the rows that one pass over the sources collects. Further rows take further passes.
@@ -260,16 +260,17 @@ impl Attempt<'_, '_> {
         if ending.is_empty() {
             return Ok(false);
         }
+        // A commit may turn an outdated value into an older version until then, so this precedes the wait for readers.
+        for loss in ending.iter().filter(|loss| is_complete || !needs_sources.contains(loss)) {
+            files.remove_unrestored(*loss)?;
+        }
         let repaired_at = ready(db.refresh(io))?.csn;
         let witness = self.await_readers(request, &mut HistoryKeeper::new(found), repaired_at)?;
         Repair { found, store, partitions, tracker: self.tracker }.raise_bounds(witness)?;
         if has_changed_rows {
             gap::note_loss(found, &mut self.tracker.rebuilt)?;
         }
-        for loss in ending {
-            let is_repaired = is_complete || !needs_sources.contains(&loss);
-            files.end_loss(loss, if is_repaired { LossEnding::Repaired } else { LossEnding::Accepted })?;
-        }
+        ending.into_iter().try_for_each(|loss| files.end_loss(loss))?;
         Ok(lasting.is_empty())
     }
 }

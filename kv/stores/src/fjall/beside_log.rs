@@ -1,13 +1,13 @@
 //! What an embedded database needs to compare its store with its sequencer's log, before and after it opens the store.
 //! `kv/src/db/halves.rs` makes that comparison.
 
+use std::fs;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError};
 
 use seriatim_core::WritePointer;
 
-use super::FjallStore;
 use super::engine::Engine;
 pub use super::error::{failed_to, missing};
 pub use super::files::{Lock, create_private, if_found};
@@ -17,6 +17,7 @@ use super::partitions::headers_in;
 pub use super::preview::reserved_rows;
 pub use super::recovery::Verified;
 use super::scan::scan_rows;
+use super::{FjallStore, fence};
 use crate::memory::MemoryStore;
 use crate::partitions::{Header, READ};
 use crate::{BoxError, Durability, Store, StoreError};
@@ -25,6 +26,11 @@ use crate::{BoxError, Durability, Store, StoreError};
 pub struct SyncedPosition {
     pub store_id: u64,
     pub position: Arc<AtomicU64>,
+}
+
+/// Whether the closed store in `directory` has the fence of a logged store.
+pub fn is_logged(directory: &Path) -> bool {
+    fs::read(directory.join(fence::VERSION_FILE)).is_ok_and(|version| fence::has_fence(&version))
 }
 
 /// Opens a verified store.

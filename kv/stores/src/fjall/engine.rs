@@ -5,6 +5,7 @@
 //! which the next opening lowers.
 
 use std::cell::RefCell;
+use std::sync::atomic::Ordering;
 use std::sync::{PoisonError, RwLockWriteGuard};
 
 use super::direct::DirectStore;
@@ -105,7 +106,10 @@ impl FjallStore {
     /// Waits until no other call runs, and keeps all other calls out.
     pub(super) fn lock_engine(&self, action: &'static str) -> Result<RwLockWriteGuard<'_, Engine>, StoreError> {
         self.check_process(action)?;
-        Ok(self.engine.write().unwrap_or_else(PoisonError::into_inner))
+        self.engine_waiters.fetch_add(1, Ordering::Relaxed);
+        let engine = self.engine.write().unwrap_or_else(PoisonError::into_inner);
+        self.engine_waiters.fetch_sub(1, Ordering::Relaxed);
+        Ok(engine)
     }
 
     /// Makes a call about partitions. A store that is not logged has none, and answers with `absent`.
@@ -223,7 +227,8 @@ impl Partitions for FjallStore {
     fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
         let is_stopping = RefCell::new(is_stopping);
         let clean = |logged: &LoggedStore| {
-            logged.reclaimer.clean(&logged.tree, *is_stopping.borrow_mut());
+            let mut must_end = || self.engine_waiters.load(Ordering::Relaxed) > 0 || is_stopping.borrow_mut()();
+            logged.reclaimer.clean(&logged.tree, &mut must_end);
             Ok(())
         };
         self.with_engine("give space back", |_| Ok(()), clean).ok();

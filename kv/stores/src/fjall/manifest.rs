@@ -163,13 +163,13 @@ impl Manifest {
 
 /// Makes the file `current` name the manifest of this version, unless it does so already.
 pub(super) fn make_current(keyspace: &Path, version: u64) -> io::Result<()> {
-    let content = current_naming(version, &fs::read(manifest_path(keyspace, version))?);
     let file = keyspace.join(CURRENT_FILE);
-    if fs::read(&file)? == content {
+    // The checksum stays as it is, because a new checksum would hide any damage that the manifest has suffered since.
+    if fs::read(&file)?.starts_with(&version.to_le_bytes()) {
         // An earlier call may have failed in its sync.
         return File::open(&file)?.sync_data();
     }
-    overwrite_current(keyspace, &content)
+    overwrite_current(keyspace, &current_naming(version, &fs::read(manifest_path(keyspace, version))?))
 }
 
 fn current_naming(version: u64, manifest: &[u8]) -> Vec<u8> {

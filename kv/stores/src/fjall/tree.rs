@@ -259,7 +259,7 @@ impl Tree {
         requests.flush_result()
     }
 
-    /// Whether a panic has ended the worker, so that no flush will succeed any more.
+    /// Whether the worker has ended, so that no flush will succeed any more.
     pub fn has_failed_for_good(&self) -> bool {
         lock(&self.shared.requests).has_worker_ended()
     }

@@ -67,16 +67,6 @@ pub struct FileDamage {
     pub lost: Vec<LostRange>,
 }
 
-/// Why a loss ends.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LossEnding {
-    /// Every row that exists, and that [may have been lost](LocalFiles::may_have_lost), has been written again. The
-    /// store removes the others, whose deletes were lost.
-    Repaired,
-    /// The rows stay as they are. Each lost row is absent, or has an earlier value.
-    Accepted,
-}
-
 /// See the header of this file.
 pub trait LocalFiles {
     /// Measures the volume. `None` if the operating system does not tell its size.
@@ -106,10 +96,17 @@ pub trait LocalFiles {
     /// If the store cannot write.
     fn restore(&self, partition: Partition, header: Header, versions: &[Put<'_>]) -> Result<bool, StoreError>;
 
+    /// Removes the rows of one loss that [may have been lost](LocalFiles::may_have_lost) and were not written since. Once
+    /// all rows that exist are restored, these are the rows whose deletes were lost.
+    ///
+    /// # Errors
+    /// If the store cannot write.
+    fn remove_unrestored(&self, loss: u64) -> Result<(), StoreError>;
+
     /// Durably lets reads of the ranges of one loss succeed again. The headers' bounds must already refuse the snapshots
     /// that need older versions from these ranges.
     ///
     /// # Errors
     /// If the store cannot write.
-    fn end_loss(&self, loss: u64, ending: LossEnding) -> Result<(), StoreError>;
+    fn end_loss(&self, loss: u64) -> Result<(), StoreError>;
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
-use std::sync::{Mutex, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use seriatim_core::WritePointer;
 
@@ -19,7 +19,7 @@ use super::super::{FjallStore, doubtful, encode, fence, key, split};
 use super::loss::Loss;
 use crate::StoreError;
 use crate::partitions::sides::Access;
-use crate::partitions::{FileDamage, Header, Layout, LocalFiles, LossEnding, Partition, Put, StepRows, Volume};
+use crate::partitions::{FileDamage, Header, Layout, LocalFiles, Partition, Put, StepRows, Volume};
 
 const REPAIR: &str = "repair lost rows";
 /// How often a call is made again because it has met a table that was then replaced.
@@ -123,6 +123,17 @@ impl FjallStore {
     fn if_logged<T: Default>(&self, call: impl Fn(&LoggedStore) -> Result<T, StoreError>) -> Result<T, StoreError> {
         self.with_engine(REPAIR, |_| Ok(T::default()), call)
     }
+
+    fn find_loss(&self, number: u64) -> Result<Option<Arc<Loss>>, StoreError> {
+        self.if_logged(|logged| Ok(logged.tree.losses().0.iter().find(|loss| loss.number == number).cloned()))
+    }
+
+    fn remove_outdated(&self, loss: &Loss, outdated: &[Vec<u8>]) -> Result<(), StoreError> {
+        let Engine::Logged(logged) = &mut *self.lock_engine(REPAIR)? else { return Ok(()) };
+        logged.locks = Default::default();
+        logged.newest_lock = RwLock::new(Mutex::default());
+        logged.mending(|logged| logged.remove_outdated(loss, outdated))
+    }
 }
 
 impl LocalFiles for FjallStore {
@@ -182,19 +193,17 @@ impl LocalFiles for FjallStore {
         })
     }
 
-    fn end_loss(&self, number: u64, ending: LossEnding) -> Result<(), StoreError> {
-        let find = |logged: &LoggedStore| Ok(logged.tree.losses().0.iter().find(|loss| loss.number == number).cloned());
-        let Some(loss) = self.if_logged(find)? else { return Ok(()) };
+    fn remove_unrestored(&self, number: u64) -> Result<(), StoreError> {
+        let Some(loss) = self.find_loss(number)? else { return Ok(()) };
         // A range may be long, so it is searched while other calls go on.
-        let outdated = match ending {
-            LossEnding::Repaired => self.if_logged(|logged| logged.outdated_keys(&loss))?,
-            LossEnding::Accepted => Vec::new(),
-        };
-        if let Engine::Logged(logged) = &mut *self.lock_engine(REPAIR)? {
-            logged.locks = Default::default();
-            logged.newest_lock = RwLock::new(Mutex::default());
-            logged.mending(|logged| logged.remove_outdated(&loss, &outdated))?;
-        }
+        let outdated = self.if_logged(|logged| logged.outdated_keys(&loss))?;
+        self.remove_outdated(&loss, &outdated)
+    }
+
+    fn end_loss(&self, number: u64) -> Result<(), StoreError> {
+        let Some(loss) = self.find_loss(number)? else { return Ok(()) };
+        // This counts the older versions anew.
+        self.remove_outdated(&loss, &[])?;
         self.if_logged(|logged| {
             logged.flush()?;
             logged

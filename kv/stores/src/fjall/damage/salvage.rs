@@ -6,7 +6,7 @@ use std::path::Path;
 use lsm_tree::{InternalValue, TableId};
 
 use super::super::keys::{lost_range_of, may_have_vital_keys};
-use super::super::manifest::{Manifest, table_path};
+use super::super::manifest::{Listed, Manifest, table_path};
 use super::super::new_table::NewTable;
 use super::super::table_file::{Found, Properties, TableFile};
 use super::loss::{Keys, Loss, all_keys};
@@ -61,15 +61,31 @@ impl Salvage<'_> {
         let run = self.manifest.runs().find(|run| run.iter().any(|listed| listed.id() == self.damaged));
         let run = run.expect("the manifest lists the damaged table");
         let index = run.iter().position(|listed| listed.id() == self.damaged).expect("the run has the table");
-        let properties_at = |index: Option<usize>| match index.and_then(|index| run.get(index)) {
-            Some(listed) => TableFile::open(&table_path(self.keyspace, listed.id()))?.properties(),
-            None => Ok(None),
-        };
+        let keys_of = |listed: &Listed| intact_keys(&table_path(self.keyspace, listed.id())).transpose();
+        let before = run[..index].iter().rev().find_map(keys_of).transpose()?;
+        let after = run[index + 1..].iter().find_map(keys_of).transpose()?;
         let (lowest, highest) = all_keys().into_inner();
-        let first = properties_at(index.checked_sub(1))?.map_or(lowest, |before| before.last_key);
-        let last = properties_at(Some(index + 1))?.map_or(highest, |after| after.first_key);
+        let first = before.map_or(lowest, |keys| keys.into_inner().1);
+        let last = after.map_or(highest, |keys| keys.into_inner().0);
         Ok(Bounds { keys: first..=last, are_own: false })
     }
+}
+
+/// The first and the last key of a table that can still be read. `None` if there is none.
+fn intact_keys(path: &Path) -> io::Result<Option<Keys>> {
+    let file = TableFile::open(path)?;
+    if let Some(Properties { first_key, last_key, .. }) = file.properties()? {
+        return Ok(Some(first_key..=last_key));
+    }
+    let (mut first, mut last) = (None, None);
+    file.salvage(|found| {
+        if let Found::Entries(entries) = found {
+            first = first.take().or(entries.first().map(|entry| entry.key.user_key.to_vec()));
+            last = entries.last().map(|entry| entry.key.user_key.to_vec());
+        }
+        Ok(())
+    })?;
+    Ok(first.zip(last).map(|(first, last)| first..=last))
 }
 
 struct Bounds {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! spare-manifest    the manifest's number · the manifest                         as `fields.rs` encodes them
-//! spare-keys        the tables' position · (key · sequence number · value) …
+//! spare-keys        the tables' position · (key · sequence number · 1 if removed · value) …
 //! ```
 //!
 //! The files are not synced, because only a crash and damage together would need that. A spare that a crash has torn or
@@ -45,18 +45,16 @@ pub fn read_manifest(keyspace: &Path) -> Option<Manifest> {
 /// The vital keys that the tables had at some position.
 pub struct SpareKeys {
     pub position: u64,
-    /// In the order of their keys.
+    /// In the order of their keys. Without the removals among them, damage could bring a removed record back.
     pub entries: Vec<InternalValue>,
 }
 
 impl SpareKeys {
     pub fn of(tables: &Tables) -> lsm_tree::Result<SpareKeys> {
-        let records: Vec<_> = tables.entries((Included(&RESERVED), Unbounded)).collect::<Result<_, _>>()?;
+        let records = tables.entries((Included(&RESERVED), Unbounded))?;
         let mut entries = Vec::new();
         for keys in records.iter().flat_map(|record| vital_rows_of(&record.key.user_key)) {
-            for entry in tables.entries((Included(&keys.start), Excluded(&keys.end))) {
-                entries.push(entry?);
-            }
+            entries.extend(tables.entries((Included(&keys.start), Excluded(&keys.end)))?);
         }
         entries.extend(records);
         entries.sort_by(|left, right| left.key.user_key.cmp(&right.key.user_key));
@@ -70,6 +68,7 @@ impl SpareKeys {
         for entry in &self.entries {
             fields.push(&entry.key.user_key);
             fields.push_number(entry.key.seqno);
+            fields.push_number(entry.is_tombstone().into());
             fields.push(&entry.value);
         }
         update(&keyspace.join(KEYS_FILE), fields)
@@ -80,8 +79,9 @@ impl SpareKeys {
         let file = fs::read(keyspace.join(KEYS_FILE)).ok()?;
         let fields = Fields::parse(&file)?;
         let (position, rest) = fields.split_first()?;
-        let entry = |[key, sequence, value]: &[&[u8]; 3]| {
-            InternalValue::from_components(*key, *value, number(sequence), ValueType::Value)
+        let entry = |[key, sequence, is_removal, value]: &[&[u8]; 4]| {
+            let kind = if number(is_removal) == 0 { ValueType::Value } else { ValueType::Tombstone };
+            InternalValue::from_components(*key, *value, number(sequence), kind)
         };
         Some(SpareKeys { position: number(position), entries: rest.as_chunks().0.iter().map(entry).collect() })
     }

@@ -8,9 +8,7 @@ use seriatim_core::WritePointer;
 use seriatim_core::feed::Timeline;
 
 use super::super::FjallStore;
-use crate::partitions::{
-    Header, Layout, LocalFiles, LossEnding, Order, Partitions, Position, Put, Query, Read, Step, StoreScan,
-};
+use crate::partitions::{Header, Layout, LocalFiles, Order, Partitions, Position, Put, Query, Read, Step, StoreScan};
 use crate::{Durability, PageLimits, RESERVED, Store, StoreError};
 
 const ROWS: u16 = 400;
@@ -116,7 +114,10 @@ fn repair(store: &FjallStore, model: &Model) {
     let lost = model.iter().filter(|(row, _)| store.may_have_lost(0, row));
     let puts = Vec::from_iter(lost.map(|(row, (version, value))| Put { row, version: *version, value: Some(value) }));
     assert!(store.restore(0, header(store), &puts).unwrap());
-    store.damage().lost.iter().for_each(|range| store.end_loss(range.loss, LossEnding::Repaired).unwrap());
+    for range in store.damage().lost {
+        store.remove_unrestored(range.loss).unwrap();
+        store.end_loss(range.loss).unwrap();
+    }
 }
 
 fn files_in(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -231,7 +232,7 @@ fn accepted_loss_keeps_the_other_rows_for_good() {
     model.retain(|row, _| get(&store, row).is_ok());
     let fence = || fs::read(directory.path().join("version")).unwrap();
     assert_eq!(fence(), b"SRTD", "earlier releases would take the lost rows for absent");
-    store.end_loss(range.loss, LossEnding::Accepted).unwrap();
+    store.end_loss(range.loss).unwrap();
     assert_eq!(fence(), b"SRT2");
     drop(store);
     let store = open(directory.path());

@@ -10,7 +10,7 @@ use lsm_tree::compaction::filter::Factory;
 use lsm_tree::{AbstractTree, AnyTree, Cache, SequenceNumberCounter, TableId};
 
 use super::super::files::{is_at, numbered};
-use super::super::manifest::{Manifest, make_current, tables_folder};
+use super::super::manifest::{Manifest, make_current, manifest_path, tables_folder};
 use super::super::memory::tree_config;
 use super::super::new_table::to_io;
 use crate::lock;
@@ -67,6 +67,14 @@ impl Files {
         table_ids(&reopened).fetch_max(self.tree().next_table_id());
         *lock(&self.tree) = reopened;
         Ok(())
+    }
+
+    /// Whether a failed [`Files::install`] has deleted the manifest of the open tree. Only a new opening helps then.
+    pub fn has_lost_its_manifest(&self) -> bool {
+        let has_failed = lock(&self.unremoved_from).is_some();
+        let is_gone =
+            || matches!(manifest_path(&self.directory, self.tree().current_version().id()).try_exists(), Ok(false));
+        has_failed && self.check_place().is_ok() && is_gone()
     }
 
     /// Fails if the library, which finds its files by their paths, would overwrite the files of another store.

@@ -156,6 +156,12 @@ impl Requests {
         true
     }
 
+    /// Call this when the first suspect has proved damaged, before it is replaced. The other tables were suspected of the
+    /// same damage. The replacement wakes each waiting call, which names its suspects again if it needs to.
+    pub fn clear_other_suspects(&mut self) {
+        self.suspects.truncate(1);
+    }
+
     /// Whether a table may be about to be replaced.
     pub fn is_examining(&self) -> bool {
         (self.is_replacing || !self.suspects.is_empty()) && !self.is_closing()
@@ -274,8 +280,7 @@ impl Requests {
     pub fn note_examination(&mut self, result: &io::Result<bool>) {
         self.examination_failure = result.as_ref().err().map(|error| Failure::new(error, EXAMINATION_REST));
         self.suspects.pop_front();
-        // The other tables were suspected of the same damage. A call that fails again names them again.
-        if !matches!(result, Ok(false)) {
+        if result.is_err() {
             self.suspects.clear();
         }
         if matches!(result, Ok(true)) {

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use seriatim_kit::wait_until;
 
+use super::super::keys::upgrading_key;
+use super::super::manifest::{Manifest, manifest_path, table_path};
 use super::*;
 
 const SIZES: Sizes = Sizes { cache_bytes: 1 << 20, memtable_bytes: 16 << 10 };
@@ -260,4 +262,62 @@ fn scrub_suspects_only_the_damaged_table() {
         suspects.extend(scrub.read_portion(&tree.view().tables).suspect);
     }
     assert_eq!(suspects, [1]);
+}
+
+/// Opens a tree in a folder in which a loss can raise the fence.
+fn open_in_store(store: &Path) -> (PathBuf, Tree) {
+    let keyspace = store.join("keyspaces/1");
+    fs::create_dir_all(&keyspace).unwrap();
+    fs::write(store.join("version"), "SRT2").unwrap();
+    (keyspace.clone(), open(&keyspace, SIZES))
+}
+
+#[test]
+fn emptied_neighbours_cost_no_row_of_another_table() {
+    let store = tempfile::tempdir().unwrap();
+    let (keyspace, tree) = open_in_store(store.path());
+    (0..300).for_each(|key| put(&tree, key, &[1; 400]));
+    tree.begin_rewrite();
+    assert!(tree.await_rewrite(&mut || false));
+    let run = Vec::from_iter(tree.view().tables.iter().cloned());
+    let key_of = |key: &Slice| u32::from_be_bytes(key[..].try_into().unwrap());
+    let lost = key_of(run[1].metadata.key_range.min())..=key_of(run[2].metadata.key_range.max());
+    run[1..3].iter().for_each(|table| fs::write(table_path(&keyspace, table.id()), "").unwrap());
+    drop(run);
+    tree.verify().unwrap();
+    assert!((0..300_u32).all(|key| tree.get(&key.to_be_bytes()).is_err() || !lost.contains(&key)));
+    tree.losses().0.iter().for_each(|loss| tree.end_loss(loss).unwrap());
+    assert!((0..300_u32).all(|key| tree.get(&key.to_be_bytes()).unwrap().is_some() != lost.contains(&key)));
+}
+
+#[test]
+fn damage_brings_no_removed_record_back() {
+    let store = tempfile::tempdir().unwrap();
+    let (keyspace, tree) = open_in_store(store.path());
+    for change in [KeyChange::insert(upgrading_key(), "begun"), KeyChange::remove(upgrading_key())] {
+        write(&tree, change).unwrap();
+        tree.flush().unwrap();
+    }
+    let newer = table_path(&keyspace, tree.view().tables.ids()[0]);
+    let mut content = fs::read(&newer).unwrap();
+    content[40] ^= 1;
+    fs::write(newer, content).unwrap();
+    tree.verify().unwrap();
+    assert_eq!((tree.damage_found_at().is_some(), tree.get(&upgrading_key()).unwrap()), (true, None));
+}
+
+#[test]
+fn failed_job_leaves_a_damaged_manifest_recognisable() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    put(&tree, 1, b"value");
+    worker.flush().unwrap();
+    let manifest = worker.files.manifest().unwrap();
+    let checksum = manifest.tables().next().unwrap().checksum().to_le_bytes();
+    let mut content = manifest.bytes.clone();
+    let offset = content.windows(16).position(|bytes| bytes == checksum).unwrap();
+    content[offset] ^= 1;
+    fs::write(manifest_path(directory.path(), manifest.version), content).unwrap();
+    assert!(worker.files.with_cleanup(|| worker.files.manifest()).is_err());
+    assert!(Manifest::read_current(directory.path()).unwrap().is_none());
 }

@@ -1,5 +1,6 @@
 //! The memtables and tables that a reader sees. A view never changes, apart from the content of its active memtable.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -99,9 +100,16 @@ impl Tables {
         entry_in(&self.runs, key, hash)
     }
 
-    /// The newest durable entries of the keys within these bounds that are not removed.
-    pub fn entries(&self, (lower, upper): KeyBounds<'_>) -> Merged {
-        (self.merge)(Arc::new(Memtable::new(0)), None, &(lower.map(Slice::from), upper.map(Slice::from)))
+    /// The newest durable entry of each key within these bounds, which may be a removal.
+    pub fn entries(&self, bounds: KeyBounds<'_>) -> lsm_tree::Result<Vec<InternalValue>> {
+        let mut newest = BTreeMap::new();
+        for table in self.iter().filter(|table| table.metadata.key_range.overlaps_with_bounds(&bounds)) {
+            for entry in table.range((bounds.0.map(Slice::from), bounds.1.map(Slice::from))) {
+                let entry = entry?;
+                newest.entry(entry.key.user_key.clone()).or_insert(entry);
+            }
+        }
+        Ok(newest.into_values().collect())
     }
 
     /// The tables that a scan in this order reads, in about the order in which the scan reaches them.

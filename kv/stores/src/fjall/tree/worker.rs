@@ -19,7 +19,7 @@ use super::super::damage::loss::{Loss, Losses};
 use super::super::damage::salvage::Salvage;
 use super::super::damage::spare::{self, SpareKeys};
 use super::super::files::give_to_owner;
-use super::super::manifest::{Manifest, table_path, tables_folder};
+use super::super::manifest::{Listed, Manifest, table_path, tables_folder};
 use super::super::memory::Sizes;
 use super::super::new_table::{NewTable, to_io};
 use super::super::space::Space;
@@ -101,6 +101,9 @@ impl Worker {
                 Job::Scrub => self.scrub(&mut scrub),
                 Job::Wait(_) => {}
                 Job::End => return,
+            }
+            if self.files.has_lost_its_manifest() {
+                return;
             }
             scrub.forget_deleted(&self.tables());
         }
@@ -212,16 +215,36 @@ impl Worker {
     }
 
     /// Puts tables that the library has not chosen out of service. Readers that fail meanwhile make their call again.
-    fn replace_tables(&self, manifest: &Manifest, loss: Option<Loss>) -> io::Result<()> {
+    fn replace_tables(&self, manifest: Manifest, loss: Option<Loss>) -> io::Result<()> {
         lock(&self.shared.requests).is_replacing = true;
-        let installed = self.files.install(manifest);
+        let mut losses = Vec::from_iter(loss);
+        // The library opens every table anew, and may so meet damage that has gone unnoticed.
+        let installed = self.files.install(&manifest).or_else(|_| self.install_mended(manifest, &mut losses));
         if installed.is_ok() {
-            self.publish_tables(|view| Arc::make_mut(&mut view.losses).0.extend(loss.map(Arc::new)));
+            self.publish_tables(|view| Arc::make_mut(&mut view.losses).0.extend(losses.into_iter().map(Arc::new)));
             // Release, paired with the acquire in `Tree::replacements`: a call that sees this count has the new view.
             self.shared.replacements.fetch_add(1, Ordering::Release);
         }
         self.shared.announce(|requests| requests.is_replacing = false);
         installed
+    }
+
+    /// Installs a manifest after replacing those of its tables that cannot be opened.
+    fn install_mended(&self, mut manifest: Manifest, losses: &mut Vec<Loss>) -> io::Result<()> {
+        for id in Vec::from_iter(manifest.tables().map(Listed::id)) {
+            if !TableFile::open(&table_path(&self.files.directory, id))?.can_be_opened()? {
+                let loss;
+                (manifest, loss) = self.salvage(&manifest, id)?;
+                losses.extend(loss);
+            }
+        }
+        self.files.install(&manifest)
+    }
+
+    fn salvage(&self, manifest: &Manifest, damaged: TableId) -> io::Result<(Manifest, Option<Loss>)> {
+        lock(&self.shared.requests).damage_found_at = Some(Instant::now());
+        let (new_id, flushed_to) = (self.files.take_table_id(), self.tables().position());
+        Salvage { keyspace: &self.files.directory, manifest, damaged, new_id, flushed_to }.run()
     }
 
     /// Does the next compaction that is due.
@@ -329,7 +352,7 @@ impl Worker {
                     .for_each(|entry, is_needed| if is_needed { Ok(copy.add(entry)?) } else { Ok(()) })
                     .map_err(to_io)?;
                 drop(tables);
-                self.replace_tables(&self.files.manifest()?.replacing(&ids, copy.finish()?)?, None)?;
+                self.replace_tables(self.files.manifest()?.replacing(&ids, copy.finish()?)?, None)?;
                 has_copied = true;
             }
             has_changed |= has_copied;
@@ -345,11 +368,9 @@ impl Worker {
         if !self.tables().ids().contains(&id) || TableFile::open(&table_path(keyspace, id))?.first_damage()?.is_none() {
             return Ok(false);
         }
-        lock(&self.shared.requests).damage_found_at = Some(Instant::now());
-        let manifest = &self.files.manifest()?;
-        let (new_id, flushed_to) = (self.files.take_table_id(), self.tables().position());
-        let (manifest, loss) = Salvage { keyspace, manifest, damaged: id, new_id, flushed_to }.run()?;
-        self.replace_tables(&manifest, loss)?;
+        let (manifest, loss) = self.salvage(&self.files.manifest()?, id)?;
+        lock(&self.shared.requests).clear_other_suspects();
+        self.replace_tables(manifest, loss)?;
         self.save_spare_keys();
         Ok(true)
     }
