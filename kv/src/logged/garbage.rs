@@ -23,6 +23,7 @@
 //! | `garbage/basis.rs` | the bounds and the settings of tables that a collection relies on |
 //! | `garbage/outlook.rs` | predicts when records are next due, so that a store without work is not asked |
 //! | `garbage/collect.rs` | reads the records that are due, and removes the versions that they make obsolete |
+//! | `garbage/early.rs` | removes old versions after a second, where they crowd a volume |
 //! | `garbage/cleared.rs` | removes the rows of a table that was emptied or dropped |
 //! | `garbage/fold.rs` | replaces the adds to a counter by their sum |
 //! | `garbage/deleted.rs` | removes the empty values that deleted counters leave |
@@ -59,6 +60,7 @@ pub(crate) mod collect;
 pub(crate) mod collector;
 mod deleted;
 pub(crate) mod dependency;
+mod early;
 pub(crate) mod fold;
 mod leftovers;
 mod outlook;

@@ -30,7 +30,7 @@ use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{CommitFailure, WritesFailure};
-use crate::store::partitions::LocalFiles;
+use crate::store::partitions::{Crowding, LocalFiles};
 use crate::store::{DynStore, PageLimits};
 use crate::tx::finish::{End, Open, conclude, refused};
 use crate::tx::retry::RetryPolicy;
@@ -283,7 +283,7 @@ impl Driver {
     #[inline]
     fn spare_volume(&self, entry_bytes: usize) {
         let Process { core, io, throttle, .. } = self.process();
-        if io.stores().iter().any(|store| store.local_files().is_some_and(LocalFiles::is_crowded_by_versions)) {
+        if io.stores().iter().any(|store| store.local_files().map(LocalFiles::crowding) == Some(Crowding::Severe)) {
             ready(io.pause(throttle.pause_after(entry_bytes, core.maintenance.tail_share(), io.now())));
         }
     }

@@ -35,7 +35,8 @@ use crate::sequencer::registry::{BRIEFLY, Entries};
 use crate::sequencer::{Begun, CommitFailure, Coordinator, TransportError, WritesFailure};
 use crate::store::StoreError;
 use crate::store::partitions::{
-    Answer, CONFIRM, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan, Unconfirmable,
+    Answer, CONFIRM, Confirmation, Crowding, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    Unconfirmable,
 };
 
 /// Readers take turns to fetch new commits from the sequencer's feed. A reader that has waited this long for its turn
@@ -461,6 +462,11 @@ impl Io for Blocking {
             }
             Ok(confirmation)
         })
+    }
+
+    fn is_short_of_room_for_versions(&self, store: usize) -> bool {
+        let files = self.stores().get(store).and_then(|store| store.local_files());
+        files.is_some_and(|files| files.crowding() > Crowding::None)
     }
 
     fn reclaim_space(&self, store: usize, is_stopping: &mut dyn FnMut() -> bool) {

@@ -1,8 +1,8 @@
 //! Slows commits down while old versions crowd the volume of an embedded store.
 //!
 //! A write leaves no old version if its entry can be [held back](crate::logged::feed::holdback) for a second or so. Faster
-//! commits exceed the memory for such entries, and their old versions then stay for the greatest age of a snapshot. A
-//! small volume would be full long before that. So commits are limited to the rate at which all can be held back.
+//! commits exceed the memory for such entries, and leave old versions. If the [early removal](crate::logged::garbage) of these
+//! does not keep up, or cannot remove them, commits are limited to the rate at which all can be held back.
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -8,6 +8,7 @@ use seriatim_core::WritePointer;
 
 use super::basis::Basis;
 use super::collect::{Collected, Collection, Extent, SweepRequest};
+use super::early;
 use super::leftovers::LeftoverSearch;
 use super::outlook::{Mark, Outlook};
 use super::room::{Pass, RoomMaker};
@@ -22,6 +23,9 @@ use crate::logged::reads::overflow::Summaries;
 
 /// The pause between two reports of the clean bound while no transaction is invalid.
 const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(60);
+
+/// The pause between two early removals. The short bound advances about as often.
+const EARLY_PAUSE: Duration = Duration::from_millis(250);
 
 /// One process's garbage collector. Its state only saves work: the list of what is left to remove is in the stores.
 #[derive(Default)]
@@ -54,6 +58,10 @@ struct StoreState {
     foresight: Option<Foresight>,
     /// A turn that works on the search takes this value, and puts it back at its end.
     leftover_search: Option<LeftoverSearch>,
+    /// The pointer from which the next early removal reads records.
+    early_start: WritePointer,
+    /// The time before which no further early removal begins.
+    early_due: Duration,
 }
 
 /// The prediction of a store's next work, with the conditions under which it holds.
@@ -134,6 +142,24 @@ impl Collector {
         }
         self.with_state_of(store, |state| state.foresight = Some(foresight));
         Ok(cleaned)
+    }
+
+    /// Removes old versions early (`early.rs`), if the store has little room for them.
+    pub async fn collect_early(&self, db: &Logged, io: &impl Io, store: usize) -> Result<(), Error> {
+        if !io.is_short_of_room_for_versions(store) {
+            return Ok(());
+        }
+        let now = io.now();
+        let claim = |state: &mut StoreState| {
+            let start = (state.early_due <= now).then_some(state.early_start)?;
+            state.early_due = now + early::TURN_MAX + EARLY_PAUSE;
+            Some(start)
+        };
+        let Some(start) = self.with_state_of(store, claim) else { return Ok(()) };
+        // The box keeps this large and rare future out of the futures of all callers.
+        let next_start = Box::pin(early::take_turn(db, io, store, start)).await?;
+        self.with_state_of(store, |state| (state.early_start, state.early_due) = (next_start, io.now() + EARLY_PAUSE));
+        Ok(())
     }
 
     /// Advances the search for obsolete rows that no garbage record lists (`leftovers.rs`), if that search is due.

@@ -79,6 +79,7 @@ impl<'a, I: Io> Turn<'a, I> {
         }
         let released = self.release().await;
         let collected = self.collect().await;
+        self.collect_early().await;
         let is_busy = applied?;
         released?;
         collected?;
@@ -149,6 +150,16 @@ impl<'a, I: Io> Turn<'a, I> {
         let cleaned = collected?;
         reported?;
         Ok(cleaned)
+    }
+
+    /// A failure is only noted, because the usual collection removes the same versions later.
+    async fn collect_early(&self) {
+        let Turn { db, io, .. } = *self;
+        for store in db.members() {
+            if let Err(error) = db.collector.collect_early(db, io, store).await {
+                io.note_failure(store, &error);
+            }
+        }
     }
 
     /// Whether this turn should report the progress of cleaning to the sequencer. If so, background threads make no

@@ -7,13 +7,13 @@
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
 use crate::lock;
-use crate::partitions::Volume;
+use crate::partitions::{Crowding, Volume};
 
 /// For how long a measurement serves writers.
 const MEASUREMENT_LASTS: Duration = Duration::from_millis(20);
@@ -24,7 +24,7 @@ pub(super) struct Space {
     directory: PathBuf,
     /// Hints that guard no other memory, so their accesses are relaxed.
     was_full: AtomicBool,
-    was_crowded: AtomicBool,
+    crowding: AtomicU8,
     state: Mutex<State>,
 }
 
@@ -48,7 +48,7 @@ impl Space {
         Space {
             directory,
             was_full: AtomicBool::new(false),
-            was_crowded: AtomicBool::new(false),
+            crowding: AtomicU8::new(Crowding::None as u8),
             state: Mutex::default(),
         }
     }
@@ -71,8 +71,8 @@ impl Space {
         });
         state.last = Some((Instant::now(), volume));
         self.was_full.store(volume.is_some_and(Volume::is_full), Ordering::Relaxed);
-        let is_crowded = volume.is_some_and(|volume| volume.is_crowded_by(state.older_version_bytes));
-        self.was_crowded.store(is_crowded, Ordering::Relaxed);
+        let crowding = volume.map_or(Crowding::None, |volume| volume.crowding_by(state.older_version_bytes));
+        self.crowding.store(crowding as u8, Ordering::Relaxed);
         volume
     }
 
@@ -98,8 +98,8 @@ impl Space {
     }
 
     #[inline]
-    pub fn is_crowded_by_versions(&self) -> bool {
-        self.was_crowded.load(Ordering::Relaxed)
+    pub fn crowding(&self) -> Crowding {
+        [Crowding::None, Crowding::Some, Crowding::Severe][usize::from(self.crowding.load(Ordering::Relaxed))]
     }
 
     pub fn note_older_versions(&self, growth_bytes: i64) {

@@ -31,9 +31,16 @@ impl Volume {
         self.free_bytes < self.reserve_bytes()
     }
 
-    /// Whether old versions of this size take more than the space that is left for new rows.
-    pub fn is_crowded_by(self, version_bytes: u64) -> bool {
-        version_bytes > self.free_bytes.saturating_sub(self.reserve_bytes()).max(self.reserve_bytes() / 8)
+    /// How old versions of this size compare with the space that is left for new rows.
+    pub fn crowding_by(self, version_bytes: u64) -> Crowding {
+        let room_bytes = self.free_bytes.saturating_sub(self.reserve_bytes()).max(self.reserve_bytes() / 8);
+        if version_bytes > room_bytes {
+            Crowding::Severe
+        } else if version_bytes > room_bytes / 8 {
+            Crowding::Some
+        } else {
+            Crowding::None
+        }
     }
 
     /// Whether an operator should be warned. The history of feeds has given its space back by then.
@@ -41,6 +48,17 @@ impl Volume {
         let on_large_volume = Volume::WARNING_BYTES_MAX.min(self.total_bytes / 16);
         self.free_bytes < on_large_volume.max(self.reserve_bytes() * 3 / 2)
     }
+}
+
+/// How much of a volume's room old versions take.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Crowding {
+    /// Old versions may stay for their usual time.
+    None,
+    /// Old versions should be removed early.
+    Some,
+    /// Commits should also be slowed down.
+    Severe,
 }
 
 /// A range of rows of which some had their only copy in a damaged part of a file. It is also the cause of the error
@@ -75,8 +93,8 @@ pub trait LocalFiles {
     /// The volume, if it is full. This is cheap unless the volume was full at the store's last write.
     fn full_volume(&self) -> Option<Volume>;
 
-    /// Whether the volume [was crowded](Volume::is_crowded_by) by old versions at the store's last write. This is cheap.
-    fn is_crowded_by_versions(&self) -> bool;
+    /// The crowding at the store's last write. This is cheap.
+    fn crowding(&self) -> Crowding;
 
     /// The damage that has been found so far. This reads no file.
     fn damage(&self) -> FileDamage;

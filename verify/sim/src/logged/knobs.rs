@@ -60,6 +60,8 @@ pub(crate) struct LoggedKnobs {
     pub old_stores: usize,
     /// Entries can usually wait for the short bound, and some views outlast it.
     pub mostly_overwrites: bool,
+    /// Old versions are removed at the short bound, as on a small volume.
+    pub collects_early: bool,
     /// The programs are of the current release. They scan in reverse and delete ranges, and the product builds their
     /// commits. In the other runs they commit as release `d59a2388` does, which knows no generations and no reminders.
     pub is_current_release: bool,
@@ -123,6 +125,7 @@ impl LoggedKnobs {
             stores_fill: bug.map_or(seed % 5 == 2, |bug| bug == LoggedBug::DependencyUnrecorded),
             old_stores: draw_old_stores(seed, bug),
             mostly_overwrites: false,
+            collects_early: bug.is_none() && seed % 7 < 3,
             // The second condition selects half of the runs that have a logged database without being forced to.
             is_current_release: bug.map_or(seed.is_multiple_of(2) || seed % 64 == 39, LoggedBug::needs_current_release),
             cleared_tables: vec![EXPIRING, COUNTERS, COMMENTS, COMMENTS, SESSIONS],

@@ -19,7 +19,7 @@ use super::super::{FjallStore, doubtful, encode, fence, key, split};
 use super::loss::Loss;
 use crate::StoreError;
 use crate::partitions::sides::Access;
-use crate::partitions::{FileDamage, Header, Layout, LocalFiles, Partition, Put, StepRows, Volume};
+use crate::partitions::{Crowding, FileDamage, Header, Layout, LocalFiles, Partition, Put, StepRows, Volume};
 
 const REPAIR: &str = "repair lost rows";
 /// How often a call is made again because it has met a table that was then replaced.
@@ -147,8 +147,8 @@ impl LocalFiles for FjallStore {
     }
 
     #[inline]
-    fn is_crowded_by_versions(&self) -> bool {
-        self.opening.space.is_crowded_by_versions()
+    fn crowding(&self) -> Crowding {
+        self.opening.space.crowding()
     }
 
     fn damage(&self) -> FileDamage {

@@ -37,6 +37,7 @@ pub(super) struct SimIo {
     client: usize,
     clock: SimClock,
     rng: RefCell<fastrand::Rng>,
+    collects_early: bool,
 }
 
 /// The error for a call that got no answer, or was turned away whole.
@@ -51,8 +52,9 @@ fn registration(name: &StoreName) -> &'static str {
 
 impl SimIo {
     pub async fn new(world: Handle, client: usize) -> SimIo {
-        let (clock, rng) = world.with(|world| (world.clock.clone(), world.rng.fork())).await;
-        SimIo { world, client, clock, rng: RefCell::new(rng) }
+        let parts_of = |world: &mut World| (world.clock.clone(), world.rng.fork(), world.logged().knobs.collects_early);
+        let (clock, rng, collects_early) = world.with(parts_of).await;
+        SimIo { world, client, clock, rng: RefCell::new(rng), collects_early }
     }
 
     /// A process may lose its processor at any await.
@@ -275,6 +277,10 @@ impl Io for SimIo {
             FeedReply::ShortBound(bound) => Ok(Some(bound)),
             other => panic!("unexpected reply: {other:?}"),
         }
+    }
+
+    fn is_short_of_room_for_versions(&self, _store: usize) -> bool {
+        self.collects_early
     }
 
     /// The model answers in the sequencer's place. Other checks compare the sequencer's statuses with the model.
