@@ -48,6 +48,7 @@
 //! | `fjall/keys.rs` | the keys of a logged database, in both layouts |
 //! | `fjall/partitions.rs` | the locks, and the calls that read and change a partition |
 //! | `fjall/hints.rs` | what is kept in memory about partitions, under their locks |
+//! | `fjall/turns.rs` | the lock by which the writers of a partition take turns |
 //! | `fjall/changes.rs` | turning a step into inserts and removals of keys |
 //! | `fjall/newest.rs` | reading and scanning the rows of tables in the second layout |
 //! | `fjall/unflushed.rs` | skipping the memtables in a lookup of a row that was not written lately |
@@ -102,6 +103,7 @@ mod space;
 mod stage;
 mod table_file;
 mod tree;
+mod turns;
 mod unflushed;
 mod upgrade;
 

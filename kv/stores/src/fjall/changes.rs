@@ -211,6 +211,15 @@ impl<'a> Changes<'a> {
         Ok(removed)
     }
 
+    /// Removes versions of a table's row in layout 2, except for its newest version.
+    fn remove_older_in_table(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
+        let bytes_before = self.removed_bytes;
+        let removed = self.remove_versions(row, versions)?;
+        self.older_growth_bytes -= (self.removed_bytes - bytes_before) as i64;
+        self.older_versions = self.older_versions.saturating_sub(removed);
+        Ok(())
+    }
+
     /// Removes versions of a table's row in layout 2. If the newest version is among them, the next older version takes
     /// its place.
     fn remove_in_table(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
@@ -223,10 +232,7 @@ impl<'a> Changes<'a> {
         let oldest = *versions.start();
         let may_have_older = newest.may_have_older && self.older_versions > 0;
         if may_have_older && oldest < newest.pointer {
-            let bytes_before = self.removed_bytes;
-            let removed = self.remove_versions(row, versions.clone())?;
-            self.older_growth_bytes -= (self.removed_bytes - bytes_before) as i64;
-            self.older_versions = self.older_versions.saturating_sub(removed);
+            self.remove_older_in_table(row, versions.clone())?;
         }
         if !versions.contains(&newest.pointer) {
             return Ok(());
@@ -317,6 +323,15 @@ impl StepRows for Changes<'_> {
         }
         self.remove_versions(row, versions)?;
         Ok(())
+    }
+
+    /// Does without the row's newest version. After a bulk load, that would take a read from the disk for each row.
+    fn remove_older(&mut self, row: &[u8], newest: WritePointer) -> Result<(), StoreError> {
+        match has_newest_key(self.layout, row) {
+            true if self.older_versions == 0 => Ok(()),
+            true => self.remove_older_in_table(row, WritePointer(0)..=newest),
+            false => self.remove(row, WritePointer(0)..=newest),
+        }
     }
 }
 

@@ -21,6 +21,7 @@ use super::reclaim::Reclaimer;
 use super::recovery::{Repaired, Verified};
 use super::stage::{Stage, required_layout, stored_stage};
 use super::tree::{KeyChange, Tree};
+use super::turns::Turns;
 use super::{ANCHOR, doubtful, encode, fence};
 use crate::{BoxError, StoreError};
 
@@ -35,7 +36,7 @@ pub(super) struct LoggedStore {
     pub locks: [RwLock<Hints>; LOCKS],
     /// The mutexes that let only one thread at a time change an existing partition, indexed like `locks`. A writer
     /// holds its mutex while it prepares and writes the change, and takes it before the partition's entry in `locks`.
-    pub writers: [Mutex<()>; LOCKS],
+    pub writers: [Turns; LOCKS],
     /// The lock that keeps scans of the second layout out while a change is written to any partition. It also guards
     /// the gaps among the newest versions, which all partitions share.
     pub newest_lock: RwLock<Mutex<Gaps>>,

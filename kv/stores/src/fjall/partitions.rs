@@ -256,7 +256,7 @@ impl LoggedStore {
         partition: Partition,
         change: impl FnOnce(Header, &mut Changes<'_>) -> Result<Header, StoreError>,
     ) -> Result<Option<Header>, StoreError> {
-        let _writer = lock(&self.writers[lock_index(partition)]);
+        let _writer = self.writers[lock_index(partition)].take();
         let layout = self.layout_for(access, action)?;
         let hints = self.shared_hints(partition);
         let Some(old) = self.cached_state(action, layout, partition, &hints)? else { return Ok(None) };
@@ -324,7 +324,7 @@ impl LoggedStore {
         partition: Partition,
         header: Header,
     ) -> Result<Option<Header>, StoreError> {
-        let _writer = lock(&self.writers[lock_index(partition)]);
+        let _writer = self.writers[lock_index(partition)].take();
         let layout = self.layout_for(access, ADD)?;
         if self.stage.get().is_some() && self.header(ADD, layout, partition)?.is_none() {
             self.write_unlocked(ADD, vec![header_change(layout, partition, header)])?;

@@ -13,11 +13,12 @@ use super::hints::{Hints, lock_index};
 use super::keys::{first_layout_keys, header_key, upgrading_key};
 use super::logged::LoggedStore;
 use super::tree::KeyChange;
+use super::turns::Turns;
 use super::{ANCHOR, FjallStore, encode};
 use crate::partitions::convertible::{Convertible, Room, Size};
 use crate::partitions::sides::{Side, UPGRADING, require_begun, require_logged};
 use crate::partitions::{Layout, Partition, Partitions, Upgradable, UpgradeStage};
-use crate::{StoreError, lock};
+use crate::StoreError;
 
 impl Upgradable for FjallStore {
     fn stage(&self) -> Result<UpgradeStage, StoreError> {
@@ -48,7 +49,7 @@ impl Upgradable for FjallStore {
 
 impl LoggedStore {
     fn fence(&self) -> Result<(), StoreError> {
-        let _writers = self.writers.each_ref().map(lock);
+        let _writers = self.writers.each_ref().map(Turns::take);
         if require_logged(self.stage.get())? == UpgradeStage::NotBegun
             && let Some(manifest) = self.manifest()?
         {
@@ -64,7 +65,7 @@ impl LoggedStore {
         require_begun(self.stage.get(), UPGRADING)?;
         let batch = [KeyChange::remove(header_key(Layout::One, partition)), KeyChange::insert(ANCHOR, encode(None))];
         self.admit(UPGRADING, &batch)?;
-        let writer = lock(&self.writers[lock_index(partition)]);
+        let writer = self.writers[lock_index(partition)].take();
         let mut hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
         *hints = Hints::default();
         self.tree.write(batch);
@@ -77,7 +78,7 @@ impl LoggedStore {
     /// Also gives the space of the old side back. The count of the store's waste would not see to that, because the
     /// upgrade has written as much as it has removed.
     fn finish_upgrade(&self) -> Result<(), StoreError> {
-        let writers = self.writers.each_ref().map(lock);
+        let writers = self.writers.each_ref().map(Turns::take);
         require_begun(self.stage.get(), UPGRADING)?;
         if self.stage.get() == Some(UpgradeStage::Done) {
             return self.flush();

@@ -22,6 +22,11 @@ pub(crate) trait StepRows {
     fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, Self::Error>;
 
     fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), Self::Error>;
+
+    /// Removes the versions up to `newest`, of a row that has a newer version or none at all.
+    fn remove_older(&mut self, row: &[u8], newest: WritePointer) -> Result<(), Self::Error> {
+        self.remove(row, WritePointer(0)..=newest)
+    }
 }
 
 impl Step<'_> {
@@ -47,9 +52,11 @@ impl Step<'_> {
                     None => None,
                 },
             };
-            if let Some(newest) = newest {
-                let oldest = if reach == Reach::Only { version } else { WritePointer(0) };
-                rows.remove(row, oldest..=WritePointer(newest))?;
+            match (reach, newest.map(WritePointer)) {
+                (_, None) => {}
+                (Reach::Only, Some(newest)) => rows.remove(row, newest..=newest)?,
+                (Reach::Below, Some(newest)) => rows.remove_older(row, newest)?,
+                (Reach::UpTo | Reach::Hidden, Some(newest)) => rows.remove(row, WritePointer(0)..=newest)?,
             }
         }
         Ok(Header { position: header.position.max(self.to), bound: header.bound.max(self.bound), ..header })
