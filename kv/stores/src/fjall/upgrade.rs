@@ -15,10 +15,10 @@ use super::logged::LoggedStore;
 use super::tree::KeyChange;
 use super::turns::Turns;
 use super::{ANCHOR, FjallStore, encode};
+use crate::StoreError;
 use crate::partitions::convertible::{Convertible, Room, Size};
 use crate::partitions::sides::{Side, UPGRADING, require_begun, require_logged};
 use crate::partitions::{Layout, Partition, Partitions, Upgradable, UpgradeStage};
-use crate::StoreError;
 
 impl Upgradable for FjallStore {
     fn stage(&self) -> Result<UpgradeStage, StoreError> {
