@@ -87,7 +87,8 @@ pub fn start(level: &str, format: LogFormat) {
     let is_unread = asked.is_some() && filter.is_none();
     // That library logs every failed attempt, without a rate limit. The announcer reports them instead.
     // The embedded store would report each of its files.
-    let default = format!("{level},zookeeper_client=error,fjall=warn,lsm_tree=warn");
+    // Its library would also call a compaction failed that has only given way. The store reports real failures itself.
+    let default = format!("{level},zookeeper_client=error,fjall=warn,lsm_tree=warn,lsm_tree::compaction::worker=off");
     let filter = filter.unwrap_or_else(|| default.parse().expect("a valid default level"));
     let is_terminal = io::stderr().is_terminal();
     let as_json = format == LogFormat::Json || (format == LogFormat::Auto && !is_terminal);

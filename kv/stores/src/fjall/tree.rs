@@ -37,12 +37,16 @@
 //! | `purge.rs` | freeing space without room for a compaction |
 //! | `scrub.rs` | verifying the tables in the background |
 //! | `schedule.rs` | choosing the next compaction, and the delay of a write |
+//! | `pace.rs` | spreading a compaction over time |
 //! | `output.rs` | syncing a new table while it grows |
+//! | `disposal.rs` | freeing the space of deleted tables gradually |
 
+mod disposal;
 mod failure;
 mod files;
 mod filter;
 mod output;
+mod pace;
 mod purge;
 mod requests;
 mod schedule;
@@ -183,7 +187,7 @@ impl Tree {
         // Committing threads learn from this measurement that the volume is full.
         self.shared.space.recent();
         let mut requests = lock(&self.shared.requests);
-        if requests.note_write() {
+        if requests.note_write(bytes) {
             self.shared.has_changed.notify_all();
         }
         loop {

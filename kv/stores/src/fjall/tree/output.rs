@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use lsm_tree::{AbstractTree, AnyTree, TableId};
 
 /// The bytes after which a table is synced, and after which a compaction looks whether other work is waiting.
-const PORTION_BYTES: u64 = 1 << 20;
+pub(super) const PORTION_BYTES: u64 = 1 << 20;
 
 /// The tables that one flush or compaction writes.
 pub(super) struct Output {

@@ -81,6 +81,7 @@ pub(super) struct Requests {
     opened_at: Instant,
     /// Until its first write, a process changes no file, unless it asks for a flush or a rewrite.
     has_written: bool,
+    written_bytes: u64,
     wanted_position: u64,
     flushed_position: u64,
     flushed_at: Instant,
@@ -109,6 +110,7 @@ impl Requests {
             life: Life::Open,
             opened_at: Instant::now(),
             has_written: false,
+            written_bytes: 0,
             wanted_position: 0,
             flushed_position,
             flushed_at: Instant::now(),
@@ -129,10 +131,16 @@ impl Requests {
     }
 
     /// Returns whether this is the first write, which the worker has to learn of.
-    pub fn note_write(&mut self) -> bool {
+    pub fn note_write(&mut self, bytes: u64) -> bool {
+        self.written_bytes += bytes;
         let is_first = !std::mem::replace(&mut self.has_written, true);
         self.may_need_compaction |= is_first;
         is_first
+    }
+
+    /// The bytes of all writes since the opening.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
     }
 
     /// Returns whether the request is new to the worker.

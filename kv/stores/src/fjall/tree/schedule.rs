@@ -13,8 +13,12 @@ use super::super::memory::Sizes;
 use super::view::{Tables, View};
 use crate::partitions::Volume;
 
-/// The number of tables in level 0 at which they are merged. The base is as large as that many full memtables.
+/// The number of tables in level 0 at which they are merged, once no lower level has an excess.
 const FLUSHED_TABLES: usize = 4;
+/// The base has about one in this many bytes of the last level, but the size of 4 to 16 full memtables. A larger base
+/// costs more in each merge of level 0, and a smaller base soon needs a further level.
+const BASE_ONE_IN: u64 = 5;
+const BASE_MEMTABLES_MAX: u64 = 16;
 /// The greatest ratio of the sizes of two neighbouring levels. A larger tree gets a further level.
 const RATIO_MAX: f64 = 8.0;
 /// The numbers of tables in level 0 from which writers are delayed, and at which they are stopped.
@@ -44,18 +48,26 @@ impl Compaction {
 pub(super) fn compactions(tables: &Tables, sizes: Sizes) -> Vec<Compaction> {
     let level_bytes = tables.level_bytes();
     let last = level_bytes.len() - 1;
-    let base = (1..last).find(|level| level_bytes[*level] > 0).unwrap_or(last);
+    let base = level_bytes.len() - tables.lower_levels();
     // A light load flushes small tables. Merging these into the base would rewrite the base for next to nothing.
     let is_level_0_small = level_bytes[0] < sizes.memtable_bytes.min(level_bytes[base] / FLUSHED_TABLES as u64);
     if tables.flushed_count() >= FLUSHED_TABLES && is_level_0_small {
         return vec![Compaction { strategy: Arc::new(PullDown(0, 0)), stays_in_level_0: true }];
     }
-    let base_bytes = FLUSHED_TABLES as u64 * sizes.memtable_bytes;
-    let leveled = Leveled::default()
-        .with_l0_threshold(FLUSHED_TABLES as u8)
-        .with_table_target_size(sizes.memtable_bytes)
-        .with_level_ratio_policy(ratios(level_bytes[last] as f64 / base_bytes as f64, last - base));
-    let mut compactions = vec![Compaction::into_lower_level(leveled)];
+    let base_memtables =
+        (level_bytes[last] / BASE_ONE_IN / sizes.memtable_bytes).clamp(FLUSHED_TABLES as u64, BASE_MEMTABLES_MAX);
+    let base_bytes = base_memtables * sizes.memtable_bytes;
+    let ratios = ratios(level_bytes[last] as f64 / base_bytes as f64, last - base);
+    // The strategy takes the product of these two numbers for the size of the base.
+    let merging_level_0_at = |flushed_tables: u64| {
+        let leveled = Leveled::default()
+            .with_l0_threshold(flushed_tables as u8)
+            .with_table_target_size(base_bytes / flushed_tables)
+            .with_level_ratio_policy(ratios.clone());
+        Compaction::into_lower_level(leveled)
+    };
+    // Moving the excess down comes first. Under a heavy load, level 0 so collects more tables for one merge.
+    let mut compactions = vec![merging_level_0_at(base_memtables), merging_level_0_at(FLUSHED_TABLES as u64)];
     // The leveled strategy does nothing if it finds no small merge for its fullest level, even if level 0 is due.
     if tables.flushed_count() >= FLUSHED_TABLES {
         compactions.push(Compaction::into_lower_level(PullDown(0, base as u8)));
@@ -73,6 +85,11 @@ fn ratios(growth: f64, steps: usize) -> Vec<f32> {
     let ratio = growth.max(1.0).powf(1.0 / f64::from(steps)).min(RATIO_MAX);
     let last = RATIO_MAX.powi(steps) / ratio.powi(steps - 1);
     (1..steps).map(|_| ratio).chain([last]).map(|ratio| ratio as f32).collect()
+}
+
+/// Whether writers are about to be delayed for compactions.
+pub(super) fn is_behind(tables: &Tables) -> bool {
+    tables.flushed_count() >= DELAYING_TABLES
 }
 
 /// Decides when a store that is written to needs a [purge](super::purge).

@@ -84,6 +84,11 @@ impl Tables {
         self.flushed_runs().iter().map(Vec::len).sum()
     }
 
+    /// The number of levels from the first level below level 0 that has tables, down to the last level. At least 1.
+    pub(super) fn lower_levels(&self) -> usize {
+        self.levels[1..].iter().skip_while(|runs| **runs == 0).count().max(1)
+    }
+
     pub(super) fn level_bytes(&self) -> Vec<u64> {
         let mut runs = self.runs.iter();
         let bytes_of = |count: &usize| runs.by_ref().take(*count).flatten().map(|table| table.metadata.file_size).sum();

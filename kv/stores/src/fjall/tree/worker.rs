@@ -3,6 +3,8 @@
 //! A long job looks after each portion whether a flush is waiting, and does that flush. So one thread is enough, and a
 //! flush never waits long.
 
+use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,16 +27,19 @@ use super::super::new_table::{NewTable, to_io};
 use super::super::space::Space;
 use super::super::table_file::TableFile;
 use super::Shared;
+use super::disposal::Disposal;
 use super::failure::{ReadFailure, suspects_in};
 use super::files::Files;
 use super::filter::Filters;
 use super::output::Output;
+use super::pace::Pace;
 use super::purge::{self, Group};
 use super::requests::{Compacted, Job, Requests};
-use super::schedule::{Compaction, FLUSHED_TABLES_MAX, PurgeClock, compactions};
+use super::schedule::{Compaction, FLUSHED_TABLES_MAX, PurgeClock, compactions, is_behind};
 use super::scrub::Scrub;
 use super::view::{Tables, View};
 use crate::lock;
+use crate::partitions::Crowding;
 
 /// The longest time that the worker waits for the readers of a view that it has replaced.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(100);
@@ -51,12 +56,15 @@ pub(super) struct Worker {
     filters: Arc<Filters>,
     on_flush: Mutex<FlushListener>,
     purge_clock: Mutex<PurgeClock>,
+    pace: Mutex<Pace>,
+    disposal: Mutex<Disposal>,
 }
 
 /// What a compaction has to allow, and when it gives up.
 #[derive(Clone, Copy)]
 struct Terms {
     allows_flushes: bool,
+    is_paced: bool,
     flushed_tables_max: usize,
 }
 
@@ -76,7 +84,15 @@ impl Worker {
             replacements: AtomicU64::new(0),
             has_changed: Condvar::new(),
         });
-        Ok(Arc::new(Worker { shared, files, filters, on_flush: Mutex::new(on_flush), purge_clock: Mutex::default() }))
+        Ok(Arc::new(Worker {
+            shared,
+            files,
+            filters,
+            on_flush: Mutex::new(on_flush),
+            purge_clock: Mutex::default(),
+            pace: Mutex::default(),
+            disposal: Mutex::new(Disposal::new()),
+        }))
     }
 
     pub fn shared(&self) -> Arc<Shared> {
@@ -87,10 +103,11 @@ impl Worker {
         let _end = ReportsEnd(&self.shared);
         let mut scrub = Scrub::default();
         loop {
+            let until_disposal = self.dispose().unwrap_or(Duration::MAX);
             let mut requests = lock(&self.shared.requests);
             let job = requests.take_job(self.is_memtable_due());
             if let Job::Wait(time) = job {
-                requests = self.shared.wait(requests, Some(time));
+                requests = self.shared.wait(requests, Some(time.min(until_disposal)));
             }
             drop(requests);
             match job {
@@ -116,6 +133,15 @@ impl Worker {
 
     fn tables(&self) -> Arc<Tables> {
         Arc::clone(&self.shared.view.load().tables)
+    }
+
+    /// Frees some space of deleted tables, if that is due. Returns the time until more is due.
+    fn dispose(&self) -> Option<Duration> {
+        let mut disposal = lock(&self.disposal);
+        if disposal.time_until_step()?.is_zero() {
+            disposal.step(self.shared.space.room());
+        }
+        disposal.time_until_step()
     }
 
     fn new_output(&self) -> Output {
@@ -199,6 +225,18 @@ impl Worker {
         while Arc::strong_count(&replaced) > 1 && began.elapsed() < READERS_WAIT_MAX {
             thread::sleep(Duration::from_micros(200));
         }
+        let obsolete = self.open_obsolete(&replaced.tables);
+        drop(replaced);
+        lock(&self.disposal).adopt(obsolete);
+    }
+
+    /// Opens those of the earlier tables that are no longer in use, as far as the disposal takes them.
+    fn open_obsolete(&self, earlier: &Tables) -> Vec<File> {
+        let current = BTreeSet::from_iter(self.tables().ids());
+        let obsolete = earlier.ids().into_iter().filter(|id| !current.contains(id));
+        let vacancies = lock(&self.disposal).vacancies(self.shared.space.room());
+        let open = |id| File::options().write(true).open(table_path(&self.files.directory, id)).ok();
+        obsolete.filter_map(open).take(vacancies).collect()
     }
 
     /// A failure leaves the store without a spare until the next attempt, which harms no intact store.
@@ -256,7 +294,8 @@ impl Worker {
         let compactions = compactions(&self.tables(), self.shared.sizes);
         let mut result = Compacted::Nothing;
         for compaction in compactions {
-            let terms = Terms { allows_flushes: !compaction.stays_in_level_0, flushed_tables_max: usize::MAX };
+            let allows_flushes = !compaction.stays_in_level_0;
+            let terms = Terms { allows_flushes, is_paced: allows_flushes, flushed_tables_max: usize::MAX };
             if self.input_bytes(&compaction) > self.shared.space.room_for_compaction() {
                 result = Compacted::NoRoom;
             } else if self.merge(terms, |tree| tree.compact(compaction.strategy, SeqNo::MAX))? {
@@ -290,7 +329,7 @@ impl Worker {
     }
 
     pub fn merge_all(self: &Arc<Worker>) -> io::Result<bool> {
-        let terms = Terms { allows_flushes: true, flushed_tables_max: REWRITE_FLUSHED_TABLES_MAX };
+        let terms = Terms { allows_flushes: true, is_paced: false, flushed_tables_max: REWRITE_FLUSHED_TABLES_MAX };
         self.merge(terms, |tree| tree.major_compact(self.shared.sizes.memtable_bytes, SeqNo::MAX))
     }
 
@@ -303,7 +342,12 @@ impl Worker {
         let tree = self.files.tree();
         let manifest = tree.current_version().id();
         let worker = Arc::clone(self);
-        let after_portion = Box::new(move |output: &mut Output| worker.after_portion(terms, output));
+        let mut portion_began = Instant::now();
+        let after_portion = Box::new(move |output: &mut Output| {
+            let result = worker.after_portion(terms, output, portion_began.elapsed());
+            portion_began = Instant::now();
+            result
+        });
         let result = self.filters.watch(self.new_output(), after_portion, || compact(&tree));
         let has_changed = tree.current_version().id() != manifest;
         if has_changed {
@@ -313,7 +357,11 @@ impl Worker {
         result.map(|()| has_changed).map_err(|error| ReadFailure::among(error, || self.tables().ids()).into())
     }
 
-    fn after_portion(&self, terms: Terms, output: &mut Output) -> io::Result<()> {
+    fn after_portion(&self, terms: Terms, output: &mut Output, work: Duration) -> io::Result<()> {
+        if terms.is_paced {
+            self.rest_after(work);
+        }
+        self.dispose();
         if lock(&self.shared.requests).must_interrupt() || self.tables().flushed_count() >= terms.flushed_tables_max {
             return Err(ErrorKind::Interrupted.into());
         }
@@ -326,6 +374,20 @@ impl Worker {
             output.skip_other_tables();
         }
         Ok(())
+    }
+
+    /// Rests after a portion of a compaction, unless writers or the volume need the compaction soon.
+    fn rest_after(&self, work: Duration) {
+        let (tables, space) = (self.tables(), &self.shared.space);
+        if is_behind(&tables) || space.crowding() != Crowding::None || space.is_nearly_full() {
+            return;
+        }
+        let written_bytes = lock(&self.shared.requests).written_bytes();
+        let rest = lock(&self.pace).rest_after(work, written_bytes, tables.lower_levels());
+        let requests = lock(&self.shared.requests);
+        if !rest.is_zero() && !requests.must_interrupt() && !requests.is_flush_due(self.is_memtable_due()) {
+            drop(self.shared.wait(requests, Some(rest)));
+        }
     }
 
     /// See [`purge`]. Returns whether the tables have changed.
