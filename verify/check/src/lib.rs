@@ -133,7 +133,7 @@ pub enum CheckCommand {
     FeedConsumer(feed::consumer::ConsumerArgs),
     /// Run the program of `check kills --embedded`
     #[command(hide = true)]
-    KillsProgram(kills::embedded::ProgramArgs),
+    KillsProgram(kills::embedded::program::ProgramArgs),
     /// Serve a store over a Unix socket
     #[command(hide = true)]
     StoreHost(store_host::StoreHostArgs),
@@ -148,7 +148,7 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::Bank(args) => bank::run(args),
         CheckCommand::Anomalies(args) => anomalies::run(args),
         CheckCommand::Kills(args) => kills::run(args),
-        CheckCommand::KillsProgram(args) => kills::embedded::run_program(args),
+        CheckCommand::KillsProgram(args) => kills::embedded::program::run(args),
         CheckCommand::Once(args) => once::run(args),
         CheckCommand::Pointers(args) => pointers::run(args),
         CheckCommand::Storm(args) => storm::run(args),

@@ -4,8 +4,7 @@
 //! start ─▶ verify ─▶ load ─▶ writes fail ─▶ SIGKILL ─▶ start ─▶ verify ─▶ load ─▶ power cut ─▶ SIGKILL ─▶ repeat
 //! ```
 //! The start after failed writes finds them in the page cache, and only the next power cut shows whether it trusted them.
-//! Some faults strike while the database opens. Each thread of the program commits numbered rows together with their count,
-//! and prints `THREAD COUNT` for what it has read or committed.
+//! Some faults strike while the database opens.
 //!
 //! The load alone takes minutes to fill a memtable. So with `--power`, some runs add ballast. A direct store gets ballast until
 //! it has gone on to its next journal. The first fault waits until the sealed journal is flushed and deleted; the others strike
@@ -14,24 +13,25 @@
 //! A logged database writes a commit to its store only after a second, and then syncs the store and releases the commit.
 //! Most runs are over by then. So some runs last longer, under a light load that keeps the database small.
 
+pub(crate) mod program;
+mod store_files;
+
 use std::fmt;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{ExitCode, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use seriatim_console::output::{Outcome, chain};
 use seriatim_kit::Process;
-use seriatim_kv::testing::ON_APPLIED;
-use seriatim_kv::{BoxError, Db};
-use seriatim_net::Options;
 
+use self::program::{APPLIED, Load, OPENED, READY};
+use self::store_files::{journals, newest, tables};
 use super::{KillsArgs, power};
 use crate::error::{CheckError, doing};
-use crate::harness::args::{InjectedBug, KindArgs, value_name};
+use crate::harness::args::{InjectedBug, value_name};
 use crate::harness::child_process::{self, Restrictions};
 use crate::harness::report::{Durations, verdict, write_counts};
 use crate::harness::run::Run;
@@ -41,34 +41,15 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 const FAIL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A start is interrupted by its fault with a chance of one in this number.
 const EARLY_EVERY: u32 = 5;
-/// Large values span many pages, and fill journals and tables.
-const VALUE_BYTES_MAX: usize = 40_000;
 /// Every this many faults, one follows ballast and one a light load. It is odd, so that both kinds of fault do.
 const LOADS_REPEAT_EVERY: usize = 3;
 /// Three runs have ballast, and one more for this many cycles. Every opening reads it.
 const CYCLES_PER_BALLAST: usize = 50;
-const BALLAST_BYTES: usize = 1 << 20;
 /// The tables that a logged store begins under ballast before the fault. Every fourth flush is followed by a compaction.
 const BALLAST_TABLES: u64 = 5;
 /// How long a run under light load goes on at most, once the store has been written. The store is first synced within that time.
 const LIGHT_RUN_MS_MAX: u64 = 2_000;
-/// The longest pause of a thread between two commits, under light load.
-const LIGHT_PAUSE_MS_MAX: u64 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-const READY: &str = "ready";
-const OPENED: &str = "opened";
-const APPLIED: &str = "applied";
-
-/// What one run of the program commits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Load {
-    /// Rows, as fast as possible
-    Full,
-    /// Also large values, which fill the store's journal or its memtables
-    Ballast,
-    /// Rows, with pauses between them
-    Light,
-}
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
@@ -194,28 +175,6 @@ impl Observer {
     }
 }
 
-/// The IDs of the store's journals, in ascending order.
-fn journals(data: &Path) -> Vec<u64> {
-    ids_in(&data.join("store"), ".jnl")
-}
-
-/// The IDs of the store's table files, in ascending order.
-fn tables(data: &Path) -> Vec<u64> {
-    ids_in(&data.join("store/keyspaces/1/tables"), "")
-}
-
-fn ids_in(folder: &Path, suffix: &str) -> Vec<u64> {
-    let files = folder.read_dir().into_iter().flatten().flatten();
-    let mut ids: Vec<_> =
-        files.filter_map(|file| file.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect();
-    ids.sort_unstable();
-    ids
-}
-
-fn newest(ids: &[u64]) -> u64 {
-    ids.last().copied().unwrap_or(0)
-}
-
 pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, CheckError> {
     let (mut random, seed) = (run.random(), run.seed);
     let (counts, report) = (vec![0; args.threads as usize], Report { seed, ..Report::default() });
@@ -297,128 +256,5 @@ impl fmt::Display for Report {
         write_counts(f, counts)?;
         writeln!(f, "{:<42} {}", "recovery p50", self.recovery_ms)?;
         write!(f, "{} (seed {})", verdict(self.failed), self.seed)
-    }
-}
-
-/// Arguments of the program under test.
-#[derive(Clone, Debug, clap::Args)]
-pub struct ProgramArgs {
-    /// Directory of the database
-    #[arg(long)]
-    data: PathBuf,
-    /// Threads that commit
-    #[arg(long)]
-    threads: u32,
-    /// What the threads commit
-    #[arg(long, value_enum, default_value_t = Load::Full)]
-    load: Load,
-    /// The check's injected bug
-    #[arg(long, value_enum)]
-    inject_bug: Option<InjectedBug>,
-    #[command(flatten)]
-    kind: KindArgs,
-}
-
-/// Opens or creates the database, with the calls that `tables serve` makes.
-fn open_database(args: &ProgramArgs) -> Result<Db, BoxError> {
-    if let Some(bug) = args.inject_bug {
-        bug.inject_into_logged_databases();
-    }
-    ON_APPLIED.get_or_init(|| |_| say(APPLIED));
-    let outlasts_losses = true;
-    let db = Db::open_embedded(&args.data, &Options::default(), None, outlasts_losses)?;
-    if !db.is_logged()? {
-        args.kind.choose(args.inject_bug).create(&db)?;
-    }
-    Ok(db)
-}
-
-/// Runs until it is killed, or until all its threads have printed an error.
-pub fn run_program(args: &ProgramArgs) -> Outcome {
-    let mut noise = vec![0; 2 * VALUE_BYTES_MAX];
-    fastrand::Rng::with_seed(0).fill(&mut noise);
-    let open = || {
-        let db = open_database(args)?;
-        say(OPENED);
-        let counts = (0..args.threads).map(|thread| verify(&db, thread, &noise)).collect::<Result<Vec<_>, _>>()?;
-        say(READY);
-        Ok::<_, BoxError>((db, counts))
-    };
-    match open() {
-        Err(error) => say(chain(&*error)),
-        Ok((db, counts)) => thread::scope(|scope| {
-            for (thread, count) in (0..).zip(counts) {
-                let (db, noise) = (&db, &noise);
-                scope.spawn(move || say(chain(&commit(db, args.load, thread, count, noise))));
-            }
-            if args.load == Load::Ballast
-                && let Err(error) = add_ballast(&db, &args.data)
-            {
-                say(chain(&error));
-            }
-        }),
-    }
-    Ok(ExitCode::FAILURE)
-}
-
-/// Prints a line in one write, so that a kill leaves no part of it.
-fn say(line: impl fmt::Display) {
-    std::io::stdout().write_all(format!("{line}\n").as_bytes()).ok();
-}
-
-/// The value of a row: mostly short, and never compressible.
-fn value(thread: u32, number: u64, noise: &[u8]) -> &[u8] {
-    let mut random = fastrand::Rng::with_seed(number << 8 | u64::from(thread));
-    let bytes_max = if random.u8(..8) == 0 { VALUE_BYTES_MAX } else { 200 };
-    &noise[random.usize(..VALUE_BYTES_MAX)..][..random.usize(..bytes_max)]
-}
-
-/// Checks that a thread's rows are complete and match their count, and returns it.
-fn verify(db: &Db, thread: u32, noise: &[u8]) -> Result<u64, BoxError> {
-    let (view, mut count) = (db.snapshot()?, 0_u64);
-    for entry in view.scan(&db.table(&format!("rows-{thread}")), ..)? {
-        let entry = entry?;
-        if entry.key != count.to_be_bytes() || entry.value != value(thread, count, noise) {
-            return Err(format!("row {count} of thread {thread} is lost or wrong").into());
-        }
-        count += 1;
-    }
-    if view.get(&db.table("counts"), &thread.to_be_bytes())? != (count > 0).then(|| count.to_be_bytes().into()) {
-        return Err(format!("the {count} rows of thread {thread} do not match their count").into());
-    }
-    say(format_args!("{thread} {count}"));
-    Ok(count)
-}
-
-fn add_ballast(db: &Db, data: &Path) -> Result<(), seriatim_kv::Error> {
-    let (active, mut value) = (newest(&journals(data)), vec![0; BALLAST_BYTES]);
-    fastrand::fill(&mut value);
-    // Each value has its own key, because the store of a logged database gets only the last of a key's recent values.
-    for key in (0..=u8::MAX).cycle().take_while(|_| newest(&journals(data)) == active) {
-        db.run(|tx| tx.put(&db.table("ballast"), &[key], &value))?;
-    }
-    Ok(())
-}
-
-/// Commits rows until that fails.
-fn commit(db: &Db, load: Load, thread: u32, mut count: u64, noise: &[u8]) -> seriatim_kv::Error {
-    let (rows, counts) = (db.table(&format!("rows-{thread}")), db.table("counts"));
-    loop {
-        let committed = db.run(|tx| {
-            tx.put(&rows, &count.to_be_bytes(), value(thread, count, noise))?;
-            // Conflicts cause rollbacks.
-            if fastrand::u8(..8) == 0 {
-                tx.put(&counts, b"contended", b"")?;
-            }
-            tx.put(&counts, &thread.to_be_bytes(), &(count + 1).to_be_bytes())
-        });
-        if let Err(error) = committed {
-            return error;
-        }
-        count += 1;
-        say(format_args!("{thread} {count}"));
-        if load == Load::Light {
-            thread::sleep(Duration::from_millis(fastrand::u64(..=LIGHT_PAUSE_MS_MAX)));
-        }
     }
 }

@@ -1,0 +1,161 @@
+//! The program that `check kills --embedded` runs and kills.
+//!
+//! Each thread commits numbered rows together with their count, and prints `THREAD COUNT` for what it has read or committed.
+
+use std::fmt;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::thread;
+use std::time::Duration;
+
+use seriatim_console::output::{Outcome, chain};
+use seriatim_kv::testing::ON_APPLIED;
+use seriatim_kv::{BoxError, Db};
+use seriatim_net::Options;
+
+use super::store_files::{journals, newest};
+use crate::harness::args::{InjectedBug, KindArgs};
+
+/// Large values span many pages, and fill journals and tables.
+const VALUE_BYTES_MAX: usize = 40_000;
+const BALLAST_BYTES: usize = 1 << 20;
+/// The longest pause of a thread between two commits, under light load.
+const LIGHT_PAUSE_MS_MAX: u64 = 100;
+pub(super) const READY: &str = "ready";
+pub(super) const OPENED: &str = "opened";
+pub(super) const APPLIED: &str = "applied";
+
+/// What one run of the program commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Load {
+    /// Rows, as fast as possible
+    Full,
+    /// Also large values, which fill the store's journal or its memtables
+    Ballast,
+    /// Rows, with pauses between them
+    Light,
+}
+
+/// Arguments of the program under test.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ProgramArgs {
+    /// Directory of the database
+    #[arg(long)]
+    data: PathBuf,
+    /// Threads that commit
+    #[arg(long)]
+    threads: u32,
+    /// What the threads commit
+    #[arg(long, value_enum, default_value_t = Load::Full)]
+    load: Load,
+    /// The check's injected bug
+    #[arg(long, value_enum)]
+    inject_bug: Option<InjectedBug>,
+    #[command(flatten)]
+    kind: KindArgs,
+}
+
+/// Opens or creates the database, with the calls that `tables serve` makes.
+fn open_database(args: &ProgramArgs) -> Result<Db, BoxError> {
+    if let Some(bug) = args.inject_bug {
+        bug.inject_into_logged_databases();
+    }
+    ON_APPLIED.get_or_init(|| |_| say(APPLIED));
+    let outlasts_losses = true;
+    let db = Db::open_embedded(&args.data, &Options::default(), None, outlasts_losses)?;
+    if !db.is_logged()? {
+        args.kind.choose(args.inject_bug).create(&db)?;
+    }
+    Ok(db)
+}
+
+/// Runs until it is killed, or until all its threads have printed an error.
+pub fn run(args: &ProgramArgs) -> Outcome {
+    let mut noise = vec![0; 2 * VALUE_BYTES_MAX];
+    fastrand::Rng::with_seed(0).fill(&mut noise);
+    let open = || {
+        let db = open_database(args)?;
+        say(OPENED);
+        let counts = (0..args.threads).map(|thread| verify(&db, thread, &noise)).collect::<Result<Vec<_>, _>>()?;
+        say(READY);
+        Ok::<_, BoxError>((db, counts))
+    };
+    match open() {
+        Err(error) => say(chain(&*error)),
+        Ok((db, counts)) => thread::scope(|scope| {
+            for (thread, count) in (0..).zip(counts) {
+                let (db, noise) = (&db, &noise);
+                scope.spawn(move || say(chain(&commit(db, args.load, thread, count, noise))));
+            }
+            if args.load == Load::Ballast
+                && let Err(error) = add_ballast(&db, &args.data)
+            {
+                say(chain(&error));
+            }
+        }),
+    }
+    Ok(ExitCode::FAILURE)
+}
+
+/// Prints a line in one write, so that a kill leaves no part of it.
+fn say(line: impl fmt::Display) {
+    std::io::stdout().write_all(format!("{line}\n").as_bytes()).ok();
+}
+
+/// The value of a row: mostly short, and never compressible.
+fn value(thread: u32, number: u64, noise: &[u8]) -> &[u8] {
+    let mut random = fastrand::Rng::with_seed(number << 8 | u64::from(thread));
+    let bytes_max = if random.u8(..8) == 0 { VALUE_BYTES_MAX } else { 200 };
+    &noise[random.usize(..VALUE_BYTES_MAX)..][..random.usize(..bytes_max)]
+}
+
+/// Checks that a thread's rows are complete and match their count, and returns it.
+fn verify(db: &Db, thread: u32, noise: &[u8]) -> Result<u64, BoxError> {
+    let (view, mut count) = (db.snapshot()?, 0_u64);
+    for entry in view.scan(&db.table(&format!("rows-{thread}")), ..)? {
+        let entry = entry?;
+        if entry.key != count.to_be_bytes() || entry.value != value(thread, count, noise) {
+            return Err(format!("row {count} of thread {thread} is lost or wrong").into());
+        }
+        count += 1;
+    }
+    if view.get(&db.table("counts"), &thread.to_be_bytes())? != (count > 0).then(|| count.to_be_bytes().into()) {
+        return Err(format!("the {count} rows of thread {thread} do not match their count").into());
+    }
+    say(format_args!("{thread} {count}"));
+    Ok(count)
+}
+
+fn add_ballast(db: &Db, data: &Path) -> Result<(), seriatim_kv::Error> {
+    let (active, mut value) = (newest(&journals(data)), vec![0; BALLAST_BYTES]);
+    fastrand::fill(&mut value);
+    // Each value has its own key, because the store of a logged database gets only the last of a key's recent values.
+    for key in (0..=u8::MAX).cycle().take_while(|_| newest(&journals(data)) == active) {
+        db.run(|tx| tx.put(&db.table("ballast"), &[key], &value))?;
+    }
+    Ok(())
+}
+
+/// Commits rows until that fails.
+fn commit(db: &Db, load: Load, thread: u32, mut count: u64, noise: &[u8]) -> seriatim_kv::Error {
+    let (rows, counts) = (db.table(&format!("rows-{thread}")), db.table("counts"));
+    loop {
+        let committed = db.run(|tx| {
+            tx.put(&rows, &count.to_be_bytes(), value(thread, count, noise))?;
+            // Conflicts cause rollbacks.
+            if fastrand::u8(..8) == 0 {
+                tx.put(&counts, b"contended", b"")?;
+            }
+            tx.put(&counts, &thread.to_be_bytes(), &(count + 1).to_be_bytes())
+        });
+        if let Err(error) = committed {
+            return error;
+        }
+        count += 1;
+        say(format_args!("{thread} {count}"));
+        if load == Load::Light {
+            thread::sleep(Duration::from_millis(fastrand::u64(..=LIGHT_PAUSE_MS_MAX)));
+        }
+    }
+}
