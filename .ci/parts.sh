@@ -157,6 +157,12 @@ slow_power() {
     wal/powerloss.sh 30 --slow -o json
 }
 
+# An embedded database through disks that fill up, and through flipped bits in any of its files.
+bad_disks() {
+    FILE_SYSTEMS=ext4 wal/diskfull.sh 4 --embedded -o json
+    verify/damage/flipped_bits.py --flips 40
+}
+
 # Twenty kills of the leading table server. The part `external` has one.
 leader_kills() {
     SERIATIM_REDIS_SERVER=$valkey SERIATIM_LEADER_KILLS=20 cargo test --workspace --test external when_the_leader_is_killed

@@ -4,6 +4,7 @@
 # Creates a small file system of each kind. Each cycle puts a server under load, fills the disk until the server refuses work,
 # frees the space until commits resume, fills the disk again, kills the server, and starts it four times with no free space.
 # With xfs-reflink and btrfs-snapshot the log shares its blocks with a copy, so even overwriting needs space.
+# With --embedded a program with a logged database takes the server's place, and must read all its rows while the disk is full.
 #
 # Needs root, a loop device and each mkfs; exits with 1 at a file system that it cannot create. Removes its files and mounts on exit.
 # Set SERIATIM_BIN to use an existing binary.
@@ -20,6 +21,8 @@ fi
 seriatim=${SERIATIM_BIN:-$root/target/release/seriatim}
 [ -n "${SERIATIM_BIN:-}" ] || cargo build --release --quiet --manifest-path "$root/Cargo.toml" -p seriatim-cli
 directory=$(mktemp -d)
+size=1G memory_size=512m
+if [[ " $* " == *" --embedded "* ]]; then size=4G memory_size=4g; fi
 mount=$directory/mount under=$directory/under
 mkdir "$mount" "$under"
 
@@ -31,7 +34,7 @@ trap 'unmount; rm -rf "$directory"' EXIT
 
 # on_loop PLACE TYPE [OPTION OF MKFS...]
 on_loop() {
-    truncate -s 1G "$directory/disk" && "mkfs.$2" -q "${@:3}" "$directory/disk" >/dev/null && mount -o loop "$directory/disk" "$1"
+    truncate -s "$size" "$directory/disk" && "mkfs.$2" -q "${@:3}" "$directory/disk" >/dev/null && mount -o loop "$directory/disk" "$1"
 }
 
 # snapshot_with SCRIPT: it runs in the root of the file system.
@@ -44,7 +47,7 @@ make_file_system() {
     # Reserve no blocks for root, so that the disk can fill completely.
     ext4) on_loop "$mount" ext4 -F -m 0 ;;
     xfs | btrfs) on_loop "$mount" "$1" ;;
-    tmpfs) mount -t tmpfs -o size=512m tmpfs "$mount" ;;
+    tmpfs) mount -t tmpfs -o size="$memory_size" tmpfs "$mount" ;;
     overlayfs)
         on_loop "$under" ext4 -F -m 0 && mkdir "$under"/{lower,upper,work} &&
             mount -t overlay -o "lowerdir=$under/lower,upperdir=$under/upper,workdir=$under/work" overlay "$mount"
@@ -52,7 +55,7 @@ make_file_system() {
     xfs-reflink)
         # A segment may be recycled while it is copied.
         on_loop "$mount" xfs -m reflink=1 && snapshot_with 'rm -rf copy; mkdir copy
-            for file in data/segment-*[0-9]; do cp --reflink=always "$file" copy || [ ! -e "$file" ] || exit; done'
+            for file in data/{,log/}segment-*[0-9]; do cp --reflink=always "$file" copy || [ ! -e "$file" ] || exit; done'
         ;;
     btrfs-snapshot)
         on_loop "$mount" btrfs && snapshot_with 'rm -rf copy; btrfs -q subvolume snapshot . copy && sync -f .'

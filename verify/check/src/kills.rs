@@ -80,7 +80,7 @@ pub struct KillsArgs {
     snapshot: Option<PathBuf>,
     /// Kill a program with an embedded database instead of a server, and verify its rows. The database is logged, and is opened
     /// as by `tables serve`. One run in three has a light load, and lasts up to 3 s longer
-    #[arg(long, conflicts_with_all = ["storage", "fill"])]
+    #[arg(long, conflicts_with = "storage")]
     embedded: bool,
     /// Add a kill to each cycle, without a power cut: --power is called with "fail" before it, to make the disk's writes
     /// fail, and with "heal" after it
@@ -102,6 +102,9 @@ pub fn run(args: &KillsArgs) -> Outcome {
     }
     if !args.embedded && !args.kind.choose(None).is_logged() {
         return usage_error("a server alone has no database; add --embedded, or omit --direct");
+    }
+    if args.fill && !args.kind.choose(None).is_logged() {
+        return usage_error("a direct database has to be opened again after a full disk; omit --fill or --direct");
     }
     let data = args.data.as_ref().map(std::path::absolute).transpose().map_err(doing("find the directory"))?;
     if let Some(data) = data.as_ref().filter(|data| data.read_dir().is_ok_and(|mut entries| entries.next().is_some())) {

@@ -12,6 +12,9 @@
 //!
 //! A logged database writes a commit to its store only after a second, and then syncs the store and releases the commit.
 //! Most runs are over by then. So some runs last longer, under a light load that keeps the database small.
+//!
+//! With `--fill`, the fault is a disk that fills up. Commits must resume once there is space, and after the kill the program must
+//! open the database and read all rows without a free byte.
 
 pub(crate) mod program;
 mod store_files;
@@ -27,9 +30,10 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use seriatim_kit::Process;
 
-use self::program::{APPLIED, Load, OPENED, READY};
+use self::program::{APPLIED, Load, OPENED, READY, REFUSED};
 use self::store_files::{journals, newest, tables};
-use super::{KillsArgs, power};
+use super::full_disk::FullDisk;
+use super::{KillsArgs, NOT_REFUSED, power};
 use crate::error::{CheckError, doing};
 use crate::harness::args::{InjectedBug, value_name};
 use crate::harness::child_process::{self, Restrictions};
@@ -60,6 +64,8 @@ pub struct Report {
     power_cuts: u64,
     /// Times when the disk failed and the program got an error.
     failed_writes: u64,
+    /// Times when the disk was filled and the program's commits were refused.
+    full_disks: u64,
     /// Starts that were interrupted by a fault.
     interrupted_starts: u64,
     /// Times when the store went on to its next journal.
@@ -91,6 +97,7 @@ impl Program {
         let arguments = ["check", "kills-program", "--data", &data, "--threads", &threads];
         let mut arguments = Vec::from(arguments.map(String::from));
         arguments.push(format!("--load={}", value_name(load)));
+        arguments.extend(args.fill.then(|| "--outlast-full-disk".into()));
         arguments.extend(args.kind.choose(args.common.inject_bug).flag());
         arguments.extend(args.common.inject_bug.map(InjectedBug::flag));
         let restrictions = Restrictions { deny: args.deny, ..Restrictions::default() };
@@ -113,6 +120,8 @@ struct Observer {
     is_ready: bool,
     /// Whether a logged database has written to its store in this run.
     has_applied: bool,
+    /// Whether a commit was refused since the disk was last filled.
+    was_refused: bool,
     recoveries: Vec<Duration>,
     report: Report,
 }
@@ -133,6 +142,7 @@ impl Observer {
                 None if line == OPENED => self.recoveries.push(program.started.elapsed()),
                 None if line == READY => self.is_ready = true,
                 None if line == APPLIED => self.has_applied = true,
+                None if line == REFUSED => self.was_refused = true,
                 None => return Some(line),
             }
         }
@@ -165,6 +175,23 @@ impl Observer {
         Ok(())
     }
 
+    /// Fills the disk until commits are refused, frees it until each thread commits again, and fills it again.
+    fn run_full(&mut self, program: &Program, disk: &mut FullDisk) -> Result<(), CheckError> {
+        self.was_refused = false;
+        disk.fill()?;
+        // A light load may fit into the segments that the log has prepared, and into the space that the history gives back.
+        if let Some(why) = self.follow(program, FAIL_TIMEOUT, |observer| observer.was_refused) {
+            return Err(CheckError::Client { number: 0, why });
+        }
+        self.report.full_disks += u64::from(self.was_refused);
+        disk.free()?;
+        self.run(program, POLL_INTERVAL)?;
+        let before = self.counts.clone();
+        let has_resumed = |observer: &Observer| observer.counts.iter().zip(&before).all(|(now, then)| *now > then + 1);
+        self.run_until(program, "commits did not resume after the disk had space again", has_resumed)?;
+        disk.fill()
+    }
+
     /// Kills the program, and takes the acknowledgements that it printed before.
     fn kill(&mut self, mut program: Program) {
         program.process.end();
@@ -178,9 +205,11 @@ impl Observer {
 pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, CheckError> {
     let (mut random, seed) = (run.random(), run.seed);
     let (counts, report) = (vec![0; args.threads as usize], Report { seed, ..Report::default() });
-    let mut observer = Observer { counts, is_ready: false, has_applied: false, recoveries: Vec::new(), report };
+    let mut observer =
+        Observer { counts, is_ready: false, has_applied: false, was_refused: false, recoveries: Vec::new(), report };
     let faults: &[_] = if args.fail_writes { &[("fail", "heal"), ("off", "on")] } else { &[("off", "on")] };
-    let ballasts = if args.power.is_some() { 3 + args.cycles as usize / CYCLES_PER_BALLAST } else { 0 };
+    let mut full_disk = args.fill.then(|| FullDisk::beside(&data, args.snapshot.clone())).transpose()?;
+    let ballasts = if args.power.is_some() || args.fill { 3 + args.cycles as usize / CYCLES_PER_BALLAST } else { 0 };
     let kind = args.kind.choose(run.bug);
     for (number, (strike, mend)) in faults.iter().cycle().take(faults.len() * args.cycles as usize).enumerate() {
         run.check_interrupted()?;
@@ -204,13 +233,17 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
         } else if load == Load::Light {
             observer.run_until(&program, "no commit reached the store", |observer| observer.has_applied)?;
             observer.run(&program, Duration::from_millis(random.u64(..=LIGHT_RUN_MS_MAX)))?;
-        } else if random.u32(..EARLY_EVERY) == 0 {
+        } else if !args.fill && random.u32(..EARLY_EVERY) == 0 {
             thread::sleep(observer.recoveries.last().unwrap_or(&Duration::from_millis(100)).mul_f64(random.f64()));
             observer.report.interrupted_starts += 1;
         } else {
             // On a busy machine, all loads may be shorter than a first commit.
             observer.run_until(&program, "no commit was acknowledged", |observer| observer.report.acknowledged > 0)?;
             observer.run(&program, Duration::from_millis(random.u64(args.load_ms / 10..=args.load_ms)))?;
+        }
+        if let Some(disk) = &mut full_disk {
+            observer.run_full(&program, disk)?;
+            observer.run(&program, Duration::from_millis(random.u64(..=args.load_ms)))?;
         }
         power(args, strike)?;
         if *strike == "fail" {
@@ -220,6 +253,14 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
         }
         observer.kill(program);
         power(args, mend)?;
+        if let Some(disk) = &mut full_disk {
+            // The kill has freed the files without a name.
+            disk.fill()?;
+            let program = Program::start(args, &data, Load::Light)?;
+            observer.run(&program, Duration::ZERO)?;
+            observer.kill(program);
+            disk.free()?;
+        }
         let (left, report) = (journals(&data), &mut observer.report);
         report.journal_rotations = newest(&left);
         report.faults_while_sealed += u64::from(left.len() > 1);
@@ -235,6 +276,9 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
     if ballasts > 0 && report.faults_after_flush == 0 && report.acknowledged_lost == 0 {
         return Err(CheckError::Inconclusive("no fault came after a flush"));
     }
+    if args.fill && report.full_disks == 0 {
+        return Err(CheckError::Inconclusive(NOT_REFUSED));
+    }
     let (failed, recovery_ms) = (report.acknowledged_lost > 0, Durations::of(&mut recoveries));
     Ok(Report { failed, cycles: args.cycles, recovery_ms, ..report })
 }
@@ -245,6 +289,7 @@ impl fmt::Display for Report {
             ("cycles", u64::from(self.cycles)),
             ("power cuts", self.power_cuts),
             ("failed writes and syncs", self.failed_writes),
+            ("full disks that refused commits", self.full_disks),
             ("faults during a start", self.interrupted_starts),
             ("journal rotations", self.journal_rotations),
             ("faults that left a sealed journal", self.faults_while_sealed),

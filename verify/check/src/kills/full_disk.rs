@@ -40,7 +40,7 @@ impl FullDisk {
         self.snapshot.is_some()
     }
 
-    /// Allocates all free space, to the last block.
+    /// Allocates all free space, to the last block. The disk may have been filled before.
     pub fn fill(&mut self) -> Result<(), CheckError> {
         if let Some(command) = &self.snapshot {
             let check = |status: std::process::ExitStatus| {
@@ -49,8 +49,8 @@ impl FullDisk {
             Command::new(command).status().and_then(check).map_err(doing("take a snapshot"))?;
         }
         let mut fill = || -> std::io::Result<()> {
-            let ballast = self.ballast.insert(NamedTempFile::new_in(&self.directory)?);
-            let file = ballast.as_file();
+            let ballast = self.ballast.take().map_or_else(|| NamedTempFile::new_in(&self.directory), Ok)?;
+            let file = self.ballast.insert(ballast).as_file();
             let mut bytes = DISK_BYTES_MAX;
             while bytes >= LEAST_BYTES {
                 match take(file, bytes) {

@@ -4,14 +4,14 @@
 
 use std::fmt;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
 use seriatim_console::output::{Outcome, chain};
 use seriatim_kv::testing::ON_APPLIED;
-use seriatim_kv::{BoxError, Db};
+use seriatim_kv::{BoxError, Db, Error};
 use seriatim_net::Options;
 
 use super::store_files::{journals, newest};
@@ -22,9 +22,12 @@ const VALUE_BYTES_MAX: usize = 40_000;
 const BALLAST_BYTES: usize = 1 << 20;
 /// The longest pause of a thread between two commits, under light load.
 const LIGHT_PAUSE_MS_MAX: u64 = 100;
+/// The pause before a refused commit is tried again.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(20);
 pub(super) const READY: &str = "ready";
 pub(super) const OPENED: &str = "opened";
 pub(super) const APPLIED: &str = "applied";
+pub(super) const REFUSED: &str = "refused";
 
 /// What one run of the program commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -49,6 +52,9 @@ pub struct ProgramArgs {
     /// What the threads commit
     #[arg(long, value_enum, default_value_t = Load::Full)]
     load: Load,
+    /// Try again after the errors of a full disk
+    #[arg(long)]
+    outlast_full_disk: bool,
     /// The check's injected bug
     #[arg(long, value_enum)]
     inject_bug: Option<InjectedBug>,
@@ -86,10 +92,10 @@ pub fn run(args: &ProgramArgs) -> Outcome {
         Ok((db, counts)) => thread::scope(|scope| {
             for (thread, count) in (0..).zip(counts) {
                 let (db, noise) = (&db, &noise);
-                scope.spawn(move || say(chain(&commit(db, args.load, thread, count, noise))));
+                scope.spawn(move || say(chain(&commit(db, args, thread, count, noise))));
             }
             if args.load == Load::Ballast
-                && let Err(error) = add_ballast(&db, &args.data)
+                && let Err(error) = add_ballast(&db, args)
             {
                 say(chain(&error));
             }
@@ -127,34 +133,52 @@ fn verify(db: &Db, thread: u32, noise: &[u8]) -> Result<u64, BoxError> {
     Ok(count)
 }
 
-fn add_ballast(db: &Db, data: &Path) -> Result<(), seriatim_kv::Error> {
+/// Repeats a commit that a full disk has made fail, if the program is to outlast that.
+fn outlasting(args: &ProgramArgs, mut commit: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
+    loop {
+        match commit() {
+            Err(error)
+                if args.outlast_full_disk && (matches!(error, Error::VolumeFull { .. }) || error.is_retryable()) =>
+            {
+                say(REFUSED);
+                thread::sleep(REFUSAL_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}
+
+fn add_ballast(db: &Db, args: &ProgramArgs) -> Result<(), Error> {
+    let data = &args.data;
     let (active, mut value) = (newest(&journals(data)), vec![0; BALLAST_BYTES]);
     fastrand::fill(&mut value);
     // Each value has its own key, because the store of a logged database gets only the last of a key's recent values.
     for key in (0..=u8::MAX).cycle().take_while(|_| newest(&journals(data)) == active) {
-        db.run(|tx| tx.put(&db.table("ballast"), &[key], &value))?;
+        outlasting(args, || db.run(|tx| tx.put(&db.table("ballast"), &[key], &value)))?;
     }
     Ok(())
 }
 
 /// Commits rows until that fails.
-fn commit(db: &Db, load: Load, thread: u32, mut count: u64, noise: &[u8]) -> seriatim_kv::Error {
+fn commit(db: &Db, args: &ProgramArgs, thread: u32, mut count: u64, noise: &[u8]) -> Error {
     let (rows, counts) = (db.table(&format!("rows-{thread}")), db.table("counts"));
     loop {
-        let committed = db.run(|tx| {
-            tx.put(&rows, &count.to_be_bytes(), value(thread, count, noise))?;
-            // Conflicts cause rollbacks.
-            if fastrand::u8(..8) == 0 {
-                tx.put(&counts, b"contended", b"")?;
-            }
-            tx.put(&counts, &thread.to_be_bytes(), &(count + 1).to_be_bytes())
-        });
-        if let Err(error) = committed {
+        let put_next_row = || {
+            db.run(|tx| {
+                tx.put(&rows, &count.to_be_bytes(), value(thread, count, noise))?;
+                // Conflicts cause rollbacks.
+                if fastrand::u8(..8) == 0 {
+                    tx.put(&counts, b"contended", b"")?;
+                }
+                tx.put(&counts, &thread.to_be_bytes(), &(count + 1).to_be_bytes())
+            })
+        };
+        if let Err(error) = outlasting(args, put_next_row) {
             return error;
         }
         count += 1;
         say(format_args!("{thread} {count}"));
-        if load == Load::Light {
+        if args.load == Load::Light {
             thread::sleep(Duration::from_millis(fastrand::u64(..=LIGHT_PAUSE_MS_MAX)));
         }
     }
