@@ -103,6 +103,30 @@ class Server(kit.Server):
         self.start(*(f"--{name}={self.ports.get(name) or kit.reserved_address()}" for name in ("admin", "peers")), *options)
 
 
+class Killer:
+    """Kills a process once the files in a folder have changed so many times. Changes in quick succession may count as one."""
+
+    def __init__(self, folder: Path, changes: int) -> None:
+        self._folder, self._changes_left = folder, changes
+        self._files = self._list_files()
+
+    def _list_files(self) -> dict[Path, int]:
+        """The time of each file's last change."""
+        while True:
+            with contextlib.suppress(FileNotFoundError):
+                return {file: file.stat().st_mtime_ns for file in self._folder.rglob("*")}
+
+    def spares_until(self, process: kit.Process, is_done: Callable[[], bool]) -> bool:
+        """Watches without a pause. Returns false if the process was killed."""
+        while not is_done():
+            earlier, self._files = self._files, self._list_files()
+            self._changes_left -= earlier != self._files
+            if self._changes_left == 0:
+                process.kill()
+                return False
+        return True
+
+
 class Sandbox(contextlib.ExitStack):
     """A temporary directory with servers and stores. The end of a `with` block kills them, and removes the directory."""
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
 import shutil
 import unittest
 from pathlib import Path
 
+import kit
 from cluster import Cluster, claim_stored_ports
 from direct import NEW_PROGRAM, TEN_KILLS, Database, open_embedded, open_stores
 from logged import Shop
 from names import leaves
-from processes import HAS_LAYOUT_2, HAS_TABLE_SERVER, NEW, RELEASE, Case, commit, read_json, run, run_json, wait_until
+from processes import HAS_LAYOUT_2, HAS_TABLE_SERVER, NEW, RELEASE, Case, Killer, commit, read_json, run, run_json, wait_until
 from services import Services
 
 import seriatim
@@ -120,6 +122,25 @@ class LoggedTables(Case):
             shop.assert_continues(server)
             shop.assert_consumer_gets_every_round(server)
             server.kill()
+
+    def test_old_embedded_database_survives_kills_in_its_first_run(self) -> None:
+        """That run moves the rows from the store's journal into its tables. Each attempt is killed one change later."""
+        for changes in itertools.count(1):
+            directory, shop = self.unpack("logged/embedded")
+            killer = Killer(directory / "data/store", changes)
+            with kit.TableServer(NEW, directory / "data", "--conflict-index-mb", "4") as first:
+                first.launch()
+                if killer.spares_until(first, first.listens):
+                    shop.write(first)
+                    first.process.terminate()
+                    if killer.spares_until(first, lambda: first.process.poll() is not None):
+                        break
+            with self.box.serve_tables(NEW, directory / "data", "--conflict-index-mb", "4") as server:
+                shop.assert_continues(server)
+                shop.assert_consumer_gets_every_round(server)
+            shutil.rmtree(directory)
+        self.assertGreater(changes, 2)
+        self.assertEqual((directory / "data/store/0.jnl").stat().st_size, 0)
 
     def test_old_exports_import_whole(self) -> None:
         directory, shop = self.unpack("logged/embedded")

@@ -65,7 +65,15 @@ class Trial:
             rows[key] = self.random.randbytes(self.random.randrange(VALUE_BYTES_MAX))
             if self.random.random() < 0.2:
                 del rows[key]
-        db.run(lambda tx: [tx.put(TABLE, key, rows[key]) if key in rows else tx.delete(TABLE, key) for key in keys] and None)
+
+        def write(tx: seriatim.TableTransaction) -> None:
+            for key in keys:
+                if key in rows:
+                    tx.put(TABLE, key, rows[key])
+                else:
+                    tx.delete(TABLE, key)
+
+        db.run(write)
         self.moments.append(rows)
 
     def fill(self) -> None:

@@ -84,6 +84,8 @@ fn block_without_a_source_is_named_and_costs_only_its_rows() {
     assert!((1..=10).contains(&lost), "a block has 10 rows, and {lost} are lost");
     tables.put("t", key_of(250), "again").unwrap();
     wait_until("the range is in the metrics", || server.metrics()["seriatim_tables_damaged_ranges"] == 1.0);
+    run(home.path(), &format!("verify --addr {}", server.address)).prints(3, "has cost rows from key");
+    run(home.path(), &format!("rebuild --addr {}", server.address)).prints(3, "--accept-loss");
     drop(server);
 
     run(home.path(), "verify --data data").prints(3, "has cost rows from key");
@@ -102,4 +104,20 @@ fn command_repairs_a_block_from_a_backup() {
     run(home.path(), "export --data data").fails(1, "tables rebuild");
     run(home.path(), "rebuild --data data --backup backup").prints(0, "no commit was lost");
     assert_eq!(run(home.path(), "export --data data --table t").out().lines().count(), ROWS);
+}
+
+#[test]
+fn command_repairs_a_block_while_the_server_runs() {
+    let home = tempfile::tempdir().unwrap();
+    create_damaged(home.path(), || {
+        drop_history(home.path());
+        run(home.path(), "backup --data data --to backup").prints(0, "");
+    });
+    let server = Observed::start(home.path(), "--data data");
+    let tables = server.open(None);
+    tables.get("t", key_of(250)).unwrap_err();
+    run(home.path(), &format!("rebuild --addr {} --backup backup", server.address)).prints(0, "no commit was lost");
+    for row in 0..ROWS {
+        assert_eq!(tables.get("t", key_of(row)).unwrap(), Some(value_of(row).into_bytes()));
+    }
 }

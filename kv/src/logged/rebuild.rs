@@ -92,7 +92,7 @@ pub fn take_suspicion(db: &Db) -> bool {
     db.shards().losses.take_suspicion()
 }
 
-/// Reads all files of the embedded store, if this process has it open, and returns the ranges that damage has cost.
+/// Returns the ranges that damage to the embedded store has cost. If this process has the store open, all files are read.
 ///
 /// # Errors
 /// If a file cannot be read, or a damaged file cannot be replaced.

@@ -5,6 +5,8 @@
 //! [`Partitions`] hold as for Redis or PostgreSQL: a call without an answer may still take effect, and every call but
 //! [`Partitions::replace_header`] is sent again after a lost connection.
 
+mod files;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -15,12 +17,13 @@ use seriatim_client::tables::{StoreCall, Tables};
 use seriatim_core::text::with_causes;
 use seriatim_core::{StoreName, WritePointer};
 
+use self::files::RemoteFiles;
 use super::calls::encoding::{Decode, Encode, Input, Unreadable};
 use super::calls::{Confirmed, Description, FORMAT, Operation};
 use super::partitions::convertible::{Room, Size};
 use super::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, READ, REPLACE, Read,
-    Scanned, Step, StoreIsLogged, StoreScan, Upgradable, UpgradeStage, Wait,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, LocalFiles, Partition, Partitions, READ,
+    REPLACE, Read, Scanned, Step, StoreIsLogged, StoreScan, Upgradable, UpgradeStage, Wait,
 };
 use super::{AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 use crate::lock;
@@ -110,6 +113,7 @@ pub(crate) struct RemoteStore {
     /// flag only saves a call.
     has_second_layout: AtomicBool,
     why_unconfirmed: Mutex<Option<String>>,
+    files: Option<RemoteFiles>,
 }
 
 impl RemoteStore {
@@ -122,11 +126,19 @@ impl RemoteStore {
     pub fn find_through(server: Arc<dyn Carrier>, store: &StoreName) -> Result<Option<AnyStore>, StoreError> {
         let route = Route { server, store: store.clone(), side: None };
         let description: Option<Description> = route.ask(Operation::Describe, "connect", &[])?;
-        Ok(description.map(|description| AnyStore(Box::new(RemoteStore::new(route, description)))))
+        let Some(description) = description else { return Ok(None) };
+        let files = RemoteFiles::find(&route);
+        Ok(Some(AnyStore(Box::new(RemoteStore { files, ..RemoteStore::new(route, description) }))))
     }
 
     fn new(route: Route, description: Description) -> RemoteStore {
-        RemoteStore { route, description, has_second_layout: AtomicBool::new(false), why_unconfirmed: Mutex::default() }
+        RemoteStore {
+            route,
+            description,
+            has_second_layout: AtomicBool::new(false),
+            why_unconfirmed: Mutex::default(),
+            files: None,
+        }
     }
 }
 
@@ -310,6 +322,10 @@ impl Partitions for RemoteStore {
 
     fn upgradable(&self) -> Option<&dyn Upgradable> {
         Some(self)
+    }
+
+    fn local_files(&self) -> Option<&dyn LocalFiles> {
+        Some(self.files.as_ref()?)
     }
 }
 

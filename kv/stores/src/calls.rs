@@ -26,12 +26,12 @@ mod errors;
 use seriatim_core::StoreName;
 
 use super::Location;
-use super::partitions::Confirmation;
+use super::partitions::{Confirmation, Crowding, Volume};
 
 /// The first byte of each call. Command and server must agree on it, so it changes with the bytes of any call.
 pub const FORMAT: u8 = 2;
 
-/// What a call asks for. All but the first two and the last concern one store.
+/// What a call asks for. All but the first two and `TokenName` concern one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// The names of the database's stores. The result is `None` for a direct database.
@@ -65,11 +65,19 @@ pub enum Operation {
     FinishUpgrade,
     /// The name of the caller's token. The result is `None` if the server has no tokens.
     TokenName,
+    /// The [`Space`] on the volume of an embedded store. Any other store refuses this and all further operations.
+    Space,
+    /// The ranges that damage has cost.
+    LostRanges,
+    MayHaveLost,
+    Restore,
+    RemoveUnrestored,
+    EndLoss,
 }
 
 impl Operation {
     /// All operations, in the order of their numbers.
-    const ALL: [Operation; 25] = [
+    const ALL: [Operation; 31] = [
         Operation::ListStores,
         Operation::KeepAddresses,
         Operation::Describe,
@@ -95,6 +103,12 @@ impl Operation {
         Operation::DropOld,
         Operation::FinishUpgrade,
         Operation::TokenName,
+        Operation::Space,
+        Operation::LostRanges,
+        Operation::MayHaveLost,
+        Operation::Restore,
+        Operation::RemoveUnrestored,
+        Operation::EndLoss,
     ];
 }
 
@@ -110,6 +124,12 @@ pub struct Description {
 pub struct Confirmed {
     pub confirmation: Confirmation,
     pub why_unconfirmed: Option<String>,
+}
+
+/// The state of an embedded store's volume.
+pub struct Space {
+    pub volume: Option<Volume>,
+    pub crowding: Crowding,
 }
 
 /// The external stores to which an embedded database is to move.

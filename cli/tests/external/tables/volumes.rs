@@ -43,6 +43,8 @@ fn assert_deletes_make_room(server: &Observed, tables: &Tables, rows: u32) {
     wait_until("that is an alarm", || server.has_alarm("volume_full") && server.has_alarm("volume_nearly_full"));
     let refusal = tables.put("t", "new", "row").unwrap_err().to_string();
     assert!(refusal.contains("is full") && refusal.contains("delete rows"), "{refusal}");
+    fs::write(server.home.join("rows.jsonl"), r#"{"table":"t","key":"imported","value":"row"}"#).unwrap();
+    server.run(&format!("tables import rows.jsonl --addr {}", server.address)).fails(1, "is full");
     assert_eq!(tables.get("t", 1_u32.to_be_bytes()).unwrap().map(|value| value.len()), Some(VALUE_BYTES));
     tables
         .run(|tx| (0..rows).filter(|row| row % 4 != 0).try_for_each(|row| tx.delete("t", row.to_be_bytes())))

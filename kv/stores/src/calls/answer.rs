@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::encoding::{Encode, Input, Unreadable};
-use super::{Confirmed, Description, Operation};
-use crate::partitions::{Answer, Layout, Partition, Partitions, Read, Step, StoreScan, Upgradable};
+use super::{Confirmed, Description, Operation, Space};
+use crate::partitions::{Answer, Layout, LocalFiles, Partition, Partitions, Put, Read, Step, StoreScan, Upgradable};
 use crate::{DynStore, StoreError};
 
 /// A call's reads go on until their answers have this many bytes. The command asks again for the others.
@@ -53,6 +53,15 @@ impl StoreCall<'_> {
             | Operation::FinishUpgrade => match partitions.upgradable() {
                 Some(upgradable) => self.upgrade(upgradable, out)?,
                 None => refuse("be upgraded", "it has only one layout", out),
+            },
+            Operation::Space
+            | Operation::LostRanges
+            | Operation::MayHaveLost
+            | Operation::Restore
+            | Operation::RemoveUnrestored
+            | Operation::EndLoss => match partitions.local_files() {
+                Some(files) => self.use_files(files, out)?,
+                None => refuse("tell of its files", "it is not embedded", out),
             },
             _ => match (self.side, partitions.upgradable()) {
                 (None, _) => self.use_partitions(partitions, out)?,
@@ -112,6 +121,22 @@ impl StoreCall<'_> {
                 store.reclaim_space(&mut || is_stopping());
                 succeed((), out);
             }
+            _ => return Err(Unreadable),
+        }
+        Ok(())
+    }
+
+    fn use_files(&mut self, files: &dyn LocalFiles, out: &mut Vec<u8>) -> Result<(), Unreadable> {
+        let input = &mut self.arguments;
+        match self.operation {
+            Operation::Space => succeed(Space { volume: files.volume(), crowding: files.crowding() }, out),
+            Operation::LostRanges => succeed(files.damage().lost, out),
+            Operation::MayHaveLost => succeed(files.may_have_lost(input.take()?, input.take_last()?), out),
+            Operation::Restore => {
+                files.restore(input.take()?, input.take()?, &input.take_last::<Vec<Put<'_>>>()?).encode_to(out);
+            }
+            Operation::RemoveUnrestored => files.remove_unrestored(input.take_last()?).encode_to(out),
+            Operation::EndLoss => files.end_loss(input.take_last()?).encode_to(out),
             _ => return Err(Unreadable),
         }
         Ok(())

@@ -7,11 +7,11 @@ use seriatim_core::feed::Timeline;
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::tables::store_calls::{put_varint, take_varint};
 
-use super::{Accepted, Confirmed, Description, NamedAddress, Offer, Operation};
+use super::{Accepted, Confirmed, Description, NamedAddress, Offer, Operation, Space};
 use crate::partitions::convertible::{Room, Size};
 use crate::partitions::{
-    Answer, Confirmation, Header, Layout, Order, Position, Put, Query, Reach, Read, Removal, Scanned, Step,
-    UpgradeStage,
+    Answer, Confirmation, Crowding, Header, Layout, LostRange, Order, Position, Put, Query, Reach, Read, Removal,
+    Scanned, Step, UpgradeStage, Volume,
 };
 use crate::{Location, Page, PageLimits, Row, Version, Versions};
 
@@ -128,6 +128,7 @@ wrapped_numbers!(CommitNumber, Timeline, WritePointer);
 
 choices! {
     bool = [false, true];
+    Crowding = [Crowding::None, Crowding::Some, Crowding::Severe];
     Layout = [Layout::One, Layout::Two];
     Operation = Operation::ALL;
     Reach = [Reach::Only, Reach::Hidden, Reach::UpTo, Reach::Below];
@@ -141,6 +142,7 @@ structs! {
     Confirmed { confirmation, why_unconfirmed }
     Description { row_bytes_max, location, syncs_slowly }
     Header { timeline, position, bound, undoing }
+    LostRange { loss, first, last, has_newest_versions }
     NamedAddress { name, address }
     Offer { stores, is_volatile, is_dry_run }
     Page { rows, next }
@@ -153,9 +155,11 @@ structs! {
     Row { row, versions }
     Scanned { headers, page }
     Size { rows, key_bytes, value_bytes }
+    Space { volume, crowding }
     Step<'a> { partition, timeline, from, to, puts, overwrites, removals, bound }
     Version { pointer, value }
     Versions { newest, more }
+    Volume { total_bytes, free_bytes }
 }
 
 impl<T: Encode + ?Sized> Encode for &T {
@@ -404,6 +408,6 @@ mod tests {
         for (number, operation) in Operation::ALL.into_iter().enumerate() {
             assert_eq!(operation as usize, number);
         }
-        assert_eq!(Operation::ALL.last(), Some(&Operation::TokenName));
+        assert_eq!(Operation::ALL.last(), Some(&Operation::EndLoss));
     }
 }
