@@ -34,7 +34,7 @@ pub enum Part {
     Mirror,
     /// The cache of rows, and likewise the embedded store's cache of files.
     Cache,
-    /// One of the embedded store's two memtables, which is also the size of its files.
+    /// One of the embedded store's two memtables, which also sets the size of its files.
     Memtable,
     /// A table server's transactions and requests.
     Buffers,

@@ -40,6 +40,14 @@ impl Host {
             }
             (Operation::TokenName, _) => token_name.encode_to(out),
             (Operation::KeepAddresses, _) => self.keep_addresses(&input.take_last()?).encode_to(out),
+            // A command that accepts a loss would give up the rows that this server is about to bring back.
+            (Operation::Restore | Operation::RemoveUnrestored | Operation::EndLoss, _)
+                if self.db.shards().losses.is_healing_expected() =>
+            {
+                let source =
+                    "the table server is repairing them itself: try again once its log tells the result".into();
+                fail(StoreError::Refused { action: "repair its rows", source }, out);
+            }
             (_, Some(driver)) => {
                 let name: StoreName = input.take()?;
                 let side = input.take()?;

@@ -46,7 +46,10 @@ pub(crate) trait Carrier: Send + Sync {
 
 impl Carrier for Tables {
     fn carry(&self, call: StoreCall<'_>) -> Result<Vec<u8>, BoxError> {
-        self.call_store(call).map_err(|error| format!("the table server: {}", with_causes(&error)).into())
+        self.call_store(call).map_err(|error| match error {
+            seriatim_client::Error::Table(failure) if failure.message == Unreadable.to_string() => Unreadable.into(),
+            error => format!("the table server: {}", with_causes(&error)).into(),
+        })
     }
 }
 
@@ -127,7 +130,7 @@ impl RemoteStore {
         let route = Route { server, store: store.clone(), side: None };
         let description: Option<Description> = route.ask(Operation::Describe, "connect", &[])?;
         let Some(description) = description else { return Ok(None) };
-        let files = RemoteFiles::find(&route);
+        let files = RemoteFiles::find(&route)?;
         Ok(Some(AnyStore(Box::new(RemoteStore { files, ..RemoteStore::new(route, description) }))))
     }
 

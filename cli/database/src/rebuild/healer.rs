@@ -126,8 +126,8 @@ impl Work {
 fn warn_of_damaged_rows(rebuilt: &Rebuilt) {
     for range in &rebuilt.plan.damaged {
         tracing::error!(
-            "damage to the embedded store has cost {}, and no backup and no history here has all commits: stop the \
-             server, and run `seriatim tables rebuild --data DIR` with --backup or --accept-loss",
+            "damage to the embedded store has cost {}, and no backup and no history here has all commits: run \
+             `seriatim tables rebuild` with --backup or --accept-loss",
             escape(&range.to_string())
         );
     }

@@ -63,9 +63,14 @@ impl Losses {
         self.may_heal.store(may_heal, Ordering::Relaxed);
     }
 
+    /// Whether this process rebuilds what is lost by itself, and has not given up.
+    pub fn is_healing_expected(&self) -> bool {
+        self.may_heal.load(Ordering::Relaxed)
+    }
+
     /// Whether `error` reports a missing partition or damaged rows that this process is about to rebuild.
     pub fn may_heal(&self, error: &Error) -> bool {
         let is_missing = matches!(error.mismatch(), Some(Mismatch::PartitionMissing { .. }));
-        self.may_heal.load(Ordering::Relaxed) && (is_missing || matches!(error, Error::Damaged(_)))
+        self.is_healing_expected() && (is_missing || matches!(error, Error::Damaged(_)))
     }
 }

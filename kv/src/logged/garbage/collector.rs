@@ -58,8 +58,7 @@ struct StoreState {
     foresight: Option<Foresight>,
     /// A turn that works on the search takes this value, and puts it back at its end.
     leftover_search: Option<LeftoverSearch>,
-    /// The pointer from which the next early removal reads records.
-    early_start: WritePointer,
+    early_places: early::Places,
     /// The time before which no further early removal begins.
     early_due: Duration,
 }
@@ -151,14 +150,14 @@ impl Collector {
         }
         let now = io.now();
         let claim = |state: &mut StoreState| {
-            let start = (state.early_due <= now).then_some(state.early_start)?;
+            let places = (state.early_due <= now).then(|| state.early_places.clone())?;
             state.early_due = now + early::TURN_MAX + EARLY_PAUSE;
-            Some(start)
+            Some(places)
         };
-        let Some(start) = self.with_state_of(store, claim) else { return Ok(()) };
+        let Some(mut places) = self.with_state_of(store, claim) else { return Ok(()) };
         // The box keeps this large and rare future out of the futures of all callers.
-        let next_start = Box::pin(early::take_turn(db, io, store, start)).await?;
-        self.with_state_of(store, |state| (state.early_start, state.early_due) = (next_start, io.now() + EARLY_PAUSE));
+        Box::pin(early::take_turn(db, io, store, &mut places)).await?;
+        self.with_state_of(store, |state| (state.early_places, state.early_due) = (places, io.now() + EARLY_PAUSE));
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 //! bound, by which older snapshots and restores notice. A record that also lists other writes stays for the usual collection.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
@@ -21,30 +22,36 @@ use crate::store::{PageLimits, is_reserved};
 /// A background thread goes on with its other work after this time.
 pub(super) const TURN_MAX: Duration = Duration::from_secs(1);
 
-/// Works through the records that are due from the pointer `start` on. Returns the `start` of the next turn.
-pub(super) async fn take_turn(
-    db: &Logged,
-    io: &impl Io,
-    store: usize,
-    start: WritePointer,
-) -> Result<WritePointer, Error> {
+/// For each partition, the row at which the reading of its records goes on.
+pub(super) type Places = BTreeMap<Partition, Vec<u8>>;
+
+/// Works through the records that are due, and advances `places` past them.
+pub(super) async fn take_turn(db: &Logged, io: &impl Io, store: usize, places: &mut Places) -> Result<(), Error> {
     let (began, earlier_timeline) = (io.now(), db.end(io).await?.timeline);
-    let Some(short_bound) = io.short_bound().await?.filter(|bound| *bound >= start) else { return Ok(start) };
+    let Some(short_bound) = io.short_bound().await? else { return Ok(()) };
     let basis = Basis::read(db, io).await?;
     // If a restore has begun a new timeline, the bound may belong to the old one.
     if basis.timeline != earlier_timeline || io.layout(store).await? != Some(Layout::Two) {
-        return Ok(start);
+        return Ok(());
     }
-    let end = WritePointer(short_bound.0 + 1);
-    for partition in db.partitions_in(store) {
-        let mut first_row = Some(super::range(None, start).end);
-        while let Some(row) = first_row {
+    let end = super::range(None, WritePointer(short_bound.0 + 1)).end;
+    let mut partitions = db.partitions_in(store);
+    // A turn may end early, so the partition that is furthest behind comes first.
+    partitions.sort_by_key(|partition| places.get(partition));
+    for partition in partitions {
+        let place = places.entry(partition).or_insert_with(|| super::range(None, WritePointer(0)).end);
+        while *place < end {
             if io.now() >= began + TURN_MAX || io.is_ending() {
-                return Ok(start);
+                return Ok(());
             }
             let limits = PageLimits { versions: 1, ..PageLimits::default() };
-            let end = super::range(None, end).end;
-            let query = Query::Range { start: row, end, at_most: WritePointer::MAX, limits, share: None };
+            let query = Query::Range {
+                start: place.clone(),
+                end: end.clone(),
+                at_most: WritePointer::MAX,
+                limits,
+                share: None,
+            };
             let answer = io.read(store, &[Read { partition, query }]).await?.remove(0);
             let Some(header) = answer.header.filter(|header| header.timeline == basis.timeline) else { break };
             let from = Position { writes: 0, ..header.position };
@@ -53,10 +60,10 @@ pub(super) async fn take_turn(
             if !records.is_empty() {
                 io.apply(store, &[step_of(&basis, partition, from, &records)]).await?;
             }
-            first_row = next;
+            *place = next.unwrap_or_else(|| end.clone());
         }
     }
-    Ok(end)
+    Ok(())
 }
 
 fn is_ordinary_put(item: &Item) -> bool {

@@ -54,7 +54,9 @@ impl Collected<'_> {
     fn note(&mut self, partition: Partition, Put { row, version: pointer, value }: Put<'_>) {
         let is_in_pass = row >= &self.start[..] && self.end.as_ref().is_none_or(|end| row < &end[..]);
         let is_newest = || self.versions.get(row).is_none_or(|(_, known)| known.pointer <= pointer);
-        if !(is_in_pass && self.files.may_have_lost(partition, row) && is_newest()) {
+        // Another repair may have ended the loss meanwhile. A collected row must still get its later writes.
+        let is_wanted = || self.versions.contains_key(row) || self.files.may_have_lost(partition, row);
+        if !(is_in_pass && is_newest() && is_wanted()) {
             return;
         }
         let version = Version { pointer, value: value.map(<[u8]>::to_vec) };

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use super::Route;
 use crate::lock;
 use crate::store::StoreError;
+use crate::store::calls::encoding::Unreadable;
 use crate::store::calls::{Operation, Space};
 use crate::store::partitions::{Crowding, FileDamage, Header, LocalFiles, LostRange, Partition, Put, READ, Volume};
 
@@ -19,10 +20,15 @@ pub(super) struct RemoteFiles {
 }
 
 impl RemoteFiles {
-    /// Returns `None` for an external store, and for a server of an earlier release, which refuses the call.
-    pub fn find(route: &Route) -> Option<RemoteFiles> {
-        let Space { crowding, .. } = route.ask(Operation::Space, READ, &[]).ok()?;
-        Some(RemoteFiles { route: route.clone(), crowding: Mutex::new(crowding), lost: Mutex::default() })
+    /// Returns `None` for an external store, and for a server of an earlier release, which does not know the call.
+    pub fn find(route: &Route) -> Result<Option<RemoteFiles>, StoreError> {
+        match route.call(Operation::Space, &[]) {
+            Ok(Ok(Space { crowding, .. })) => {
+                Ok(Some(RemoteFiles { route: route.clone(), crowding: Mutex::new(crowding), lost: Mutex::default() }))
+            }
+            Err(source) if !source.is::<Unreadable>() => Err(StoreError::Refused { action: "connect", source }),
+            Ok(Err(_)) | Err(_) => Ok(None),
+        }
     }
 
     fn learn_losses(&self) -> Result<(), StoreError> {

@@ -36,7 +36,7 @@ const OPEN_TABLES_MAX: usize = 900;
 pub struct Sizes {
     /// The size of the cache for blocks of the store's files.
     pub cache_bytes: u64,
-    /// The size at which a logged store flushes its memtable, which is also the size of its tables.
+    /// The size at which a logged store flushes its memtable. Its tables have up to about twice that size.
     pub memtable_bytes: u64,
 }
 

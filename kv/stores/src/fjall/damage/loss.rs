@@ -54,12 +54,13 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// Durably records that the table at `damaged` has lost keys in these ranges.
-    pub fn record(keyspace: &Path, damaged: &Path, position: SeqNo, ranges: &[Keys]) -> io::Result<Loss> {
+    /// Durably records that the table at `damaged` has lost keys in these ranges. A repair of an ended loss may
+    /// still be running, so the loss gets at least the number `unused`, which no earlier loss had.
+    pub fn record(keyspace: &Path, damaged: &Path, unused: u64, position: SeqNo, ranges: &[Keys]) -> io::Result<Loss> {
         let folder = keyspace.join(LOSSES);
         fs::create_dir_all(&folder)?;
         files::sync_directory_of(&folder)?;
-        let number = recorded_numbers(keyspace)?.last().map_or(1, |last| last + 1);
+        let number = recorded_numbers(keyspace)?.last().map_or(1, |last| last + 1).max(unused);
         let kept = path_of(keyspace, number, TABLE_SUFFIX);
         files::if_found(fs::remove_file(&kept))?;
         // Without the table, every key in the ranges counts as lost.

@@ -43,7 +43,8 @@ impl Salvage<'_> {
         copy.close_gap(None)?;
         let manifest = self.manifest.replacing(&[self.damaged], copy.table.finish()?)?;
         copy.lost.retain(|keys| lost_range_of(0, keys).is_some());
-        let loss = (!copy.lost.is_empty()).then(|| Loss::record(self.keyspace, &path, position, &copy.lost));
+        let loss =
+            (!copy.lost.is_empty()).then(|| Loss::record(self.keyspace, &path, self.new_id, position, &copy.lost));
         let consequence = match loss {
             Some(_) => "reads of the rows in its damaged blocks fail until these rows are repaired",
             None => "no row is lost",

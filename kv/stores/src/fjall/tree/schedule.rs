@@ -13,7 +13,7 @@ use super::super::memory::Sizes;
 use super::view::{Tables, View};
 use crate::partitions::Volume;
 
-/// The number of tables in level 0 at which they are merged, once no lower level has an excess.
+/// The number of tables in level 0 at which they are merged. A large store waits for up to twice as many.
 const FLUSHED_TABLES: usize = 4;
 /// The base has about one in this many bytes of the last level, but the size of 4 to 16 full memtables. A larger base
 /// costs more in each merge of level 0, and a smaller base soon needs a further level.
@@ -66,10 +66,12 @@ pub(super) fn compactions(tables: &Tables, sizes: Sizes) -> Vec<Compaction> {
             .with_level_ratio_policy(ratios.clone());
         Compaction::into_lower_level(leveled)
     };
+    // The base's tables so get at most twice the size of a memtable, which the volume's reserve has room to copy.
+    let due_tables = base_memtables.div_ceil(2).max(FLUSHED_TABLES as u64);
     // Moving the excess down comes first. Under a heavy load, level 0 so collects more tables for one merge.
-    let mut compactions = vec![merging_level_0_at(base_memtables), merging_level_0_at(FLUSHED_TABLES as u64)];
+    let mut compactions = vec![merging_level_0_at(base_memtables), merging_level_0_at(due_tables)];
     // The leveled strategy does nothing if it finds no small merge for its fullest level, even if level 0 is due.
-    if tables.flushed_count() >= FLUSHED_TABLES {
+    if tables.flushed_count() as u64 >= due_tables {
         compactions.push(Compaction::into_lower_level(PullDown(0, base as u8)));
     }
     compactions
