@@ -171,9 +171,15 @@ fn idle_server_stops_writing_and_keeps_the_time() {
         assert!((before_ms..=now_ms()).contains(&tx.ms_since_epoch()), "{tx} at {before_ms}");
     };
     let await_rest = |server: &Observed| {
-        let window_left_ms = || server.json("/status", None)["sequencer"]["gauges"]["window_left_ms"].clone();
-        wait_until("the window is in the metrics", || window_left_ms() != 0);
-        wait_until("the window has run out", || window_left_ms() == 0);
+        let mut unchanged = ((0.0, 0), now_ms());
+        wait_until("nothing was written for as long as a window lasts", || {
+            let window_ms = server.json("/status", None)["sequencer"]["gauges"]["window_left_ms"].as_u64().unwrap();
+            let state = (server.metrics()["seriatim_log_written_bytes_total"], window_ms);
+            if state != unchanged.0 {
+                unchanged = (state, now_ms());
+            }
+            window_ms > 0 && now_ms() > unchanged.1 + window_ms
+        });
     };
     let server = Observed::start(home.path(), "");
     await_rest(&server);

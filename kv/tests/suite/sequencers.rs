@@ -37,6 +37,8 @@ fn forgetful() -> Options {
 fn count_together(db: &Db, store: &MemoryStore) {
     let table = Table::new("counters");
     let retry = RetryPolicy { attempts_max: 10_000, ..RetryPolicy::default() };
+    // On a busy machine, a logged database would otherwise begin to overwrite the versions that are counted.
+    let _keeps_versions = db.snapshot().unwrap();
     thread::scope(|scope| {
         for _ in 0..THREADS {
             scope.spawn(|| {

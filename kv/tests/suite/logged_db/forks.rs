@@ -224,12 +224,15 @@ fn running_program_stores_an_undone_kind_again() {
     let (directory, counters) = (directory_of(&image), db.table("t").with_adds());
     let add = || db.run(|tx| tx.add(&counters, b"n", 1)).unwrap();
     (0..2).for_each(|_| add());
-    serving.replace(directory.path());
-    // A client refuses a sequencer with fewer commits than it has seen.
-    let other = serving.client();
+    // A client refuses a sequencer with fewer commits than it has seen, and a background thread may connect at once.
+    let mut elsewhere = Serving::start();
+    elsewhere.replace(directory.path());
+    let other = elsewhere.client();
     for _ in 0..2 {
         other.begin(Default::default()).unwrap().commit(&Default::default()).unwrap();
     }
+    elsewhere.stop();
+    serving.replace(directory.path());
     add();
     assert_eq!(db.tables().unwrap(), std::slice::from_ref(&counters));
     serving.stop();
