@@ -41,7 +41,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// The part gets at most one in so many bytes of the memory, and of the volume.
+    /// The memory and the volume are divided by these numbers, and the part gets at most the smaller result.
     fn divisors(self) -> (Option<u64>, Option<u64>) {
         match self {
             Part::IndexAlone => (Some(4), None),

@@ -104,7 +104,7 @@ class Server(kit.Server):
 
 
 class Killer:
-    """Kills a process once the files in a folder have changed so many times. Changes in quick succession may count as one."""
+    """Kills a process once the files in a folder have changed `changes` times. Quick changes may be counted together."""
 
     def __init__(self, folder: Path, changes: int) -> None:
         self._folder, self._changes_left = folder, changes

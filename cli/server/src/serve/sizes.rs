@@ -48,7 +48,7 @@ impl<'a> Sizes<'a> {
     /// With the size that the server needs.
     pub fn check(self, directory: Option<&Path>, volume_mib_min: u64) -> Result<(), String> {
         let memory_mib = self.machine.memory_bytes >> 20;
-        // An operator who has sized the server knows better.
+        // A size that the operator has set overrides this check.
         if memory_mib < MEMORY_MIB_MIN && !self.given.has("conflict-index-mb") {
             return Err(format!(
                 "the machine or cgroup has {memory_mib} MiB of memory, and the server needs {MEMORY_MIB_MIN} MiB: raise \

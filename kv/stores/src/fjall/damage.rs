@@ -3,7 +3,7 @@
 //! A read, a compaction or the background verification (`tree/scrub.rs`) finds a damaged table. The tree's worker then
 //! replaces that table with a copy of its intact blocks. Afterwards all files are sound, so compactions go on.
 //!
-//! | what the damaged blocks had | what becomes of it |
+//! | content of the damaged blocks | consequence |
 //! |---|---|
 //! | an index, a filter or the properties | It is made anew. |
 //! | headers, the manifest, or reserved rows such as the kinds of tables | They come from a *spare* copy. |
