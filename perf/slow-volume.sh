@@ -2,6 +2,7 @@
 # Runs a command in a directory on an imitated cloud volume: perf/slow-volume.sh COMMAND...
 #
 # The volume is ext4 on a device in memory (`slow_device.py`). Each write takes 2 ms, and there is no cache to flush.
+# SLOW_VOLUME_GIB sets its size, which is 4 by default. Each block that was ever written takes memory.
 # Needs root, loop devices, FUSE and Python 3; without them it exits with 1.
 set -euo pipefail
 if [ "$(id -u)" != 0 ] || [ ! -e /dev/fuse ] || ! losetup -f >/dev/null 2>&1; then

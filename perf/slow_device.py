@@ -17,7 +17,7 @@ import time
 from collections import deque
 
 FUSE = 0
-SIZE = 4 << 30
+SIZE = int(os.environ.get("SLOW_VOLUME_GIB", "4")) << 30
 WRITE_SECONDS = 0.002
 WRITE_BYTES_MAX = 1 << 20
 
