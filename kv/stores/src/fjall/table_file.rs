@@ -18,7 +18,7 @@ use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::table::{Block, DataBlock, IndexBlock};
-use lsm_tree::{CompressionType, InternalValue, SeqNo, TableId};
+use lsm_tree::{InternalValue, SeqNo, TableId};
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -30,6 +30,9 @@ const TRAILER_BYTES: usize = 38;
 const CONTENTS_BYTES_MAX: u64 = 2 << 10;
 /// With more reads of one file that the disk fails, the trouble is not that of a few sectors.
 const FAILED_READS_MAX: u32 = 256;
+/// LZ4 data starts with a byte whose upper half counts literals, of which there is at least one. A plain block of
+/// entries starts with the kind of its first entry, which is a lower number.
+const LZ4_FIRST_BYTE_MIN: u8 = 0x10;
 
 /// A named part of an archive.
 pub(super) struct Section {
@@ -64,7 +67,6 @@ pub(super) struct Properties {
     pub first_key: Vec<u8>,
     pub last_key: Vec<u8>,
     pub highest_number: SeqNo,
-    is_compressed: bool,
 }
 
 /// What [`TableFile::salvage`] finds at one place.
@@ -118,12 +120,14 @@ impl TableFile {
         Ok(header.map(|header| (header, start..start + u64::from(header.data_length))))
     }
 
-    /// The block with this header, unless its data is damaged. `is_compressed` may be false if that is unknown.
-    fn block(&self, header: Header, place: Range<u64>, is_compressed: bool) -> io::Result<Option<Block>> {
+    /// The block with this header, unless its data is damaged.
+    fn block(&self, header: Header, place: Range<u64>) -> io::Result<Option<Block>> {
         let Some(stored) = self.read(place)?.filter(|data| xxh3_128(data) == header.checksum.into_u128()) else {
             return Ok(None);
         };
-        let data = match is_compressed || header.data_length != header.uncompressed_length {
+        // The table's properties may be damaged, and compression may leave the length of a block unchanged.
+        let starts_as_lz4 = header.block_type == BlockType::Data && stored.first() >= Some(&LZ4_FIRST_BYTE_MIN);
+        let data = match starts_as_lz4 || header.data_length != header.uncompressed_length {
             true => lz4_flex::decompress(&stored, header.uncompressed_length as usize).ok(),
             false => Some(stored),
         };
@@ -135,7 +139,7 @@ impl TableFile {
         let mut offset = section.start;
         while offset < section.end {
             let Some((header, place)) = self.header_at(offset)? else { return Ok(Some(offset)) };
-            let Some(block) = self.block(header, place.clone(), false)? else { return Ok(Some(offset)) };
+            let Some(block) = self.block(header, place.clone())? else { return Ok(Some(offset)) };
             each(block);
             offset = place.end;
         }
@@ -153,8 +157,6 @@ impl TableFile {
                 first_key: property(b"key#min")?,
                 last_key: property(b"key#max")?,
                 highest_number: number(&property(b"seqno#max")?),
-                is_compressed: CompressionType::decode_from(&mut &property(b"compression#data")?[..]).ok()?
-                    != CompressionType::None,
             })
         }))
     }
@@ -203,7 +205,6 @@ impl TableFile {
     /// After a damaged header, only the index tells where the next block is. A search for the next valid header could
     /// end inside a value that looks like a block.
     pub fn salvage(&self, mut each: impl FnMut(Found) -> io::Result<()>) -> io::Result<()> {
-        let is_compressed = self.properties()?.is_some_and(|properties| properties.is_compressed);
         let indexed = self.indexed_offsets()?;
         let end = self.section(b"data").map_or(u64::MAX, |data| data.end);
         let mut has_intact_part = !self.sections.is_empty();
@@ -213,7 +214,7 @@ impl TableFile {
                 Some((header, _)) if header.block_type != BlockType::Data => break,
                 Some((header, place)) => {
                     next = Some(place.end);
-                    self.block(header, place, is_compressed)?.map(DataBlock::new)
+                    self.block(header, place)?.map(DataBlock::new)
                 }
                 None => {
                     next = indexed.get(indexed.partition_point(|start| *start <= offset)).copied();
@@ -235,4 +236,40 @@ impl TableFile {
 /// The hash that the tables' Bloom filters use for a key.
 pub(super) fn key_hash(key: &[u8]) -> u64 {
     Builder::get_hash(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use lsm_tree::ValueType;
+    use lsm_tree::table::Writer;
+
+    use super::*;
+
+    #[test]
+    fn compressed_block_of_unchanged_length_is_salvaged() {
+        let directory = tempfile::tempdir().unwrap();
+        // Each further zero makes the block longer, but not its compressed form.
+        let with_equal_lengths = (0..128).find_map(|zeros| {
+            let path = directory.path().join(zeros.to_string());
+            let mut value = vec![0; zeros + 8_000];
+            fastrand::Rng::with_seed(1).fill(&mut value[zeros..]);
+            let writer = Writer::new(path.clone(), 0, 0).unwrap();
+            let mut writer = writer.use_data_block_compression(lsm_tree::CompressionType::Lz4);
+            writer.write(InternalValue::from_components("key", &value[..], 1, ValueType::Value)).unwrap();
+            writer.finish().unwrap();
+            let (header, place) = TableFile::open(&path).unwrap().header_at(0).unwrap().unwrap();
+            (header.data_length == header.uncompressed_length).then_some((path, place, value))
+        });
+        let (path, place, value) = with_equal_lengths.unwrap();
+        File::options().write(true).open(&path).unwrap().set_len(place.end).unwrap();
+        let mut values = Vec::new();
+        let collect = |found| {
+            if let Found::Entries(entries) = found {
+                values.extend(entries.iter().map(|entry| entry.value.to_vec()));
+            }
+            Ok(())
+        };
+        TableFile::open(&path).unwrap().salvage(collect).unwrap();
+        assert_eq!(values, [value]);
+    }
 }
