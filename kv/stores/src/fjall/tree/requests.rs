@@ -15,6 +15,8 @@ const EXAMINATION_REST: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a failed compaction, which may have written much before it failed.
 const COMPACTION_REST_MIN: Duration = Duration::from_secs(1);
 const COMPACTION_REST_MAX: Duration = Duration::from_secs(120);
+/// The pause after a compaction has lacked room. Nothing tells the worker when another program frees space.
+const NO_ROOM_REST: Duration = Duration::from_secs(1);
 /// The longest time between two flushes under a light load. Each flush adds a table, which compactions have to merge.
 const FLUSH_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The time between two such flushes is also at most the time since the opening, divided by this. So a program that
@@ -91,6 +93,8 @@ pub(super) struct Requests {
     may_need_compaction: bool,
     compaction_failure: Option<Failure>,
     lacks_room_to_compact: bool,
+    /// When to try a compaction again that has lacked room, unless a flush comes first.
+    look_for_room_at: Option<Instant>,
     is_rewrite_wanted: bool,
     is_rewrite_running: bool,
     /// Whether the last rewrite has failed, or has only purged the tables.
@@ -119,6 +123,7 @@ impl Requests {
             may_need_compaction: false,
             compaction_failure: None,
             lacks_room_to_compact: false,
+            look_for_room_at: None,
             is_rewrite_wanted: false,
             is_rewrite_running: false,
             has_rewrite_failed: false,
@@ -261,6 +266,9 @@ impl Requests {
             self.is_rewrite_running = true;
             return Job::Rewrite;
         }
+        let now = Instant::now();
+        self.may_need_compaction |= self.look_for_room_at.take_if(|at| *at <= now).is_some();
+        let room_rest = self.look_for_room_at.map(|at| at - now);
         let compaction_rest = rest_after(self.compaction_failure.as_ref());
         if self.may_need_compaction && compaction_rest.is_none() {
             self.may_need_compaction = false;
@@ -268,7 +276,7 @@ impl Requests {
         }
         let flush_rest = needs_flush.then(|| rest_after(self.flush_failure.as_ref()).unwrap_or_default());
         let Some(scrub_rest) = self.scrub_at.checked_duration_since(Instant::now()) else { return Job::Scrub };
-        Job::Wait(flush_rest.into_iter().chain(compaction_rest).fold(scrub_rest, Duration::min))
+        Job::Wait(flush_rest.into_iter().chain(compaction_rest).chain(room_rest).fold(scrub_rest, Duration::min))
     }
 
     /// Notes the position that a flush has reached, or the flush's failure.
@@ -303,6 +311,8 @@ impl Requests {
         let failure = result.as_ref().err().filter(|error| error.kind() != ErrorKind::Interrupted);
         self.compaction_failure = failure.map(|error| Failure::new(error, rest));
         self.lacks_room_to_compact = matches!(result, Ok(Compacted::NoRoom));
+        let must_retry = self.lacks_room_to_compact && self.has_written;
+        self.look_for_room_at = must_retry.then(|| Instant::now() + NO_ROOM_REST);
         self.may_need_compaction |= matches!(result, Ok(Compacted::Some) | Err(_));
     }
 
