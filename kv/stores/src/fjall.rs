@@ -109,7 +109,7 @@ mod upgrade;
 
 use std::path::Path;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError, RwLock};
 
 use seriatim_core::WritePointer;
 use smallvec::SmallVec;
@@ -155,10 +155,12 @@ type ShortBytes = SmallVec<[u8; 128]>;
 
 /// A store in the files of a fjall database.
 pub struct FjallStore {
-    /// Every call shares this lock. Only a change of the engine, or the end of a loss, takes it exclusively.
+    /// Every call shares this lock. Only a change of the engine, an upgrade and a repair take it exclusively.
     engine: RwLock<Engine>,
     /// The threads that wait for the exclusive lock. They keep all new calls out, so a long call gives way to them.
     engine_waiters: AtomicUsize,
+    /// Lets only one thread at a time remove the outdated rows of a loss, or end a loss. It is taken before `engine`.
+    repair: Mutex<()>,
     opening: Opening,
     /// The ID of the process that opened the store. A forked child has another ID, and its calls are refused.
     pid: u32,
@@ -190,7 +192,14 @@ impl FjallStore {
         let opening = Opening::new(std::path::absolute(directory)?, durability, sizes);
         let engine = RwLock::new(Engine::open(&opening, verified)?);
         let location = Location::of(&directory.canonicalize()?.to_string_lossy());
-        Ok(FjallStore { engine, engine_waiters: AtomicUsize::new(0), opening, pid: process_id(), location })
+        Ok(FjallStore {
+            engine,
+            engine_waiters: AtomicUsize::new(0),
+            repair: Mutex::default(),
+            opening,
+            pid: process_id(),
+            location,
+        })
     }
 
     /// Makes a call of a direct database. Refuses it if the store belongs to a logged database.

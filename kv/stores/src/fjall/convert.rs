@@ -6,12 +6,15 @@
 //! after the removal of the manifest is durable. The manifest is written before any row of a partition, and removed
 //! after all of them. A crash keeps the writes up to some batch, so it never leaves rows of a partition without the
 //! manifest.
+//!
+//! A direct store knows no [losses](super::damage). So a conversion is not undone while direct rows are lost.
 
 use std::cell::RefCell;
 use std::ops::{Bound, Range};
 
 use seriatim_core::WritePointer;
 
+use super::damage::loss::Losses;
 use super::direct::DirectStore;
 use super::engine::Engine;
 use super::hints::Hints;
@@ -88,7 +91,11 @@ impl Convertible for FjallStore {
         let Engine::Logged(logged) = &mut *engine else { return Ok(()) };
         let is_unchanged = logged.header(PUT_BACK, Layout::One, partitions[0])? == Some(header);
         match logged.stage.get() {
-            Some(UpgradeStage::NotBegun) if is_unchanged => logged.remove_partitions(partitions)?,
+            Some(UpgradeStage::NotBegun) if is_unchanged => {
+                // fjall would refuse the whole store for a damaged table that has gone unnoticed.
+                logged.require_intact(PUT_BACK, Losses::among_direct_rows)?;
+                logged.remove_partitions(partitions)?;
+            }
             Some(_) => return Ok(()),
             // An earlier call has failed to flush.
             None => {}

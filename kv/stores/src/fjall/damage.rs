@@ -22,12 +22,17 @@
 //! | `loss.rs` | the record of a loss, and which reads it fails |
 //! | `opening.rs` | mending the files without which the tree would not open |
 //! | `calls.rs` | repeating a call that has met damage; the calls that end a loss |
+//! | `recount.rs` | counting the older versions anew after a loss |
 
 mod calls;
 pub(super) mod loss;
 pub(super) mod opening;
+mod recount;
 pub(super) mod salvage;
 pub(super) mod spare;
+
+/// The name of the calls that end a loss, in the message of a `StoreError`.
+const REPAIR: &str = "repair lost rows";
 
 #[cfg(test)]
 mod tests;

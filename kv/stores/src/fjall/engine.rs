@@ -8,7 +8,9 @@ use std::cell::RefCell;
 use std::sync::atomic::Ordering;
 use std::sync::{PoisonError, RwLockWriteGuard};
 
+use super::damage::loss::forget_for_direct_store;
 use super::direct::DirectStore;
+use super::keyspace::keyspace_of_rows;
 use super::logged::LoggedStore;
 use super::opening::Opening;
 use super::recovery::Verified;
@@ -66,10 +68,17 @@ impl Engine {
         }
     }
 
-    /// Lowers the fence of a store whose lack of a manifest is durable, and lets fjall open the store.
+    /// Lowers the fence of a store whose lack of a manifest is durable, and lets fjall open the store. Fails if
+    /// damage has cost direct rows.
     pub fn become_direct(&mut self, opening: &Opening) -> Result<(), BoxError> {
-        fence::lower(&opening.directory)?;
+        // The worker may record a loss until the tree has closed, and so may the verification.
         *self = Engine::Closed;
+        let locked = opening.verify()?;
+        if let Some(keyspace) = keyspace_of_rows(&opening.directory)? {
+            forget_for_direct_store(&keyspace)?;
+        }
+        fence::lower(&opening.directory)?;
+        drop(locked);
         *self = Engine::Direct(Box::new(DirectStore::open(opening, opening.verify()?)?));
         Ok(())
     }

@@ -21,6 +21,15 @@ pub(super) struct PartitionState {
     pub older_versions: u64,
 }
 
+/// How far a repair has come in counting the older versions of a partition. See `damage/recount.rs`.
+#[derive(Clone)]
+pub(super) struct Recount {
+    pub partition: Partition,
+    /// The first key that is not counted yet.
+    pub next_key: Vec<u8>,
+    pub count: u64,
+}
+
 /// What is kept in memory about the partitions that share a lock. All of it only saves work, and may be forgotten.
 /// Readers add to the parts that have a mutex, while they share the lock.
 #[derive(Default)]

@@ -153,6 +153,31 @@ pub(super) fn lost_range_of(loss: u64, keys: &RangeInclusive<Vec<u8>>) -> Option
     Some(LostRange { loss, first: row_of(first), last: row_of(last), has_newest_versions })
 }
 
+/// Whether a range reaches beyond the rows of the partitions.
+pub(super) fn may_have_direct_rows(keys: &RangeInclusive<Vec<u8>>) -> bool {
+    keys.start()[..] < [PARTITION_ROWS.start][..] || keys.end()[..] >= [PARTITION_ROWS.end][..]
+}
+
+/// The ranges that have the versions from a range of keys after the upgrade to layout 2.
+pub(super) fn in_second_layout(keys: &RangeInclusive<Vec<u8>>) -> Vec<RangeInclusive<Vec<u8>>> {
+    let first = keys.start().clone().max(vec![FIRST_VERSIONS]);
+    let last = keys.end().clone().min(vec![FIRST_VERSIONS + 1]);
+    if first > last || last == [FIRST_VERSIONS] {
+        return vec![keys.clone()];
+    }
+    let mut ranges = Vec::new();
+    if *keys.start() < first {
+        ranges.push(keys.start().clone()..=vec![FIRST_VERSIONS]);
+    }
+    let Some(rows) = lost_range_of(0, &(first.clone()..=last.clone())) else { return ranges };
+    // The keys of older versions differ from those of layout 1 only in their first byte.
+    let as_older = |key: &[u8]| [&[key[0] - (FIRST_VERSIONS - SECOND_VERSIONS)], &key[1..]].concat();
+    ranges.push(as_older(&first)..=as_older(&last));
+    let newest_end = rows.last.map_or(vec![FIRST_VERSIONS], |row| newest_key(&row).to_vec());
+    ranges.push(newest_key(&rows.first.unwrap_or_default()).to_vec()..=newest_end);
+    ranges
+}
+
 /// The newest version of a table's row, in layout 2.
 ///
 /// ```text
@@ -196,6 +221,18 @@ impl<'a> Newest<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lost_range_covers_the_same_rows_in_the_second_layout() {
+        let version = |layout, partition, row: &[u8]| key(&stored_row(layout, partition, row), WritePointer(7));
+        let between = |layout, last_partition| version(layout, 1, b"b")..=version(layout, last_partition, b"d");
+        let (some_rows, all_rows) = (b"\xfcb".to_vec()..=b"\xfcd".to_vec(), vec![0xfc]..=vec![0xfd]);
+        assert_eq!(in_second_layout(&between(Layout::One, 1)), [between(Layout::Two, 1), some_rows]);
+        assert_eq!(in_second_layout(&between(Layout::One, 2)), [between(Layout::Two, 2), all_rows.clone()]);
+        let whole = in_second_layout(&(vec![0]..=vec![0xff]));
+        assert_eq!(whole, [vec![0]..=vec![0xfd], vec![0xfb]..=vec![0xfc], all_rows]);
+        assert!(whole.iter().all(|keys| in_second_layout(keys) == [keys.clone()]));
+    }
 
     #[test]
     fn newest_version_with_an_unknown_flag_is_corrupt() {

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use super::files::{self, Lock};
 use super::gaps::Gaps;
-use super::hints::{Hints, LOCKS};
+use super::hints::{Hints, LOCKS, Recount};
 use super::journal::Journal;
 use super::mark::Mark;
 use super::opening::Opening;
@@ -41,6 +41,8 @@ pub(super) struct LoggedStore {
     /// the gaps among the newest versions, which all partitions share.
     pub newest_lock: RwLock<Mutex<Gaps>>,
     pub reclaimer: Reclaimer,
+    /// The count of a partition's older versions that a repair is making.
+    pub recount: Mutex<Option<Recount>>,
     /// When the opening has mended damaged files, if it has.
     pub mended_at: Option<Instant>,
     /// This must be the last field, so that the directory stays locked until the tree has closed.
@@ -69,6 +71,7 @@ impl LoggedStore {
             writers: Default::default(),
             newest_lock: RwLock::default(),
             reclaimer: Reclaimer::default(),
+            recount: Mutex::default(),
             mended_at: was_mended.then(Instant::now),
             _lock: lock,
         };

@@ -1,4 +1,4 @@
-//! Writes a table outside of `lsm-tree`'s flushes and compactions, with the library's writer.
+//! Writes a table outside of `lsm-tree`'s flushes and compactions, with the library's writer, and predicts its size.
 
 use std::io;
 use std::path::Path;
@@ -8,6 +8,45 @@ use lsm_tree::{InternalValue, Slice, TableId};
 
 use super::manifest::{Listed, table_path};
 use super::memory::BLOCK_BYTES;
+
+/// At most what an entry takes besides its key and its value, including its share of the filter.
+const ENTRY_BYTES: u64 = 20;
+/// At most what a block takes for its header, its trailer and its place in the index, besides the index's key.
+const BLOCK_OVERHEAD_BYTES: u64 = 128;
+/// The properties and the table of contents, and the rounding of the file to the blocks of the file system.
+const TABLE_OVERHEAD_BYTES: u64 = 8 << 10;
+
+/// Adds up how large a [`NewTable`] gets at most.
+#[derive(Default)]
+pub(super) struct TableSize {
+    bytes: u64,
+    /// The keys and values in the block that is not full yet.
+    open_block_bytes: u64,
+    longest_key_bytes: u64,
+}
+
+impl TableSize {
+    pub fn add(&mut self, entry: &InternalValue) {
+        let key_bytes = entry.key.user_key.len() as u64;
+        let bytes = key_bytes + entry.value.len() as u64;
+        self.bytes += bytes + ENTRY_BYTES;
+        self.longest_key_bytes = self.longest_key_bytes.max(key_bytes);
+        self.open_block_bytes += bytes;
+        if self.open_block_bytes >= u64::from(BLOCK_BYTES) {
+            self.open_block_bytes = 0;
+            // The index has the last key of each block. The top level of the index has the last key of each part.
+            let top_level_bytes =
+                key_bytes.min(key_bytes * (key_bytes + BLOCK_OVERHEAD_BYTES) / u64::from(BLOCK_BYTES));
+            self.bytes += BLOCK_OVERHEAD_BYTES + key_bytes + top_level_bytes;
+        }
+    }
+
+    /// A table without entries leaves no file, and so takes no room.
+    pub fn bytes(&self) -> u64 {
+        // The properties have two keys. The last key is also in both levels of the index, and in the filter's index.
+        if self.bytes == 0 { 0 } else { self.bytes + TABLE_OVERHEAD_BYTES + 5 * self.longest_key_bytes }
+    }
+}
 
 pub(super) struct NewTable {
     writer: Writer,

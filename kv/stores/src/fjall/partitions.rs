@@ -284,6 +284,7 @@ impl LoggedStore {
         let newest_keys = keys.iter().filter(|change| change.key[0] == NEWEST);
         let newest_hashes = Vec::from_iter(newest_keys.map(|change| key_hash(&change.key)));
         self.admit(action, &keys)?;
+        self.note_for_recount(action, partition, &keys)?;
         let mut newest_gaps =
             (layout == Layout::Two).then(|| self.newest_lock.write().unwrap_or_else(PoisonError::into_inner));
         let mut hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);

@@ -19,7 +19,7 @@
 //!
 //! | state | changed by | read by |
 //! |---|---|---|
-//! | the view | the worker, and the end of a loss, under `next_number` | readers, without a lock; writers, under `next_number` |
+//! | the view | the worker, and the calls about losses, under `next_number` | readers, without a lock; writers, under `next_number` |
 //! | the active memtable | writers, under `next_number` | readers, without a lock |
 //! | [`Requests`] | all threads, under its mutex | all threads, under its mutex |
 //!
@@ -332,6 +332,26 @@ impl Tree {
         Arc::clone(&self.view().losses)
     }
 
+    /// Lets all reads succeed with what is left, until [`Tree::upgrade_losses`]. Only an upgrade may read meanwhile.
+    pub fn ignore_losses(&self) {
+        self.shared.change_view(|view| view.ignores_losses = true);
+    }
+
+    /// Makes the losses of layout 1 fail the reads of the same rows in layout 2. The upgrade's copies must be flushed.
+    pub fn upgrade_losses(&self) -> io::Result<()> {
+        let position = self.view().tables.position();
+        for loss in &self.losses().0 {
+            let Some(upgraded) = loss.upgrade(&self.shared.directory, position)? else { continue };
+            self.shared.change_view(|view| {
+                let losses = &mut Arc::make_mut(&mut view.losses).0;
+                losses.retain(|it| !Arc::ptr_eq(it, loss));
+                losses.push(Arc::new(upgraded));
+            });
+        }
+        self.shared.change_view(|view| view.ignores_losses = false);
+        Ok(())
+    }
+
     /// Lets the reads succeed that this loss has failed.
     pub fn end_loss(&self, loss: &Loss) -> io::Result<()> {
         loss.delete(&self.shared.directory)?;
@@ -348,7 +368,7 @@ impl Rows for Tree {
 
     fn range(&self, bounds: KeyBounds<'_>) -> Entries {
         let view = self.shared.view.load_full();
-        let barrier = view.losses.barrier(bounds);
+        let barrier = view.losses.barrier(bounds).filter(|_| !view.ignores_losses);
         view.range(bounds, barrier)
     }
 }

@@ -6,9 +6,14 @@
 //!
 //! The stage changes only under the mutexes of all writers, and a writer checks the stage under its mutex. So no step
 //! changes the old side after the fence.
+//!
+//! A store with a [loss](super::damage) is not fenced. A fenced store cannot be repaired, so damage after the fence
+//! does not stop the upgrade. The upgrade copies what is left, and the loss then fails the reads of the same rows in
+//! layout 2.
 
 use std::sync::PoisonError;
 
+use super::engine::Engine;
 use super::hints::{Hints, lock_index};
 use super::keys::{first_layout_keys, header_key, upgrading_key};
 use super::logged::LoggedStore;
@@ -31,7 +36,14 @@ impl Upgradable for FjallStore {
     }
 
     fn fence(&self, _: &[Partition]) -> Result<(), StoreError> {
-        self.with_engine(UPGRADING, |_| require_logged(None).map(drop), LoggedStore::fence)
+        self.with_engine(UPGRADING, |_| require_logged(None).map(drop), LoggedStore::fence)?;
+        // The exclusive lock waits for the reads from before the fence, which must not ignore a loss.
+        if let Engine::Logged(logged) = &*self.lock_engine(UPGRADING)?
+            && logged.stage.get() == Some(UpgradeStage::Fenced)
+        {
+            logged.tree.ignore_losses();
+        }
+        Ok(())
     }
 
     fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {
@@ -49,6 +61,9 @@ impl Upgradable for FjallStore {
 
 impl LoggedStore {
     fn fence(&self) -> Result<(), StoreError> {
+        if self.stage.get() == Some(UpgradeStage::NotBegun) {
+            self.require_intact(UPGRADING, |losses| losses.describe().pop())?;
+        }
         let _writers = self.writers.each_ref().map(Turns::take);
         if require_logged(self.stage.get())? == UpgradeStage::NotBegun
             && let Some(manifest) = self.manifest()?
@@ -83,6 +98,8 @@ impl LoggedStore {
         if self.stage.get() == Some(UpgradeStage::Done) {
             return self.flush();
         }
+        self.flush()?;
+        self.tree.upgrade_losses().map_err(|error| StoreError::Refused { action: UPGRADING, source: error.into() })?;
         self.write_unlocked(UPGRADING, vec![KeyChange::remove(upgrading_key())])?;
         self.stage.set(Some(UpgradeStage::Done));
         drop(writers);

@@ -1,27 +1,26 @@
 //! Repeats a call that has met a damaged table, and answers the calls with which `seriatim-kv` ends a loss.
 
-use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included};
+use std::ops::Bound::Included;
 use std::sync::{Arc, Mutex, RwLock};
 
 use seriatim_core::WritePointer;
 
 use super::super::engine::Engine;
-use super::super::keys::{
-    NEWEST, PARTITION_ROWS, PREFIX_BYTES, ROW_BYTES_MAX, SECOND_VERSIONS, is_bookkeeping, newest_key, older_count_key,
-    stored_row,
-};
+use super::super::keys::{PARTITION_ROWS, ROW_BYTES_MAX, newest_key, stored_row};
 use super::super::logged::LoggedStore;
 use super::super::rows::Rows;
 use super::super::stage::required_layout;
 use super::super::tree::{KeyChange, ReadFailure};
-use super::super::{FjallStore, doubtful, encode, fence, key, split};
-use super::loss::Loss;
-use crate::StoreError;
+use super::super::{FjallStore, doubtful, fence, key};
+use super::REPAIR;
+use super::loss::{Loss, Losses};
+use super::recount::PORTION_KEYS;
 use crate::partitions::sides::Access;
-use crate::partitions::{Crowding, FileDamage, Header, Layout, LocalFiles, Partition, Put, StepRows, Volume};
+use crate::partitions::{
+    Crowding, FileDamage, Header, Layout, LocalFiles, LostRange, Partition, Put, StepRows, Volume,
+};
+use crate::{StoreError, lock};
 
-const REPAIR: &str = "repair lost rows";
 /// How often a call is made again because it has met a table that was then replaced.
 const REPETITIONS_MAX: usize = 16;
 
@@ -59,6 +58,16 @@ impl LoggedStore {
         }
     }
 
+    /// Reads all tables, and then fails with the lost range that `obstacle` finds, if any.
+    pub(in crate::fjall) fn require_intact(
+        &self,
+        action: &'static str,
+        obstacle: impl FnOnce(&Losses) -> Option<LostRange>,
+    ) -> Result<(), StoreError> {
+        self.tree.verify().map_err(|error| StoreError::Refused { action, source: error.into() })?;
+        obstacle(&self.tree.losses()).map_or(Ok(()), |range| Err(StoreError::Refused { action, source: range.into() }))
+    }
+
     /// Whether `key` still has an entry from before the loss, although the damaged table may have had a newer entry.
     fn is_outdated(&self, loss: &Loss, key: &[u8]) -> Result<bool, StoreError> {
         // Direct rows, which a conversion has set aside, are not repaired.
@@ -82,31 +91,7 @@ impl LoggedStore {
         Ok(outdated)
     }
 
-    /// The batch that counts the older versions of each partition anew, and removes those whose row has no newest version.
-    fn recount_older_versions(&self) -> Result<Vec<KeyChange>, StoreError> {
-        let rows = self.tree.unchecked();
-        let mut counts = BTreeMap::<Vec<u8>, u64>::new();
-        for entry in rows.range_inclusive(&older_count_key(0), &older_count_key(Partition::MAX)) {
-            counts.insert(entry.map_err(doubtful(REPAIR))?.0.to_vec(), 0);
-        }
-        let mut batch = Vec::new();
-        for entry in rows.range((Included(&[SECOND_VERSIONS]), Excluded(&[NEWEST]))) {
-            let (key, _) = entry.map_err(doubtful(REPAIR))?;
-            if is_bookkeeping(&key) {
-                continue;
-            }
-            let row = &split(&key)?.0[PREFIX_BYTES..];
-            if rows.get(&newest_key(row)).map_err(doubtful(REPAIR))?.is_some() {
-                *counts.entry(older_count_key(Partition::from_be_bytes([key[1], key[2]]))).or_default() += 1;
-            } else {
-                batch.push(KeyChange::remove(key));
-            }
-        }
-        batch.extend(counts.into_iter().map(|(key, count)| KeyChange::insert(key, encode(Some(&count.to_be_bytes())))));
-        Ok(batch)
-    }
-
-    /// Removes the keys that are still outdated, and corrects what depends on them. No other call may run meanwhile.
+    /// Removes the keys that are still outdated. No other call may run meanwhile.
     fn remove_outdated(&self, loss: &Loss, outdated: &[Vec<u8>]) -> Result<(), StoreError> {
         let mut removals = Vec::new();
         for key in outdated {
@@ -114,8 +99,7 @@ impl LoggedStore {
                 removals.push(KeyChange::remove(&key[..]));
             }
         }
-        self.write_unlocked(REPAIR, removals)?;
-        self.write_unlocked(REPAIR, self.recount_older_versions()?)
+        self.write_unlocked(REPAIR, removals)
     }
 }
 
@@ -133,6 +117,21 @@ impl FjallStore {
         logged.locks = Default::default();
         logged.newest_lock = RwLock::new(Mutex::default());
         logged.mending(|logged| logged.remove_outdated(loss, outdated))
+    }
+
+    /// Corrects the hints and the counts that a loss may have made wrong. The caller holds the mutex `repair`.
+    fn correct_after(&self, loss: &Loss) -> Result<(), StoreError> {
+        // This forgets the hints.
+        self.remove_outdated(loss, &[])?;
+        for partition in self.if_logged(LoggedStore::partitions_to_recount)? {
+            self.if_logged(|logged| {
+                logged.begin_recount(partition);
+                Ok(())
+            })?;
+            // Each portion is a separate call, because a thread that waits for the exclusive lock stops all new calls.
+            while self.if_logged(|logged| logged.recount_portion(partition))? {}
+        }
+        Ok(())
     }
 }
 
@@ -194,16 +193,18 @@ impl LocalFiles for FjallStore {
     }
 
     fn remove_unrestored(&self, number: u64) -> Result<(), StoreError> {
+        let _repair = lock(&self.repair);
         let Some(loss) = self.find_loss(number)? else { return Ok(()) };
         // A range may be long, so it is searched while other calls go on.
         let outdated = self.if_logged(|logged| logged.outdated_keys(&loss))?;
-        self.remove_outdated(&loss, &outdated)
+        outdated.chunks(PORTION_KEYS).try_for_each(|portion| self.remove_outdated(&loss, portion))?;
+        self.correct_after(&loss)
     }
 
     fn end_loss(&self, number: u64) -> Result<(), StoreError> {
+        let _repair = lock(&self.repair);
         let Some(loss) = self.find_loss(number)? else { return Ok(()) };
-        // This counts the older versions anew.
-        self.remove_outdated(&loss, &[])?;
+        self.correct_after(&loss)?;
         self.if_logged(|logged| {
             logged.flush()?;
             logged

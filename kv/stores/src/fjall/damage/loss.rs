@@ -10,6 +10,7 @@
 //! keys of a range were never in the damaged table. Its Bloom filter tells these apart, which is why the table is kept.
 
 use std::ops::{Bound, RangeInclusive};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -19,7 +20,7 @@ use lsm_tree::{Cache, Checksum, SeqNo, Table};
 use super::super::fence;
 use super::super::fields::{Fields, number};
 use super::super::files::{self, numbered};
-use super::super::keys::{is_bookkeeping, lost_range_of};
+use super::super::keys::{in_second_layout, is_bookkeeping, lost_range_of, may_have_direct_rows};
 use super::super::keyspace::{LOSS_SUFFIX, LOSSES};
 use super::super::rows::KeyBounds;
 use super::super::table_file::{TableFile, key_hash};
@@ -45,6 +46,32 @@ fn recorded_numbers(keyspace: &Path) -> io::Result<Vec<u64>> {
     Ok(records.into_iter().map(|(number, _)| number).collect())
 }
 
+fn write_record(keyspace: &Path, loss: u64, position: SeqNo, ranges: &[Keys]) -> io::Result<()> {
+    let mut fields = Fields::default();
+    fields.push_number(position);
+    for range in ranges {
+        fields.push(range.start());
+        fields.push(range.end());
+    }
+    files::replace(&path_of(keyspace, loss, LOSS_SUFFIX), &fields.into_file()[..])
+}
+
+fn delete_files(keyspace: &Path, loss: u64) -> io::Result<()> {
+    files::remove_durably(&path_of(keyspace, loss, LOSS_SUFFIX))?;
+    files::remove_durably(&path_of(keyspace, loss, TABLE_SUFFIX))
+}
+
+/// Whether two records are about the same damaged table. Without kept tables, only equal records count as such.
+fn are_of_same_table(keyspace: &Path, losses: [u64; 2]) -> io::Result<bool> {
+    let [first, second] = losses.map(|loss| files::if_found(path_of(keyspace, loss, TABLE_SUFFIX).metadata()));
+    let record = |loss| files::if_found(fs::read(path_of(keyspace, loss, LOSS_SUFFIX)));
+    Ok(match (first?, second?) {
+        (Some(first), Some(second)) => first.ino() == second.ino(),
+        (None, None) => record(losses[0])? == record(losses[1])?,
+        _ => false,
+    })
+}
+
 pub struct Loss {
     pub number: u64,
     /// An entry with at least this sequence number is newer than the lost entries.
@@ -60,18 +87,22 @@ impl Loss {
         let folder = keyspace.join(LOSSES);
         fs::create_dir_all(&folder)?;
         files::sync_directory_of(&folder)?;
-        let number = recorded_numbers(keyspace)?.last().map_or(1, |last| last + 1).max(unused);
+        let earlier_numbers = recorded_numbers(keyspace)?;
+        let number = earlier_numbers.last().map_or(1, |last| last + 1).max(unused);
         let kept = path_of(keyspace, number, TABLE_SUFFIX);
         files::if_found(fs::remove_file(&kept))?;
         // Without the table, every key in the ranges counts as lost.
         fs::hard_link(damaged, &kept).ok();
-        let mut fields = Fields::default();
-        fields.push_number(position);
-        for range in ranges {
-            fields.push(range.start());
-            fields.push(range.end());
+        if let Err(error) = write_record(keyspace, number, position, ranges) {
+            delete_files(keyspace, number).ok();
+            return Err(error);
         }
-        files::replace(&path_of(keyspace, number, LOSS_SUFFIX), &fields.into_file()[..])?;
+        // The table is still in service, so any earlier record about that table is from a failed replacement.
+        for earlier in earlier_numbers {
+            if are_of_same_table(keyspace, [earlier, number])? {
+                delete_files(keyspace, earlier)?;
+            }
+        }
         fence::raise_for_loss(keyspace).map_err(io::Error::other)?;
         Ok(Loss { number, position, ranges: ranges.to_vec(), table: open_damaged(kept) })
     }
@@ -89,8 +120,20 @@ impl Loss {
     }
 
     pub fn delete(&self, keyspace: &Path) -> io::Result<()> {
-        files::remove_durably(&path_of(keyspace, self.number, LOSS_SUFFIX))?;
-        files::remove_durably(&path_of(keyspace, self.number, TABLE_SUFFIX))
+        delete_files(keyspace, self.number)
+    }
+
+    /// Durably moves this loss from the keys of layout 1 to the keys that an upgrade has copied up to `position`.
+    /// Returns `None` if the loss has no key of layout 1.
+    pub fn upgrade(&self, keyspace: &Path, position: SeqNo) -> io::Result<Option<Loss>> {
+        let ranges = Vec::from_iter(self.ranges.iter().flat_map(in_second_layout));
+        if ranges == self.ranges {
+            return Ok(None);
+        }
+        // The damaged table knows none of the new keys, so its filter would let each of them pass for intact.
+        files::remove_durably(&path_of(keyspace, self.number, TABLE_SUFFIX))?;
+        write_record(keyspace, self.number, position, &ranges)?;
+        Ok(Some(Loss { number: self.number, position, ranges, table: None }))
     }
 
     /// The range in which the damaged table may have had an entry for this key.
@@ -125,6 +168,21 @@ fn open_damaged(path: PathBuf) -> Option<Table> {
     Table::recover(path, Checksum::from_raw(0), number_offset, tree, cache, None, pins_filter, pins_index).ok()
 }
 
+/// Deletes the records of all losses of a closed store that becomes direct. Fails if direct rows may be lost, because a
+/// direct store would take them for absent.
+pub fn forget_for_direct_store(keyspace: &Path) -> io::Result<()> {
+    let losses = Losses::read(keyspace, SeqNo::MAX)?;
+    if losses.among_direct_rows().is_some() {
+        let folder = keyspace.join(LOSSES);
+        return Err(io::Error::other(format!(
+            "damage to its files has cost rows during a conversion: restore a backup, or delete {} to go on without \
+             these rows",
+            folder.display()
+        )));
+    }
+    losses.0.iter().try_for_each(|loss| loss.delete(keyspace))
+}
+
 /// The losses that have not ended.
 #[derive(Clone, Default)]
 pub struct Losses(pub Vec<Arc<Loss>>);
@@ -143,6 +201,14 @@ impl Losses {
 
     pub fn describe(&self) -> Vec<LostRange> {
         self.0.iter().flat_map(|loss| loss.ranges.iter().filter_map(|range| loss.describe(range))).collect()
+    }
+
+    /// A lost range that may have had rows of a direct database.
+    pub fn among_direct_rows(&self) -> Option<LostRange> {
+        let of_loss = |loss: &Arc<Loss>| {
+            loss.ranges.iter().filter(|keys| may_have_direct_rows(keys)).find_map(|keys| loss.describe(keys))
+        };
+        self.0.iter().find_map(of_loss)
     }
 
     /// The range that may have had a newer entry for `key` than the entry with this sequence number.

@@ -7,7 +7,7 @@ use lsm_tree::{InternalValue, TableId};
 
 use super::super::keys::{lost_range_of, may_have_vital_keys};
 use super::super::manifest::{Listed, Manifest, table_path};
-use super::super::new_table::NewTable;
+use super::super::new_table::{NewTable, TableSize};
 use super::super::table_file::{Found, Properties, TableFile};
 use super::loss::{Keys, Loss, all_keys};
 use super::spare::SpareKeys;
@@ -24,6 +24,18 @@ pub struct Salvage<'a> {
 }
 
 impl Salvage<'_> {
+    /// About the size of the copy. The copy of a compressed table is larger than that table's file.
+    pub fn copy_bytes(&self) -> io::Result<u64> {
+        let mut size = TableSize::default();
+        TableFile::open(&table_path(self.keyspace, self.damaged))?.salvage(|found| {
+            if let Found::Entries(entries) = found {
+                entries.iter().for_each(|entry| size.add(entry));
+            }
+            Ok(())
+        })?;
+        Ok(size.bytes())
+    }
+
     /// Writes the copy, and records a loss if rows are missing from the copy. Returns the manifest that lists the copy,
     /// which the caller has to install.
     pub fn run(&self) -> io::Result<(Manifest, Option<Loss>)> {

@@ -8,7 +8,13 @@ use seriatim_core::WritePointer;
 use seriatim_core::feed::Timeline;
 
 use super::super::FjallStore;
-use crate::partitions::{Header, Layout, LocalFiles, Order, Partitions, Position, Put, Query, Read, Step, StoreScan};
+use super::super::keys::manifest_key;
+use super::super::tree::KeyChange;
+use crate::partitions::convertible::Convertible;
+use crate::partitions::{
+    Header, Layout, LocalFiles, Order, Partitions, Position, Put, Query, Read, Step, StoreScan, Upgradable,
+    UpgradeStage,
+};
 use crate::{Durability, PageLimits, RESERVED, Store, StoreError};
 
 const ROWS: u16 = 400;
@@ -199,13 +205,17 @@ fn zeroed_sector_or_lost_end_gives_no_wrong_value() {
 
 /// Flips a bit in the middle of the largest table, and has the store find that.
 fn open_damaged(directory: &Path) -> FjallStore {
+    flip_in_largest(directory);
+    let store = open(directory);
+    store.verify().unwrap();
+    store
+}
+
+fn flip_in_largest(directory: &Path) {
     let (path, mut content) = files_in(directory).into_iter().max_by_key(|(_, content)| content.len()).unwrap();
     let middle = content.len() / 2;
     content[middle] ^= 1;
     fs::write(path, content).unwrap();
-    let store = open(directory);
-    store.verify().unwrap();
-    store
 }
 
 #[test]
@@ -247,4 +257,82 @@ fn damaged_fence_is_mended_unless_it_names_a_later_layout() {
     assert!(FjallStore::open(directory.path(), Durability::Sync).is_err());
     fs::write(directory.path().join("version"), b"SSS2").unwrap();
     assert_eq!(check_reads(&open(directory.path()), &model, "fence"), 0);
+}
+
+/// A closed store whose conversion has begun. It has either direct rows or rows of a partition, in a damaged table.
+fn create_damaged_first_layout(directory: &Path, has_direct_rows: bool) -> Header {
+    let store = open(directory);
+    let rows = Vec::from_iter((0..ROWS).map(u16::to_be_bytes));
+    let (version, value) = (WritePointer(1), Some(&[1; 200][..]));
+    let first = Header::draft(Timeline(1));
+    store.set_aside(b"manifest", &[0], first).unwrap();
+    if has_direct_rows {
+        store.put_aside(version, &Vec::from_iter(rows.iter().map(|row| (&row[..], value)))).unwrap();
+    } else {
+        assert!(store.restore(0, first, &Vec::from_iter(rows.iter().map(|row| Put { row, version, value }))).unwrap());
+    }
+    drop(store);
+    flip_in_largest(directory);
+    first
+}
+
+fn direct_rows(store: &FjallStore) -> usize {
+    let has_row =
+        |number: &u16| !store.versions(&number.to_be_bytes(), WritePointer::MAX, 1).unwrap().newest.is_empty();
+    (0..ROWS).filter(has_row).count()
+}
+
+#[test]
+fn direct_rows_are_put_back_only_after_their_loss_ends() {
+    for is_noticed in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let first = create_damaged_first_layout(directory.path(), true);
+        let store = open(directory.path());
+        if is_noticed {
+            store.verify().unwrap();
+        }
+        let loss = store.put_back(&[0], first).unwrap_err().lost_range().unwrap().loss;
+        store.end_loss(loss).unwrap();
+        store.put_back(&[0], first).unwrap();
+        assert!((370..400).contains(&direct_rows(&store)));
+    }
+}
+
+#[test]
+fn loss_in_the_copy_ends_with_the_cancelled_conversion() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = create_damaged_first_layout(directory.path(), false);
+    let store = open(directory.path());
+    store.verify().unwrap();
+    store.put_back(&[0], first).unwrap();
+    store.set_aside(b"manifest", &[0], first).unwrap();
+    assert_eq!(store.damage().lost, []);
+}
+
+#[test]
+fn opening_does_not_forget_a_loss_of_direct_rows() {
+    let directory = tempfile::tempdir().unwrap();
+    create_damaged_first_layout(directory.path(), true);
+    let store = open(directory.path());
+    store.verify().unwrap();
+    // A crash leaves this state if the damage is found after a cancellation has removed the manifest.
+    let removal = || vec![KeyChange::remove(manifest_key(Layout::One))];
+    store.with_engine("remove", |_| Ok(()), |logged| logged.write_unlocked("remove", removal())).unwrap();
+    drop(store);
+    let refusal = FjallStore::open(directory.path(), Durability::Sync).err().expect("a refusal").to_string();
+    let losses = directory.path().join("keyspaces/1/damaged");
+    assert!(refusal.contains(&format!("delete {}", losses.display())), "{refusal}");
+    fs::remove_dir_all(losses).unwrap();
+    assert!((370..400).contains(&direct_rows(&open(directory.path()))));
+}
+
+#[test]
+fn damaged_store_is_not_fenced_for_an_upgrade() {
+    let directory = tempfile::tempdir().unwrap();
+    create_damaged_first_layout(directory.path(), false);
+    let store = open(directory.path());
+    let loss = store.fence(&[0]).unwrap_err().lost_range().unwrap().loss;
+    assert_eq!(store.stage().unwrap(), UpgradeStage::NotBegun);
+    store.end_loss(loss).unwrap();
+    store.fence(&[0]).unwrap();
 }

@@ -6,12 +6,17 @@
 //!
 //! The oldest tables come first. A removal that no older table needs any more is then dropped in the same pass. Small
 //! tables of level 0 are copied together, or the flushes of a store that cannot compact would fill that level.
+//!
+//! A group that cannot be read or copied is skipped. The replacement of a damaged table needs room too, which the other
+//! groups may free.
 
 use std::ops::Range;
 
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, Table, TableId};
 
+use super::super::manifest::Listed;
+use super::super::new_table::TableSize;
 use super::super::table_file::key_hash;
 use super::failure::ReadFailure;
 use super::view::{Tables, entry_in};
@@ -42,6 +47,30 @@ pub(super) fn groups(tables: &Tables, bytes_max: u64) -> Vec<Vec<TableId>> {
     groups
 }
 
+/// What has become of one group.
+pub(super) enum Copied {
+    /// The copy is durable, and has yet to replace the group. `None` if nothing remains of the group.
+    Table(Option<Listed>),
+    NotWorthwhile,
+    NoRoom {
+        needed_bytes: u64,
+    },
+}
+
+/// Where the last purge has ended. A further purge of the same tables gains nothing without more room.
+#[derive(Clone, Copy)]
+pub(super) struct Standstill {
+    pub manifest_version: u64,
+    /// The size of the smallest copy that has lacked room. `None` if no copy has.
+    pub needed_bytes: Option<u64>,
+}
+
+impl Standstill {
+    pub fn lasts(self, manifest_version: u64, room: u64) -> bool {
+        self.manifest_version == manifest_version && self.needed_bytes.is_none_or(|needed| room < needed)
+    }
+}
+
 /// A group among the current tables.
 pub(super) struct Group<'a> {
     tables: &'a Tables,
@@ -70,9 +99,11 @@ impl<'a> Group<'a> {
             let entry = entry.map_err(unreadable)?;
             let key = &entry.key.user_key;
             let hash = key_hash(key);
-            let is_newest =
-                last_key.replace(key.clone()).as_ref() != Some(key) && entry_in(newer, key, hash)?.is_none();
-            let is_needed = is_newest && (!entry.is_tombstone() || entry_in(older, key, hash)?.is_some());
+            // An entry stays if its lookup fails, so that one damaged table does not stop the purge of the others.
+            let is_replaced = || matches!(entry_in(newer, key, hash), Ok(Some(_)));
+            let hides_nothing = || matches!(entry_in(older, key, hash), Ok(None));
+            let is_newest = last_key.replace(key.clone()).as_ref() != Some(key) && !is_replaced();
+            let is_needed = is_newest && !(entry.is_tombstone() && hides_nothing());
             each(entry, is_needed)?;
         }
         Ok(())
@@ -81,12 +112,16 @@ impl<'a> Group<'a> {
     /// The size of the copy, or `None` if a copy gains too little.
     pub fn copy_bytes(&self) -> lsm_tree::Result<Option<u64>> {
         let (mut kept, mut freed) = (0, 0);
+        let mut copy = TableSize::default();
         self.for_each(|entry, is_needed| {
             let bytes = (entry.key.user_key.len() + entry.value.len()) as u64 + ENTRY_BYTES;
             *(if is_needed { &mut kept } else { &mut freed }) += bytes;
+            if is_needed {
+                copy.add(&entry);
+            }
             Ok(())
         })?;
         let gains_enough = freed >= FREED_BYTES_ENOUGH.min((kept + freed).div_ceil(FREED_ONE_IN));
-        Ok((gains_enough || self.members.len() > 1).then_some(kept))
+        Ok((gains_enough || self.members.len() > 1).then_some(copy.bytes()))
     }
 }

@@ -4,7 +4,7 @@
 //! flush never waits long.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use lsm_tree::{AbstractTree, AnyTree, Memtable, SeqNo, TableId};
 use super::super::damage::loss::{Loss, Losses};
 use super::super::damage::salvage::Salvage;
 use super::super::damage::spare::{self, SpareKeys};
-use super::super::files::give_to_owner;
+use super::super::files::{give_to_owner, if_found};
 use super::super::manifest::{Listed, Manifest, table_path, tables_folder};
 use super::super::memory::Sizes;
 use super::super::new_table::{NewTable, to_io};
@@ -33,7 +33,7 @@ use super::files::Files;
 use super::filter::Filters;
 use super::output::Output;
 use super::pace::Pace;
-use super::purge::{self, Group};
+use super::purge::{self, Copied, Group, Standstill};
 use super::requests::{Compacted, Job, Requests};
 use super::schedule::{Compaction, FLUSHED_TABLES_MAX, PurgeClock, compactions, is_behind};
 use super::scrub::Scrub;
@@ -56,8 +56,12 @@ pub(super) struct Worker {
     filters: Arc<Filters>,
     on_flush: Mutex<FlushListener>,
     purge_clock: Mutex<PurgeClock>,
+    standstill: Mutex<Option<Standstill>>,
     pace: Mutex<Pace>,
     disposal: Mutex<Disposal>,
+    /// Lets a test pretend that the volume has at most this much room.
+    #[cfg(test)]
+    pub room_max: AtomicU64,
 }
 
 /// What a compaction has to allow, and when it gives up.
@@ -80,7 +84,13 @@ impl Worker {
             space,
             next_number: Mutex::new(tables.position()),
             requests: Mutex::new(Requests::new(tables.position())),
-            view: ArcSwap::from_pointee(View { active: Arc::new(Memtable::new(1)), sealed: None, tables, losses }),
+            view: ArcSwap::from_pointee(View {
+                active: Arc::new(Memtable::new(1)),
+                sealed: None,
+                tables,
+                losses,
+                ignores_losses: false,
+            }),
             replacements: AtomicU64::new(0),
             has_changed: Condvar::new(),
         });
@@ -90,8 +100,11 @@ impl Worker {
             filters,
             on_flush: Mutex::new(on_flush),
             purge_clock: Mutex::default(),
+            standstill: Mutex::default(),
             pace: Mutex::default(),
             disposal: Mutex::new(Disposal::new()),
+            #[cfg(test)]
+            room_max: AtomicU64::new(u64::MAX),
         }))
     }
 
@@ -133,6 +146,14 @@ impl Worker {
 
     fn tables(&self) -> Arc<Tables> {
         Arc::clone(&self.shared.view.load().tables)
+    }
+
+    /// The bytes that the copy of a table may take now.
+    fn room_for_copy(&self) -> u64 {
+        let room = self.shared.space.room();
+        #[cfg(test)]
+        let room = room.min(self.room_max.load(Ordering::Relaxed));
+        room
     }
 
     /// Frees some space of deleted tables, if that is due. Returns the time until more is due.
@@ -282,7 +303,14 @@ impl Worker {
     fn salvage(&self, manifest: &Manifest, damaged: TableId) -> io::Result<(Manifest, Option<Loss>)> {
         lock(&self.shared.requests).damage_found_at = Some(Instant::now());
         let (new_id, flushed_to) = (self.files.take_table_id(), self.tables().position());
-        Salvage { keyspace: &self.files.directory, manifest, damaged, new_id, flushed_to }.run()
+        let salvage = Salvage { keyspace: &self.files.directory, manifest, damaged, new_id, flushed_to };
+        // A copy that filled the disk before it failed would make the sequencer's log fail too.
+        let needed_bytes = salvage.copy_bytes()?;
+        if needed_bytes > self.room_for_copy() {
+            let why = format!("the copy of a damaged file needs {needed_bytes} bytes: make room on its volume");
+            return Err(io::Error::new(ErrorKind::StorageFull, why));
+        }
+        salvage.run()
     }
 
     /// Does the next compaction that is due.
@@ -391,41 +419,73 @@ impl Worker {
     }
 
     /// See [`purge`]. Returns whether the tables have changed.
+    ///
+    /// # Errors
+    /// The failure of a group is returned only after all other groups have had their turn.
     pub fn purge(&self) -> io::Result<bool> {
+        let manifest_version = || self.files.tree().current_version().id();
+        let standstill = *lock(&self.standstill);
+        if standstill.is_some_and(|standstill| standstill.lasts(manifest_version(), self.room_for_copy())) {
+            return Ok(false);
+        }
         let mut has_changed = false;
         loop {
-            let (mut has_copied, mut has_lacked_room) = (false, false);
+            let mut has_copied = false;
+            let mut shortages = Vec::new();
+            let mut failure = None;
             lock(&self.purge_clock).restart();
+            let flushed_to = self.tables().position();
             let groups = purge::groups(&self.tables(), self.shared.sizes.memtable_bytes);
             for ids in groups {
                 if lock(&self.shared.requests).must_interrupt() {
                     return Err(ErrorKind::Interrupted.into());
                 }
                 self.flush_meanwhile()?;
-                let tables = self.tables();
-                let Some(group) = Group::find(&tables, &ids) else { continue };
-                let Some(bytes) = group.copy_bytes().map_err(to_io)? else { continue };
-                if bytes > self.shared.space.room() {
-                    has_lacked_room = true;
-                    continue;
+                let copy_id = self.files.take_table_id();
+                match self.copy_group(&ids, copy_id) {
+                    Ok(Copied::Table(copy)) => {
+                        self.replace_tables(self.files.manifest()?.replacing(&ids, copy)?, None)?;
+                        has_copied = true;
+                    }
+                    Ok(Copied::NotWorthwhile) => {}
+                    Ok(Copied::NoRoom { needed_bytes }) => shortages.push(needed_bytes),
+                    Err(error) => {
+                        if_found(fs::remove_file(table_path(&self.files.directory, copy_id)))?;
+                        failure.get_or_insert(error);
+                    }
                 }
-                let mut copy = NewTable::create(&self.files.directory, self.files.take_table_id())?;
-                group
-                    .for_each(|entry, is_needed| if is_needed { Ok(copy.add(entry)?) } else { Ok(()) })
-                    .map_err(to_io)?;
-                drop(tables);
-                self.replace_tables(self.files.manifest()?.replacing(&ids, copy.finish()?)?, None)?;
-                has_copied = true;
             }
             has_changed |= has_copied;
-            if !(has_copied && has_lacked_room) {
-                return Ok(has_changed);
+            if has_copied && !shortages.is_empty() {
+                continue;
             }
+            if let Some(error) = failure {
+                return Err(error);
+            }
+            // A flush during the purge may have made entries obsolete in the groups that had their turn before.
+            let has_seen_all = self.tables().position() == flushed_to;
+            let standstill =
+                Standstill { manifest_version: manifest_version(), needed_bytes: shortages.into_iter().min() };
+            *lock(&self.standstill) = has_seen_all.then_some(standstill);
+            return Ok(has_changed);
         }
     }
 
+    /// Writes the entries that are still needed from these tables to the table `copy_id`.
+    fn copy_group(&self, ids: &[TableId], copy_id: TableId) -> io::Result<Copied> {
+        let tables = self.tables();
+        let Some(group) = Group::find(&tables, ids) else { return Ok(Copied::NotWorthwhile) };
+        let Some(needed_bytes) = group.copy_bytes().map_err(to_io)? else { return Ok(Copied::NotWorthwhile) };
+        if needed_bytes > self.room_for_copy() {
+            return Ok(Copied::NoRoom { needed_bytes });
+        }
+        let mut copy = NewTable::create(&self.files.directory, copy_id)?;
+        group.for_each(|entry, is_needed| if is_needed { Ok(copy.add(entry)?) } else { Ok(()) }).map_err(to_io)?;
+        copy.finish().map(Copied::Table)
+    }
+
     /// Reads a table that may be damaged, and replaces it if it is. Returns whether it was.
-    fn examine(&self, id: TableId) -> io::Result<bool> {
+    pub fn examine(&self, id: TableId) -> io::Result<bool> {
         let keyspace = &self.files.directory;
         if !self.tables().ids().contains(&id) || TableFile::open(&table_path(keyspace, id))?.first_damage()?.is_none() {
             return Ok(false);

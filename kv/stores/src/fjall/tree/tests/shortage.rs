@@ -1,0 +1,146 @@
+//! Tests of the worker's jobs when room is short, or when a job fails again and again.
+
+use super::super::requests::{Compacted, Job};
+use super::*;
+
+const LARGE: Sizes = Sizes { memtable_bytes: 8 << 20, ..SIZES };
+
+/// Flushes one table that has these keys. Returns the table's ID.
+fn flush_table(worker: &Worker, tree: &Tree, keys: impl Iterator<Item = u32>, value: &[u8]) -> TableId {
+    keys.for_each(|key| put(tree, key, value));
+    worker.flush().unwrap();
+    tree.view().tables.ids()[0]
+}
+
+fn flip_middle(keyspace: &Path, table: TableId) {
+    let mut content = fs::read(table_path(keyspace, table)).unwrap();
+    let middle = content.len() / 2;
+    content[middle] ^= 1;
+    fs::write(table_path(keyspace, table), content).unwrap();
+}
+
+/// A tree without a thread, in a folder in which a loss can raise the fence. Its only table is damaged.
+fn with_damaged_table(store: &Path) -> (PathBuf, Arc<Worker>, Tree, TableId) {
+    let (keyspace, _) = open_in_store(store);
+    let (worker, tree) = open_without_thread(&keyspace, LARGE);
+    let damaged = flush_table(&worker, &tree, 0..300, &[1; 400]);
+    flip_middle(&keyspace, damaged);
+    (keyspace, worker, tree, damaged)
+}
+
+#[test]
+fn compaction_without_room_is_tried_again_after_a_rest() {
+    let (mut written, mut unwritten) = (Requests::new(0), Requests::new(0));
+    written.note_write(1);
+    assert_eq!(written.take_job(false), Job::Compact);
+    for requests in [&mut unwritten, &mut written] {
+        requests.scrub_at += Duration::from_secs(3_600);
+        requests.note_compaction(&Ok(Compacted::NoRoom));
+    }
+    let job = written.take_job(false);
+    assert!(matches!(job, Job::Wait(rest) if rest <= Duration::from_secs(1)), "{job:?}");
+    wait_until("the compaction is tried again", || written.take_job(false) == Job::Compact);
+    assert!(matches!(unwritten.take_job(false), Job::Wait(rest) if rest > Duration::from_secs(60)));
+}
+
+#[test]
+fn purge_without_room_is_repeated_only_with_room() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), LARGE);
+    let old = flush_table(&worker, &tree, 0..300, &[1; 400]);
+    flush_table(&worker, &tree, 0..100, &[2; 400]);
+    worker.room_max.store(1_000, Ordering::Relaxed);
+    assert!(!worker.purge().unwrap());
+    // A purge that read the tables again would meet this damage.
+    flip_middle(directory.path(), old);
+    assert!(!worker.purge().unwrap());
+    flip_middle(directory.path(), old);
+    worker.room_max.store(1 << 20, Ordering::Relaxed);
+    assert!(worker.purge().unwrap());
+}
+
+#[test]
+fn purge_goes_on_after_a_failed_group() {
+    for is_damaged in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let (worker, tree) = open_without_thread(directory.path(), Sizes { memtable_bytes: 150 << 10, ..SIZES });
+        let first = flush_table(&worker, &tree, 0..300, &[1; 400]);
+        let second = flush_table(&worker, &tree, 300..600, &[1; 400]);
+        let last = flush_table(&worker, &tree, (0..600).step_by(2), &[2; 400]);
+        match is_damaged {
+            true => flip_middle(directory.path(), first),
+            // The first copy cannot be written.
+            false => fs::write(table_path(directory.path(), last + 1), "").unwrap(),
+        }
+        let error = worker.purge().unwrap_err();
+        let ids = tree.view().tables.ids();
+        assert_eq!((ids.contains(&first), ids.contains(&second), table_files(directory.path())), (true, false, 3));
+        assert_eq!(failure::suspects_in(&error) == [first], is_damaged);
+    }
+}
+
+#[test]
+fn purge_takes_no_more_than_the_room() {
+    for (key_bytes, value_bytes) in [(4, 0), (4, 400), (1_000, 10), (5_000, 5_000)] {
+        let directory = tempfile::tempdir().unwrap();
+        let (worker, tree) = open_without_thread(directory.path(), LARGE);
+        let mut random = fastrand::Rng::with_seed(1);
+        for _table in 0..2 {
+            for _row in 0..100 {
+                let key = Vec::from_iter((0..key_bytes).map(|_| random.u8(..0xf0)));
+                write(&tree, KeyChange::insert(key, vec![1; value_bytes])).unwrap();
+            }
+            worker.flush().unwrap();
+        }
+        let tables = Arc::clone(&tree.view().tables);
+        let expected = purge::Group::find(&tables, &tables.ids()).unwrap().copy_bytes().unwrap().unwrap();
+        drop(tables);
+        assert!(worker.purge().unwrap());
+        let bytes = table_path(directory.path(), tree.view().tables.ids()[0]).metadata().unwrap().len();
+        assert!((bytes..bytes * 3 / 2 + (16 << 10)).contains(&expected), "{expected} expected, {bytes} written");
+    }
+}
+
+#[test]
+fn salvage_waits_for_room() {
+    let store = tempfile::tempdir().unwrap();
+    let (_, worker, tree, damaged) = with_damaged_table(store.path());
+    worker.room_max.store(100_000, Ordering::Relaxed);
+    let error = worker.examine(damaged).unwrap_err();
+    assert!(error.kind() == io::ErrorKind::StorageFull && error.to_string().contains("make room"), "{error}");
+    worker.room_max.store(200_000, Ordering::Relaxed);
+    assert!(worker.examine(damaged).unwrap());
+    assert_eq!(tree.losses().0.len(), 1);
+}
+
+#[test]
+fn failed_replacements_leave_one_record_of_their_loss() {
+    for obstacle in ["v2", "damaged/replacement.tmp"] {
+        let store = tempfile::tempdir().unwrap();
+        let (keyspace, worker, tree, damaged) = with_damaged_table(store.path());
+        fs::create_dir_all(keyspace.join(obstacle)).unwrap();
+        for _ in 0..3 {
+            worker.files.with_cleanup(|| worker.examine(damaged)).unwrap_err();
+        }
+        fs::remove_dir(keyspace.join(obstacle)).unwrap();
+        let files = || keyspace.join("damaged").read_dir().unwrap().count();
+        assert_eq!(files(), if obstacle == "v2" { 2 } else { 0 });
+        assert!(worker.examine(damaged).unwrap());
+        assert_eq!(files(), 2);
+        tree.end_loss(&tree.losses().0[0]).unwrap();
+        assert_eq!(files(), 0);
+    }
+}
+
+#[test]
+fn new_loss_never_gets_the_number_of_an_ended_loss() {
+    let store = tempfile::tempdir().unwrap();
+    let (keyspace, worker, tree, damaged) = with_damaged_table(store.path());
+    worker.examine(damaged).unwrap();
+    let ended = Arc::clone(&tree.losses().0[0]);
+    tree.end_loss(&ended).unwrap();
+    let copy = tree.view().tables.ids()[0];
+    flip_middle(&keyspace, copy);
+    worker.examine(copy).unwrap();
+    assert!(tree.losses().0[0].number > ended.number);
+}
