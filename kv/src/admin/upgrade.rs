@@ -36,6 +36,7 @@ use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
 use crate::logged::blocking::io::Blocking;
 use crate::logged::{Logged, Settings};
+use crate::read::lost::LostKeys;
 use crate::read::ready;
 pub use crate::store::partitions::UpgradeStage;
 use crate::store::partitions::convertible::{Room, Size};
@@ -126,7 +127,8 @@ impl Db {
     ///
     /// # Errors
     /// [`Error::Upgrade`], [`Error::NotLogged`] and [`Error::Mismatch`], or if the sequencer, a store or a replica
-    /// fails. If the call fails or dies, one store may stay out of service until the call is repeated.
+    /// fails. If the call fails or dies, one store may stay out of service until the call is repeated. After
+    /// [`Error::Damaged`] the embedded store is in service: repair its rows, and then repeat the call.
     pub fn upgrade_stores(&self) -> Result<Vec<StoreName>, Error> {
         upgrade(self, &Options::default(), &mut |_| {})
     }
@@ -146,6 +148,10 @@ pub fn upgrade(db: &Db, options: &Options, progress: &mut dyn FnMut(Progress<'_>
             Err(error) if is_setback(&error) && setbacks < SETBACKS_MAX => setbacks += 1,
             Err(error) => return Err(io.explain(error)),
         }
+    }
+    // The embedded store goes through its upgrade despite damage, because only a store in service can be repaired.
+    if let Some(range) = db.local_files().and_then(|files| files.damage().lost.pop()) {
+        return Err(Error::Damaged(Box::new(LostKeys::of(&range))));
     }
     // Values that were written in the first layout have no reminders, so the feed would not report their expiry.
     db.backend().logged(ACTION)?.remind_of_values(&db.tables()?)?;

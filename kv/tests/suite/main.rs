@@ -12,6 +12,8 @@ mod counters;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 mod damage;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
+mod damaged_rows;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
 mod directories;
 #[cfg(feature = "fjall")]
 mod directory;

@@ -53,25 +53,27 @@ pub(super) struct Attempt<'a, 't> {
 /// consumer's holder would not do, because the history passes consumers when it reaches its limits.
 pub(super) struct HistoryKeeper<'a> {
     found: &'a Found,
+    /// The stores in whose names the history is kept.
+    stores: Vec<usize>,
     due: Duration,
 }
 
 impl HistoryKeeper<'_> {
-    pub fn new(found: &Found) -> HistoryKeeper<'_> {
-        HistoryKeeper { found, due: Duration::ZERO }
+    pub fn new(found: &Found, stores: Vec<usize>) -> HistoryKeeper<'_> {
+        HistoryKeeper { found, stores, due: Duration::ZERO }
     }
 
-    fn keep_if_due(&mut self, after: CommitNumber) {
+    pub fn keep_if_due(&mut self, after: CommitNumber) {
         if self.found.io.now() >= self.due {
             self.keep(after);
         }
     }
 
     /// A failure is ignored. If the history expires, the rebuild notices that, and makes a new plan.
-    fn keep(&mut self, after: CommitNumber) {
+    pub fn keep(&mut self, after: CommitNumber) {
         let Found { db, io, end, .. } = self.found;
         self.due = io.now() + KEEP_HISTORY_EVERY;
-        for (store, _) in self.found.lost_by_store() {
+        for &store in &self.stores {
             let at = FeedPosition { csn: after, ..*end };
             drop(ready(io.feed(FeedRequest::Repair { feed: db.manifest.feed(), holder: db.name_of(store), at })));
         }
@@ -192,7 +194,8 @@ impl Attempt<'_, '_> {
         // The history starts here or earlier, and so does the part of the backup that could be left out.
         let based_at = found.history_start.max(coverage.backup.map(|backup| backup.copied_at).unwrap_or_default());
         self.tracker.rebuilt.progress = Progress { goal: found.end.csn, ..Progress::default() };
-        let mut history = HistoryKeeper::new(found);
+        let mut history =
+            HistoryKeeper::new(found, found.lost_by_store().into_iter().map(|(store, _)| store).collect());
         history.keep(based_at);
         if let Some(backup) = &mut request.backup
             && emptied.iter().any(|lost| matches!(lost.damage, Damage::Behind(_)))

@@ -257,6 +257,13 @@ pub enum RebuildError {
     /// A loss cannot be accepted while a store is down, because the rebuild needs its table kinds.
     #[error("store {} does not answer: start it, or correct its address, before you accept a loss", quote(.0.as_str()))]
     StoreDown(StoreName),
+    /// Damage has cost rows during a conversion, and the request does not accept a loss.
+    #[error(
+        "damage to the embedded store has cost rows during a conversion, which no history has: restore a backup into a \
+         new directory, or give the rows up with `seriatim tables rebuild --accept-loss` and then repeat or cancel the \
+         conversion"
+    )]
+    Converting,
 }
 
 impl From<StoreError> for RebuildError {

@@ -87,6 +87,9 @@ struct Repair<'a, 't> {
     store: usize,
     partitions: Vec<Partition>,
     tracker: &'a mut Tracker<'t>,
+    history: HistoryKeeper<'a>,
+    /// Each pass reads the history after this commit.
+    needed_after: CommitNumber,
 }
 
 impl Repair<'_, '_> {
@@ -98,7 +101,7 @@ impl Repair<'_, '_> {
         reach: CommitNumber,
     ) -> Result<(), Halt> {
         let manifest = &self.found.db.manifest;
-        let Repair { partitions, tracker, .. } = self;
+        let Repair { partitions, tracker, history, needed_after, .. } = self;
         let mut each_row = |row: &[u8], version: &Version| -> Result<(), BoxError> {
             // The store has a spare copy of the reserved rows.
             let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
@@ -107,6 +110,7 @@ impl Repair<'_, '_> {
             }
             tracker.rebuilt.progress.rows += 1;
             if tracker.rebuilt.progress.rows.is_multiple_of(ROWS_PER_REPORT) {
+                history.keep_if_due(*needed_after);
                 tracker.report_in_backup(Stage::Backup)?;
             }
             Ok(())
@@ -117,6 +121,7 @@ impl Repair<'_, '_> {
                 rows.note_entry(&Decoded::new(manifest, piece.csn, piece.tx, &piece.bytes)?, partitions);
             }
             tracker.rebuilt.progress.entries += 1;
+            history.keep_if_due(*needed_after);
             tracker.report_in_backup(Stage::Backup)
         };
         backup.read_entries(&mut each_entry).map_err(halt_of)
@@ -131,6 +136,7 @@ impl Repair<'_, '_> {
     ) -> Result<(), Halt> {
         let Found { db, io, end, .. } = self.found;
         while after < last {
+            self.history.keep_if_due(self.needed_after);
             let (entries, page) =
                 ready(db.fetch(io, FeedPosition { csn: after, ..*end }, None))?.ok_or(Halt::Setback)?;
             entries.iter().take_while(|entry| entry.csn <= last).for_each(|entry| rows.note_entry(entry, partitions));
@@ -160,6 +166,7 @@ impl Repair<'_, '_> {
     ) -> Result<(), Halt> {
         let Found { db, io, end, .. } = self.found;
         loop {
+            self.history.keep_if_due(self.needed_after);
             let header = self.found.headers(self.store, &[partition])?.remove(0);
             let header = header.filter(|header| header.timeline == end.timeline).ok_or(Halt::Setback)?;
             if header.position.writes != 0 {
@@ -220,9 +227,15 @@ impl Attempt<'_, '_> {
         let mut has_changed_rows = !is_complete && request.accepts_loss && !needs_sources.is_empty();
         // A partition that is lost as a whole is filled afterwards.
         let partitions = Vec::from_iter(found.intact.iter().filter(|it| it.store == store).map(|it| it.partition));
-        let mut repair = Repair { found, store, partitions: partitions.clone(), tracker: self.tracker };
+        // With a gap, the backup's value of a row may be outdated.
+        let usable = self.coverage.backup.filter(|_| is_complete || request.accepts_loss);
+        let needed_after = found.history_start.max(usable.map(|usable| usable.reach).unwrap_or_default());
+        let history = HistoryKeeper::new(found, vec![store]);
+        let mut repair =
+            Repair { found, store, partitions: partitions.clone(), tracker: self.tracker, history, needed_after };
         let mut next_start = Some(Vec::new()).filter(|_| !needs_sources.is_empty() && !partitions.is_empty());
         while let Some(start) = next_start {
+            repair.history.keep(needed_after);
             // The store must not be behind the backup.
             if found.lost.is_empty() {
                 ready(db.apply_store(io, store, ready(db.refresh(io))?, None))?;
@@ -235,14 +248,10 @@ impl Attempt<'_, '_> {
                 bytes: 0,
                 has_met_notice_of_loss: false,
             };
-            let mut read_to = found.history_start;
-            // With a gap, the backup's value of a row may be outdated.
-            if let (Some(backup), Some(usable)) = (&mut request.backup, self.coverage.backup)
-                && (is_complete || request.accepts_loss)
-            {
+            if let (Some(backup), Some(usable)) = (&mut request.backup, usable) {
                 repair.read_backup(&mut rows, &mut **backup, usable.reach)?;
-                read_to = read_to.max(usable.reach);
             }
+            let mut read_to = needed_after;
             // The second round reads what was applied during the first, so that little is left for each partition.
             for _ in 0..2 {
                 let lowest = repair.lowest_position()?;
@@ -257,6 +266,10 @@ impl Attempt<'_, '_> {
             next_start = rows.end;
         }
 
+        // A position at the end of the feed tells the sequencer that the repair needs the history no longer.
+        let mut history = HistoryKeeper::new(found, vec![store]);
+        history.keep(ready(db.refresh(io))?.csn);
+
         let may_end = |loss: &u64| is_complete || request.accepts_loss || !needs_sources.contains(loss);
         let (ending, lasting): (BTreeSet<u64>, BTreeSet<u64>) = lost.iter().map(|range| range.loss).partition(may_end);
         if ending.is_empty() {
@@ -267,12 +280,37 @@ impl Attempt<'_, '_> {
             files.remove_unrestored(*loss)?;
         }
         let repaired_at = ready(db.refresh(io))?.csn;
-        let witness = self.await_readers(request, &mut HistoryKeeper::new(found), repaired_at)?;
-        Repair { found, store, partitions, tracker: self.tracker }.raise_bounds(witness)?;
+        let witness = self.await_readers(request, &mut history, repaired_at)?;
+        history.keep(ready(db.refresh(io))?.csn);
+        Repair { found, store, partitions, tracker: self.tracker, history, needed_after }.raise_bounds(witness)?;
         if has_changed_rows {
             gap::note_loss(found, &mut self.tracker.rebuilt)?;
         }
         ending.into_iter().try_for_each(|loss| files.end_loss(loss))?;
         Ok(lasting.is_empty())
+    }
+}
+
+#[cfg(all(test, feature = "fjall"))]
+mod tests {
+    use super::*;
+    use crate::{Durability, FjallStore};
+
+    #[test]
+    fn collected_row_gets_later_writes_after_its_loss_ends() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = &FjallStore::open(&directory, Durability::Process).unwrap();
+        let collected = Version { pointer: WritePointer(1), value: Some(b"deleted later".to_vec()) };
+        let bytes = bytes_of(b"row", &collected);
+        let versions = BTreeMap::from([(b"row".to_vec(), (0, collected))]);
+        let mut rows =
+            Collected { files, start: Vec::new(), end: None, versions, bytes, has_met_notice_of_loss: false };
+        for row in [&b"row"[..], b"other"] {
+            rows.note(0, Put { row, version: WritePointer(2), value: None });
+        }
+        assert_eq!(
+            Vec::from_iter(rows.versions.into_values()),
+            [(0, Version { pointer: WritePointer(2), value: None })]
+        );
     }
 }
