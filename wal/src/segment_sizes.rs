@@ -6,6 +6,8 @@
 use crate::field::BLOCK_BYTES;
 
 const GROWTH_FACTOR: u64 = 2;
+/// The first groups of a run get one in this many bytes of the shortest segment, after the copy of the last groups.
+const RESTART_ONE_IN: u64 = 8;
 
 /// The segment lengths of one run: `max`, and the multiples of `min` below it.
 #[derive(Clone, Copy, Default, Debug)]
@@ -32,11 +34,20 @@ impl SegmentSizes {
         SegmentSizes { ceiling: bytes.clamp(self.min, self.max), ..self }
     }
 
+    pub(crate) fn is_growing(self) -> bool {
+        self.min < self.max
+    }
+
+    /// The bytes of groups that a start writes, if the last group has `padded` bytes: its copy, and the run's first groups.
+    pub(crate) fn with_restart(self, padded: u64) -> u64 {
+        (padded + self.min / RESTART_ONE_IN).min(self.max - BLOCK_BYTES as u64)
+    }
+
     /// The length of the next segment once the run has placed `placed_bytes` of groups. The group of `waiting_bytes`,
-    /// which has no place yet, fits into that segment.
+    /// which has no place yet, fits into that segment, and so does a start after that group.
     pub(crate) fn after(self, placed_bytes: u64, waiting_bytes: u64) -> u64 {
         let grown = (placed_bytes + waiting_bytes).saturating_mul(GROWTH_FACTOR).clamp(self.min, self.ceiling);
-        grown.max(BLOCK_BYTES as u64 + waiting_bytes).next_multiple_of(self.min).min(self.max)
+        grown.max(BLOCK_BYTES as u64 + self.with_restart(waiting_bytes)).next_multiple_of(self.min).min(self.max)
     }
 
     /// Whether this run could have prepared a segment of this length.

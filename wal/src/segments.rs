@@ -1,4 +1,8 @@
 //! The segment life cycle: preparing, filling, recycling and removing segment files.
+//!
+//! A start begins with a copy of the last groups, in an unused segment. A growing log's segments are so short that a burst of
+//! commits could use them all before the log learns that the disk is full. So such a log places a group only if a prepared
+//! segment remains that can hold the group's copy. Only the first segment of a run is used without that.
 
 use std::collections::VecDeque;
 use std::io;
@@ -50,7 +54,7 @@ pub(crate) struct Segments {
     active: Option<Active>,
     /// Segments in use and their first LSNs, in order. The active one is last.
     used: VecDeque<(u64, Lsn)>,
-    /// Prepared segments and their lengths, in the order of use. The first has length 0 while it is being replaced.
+    /// Prepared segments and their lengths, in the order of use. A segment has length 0 while it is being replaced.
     ready: VecDeque<(u64, u64)>,
     /// Segments prepared by an earlier process, and their lengths.
     existing: VecDeque<(u64, u64)>,
@@ -158,16 +162,34 @@ impl Segments {
 
     /// Whether a group of `padded` bytes can be placed now.
     pub(crate) fn has_place(&self, padded: u64) -> bool {
-        self.fits_next(padded) || self.fits_active(padded)
-    }
-
-    fn fits_next(&self, padded: u64) -> bool {
-        self.ready.front().is_some_and(|(_, bytes)| BLOCK_BYTES as u64 + padded <= *bytes)
+        self.fits_active(padded) || self.first_lacking(padded).is_none()
     }
 
     /// Whether a group of `padded` bytes would be placed in the segment of the last group.
     pub(crate) fn fits_active(&self, padded: u64) -> bool {
+        let needs_no_spare = !self.sizes.is_growing() || self.ready.is_empty();
+        self.has_room_in_active(padded) && (needs_no_spare || self.is_ready(0, self.sizes.with_restart(padded)))
+    }
+
+    fn has_room_in_active(&self, padded: u64) -> bool {
         self.active.as_ref().is_some_and(|active| active.end + padded <= active.bytes)
+    }
+
+    /// Whether the prepared segment at this index exists, and has room for `padded` bytes of groups.
+    fn is_ready(&self, index: usize, padded: u64) -> bool {
+        self.ready.get(index).is_some_and(|(_, bytes)| BLOCK_BYTES as u64 + padded <= *bytes)
+    }
+
+    /// The index of the first prepared segment that a group of `padded` bytes needs, and that is missing or too short.
+    fn first_lacking(&self, padded: u64) -> Option<usize> {
+        let lacks = |index, padded| (!self.is_ready(index, padded)).then_some(index);
+        if !self.sizes.is_growing() || self.active.is_none() {
+            lacks(0, padded)
+        } else if self.has_room_in_active(padded) {
+            lacks(0, self.sizes.with_restart(padded))
+        } else {
+            lacks(0, padded).or_else(|| lacks(1, self.sizes.with_restart(padded)))
+        }
     }
 
     /// Starts the handover cleanup. With a group of this run durable, the earlier run's tail is no longer part of the
@@ -183,11 +205,12 @@ impl Segments {
         }
     }
 
-    /// Releases obsolete segments. Unless a preparation is running, starts one if too few segments are ready or the
-    /// next is too short.
+    /// Releases obsolete segments. Unless a preparation is running, starts one if too few segments are ready or one
+    /// of them is too short.
     pub(crate) fn top_up(&mut self, storage: &mut dyn Storage) {
         self.release(storage);
-        let is_urgent = !self.fits_next(self.waiting_bytes);
+        let lacking = self.first_lacking(self.waiting_bytes);
+        let is_urgent = lacking.is_some();
         if self.preparing.is_some() || (self.ready.len() >= self.ahead && !is_urgent) {
             return;
         }
@@ -199,7 +222,7 @@ impl Segments {
                 segments.next_id - 1
             })
         };
-        let (id, source) = if is_urgent && let Some((id, usable_bytes)) = self.ready.front_mut() {
+        let (id, source) = if let Some((id, usable_bytes)) = lacking.and_then(|index| self.ready.get_mut(index)) {
             // Too short for the waiting group. It is replaced and not skipped, because recovery looks for a torn first
             // write only in the next unused file. Even a failed attempt may unlink the old file, so that is never used.
             *usable_bytes = 0;
@@ -223,7 +246,7 @@ impl Segments {
     pub(crate) fn on_prepared(&mut self, segment: u64, result: io::Result<()>, storage: &mut dyn Storage) {
         let preparing = self.preparing.take().expect("a segment was requested");
         assert_eq!(preparing.id, segment, "the result is for the requested segment");
-        let replaced = self.ready.front_mut().filter(|(id, _)| *id == segment);
+        let replaced = self.ready.iter_mut().find(|(id, _)| *id == segment);
         match result {
             Ok(()) => {
                 match replaced {

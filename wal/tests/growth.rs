@@ -69,6 +69,23 @@ fn large_group_on_a_full_disk_waits_for_space() {
     Writer::reopen(growing(&storage.fork()), small(), &writer.taken);
 }
 
+/// The owner of a log learns of a full disk only later, and may have accepted any amount of work by then.
+#[test]
+fn work_that_a_full_disk_stops_leaves_room_for_a_start() {
+    for (groups_before, bytes) in [(1, 100), (7, 100), (7, 5_000), (12, 9_000)] {
+        let storage = memory();
+        let mut writer = Writer::reopen(growing(&storage), small(), &[]);
+        writer.fill(groups_before, bytes);
+        storage.set_capacity_bytes(storage.used_bytes());
+        while writer.append(1, &payload(1, bytes)).is_ok() && writer.log.submit(&writer.stamp()).unwrap().is_some() {
+            writer.settle();
+        }
+        let left = storage.fork();
+        left.set_capacity_bytes(left.used_bytes());
+        Writer::reopen(growing(&left), small(), &writer.taken[..writer.log.durable().0 as usize]);
+    }
+}
+
 /// Recovery would miss the damage if the log had skipped the short segments and left them in place.
 #[test]
 fn lost_first_block_of_a_replaced_segment_is_detected() {
