@@ -238,6 +238,13 @@ impl History {
         self.wake_writer();
     }
 
+    /// Lowers the size in `settings` to `fitted_bytes`. If the files exceed that already, the present limit is the floor.
+    pub fn fitted(&self, settings: HistorySettings, fitted_bytes: u64) -> HistorySettings {
+        let used_bytes = self.shared.as_ref().map_or(0, |shared| shared.catalog().bytes());
+        let floor_bytes = if used_bytes > fitted_bytes { self.settings.bytes_max } else { 0 };
+        HistorySettings { bytes_max: settings.bytes_max.min(fitted_bytes.max(floor_bytes)), ..settings }
+    }
+
     /// Changes the settings, also for later runs. Turning the history off removes its files.
     pub fn set_settings(&mut self, settings: HistorySettings, published: &mut Published) {
         if settings == self.settings {

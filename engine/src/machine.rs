@@ -45,11 +45,11 @@ impl Part {
     fn divisors(self) -> (Option<u64>, Option<u64>) {
         match self {
             Part::IndexAlone => (Some(4), None),
-            Part::OpenAlone | Part::Buffers => (Some(8), None),
+            Part::IndexBesideTables | Part::OpenAlone | Part::Buffers => (Some(8), None),
             Part::Mirror | Part::Cache => (Some(16), None),
-            Part::IndexBesideTables | Part::IndexBesideHistory | Part::OpenBesideTables => (Some(32), None),
+            Part::IndexBesideHistory | Part::OpenBesideTables => (Some(32), None),
             Part::RecentEvents => (Some(64), None),
-            Part::Tail => (Some(16), Some(32)),
+            Part::Tail => (Some(8), Some(32)),
             Part::Memtable => (Some(32), Some(128)),
             Part::History => (None, Some(8)),
         }
@@ -193,7 +193,7 @@ mod tests {
         for memory_bytes in [1 << 20, 100_000_000, 256 << 20] {
             let limits = options(memory_bytes).limits;
             assert_eq!(limits.check(), Ok(()));
-            assert!((limits.index_bytes() + limits.table_bytes()) as u64 <= (memory_bytes / 10).max(4 << 20));
+            assert!((limits.index_bytes() + limits.table_bytes()) as u64 <= (memory_bytes / 5).max(4 << 20));
         }
     }
 

@@ -110,6 +110,10 @@ pub struct FeedSettings {
     pub consumer: HolderLimits,
     /// The history on disk. These settings are stored, and hold for later runs that set none.
     pub history: HistorySettings,
+    /// Lowers the size of the history to fit a small volume. A history that is larger already keeps the limit that it
+    /// had, so that a new default deletes no entries. Not a stable API.
+    #[doc(hidden)]
+    pub fitted_history_bytes: u64,
     /// For how long the stores of feeds keep an overwritten value that no open transaction needs, in ms. The snapshot
     /// age is the upper limit. Default `None`: 1 s if [`Options::snapshot_age_ms`] has its default, and otherwise the
     /// snapshot age.
@@ -133,6 +137,7 @@ impl Default for FeedSettings {
             entry_bytes_max: 0,
             consumer: HolderLimits::NONE,
             history: HistorySettings::default(),
+            fitted_history_bytes: u64::MAX,
             short_age_ms: None,
         }
     }

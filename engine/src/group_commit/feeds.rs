@@ -185,7 +185,8 @@ impl<S: Storage> GroupCommit<S> {
     pub fn set_feed_settings(&mut self, settings: FeedSettings) -> Result<(), LimitsError> {
         settings.check()?;
         self.settings.feeds = settings;
-        self.history.set_settings(settings.history, &mut self.published);
+        let history = self.history.fitted(settings.history, settings.fitted_history_bytes);
+        self.history.set_settings(history, &mut self.published);
         self.pass_feed_limits();
         Ok(())
     }
@@ -194,6 +195,11 @@ impl<S: Storage> GroupCommit<S> {
     pub(crate) fn limit_tails(&mut self, bytes: u64) {
         self.settings.feeds.entry_bytes_max = std::mem::replace(&mut self.settings.feeds.tail_bytes_max, bytes);
         self.pass_feed_limits();
+    }
+
+    /// Whether the size of tails is a default that was lowered to fit the machine.
+    pub(crate) fn has_fitted_tails(&self) -> bool {
+        self.settings.feeds.entry_bytes_max > self.settings.feeds.tail_bytes_max
     }
 
     /// Gives the limits to the decided state of this run.

@@ -21,6 +21,10 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Replicas may be absent for this long without an alarm, as during their restart: 10 s.
 const ABSENT_MS_MAX: u64 = 10_000;
 
+/// A tail that was shrunk to fit a small machine fills within seconds under a heavy load, or with one large commit. Such a tail
+/// raises its alarms only once a store has held an entry for this long: 10 s.
+const FITTED_TAIL_LAG_MS: u64 = 10_000;
+
 const ALARMS: [AlarmInfo; 5] = [
     AlarmInfo::TAIL_FULL,
     AlarmInfo::TAIL_HALF_FULL,
@@ -98,7 +102,7 @@ impl FeedMonitor {
             memory_check::warn_of_tails(limits.index_bytes() + limits.table_bytes(), tail_bytes);
         }
         let leading = feeds.iter().filter(|_| counts.leads.get() == 1);
-        let causes: Vec<_> = leading.flat_map(|feed| causes_in(feed, now.wall_ms)).collect();
+        let causes: Vec<_> = leading.flat_map(|feed| causes_in(feed, log.has_fitted_tails(), now.wall_ms)).collect();
         let before = self.report.get();
         let known: BTreeSet<_> = before.causes.iter().map(|(alarm, feed, cause)| (alarm.name(), feed, cause)).collect();
         let causes_by_name = causes.iter().map(|(alarm, feed, cause)| (alarm.name(), feed, cause));
@@ -122,15 +126,21 @@ impl FeedMonitor {
     }
 }
 
-fn causes_in(feed: &FeedStatus, wall_ms: u64) -> impl Iterator<Item = (AlarmInfo, FeedId, Cause)> {
+fn causes_in(feed: &FeedStatus, is_fitted: bool, wall_ms: u64) -> impl Iterator<Item = (AlarmInfo, FeedId, Cause)> {
     let (used, max) = (feed.used_bytes, feed.info.bytes_max);
     // A tail rarely reaches its limit exactly: it is full once the next piece may not fit.
     let is_full = max.saturating_sub(used) <= (PIECE_BYTES_MAX as u64).min(max / 8);
     let levels = [(AlarmInfo::TAIL_FULL, is_full), (AlarmInfo::TAIL_HALF_FULL, used >= max / 2)];
-    let filling = levels.into_iter().filter(|(_, holds)| *holds).filter_map(|(alarm, _)| match feed.cause.clone()? {
-        TailCause::Store(store) => Some((alarm, Cause::Holder(store))),
-        other => Some((alarm, Cause::Tail(other))),
-    });
+    let is_keeping_up = move |store: &StoreName| {
+        let is_recent = |holder: &HolderInfo| wall_ms.saturating_sub(holder.oldest_ms) < FITTED_TAIL_LAG_MS;
+        is_fitted && feed.info.holders.iter().any(|holder| holder.name == *store && is_recent(holder))
+    };
+    let filling =
+        levels.into_iter().filter(|(_, holds)| *holds).filter_map(move |(alarm, _)| match feed.cause.clone()? {
+            TailCause::Store(store) if is_keeping_up(&store) => None,
+            TailCause::Store(store) => Some((alarm, Cause::Holder(store))),
+            other => Some((alarm, Cause::Tail(other))),
+        });
     // A replica that may rely on the history harms nothing by being away, as during each replacement, until that runs out.
     let absent: Vec<_> = if feed.history.mode == HistoryMode::On {
         feed.replicas_at_risk.iter().collect()

@@ -99,6 +99,23 @@ fn follow_gets_the_entries_that_the_tail_has_dropped() {
 }
 
 #[test]
+fn default_for_a_small_volume_cuts_no_larger_history() {
+    let mut fitted = FeedSettings::default();
+    fitted.fitted_history_bytes = 50_000;
+    for (earlier_entries, keeps_all) in [(20, true), (2, false)] {
+        let mut node = Node::with_history(FeedSettings::default());
+        node.write_released(earlier_entries, 5_000);
+        for _ in 0..2 {
+            let disk = node.disk.fork();
+            disk.set_history(node.files());
+            node = Node::start(disk, node.options, fitted, node.clock);
+            node.write_released(20, 5_000);
+            assert_eq!(node.history().start.0 == 0, keeps_all, "after {earlier_entries} entries");
+        }
+    }
+}
+
+#[test]
 fn history_keeps_time_label_and_pieces_of_an_entry() {
     let mut node = Node::with_history(FeedSettings::default());
     node.write(b"before").unwrap();

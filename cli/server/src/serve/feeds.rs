@@ -49,7 +49,8 @@ impl FeedArgs {
         settings.tail_bytes_max = sizes.bytes("feed-tail-mb", self.feed_tail_mb, Part::Tail);
         settings.entry_bytes_max = u64::from(self.feed_tail_mb) << 20;
         settings.history.age_ms_max = u64::from(self.feed_history_secs) * 1000;
-        settings.history.bytes_max = sizes.bytes("feed-history-mb", self.feed_history_mb, Part::History);
+        settings.history.bytes_max = u64::from(self.feed_history_mb) << 20;
+        settings.fitted_history_bytes = sizes.bytes("feed-history-mb", self.feed_history_mb, Part::History);
         settings.history.strict_replicas = self.feed_strict_replicas;
         if let Some(secs) = self.feed_consumer_secs {
             settings.consumer.age_ms = u64::from(secs) * 1000;
