@@ -70,6 +70,15 @@ class Table(NamedTuple):
         return f"{BALANCE} {RANDOM_TEXT[start : start + self.value_bytes]}"[: self.value_bytes]
 
 
+def sum_of_balances(values: list[Any]) -> int:
+    """A value starts with its balance, and an absent row has none.
+
+    >>> sum_of_balances([b"7 text", None, "-2"])
+    5
+    """
+    return sum(int(value.split()[0]) for value in values if value)
+
+
 ACCOUNTS = Table("accounts", "account:", 100_000)
 """The table of the transfers that every language's program makes."""
 
@@ -221,14 +230,13 @@ class Servers(ABC):
 
     def has_right_sum(self, table: Table) -> bool:
         """Reads every row."""
-        values = (value for keys in table.chunks() for value in self._read(table, keys))
-        return sum(int(value.split()[0]) for value in values if value) == table.rows * BALANCE
+        return self._sum(table) == table.rows * BALANCE
 
     @abstractmethod
     def _write(self, table: Table, rows: Rows) -> None: ...
 
     @abstractmethod
-    def _read(self, table: Table, keys: list[str]) -> Any: ...
+    def _sum(self, table: Table) -> int: ...
 
     @abstractmethod
     def _finish_due_work(self) -> None: ...
@@ -245,8 +253,8 @@ class InRedis(Servers):
         self._store.ask("MSET", *(word for row in rows for word in row))
         self._store.ask("ZADD", table.name, *(word for key, _ in rows for word in (0, key)))
 
-    def _read(self, table: Table, keys: list[str]) -> Any:
-        return self._store.ask("MGET", *keys)
+    def _sum(self, table: Table) -> int:
+        return sum(sum_of_balances(self._store.ask("MGET", *keys)) for keys in table.chunks())
 
     def commits(self) -> int:
         """A number that grows by one with each transfer."""
@@ -277,8 +285,8 @@ class InPostgres(Servers):
     def _write(self, table: Table, rows: Rows) -> None:
         self._store.ask(f"COPY {table.name} FROM STDIN", "".join(f"{key}\t{value}\n" for key, value in rows))
 
-    def _read(self, table: Table, keys: list[str]) -> Any:
-        return self._store.ask(f"SELECT value FROM {table.name} WHERE key = ANY('{{{','.join(keys)}}}')").splitlines()
+    def _sum(self, table: Table) -> int:
+        return int(self._store.ask(f"SELECT sum(split_part(value, ' ', 1)::bigint) FROM {table.name}"))
 
     def _finish_due_work(self) -> None:
         self._store.finish()
@@ -304,12 +312,12 @@ class InTables(Servers):
 
         self._db.run(put_all)
 
-    def _read(self, table: Table, keys: list[str]) -> Any:
-        return self._db.get_many(table.name, keys)
+    def _sum(self, table: Table) -> int:
+        return sum(sum_of_balances(self._db.get_many(table.name, keys)) for keys in table.chunks())
 
     def fill_cache(self, table: Table, rows_max: int) -> None:
         for keys in table._replace(rows=min(table.rows, rows_max)).chunks():
-            self._read(table, keys)
+            self._db.get_many(table.name, keys)
 
     def _finish_due_work(self) -> None:
         def is_idle_although_awake() -> bool:

@@ -30,6 +30,7 @@ WARMUP_SECONDS = 2.0
 PROBE_EVERY_SECONDS = 0.02
 OURS, BASELINE = "default", "postgres-vacuuming"
 TIMELINE_ROWS = 20
+LOG_FOLDERS = {"log", "pg_wal"}
 
 Turn = dict[str, Any]
 
@@ -91,6 +92,15 @@ def plain_writer(file: Path) -> Iterator[list[float]]:
             thread.join()
 
 
+def read_into_page_cache(directory: Path) -> None:
+    """Reads the files with a side's rows. A machine may drop them from its cache while that side waits for its next turn."""
+    for file in directory.rglob("*"):
+        if file.is_file() and LOG_FOLDERS.isdisjoint(file.relative_to(directory).parts):
+            with file.open("rb", buffering=0) as opened:
+                while opened.read(1 << 20):
+                    pass
+
+
 def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> dict[str, Any]:
     """Returns the report."""
     go, seconds = GoProgram(run), run.options.secs
@@ -112,6 +122,7 @@ def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> 
 
     def turn(side: Side) -> Turn:
         progress(f"measuring {side.name}")
+        read_into_page_cache(run.directory / side.name)
         with side.running():
             found = {"full": load(side, 0), "fixed": load(side, FIXED_RATE)}
             time.sleep(side.servers.drain_seconds)
