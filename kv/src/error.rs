@@ -274,14 +274,14 @@ pub enum Error {
     /// The volume of the embedded store has no room for new rows. Reads, deletes and dropping tables still work, and
     /// the store takes rows again once there is room.
     #[error(
-        "the volume of the embedded store is full, with {} MiB free of the {} MiB that it keeps for deletes: delete \
+        "the volume of the embedded store is full, with {} MiB free of the {} MiB that this commit needs: delete \
          rows, drop a table, remove other files, or enlarge the volume",
         free_bytes >> 20, reserve_bytes >> 20
     )]
     VolumeFull {
         /// The free space on the volume.
         free_bytes: u64,
-        /// The free space from which the store takes new rows again.
+        /// The free space from which the store takes this commit. A large commit needs more than a small commit.
         reserve_bytes: u64,
     },
     /// A store, the sequencer or a table is not the one that the others expect: for example, a store was wiped, is an

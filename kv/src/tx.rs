@@ -138,6 +138,8 @@ pub struct Tx<'a> {
     tables: WrittenTables,
     /// The [name ID](Table::name_id) of the table whose generation was looked up last, and that generation.
     last_generation: Cell<Option<(ChangeId, u64)>>,
+    /// See [`Touched::moved_rows`].
+    pub(crate) moved_rows: u32,
 }
 
 /// The result of [`Tx::note_scan`].
@@ -178,6 +180,7 @@ impl<'a> Tx<'a> {
             reads: RefCell::default(),
             tables: WrittenTables::new(),
             last_generation: Cell::new(None),
+            moved_rows: 0,
         }
     }
 
@@ -547,8 +550,8 @@ impl<'a> Tx<'a> {
                 reads.scans = Scans::new();
             }
         }
-        let Tx { writes, marks, tables, messages, .. } = self;
-        let mut touched = Touched { writes, marks, reads, tables, messages, token_name: None };
+        let Tx { writes, marks, tables, messages, moved_rows, .. } = self;
+        let mut touched = Touched { writes, marks, reads, tables, messages, moved_rows, token_name: None };
         if let Some(expiry_marks) = self.expiry_marks {
             expiry_marks.add_to(&mut touched);
         }

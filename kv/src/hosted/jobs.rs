@@ -101,6 +101,8 @@ impl Held<'_> {
         let Some(Entry { key, value, .. }) = self.choose_job(lease.queue)? else { return Ok(Leased::Nothing) };
         let due = JobKey::unpack(lease.queue, &key)?;
         self.write_one(Write::Delete(lease.queue, &key))?;
+        // A backlog of jobs may have filled the volume, and only the workers can remove that backlog.
+        self.tx.moved_rows += 1;
         if let Some(failed_table) = failed_table.filter(|_| due.attempts >= lease.attempts_max) {
             self.write_one(Write::Put(&failed_table, &key, &value))?;
             return Ok(Leased::GivenUp(due.with_payload(value)));

@@ -170,6 +170,10 @@ pub trait Io {
     ) -> Result<Confirmation, StoreError>;
     /// Has a store give the space of removed versions back to its disk. Returns early once `is_stopping` returns true.
     fn reclaim_space(&self, _store: usize, _is_stopping: &mut dyn FnMut() -> bool) {}
+    /// Whether this process's commits pause in step with a store, so that none has to wait for the store's backlog.
+    fn throttles_commits(&self, _store: usize) -> bool {
+        false
+    }
     /// Whether old versions take much of the free space on a store's volume. This must be cheap.
     fn is_short_of_room_for_versions(&self, _store: usize) -> bool {
         false

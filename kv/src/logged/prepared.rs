@@ -62,7 +62,7 @@ impl Prepared {
                 kinds_to_store.push(table);
             }
         }
-        let Touched { writes, marks, reads, tables, messages, token_name } = touched;
+        let Touched { writes, marks, reads, tables, messages, token_name, .. } = touched;
         let mut changes = changes_of(writes, marks, reads)?;
         for table in tables.iter() {
             changes.reads.push(clearing_id(table, tx));

@@ -106,6 +106,8 @@ pub(crate) struct Touched {
     pub tables: WrittenTables,
     /// The topic and the payload of each message that the transaction has emitted for the feed.
     pub messages: Vec<(String, Vec<u8>)>,
+    /// The number of puts that only give a deleted value another key, as the lease of a job does.
+    pub moved_rows: u32,
     /// The name of the token with which a table server's client commits, which a logged database records in the feed.
     pub token_name: Option<TokenName>,
 }
@@ -116,7 +118,13 @@ impl Touched {
         self.writes.is_empty() && self.messages.is_empty()
     }
 
-    /// Whether the transaction does more than delete. The small records that go with a delete do not count, such as an
+    /// The size of the writes and the messages.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.writes.bytes() + self.messages.iter().map(|(_, payload)| payload.len()).sum::<usize>()
+    }
+
+    /// Whether the transaction does more than delete or move. The small records that go with a delete do not count, such as an
     /// idempotency key, a consumer's position, the empty value of a deleted counter, or the drop of a table.
     #[cold]
     pub fn adds_rows(&self) -> bool {
@@ -126,7 +134,8 @@ impl Touched {
         };
         let is_counter = |row: &[u8]| self.tables.iter().any(|it| it.is_counters() && row.starts_with(it.prefix()));
         let has_value = |row: &[u8], value: Option<&[u8]>| value.is_some_and(|it| !(it.is_empty() && is_counter(row)));
-        !self.messages.is_empty() || self.writes.iter().any(|(row, value)| has_value(row, value) && is_of_user(row))
+        let mut puts = self.writes.iter().filter(|(row, value)| has_value(row, *value) && is_of_user(row));
+        !self.messages.is_empty() || puts.nth(self.moved_rows as usize).is_some()
     }
 }
 

@@ -53,6 +53,7 @@
 //! | `fjall/newest.rs` | reading and scanning the rows of tables in the second layout |
 //! | `fjall/unflushed.rs` | skipping the memtables in a lookup of a row that was not written lately |
 //! | `fjall/reclaim.rs` | deciding when to give the space of removed versions back |
+//! | `fjall/intake.rs` | measuring how fast the store takes commits |
 //! | `fjall/space.rs` | watching the volume, and setting space aside for deletes |
 //! | `fjall/damage.rs` | confining damage to the rows of the damaged blocks |
 //! | `fjall/convert.rs` | turning a direct store into a logged store |
@@ -82,6 +83,7 @@ mod fields;
 mod files;
 mod gaps;
 mod hints;
+mod intake;
 mod journal;
 mod keys;
 mod keyspace;

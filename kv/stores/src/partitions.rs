@@ -57,7 +57,7 @@ pub use self::in_memory::MemoryPartition;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) use self::layout::LATER_FORMAT;
 pub use self::layout::{Layout, StoreIsUpgrading, Upgradable, UpgradeStage};
-pub use self::local::{Crowding, FileDamage, LocalFiles, LostRange, Volume};
+pub use self::local::{Crowding, FileDamage, Intake, LocalFiles, LostRange, Volume};
 pub use self::order::{Arranged, Order};
 pub(super) use self::rules::{StepRows, check_overwrites, check_steps};
 pub use self::scan::{Scanned, StoreScan, scan_each_partition};

@@ -4,8 +4,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use seriatim_client::tables::Tables;
+use seriatim_client::tables::{Job, Tables, WorkOptions};
 use seriatim_kit::wait_until;
 
 use crate::common::observed::Observed;
@@ -31,6 +32,18 @@ fn serve(home: &Path) -> Observed {
 /// A file of another program on the server's volume.
 fn neighbour_of(server: &Observed) -> PathBuf {
     PathBuf::from(format!("/proc/{}/cwd/volume/neighbour", server.process.id()))
+}
+
+/// Lets another program take the free space, and half of the reserve.
+fn fill_into_reserve(server: &Observed) {
+    let mut neighbour = File::options().create(true).append(true).open(neighbour_of(server)).unwrap();
+    loop {
+        let free_bytes = rustix::fs::fstatvfs(&neighbour).map(|it| it.f_bavail * it.f_frsize).unwrap();
+        if free_bytes < 4 << 20 {
+            return;
+        }
+        io::copy(&mut io::Read::take(io::repeat(0), 1 << 20), &mut neighbour).ok();
+    }
 }
 
 fn put_rows(tables: &Tables, commit: u32, value: &[u8]) -> Result<(), seriatim_client::Error> {
@@ -62,12 +75,8 @@ fn store_that_fills_its_volume_takes_deletes() {
     let tables = server.open(None);
     let commits = (0..200).take_while(|commit| put_rows(&tables, *commit, &[1; VALUE_BYTES]).is_ok()).count() as u32;
     assert!((60..128).contains(&commits), "64 MiB have taken {commits} commits of 0.5 MB");
-    // The log and the history may still give a little back, so another program takes what is left of the reserve.
-    wait_until("the volume is full", || {
-        let mut neighbour = File::options().create(true).append(true).open(neighbour_of(&server)).unwrap();
-        io::copy(&mut io::Read::take(io::repeat(0), 1 << 20), &mut neighbour).ok();
-        server.metrics()["seriatim_volume_free_bytes"] < f64::from(4 << 20)
-    });
+    // The log and the history may still give a little back.
+    fill_into_reserve(&server);
     assert_deletes_make_room(&server, &tables, commits * ROWS_PER_COMMIT);
 }
 
@@ -98,18 +107,49 @@ fn overwrites_never_fill_a_small_volume() {
         put_rows(&tables, commit % 24, &[commit as u8; VALUE_BYTES]).unwrap();
     }
     assert_eq!(tables.get("t", 0_u32.to_be_bytes()).unwrap(), Some(vec![96; VALUE_BYTES]));
+    assert_eq!(server.lines_with("the alarm tail_"), [""; 0], "the store has kept up");
 }
 
 #[test]
 fn transaction_may_exceed_the_tail_of_a_small_volume() {
     let home = tempfile::tempdir().unwrap();
-    let server = serve(home.path());
+    let server = Observed::start_by(home.path(), "--data volume/data", |serve| on_volume(home.path(), 128, serve));
     let tables = server.open(None);
     for key in ["first", "second"] {
         tables.put("t", key, vec![7; 6 << 20]).unwrap();
     }
     tables.put("t", "small", "row").unwrap();
     assert!(tables.get("t", "second").unwrap() == Some(vec![7; 6 << 20]));
+}
+
+#[test]
+fn commit_that_would_fill_the_volume_is_refused_in_time() {
+    let home = tempfile::tempdir().unwrap();
+    let server = serve(home.path());
+    let tables = server.open(None);
+    let put_values =
+        |rows: u32| tables.run(|tx| (0..rows).try_for_each(|row| tx.put("t", row.to_be_bytes(), [7; 1 << 20])));
+    let refusal = put_values(24).unwrap_err().to_string();
+    assert!(refusal.contains("MiB that this commit needs"), "{refusal}");
+    put_values(2).unwrap();
+}
+
+#[test]
+fn workers_drain_a_queue_on_a_full_volume() {
+    let home = tempfile::tempdir().unwrap();
+    let server = serve(home.path());
+    let tables = server.open(None);
+    (0..3).for_each(|job| tables.enqueue("queue", [job]).unwrap());
+    fill_into_reserve(&server);
+    wait_until("new jobs are refused", || tables.put("t", "new", "row").is_err());
+    let mut done = Vec::<u8>::new();
+    let perform = |job: &Job| {
+        done.extend(&job.payload);
+        Ok::<_, seriatim_client::Error>(())
+    };
+    tables.work("queue", WorkOptions::default().until_idle(Duration::ZERO), perform, |_, ()| Ok(())).unwrap();
+    done.sort_unstable();
+    assert_eq!(done, [0_u8, 1, 2]);
 }
 
 #[test]

@@ -9,11 +9,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use seriatim_core::feed::FeedError;
+use seriatim_core::feed::{FeedError, TailCause};
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, WritePointer};
 
 use super::holds::HeldSnapshot;
+use super::throttle::{self, Committed};
 use super::{Driver, Process};
 use crate::counter::horizon::Horizon;
 use crate::counter::rows::{self, Kind, beside, key_row};
@@ -30,7 +32,7 @@ use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{CommitFailure, WritesFailure};
-use crate::store::partitions::{Crowding, LocalFiles};
+use crate::store::partitions::Intake;
 use crate::store::{DynStore, PageLimits};
 use crate::tx::finish::{End, Open, conclude, refused};
 use crate::tx::retry::RetryPolicy;
@@ -42,6 +44,14 @@ const ROW_BYTES_ANYWHERE: usize = 2_600;
 /// Once a commit's writes are encoded, their values are in memory twice. A larger commit than this frees the first copy
 /// before it is sent, because the mirror of the feed will make another.
 const KEPT_TWICE_BYTES_MAX: usize = 1 << 20;
+/// Before a larger commit, the volume of an embedded store is measured. The volume's reserve has room for smaller commits.
+const MEASURED_COMMIT_BYTES: usize = 1 << 20;
+/// A commit may be in the log, in two images and in the store at once. If the store's copy did not fit, the commit would
+/// stay in the tail for ever, and keep even deletes out.
+const COPIES_ON_VOLUME: u64 = 4;
+/// For how long a commit waits for room in a tail that is about to drain, and the pause between its attempts.
+const TAIL_WAIT_MAX: Duration = Duration::from_secs(5);
+const TAIL_POLL: Duration = Duration::from_millis(10);
 
 /// A transaction that has done its reads and writes, and is to be committed.
 pub(crate) struct ToCommit<'a> {
@@ -71,6 +81,14 @@ impl Postponed<'_> {
     pub fn tx(&self) -> WritePointer {
         self.commit.open.tx()
     }
+}
+
+/// How far a commit has got in waiting for room in the tail.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TailWait {
+    NotBegun,
+    Until(Duration),
+    Over,
 }
 
 /// Separates the two ways in which a commit with writes can fail. The outer error says that the feed has refused the
@@ -140,7 +158,7 @@ impl Driver {
         }
         let under_way = io.own_commits.enter();
         let mut outcomes = built_in.commit_all(&requests, next).into_iter();
-        let entry_bytes = preparations.iter().flatten().map(|prepared| prepared.entry.len()).sum();
+        let committed = preparations.iter().flatten().fold(Committed::default(), Committed::with);
         let mut ends = Vec::with_capacity(batch.len());
         ends.extend(batch.into_iter().zip(preparations).enumerate().map(|(index, (commit, preparation))| {
             // The prepared commit is large, so it is borrowed in its place instead of being moved out.
@@ -178,7 +196,7 @@ impl Driver {
         }));
         drop(under_way);
         self.keep_up();
-        self.spare_volume(entry_bytes);
+        self.spare_store(committed);
         ends
     }
 
@@ -279,25 +297,30 @@ impl Driver {
         Ok(prepared)
     }
 
-    /// Pauses after a commit of this size, if old versions crowd the volume of an embedded store.
+    /// Pauses after commits of this size, if an embedded store needs that. See [`throttle`].
     #[inline]
-    fn spare_volume(&self, entry_bytes: usize) {
+    fn spare_store(&self, committed: Committed) {
         let Process { core, io, throttle, .. } = self.process();
-        if io.stores().iter().any(|store| store.local_files().map(LocalFiles::crowding) == Some(Crowding::Severe)) {
-            ready(io.pause(throttle.pause_after(entry_bytes, core.maintenance.tail_share(), io.now())));
+        for files in io.stores().iter().filter_map(|store| store.local_files()) {
+            let intake = files.intake().unwrap_or(Intake { seconds_per_byte: 0.0, replaces_cold_rows: false });
+            if let Some(cost) = throttle::cost_of(committed, intake, files.crowding(), core.maintenance.tail_share()) {
+                ready(io.pause(throttle.pause_after(cost, io.now())));
+            }
         }
     }
 
-    /// Fails if a transaction adds to an embedded store whose volume is full.
+    /// Fails if a transaction adds to an embedded store whose volume is full, or would be full afterwards.
     #[inline]
     fn check_space(&self, touched: &Touched) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
         for (number, store) in io.stores().iter().enumerate() {
-            if let Some(volume) = store.local_files().and_then(LocalFiles::full_volume)
-                && touched.adds_rows()
-                && core.members().contains(&number)
-            {
-                return Err(Error::VolumeFull { free_bytes: volume.free_bytes, reserve_bytes: volume.reserve_bytes() });
+            let Some(files) = store.local_files() else { continue };
+            let own_bytes = touched.bytes();
+            let volume = if own_bytes > MEASURED_COMMIT_BYTES { files.volume() } else { files.full_volume() };
+            let Some(volume) = volume else { continue };
+            let reserve_bytes = volume.reserve_bytes() + COPIES_ON_VOLUME * own_bytes as u64;
+            if volume.free_bytes < reserve_bytes && touched.adds_rows() && core.members().contains(&number) {
+                return Err(Error::VolumeFull { free_bytes: volume.free_bytes, reserve_bytes });
             }
         }
         Ok(())
@@ -314,6 +337,30 @@ impl Driver {
         }
     }
 
+    /// Has the stores take entries from the full tail, after which the caller sends its commit again. Returns whether the
+    /// commit may call this once more.
+    ///
+    /// An external store may be down for hours, so its commits make one attempt. But an embedded store that works is only
+    /// behind, and another transaction's staged writes are about to be committed.
+    #[cold]
+    fn make_room_in_tail(&self, wait: TailWait, cause: &TailCause, time_max: Duration) -> TailWait {
+        let Process { core, io, threads, .. } = self.process();
+        let until = match wait {
+            TailWait::Until(until) => {
+                ready(io.pause(TAIL_POLL));
+                until
+            }
+            _ => io.now() + TAIL_WAIT_MAX.min(time_max),
+        };
+        // The error is dropped: the sequencer's refusal already names the store that is behind, and the background
+        // threads keep trying that store.
+        let has_worked = ready(core.shorten_tail(&io.waiting_at_most(time_max))).is_ok();
+        threads.note_commit(core, io);
+        let is_embedded = io.stores().iter().all(|store| store.local_files().is_some());
+        let will_drain = has_worked && (is_embedded || *cause == TailCause::Staged);
+        if will_drain && io.now() < until { TailWait::Until(until) } else { TailWait::Over }
+    }
+
     /// Sends one commit to the sequencer and waits for its outcome. `refusal` is the feed's answer if the commit has been sent
     /// before. The commit is sent again after each refusal that this process can mend.
     fn send(
@@ -324,9 +371,9 @@ impl Driver {
         mut refusal: Option<FeedError>,
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
-        let Process { core, io, threads, .. } = self.process();
+        let Process { core, io, .. } = self.process();
         let tx = open.tx();
-        let mut has_made_room = false;
+        let mut tail_wait = TailWait::NotBegun;
         let (answer, under_way) = loop {
             match refusal.take() {
                 None => {}
@@ -340,14 +387,9 @@ impl Driver {
                 Some(FeedError::Unsupported) if prepared.use_predicates(&mut touched.reads)? => {
                     self.warn_of_predicates()
                 }
-                Some(full @ FeedError::TailFull { .. }) if !has_made_room => {
-                    // The sequencer's buffer of unapplied writes is full, so make room and send the commit once more. An
-                    // error from making room is dropped: the sequencer's refusal already names the store that is behind,
-                    // and the background threads keep trying that store.
-                    drop(ready(core.shorten_tail(&io.waiting_at_most(open.time_left() / 2))));
-                    threads.note_commit(core, io);
-                    has_made_room = true;
-                    open.check_deadline().map_err(|_| full)?;
+                Some(FeedError::TailFull { cause, bytes_max }) if tail_wait != TailWait::Over => {
+                    tail_wait = self.make_room_in_tail(tail_wait, &cause, open.time_left() / 2);
+                    open.check_deadline().map_err(|_| FeedError::TailFull { cause, bytes_max })?;
                 }
                 Some(unknown @ FeedError::UnknownFeed(_)) => {
                     // The sequencer does not know this database. Comparing the stores with the sequencer usually gives an
@@ -375,10 +417,10 @@ impl Driver {
         if prepared.entry.len() > KEPT_TWICE_BYTES_MAX {
             *touched = Touched::default();
         }
-        let entry_bytes = prepared.entry.len();
+        let committed = Committed::default().with(&prepared);
         drop(prepared);
         self.keep_up();
-        self.spare_volume(entry_bytes);
+        self.spare_store(committed);
         Ok(end)
     }
 

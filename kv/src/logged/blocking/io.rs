@@ -464,6 +464,10 @@ impl Io for Blocking {
         })
     }
 
+    fn throttles_commits(&self, store: usize) -> bool {
+        self.stores().get(store).and_then(|store| store.local_files()?.intake()).is_some()
+    }
+
     fn is_short_of_room_for_versions(&self, store: usize) -> bool {
         let files = self.stores().get(store).and_then(|store| store.local_files());
         files.is_some_and(|files| files.crowding() > Crowding::None)

@@ -493,7 +493,12 @@ impl Decoded {
 
     /// An estimate of the memory that this entry takes in the mirror, the in-memory copy of the feed.
     pub fn bytes(&self) -> usize {
-        ENTRY_OVERHEAD_BYTES + self.packed.len() + WRITE_OVERHEAD_BYTES * self.write_count
+        Decoded::bytes_of(self.packed.len(), self.write_count)
+    }
+
+    /// The same estimate for an entry of this length, with this many writes.
+    pub fn bytes_of(entry_bytes: usize, write_count: usize) -> usize {
+        ENTRY_OVERHEAD_BYTES + entry_bytes + WRITE_OVERHEAD_BYTES * write_count
     }
 }
 

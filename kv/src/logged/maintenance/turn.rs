@@ -228,6 +228,9 @@ impl<'a, I: Io> Turn<'a, I> {
         // This thread has reset the backlog, although it may apply nothing. The applying thread must not take the load for
         // light, or it would make a long pause.
         maintenance.unapplied.fetch_max(db.settings.backlog_bytes / 2, Ordering::Relaxed);
+        if io.throttles_commits(store) {
+            return None;
+        }
         let wait = lock(&maintenance.schedule).of(store).pace.begin_wait(found_bytes);
         let mut applied = None;
         while !db.repairs.is_under_way(store) && maintenance.claim(store, Duty::Apply(goal), cause, io.now()) {

@@ -14,6 +14,7 @@ use std::time::Instant;
 use super::files::{self, Lock};
 use super::gaps::Gaps;
 use super::hints::{Hints, LOCKS, Recount};
+use super::intake::IntakeGauge;
 use super::journal::Journal;
 use super::mark::Mark;
 use super::opening::Opening;
@@ -41,6 +42,7 @@ pub(super) struct LoggedStore {
     /// the gaps among the newest versions, which all partitions share.
     pub newest_lock: RwLock<Mutex<Gaps>>,
     pub reclaimer: Reclaimer,
+    pub intake: Arc<IntakeGauge>,
     /// The count of a partition's older versions that a repair is making.
     pub recount: Mutex<Option<Recount>>,
     /// When the opening has mended damaged files, if it has.
@@ -71,6 +73,7 @@ impl LoggedStore {
             writers: Default::default(),
             newest_lock: RwLock::default(),
             reclaimer: Reclaimer::default(),
+            intake: Arc::clone(&opening.intake),
             recount: Mutex::default(),
             mended_at: was_mended.then(Instant::now),
             _lock: lock,
@@ -81,6 +84,7 @@ impl LoggedStore {
             fence::raise(&store.directory, required_layout(stage))?;
         }
         store.stage.set(stage);
+        store.intake.note_size(store.tree.exceeds_memory());
         Ok(store)
     }
 

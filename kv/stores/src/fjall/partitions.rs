@@ -17,6 +17,7 @@
 //! the step only shares the partition's lock meanwhile, and gives the lock up before it waits for room in the tree.
 
 use std::sync::{Mutex, PoisonError, RwLockReadGuard};
+use std::time::Instant;
 
 use seriatim_core::WritePointer;
 
@@ -24,8 +25,8 @@ use super::changes::{Changes, Prepared};
 use super::gaps::Gaps;
 use super::hints::{Hints, PartitionState, lock_index};
 use super::keys::{
-    FALSE_HEADER, NEWEST, PREFIX_BYTES, has_newest_key, header_key, manifest_key, older_count_key, record_key,
-    stored_row,
+    FALSE_HEADER, NEWEST, PREFIX_BYTES, ROW_BYTES_MAX, has_newest_key, header_key, manifest_key, newest_key,
+    older_count_key, record_key, stored_row,
 };
 use super::logged::LoggedStore;
 use super::newest::{Locked, RowRange};
@@ -33,7 +34,7 @@ use super::rows::{Rows, read_row};
 use super::scan::{Cursor, read_page};
 use super::table_file::key_hash;
 use super::tree::{KeyChange, value_of};
-use super::{decode, doubtful, encode, fence};
+use super::{decode, doubtful, encode, fence, intake};
 use crate::lock;
 use crate::partitions::sides::Access;
 use crate::partitions::{
@@ -364,14 +365,34 @@ impl LoggedStore {
     }
 
     pub(super) fn apply(&self, access: Access, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        check_overwrites(steps, self.layout_for(access, APPLY)?)?;
+        let layout = self.layout_for(access, APPLY)?;
+        check_overwrites(steps, layout)?;
+        let call_began = Instant::now();
+        let samples_rows = layout == Layout::Two && self.tree.exceeds_memory();
+        self.intake.note_size(samples_rows);
         let apply = |step: &Step<'_>| {
             // This loop over atomic changes (steps) can run for long without ever blocking. Yield before each step, or
             // other threads that are ready to run on this processor would wait for whole time slices.
             std::thread::yield_now();
-            self.change(APPLY, access, step.partition, |header, rows| step.run(header, rows))
+            let run = || self.change(APPLY, access, step.partition, |header, rows| step.run(header, rows));
+            // A step that takes no entries is garbage collection, which no commit has to wait for.
+            if step.to <= step.from {
+                return run();
+            }
+            let (began, bytes) = (Instant::now(), intake::bytes_of(step));
+            if samples_rows && let Some(row) = self.intake.next_sample(step, bytes) {
+                self.intake.note_sample(self.has_table_row(row));
+            }
+            let header = run();
+            self.intake.note_step(bytes, [call_began, began, Instant::now()]);
+            header
         };
         steps.iter().map(apply).collect()
+    }
+
+    /// A row that cannot be read counts as present. The step then meets the same failure, if it needs the row.
+    fn has_table_row(&self, row: &[u8]) -> bool {
+        row.len() <= ROW_BYTES_MAX && !matches!(self.tree.unchecked().get(&newest_key(row)), Ok(None))
     }
 
     pub(super) fn replace_header(

@@ -173,6 +173,11 @@ impl Tree {
         &self.shared.space
     }
 
+    /// Whether the tables are probably too large for the page cache. On a small machine the store's cache has a 16th of the memory.
+    pub fn exceeds_memory(&self) -> bool {
+        self.view().tables.bytes > 8 * self.shared.sizes.cache_bytes
+    }
+
     /// Puts a batch from an earlier release's journal into the memtable. This must precede all writes.
     pub fn replay(&self, number: SeqNo, batch: impl IntoIterator<Item = KeyChange>) {
         *lock(&self.shared.next_number) = number;

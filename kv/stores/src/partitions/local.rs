@@ -61,6 +61,15 @@ pub enum Crowding {
     Severe,
 }
 
+/// How a store takes the commits of its own process.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Intake {
+    /// The time that the store takes for each byte of keys and values, while it is behind. Otherwise 0.
+    pub seconds_per_byte: f64,
+    /// Whether the store exceeds the memory, and many of the latest commits have replaced rows.
+    pub replaces_cold_rows: bool,
+}
+
 /// A range of rows of which some had their only copy in a damaged part of a file. It is also the cause of the error
 /// with which a read of such a row fails.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -95,6 +104,11 @@ pub trait LocalFiles {
 
     /// The crowding at the store's last write. This is cheap.
     fn crowding(&self) -> Crowding;
+
+    /// `None` if another process has the store open. This is cheap.
+    fn intake(&self) -> Option<Intake> {
+        None
+    }
 
     /// The damage that has been found so far. This reads no file.
     fn damage(&self) -> FileDamage;

@@ -5,8 +5,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use seriatim_core::WritePointer;
-use seriatim_core::feed::{FeedError, TailCause};
+use seriatim_core::feed::{FeedError, FeedRequest, TailCause};
+use seriatim_core::{BeginOptions, WritePointer};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, FollowOptions, Mismatch, Outcome, PartitionState};
 use seriatim_net::{Embedded, SavedState};
@@ -147,6 +147,25 @@ fn failing_store_is_named_and_hides_no_other() {
     for error in [db.catch_up().unwrap_err(), bank.open().init_logged().unwrap_err()] {
         assert_eq!(error.to_string(), "store \"a\" refused to answer: injected");
     }
+}
+
+#[test]
+fn commit_waits_for_the_staged_writes_that_fill_the_tail() {
+    let bank = Bank::new();
+    bank.limit_tail(100_000);
+    let db = bank.open();
+    let feed = db.feed_report().unwrap().feed.feed;
+    let large = bank.sequencer.begin(&BeginOptions::default()).unwrap().first;
+    bank.sequencer.feed(FeedRequest::Stage { tx: large, feed, index: 0, bytes: vec![0; 90_000] }).unwrap();
+    let reads = || bank.a.0.read_calls.load(Ordering::SeqCst);
+    let reads_before = reads();
+    thread::scope(|scope| {
+        let small = scope.spawn(|| db.run_with(once(), |tx| tx.put(&db.table("t"), b"key", &[0; 30_000])).map(drop));
+        // Each attempt to make room reads the store's headers.
+        wait_until("the commit is refused again and again", || reads() > reads_before + 8 || small.is_finished());
+        bank.sequencer.abort(large).unwrap();
+        small.join().unwrap().unwrap();
+    });
 }
 
 #[test]

@@ -17,7 +17,7 @@ use super::loss::{Loss, Losses};
 use super::recount::PORTION_KEYS;
 use crate::partitions::sides::Access;
 use crate::partitions::{
-    Crowding, FileDamage, Header, Layout, LocalFiles, LostRange, Partition, Put, StepRows, Volume,
+    Crowding, FileDamage, Header, Intake, Layout, LocalFiles, LostRange, Partition, Put, StepRows, Volume,
 };
 use crate::{StoreError, lock};
 
@@ -148,6 +148,11 @@ impl LocalFiles for FjallStore {
     #[inline]
     fn crowding(&self) -> Crowding {
         self.opening.space.crowding()
+    }
+
+    #[inline]
+    fn intake(&self) -> Option<Intake> {
+        Some(self.opening.intake.read())
     }
 
     fn damage(&self) -> FileDamage {
