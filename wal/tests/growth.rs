@@ -47,7 +47,7 @@ fn segments_grow_with_use_up_to_the_configured_length() {
     let storage = memory();
     let mut writer = Writer::reopen(growing(&storage), small(), &[]);
     writer.fill(30, 100);
-    assert_eq!(segment_kib(&storage), [8, 8, 8, 16, 24, 32, 56, 64, 64]);
+    assert_eq!(segment_kib(&storage), [8, 8, 16, 16, 24, 48, 64, 64, 64]);
 }
 
 #[test]
