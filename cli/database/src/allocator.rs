@@ -15,6 +15,9 @@ use std::fs;
 
 /// A larger allocation gets a mapping of its own from the system.
 const HEAP_OBJECT_KIB_MAX: c_long = 4 << 10;
+/// With less memory than this, freed memory goes back to the system at once. Keeping it for a while saves page faults,
+/// but takes 50 MiB and more under a heavy load.
+const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -29,6 +32,13 @@ static BEFORE_MAIN: extern "C" fn() = set_options;
 extern "C" fn set_options() {
     mimalloc::option_set(mimalloc::sys::mi_option_arena_max_object_size, HEAP_OBJECT_KIB_MAX);
     mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
+}
+
+/// Has the allocator keep no freed memory, if the machine or the cgroup has only `memory_bytes` and these are few.
+pub(crate) fn fit_to(memory_bytes: u64) {
+    if memory_bytes < AMPLE_MEMORY_BYTES {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+    }
 }
 
 /// Turns huge pages off for this process if the kernel would give them to the heap unasked.
@@ -58,5 +68,14 @@ mod tests {
         let maps = fs::read_to_string("/proc/self/smaps").unwrap();
         let flags = maps.lines().skip_while(|line| !is_heap(line)).find(|line| line.starts_with("VmFlags:")).unwrap();
         assert!(!flags.contains(" hg"), "{flags}");
+    }
+
+    #[test]
+    fn only_a_small_machine_gets_freed_memory_back_at_once() {
+        let keeps_freed_memory = |memory_mib: u64| {
+            super::fit_to(memory_mib << 20);
+            mimalloc::option_get(mimalloc::sys::mi_option_purge_delay) > 0
+        };
+        assert_eq!([4096, 256].map(keeps_freed_memory), [true, false]);
     }
 }

@@ -95,6 +95,7 @@ pub fn run(args: &mut TableServerArgs) -> Outcome {
 
 fn serve(args: &TableServerArgs) -> Outcome {
     crate::allocator::refuse_unasked_huge_pages();
+    crate::allocator::fit_to(args.sizes().machine.memory_bytes);
     let (directory, mut reload) = (args.directory(), Reload::default());
     if args.mode() == Mode::Embedded {
         check_embedded(&args.data)?;
