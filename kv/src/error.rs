@@ -275,7 +275,7 @@ pub enum Error {
     /// the store takes rows again once there is room.
     #[error(
         "the volume of the embedded store is full, with {} MiB free of the {} MiB that this commit needs: delete \
-         rows, drop a table, remove other files, or enlarge the volume",
+         rows, drop a table, remove other files, enlarge the volume, or split a large transaction",
         free_bytes >> 20, reserve_bytes >> 20
     )]
     VolumeFull {

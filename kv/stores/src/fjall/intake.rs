@@ -1,7 +1,7 @@
 //! Measures how a logged store takes commits, so that the committing threads can keep to the store's speed.
 //!
 //! A commit that becomes a version reads the row that it replaces. In a store that is larger than the memory, such a
-//! commit takes a hundred times as long as an overwrite. So the store times its steps, and looks whether they replace rows.
+//! commit waits for the disk, which an overwrite does not. So the store times its steps, and looks whether they replace rows.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
