@@ -41,8 +41,20 @@ power_on() {
         mkfs.ext4 -q -F -b 4096 -E nodiscard ${journal:+-J device="$journal"} "$(cat "$POWERLOSS/disk.loop")"
         : >"$POWERLOSS/formatted"
     fi
+    check_file_system "$journal"
     mount -t ext4 -o "noinit_itable${journal:+,journal_path=$journal}" "$(cat "$POWERLOSS/disk.loop")" "$POWERLOSS/mount"
     note_copies_of_several_groups
+}
+
+# Does what a boot does. Once ext4 has seen an error, a mount alone no longer frees the files that were open and had no name.
+check_file_system() {
+    local journal=$1 status=0
+    e2fsck -p ${journal:+-j "$journal"} "$(cat "$POWERLOSS/disk.loop")" >"$POWERLOSS/check" 2>&1 || status=$?
+    # 1 means that errors were corrected.
+    if ((status > 1)); then
+        cat "$POWERLOSS/check" >&3
+        return 1
+    fi
 }
 
 # A start that finds several groups in doubt copies them into a segment of version 3.
@@ -112,7 +124,7 @@ cycles=${1:-20}
 shift $(($# < 1 ? 0 : 1))
 write_delay=0ms
 if [ "${1:-}" = --slow ]; then write_delay=2ms && shift; fi
-for tool in nbdkit nbdfuse fusermount3 losetup mkfs.ext4; do
+for tool in nbdkit nbdfuse fusermount3 losetup mkfs.ext4 e2fsck; do
     command -v "$tool" >/dev/null || { echo "$tool is missing: install nbdkit libnbd-bin fuse3 mount e2fsprogs (Debian)" >&2; exit 1; }
 done
 if [ "$(id -u)" != 0 ] || [ ! -e /dev/fuse ] || ! losetup -f >/dev/null 2>&1; then
