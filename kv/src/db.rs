@@ -212,6 +212,7 @@ impl Db {
         let sizes = Sizes {
             cache_bytes: cache_bytes.unwrap_or_else(|| machine.fit(Part::Cache, usual.cache_bytes)),
             memtable_bytes: machine.fit(Part::Memtable, usual.memtable_bytes),
+            machine_bytes: machine.memory_bytes,
         };
         let halves = halves::open_database(directory, options, sizes, outlasts_losses).map_err(failed)?;
         crate::admin::backup::remove_restore_journal(directory).map_err(|error| failed(error.into()))?;

@@ -170,7 +170,7 @@ pub trait Io {
     ) -> Result<Confirmation, StoreError>;
     /// Has a store give the space of removed versions back to its disk. Returns early once `is_stopping` returns true.
     fn reclaim_space(&self, _store: usize, _is_stopping: &mut dyn FnMut() -> bool) {}
-    /// Whether this process's commits pause in step with a store, so that none has to wait for the store's backlog.
+    /// Whether this process's commits now pause in step with a store, so that none has to wait for the store's backlog.
     fn throttles_commits(&self, _store: usize) -> bool {
         false
     }

@@ -25,8 +25,9 @@
 //! **Stores that hang.** A committing thread does not apply entries to a store on which another thread is working.
 //! It waits for that thread instead, which slows a fast writer just as well (`maintenance/pace.rs`), and stops waiting
 //! once the store is silent (`maintenance/attendance.rs`). From then on the store is left to the background threads
-//! until it works again. A committing thread does not wait for an embedded store at all, whose speed `blocking/throttle.rs`
-//! keeps to. These rules do not hold in a process that has no background threads, or has not started them yet.
+//! until it works again. While an embedded store is slow, commits pause in step with that store instead of waiting for its
+//! backlog (`blocking/throttle.rs`). These rules do not hold in a process that has no background threads, or has not started
+//! them yet.
 
 mod attendance;
 mod pace;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedError, TailCause};
+use seriatim_core::feed::{FeedError, PIECE_BYTES_MAX, TailCause};
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, WritePointer};
 
 use super::holds::HeldSnapshot;
@@ -158,7 +158,7 @@ impl Driver {
         }
         let under_way = io.own_commits.enter();
         let mut outcomes = built_in.commit_all(&requests, next).into_iter();
-        let committed = preparations.iter().flatten().fold(Committed::default(), Committed::with);
+        let mut committed = Committed::default();
         let mut ends = Vec::with_capacity(batch.len());
         ends.extend(batch.into_iter().zip(preparations).enumerate().map(|(index, (commit, preparation))| {
             // The prepared commit is large, so it is borrowed in its place instead of being moved out.
@@ -188,7 +188,10 @@ impl Driver {
             let ToCommit { open, snapshot, touched } = commit;
             let end = conclude(open, answer, &touched.writes, &touched.reads, &RetryPolicy::default(), drop);
             match &end {
-                Ok(End { csn: Some(csn), .. }) => core.note_commit(&snapshot, tx, *csn, &prepared.entry),
+                Ok(End { csn: Some(csn), .. }) => {
+                    core.note_commit(&snapshot, tx, *csn, &prepared.entry);
+                    committed = committed.with(prepared);
+                }
                 Ok(_) => {}
                 Err(_) => note(index, Setback::Lost(touched)),
             }
@@ -318,8 +321,13 @@ impl Driver {
             let own_bytes = touched.bytes();
             let volume = if own_bytes > MEASURED_COMMIT_BYTES { files.volume() } else { files.full_volume() };
             let Some(volume) = volume else { continue };
-            let reserve_bytes = volume.reserve_bytes() + COPIES_ON_VOLUME * own_bytes as u64;
-            if volume.free_bytes < reserve_bytes && touched.adds_rows() && core.members().contains(&number) {
+            let copies_bytes = COPIES_ON_VOLUME * own_bytes as u64;
+            let reserve_bytes = volume.reserve_bytes() + copies_bytes;
+            // A move may use the reserve, but writes its whole value again.
+            let is_too_large_move =
+                touched.moved_rows > 0 && own_bytes > MEASURED_COMMIT_BYTES && volume.free_bytes < copies_bytes;
+            let lacks_room = is_too_large_move || (volume.free_bytes < reserve_bytes && touched.adds_rows());
+            if lacks_room && core.members().contains(&number) {
                 return Err(Error::VolumeFull { free_bytes: volume.free_bytes, reserve_bytes });
             }
         }
@@ -341,9 +349,10 @@ impl Driver {
     /// commit may call this once more.
     ///
     /// An external store may be down for hours, so its commits make one attempt. But an embedded store that works is only
-    /// behind, and another transaction's staged writes are about to be committed.
+    /// behind, and another transaction's staged writes are about to be committed. A commit that stages writes itself does
+    /// not wait for those of others, because each of two such commits would keep the other out.
     #[cold]
-    fn make_room_in_tail(&self, wait: TailWait, cause: &TailCause, time_max: Duration) -> TailWait {
+    fn make_room_in_tail(&self, wait: TailWait, entry: &[u8], cause: &TailCause, time_max: Duration) -> TailWait {
         let Process { core, io, threads, .. } = self.process();
         let until = match wait {
             TailWait::Until(until) => {
@@ -357,8 +366,8 @@ impl Driver {
         let has_worked = ready(core.shorten_tail(&io.waiting_at_most(time_max))).is_ok();
         threads.note_commit(core, io);
         let is_embedded = io.stores().iter().all(|store| store.local_files().is_some());
-        let will_drain = has_worked && (is_embedded || *cause == TailCause::Staged);
-        if will_drain && io.now() < until { TailWait::Until(until) } else { TailWait::Over }
+        let will_drain = if *cause == TailCause::Staged { entry.len() <= PIECE_BYTES_MAX } else { is_embedded };
+        if has_worked && will_drain && io.now() < until { TailWait::Until(until) } else { TailWait::Over }
     }
 
     /// Sends one commit to the sequencer and waits for its outcome. `refusal` is the feed's answer if the commit has been sent
@@ -388,7 +397,7 @@ impl Driver {
                     self.warn_of_predicates()
                 }
                 Some(FeedError::TailFull { cause, bytes_max }) if tail_wait != TailWait::Over => {
-                    tail_wait = self.make_room_in_tail(tail_wait, &cause, open.time_left() / 2);
+                    tail_wait = self.make_room_in_tail(tail_wait, &prepared.entry, &cause, open.time_left() / 2);
                     open.check_deadline().map_err(|_| FeedError::TailFull { cause, bytes_max })?;
                 }
                 Some(unknown @ FeedError::UnknownFeed(_)) => {

@@ -465,7 +465,8 @@ impl Io for Blocking {
     }
 
     fn throttles_commits(&self, store: usize) -> bool {
-        self.stores().get(store).and_then(|store| store.local_files()?.intake()).is_some()
+        let intake = self.stores().get(store).and_then(|store| store.local_files()?.intake());
+        intake.is_some_and(|intake| intake.seconds_per_byte > 0.0)
     }
 
     fn is_short_of_room_for_versions(&self, store: usize) -> bool {

@@ -2,7 +2,11 @@
 //!
 //! A commit that becomes a version reads the row that it replaces. In a store that is larger than the memory, such a
 //! commit waits for the disk, which an overwrite does not. So the store times its steps, and looks whether they replace rows.
+//!
+//! The slowest step of each call is left out. A slow store is slow in many steps, whereas a pause of the machine hits a
+//! single step, and says nothing about the time that the next bytes will take.
 
+use std::mem;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -10,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::lock;
 use crate::partitions::{Intake, Put, Step};
 
-/// A store is *behind* once a single call with steps has lasted this long, and for [`BEHIND_FOR`] afterwards.
+/// A store is *behind* once the counted steps of a single call have lasted this long, and for [`BEHIND_FOR`] afterwards.
 const SLOW_CALL: Duration = Duration::from_millis(100);
 const BEHIND_FOR: Duration = Duration::from_secs(2);
 /// The weight of a step halves with each such time that the store spends on later steps.
@@ -41,6 +45,20 @@ struct State {
     absent_samples: u8,
 }
 
+/// One call that applies steps.
+#[derive(Default)]
+pub(super) struct Call {
+    slowest: TimedStep,
+    /// The time of all other steps so far.
+    counted: Duration,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct TimedStep {
+    pub bytes: u64,
+    pub time: Duration,
+}
+
 fn writes_of<'s>(step: &'s Step<'_>) -> impl Iterator<Item = &'s Put<'s>> {
     step.overwrites.iter().chain(&step.puts)
 }
@@ -60,20 +78,27 @@ impl IntakeGauge {
     fn seconds_per_byte_at(&self, now: Instant) -> f64 {
         let state = lock(&self.state);
         if state.behind_until.is_some_and(|until| now < until) {
-            return state.seconds / state.bytes.max(1.0);
+            return state.seconds / state.bytes;
         }
         self.may_be_behind.store(false, Ordering::Relaxed);
         0.0
     }
 
-    /// Notes a step of `bytes` that has lasted from `began` to `now`, in a call that has begun at `call_began`.
-    pub fn note_step(&self, bytes: u64, [call_began, began, now]: [Instant; 3]) {
-        let seconds = (now - began).as_secs_f64();
+    /// Notes a step of `call` that has ended at `now`.
+    pub fn note_step(&self, call: &mut Call, step: TimedStep, now: Instant) {
+        let TimedStep { bytes, time } =
+            if step.time > call.slowest.time { mem::replace(&mut call.slowest, step) } else { step };
+        // A step that only moves the store's position has no time for each byte.
+        if bytes == 0 {
+            return;
+        }
+        call.counted += time;
+        let seconds = time.as_secs_f64();
         let weight = (-seconds / HALF_LIFE.as_secs_f64()).exp2();
         let mut state = lock(&self.state);
         state.seconds = weight * state.seconds + seconds;
         state.bytes = weight * state.bytes + bytes as f64;
-        if now - call_began >= SLOW_CALL {
+        if call.counted >= SLOW_CALL {
             state.behind_until = Some(now + BEHIND_FOR);
             self.may_be_behind.store(true, Ordering::Relaxed);
         }
@@ -110,18 +135,34 @@ impl IntakeGauge {
 mod tests {
     use super::*;
 
+    /// Notes a call whose steps have these bytes and milliseconds.
+    fn note_call(gauge: &IntakeGauge, steps: &[(u64, u64)], now: Instant) {
+        let mut call = Call::default();
+        for &(bytes, ms) in steps {
+            gauge.note_step(&mut call, TimedStep { bytes, time: Duration::from_millis(ms) }, now);
+        }
+    }
+
     #[test]
     fn only_a_slow_call_puts_the_store_behind_for_a_while() {
         let (gauge, start) = (IntakeGauge::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
-        gauge.note_step(1_000, [at(0), at(0), at(60)]);
-        assert_eq!(gauge.seconds_per_byte_at(at(60)), 0.0);
-        gauge.note_step(1_000, [at(0), at(60), at(120)]);
+        note_call(&gauge, &[(1_000, 60); 2], at(0));
+        assert_eq!(gauge.seconds_per_byte_at(at(0)), 0.0);
+        note_call(&gauge, &[(1_000, 60); 3], at(120));
         assert_eq!((gauge.seconds_per_byte_at(at(2_000)) * 1e6).round(), 60.0);
-        // One fast step with many bytes makes up for a stall.
-        gauge.note_step(1_000_000, [at(200), at(200), at(210)]);
+        // Fast steps with many bytes soon outweigh the slow steps.
+        note_call(&gauge, &[(1_000_000, 10); 2], at(200));
         assert!(gauge.seconds_per_byte_at(at(2_000)) < 0.2e-6);
         assert_eq!(gauge.seconds_per_byte_at(at(2_120)), 0.0);
+    }
+
+    #[test]
+    fn pause_of_the_machine_does_not_put_the_store_behind() {
+        let (gauge, now) = (IntakeGauge::default(), Instant::now());
+        note_call(&gauge, &[(400, 1), (400, 900), (400, 1)], now);
+        note_call(&gauge, &[(0, 900); 3], now);
+        assert_eq!(gauge.seconds_per_byte_at(now), 0.0);
     }
 
     #[test]

@@ -38,11 +38,13 @@ pub struct Sizes {
     pub cache_bytes: u64,
     /// The size at which a logged store flushes its memtable. Its tables have up to about twice that size.
     pub memtable_bytes: u64,
+    /// The memory of the machine or container, in which the page cache keeps the store's files.
+    pub machine_bytes: u64,
 }
 
 impl Default for Sizes {
     fn default() -> Sizes {
-        Sizes { cache_bytes: CACHE_BYTES_DEFAULT, memtable_bytes: MEMTABLE_BYTES }
+        Sizes { cache_bytes: CACHE_BYTES_DEFAULT, memtable_bytes: MEMTABLE_BYTES, machine_bytes: u64::MAX }
     }
 }
 

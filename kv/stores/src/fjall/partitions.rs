@@ -367,7 +367,7 @@ impl LoggedStore {
     pub(super) fn apply(&self, access: Access, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         let layout = self.layout_for(access, APPLY)?;
         check_overwrites(steps, layout)?;
-        let call_began = Instant::now();
+        let mut call = intake::Call::default();
         let samples_rows = layout == Layout::Two && self.tree.exceeds_memory();
         self.intake.note_size(samples_rows);
         let apply = |step: &Step<'_>| {
@@ -384,7 +384,8 @@ impl LoggedStore {
                 self.intake.note_sample(self.has_table_row(row));
             }
             let header = run();
-            self.intake.note_step(bytes, [call_began, began, Instant::now()]);
+            let now = Instant::now();
+            self.intake.note_step(&mut call, intake::TimedStep { bytes, time: now - began }, now);
             header
         };
         steps.iter().map(apply).collect()

@@ -78,6 +78,9 @@ use crate::{BoxError, lock};
 
 /// How often a thread that waits for a rewrite asks its caller whether to go on waiting.
 const ASK_EVERY: Duration = Duration::from_millis(100);
+/// For how long a stopped writer waits for a purge, which reads the whole store. The writer may be a committing thread,
+/// whose client would not learn the outcome after a longer wait.
+const PURGE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The new state of one key.
 pub(super) struct KeyChange {
@@ -173,9 +176,9 @@ impl Tree {
         &self.shared.space
     }
 
-    /// Whether the tables are probably too large for the page cache. On a small machine the store's cache has a 16th of the memory.
+    /// Whether the tables are probably too large for the page cache, which shares the memory with the process.
     pub fn exceeds_memory(&self) -> bool {
-        self.view().tables.bytes > 8 * self.shared.sizes.cache_bytes
+        self.view().tables.bytes > self.shared.sizes.machine_bytes / 2
     }
 
     /// Puts a batch from an earlier release's journal into the memtable. This must precede all writes.
@@ -187,7 +190,7 @@ impl Tree {
     /// Delays a writer of this many bytes while the worker is behind. The caller must hold no lock that a reader needs.
     ///
     /// # Errors
-    /// If the memtables are full, and the last flush has failed.
+    /// If the writer is stopped, and the last flush has failed or a purge goes on for long.
     pub fn admit(&self, bytes: u64) -> io::Result<()> {
         // Committing threads learn from this measurement that the volume is full.
         self.shared.space.recent();
@@ -195,6 +198,7 @@ impl Tree {
         if requests.note_write(bytes) {
             self.shared.has_changed.notify_all();
         }
+        let mut stopped_at = None;
         loop {
             match admission(&self.view(), self.shared.sizes, requests.can_compact(), bytes) {
                 Admission::After(delay) => {
@@ -206,7 +210,10 @@ impl Tree {
                 }
                 Admission::Stopped => {
                     requests.flush_result()?;
-                    requests = self.shared.wait(requests, None);
+                    if stopped_at.get_or_insert_with(Instant::now).elapsed() >= PURGE_WAIT_MAX && requests.is_purging {
+                        return Err(io::Error::new(io::ErrorKind::StorageFull, "it is freeing space: try again later"));
+                    }
+                    requests = self.shared.wait(requests, Some(PURGE_WAIT_MAX));
                 }
             }
         }

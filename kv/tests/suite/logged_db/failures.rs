@@ -169,6 +169,24 @@ fn commit_waits_for_the_staged_writes_that_fill_the_tail() {
 }
 
 #[test]
+fn two_staging_commits_do_not_wait_for_each_other() {
+    let bank = Bank::new();
+    bank.limit_tail(2_500_000);
+    let db = bank.open();
+    let feed = db.feed_report().unwrap().feed.feed;
+    let other = bank.sequencer.begin(&BeginOptions::default()).unwrap().first;
+    bank.sequencer.feed(FeedRequest::Stage { tx: other, feed, index: 0, bytes: vec![0; 1_000_000] }).unwrap();
+    let put_large = || db.run_with(once(), |tx| tx.put(&db.table("t"), b"key", &vec![0; 2_200_000])).map(drop);
+    // Each attempt to make room reads the store's headers.
+    let reads = || bank.a.0.read_calls.load(Ordering::SeqCst);
+    let reads_before = reads();
+    assert!(put_large().unwrap_err().is_retryable());
+    assert!(reads() - reads_before < 8, "{} reads", reads() - reads_before);
+    bank.sequencer.abort(other).unwrap();
+    put_large().unwrap();
+}
+
+#[test]
 fn full_tail_is_an_overload_that_a_committer_ends() {
     let bank = Bank::new();
     bank.limit_tail(100_000);

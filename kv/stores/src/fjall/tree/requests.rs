@@ -104,6 +104,7 @@ pub(super) struct Requests {
     examination_failure: Option<Failure>,
     /// Whether the files of the current view may be gone.
     pub is_replacing: bool,
+    pub is_purging: bool,
     pub damage_found_at: Option<Instant>,
     pub scrub_at: Instant,
 }
@@ -130,6 +131,7 @@ impl Requests {
             suspects: VecDeque::new(),
             examination_failure: None,
             is_replacing: false,
+            is_purging: false,
             damage_found_at: None,
             scrub_at: Instant::now() + FIRST_PAUSE,
         }

@@ -13,7 +13,7 @@ use super::*;
 
 mod shortage;
 
-const SIZES: Sizes = Sizes { cache_bytes: 1 << 20, memtable_bytes: 16 << 10 };
+const SIZES: Sizes = Sizes { cache_bytes: 1 << 20, memtable_bytes: 16 << 10, machine_bytes: 1 << 30 };
 
 fn space_of(directory: &Path) -> Arc<Space> {
     Arc::new(Space::new(directory.into()))
