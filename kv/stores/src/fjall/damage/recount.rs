@@ -11,7 +11,7 @@ use super::super::keys::{PREFIX_BYTES, header_key, newest_key, older_count_key, 
 use super::super::logged::LoggedStore;
 use super::super::rows::Rows;
 use super::super::tree::KeyChange;
-use super::super::{doubtful, encode, split};
+use super::super::{ANCHOR, doubtful, encode, split};
 use super::REPAIR;
 use crate::partitions::{Layout, Partition};
 use crate::{RESERVED, StoreError, lock};
@@ -47,23 +47,25 @@ impl LoggedStore {
         let keys = entries.map(|entry| entry.map(|(key, _)| key));
         let mut keys = keys.collect::<Result<Vec<_>, _>>().map_err(doubtful(REPAIR))?;
         let next_key = if keys.len() > PORTION_KEYS { keys.pop() } else { None };
-        let mut batch = Vec::new();
+        let mut orphans = Vec::new();
         for key in keys {
             let row = &split(&key)?.0[PREFIX_BYTES..];
             match rows.get(&newest_key(row)).map_err(doubtful(REPAIR))? {
                 Some(_) => count += 1,
-                None => batch.push(KeyChange::remove(key)),
+                None => orphans.push(key),
             }
         }
+        let mut batch = Vec::from_iter(orphans.iter().cloned().map(KeyChange::remove));
         if next_key.is_none() {
             batch.push(KeyChange::insert(older_count_key(partition), encode(Some(&count.to_be_bytes()))));
         }
         if !batch.is_empty() {
-            self.write_unlocked(REPAIR, batch)?;
-        }
-        if next_key.is_none() {
-            // The exclusive lock waits for any reader that is about to cache the earlier count.
+            batch.push(KeyChange::insert(ANCHOR, encode(None)));
+            self.admit(REPAIR, &batch)?;
+            // The exclusive lock waits for any reader that is about to note an orphan, or to cache the earlier count.
             let hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
+            orphans.iter().for_each(|key| lock(&hints.gaps).note_removal(key));
+            self.tree.write(batch);
             lock(&hints.states).remove(&(Layout::Two as u8, partition));
         }
         *lock(&self.recount) = next_key.as_ref().map(|key| Recount { partition, next_key: key.to_vec(), count });

@@ -12,7 +12,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::Path;
 use std::{fs, io};
 
-use lsm_tree::{InternalValue, ValueType};
+use lsm_tree::{InternalValue, Memtable, ValueType};
 
 use super::super::fields::{Fields, number};
 use super::super::keys::{is_vital, vital_rows_of};
@@ -60,6 +60,20 @@ impl SpareKeys {
         entries.sort_by(|left, right| left.key.user_key.cmp(&right.key.user_key));
         debug_assert!(entries.iter().all(|entry| is_vital(&entry.key.user_key)));
         Ok(SpareKeys { position: tables.position(), entries })
+    }
+
+    /// The keys after the flush of a memtable, which has brought the tables to `position`.
+    pub fn after_flush(self, memtable: &Memtable, position: u64) -> SpareKeys {
+        let flushed = memtable.iter().filter(|entry| is_vital(&entry.key.user_key));
+        let mut entries = Vec::from_iter(flushed.chain(self.entries));
+        // The sort is stable, and a memtable yields the newest entry of a key first.
+        entries.sort_by(|left, right| left.key.user_key.cmp(&right.key.user_key));
+        entries.dedup_by(|later, earlier| later.key.user_key == earlier.key.user_key);
+        SpareKeys { position, entries }
+    }
+
+    pub fn removals(&self) -> usize {
+        self.entries.iter().filter(|entry| entry.is_tombstone()).count()
     }
 
     pub fn save(&self, keyspace: &Path) -> io::Result<()> {

@@ -43,6 +43,8 @@ use crate::partitions::Crowding;
 
 /// The longest time that the worker waits for the readers of a view that it has replaced.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(100);
+/// With more removals than this among the spare keys, those keys are read from the tables again.
+const SPARE_REMOVALS_MAX: usize = 1024;
 /// The number of tables in level 0 at which a rewrite gives way to ordinary compactions.
 const REWRITE_FLUSHED_TABLES_MAX: usize = 12;
 
@@ -59,6 +61,8 @@ pub(super) struct Worker {
     standstill: Mutex<Option<Standstill>>,
     pace: Mutex<Pace>,
     disposal: Mutex<Disposal>,
+    /// The vital keys of the current tables, unless the last attempt to read them has failed.
+    spare_keys: Mutex<Option<SpareKeys>>,
     /// Lets a test pretend that the volume has at most this much room.
     #[cfg(test)]
     pub room_max: AtomicU64,
@@ -103,6 +107,7 @@ impl Worker {
             standstill: Mutex::default(),
             pace: Mutex::default(),
             disposal: Mutex::new(Disposal::new()),
+            spare_keys: Mutex::default(),
             #[cfg(test)]
             room_max: AtomicU64::new(u64::MAX),
         }))
@@ -175,9 +180,12 @@ impl Worker {
             self.check_room(&memtable)?;
             self.write_table(&memtable).map_err(to_io)?;
             lock(&self.purge_clock).note_flush(memtable.size());
+            // Reading the keys from the tables takes many blocks of each, which large values can make gigabytes.
+            let position = Tables::of(&self.files.tree()).position();
+            let spare = lock(&self.spare_keys).take().map(|spare| spare.after_flush(&memtable, position));
             drop(memtable);
             self.publish_tables(|view| view.sealed = None);
-            self.save_spare_keys();
+            self.save_spare_keys(spare);
             self.shared.space.grow_ballast(self.tables().bytes);
         }
         let position = self.tables().position();
@@ -266,11 +274,15 @@ impl Worker {
         give_to_owner(&self.files.directory);
     }
 
-    fn save_spare_keys(&self) {
-        if let Ok(spare) = SpareKeys::of(&self.tables()) {
+    /// Reads the keys from the tables, unless they are `known`. That also drops the removals that no table has any more.
+    fn save_spare_keys(&self, known: Option<SpareKeys>) {
+        let known = known.filter(|spare| spare.removals() <= SPARE_REMOVALS_MAX);
+        let spare = known.or_else(|| SpareKeys::of(&self.tables()).ok());
+        if let Some(spare) = &spare {
             spare.save(&self.files.directory).ok();
             give_to_owner(&self.files.directory);
         }
+        *lock(&self.spare_keys) = spare;
     }
 
     /// Puts tables that the library has not chosen out of service. Readers that fail meanwhile make their call again.
@@ -423,6 +435,13 @@ impl Worker {
     /// # Errors
     /// The failure of a group is returned only after all other groups have had their turn.
     pub fn purge(&self) -> io::Result<bool> {
+        lock(&self.shared.requests).is_purging = true;
+        let purged = self.purge_groups();
+        lock(&self.shared.requests).is_purging = false;
+        purged
+    }
+
+    fn purge_groups(&self) -> io::Result<bool> {
         let manifest_version = || self.files.tree().current_version().id();
         let standstill = *lock(&self.standstill);
         if standstill.is_some_and(|standstill| standstill.lasts(manifest_version(), self.room_for_copy())) {
@@ -493,14 +512,14 @@ impl Worker {
         let (manifest, loss) = self.salvage(&self.files.manifest()?, id)?;
         lock(&self.shared.requests).clear_other_suspects();
         self.replace_tables(manifest, loss)?;
-        self.save_spare_keys();
+        self.save_spare_keys(None);
         Ok(true)
     }
 
     fn scrub(&self, scrub: &mut Scrub) {
         if scrub.is_between_passes() && self.files.check_place().is_ok() {
             self.save_spare_manifest();
-            self.save_spare_keys();
+            self.save_spare_keys(None);
             self.shared.space.grow_ballast(self.tables().bytes);
         }
         let scrubbed = scrub.read_portion(&self.tables());

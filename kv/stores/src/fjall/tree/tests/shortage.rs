@@ -1,5 +1,6 @@
 //! Tests of the worker's jobs when room is short, or when a job fails again and again.
 
+use super::super::super::damage::spare::SpareKeys;
 use super::super::requests::{Compacted, Job};
 use super::*;
 
@@ -41,6 +42,38 @@ fn compaction_without_room_is_tried_again_after_a_rest() {
     assert!(matches!(job, Job::Wait(rest) if rest <= Duration::from_secs(1)), "{job:?}");
     wait_until("the compaction is tried again", || written.take_job(false) == Job::Compact);
     assert!(matches!(unwritten.take_job(false), Job::Wait(rest) if rest > Duration::from_secs(60)));
+}
+
+#[test]
+fn flush_updates_the_spare_keys_without_reading_tables() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), LARGE);
+    let record = |number: u8| [&crate::RESERVED[..], &[number; 9]].concat();
+    tree.write([1, 2, 3].map(|number| KeyChange::insert(record(number), [1; 2_000])));
+    worker.flush().unwrap();
+    // A read of this table would fail.
+    let first = tree.view().tables.ids()[0];
+    fs::write(table_path(directory.path(), first), []).unwrap();
+    tree.write([KeyChange::insert(record(1), "older"), KeyChange::remove(record(2))]);
+    tree.write([KeyChange::insert(record(1), "newest"), KeyChange::insert([1; 9], "not vital")]);
+    let position = worker.flush().unwrap();
+    let spare = SpareKeys::read(directory.path()).unwrap();
+    let values = Vec::from_iter(spare.entries.iter().map(|entry| (entry.is_tombstone(), entry.value.len())));
+    assert_eq!((spare.position, values), (position, vec![(false, 6), (true, 0), (false, 2_000)]));
+}
+
+#[test]
+fn writer_does_not_wait_for_the_end_of_a_long_purge() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), LARGE);
+    while admission(&tree.view(), LARGE, true, 1) != Admission::Stopped {
+        tree.write([KeyChange::insert([1], "")]);
+        worker.flush().unwrap();
+    }
+    lock(&tree.shared.requests).is_purging = true;
+    assert_eq!(tree.admit(1).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    assert!(worker.purge().unwrap());
+    tree.admit(1).unwrap();
 }
 
 #[test]
