@@ -644,6 +644,9 @@ impl<S: Storage> GroupCommit<S> {
     fn advance_by(&mut self, apply: impl FnOnce(&mut Self) -> Result<(), Failure>) -> Result<(), Failure> {
         self.run.feeds.expect_answers(&mut self.published);
         apply(self)?;
+        if self.has_fitted_tails() && matches!(self.log, Quorum::Solo(_)) {
+            self.published.move_laggards_to_history(self.settings.feeds.tail_bytes_max);
+        }
         self.history.take_from(&mut self.published);
         self.run.feeds.deliver_answers(&mut self.published, &self.settings.feeds);
         self.run.publisher.free_feed_space(&self.published, Ticket(self.run.writer.committed_to()));

@@ -223,6 +223,16 @@ impl Feed {
         self.tail.drop_before(self.held_from());
     }
 
+    /// Drops the entries that only consumers hold which are more than `lag_bytes_max` behind the end.
+    pub(super) fn trim_laggards(&mut self, lag_bytes_max: u64) {
+        let end_offset = self.tail.end_offset;
+        let is_near_or_store = |holder: &&Holder| {
+            matches!(holder.kind, HolderKind::Store { .. }) || end_offset - holder.offset <= lag_bytes_max
+        };
+        let staying = self.holders.values().filter(|holder| self.keeps_for(holder)).filter(is_near_or_store);
+        self.tail.drop_before(staying.map(|holder| holder.offset).min().unwrap_or(end_offset));
+    }
+
     fn held_from(&self) -> u64 {
         let offsets = self.holders.values().filter(|holder| self.keeps_for(holder)).map(|holder| holder.offset);
         offsets.min().unwrap_or(self.tail.end_offset)

@@ -69,6 +69,16 @@ impl Feeds {
         all.iter().map(|usage| (usage.bytes(), usage.cause(all.iter().copied(), is_lowered(usage)))).collect()
     }
 
+    /// See [`Published::move_laggards_to_history`](crate::Published::move_laggards_to_history).
+    pub(crate) fn move_laggards_to_history(&mut self, lag_bytes_max: u64) {
+        let has_laggards = |(id, feed): &(FeedId, &Feed)| {
+            feed.tail.size() > lag_bytes_max && feed.relies_on_history() && feed.optional_size(*id) > 0
+        };
+        for id in Vec::from_iter(self.iter().filter(has_laggards).map(|(id, _)| id)) {
+            self.get_mut(id).into_iter().for_each(|feed| feed.trim_laggards(lag_bytes_max));
+        }
+    }
+
     /// Drops consumers, first those that alone keep most, until the feeds are within their bound. Returns their number.
     pub(crate) fn drop_consumers_over_bound(&mut self) -> u64 {
         let mut dropped = 0;

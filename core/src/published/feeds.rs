@@ -187,6 +187,13 @@ impl Published {
         self.feeds.counts.dropped_consumers += self.feeds.feeds.apply_history(record);
     }
 
+    /// Stops keeping entries in memory for the consumers that are more than `lag_bytes_max` behind, if their feed has a
+    /// history. No record says so, and so a member of a cluster must not call this.
+    #[doc(hidden)]
+    pub fn move_laggards_to_history(&mut self, lag_bytes_max: u64) {
+        self.feeds.feeds.move_laggards_to_history(lag_bytes_max);
+    }
+
     /// Counters of feeds.
     pub fn feed_counts(&self) -> FeedCounts {
         self.feeds.counts
