@@ -36,8 +36,10 @@ pub enum Part {
     Cache,
     /// One of the embedded store's two memtables, which also sets the size of its files.
     Memtable,
-    /// A table server's transactions and requests.
+    /// A table server's transactions and requests. A commit is in memory about ten times on its way to an embedded store.
     Buffers,
+    /// Each of a port's buffers for large requests and for unread replies.
+    PortBuffers,
 }
 
 impl Part {
@@ -45,8 +47,8 @@ impl Part {
     fn divisors(self) -> (Option<u64>, Option<u64>) {
         match self {
             Part::IndexAlone => (Some(4), None),
-            Part::IndexBesideTables | Part::OpenAlone | Part::Buffers => (Some(8), None),
-            Part::Mirror | Part::Cache => (Some(16), None),
+            Part::IndexBesideTables | Part::OpenAlone | Part::PortBuffers => (Some(8), None),
+            Part::Mirror | Part::Cache | Part::Buffers => (Some(16), None),
             Part::IndexBesideHistory | Part::OpenBesideTables => (Some(32), None),
             Part::RecentEvents => (Some(64), None),
             Part::Tail => (Some(8), Some(32)),

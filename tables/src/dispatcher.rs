@@ -171,11 +171,12 @@ fn has_long_timeout(begin: &Begin<'_>) -> bool {
 /// Whether the work on a request has to wait until clients have read earlier replies, so that unread replies do not
 /// fill the memory.
 ///
-/// Any request waits while its own connection has too many unread replies. A poll of the change feed and a call to a
-/// store also wait while all connections together have too many, because only their replies can be longer than a frame.
+/// Any request waits while its own connection has too many unread replies. A poll of the change feed, a large read and a
+/// call to a store also wait while all connections together have too many, because their replies can be very long.
 fn must_wait(job: &Job<'_>, port: &Port) -> bool {
     port.is_full(job.request.connection)
-        || (matches!(job.work.lane, Lane::Poll | Lane::Consume | Lane::StoreCall) && port.is_over_limit())
+        || (matches!(job.work.lane, Lane::Poll | Lane::Consume | Lane::Store(_) | Lane::StoreCall)
+            && port.is_over_limit())
 }
 
 impl Service for Dispatcher<'_> {
@@ -253,7 +254,7 @@ impl<'h> Dispatcher<'h> {
             counts,
             limits,
             clients: FxHashMap::default(),
-            lanes: Lanes::new(host.is_embedded()),
+            lanes: Lanes::new(host.is_embedded()).within(limits.buffer_bytes_max),
             waiting_begins: WaitingBegins::default(),
             deferred: Vec::new(),
             failed_runs: HashMap::new(),

@@ -25,6 +25,9 @@ const WORK_PER_COMMIT: Duration = Duration::from_micros(20);
 /// After this many such batches in a row, this many batches of commits may run at a time.
 const SLOW_WRITES_IN_A_ROW: u32 = 8;
 const COMMIT_BATCHES_ON_SLOW_VOLUME: usize = 16;
+/// A thread that reads large values from an embedded store holds several copies of each. So a lane of such threads gets one
+/// for this many bytes of the server's buffer, but at least two.
+const BUFFER_BYTES_PER_READER: usize = 2 << 20;
 /// A lane for a store hangs if none of its batches has started within this time.
 const HANGS_AFTER: Duration = Duration::from_millis(100);
 /// The most begins that this server lets wait at the sequencer for one hot key. Each takes a thread. With two, the
@@ -177,19 +180,31 @@ pub(crate) struct Lanes<J> {
     queues: Vec<Queue<J>>,
     /// Whether the store with the number 0 runs in this process.
     is_embedded: bool,
+    /// The most threads of each lane [`Lane::Store`].
+    readers_max: usize,
     /// The last batches of commits that have all waited for a slow volume.
     slow_writes: u32,
 }
 
 impl<J: Queued> Lanes<J> {
     pub fn new(is_embedded: bool) -> Lanes<J> {
-        Lanes { queues: Vec::new(), is_embedded, slow_writes: 0 }
+        Lanes { queues: Vec::new(), is_embedded, readers_max: usize::MAX, slow_writes: 0 }
+    }
+
+    /// Fits the threads that read an embedded store to a buffer of this size.
+    pub fn within(self, buffer_bytes: usize) -> Lanes<J> {
+        let readers_max = if self.is_embedded { (buffer_bytes / BUFFER_BYTES_PER_READER).max(2) } else { usize::MAX };
+        Lanes { readers_max, ..self }
     }
 
     fn queue_of(&mut self, lane: Lane) -> &mut Queue<J> {
         let place = self.queues.iter().position(|queue| queue.lane == lane).unwrap_or_else(|| {
             let place = self.queues.partition_point(|queue| queue.lane < lane);
-            let limits = lane.limits(self.is_embedded);
+            let mut limits = lane.limits(self.is_embedded);
+            if let Lane::Store(_) = lane {
+                limits.batches = limits.batches.min(self.readers_max);
+                limits.batches_if_slow = limits.batches_if_slow.min(self.readers_max);
+            }
             self.queues
                 .insert(place, Queue { lane, limits, waiting: VecDeque::new(), transactions: 0, running: Vec::new() });
             place
@@ -309,6 +324,16 @@ mod tests {
         }
         let jobs = Vec::from_iter(std::iter::from_fn(|| lanes.take(now)).map(|(_, jobs)| jobs));
         assert_eq!(jobs, [vec![0], vec![1, 4], vec![3]]);
+    }
+
+    #[test]
+    fn small_buffer_allows_few_readers_of_an_embedded_store() {
+        let readers = |is_embedded, buffer_mib: usize| {
+            let (mut lanes, now) = (Lanes::new(is_embedded).within(buffer_mib << 20), Instant::now());
+            (0..100).for_each(|job| lanes.push(Lane::Store(None), None, job));
+            (0..100).filter_map(|second| lanes.take(now + Duration::from_secs(second))).count()
+        };
+        assert_eq!([readers(true, 8), readers(true, 256), readers(false, 8)], [4, 64, 64]);
     }
 
     #[test]

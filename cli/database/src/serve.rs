@@ -106,6 +106,7 @@ fn serve(args: &TableServerArgs) -> Outcome {
     let (mut options, stores) = args.read(&mut reload)?;
     options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
     options.limits.connections_max = args.connections_max();
+    args.sizes().fit_waiting_bytes(&mut options.limits);
     // A trial, so that an address in use leaves no new database behind. Keeping the port would make clients wait during a recovery.
     let admin = args.listeners.bind_admin(directory);
     Port::listen(&options, SequencerId(0)).map_err(|error| not_started(error, "--listen"))?;

@@ -145,6 +145,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let admin = args.listeners.bind_admin(directory)?;
     let admin_address = admin.as_ref().map(Admin::address);
     options.limits.connections_max = options.limits.connections_max.min(connections_beside(OTHER_FILES));
+    args.sizes().fit_waiting_bytes(&mut options.limits);
     let server = args.sequencer.start(args.sizes(), options, "--listen, --peers or --tephra")?;
     let stop = server.stop_handle();
     handle_signals(move || stop.stop(), reload)?;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use seriatim_net::ServerLimits;
 use seriatim_net::machine::{Machine, Part};
 
 use super::warnings::Given;
@@ -11,7 +12,7 @@ const MEMORY_MIB_MIN: u64 = 64;
 /// The least volume for a new log whose segments are allocated in advance. It needs four of them, and its reserve.
 pub const SEQUENCER_VOLUME_MIB_MIN: u64 = 128;
 /// The least volume for a new embedded database, whose segments grow with use.
-pub const EMBEDDED_VOLUME_MIB_MIN: u64 = 16;
+pub const EMBEDDED_VOLUME_MIB_MIN: u64 = 64;
 
 /// The sizes of one server. A setting that is given always has its value.
 #[derive(Clone, Copy)]
@@ -39,6 +40,11 @@ impl<'a> Sizes<'a> {
     /// The same for a setting that counts items of `item_bytes`.
     pub fn items(self, setting: &str, count: u32, part: Part, item_bytes: u64) -> u32 {
         if self.given.has(setting) { count } else { self.machine.fit_items(part, count, item_bytes) }
+    }
+
+    /// Shrinks the buffers for large requests and unread replies, which have no setting.
+    pub fn fit_waiting_bytes(self, limits: &mut ServerLimits) {
+        limits.waiting_bytes_max = self.machine.fit(Part::PortBuffers, limits.waiting_bytes_max as u64) as usize;
     }
 
     /// Fails if the machine is too small. A directory that has data already is never refused for its volume, so that

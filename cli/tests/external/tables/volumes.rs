@@ -4,9 +4,11 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 use std::time::Duration;
 
-use seriatim_client::tables::{Job, Tables, WorkOptions};
+use seriatim_client::tables::{FollowOptions, Job, Tables, WorkOptions};
+use seriatim_core::StoreName;
 use seriatim_kit::wait_until;
 
 use crate::common::observed::Observed;
@@ -111,6 +113,25 @@ fn overwrites_never_fill_a_small_volume() {
 }
 
 #[test]
+fn reader_that_is_away_keeps_no_more_than_the_tail() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start_by(home.path(), "--data volume/data", |serve| on_volume(home.path(), 256, serve));
+    let tables = server.open(None);
+    let holder = Some(StoreName::new("away").unwrap());
+    let mut follower = tables.follow(FollowOptions { holder, ..FollowOptions::default() }).unwrap();
+    (0..32).for_each(|commit| put_rows(&tables, 0, &[commit; VALUE_BYTES]).unwrap());
+    wait_until("the history has the commits, and the tail at most a 32nd of the volume", || {
+        let feed = &server.json("/status", None)["sequencer"]["feeds"][0];
+        feed["history_bytes"].as_u64() > Some(14 << 20) && feed["tail_bytes"].as_u64().unwrap() <= 8 << 20
+    });
+    let mut commits = 0;
+    wait_until("the reader has all commits", || {
+        commits += follower.poll(Duration::ZERO).unwrap().len();
+        commits == 32
+    });
+}
+
+#[test]
 fn transaction_may_exceed_the_tail_of_a_small_volume() {
     let home = tempfile::tempdir().unwrap();
     let server = Observed::start_by(home.path(), "--data volume/data", |serve| on_volume(home.path(), 128, serve));
@@ -153,10 +174,35 @@ fn workers_drain_a_queue_on_a_full_volume() {
 }
 
 #[test]
+fn lease_of_a_job_that_does_not_fit_waits_for_space() {
+    let home = tempfile::tempdir().unwrap();
+    let server = serve(home.path());
+    let tables = server.open(None);
+    tables.enqueue("queue", vec![7; 3 << 20]).unwrap();
+    wait_until("the history is gone", || {
+        fill_into_reserve(&server);
+        server.json("/status", None)["sequencer"]["feeds"][0]["history_bytes"] == 0
+    });
+    fill_into_reserve(&server);
+    let worker = thread::spawn(move || {
+        let mut sizes = Vec::new();
+        let perform = |job: &Job| {
+            sizes.push(job.payload.len());
+            Ok::<_, seriatim_client::Error>(())
+        };
+        tables.work("queue", WorkOptions::default().until_idle(Duration::ZERO), perform, |_, ()| Ok(())).unwrap();
+        sizes
+    });
+    wait_until("the lease is refused", || !server.lines_with("MiB that this commit needs").is_empty());
+    fs::remove_file(neighbour_of(&server)).unwrap();
+    assert_eq!(worker.join().unwrap(), [3 << 20]);
+}
+
+#[test]
 fn volume_that_is_too_small_is_refused_with_the_size_needed() {
     let home = tempfile::tempdir().unwrap();
-    for (server, needed) in [("tables serve", "needs 16 MiB"), ("serve", "needs 128 MiB")] {
+    for (server, needed) in [("tables serve", "needs 64 MiB"), ("serve", "needs 128 MiB")] {
         let serve = command(&format!("{server} --data volume/data --listen 127.0.0.1:0"));
-        Ended::after(&mut on_volume(home.path(), 8, serve)).fails(1, needed);
+        Ended::after(&mut on_volume(home.path(), 32, serve)).fails(1, needed);
     }
 }
