@@ -267,8 +267,8 @@ pub enum Error {
     /// Damage to the embedded store's files has cost rows, and the read may need such a row. All other rows can be
     /// read, and all rows can be written.
     #[error(
-        "damage to the embedded store has cost {0}: wait for the table server to repair them from its history or its \
-         backup, or stop the program, and run `seriatim tables rebuild --data DIR`"
+        "damage to the embedded store has cost {0}: a table server repairs them if its history or its backup has \
+         them; otherwise run `seriatim tables rebuild`, with `--data DIR` for the directory of a stopped program"
     )]
     Damaged(Box<LostKeys>),
     /// The volume of the embedded store has no room for new rows. Reads, deletes and dropping tables still work, and
@@ -276,7 +276,7 @@ pub enum Error {
     #[error(
         "the volume of the embedded store is full, with {} MiB free of the {} MiB that this commit needs: delete \
          rows, drop a table, remove other files, enlarge the volume, or split a large transaction",
-        free_bytes >> 20, reserve_bytes >> 20
+        free_bytes >> 20, reserve_bytes.div_ceil(1 << 20)
     )]
     VolumeFull {
         /// The free space on the volume.

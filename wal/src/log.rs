@@ -445,8 +445,8 @@ impl<S: Storage> Log<S> {
     }
 
     /// The error that currently prevents preparing a segment, if any. The segments that are already prepared remain:
-    /// 128 MiB by default, less in a growing log. A caller that now refuses new work keeps that space for accepted work
-    /// and for a restart, and so avoids [`AppendError::DiskFull`].
+    /// 128 MiB by default. A growing log has less, and keeps the last of them for a restart. A caller that now refuses
+    /// new work keeps that space for accepted work and for a restart, and so avoids [`AppendError::DiskFull`].
     ///
     /// On a copy-on-write file system also: the disk has no space for the group in flight, or for the storage's reserve.
     pub fn shortage(&self) -> Option<&std::io::Error> {

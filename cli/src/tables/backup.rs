@@ -14,6 +14,7 @@ use std::time::Duration;
 use clap::builder::ArgPredicate;
 use clap::{Arg, Args};
 use seriatim_console::output::{Outcome, note};
+use seriatim_core::Full;
 use seriatim_database::backup::copying::Interrupted;
 use seriatim_database::backup::follow::Follower;
 use seriatim_database::backup::report::Report;
@@ -130,6 +131,12 @@ pub fn run(args: &BackupArgs) -> Outcome {
         Err(error) if error.is::<Interrupted>() => {
             note!("seriatim: {error}");
             return Ok(ExitCode::from(EXIT_INTERRUPTED));
+        }
+        // The refusal arrives in several types of errors, which all have its text.
+        Err(error) if error.to_string().contains(&Full::Disk.to_string()) => {
+            let advice = "a backup must note its position in the log: free a few MiB on the database's volume, or get the \
+                          rows out with `seriatim tables export --data DIR`";
+            return Err(format!("{error}; {advice}").into());
         }
         updated => updated?,
     };

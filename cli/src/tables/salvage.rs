@@ -124,7 +124,7 @@ pub fn run(args: &SalvageArgs) -> Outcome {
         report.minutes_ahead = Some(Lead::between(newest, SystemClock::default().wall_ms()).minutes());
         report.written = true;
     }
-    args.output.print(&report, |report, out| text(report, written_to, out))?;
+    args.output.print(&report, |report, out| text(report, args.data.is_some(), written_to, out))?;
     Ok(if report.written || args.dry_run { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
@@ -173,10 +173,21 @@ fn list(partitions: impl Iterator<Item = Partition>) -> String {
     Vec::from_iter(partitions.map(|partition| partition.to_string())).join(", ")
 }
 
-fn text(report: &Report, written_to: Option<&Path>, out: &mut dyn Write) -> io::Result<()> {
+fn text(report: &Report, is_embedded: bool, written_to: Option<&Path>, out: &mut dyn Write) -> io::Result<()> {
     let Report { database_id, whole_to, reached, partitions, kept, missing, rows, .. } = report;
     writeln!(out, "the stores have database {database_id} up to commit {whole_to}")?;
-    writeln!(out, "lost:    any commit after {reached}, usually those of the last two seconds")?;
+    if is_embedded {
+        writeln!(
+            out,
+            "lost:    any commit after {reached}; after a crash, these may be the commits of five minutes or more"
+        )?;
+        writeln!(
+            out,
+            "         if the folder `log` is intact, `seriatim tables export --data DIR` has those commits too"
+        )?;
+    } else {
+        writeln!(out, "lost:    any commit after {reached}, usually those of the last two seconds")?;
+    }
     writeln!(out, "lost:    the change feed, with its messages and the positions of its consumers")?;
     if !missing.is_empty() {
         let (numbers, percent) = (list(missing.iter().copied()), 100 * missing.len() / partitions);

@@ -197,7 +197,7 @@ impl<S: Storage> GroupCommit<S> {
         let repairs = &mut self.run.history.repairs;
         if reached >= released {
             if repairs.remove(&(feed, name)).is_some() {
-                info!(%feed, %holder, "this store is repaired");
+                info!(%feed, %holder, "this store's repair needs the history no longer");
             }
         } else if repairs.insert((feed, name), Repair { reached, reported_at: now.monotonic }).is_none() {
             warn!(%feed, %holder, "this store has fallen back from commit {released} to {reached}, and is being repaired from the history");

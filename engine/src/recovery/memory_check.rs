@@ -49,7 +49,8 @@ pub fn warn_of_tails(fixed_bytes: usize, tail_bytes: u64) {
     let full_mib = tail_bytes.saturating_mul(4).saturating_add((fixed_bytes + OTHER_BYTES) as u64) >> 20;
     let limit_mib = resident_limit() >> 20;
     if limit_mib < full_mib {
-        warn!(limit_mib, "with full tails of all feeds, the server may grow to {full_mib} MiB: lower feed-tail-mb");
+        let setting = if fixed_bytes as u64 / 4 > tail_bytes { "conflict-index-mb" } else { "feed-tail-mb" };
+        warn!(limit_mib, "with full tails of all feeds, the server may grow to {full_mib} MiB: lower {setting}");
     }
 }
 
