@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use super::{Feed, check_remap};
 use crate::feed::{
-    FeedError, FeedLimit, FeedPosition, FeedReply, HOLDERS_MAX, HistoryMode, HolderInfo, HolderKind, Remap,
+    FeedError, FeedLimit, FeedPosition, FeedReply, HOLDERS_MAX, HistoryMode, HolderInfo, HolderKind, HolderLimits,
+    Remap,
 };
 use crate::feed_record::HolderChange;
 use crate::pointer::CommitNumber;
@@ -224,12 +225,15 @@ impl Feed {
     }
 
     /// Drops the entries that only consumers hold which are more than `lag_bytes_max` behind the end.
+    ///
+    /// A consumer with limits of its own keeps its entries. A replay would find that consumer in the tail, where its limits
+    /// are applied more strictly, and could drop it although it has caught up since.
     pub(super) fn trim_laggards(&mut self, lag_bytes_max: u64) {
         let end_offset = self.tail.end_offset;
-        let is_near_or_store = |holder: &&Holder| {
-            matches!(holder.kind, HolderKind::Store { .. }) || end_offset - holder.offset <= lag_bytes_max
+        let is_laggard = |holder: &Holder| {
+            holder.kind == HolderKind::Consumer(HolderLimits::NONE) && end_offset - holder.offset > lag_bytes_max
         };
-        let staying = self.holders.values().filter(|holder| self.keeps_for(holder)).filter(is_near_or_store);
+        let staying = self.holders.values().filter(|holder| self.keeps_for(holder) && !is_laggard(holder));
         self.tail.drop_before(staying.map(|holder| holder.offset).min().unwrap_or(end_offset));
     }
 
