@@ -38,7 +38,7 @@ pub enum Part {
     Memtable,
     /// A table server's transactions and requests. A commit is in memory about ten times on its way to an embedded store.
     Buffers,
-    /// Each of a port's buffers for large requests and for unread replies.
+    /// Each of a port's buffers for large requests, for unread replies, and for commits that are not durable yet.
     PortBuffers,
 }
 

@@ -175,7 +175,7 @@ fn has_long_timeout(begin: &Begin<'_>) -> bool {
 /// call to a store also wait while all connections together have too many, because their replies can be very long.
 fn must_wait(job: &Job<'_>, port: &Port) -> bool {
     port.is_full(job.request.connection)
-        || (matches!(job.work.lane, Lane::Poll | Lane::Consume | Lane::Store(_) | Lane::StoreCall)
+        || (matches!(job.work.lane, Lane::Poll | Lane::Consume | Lane::Store(Some(_)) | Lane::StoreCall)
             && port.is_over_limit())
 }
 
@@ -446,7 +446,10 @@ impl<'h> Dispatcher<'h> {
         let max = if connection_bytes <= limit / 32 { limit } else { limit / 5 * 4 };
         let own = request.bytes + held_bytes;
         if own > max {
-            let why = format!("the transaction takes {own} bytes in the table server, over the limit of {max}");
+            let why = format!(
+                "the transaction takes {own} bytes in the table server, over the limit of {max}: split it, or raise the \
+                 setting buffer-mb"
+            );
             return Err(invalid(why));
         }
         if self.bytes + request.bytes > max {

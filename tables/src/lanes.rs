@@ -180,7 +180,7 @@ pub(crate) struct Lanes<J> {
     queues: Vec<Queue<J>>,
     /// Whether the store with the number 0 runs in this process.
     is_embedded: bool,
-    /// The most threads of each lane [`Lane::Store`].
+    /// The most threads that each read from the store with the number 0 for a single request.
     readers_max: usize,
     /// The last batches of commits that have all waited for a slow volume.
     slow_writes: u32,
@@ -201,7 +201,7 @@ impl<J: Queued> Lanes<J> {
         let place = self.queues.iter().position(|queue| queue.lane == lane).unwrap_or_else(|| {
             let place = self.queues.partition_point(|queue| queue.lane < lane);
             let mut limits = lane.limits(self.is_embedded);
-            if let Lane::Store(_) = lane {
+            if lane == Lane::Store(Some(0)) {
                 limits.batches = limits.batches.min(self.readers_max);
                 limits.batches_if_slow = limits.batches_if_slow.min(self.readers_max);
             }
@@ -330,7 +330,7 @@ mod tests {
     fn small_buffer_allows_few_readers_of_an_embedded_store() {
         let readers = |is_embedded, buffer_mib: usize| {
             let (mut lanes, now) = (Lanes::new(is_embedded).within(buffer_mib << 20), Instant::now());
-            (0..100).for_each(|job| lanes.push(Lane::Store(None), None, job));
+            (0..100).for_each(|job| lanes.push(Lane::Store(Some(0)), None, job));
             (0..100).filter_map(|second| lanes.take(now + Duration::from_secs(second))).count()
         };
         assert_eq!([readers(true, 8), readers(true, 256), readers(false, 8)], [4, 64, 64]);

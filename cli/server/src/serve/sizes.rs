@@ -42,7 +42,7 @@ impl<'a> Sizes<'a> {
         if self.given.has(setting) { count } else { self.machine.fit_items(part, count, item_bytes) }
     }
 
-    /// Shrinks the buffers for large requests and unread replies, which have no setting.
+    /// Shrinks the buffers for large requests, unread replies and unsynced commits, which have no setting.
     pub fn fit_waiting_bytes(self, limits: &mut ServerLimits) {
         limits.waiting_bytes_max = self.machine.fit(Part::PortBuffers, limits.waiting_bytes_max as u64) as usize;
     }

@@ -322,12 +322,18 @@ impl Driver {
             let volume = if own_bytes > MEASURED_COMMIT_BYTES { files.volume() } else { files.full_volume() };
             let Some(volume) = volume else { continue };
             let copies_bytes = COPIES_ON_VOLUME * own_bytes as u64;
-            let reserve_bytes = volume.reserve_bytes() + copies_bytes;
-            // A move may use the reserve, but writes its whole value again.
-            let is_too_large_move =
-                touched.moved_rows > 0 && own_bytes > MEASURED_COMMIT_BYTES && volume.free_bytes < copies_bytes;
-            let lacks_room = is_too_large_move || (volume.free_bytes < reserve_bytes && touched.adds_rows());
-            if lacks_room && core.members().contains(&number) {
+            if volume.free_bytes >= volume.reserve_bytes() + copies_bytes {
+                continue;
+            }
+            let reserve_bytes = if touched.adds_rows() {
+                volume.reserve_bytes() + copies_bytes
+            } else if touched.moved_rows > 0 && own_bytes > MEASURED_COMMIT_BYTES {
+                // A move may use the reserve, but writes its whole value again.
+                copies_bytes
+            } else {
+                0
+            };
+            if volume.free_bytes < reserve_bytes && core.members().contains(&number) {
                 return Err(Error::VolumeFull { free_bytes: volume.free_bytes, reserve_bytes });
             }
         }
