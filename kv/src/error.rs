@@ -267,8 +267,8 @@ pub enum Error {
     /// Damage to the embedded store's files has cost rows, and the read may need such a row. All other rows can be
     /// read, and all rows can be written.
     #[error(
-        "damage to the embedded store has cost {0}: a table server repairs them if its history or its backup has \
-         them; otherwise run `seriatim tables rebuild`, with `--data DIR` for the directory of a stopped program"
+        "damage to the embedded store has cost {0}: run `seriatim tables rebuild` unless the table server repairs \
+         them by itself, and add `--data DIR` for the directory of a stopped program"
     )]
     Damaged(Box<LostKeys>),
     /// The volume of the embedded store has no room for new rows. Reads, deletes and dropping tables still work, and
