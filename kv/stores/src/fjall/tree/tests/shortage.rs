@@ -47,7 +47,8 @@ fn compaction_without_room_is_tried_again_after_a_rest() {
 #[test]
 fn flush_updates_the_spare_keys_without_reading_tables() {
     let directory = tempfile::tempdir().unwrap();
-    let (worker, tree) = open_without_thread(directory.path(), LARGE);
+    // No block fits into this cache, so each read goes to the file.
+    let (worker, tree) = open_without_thread(directory.path(), Sizes { cache_bytes: 1024, ..LARGE });
     let record = |number: u8| [&crate::RESERVED[..], &[number; 9]].concat();
     tree.write([1, 2, 3].map(|number| KeyChange::insert(record(number), [1; 2_000])));
     worker.flush().unwrap();
