@@ -148,8 +148,8 @@ pub struct Settings {
     /// The size of the pieces in which [`Logged::stage`] sends a large entry to the sequencer. Default 1 MiB.
     pub piece_bytes: usize,
     /// Once the process has committed more than this many bytes without applying them to the stores, a committing
-    /// thread applies them itself, unless background threads serve an embedded store. At 16 times as many bytes without
-    /// a sync of the stores, the thread also syncs them, and lets the sequencer drop the entries. Default 2 MiB.
+    /// thread applies them itself, unless commits are pausing for a slow embedded store. At 16 times as many bytes
+    /// without a sync of the stores, the thread also syncs them, and lets the sequencer drop the entries. Default 2 MiB.
     pub backlog_bytes: u64,
     /// How long the process keeps an entry in memory after the stores have it. A read that is under way may have got
     /// its answer from the store before that, and still needs the entry. Default 100 ms.

@@ -5,8 +5,8 @@
 //! store's replicas for seconds. The third, the reaper, deletes expired values (`logged/expiry.rs`).
 //!
 //! Correctness does not depend on the threads. Reads take the writes that the stores lack from the sequencer's feed,
-//! and committers do the threads' work themselves when too many writes are unapplied. For an embedded store they
-//! pause instead (`throttle.rs`).
+//! and committers do the threads' work themselves when too many writes are unapplied. While an embedded store is slow,
+//! they pause instead (`throttle.rs`).
 //!
 //! **Concurrency.** A committer sets a thread's `has_commit` *after* its commit, and the thread clears the flag
 //! *before* a round. Both accesses are `SeqCst`, so a committer that finds the flag set knows that a round will begin
