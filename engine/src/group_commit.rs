@@ -79,7 +79,7 @@ use writer::Writer;
 
 /// Log bytes between two images, whichever runs wrote them.
 const IMAGE_EVERY_BYTES: u64 = 256 << 20;
-/// The same in segments, on a volume that is too small for segments of the full length.
+/// The same in segments, on a volume that is too small or too full for segments of the full length.
 const IMAGE_EVERY_SHORT_SEGMENTS: u64 = 4;
 
 /// The log, the published state, and the events on their way from the ring to both.
@@ -677,12 +677,18 @@ impl<S: Storage> GroupCommit<S> {
             Some(Err(error)) => warn!("{error}: {}", error.source),
             None => {}
         }
-        let short_bytes = self.log().segment_bytes_for_volume();
-        let every_bytes = short_bytes.map_or(IMAGE_EVERY_BYTES, |bytes| IMAGE_EVERY_SHORT_SEGMENTS * bytes);
-        if !self.log().wants_image(every_bytes) && !self.run.history.wants_image {
-            return;
+        if self.has_log_for_image() || self.run.history.wants_image {
+            self.start_image();
         }
-        self.start_image();
+    }
+
+    #[inline]
+    fn has_log_for_image(&self) -> bool {
+        let log = self.log();
+        let Some(segment_bytes) = log.segment_bytes_for_volume() else { return log.wants_image(IMAGE_EVERY_BYTES) };
+        // An image contains the tails of the feeds, and should not take more space than the log that it frees.
+        log.wants_image(IMAGE_EVERY_SHORT_SEGMENTS * segment_bytes)
+            && log.wants_image(self.published.feeds().size().min(IMAGE_EVERY_BYTES))
     }
 
     /// Starts writing an image of the published state in the background.

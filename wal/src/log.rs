@@ -50,7 +50,7 @@ const OVERLAP_BYTES_MAX: usize = 256 << 10;
 pub struct Log<S: Storage> {
     storage: S,
     options: Options,
-    /// See [`Log::segment_bytes_for_volume`].
+    /// The length of segments that suits the volume's size, if that is less than the configured length.
     bytes_for_volume: Option<u64>,
     store: SequencerId,
     segments: Segments,
@@ -337,10 +337,14 @@ impl<S: Storage> Log<S> {
         ImageHeader { store: self.store, covers, token: stamp.token, created_ms: self.latest_time_ms }
     }
 
-    /// The length of segments that suits the volume, if that is less than [`Options::segment_bytes`].
+    /// The length of segments that suits the volume, if that is less than [`Options::segment_bytes`]. For a growing log
+    /// the length changes with the free space.
     #[inline]
     pub fn segment_bytes_for_volume(&self) -> Option<u64> {
-        self.bytes_for_volume
+        match (self.bytes_for_volume, self.segments.limited_bytes()) {
+            (Some(for_size), Some(for_free_space)) => Some(for_size.min(for_free_space)),
+            (for_size, for_free_space) => for_size.or(for_free_space),
+        }
     }
 
     /// The log's storage.

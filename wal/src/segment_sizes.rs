@@ -14,7 +14,7 @@ const RESTART_ONE_IN: u64 = 8;
 pub(crate) struct SegmentSizes {
     min: u64,
     /// Only a group that needs more gets a longer segment than this.
-    ceiling: u64,
+    pub ceiling: u64,
     pub max: u64,
 }
 

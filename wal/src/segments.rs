@@ -13,6 +13,7 @@ use crate::file_name::FileName;
 use crate::lsn::Lsn;
 use crate::segment_sizes::SegmentSizes;
 use crate::storage::{Job, Source, Storage};
+use crate::volume::growing_segment_bytes_max;
 
 /// The position assigned to a group.
 #[derive(Clone, Copy, Debug)]
@@ -214,6 +215,11 @@ impl Segments {
         if self.preparing.is_some() || (self.ready.len() >= self.ahead && !is_urgent) {
             return;
         }
+        if self.sizes.is_growing()
+            && let Some(space) = storage.volume_space()
+        {
+            self.sizes = self.sizes.with_ceiling(growing_segment_bytes_max(space));
+        }
         let usual_bytes = self.sizes.after(self.placed_bytes, self.waiting_bytes);
         let mut bytes = self.short_bytes.filter(|_| is_urgent).unwrap_or(usual_bytes);
         let next = |segments: &mut Segments| {
@@ -314,6 +320,14 @@ impl Segments {
     /// nothing or was tried.
     pub(crate) fn shorten_next(&mut self, bytes: u64) -> bool {
         bytes < self.sizes.after(0, self.waiting_bytes) && self.short_bytes.replace(bytes).is_none()
+    }
+
+    /// The length to which the volume limits the segments of a growing log, if it does. A longer segment that is still
+    /// active counts instead, because the volume is measured again only after that segment.
+    #[inline]
+    pub(crate) fn limited_bytes(&self) -> Option<u64> {
+        let bytes = self.sizes.ceiling.max(self.active.as_ref().map_or(0, |active| active.bytes));
+        (bytes < self.sizes.max).then_some(bytes)
     }
 
     pub(crate) fn is_preparing(&self) -> bool {

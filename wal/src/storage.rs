@@ -47,7 +47,7 @@ pub use buffer::Buffer;
 pub use pace::{OverlapBug, Pace};
 
 use crate::file_name::FileName;
-use crate::history::HistoryFiles;
+use crate::history::{DiskSpace, HistoryFiles};
 use crate::lsn::Lsn;
 
 /// Read access to a directory of segments and images.
@@ -160,9 +160,9 @@ pub trait Storage: Files + Send {
         None
     }
 
-    /// The size of the volume that holds the files. On a small volume the log takes shorter segments. Default: `None`,
-    /// the size is unknown.
-    fn volume_bytes(&self) -> Option<u64> {
+    /// The space of the volume that holds the files. On a small volume the log takes shorter segments, and so does a
+    /// growing log on a nearly full volume. Default: `None`, the space is unknown.
+    fn volume_space(&self) -> Option<DiskSpace> {
         None
     }
 
@@ -297,8 +297,8 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
         (**self).initial_segment_bytes()
     }
 
-    fn volume_bytes(&self) -> Option<u64> {
-        (**self).volume_bytes()
+    fn volume_space(&self) -> Option<DiskSpace> {
+        (**self).volume_space()
     }
 
     fn write_path(&self) -> String {

@@ -85,7 +85,7 @@ impl<S: Storage> Log<S> {
         let pin = Arc::new(());
         let (initial_bytes, bug) = (storage.initial_segment_bytes(), storage.pace().bug);
         let bytes_for_volume =
-            storage.volume_bytes().and_then(|bytes| short_segment_bytes(bytes, options.segment_bytes));
+            storage.volume_space().and_then(|space| short_segment_bytes(space.total_bytes, options.segment_bytes));
         if let (Some(bytes), None) = (bytes_for_volume, initial_bytes) {
             options.segment_bytes = options.segment_bytes.min(bytes.max(FIXED_SEGMENT_BYTES_MIN));
         }
@@ -111,8 +111,7 @@ impl<S: Storage> Log<S> {
         let [open, other]: [Buffer; 2] = buffers
             .and_then(|buffers| buffers.try_into().map_err(|_| io::ErrorKind::OutOfMemory.into()))
             .map_err(|source| OpenError::Io { action: "open the writer of", file: storage.directory(), source })?;
-        let sizes = findings.sizes.with_ceiling(bytes_for_volume.unwrap_or(u64::MAX));
-        let segments = Segments::new(sizes, options.segments_ahead, handover, pin);
+        let segments = Segments::new(findings.sizes, options.segments_ahead, handover, pin);
         let durable = recovered.durable;
         let damaged = recovered.bad_images.iter().map(|bad| bad.covers).collect();
         let images = Images::new(findings.images, damaged, options.images_kept, findings.backlog);

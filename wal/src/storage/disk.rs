@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{OFlags, fcntl_setfl};
 
 use crate::file_name::FileName;
-use crate::history::{HistoryDirectory, HistoryFiles};
+use crate::history::{DiskSpace, HistoryDirectory, HistoryFiles};
 use crate::storage::background::{BackgroundThread, Done, RETRY};
 use crate::storage::chooser::Chooser;
 use crate::storage::directory::Directory;
@@ -364,8 +364,8 @@ impl Storage for DiskStorage {
         self.is_growing.then_some(INITIAL_SEGMENT_BYTES)
     }
 
-    fn volume_bytes(&self) -> Option<u64> {
-        crate::volume::disk_space(self.directory.path()).map(|space| space.total_bytes)
+    fn volume_space(&self) -> Option<DiskSpace> {
+        crate::volume::disk_space(self.directory.path())
     }
 
     fn write_path(&self) -> String {

@@ -6,7 +6,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 use crate::file_name::FileName;
-use crate::history::HistoryFiles;
+use crate::history::{DiskSpace, HistoryFiles};
 use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, Pace, SegmentWrite, Storage, Wait};
 
 /// The part of a storage that hangs.
@@ -163,8 +163,8 @@ impl<S: Storage> Storage for Stallable<S> {
         self.inner.initial_segment_bytes()
     }
 
-    fn volume_bytes(&self) -> Option<u64> {
-        self.inner.volume_bytes()
+    fn volume_space(&self) -> Option<DiskSpace> {
+        self.inner.volume_space()
     }
 
     fn write_path(&self) -> String {

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use seriatim_client::tables::{FollowOptions, Job, Tables, WorkOptions};
+use seriatim_client::tables::{FollowOptions, Job, Selection, Tables, WorkOptions};
 use seriatim_core::StoreName;
 use seriatim_kit::wait_until;
 
@@ -97,6 +97,20 @@ fn volume_that_another_program_fills_keeps_room_for_deletes() {
         server.json("/status", None)["sequencer"]["feeds"][0]["history_bytes"] == 0
     });
     assert_deletes_make_room(&server, &tables, 48 * ROWS_PER_COMMIT);
+}
+
+#[test]
+fn log_fits_into_the_space_that_another_program_leaves() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start_by(home.path(), "--data volume/data", |serve| on_volume(home.path(), 256, serve));
+    let tables = server.open(None);
+    tables.put("t", "kept", "row").unwrap();
+    fill_into_reserve(&server);
+    // Each commit takes 4 KiB of the log, so these commits take three times the free space.
+    for key in 0..3_000_u32 {
+        tables.delete("t", key.to_be_bytes()).unwrap();
+    }
+    assert_eq!(tables.keys(&Selection::table("t")).unwrap(), [b"kept"]);
 }
 
 #[test]
