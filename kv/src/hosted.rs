@@ -31,6 +31,7 @@
 //! | `hosted/consumer.rs` | consumers whose position commits with their effects, and their first copy |
 //! | `hosted/rebuilt.rs` | refuses the writes of a consumer that its rebuild would repeat |
 //! | `hosted/single.rs` | reads without a transaction |
+//! | `hosted/read_only.rs` | transactions that can only read, while the sequencer's log has no space |
 //! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
 //! | `hosted/sizes.rs` | counts or estimates the rows and bytes of a table |
@@ -49,6 +50,7 @@ mod manage;
 mod memory;
 mod part_ahead;
 mod query;
+mod read_only;
 mod rebuilt;
 mod run;
 mod single;
@@ -75,6 +77,7 @@ use self::jobs::Offers;
 use self::kinds::KnownKinds;
 use self::memory::Memory;
 pub use self::memory::{Misses, ReadContext, Recalled};
+use self::read_only::{ReadOnlyIds, is_read_only};
 pub use self::run::{Run, Turn};
 pub use self::single::SingleRead;
 pub use self::sizes::{Accuracy, TableSize};
@@ -98,6 +101,9 @@ use crate::tx::finish::End;
 use crate::tx::options::RunOptions;
 use crate::tx::retry::RetryPolicy;
 
+/// A smaller pointer would be from the first second of 1970, so no sequencer issues such a pointer.
+const ISSUED_POINTER_MIN: u64 = 1_000_000_000;
+
 /// A database, with the calls that a table server needs to run transactions for remote clients.
 pub struct Host {
     db: Db,
@@ -109,6 +115,7 @@ pub struct Host {
     /// Set when a request has failed in a way that a full disk at the sequencer may have caused, and cleared when
     /// [`Host::probe`] succeeds with a begin. Accesses are relaxed, because the flag only asks for that check.
     lacks_space: AtomicBool,
+    read_only_ids: ReadOnlyIds,
     timeout_margin: TimeoutMargin,
 }
 
@@ -192,6 +199,7 @@ impl Host {
             kinds: KnownKinds::default(),
             has_local_sequencer,
             lacks_space: false.into(),
+            read_only_ids: ReadOnlyIds::new(),
             timeout_margin: TimeoutMargin::default(),
             offers: Offers::default(),
         })
@@ -340,8 +348,12 @@ impl Host {
     }
 
     /// Begins the next attempt at a transaction. If `run`, the history of its attempts, names a contended key, this
-    /// waits for a turn in that key's queue at the sequencer.
+    /// waits for a turn in that key's queue at the sequencer. On a full disk the transaction can only read.
     pub fn begin(&self, start: &Start, run: &mut Run) -> Result<Held<'_>, Error> {
+        self.begin_at_sequencer(start, run).or_else(|refusal| self.begin_read_only(start, refusal))
+    }
+
+    fn begin_at_sequencer(&self, start: &Start, run: &mut Run) -> Result<Held<'_>, Error> {
         let mode = self.db.backend().mode()?;
         let mut begin = || self.beginning(mode, start).begin(&mut run.contest, None);
         let begun = match begin() {
@@ -357,9 +369,9 @@ impl Host {
     }
 
     /// Begins a single transaction that has no history of conflicts, and so does not wait in the queue of a contended
-    /// key.
+    /// key. Fails on a full disk.
     fn begin_unqueued(&self, start: &Start) -> Result<Held<'_>, Error> {
-        self.begin(start, &mut Run::default())
+        self.begin_at_sequencer(start, &mut Run::default())
     }
 
     /// Begins several transactions in one round trip to the sequencer. None of them waits in the queue of a hot key.
@@ -377,12 +389,16 @@ impl Host {
         let sent_at = Instant::now();
         let answers = self.built_in().begin_all(&requests);
         let transactions = starts.iter().zip(answers).map(|(start, answer)| {
-            if let Err(BeginFailure::Refused(BeginError::TimeoutTooLong { .. })) = answer {
+            let begun = match answer {
+                Ok(begun) => begun,
                 // The margin may be the cause, which a single begin finds out.
-                return self.begin_unqueued(start).map(Box::new);
-            }
+                Err(BeginFailure::Refused(BeginError::TimeoutTooLong { .. })) => {
+                    return self.begin_unqueued(start).map(Box::new);
+                }
+                Err(refusal) => return self.begin_read_only(start, refusal.into()).map(Box::new),
+            };
             let is_queued = false;
-            let begun = self.beginning(mode, start).start(answer?, sent_at, is_queued)?;
+            let begun = self.beginning(mode, start).start(begun, sent_at, is_queued)?;
             Ok(Box::new(Held::new(self, mode, begun, start.isolation)))
         });
         let mut transactions: Vec<_> = transactions.collect();
@@ -494,6 +510,9 @@ impl Host {
             _ => {
                 let options = RunOptions { retry: never_settling(), ..RunOptions::default() };
                 let commit_alone = |(held, run): (Box<Held<'_>>, &mut Run)| {
+                    if held.tx.has_writes() {
+                        held.check_can_commit()?;
+                    }
                     let mode = held.mode();
                     let ToCommit { open, snapshot, mut touched } = run.prepare_commit(held);
                     let end = mode.commit(open, &snapshot, &mut touched, &options);
@@ -517,6 +536,9 @@ impl Host {
     /// Asks the sequencer for the status of a transaction, to resolve a commit in doubt. With `may_end`, a transaction
     /// that is still open is ended first, if the sequencer permits that.
     pub fn settle(&self, tx: WritePointer, may_end: bool) -> Result<Status, TransportError> {
+        if is_read_only(tx) {
+            return Ok(Status::Refused);
+        }
         match self.built_in().status(tx)? {
             open @ (Status::Open | Status::Deciding) if may_end => {
                 Ok(self.db.backend().coordinator.settle(tx).unwrap_or(open))
@@ -553,7 +575,7 @@ impl Host {
     /// The committed value of a key, and the position in the feed as of which the key has that value.
     pub fn value_and_position(&self, table: &str, key: &[u8]) -> Result<(Option<Vec<u8>>, FeedPosition), Error> {
         let driver = self.db.backend().logged("wait for a change")?;
-        let held = self.begin_unqueued(&Start::default())?;
+        let held = self.begin(&Start::default(), &mut Run::default())?;
         let value = held.read(table, |tx, known| tx.get(&known.table, key))?;
         Ok((value, driver.position_of(held.csn())))
     }

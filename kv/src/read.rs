@@ -108,6 +108,8 @@ pub(crate) struct Lifetime<'a> {
 pub(crate) struct Holder<'a> {
     pub coordinator: &'a dyn Coordinator,
     pub tx: WritePointer,
+    /// The time by which values expire for the transaction. It is `tx`, if the sequencer has issued that pointer.
+    pub time: WritePointer,
     pub timeout: Duration,
     /// True if a read has ended after the maximum snapshot age, and the sequencer has not answered since that the
     /// transaction was still open. That read may have missed a removed version. Relaxed ordering is enough, because the

@@ -220,6 +220,11 @@ impl<'a> Tx<'a> {
         self.source.started()
     }
 
+    /// The time by which values expire and jobs become due for this transaction.
+    pub(crate) fn time(&self) -> WritePointer {
+        self.source.started().holder.time
+    }
+
     /// The transaction's ID, and the version of its writes.
     pub fn write_pointer(&self) -> WritePointer {
         self.source.started().holder.tx

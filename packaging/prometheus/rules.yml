@@ -37,7 +37,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The table server {{ $labels.instance }} cannot reach its sequencer"
-          description: It sends its clients to other table servers. Its /readyz and its log give the reason.
+          description: It sends its clients to other table servers, or only reads if the sequencer's disk is full. Its /readyz and its log give the reason.
 
       - alert: SeriatimTablesStoreFails
         expr: rate(seriatim_tables_failed_requests_total{kind="store"}[1m]) > 0

@@ -57,7 +57,7 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
                 commit_postponed(host, job);
             }
         }
-        Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) => {
+        Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease => {
             prepare_returned_spares(jobs);
             let shared_snapshot = begin(host, lane, jobs);
             give_snapshot(host, shared_snapshot, jobs);

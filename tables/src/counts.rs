@@ -63,6 +63,8 @@ pub struct TableCounts {
     /// The reason why the server reports itself as not ready, if it cannot reach its stores. It then still answers the
     /// requests of clients that have found no better server.
     lost_stores: Mutex<Option<String>>,
+    /// The reason why the server reports itself as not ready, if the sequencer's log has no space. It then still reads.
+    full_log: Mutex<Option<String>>,
     /// The message of the last failure of a store that a client was told about, until the maintenance thread logs it.
     store_failure: Mutex<Option<String>>,
 }
@@ -75,7 +77,7 @@ impl TableCounts {
     /// The reason why the server is not ready, and clients should use another server. `None` if it is ready.
     pub fn obstacle(&self) -> Option<String> {
         let current = |why: &Mutex<Option<String>>| lock(why).clone();
-        current(&self.refusal).or_else(|| current(&self.lost_stores))
+        current(&self.refusal).or_else(|| current(&self.full_log)).or_else(|| current(&self.lost_stores))
     }
 
     /// Whether the server refuses every request, because it is stopping or its sequencer has failed.
@@ -97,6 +99,11 @@ impl TableCounts {
     /// Sets or clears the reason why the server refuses every request, and returns the previous reason.
     pub(crate) fn replace_refusal(&self, why: Option<String>) -> Option<String> {
         mem::replace(&mut lock(&self.refusal), why)
+    }
+
+    /// Sets or clears the reason why the server only reads, and returns the previous reason.
+    pub(crate) fn replace_full_log(&self, why: Option<String>) -> Option<String> {
+        mem::replace(&mut lock(&self.full_log), why)
     }
 
     /// Sets or clears the reason why the server cannot use its stores, and returns the previous reason.

@@ -6,6 +6,7 @@
 //! it without the mutex.
 
 mod begins;
+mod deferral;
 mod overload;
 mod overview;
 mod periodic;
@@ -93,6 +94,8 @@ struct Slot<'h> {
     run: Option<Box<ClientRun>>,
     /// The memory that the transaction took at its last reply, which is counted against the server's limit.
     bytes: usize,
+    /// The further memory that [`Dispatcher::leased_bytes`] counts.
+    leased_bytes: usize,
     /// The end of the transaction's timeout, after which the dispatcher aborts it.
     deadline: Instant,
     /// Whether the transaction's commit request is under way. The client can then no longer abort it.
@@ -135,8 +138,8 @@ pub(crate) struct Dispatcher<'h> {
     clients: FxHashMap<ConnectionId, Client<'h>>,
     lanes: Lanes<Task<'h>>,
     waiting_begins: WaitingBegins<'h>,
-    /// Requests whose work is postponed because too many replies are still unread by clients. [`Dispatcher::tick`]
-    /// returns them to their work queues once the clients have caught up.
+    /// Requests whose work is postponed because unread replies or large leases take too much memory.
+    /// [`Dispatcher::tick`] returns these requests to their work queues once that memory is free.
     deferred: Vec<Job<'h>>,
     /// The conflict history of each transaction that is between a failed attempt and the client's retry.
     failed_runs: HashMap<RunId, FailedRun>,
@@ -156,6 +159,9 @@ pub(crate) struct Dispatcher<'h> {
     pending: usize,
     /// The memory of all open transactions and unanswered requests.
     bytes: usize,
+    /// The payloads of the large jobs whose leases have not committed yet. They are no part of `bytes`, because a job that
+    /// exceeds the limit would otherwise stay at the head of its queue for ever.
+    leased_bytes: usize,
 }
 
 /// The label that a client has sent, cut to [`LABEL_BYTES_MAX`]. An empty text means that there is no label.
@@ -166,17 +172,6 @@ fn label(text: &str) -> Option<Arc<str>> {
 /// The sequencer answers a begin with a long timeout only after a write to its disk, which would delay a whole batch.
 fn has_long_timeout(begin: &Begin<'_>) -> bool {
     begin.timeout_ms > SHORT_TIMEOUT_MS_DEFAULT
-}
-
-/// Whether the work on a request has to wait until clients have read earlier replies, so that unread replies do not
-/// fill the memory.
-///
-/// Any request waits while its own connection has too many unread replies. A poll of the change feed, a large read and a
-/// call to a store also wait while all connections together have too many, because their replies can be very long.
-fn must_wait(job: &Job<'_>, port: &Port) -> bool {
-    port.is_full(job.request.connection)
-        || (matches!(job.work.lane, Lane::Poll | Lane::Consume | Lane::Store(Some(_)) | Lane::StoreCall)
-            && port.is_over_limit())
 }
 
 impl Service for Dispatcher<'_> {
@@ -267,6 +262,7 @@ impl<'h> Dispatcher<'h> {
             requests: 0,
             last_abort: None,
             open: 0,
+            leased_bytes: 0,
             pending: 0,
             bytes: 0,
         }
@@ -551,6 +547,7 @@ impl<'h> Dispatcher<'h> {
     /// still under way, the abort is left to the end of that request.
     fn free(&mut self, connection: ConnectionId, slot: Slot<'h>) -> Origin {
         self.open -= 1;
+        self.leased_bytes -= slot.leased_bytes;
         self.subtract_bytes(connection, slot.bytes);
         if let Some(held) = slot.held {
             self.abort_later(held);
@@ -573,7 +570,7 @@ impl<'h> Dispatcher<'h> {
     }
 
     /// Starts the next batch, and returns it with its tasks. Requests whose connection has ended are failed here, and
-    /// requests that must wait for clients to read earlier replies are postponed, so the batch may be empty.
+    /// requests that must wait for memory are postponed, so the batch may be empty.
     pub fn take(&mut self, port: &mut Port) -> Option<(Running, Vec<Task<'h>>)> {
         let now = Instant::now();
         let (batch, mut tasks) = self.lanes.take(now)?;
@@ -604,14 +601,14 @@ impl<'h> Dispatcher<'h> {
     }
 
     /// Returns the task if a thread should work on it now. Otherwise fails the request if its connection has ended, or
-    /// postpones it until clients have read earlier replies.
+    /// postpones it until memory is free.
     fn keep_if_runnable(&mut self, task: Task<'h>, port: &mut Port) -> Option<Task<'h>> {
         match task {
             Task::Request(job) if !self.clients.contains_key(&job.request.connection) => {
                 self.fail(job, "the connection has ended", port);
                 None
             }
-            Task::Request(job) if must_wait(&job, port) => {
+            Task::Request(job) if self.must_wait(&job, port) => {
                 self.deferred.push(*job);
                 None
             }
@@ -679,11 +676,13 @@ impl<'h> Dispatcher<'h> {
                 && let Some(held) = held.take()
             {
                 let tx = held.tx();
-                let bytes = held.bytes();
+                let leased_bytes = held.leased_bytes();
+                let bytes = held.bytes().saturating_sub(leased_bytes);
                 let deadline = held.deadline();
-                let slot = Slot { held: Some(held), run, bytes, deadline, is_committing: false, origin };
+                let slot = Slot { held: Some(held), run, bytes, leased_bytes, deadline, is_committing: false, origin };
                 client.transactions.insert(tx, slot);
                 self.open += 1;
+                self.leased_bytes += leased_bytes;
                 self.add_bytes(connection, bytes);
             } else if let Some(run) = run {
                 self.keep_for_retry(connection, *run);

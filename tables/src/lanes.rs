@@ -28,6 +28,8 @@ const COMMIT_BATCHES_ON_SLOW_VOLUME: usize = 16;
 /// A thread that reads large values from an embedded store holds several copies of each. So a lane of such threads gets one
 /// for this many bytes of the server's buffer, but at least two.
 const BUFFER_BYTES_PER_READER: usize = 2 << 20;
+/// The lease of a large job takes as much memory as this many reads.
+const READERS_PER_LEASE: usize = 4;
 /// A lane for a store hangs if none of its batches has started within this time.
 const HANGS_AFTER: Duration = Duration::from_millis(100);
 /// The most begins that this server lets wait at the sequencer for one hot key. Each takes a thread. With two, the
@@ -55,6 +57,11 @@ pub(crate) enum Lane {
     /// Requests that make their own calls to the stores: scans, counters, large reads, and all requests to a direct
     /// database. Each request has a thread to itself. The number is that of the store, if a request needs only one.
     Store(Option<usize>),
+    /// Scans and queries that may read large values from an embedded store. Each has a thread to itself, and the
+    /// number of these threads fits the memory.
+    LargeScan,
+    /// Leases from queues that may have large jobs. Fewer of these run at a time, because a lease writes its job again.
+    LargeLease,
     /// Aborts that must not be delayed, and whose thread waits for the sequencer's answer.
     Abort,
     /// Polls, in which consumers read the change feed. Only a few run at a time, because one entry of the feed may have
@@ -100,7 +107,7 @@ impl Lane {
             }
             Lane::Fetch(_) => Limits { jobs_per_batch: 128, ..one_by_one(2, 8) },
             Lane::Queue => one_by_one(8, 64),
-            Lane::Alone | Lane::Store(_) => one_by_one(16, 64),
+            Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease => one_by_one(16, 64),
             Lane::Abort => one_by_one(16, 16),
             Lane::Poll => one_by_one(2, 2),
             Lane::Consume => one_by_one(2, 8),
@@ -154,7 +161,7 @@ impl<J: Queued> Queue<J> {
     fn delays_begins(&self, now: Instant) -> bool {
         match self.lane {
             Lane::Commit | Lane::Begin => true,
-            Lane::Fetch(_) | Lane::Alone | Lane::Store(_) => {
+            Lane::Fetch(_) | Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease => {
                 self.running.is_empty() || self.running.iter().any(|batch| now < batch.since + HANGS_AFTER)
             }
             _ => false,
@@ -180,7 +187,7 @@ pub(crate) struct Lanes<J> {
     queues: Vec<Queue<J>>,
     /// Whether the store with the number 0 runs in this process.
     is_embedded: bool,
-    /// The most threads that each read from the store with the number 0 for a single request.
+    /// The most threads of each lane that reads large values from an embedded store.
     readers_max: usize,
     /// The last batches of commits that have all waited for a slow volume.
     slow_writes: u32,
@@ -191,9 +198,9 @@ impl<J: Queued> Lanes<J> {
         Lanes { queues: Vec::new(), is_embedded, readers_max: usize::MAX, slow_writes: 0 }
     }
 
-    /// Fits the threads that read an embedded store to a buffer of this size.
+    /// Fits the threads that read large values to a buffer of this size.
     pub fn within(self, buffer_bytes: usize) -> Lanes<J> {
-        let readers_max = if self.is_embedded { (buffer_bytes / BUFFER_BYTES_PER_READER).max(2) } else { usize::MAX };
+        let readers_max = (buffer_bytes / BUFFER_BYTES_PER_READER).max(2);
         Lanes { readers_max, ..self }
     }
 
@@ -201,10 +208,13 @@ impl<J: Queued> Lanes<J> {
         let place = self.queues.iter().position(|queue| queue.lane == lane).unwrap_or_else(|| {
             let place = self.queues.partition_point(|queue| queue.lane < lane);
             let mut limits = lane.limits(self.is_embedded);
-            if lane == Lane::Store(Some(0)) {
-                limits.batches = limits.batches.min(self.readers_max);
-                limits.batches_if_slow = limits.batches_if_slow.min(self.readers_max);
-            }
+            let threads_max = match lane {
+                Lane::Store(Some(0)) | Lane::LargeScan if self.is_embedded => self.readers_max,
+                Lane::LargeLease => self.readers_max.div_ceil(READERS_PER_LEASE),
+                _ => usize::MAX,
+            };
+            limits.batches = limits.batches.min(threads_max);
+            limits.batches_if_slow = limits.batches_if_slow.min(threads_max);
             self.queues
                 .insert(place, Queue { lane, limits, waiting: VecDeque::new(), transactions: 0, running: Vec::new() });
             place

@@ -27,6 +27,7 @@
 //! | `server.rs` | the threads, the stop, and the checks of readiness. Start reading there |
 //! | `dispatcher.rs` | the clients, their open transactions and the limits; turns requests into jobs |
 //! | `dispatcher/periodic.rs`, `dispatcher/watch.rs` | enforce the time limits, and show the open transactions to monitoring |
+//! | `dispatcher/deferral.rs` | decides which queued requests wait for memory |
 //! | `dispatcher/overview.rs` | takes the requests of `seriatim top` |
 //! | `dispatcher/store_calls.rs` | joins the pieces of the calls that an operator's command makes to the stores |
 //! | `job.rs` | a request on its way from arrival to reply |

@@ -459,25 +459,27 @@ impl<'h> Shared<'h> {
         if let Some(why) = self.host.embedded_failure() {
             return self.fail(ServeError::Embedded(why.to_owned()));
         }
-        let obstacle = match probed {
-            Ok(()) => None,
+        let (refusal, full_log) = match probed {
+            Ok(()) => (None, None),
+            Err(error) if self.host.can_read_despite(&error) => (None, Some(not_ready(&error))),
             Err(error @ Error::Transport(_)) if self.host.is_embedded() => {
                 return self.fail(ServeError::Embedded(error.to_string()));
             }
             Err(error) if has_gone_back(&error) => return self.fail(ServeError::SequencerWentBack(error.to_string())),
-            Err(error) => Some(not_ready(&error)),
+            Err(error) => (Some(not_ready(&error)), None),
         };
         let mut state = self.lock();
         if self.stop.is_asked() {
             return;
         }
-        let previous = self.counts.replace_refusal(obstacle.clone());
-        match (previous, &obstacle) {
+        let previous_refusal = self.counts.replace_refusal(refusal.clone());
+        let previous_full_log = self.counts.replace_full_log(full_log.clone());
+        match (previous_refusal.or(previous_full_log), refusal.as_ref().or(full_log.as_ref())) {
             (None, Some(why)) => tracing::warn!("{why}; check the sequencer and its disk"),
             (Some(_), None) if self.counts.obstacle().is_none() => tracing::info!("the table server is ready again"),
             _ => {}
         }
-        state.port.set_refusal(obstacle);
+        state.port.set_refusal(refusal);
     }
 
     /// Reads from each store as often as the server's use calls for, and reports this server as not ready on the admin

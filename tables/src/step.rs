@@ -7,7 +7,7 @@
 use seriatim_core::WritePointer;
 use seriatim_kv::Error;
 use seriatim_kv::hosted::{Held, Host, Misses, Patience, ReadContext, Recalled, SingleRead};
-use seriatim_wire::tables::extended::{Answer, ExtendedReply, Extension};
+use seriatim_wire::tables::extended::{Answer, ExtendedReply, Extension, Part};
 use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
 use seriatim_wire::tables::{Action, Step};
 
@@ -90,14 +90,20 @@ impl<'h> Stepper<'_, 'h> {
     fn patience(&self) -> Patience {
         match self.lane {
             None => Patience::None,
-            Some(Lane::Alone | Lane::Store(_)) => Patience::Full,
+            Some(Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease) => Patience::Full,
             Some(_) => Patience::Little,
         }
     }
 
     /// Whether this thread may make calls to the stores for this request alone.
     fn may_read_stores(&self) -> bool {
-        matches!(self.lane, Some(Lane::Store(_)))
+        matches!(self.lane, Some(Lane::Store(_) | Lane::LargeScan | Lane::LargeLease))
+    }
+
+    /// Passes on a request that scans these tables.
+    fn to_store_lane<'t>(&self, held: &Held<'_>, tables: impl IntoIterator<Item = &'t str>) -> Outcome {
+        let is_large = tables.into_iter().any(|table| held.may_have_large_values(table));
+        Outcome::GoesOn(if is_large && !self.host.has_external_stores() { Lane::LargeScan } else { Lane::Store(None) })
     }
 
     /// Adds a request's writes to its transaction, unless an earlier call has, and then does its action.
@@ -128,7 +134,7 @@ impl<'h> Stepper<'_, 'h> {
             Action::Count(keys) => return Ok(Outcome::GoesOn(Lane::Store(held.only_store(keys)))),
             Action::Scan(range) => {
                 let recalled = self.recall(tx, |context, result| held.scan_from_memory(range, context, result))?;
-                return Ok(recalled.unwrap_or(Outcome::GoesOn(Lane::Store(None))));
+                return Ok(recalled.unwrap_or_else(|| self.to_store_lane(held, [range.table])));
             }
             Action::Write if !matches!(self.extension, Extension::None) => {
                 return self.extend(held, misses, run.as_deref());
@@ -142,7 +148,13 @@ impl<'h> Stepper<'_, 'h> {
     #[inline(never)]
     fn extend(&mut self, held: &mut Held<'h>, misses: &mut Misses, run: Option<&ClientRun>) -> Result<Outcome, Error> {
         if !self.may_read_stores() {
-            let Extension::Query(parts) = self.extension else { return Ok(Outcome::GoesOn(Lane::Store(None))) };
+            let parts = match self.extension {
+                Extension::Query(parts) => parts,
+                Extension::Lease(lease) if held.may_have_large_values(lease.queue) => {
+                    return Ok(Outcome::GoesOn(Lane::LargeLease));
+                }
+                _ => return Ok(Outcome::GoesOn(Lane::Store(None))),
+            };
             if self.lane.is_none() && self.out.len() >= UNSENT_BYTES_MAX {
                 return Ok(Outcome::GoesOn(Lane::Begin));
             }
@@ -156,7 +168,7 @@ impl<'h> Stepper<'_, 'h> {
                 Err(Recalled::Missing { store }) => Outcome::GoesOn(Lane::Fetch(store)),
                 Err(_) => {
                     *misses = Misses::default();
-                    Outcome::GoesOn(Lane::Store(None))
+                    self.to_store_lane(held, parts.iter().map(Part::table))
                 }
             });
         }

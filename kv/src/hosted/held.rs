@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 use super::Host;
 use super::memory::{Memory, Misses, PageSink, ReadContext, Recalled, SHARED_BYTES_MAX};
 use super::part_ahead::PartAhead;
+use super::read_only::is_read_only;
 use super::rebuilt::RebuiltTables;
 use super::single::SingleRead;
 use crate::counter;
@@ -27,6 +28,7 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::TokenName;
 use crate::logged::blocking::ToCommit;
+use crate::logged::blocking::holds::Hold;
 use crate::logged::reads::catalog::Known;
 use crate::read::key_range::end_of_prefix;
 use crate::read::row::{TABLE_BYTES_MAX, Table};
@@ -65,6 +67,8 @@ pub struct Held<'h> {
     /// The snapshot, the noted reads and the buffered writes, as a local program has them.
     pub(super) tx: Tx<'h>,
     open: Open<'h>,
+    /// Keeps the values of a [read-only](super::read_only) transaction's snapshot from being overwritten.
+    pub(super) hold: Option<Arc<Hold>>,
     /// `None` if the transaction cannot read without waiting, as in a direct database.
     pub(super) memory: Option<Memory<'h>>,
     /// The tables that the transaction has written, in the order of their names, each with the table kind that the
@@ -83,6 +87,8 @@ pub struct Held<'h> {
     pub(super) rebuilt: Option<Box<RebuiltTables>>,
     /// The number of jobs that the transaction has added to queues.
     pub(super) enqueued_jobs: u32,
+    /// See [`Held::leased_bytes`].
+    pub(super) leased_bytes: usize,
 }
 
 impl<'h> Held<'h> {
@@ -98,6 +104,7 @@ impl<'h> Held<'h> {
             mode,
             tx,
             open,
+            hold: None,
             memory: None,
             written: SmallVec::new(),
             counted: BTreeSet::new(),
@@ -106,6 +113,7 @@ impl<'h> Held<'h> {
             is_of_consumer: false,
             rebuilt: None,
             enqueued_jobs: 0,
+            leased_bytes: 0,
         }
     }
 
@@ -202,6 +210,7 @@ impl<'h> Held<'h> {
     pub fn can_share_commit(&self) -> bool {
         self.mode.is_logged()
             && self.tx.has_writes()
+            && !is_read_only(self.tx())
             && self.bytes() <= SHARED_BYTES_MAX
             && self.written.iter().all(|known| known.is_stored)
     }
@@ -426,6 +435,12 @@ impl<'h> Held<'h> {
         self.memory.as_ref()?.only_store(table, keys)
     }
 
+    /// Whether this table has lately had large values, or no read has shown the size of its values yet. Never waits.
+    pub fn may_have_large_values(&self, table: &str) -> bool {
+        let known = self.stored_table(table).filter(|known| !known.table.is_counters());
+        known.is_some_and(|known| known.longest().is_none_or(|bytes| bytes > SHARED_BYTES_MAX))
+    }
+
     /// Reads the values of the keys in their order, and stops once the values fill one reply ([`PAGE_BYTES`]). The
     /// client asks again for the remaining keys. May wait for the stores.
     pub fn get(&self, keys: &Keys<'_>) -> Result<Found, Error> {
@@ -524,6 +539,7 @@ impl<'h> Held<'h> {
             let mut may_have_more = false;
             for entry in tx.scan(&known.table, bounds)?.expecting(limit) {
                 let entry = entry?;
+                known.note_value(entry.value.len());
                 bytes += entry.key.len() + entry.value.len();
                 entries.push((entry.key, entry.value));
                 if bytes >= PAGE_BYTES || entries.len() >= limit {

@@ -21,7 +21,8 @@ use seriatim_wire::tables::extended::{Lease, Leased, QueuedJob};
 use seriatim_wire::tables::{PAGE_BYTES, Write};
 
 pub(super) use self::offers::Offers;
-use super::Held;
+use super::memory::SHARED_BYTES_MAX;
+use super::{Held, ISSUED_POINTER_MIN};
 use crate::error::Error;
 use crate::read::Entry;
 use crate::read::row::Table;
@@ -34,8 +35,6 @@ const CONTENDED_CHOICES: usize = 32;
 const READ_JOBS_MAX: usize = 1024;
 /// A lease reads no further job after this many bytes of payloads.
 const READ_BYTES_MAX: usize = 8 * PAGE_BYTES;
-/// A smaller pointer is from the first second of 1970. So a key with four small numbers is an application's own key.
-const POINTER_MIN: u64 = 1_000_000_000;
 
 /// The key of a job's row.
 #[derive(Clone, Copy)]
@@ -56,7 +55,8 @@ impl JobKey {
     /// Fails for any other key, because the program has probably named a table that is no queue.
     fn unpack(queue: &str, key: &[u8]) -> Result<JobKey, Error> {
         match tuple::unpack(key) {
-            Ok((due_ms, pointer @ POINTER_MIN.., index, attempts)) => {
+            // A key with four small numbers is an application's own key.
+            Ok((due_ms, pointer @ ISSUED_POINTER_MIN.., index, attempts)) => {
                 Ok(JobKey { due_ms, enqueued_by: WritePointer(pointer), index, attempts })
             }
             _ => Err(Error::argument(format!(
@@ -79,7 +79,7 @@ impl Held<'_> {
     pub(super) fn enqueue(&mut self, queue: &str, payload: &[u8], delay_ms: u64) -> Result<(), Error> {
         let index = self.enqueued_jobs;
         self.enqueued_jobs += 1;
-        let due_ms = self.tx().ms_since_epoch().saturating_add(delay_ms);
+        let due_ms = self.tx.time().ms_since_epoch().saturating_add(delay_ms);
         let key = JobKey { due_ms, enqueued_by: self.tx(), index, attempts: 0 }.pack();
         let known = self.table(queue)?;
         check_lasting(&known.table)?;
@@ -89,6 +89,8 @@ impl Held<'_> {
     /// Leases a due job, or gives the job up. `is_retry` says that the worker's last attempt at a lease has failed. May
     /// wait for the stores. As with a range delete, the server counts the payload's memory only with the reply.
     pub fn lease(&mut self, lease: &Lease<'_>, is_retry: bool) -> Result<Leased, Error> {
+        // A worker would otherwise read its job once a second for as long as the disk is full.
+        self.check_can_commit()?;
         let failed_table = lease.failed_table();
         Held::check_writable(lease.queue)?;
         check_lasting(&self.table(lease.queue)?.table)?;
@@ -103,14 +105,22 @@ impl Held<'_> {
         self.write_one(Write::Delete(lease.queue, &key))?;
         // A backlog of jobs may have filled the volume, and only the workers can remove that backlog.
         self.tx.moved_rows += 1;
+        if value.len() > SHARED_BYTES_MAX {
+            self.leased_bytes = value.len();
+        }
         if let Some(failed_table) = failed_table.filter(|_| due.attempts >= lease.attempts_max) {
             self.write_one(Write::Put(&failed_table, &key, &value))?;
             return Ok(Leased::GivenUp(due.with_payload(value)));
         }
-        let due_ms = self.tx().ms_since_epoch().saturating_add(lease.lease_ms.get());
+        let due_ms = self.tx.time().ms_since_epoch().saturating_add(lease.lease_ms.get());
         let leased = JobKey { due_ms, attempts: due.attempts.saturating_add(1), ..due }.with_payload(value);
         self.write_one(Write::Put(lease.queue, &leased.key, &leased.payload))?;
         Ok(Leased::Job(leased))
+    }
+
+    /// The part of [`Held::bytes`] that is the payload of a large job which the transaction has leased.
+    pub fn leased_bytes(&self) -> usize {
+        self.leased_bytes
     }
 
     /// A table that cannot take the failed jobs must show at the worker's start, and not with the first job that fails.
@@ -127,7 +137,7 @@ impl Held<'_> {
     /// other worker's lease may fail.
     fn choose_job(&self, queue: &str) -> Result<Option<Entry>, Error> {
         let offers = &self.host.offers;
-        let not_due = tuple::pack((self.tx().ms_since_epoch() + 1,));
+        let not_due = tuple::pack((self.tx.time().ms_since_epoch() + 1,));
         let bounds = (Bound::Unbounded, Bound::Excluded(&not_due[..]));
         self.read(queue, |tx, known| {
             let skipped = if offers.is_contended(queue) { fastrand::usize(..CONTENDED_CHOICES) } else { 0 };
@@ -135,6 +145,7 @@ impl Held<'_> {
             let mut passed_bytes = 0;
             for entry in tx.scan(&known.table, bounds)?.expecting(skipped + EXPECTED_JOBS) {
                 let entry = entry?;
+                known.note_value(entry.value.len());
                 if passed.len() >= skipped && offers.offer(queue, &entry.key) {
                     return Ok(Some(entry));
                 }

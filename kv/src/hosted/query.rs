@@ -296,6 +296,7 @@ impl Held<'_> {
             let mut last_key = Vec::new();
             while taken.count < limit && taken.bytes < budget.bytes && taken.passed_bytes < budget.passed_bytes {
                 let Some(Entry { key, value, .. }) = scan.next().transpose()? else { return Ok(taken) };
+                known.note_value(value.len());
                 taken.count += 1;
                 if keep != Keep::Entries {
                     taken.passed_bytes += value.len();

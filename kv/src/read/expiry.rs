@@ -5,7 +5,7 @@
 //! reader of a logged database has one fixed time, that of its begin. So its reads are repeatable, and it sees all or
 //! none of the values that one commit has written with one time to live.
 //!
-//! - A transaction's time is its write pointer.
+//! - A transaction's time is its write pointer. On a full disk, a table server's transaction has the [`machine_time`].
 //! - A view has no pointer. It finds out its time when it first meets a value that can expire ([`ViewClock`]).
 //! - A table server's single read leaves such a value to a transaction.
 //!
@@ -35,6 +35,11 @@ pub enum Envelopes {
     Opened,
     /// The reader leaves out the values whose deadline has passed, and its caller opens the other envelopes.
     Kept,
+}
+
+/// The present by this machine's clock, for a reader that cannot get a pointer from the sequencer.
+pub(crate) fn machine_time() -> WritePointer {
+    WritePointer(pointers_in(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()))
 }
 
 /// The time at which a view was taken, by the sequencer's clock.
@@ -69,7 +74,7 @@ impl ViewClock {
                 begun.tx.0
             }
             Err(BeginFailure::Transport(lost)) if lost.transient => return Err(Error::Transport(lost)),
-            Err(_) => pointers_in(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()),
+            Err(_) => machine_time().0,
         };
         let at_begin = WritePointer(present.saturating_sub(pointers_in(age)));
         Ok(*self.now.get_or_init(|| at_begin.max(snapshot.read_pointer)))

@@ -20,8 +20,6 @@ use crate::tx::expiry_marks::ExpiryMarks;
 pub(crate) struct Stores<'a> {
     rows: Rows<'a>,
     lifetime: Lifetime<'a>,
-    /// The transaction that keeps a logged database from overwriting the snapshot's values.
-    holder: Option<WritePointer>,
     /// The time of a reader that has no transaction.
     clock: Option<&'a ViewClock>,
     envelopes: Envelopes,
@@ -40,22 +38,13 @@ enum Rows<'a> {
 
 impl<'a> Stores<'a> {
     pub fn direct(store: &'a dyn DynStore, lifetime: Lifetime<'a>) -> Stores<'a> {
-        Stores {
-            rows: Rows::Direct(store),
-            lifetime,
-            holder: None,
-            clock: None,
-            envelopes: Envelopes::Ignored,
-            expiry_marks: None,
-        }
+        Stores { rows: Rows::Direct(store), lifetime, clock: None, envelopes: Envelopes::Ignored, expiry_marks: None }
     }
 
     pub fn logged(driver: &'a Driver, snapshot: &'a Snapshot, lifetime: Lifetime<'a>) -> Stores<'a> {
-        let holder = lifetime.holder.map(|holder| holder.tx);
         Stores {
             rows: Rows::Logged(driver, snapshot),
             lifetime,
-            holder,
             clock: None,
             envelopes: Envelopes::Opened,
             expiry_marks: None,
@@ -97,7 +86,7 @@ impl<'a> Stores<'a> {
 
     #[inline]
     fn merged(&self, driver: &'a Driver, snapshot: &'a Snapshot) -> Merged<'a, Blocking> {
-        driver.view(snapshot).held_by(self.holder)
+        driver.view(snapshot).held_by(self.lifetime.holder.map(|holder| holder.tx))
     }
 }
 
@@ -189,7 +178,9 @@ impl Source for Stores<'_> {
         match (self.rows, self.clock) {
             (Rows::Direct(_), _) => Ok(None),
             (Rows::Logged(driver, snapshot), Some(clock)) => clock.now(driver.sequencer(), snapshot).map(Some),
-            (Rows::Logged(driver, _), None) => Ok(self.holder.filter(|_| driver.hooks().expires_by_own_pointer())),
+            (Rows::Logged(driver, _), None) => {
+                Ok(self.lifetime.holder.map(|holder| holder.time).filter(|_| driver.hooks().expires_by_own_pointer()))
+            }
         }
     }
 

@@ -185,7 +185,7 @@ impl<'a> Beginning<'a, '_> {
         // direct database, a lost abort leaves an invalid transaction, which all snapshots must exclude until cleaning.
         open.may_linger = self.mode.is_logged() && !is_queued;
         self.mode.admit(&begun.snapshot, taken)?;
-        let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
+        let holder = Holder { coordinator, tx: begun.tx, time: begun.tx, timeout, has_doubtful_read: false.into() };
         Ok((Started { holder, snapshot: begun.snapshot, taken, age_max: open.age_max }, open))
     }
 }

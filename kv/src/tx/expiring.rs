@@ -38,7 +38,7 @@ impl Tx<'_> {
         value: &[u8],
         time_to_live: Duration,
     ) -> Result<(), Error> {
-        let deadline = WritePointer(self.write_pointer().0.saturating_add(pointers_in(time_to_live)));
+        let deadline = WritePointer(self.time().0.saturating_add(pointers_in(time_to_live)));
         self.put_until(table, key, value, deadline)
     }
 

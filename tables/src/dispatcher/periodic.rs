@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use seriatim_kv::hosted::Held;
 use seriatim_net::port::Port;
 
-use super::{Dispatcher, must_wait};
-use crate::job::{Job, Task};
+use super::Dispatcher;
+use crate::job::Task;
 
 /// A request fails if it is still waiting for a thread this long after it arrived. The limit is above the 10 s that a
 /// poll of the change feed may wait on purpose.
@@ -15,7 +15,7 @@ const WAIT_MAX: Duration = Duration::from_secs(15);
 const RUN_KEPT: Duration = Duration::from_secs(2);
 
 impl<'h> Dispatcher<'h> {
-    /// Does the periodic work: resumes the requests that were postponed until clients had read earlier replies, fails
+    /// Does the periodic work: resumes the requests that were postponed for lack of memory, fails
     /// the requests that have waited too long for a thread, and updates the gauges. With `checks_expiry`, it also
     /// searches all clients for transactions that are slow, or whose timeout is over.
     ///
@@ -34,17 +34,18 @@ impl<'h> Dispatcher<'h> {
         self.counts.monitoring.note_connections(port.connections() as u64);
         self.counts.open.set(self.open as u64);
         self.counts.pending.set(self.pending as u64);
-        self.counts.buffered_bytes.set(self.bytes as u64);
+        self.counts.buffered_bytes.set((self.bytes + self.leased_bytes) as u64);
         std::mem::take(&mut self.ended)
     }
 
-    /// Returns each request that was postponed because of unread replies to its work queue, if clients have read enough
-    /// replies by now or the request's connection has ended.
+    /// Returns each postponed request to its work queue, if the request need not wait any more or its connection has ended.
     fn resume_deferred(&mut self, port: &Port) {
-        let is_due = |job: &mut Job<'_>| !must_wait(job, port) || !self.clients.contains_key(&job.request.connection);
-        let due: Vec<_> = self.deferred.extract_if(.., is_due).collect();
-        for job in due {
-            self.push(Box::new(job));
+        for job in std::mem::take(&mut self.deferred) {
+            if self.must_wait(&job, port) && self.clients.contains_key(&job.request.connection) {
+                self.deferred.push(job);
+            } else {
+                self.push(Box::new(job));
+            }
         }
     }
 

@@ -11,8 +11,7 @@ use seriatim_kit::{Fault, Link, Proxy, Unit, Way, connect, frames, until, wait_u
 use seriatim_kv::store::partitions::Query;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{MemoryStore, StoreError};
-use seriatim_net::{Authenticator, Embedded, Server, ServerOptions, Tokens};
-use seriatim_wal::MemoryStorage;
+use seriatim_net::{Authenticator, Server, ServerOptions, Tokens};
 use seriatim_wire::feed::FeedOp;
 use seriatim_wire::tables::Action::{self, Abort, Commit, Count, Get, Settle};
 use seriatim_wire::tables::Write::{Add, Put};
@@ -119,29 +118,6 @@ fn commit_is_answered_while_its_spare_waits_for_the_feed() {
     let spare = peer.answer(Action::Write).unwrap().0;
     let (_, found) = peer.step(Target::Open(spare), &[], Get(keys("t", &["a", "b"]))).unwrap();
     assert_eq!(found, values(&[Some("1"), Some("2")]));
-}
-
-#[test]
-fn server_is_not_ready_while_the_sequencers_disk_is_full() {
-    let check = |disk: &MemoryStorage, served: Served| {
-        let mut peer = served.connect();
-        disk.set_capacity_bytes(disk.used_bytes());
-        while let Ok((tx, _)) = peer.step(new(), &[], Get(keys("t", &["b"])))
-            && peer.commit(tx, &[Put("t", b"a", &[1; 50_000])]).is_ok()
-        {}
-        assert_eq!(until("a refusal", || served.greet(Hello::new(1)).err()), ErrorCode::ShuttingDown);
-        disk.set_capacity_bytes(u64::MAX);
-        until("it is ready again", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
-    };
-    let (mut options, [own, remote]) = (options(), [1, 2].map(MemoryStorage::with_seed));
-    (options.pipeline.log.segment_bytes, options.pipeline.log.group_bytes_max) = (1 << 20, 256 << 10);
-    let (embedded, _) = Embedded::over(Box::new(own.clone()), &options.pipeline).unwrap();
-    check(&own, Served::of(logged(MemoryStore::new(), embedded)));
-    let sequencer = Server::start_over(Box::new(remote.clone()), options).unwrap();
-    let address = sequencer.address();
-    let _running = Running::new(sequencer.stop_handle(), move || sequencer.run().unwrap());
-    let client = Client::connect(address, ClientOptions { attempts_max: 1, ..ClientOptions::default() }).unwrap();
-    check(&remote, Served::of(logged(MemoryStore::new(), client)));
 }
 
 /// Direct puts, and logged reads of a row, wait while the lock is held.

@@ -1,22 +1,27 @@
 //! Clients that send too much, read nothing or go away.
 
 use std::io::Write as _;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use seriatim_client::tables::{Job, Tables, WorkOptions};
+use seriatim_client::{ClientOptions, Error};
 use seriatim_core::{Status, WritePointer};
 use seriatim_kit::{until, wait_until};
 use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::Embedded;
+use seriatim_tables::TableLimits;
 use seriatim_wal::{MemoryStorage, Stall, Stallable};
 use seriatim_wire::tables::Action::{self, Get, Scan};
 use seriatim_wire::tables::Write::{Delete, Put};
+use seriatim_wire::tables::extended::{ExtendedCall, Extension, Lease, Part};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Begin, FailureKind, ITEMS_MAX, PAGE_BYTES, Target};
 use seriatim_wire::{ErrorCode, Hello, SequencerId};
 
-use crate::support::{Peer, Served, bare, keys, logged, new, options, sequencer, values, whole};
+use crate::support::{Peer, Served, ascending, bare, keys, logged, new, options, sequencer, values, whole};
 
 #[test]
 fn bad_frames_get_typed_errors() {
@@ -103,6 +108,70 @@ fn one_connection_leaves_transactions_and_memory_to_others() {
     other.write(&[Put("t", b"b", b"1")]).unwrap();
     assert_eq!(greedy.step(first, &[Put("t", b"c", &value)], Action::Write).unwrap_err().kind, FailureKind::Invalid);
     wait_until("the memory is free", || (served.counts.buffered_bytes.get(), served.counts.open.get()) == (0, 2));
+}
+
+#[test]
+fn job_that_is_larger_than_the_buffer_is_delivered() {
+    let open = |served: &Served| Tables::open(served.address, ClientOptions::default()).unwrap();
+    let large = Served::start();
+    open(&large).enqueue("queue", vec![7; 2 << 20]).unwrap();
+    open(&large).enqueue("queue", [7]).unwrap();
+    let mut limits = TableLimits::default();
+    limits.buffer_bytes_max = 1 << 20;
+    let small = Served::with(large.db.clone(), &options(), limits);
+    let mut sizes = Vec::new();
+    let perform = |job: &Job| {
+        sizes.push(job.payload.len());
+        Ok::<_, Error>(())
+    };
+    open(&small).work("queue", WorkOptions::default().until_idle(Duration::ZERO), perform, |_, ()| Ok(())).unwrap();
+    assert_eq!(sizes, [2 << 20, 1]);
+}
+
+#[test]
+fn large_lease_waits_for_the_commit_of_another() {
+    let served = Served::limited(|limits| limits.buffer_bytes_max = 2 << 20);
+    let tables = Tables::open(served.address, ClientOptions::default()).unwrap();
+    for _ in 0..2 {
+        tables.enqueue("queue", vec![7; 1 << 20]).unwrap();
+    }
+    let lease = Lease { queue: "queue", lease_ms: NonZeroU64::new(60_000).unwrap(), attempts_max: 1 };
+    let [mut first, mut second] = [(); 2].map(|()| served.connect());
+    let (tx, _) = first.extended(new(), Action::Write, Extension::Lease(lease)).unwrap();
+    second.send_extended(&ExtendedCall { call: bare(new(), Action::Write), extension: Extension::Lease(lease) });
+    let ticks = served.counts.ticks.get();
+    wait_until("the second lease has waited", || {
+        served.counts.ticks.get() > ticks + 20 && served.counts.pending.get() == 1
+    });
+    first.commit(tx, &[]).unwrap();
+    assert!(second.receive().unwrap().len() > 1 << 20);
+}
+
+#[test]
+fn scans_of_large_values_take_few_threads() {
+    const SCANS: usize = 64;
+    let directory = tempfile::tempdir().unwrap();
+    let mut limits = TableLimits::default();
+    limits.buffer_bytes_max = 4 << 20;
+    let db = Db::open(directory.path()).unwrap();
+    db.init_logged().unwrap();
+    let served = Served::with(db, &options(), limits);
+    let mut peers = Vec::from_iter((0..SCANS).map(|_| served.connect()));
+    for key in 0..8 {
+        peers[0].write(&[Put("t", &[key], &[7; 1 << 20])]).unwrap();
+    }
+    let open = Vec::from_iter(peers.iter_mut().map(|peer| Target::Open(peer.begin(&[]))));
+    let threads_before = served.counts.threads.get();
+    for (peer, tx) in peers.iter_mut().zip(open) {
+        let count = Extension::Query(vec![Part::Size(ascending(whole("t"))); 3]);
+        peer.send_extended(&ExtendedCall { call: bare(tx, Action::Write), extension: count });
+    }
+    for peer in &mut peers {
+        peer.receive().unwrap();
+    }
+    // Two threads read, one waits for input, and up to eight may retry a read that has found the cache locked.
+    let new_threads = served.counts.threads.get() - threads_before;
+    assert!(new_threads <= 11, "{new_threads} new threads");
 }
 
 #[test]

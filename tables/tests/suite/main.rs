@@ -3,6 +3,7 @@
 mod conflicts;
 mod consumers;
 mod failures;
+mod full_log;
 mod limits;
 mod reads;
 mod rights;
