@@ -25,9 +25,10 @@ PAGE, IMAGES = ROOT / "perf/RESULTS.md", ROOT / "docs/images"
 # In pixels: the picture's width, the ends of the axis, the top of the first row, and the height of each.
 WIDTH, LEFT, RIGHT, TOP, ROW = 900, 400, 860, 64, 19
 BLUE, ORANGE, GREY = "#1f6fb5", "#c8500a", "#555"
+PALE_BLUE, PALE_GREY = "#a5c5e1", "#c4c4c4"
 # In pixels, for the charts with bars: the picture's width, the space for a bar's label and for its figure, and a bar's height.
 BARS_WIDTH, LABEL, FIGURE, BAR = 760, 190, 70, 18
-# In pixels, for the chart with lines.
+# In pixels, for the charts with lines.
 PANEL_TOP, PANEL_BOTTOM = 80, 280
 
 
@@ -124,11 +125,18 @@ def sequencer() -> Iterator[tuple[str, list[Bar]]]:
 
 
 class Curve(NamedTuple):
-    """A line of the chart of overload, with a value for each offered load."""
+    """A line of a panel, with a value for each position on the panel's horizontal axis."""
 
     label: str
     colour: str
     values: list[float]
+
+
+class Axis(NamedTuple):
+    """The horizontal axis of a panel. It starts at 0, and has a mark at each whole number."""
+
+    label: str
+    positions: list[float]
 
 
 def number(cell: str) -> float:
@@ -142,7 +150,7 @@ def number(cell: str) -> float:
 def overload_chart() -> str:
     """Two panels over the same offered loads: the commits on a linear scale, and their p99 on a logarithmic scale."""
     rows = table("| load, of the closed-loop rate |")
-    loads = [number(row[0]) for row in rows]
+    loads = Axis("offered load, times the closed-loop rate", [number(row[0]) for row in rows])
 
     def curves(column: int, unit: float) -> list[Curve]:
         releases = ("this release", BLUE, column), ("the earlier release", ORANGE, column + 2)
@@ -161,14 +169,34 @@ def overload_chart() -> str:
     return picture(BARS_WIDTH, PANEL_BOTTOM + 48, 13, "A sequencer under rising load", legend, parts)
 
 
+def sustained_chart() -> str:
+    """Two panels over the minutes of a turn: the full rate on a linear scale, and the p99 at a fixed rate on a logarithmic scale."""
+    rows = table("| until second |")
+    minutes = Axis("minutes", [number(row[0]) / 60 for row in rows])
+
+    def curves(column: int, colours: tuple[str, str], unit: float) -> list[Curve]:
+        sides = zip(("Seriatim", "PostgreSQL"), colours, (column, column + 3))
+        return [Curve(label, colour, [number(row[at]) / unit for row in rows]) for label, colour, at in sides]
+
+    rates = curves(2, (PALE_BLUE, PALE_GREY), 1e3) + curves(1, (BLUE, GREY), 1e3)
+    most = max(value for curve in rates for value in curve.values)
+    ticks = [5.0 * step for step in range(math.ceil(most / 5) + 1)]
+    parts = panel(0, "thousand transfers a second, 64 callers", minutes, rates, ticks, float)
+    p99s = curves(3, (BLUE, GREY), 1)
+    parts += panel(BARS_WIDTH // 2, "highest p99 at 1 000 a second, ms", minutes, p99s, [1, 10, 100, 1000], math.log)
+    legend = "Blue: Seriatim, embedded. Grey: PostgreSQL alone. Pale: the slowest second of each period."
+    return picture(BARS_WIDTH, PANEL_BOTTOM + 48, 13, "Transfers on 2 GB without a pause", legend, parts)
+
+
 def panel(
-    offset: int, heading: str, loads: list[float], curves: list[Curve], ticks: list[float], scale: Callable[[float], float]
+    offset: int, heading: str, axis: Axis, curves: list[Curve], ticks: list[float], scale: Callable[[float], float]
 ) -> list[str]:
     """The axes and the lines of one panel. A value beyond the ticks is drawn at the edge."""
     left, right = offset + 56, offset + BARS_WIDTH // 2 - 20
+    end = axis.positions[-1]
 
-    def x(load: float) -> int:
-        return round(left + (right - left) * load / loads[-1])
+    def x(position: float) -> int:
+        return round(left + (right - left) * position / end)
 
     def y(value: float) -> int:
         share = (scale(min(max(value, ticks[0]), ticks[-1])) - scale(ticks[0])) / (scale(ticks[-1]) - scale(ticks[0]))
@@ -178,13 +206,11 @@ def panel(
     for tick in ticks:
         parts.append(f'<path d="M{left} {y(tick)}H{right}" stroke="#ddd"/>')
         parts.append(f'<text x="{left - 6}" y="{y(tick) + 4}" text-anchor="end">{tick:g}</text>')
-    for load in range(math.floor(loads[-1]) + 1):
-        parts.append(f'<text x="{x(load)}" y="{PANEL_BOTTOM + 18}" text-anchor="middle">{load}</text>')
-    parts.append(
-        f'<text x="{x(loads[-1] / 2)}" y="{PANEL_BOTTOM + 36}" text-anchor="middle" fill="{GREY}">offered load, times the closed-loop rate</text>'
-    )
+    for mark in range(math.floor(end) + 1):
+        parts.append(f'<text x="{x(mark)}" y="{PANEL_BOTTOM + 18}" text-anchor="middle">{mark}</text>')
+    parts.append(f'<text x="{x(end / 2)}" y="{PANEL_BOTTOM + 36}" text-anchor="middle" fill="{GREY}">{axis.label}</text>')
     for curve in curves:
-        points = [(x(load), y(value)) for load, value in zip(loads, curve.values)]
+        points = [(x(position), y(value)) for position, value in zip(axis.positions, curve.values)]
         line = " ".join(f"{across},{down}" for across, down in points)
         parts.append(f'<polyline points="{line}" fill="none" stroke="{curve.colour}" stroke-width="2"/>')
         parts += [f'<circle cx="{across}" cy="{down}" r="3" fill="{curve.colour}"/>' for across, down in points]
@@ -251,6 +277,7 @@ def drawn() -> Iterator[tuple[Path, str]]:
     columns = ["10 000 rows, cached", "500 000 rows, mostly not cached"]
     yield IMAGES / "tables-1.svg", bar_chart("Operations a second, one caller", columns, tables(1))
     yield IMAGES / "tables-64.svg", bar_chart("Operations a second, 64 callers", columns, tables(64))
+    yield IMAGES / "sustained.svg", sustained_chart()
     yield IMAGES / "sequencer.svg", bar_chart("Commits a second", [""], sequencer())
     yield IMAGES / "overload.svg", overload_chart()
     title = "Each benchmark divided by its baseline"

@@ -214,6 +214,12 @@ def tables(run: Run) -> Iterator[str]:
     yield run.seriatim("bench tables --source", ROOT, "--dir", run.directory, run.flags("tables", "--secs 0.6"))
 
 
+def sustained(run: Run, *wrapper: str | Path) -> Iterator[str]:
+    """`wrapper` is a command that runs the benchmark in a directory on another volume."""
+    sizes = run.size("", "--rows 1000 --rounds 1 --secs 1")
+    yield run.output(*wrapper, run.binary("seriatim"), "bench tables --sustained --dir . --source", ROOT, sizes)
+
+
 def tephra_clients(run: Run) -> Iterator[str]:
     yield run.perf(
         "tephra --seriatim", run.binary("seriatim"), run.size("--old-ms 10000", "--only 1 --rounds 1 --side-ms 300")
@@ -312,6 +318,8 @@ def startup(run: Run) -> Iterator[str]:
 
 SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "tables": tables,
+    "sustained": sustained,
+    "sustained-slow": lambda run: sustained(run, "env SLOW_VOLUME_GIB=14", ROOT / "perf/slow-volume.sh"),
     "results": results,
     "other-systems": other_systems,
     "saturation": saturation,
@@ -334,7 +342,7 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "connections": lambda run: run.benchmark("connections"),
     "long-runs": long_runs,
 }
-ONLY_PRINTED = {"transfers", "workloads", "table-server", "startup", "imports", "connections", "long-runs"}
+ONLY_PRINTED = {"sustained-slow", "transfers", "workloads", "table-server", "startup", "imports", "connections", "long-runs"}
 """The sections for which the page has no table. To record a section, copy its tables into the page, and remove it here."""
 
 
