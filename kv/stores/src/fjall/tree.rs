@@ -200,7 +200,7 @@ impl Tree {
         }
         let mut stopped_at = None;
         loop {
-            match admission(&self.view(), self.shared.sizes, requests.can_compact(), bytes) {
+            match admission(&self.view(), self.shared.sizes, &requests, bytes) {
                 Admission::After(delay) => {
                     drop(requests);
                     if !delay.is_zero() {

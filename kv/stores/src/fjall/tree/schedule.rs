@@ -10,6 +10,7 @@ use std::time::Duration;
 use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
 
 use super::super::memory::Sizes;
+use super::requests::Requests;
 use super::view::{Tables, View};
 use crate::partitions::Volume;
 
@@ -130,11 +131,19 @@ pub(super) enum Admission {
     Stopped,
 }
 
-/// When a write of this many bytes may go on. A tree that cannot compact is not worth waiting for.
-pub(super) fn admission(view: &View, sizes: Sizes, can_compact: bool, bytes: u64) -> Admission {
+/// When a write of this many bytes may go on.
+pub(super) fn admission(view: &View, sizes: Sizes, requests: &Requests, bytes: u64) -> Admission {
     let memtable_bytes: u64 = view.memtables().map(|memtable| memtable.size()).sum();
     let of_memtables = pressure(memtable_bytes as f64 / sizes.memtable_bytes as f64, 1.5, 2.0);
-    let flushed_count = if can_compact { view.tables.flushed_count() } else { 0 };
+    let flushed_count = if !requests.can_compact() {
+        // A tree that cannot compact is not worth waiting for.
+        0
+    } else if requests.is_purging {
+        // No compaction runs during a purge, so a stop would last until the whole store has been read.
+        view.tables.flushed_count().min(STOPPING_TABLES - 1)
+    } else {
+        view.tables.flushed_count()
+    };
     let of_tables = pressure(flushed_count as f64, DELAYING_TABLES as f64, STOPPING_TABLES as f64);
     match of_memtables.max(of_tables) {
         ..=0.0 => Admission::After(Duration::ZERO),

@@ -67,14 +67,18 @@ fn flush_updates_the_spare_keys_without_reading_tables() {
 fn writer_does_not_wait_for_the_end_of_a_long_purge() {
     let directory = tempfile::tempdir().unwrap();
     let (worker, tree) = open_without_thread(directory.path(), LARGE);
-    while admission(&tree.view(), LARGE, true, 1) != Admission::Stopped {
+    while admission(&tree.view(), LARGE, &lock(&tree.shared.requests), 1) != Admission::Stopped {
         tree.write([KeyChange::insert([1], "")]);
         worker.flush().unwrap();
     }
     lock(&tree.shared.requests).is_purging = true;
-    assert_eq!(tree.admit(1).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    tree.admit(1).expect("the tables of level 0 only delay a writer during a purge");
     assert!(worker.purge().unwrap());
     tree.admit(1).unwrap();
+
+    lock(&tree.shared.requests).is_purging = true;
+    tree.write([KeyChange::insert([2], vec![0; 2 * LARGE.memtable_bytes as usize])]);
+    assert_eq!(tree.admit(1).unwrap_err().kind(), io::ErrorKind::StorageFull);
 }
 
 #[test]
