@@ -37,7 +37,7 @@ mod snapshots;
 #[cfg(feature = "cluster")]
 mod unindexed;
 mod unlogged;
-mod window;
+pub(crate) mod window;
 mod writer;
 
 use std::borrow::Borrow;
@@ -462,6 +462,17 @@ impl<S: Storage> GroupCommit<S> {
         }
         self.demand.note(now);
         self.run.appender.log_ahead(self.run.window.tick(&mut self.run.publisher, now));
+    }
+
+    /// Like [`Self::tick`], before requests that may take no pointer. A table server sends such requests all the time, so
+    /// a sequencer with a feed counts only the pointers that were taken as demand.
+    #[inline]
+    pub fn tick_before_requests(&mut self, now: Now) {
+        if self.published.feeds().is_empty() || !self.is_idle() {
+            self.tick(now);
+        } else if self.is_open() {
+            self.run.appender.log_ahead(self.run.window.tick(&mut self.run.publisher, now));
+        }
     }
 
     /// Like [`Self::tick`], for embedded callers, which take pointers unannounced. Ticks only if a pointer was taken

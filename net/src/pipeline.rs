@@ -11,7 +11,8 @@
 //!
 //! Invariants between the steps:
 //! - A begin loads its snapshot after its request was read, so it sees every commit acknowledged before it was sent.
-//! - A begin enters the event ring before its reply is sent, but the reply does not wait for the disk.
+//! - A begin enters the event ring before its reply is sent, but the reply does not wait for the disk. Only the first
+//!   begin after a rest waits, for a new window (`pipeline/rest.rs`).
 //! - Begins and commits are collected across connections and decided together, before any other request.
 //! - A chained begin is decided after the commits before it on its connection are published.
 //! - A reply that reports the end of a transaction is sent after the group with that end is durable and published.
@@ -30,6 +31,7 @@ mod leadership;
 mod lifecycle;
 mod maintenance;
 mod reading;
+mod rest;
 mod sessions;
 pub(crate) mod sliced;
 pub(crate) mod waiting;
@@ -65,6 +67,7 @@ use large::{LARGE_BYTES, LargeRequests, is_large};
 #[cfg(not(feature = "cluster"))]
 use leadership::Leadership;
 pub(crate) use maintenance::Schedule;
+use rest::Waking;
 pub(crate) use sessions::Sessions;
 use sliced::{NamedTransactions, SlicedQueue};
 use waiting::{NAP, Wait, Waiting};
@@ -134,6 +137,7 @@ pub struct Pipeline<N, C, S: Storage, B> {
     sessions: Sessions,
     maintenance: Schedule,
     waiting: Waiting,
+    waking: Waking,
     syncs: SyncMonitor,
     large: LargeRequests,
     sliced: SlicedQueue,
@@ -170,6 +174,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if self.publish()? {
             self.reply();
         }
+        self.resume_after_rest();
         let is_slice_due = self.is_slice_due();
         self.read(idle);
         self.step(Self::decide, Self::around_decide);
@@ -180,6 +185,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.decide_sliced();
             self.flush()?;
         }
+        // `flush` publishes a group that has become durable at once, and no event would end the next wait then.
+        self.resume_after_rest();
         self.lend();
         Ok(())
     }
@@ -295,9 +302,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Decides every complete frame, connection by connection, in the order sent.
     fn decide(&mut self) {
-        if !self.connections.ready().is_empty() || self.lent() > 0 {
-            self.handler.group_commit.tick(self.clock.now());
-        }
+        self.tick();
         self.large.begin_turn();
         self.update_turn_sizes();
         // Connections that wait for a scan go ahead of the one that just had one, so that none starves.
@@ -328,6 +333,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 match pause {
                     _ if connection.phase == Phase::New => self.admission.mark_readable(id),
                     Some(Pause::Large | Pause::Reply) => {}
+                    Some(Pause::Window) => self.waking.connections.push(id),
                     Some(Pause::Confirmation) => self.await_confirmation(id),
                     Some(Pause::Scan) if had_scanned => self.connections.schedule([id]),
                     Some(Pause::Scan | Pause::Queued) => later.push(id),
@@ -358,6 +364,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 Ok(Some(frame)) if connection.phase == Phase::New => {
                     self.decide_frame(connection, &frame);
                     frames.allow(self.limits.body_bytes_max);
+                }
+                Ok(Some(frame)) if self.needs_window(frame.op) => {
+                    pause = Some(Pause::Window);
+                    break;
                 }
                 // Before the scans: one that waits for a majority must not use up this turn's scan.
                 Ok(Some(frame)) if self.needs_confirmation(connection, frame.op) => {
@@ -681,6 +691,8 @@ enum Pause {
     Queued,
     /// Another large request is in progress, the pause after one has not ended, or the sliced queue is full.
     Large,
+    /// The sequencer has rested, and its next pointer window is not durable yet.
+    Window,
     /// This member must first confirm that it is still the leader.
     Confirmation,
     /// A Tephra client's previous call is not answered yet, or the gateway has deferred this one.

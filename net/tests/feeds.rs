@@ -3,6 +3,7 @@
 #[cfg(feature = "cluster")]
 mod cluster;
 mod follows;
+mod rest;
 mod short_bound;
 
 use std::time::Duration;
@@ -466,16 +467,4 @@ fn pointers_keep_their_pace_after_a_clock_that_was_ahead() {
     server.pass(Duration::from_secs(100));
     let went_ms = server.begin(client).0.ms_since_epoch() - before.ms_since_epoch();
     assert!((98_900..=99_100).contains(&went_ms), "{went_ms} ms");
-}
-
-/// Values expire by write pointers, and a crash skips the rest of the pointer window.
-#[test]
-fn crash_while_idle_skips_at_most_two_seconds_of_pointers() {
-    let machine = machine();
-    let (mut server, client) = start(&machine);
-    let before = server.begin(client).0;
-    server.pass(Duration::from_secs(10));
-    let (mut server, client) = server.restart();
-    let went_ms = server.begin(client).0.ms_since_epoch() - before.ms_since_epoch();
-    assert!((10_000..=12_000).contains(&went_ms), "{went_ms} ms");
 }

@@ -51,26 +51,37 @@ impl<S: Storage> GroupCommit<S> {
 
     #[inline]
     fn renew_window(&mut self, now: Now) {
-        let (is_idle, has_feeds) = (self.demand.is_idle(now), !self.published.feeds().is_empty());
-        // An open transaction may take a further pointer, or hand a hot key on to a begin that is waiting.
-        self.demand.is_resting = is_idle && has_feeds && self.demand.may_rest && self.core().open_len() == 0;
+        let has_feeds = !self.published.feeds().is_empty();
+        if has_feeds {
+            self.demand.note_state(&self.published, now);
+        }
+        let is_idle = self.demand.is_idle(now);
+        self.demand.is_resting = is_idle && has_feeds && self.may_rest(now);
         if !self.demand.is_resting || self.run.window.is_renewal_at_rest_due(now) {
             self.run.window.renew(&mut self.run.publisher, is_idle && !has_feeds, self.tally.expected_sync(), now);
         }
     }
 
+    fn may_rest(&self, now: Now) -> bool {
+        // An open transaction may take a further pointer, or hand a hot key on to a begin that is waiting.
+        let has_open = self.core().open_len() > 0;
+        self.demand.may_rest && !has_open && self.run.window.may_run_out(self.tally.expected_sync(), now)
+    }
+
     /// Lets an idle sequencer with a feed rest (`window.rs`). The owner must call [`Self::wake`] before each pointer that
     /// it takes while [`Self::is_resting`] is true.
-    pub(crate) fn allow_rest(&mut self) {
+    pub fn allow_rest(&mut self) {
         self.demand.may_rest = true;
     }
 
-    pub(crate) fn is_resting(&self) -> bool {
+    /// Whether the window is left to run out.
+    #[inline]
+    pub fn is_resting(&self) -> bool {
         self.demand.is_resting
     }
 
     /// Ends a rest. Returns true once the window has pointers of the present again, or cannot get any for lack of space.
-    pub(crate) fn wake(&mut self, now: Now) -> bool {
+    pub fn wake(&mut self, now: Now) -> bool {
         self.demand.note(now);
         self.demand.is_resting = false;
         self.run.window.is_ahead_of_clock(&self.run.publisher, now) || !self.is_open()

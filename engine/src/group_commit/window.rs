@@ -1,7 +1,7 @@
 //! The pointer window, which the log reserves ahead of the clock so that begins need no sync.
 //!
 //! A crash skips the rest of the window. Values expire by write pointers, so a sequencer with a feed never takes the long
-//! window of an idle sequencer. An embedded one *rests* instead: it lets its window run out, and writes nothing. The
+//! window of an idle sequencer. It *rests* instead: it lets its window run out, and writes nothing. The
 //! next caller that needs a pointer then waits for one sync.
 //!
 //! Values must also still expire after a run whose clock was ahead. So in a sequencer with a
@@ -11,10 +11,10 @@
 use std::time::Duration;
 
 use seriatim_core::event::Event;
-use seriatim_core::{Publisher, WritePointer};
+use seriatim_core::{Published, Publisher, WritePointer};
 
 use crate::clock::Now;
-use crate::run::{WINDOW_IDLE_MS, window_ms};
+use crate::run::{WINDOW_IDLE_MS, WINDOW_MS, window_ms};
 
 /// A pointer counter more than 60 s ahead of the clock gets only a minimal window.
 const COUNTER_AHEAD_MS_MAX: u64 = 60_000;
@@ -24,9 +24,9 @@ const WINDOW_AHEAD_MS: u64 = 100;
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// How often a resting sequencer renews its window all the same. The log then shows for how long the sequencer has run,
 /// by which the history expires.
-const RENEWAL_AT_REST_EVERY_MS: u64 = 600_000;
+pub(crate) const RENEWAL_AT_REST_EVERY_MS: u64 = 600_000;
 /// The lead of the counter over the clock from which a [`Pace`] begins: 5 min. Crashes and restores leave less.
-const PACED_LEAD_MS_MIN: u64 = 300_000;
+pub(crate) const PACED_LEAD_MS_MIN: u64 = 300_000;
 /// A [`Pace`] is slower than real time by one part in this many, so that the clock catches up in the end.
 const PACE_LOSS_DIVISOR: u64 = 100;
 
@@ -112,9 +112,18 @@ impl Window {
         self.clock_ms(now) >= self.requested.ms_since_epoch() + RENEWAL_AT_REST_EVERY_MS
     }
 
-    /// Whether the durable window reaches beyond the clock.
+    /// Whether an idle sequencer may let its window run out. A group takes `sync` to become durable.
+    ///
+    /// On a slow disk the first begin after a rest would wait too long. A [`Pace`] goes on from the end of the window after a
+    /// restart, and so would lose the time of the rest.
+    pub fn may_run_out(&self, sync: Duration, now: Now) -> bool {
+        window_ms(sync) == WINDOW_MS && self.clock_ms(now) == now.wall_ms
+    }
+
+    /// Whether the durable window reaches so far beyond the clock that its renewal comes in time.
     pub fn is_ahead_of_clock(&self, publisher: &Publisher, now: Now) -> bool {
-        publisher.window_end().ms_since_epoch() > self.clock_ms(now).max(publisher.next_pointer().ms_since_epoch())
+        let needed_ms = (self.clock_ms(now) + WINDOW_MS / 4).max(publisher.next_pointer().ms_since_epoch());
+        publisher.window_end().ms_since_epoch() > needed_ms
     }
 
     /// Queues the stop event, unless the ring is full.
@@ -133,6 +142,8 @@ impl Window {
 pub(super) struct Demand {
     /// When a client last may have requested a pointer.
     requested_at: Duration,
+    /// The boot number of the last run whose start has counted as demand.
+    boot: u64,
     is_never_idle: bool,
     /// Whether the owner wakes the sequencer before it takes a pointer.
     pub may_rest: bool,
@@ -143,6 +154,16 @@ impl Demand {
     #[inline]
     pub fn note(&mut self, now: Now) {
         self.requested_at = now.monotonic;
+    }
+
+    /// Counts an open transaction and the start of a run as demand, so that the renewals go on for a while afterwards. A
+    /// member of a cluster learns durably that an entry is on a majority only from a later entry.
+    #[inline]
+    pub fn note_state(&mut self, published: &Published, now: Now) {
+        let is_new_run = std::mem::replace(&mut self.boot, published.boot()) != published.boot();
+        if is_new_run || published.open_len() > 0 {
+            self.note(now);
+        }
     }
 
     pub fn never_idle(&mut self) {

@@ -136,3 +136,18 @@ fn forced_cluster_starts_a_timeline() {
     assert_eq!(contents(&forced.follow(after(at(0))).unwrap()), [(1, &b"a"[..])]);
     assert!(matches!(forced.follow(after(at(2))), Err(FeedError::Forked { at, .. }) if at == forced.position(1)));
 }
+
+/// The original may have rested for up to ten minutes since its last window, and then issued pointers by its own clock.
+#[test]
+fn restore_allows_for_a_rest_if_the_clock_was_ahead() {
+    let mut original = Node::new(options(), FeedSettings::default());
+    original.write(b"a").unwrap();
+    let (_, recovered) = Log::open(original.disk.fork(), original.options.log.clone()).unwrap();
+    let excluded_minutes = |lead_ms: u64| {
+        let state = SavedState::replay_until(&recovered, Until::End).unwrap();
+        let known = state.published.window_end();
+        let (_, end) = state.restore(MemoryStorage::new(), known, original.clock.wall_ms() - lead_ms).unwrap();
+        (end.ms_since_epoch() - known.ms_since_epoch()) / 60_000
+    };
+    assert_eq!([excluded_minutes(0), excluded_minutes(3_600_000)], [1, 11]);
+}

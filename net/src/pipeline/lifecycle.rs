@@ -58,6 +58,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let clock = LoopClock::new(clock, times);
         let now = clock.now().monotonic;
         let mut group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
+        group_commit.allow_rest();
         if let Some(injector) = &injector {
             group_commit.inject_at_start(&injector.bugs.on, injector.bugs.batch);
         }
@@ -81,6 +82,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             sessions: Default::default(),
             maintenance: Schedule::new(now),
             waiting: Default::default(),
+            waking: Default::default(),
             syncs: SyncMonitor::new(now),
             large: Default::default(),
             sliced: Default::default(),

@@ -73,8 +73,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     pub(super) fn lend(&mut self) {
-        let may_share_lease = self.may_share_lease();
-        self.with_workers(|workers, lender| workers.lend(lender, may_share_lease));
+        // Only the event loop can wait for the first window after a rest.
+        let may_decide = self.may_share_lease() && !self.is_at_rest();
+        self.with_workers(|workers, lender| workers.lend(lender, may_decide));
     }
 
     pub(super) fn recall(&mut self) {

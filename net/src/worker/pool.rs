@@ -220,9 +220,9 @@ impl Workers {
     }
 
     /// At the end of a turn: lends the chosen connections, or recalls all if workers may not decide.
-    pub fn lend<S: Storage>(&mut self, lender: &mut Lender<'_, S>, may_share_lease: bool) {
+    pub fn lend<S: Storage>(&mut self, lender: &mut Lender<'_, S>, may_decide: bool) {
         let (chosen, group_commit) = (std::mem::take(&mut self.chosen), &lender.handler.group_commit);
-        if !group_commit.is_open() || group_commit.released_to() == 0 || !may_share_lease {
+        if !group_commit.is_open() || group_commit.released_to() == 0 || !may_decide {
             return self.recall(lender);
         }
         let mut connections = Vec::new();

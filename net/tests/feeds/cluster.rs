@@ -402,3 +402,25 @@ fn feed_relies_on_its_history_after_the_last_upgrade() {
     cluster.pass_ms(600);
     assert_eq!(cluster.leader().error(operator, id), Some(ErrorCode::BadVersion));
 }
+
+#[test]
+fn idle_cluster_writes_nothing_and_keeps_its_time() {
+    let mut cluster = Cluster::of_three();
+    cluster.feed(create()).unwrap();
+    let before = cluster.begin();
+    cluster.write(before, writes(b"one")).unwrap();
+    cluster.pass_ms(8_000);
+    let client = cluster.leader().connect(1);
+    let lsn = cluster.leader().lsn(client);
+    cluster.pass_ms(22_000);
+    assert_eq!(cluster.leader().lsn(client), lsn);
+
+    let old = cluster.id(0);
+    cluster.links.lock().unwrap().cut(old);
+    cluster.pass_ms(20_000);
+    let client = cluster.leader().connect(1);
+    let begin = cluster.leader().send_begin(client, Default::default(), 1);
+    cluster.pass_ms(30);
+    let went_ms = cluster.leader().begun(client, begin).unwrap().ms_since_epoch() - before.ms_since_epoch();
+    assert!((50_000..51_000).contains(&went_ms), "{went_ms} ms");
+}
