@@ -113,6 +113,8 @@ class Trial:
         if damaged.name.startswith("image-") and len(list(damaged.parent.glob("image-*"))) > 1:
             damaged.rename(self.home / "damaged")
             return "image moved"
+        if not damaged.name.startswith(("segment-", "image-")):
+            raise Violation("the server refuses to start, although the file has no commits")
         command("salvage", "--data", self.data, "--to", self.home / "salvaged", "--accept-loss")
         self.data = self.home / "restored"
         command("restore", self.home / "salvaged", "--to", self.data)

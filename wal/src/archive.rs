@@ -20,7 +20,7 @@ use crate::identity::{SequencerId, Unreadable};
 use crate::image::ImageFile;
 use crate::inspection::ReadOnly;
 use crate::lsn::Lsn;
-use crate::ownership::{io_error, list, lock_error, newer, other_sequencer, read_identity};
+use crate::ownership::{Identified, find_identity, io_error, list, lock_error, newer, other_sequencer};
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::storage::directory::Directory;
 use crate::storage::reading::read_front;
@@ -107,7 +107,8 @@ pub fn archive(data: &Path, archive: &Path) -> Result<Archived, ArchiveError> {
     let mut source = ReadOnly::new(data);
     let listing = list(&mut source)?;
     let none = || OpenError::Foreign { file: data.display().to_string(), reason: ForeignReason::NoStore };
-    let store = read_identity(&mut source, &listing)?.ok_or_else(none)?;
+    let of_source = find_identity(&mut source, &listing)?.ok_or_else(none)?;
+    let store = of_source.identity.store;
     if let (Ok(data), Ok(archive)) = (data.canonicalize(), archive.canonicalize())
         && data == archive
     {
@@ -119,7 +120,7 @@ pub fn archive(data: &Path, archive: &Path) -> Result<Archived, ArchiveError> {
         error => error.into(),
     })?;
     let mut archiver = Archiver { source, target: ReadOnly(target), store, done: Archived::default() };
-    archiver.check_identity()?;
+    archiver.check_identity(of_source)?;
     let mut reason = None;
     for _ in 0..PASSES_MAX {
         match archiver.copy_pass() {
@@ -141,27 +142,27 @@ struct Archiver {
 }
 
 impl Archiver {
-    /// Creates or checks the archive's identity file, an exact copy of the source's. A restored directory has the same
+    /// Creates, checks or repairs the archive's identity file, a copy of the source's. A restored directory has the same
     /// sequencer ID but another creation time, so the two histories never mix in one archive.
-    fn check_identity(&mut self) -> Result<(), ArchiveError> {
+    fn check_identity(&mut self, of_source: Identified) -> Result<(), ArchiveError> {
         let listing = list(&mut self.target)?;
         let name = FileName::Identity;
-        let identity = self.source.head(name, BLOCK_BYTES).map_err(io_error(&self.source, "read", name))?;
-        let Some(store) = read_identity(&mut self.target, &listing)? else {
-            if let Some((file, _)) = listing.files.first() {
+        match (find_identity(&mut self.target, &listing)?, listing.files.first()) {
+            (None, None) => {}
+            (None, Some((file, _))) => {
                 let file = self.target.display(*file);
                 return Err(OpenError::Foreign { file, reason: ForeignReason::NoIdentity }.into());
             }
-            return Ok(self.target.0.create(name, &identity).map_err(io_error(&self.target, "write", name))?);
-        };
-        if store != self.store {
-            return Err(other_sequencer(&self.target, name, store, self.store).into());
+            (Some(found), _) if found.identity.store != self.store => {
+                return Err(other_sequencer(&self.target, name, found.identity.store, self.store).into());
+            }
+            (Some(found), _) if found.identity != of_source.identity => {
+                return Err(ArchiveError::OtherDirectory { archive: self.target.directory() });
+            }
+            (Some(found), _) if found.is_file_damaged => {}
+            (Some(_), _) => return Ok(()),
         }
-        let found = self.target.head(name, BLOCK_BYTES).map_err(io_error(&self.target, "read", name))?;
-        if found != identity {
-            return Err(ArchiveError::OtherDirectory { archive: self.target.directory() });
-        }
-        Ok(())
+        Ok(self.target.0.create(name, &of_source.identity.encode()).map_err(io_error(&self.target, "write", name))?)
     }
 
     /// Copies the files that exist now.

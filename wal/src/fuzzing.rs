@@ -17,7 +17,8 @@ use crate::storage::memory::MemoryStorage;
 /// # Errors
 /// The errors that recovery would report at startup.
 pub fn recover(mut storage: MemoryStorage, options: &Options) -> Result<Recovered, OpenError> {
-    let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
+    let (identified, listing) = identify(&mut storage, options.store, options.created_ms)?;
+    let store = identified.identity.store;
     let (found, tail_checks) = recover_from(&mut storage, store, &listing, options, None, None, Arc::new(()))?;
     tail_checks.run()?;
     Ok(found.recovered)

@@ -65,6 +65,11 @@ impl Identity {
         }
         Ok(Identity { store: SequencerId(u128_at(header, 16)), created_ms: u64_at(header, 32) })
     }
+
+    /// The identity for a damaged file with these bytes. An archive compares the time of creation, so that time is kept.
+    pub(crate) fn replacing(damaged: &[u8], store: SequencerId) -> Identity {
+        Identity { store, created_ms: damaged.first_chunk::<BYTES>().map_or(0, |header| u64_at(header, 32)) }
+    }
 }
 
 /// Checks the fields common to all headers: magic, version and trailing checksum. Their positions are the same in all

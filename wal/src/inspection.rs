@@ -17,7 +17,7 @@ use crate::identity::SequencerId;
 use crate::image::{ImageFile, ImageFileError};
 use crate::lsn::Lsn;
 use crate::options::Options;
-use crate::ownership::{io_error, list, lock_error, read_identity};
+use crate::ownership::{Identified, find_identity, io_error, list, lock_error};
 use crate::recovered::Recovered;
 use crate::recovery::{check_all, recover};
 use crate::segment::{FirstBlock, SegmentHeader};
@@ -27,6 +27,7 @@ use crate::verification::verify_groups;
 
 /// A data directory opened for inspection.
 pub struct Inspection {
+    has_damaged_identity: bool,
     pub(crate) files: ReadOnly,
     pub(crate) store: SequencerId,
     pub(crate) listing: Listing,
@@ -102,8 +103,10 @@ impl Inspection {
         directory.lock_to_read().map_err(lock_error)?;
         let mut files = ReadOnly(directory);
         let listing = list(&mut files)?;
-        match read_identity(&mut files, &listing)? {
-            Some(store) => Ok(Inspection { files, store, listing, replaced: None }),
+        match find_identity(&mut files, &listing)? {
+            Some(Identified { identity, is_file_damaged: has_damaged_identity }) => {
+                Ok(Inspection { files, store: identity.store, has_damaged_identity, listing, replaced: None })
+            }
             None => Err(OpenError::Foreign { file: files.directory(), reason: ForeignReason::NoStore }),
         }
     }
@@ -222,9 +225,14 @@ impl Inspection {
     /// # Errors
     /// The errors that recovery would report at startup.
     pub fn recover(&mut self) -> Result<Recovered, OpenError> {
-        let (found, tail_checks) =
+        let (mut found, tail_checks) =
             recover(&mut self.files, self.store, &self.listing, &Options::default(), None, None, Arc::new(()))?;
         tail_checks.run()?;
+        if self.has_damaged_identity {
+            let file = self.files.display(FileName::Identity);
+            found.recovered.identity_note =
+                Some(format!("{file} is damaged: the next start, or the next backup into an archive, writes it again"));
+        }
         Ok(found.recovered)
     }
 

@@ -24,6 +24,8 @@ pub struct Recovered {
     pub cut: Option<Cut>,
     /// The last segment, if its file seems to have been cut off.
     pub(crate) short_segment: Option<ShortSegment>,
+    /// What has become of the identity file, if that file was damaged.
+    pub(crate) identity_note: Option<String>,
     /// The last durable record; [`Lsn::ZERO`] in a new log.
     pub durable: Lsn,
     /// The stamp of the last durable group; `None` in a new log.
@@ -118,6 +120,7 @@ impl Recovered {
             bad_images,
             cut,
             short_segment,
+            identity_note: None,
             durable,
             last_stamp,
             latest_time_ms,
@@ -132,6 +135,7 @@ impl Recovered {
         let mut notes = Vec::from_iter(self.bad_images.iter().map(ToString::to_string));
         notes.extend(self.cut.iter().map(ToString::to_string));
         notes.extend(self.short_segment.iter().map(ToString::to_string));
+        notes.extend(self.identity_note.clone());
         notes
     }
 

@@ -135,6 +135,7 @@ pub(crate) fn recover(
             bad_images,
             cut,
             short_segment,
+            identity_note: None,
             durable,
             last_stamp: tail.stamp,
             latest_time_ms,

@@ -188,6 +188,21 @@ fn archive_accepts_only_its_source_directory() {
 }
 
 #[test]
+fn damaged_identity_of_source_or_archive_stops_no_backup() {
+    let (places, mut writer) = Places::new();
+    writer.commit(1, b"x");
+    let [of_source, of_archive] = [&places.data, &places.archive].map(|directory| directory.join("identity"));
+    let intact = fs::read(&of_source).unwrap();
+    let mut damaged = intact.clone();
+    damaged[20] ^= 1;
+    for file in [&of_source, &of_archive, &of_source] {
+        fs::write(file, &damaged).unwrap();
+        places.copy();
+        assert_eq!(fs::read(&of_archive).unwrap(), intact);
+    }
+}
+
+#[test]
 fn damage_is_reported_in_source_and_archive() {
     let (places, mut writer) = Places::new();
     write_segments(&mut writer);

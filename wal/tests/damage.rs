@@ -332,7 +332,7 @@ fn newer_format_version_is_refused() {
         assert!(matches!(newer, OpenError::Newer { found: 9, known: 1, .. }), "{newer}");
         assert!(newer.to_string().contains(&file.to_string()), "{newer}");
         // A flipped bit must not look like a newer version.
-        if file != FileName::Image(3) {
+        if file == FileName::Segment(1) {
             let flipped = refusal(&change(&storage, file, |bytes| bytes[8] ^= 8));
             assert!(!matches!(flipped, OpenError::Newer { .. }), "{flipped}");
         }
@@ -351,10 +351,34 @@ fn files_of_another_sequencer_are_refused() {
     }
     let refused = refusal(&without(&storage, FileName::Identity));
     assert!(matches!(refused, OpenError::Foreign { reason: ForeignReason::NoIdentity, .. }), "{refused}");
-    for bit in 64..64 * 8 {
-        let changed = change(&storage, FileName::Identity, |file| file[bit / 8] ^= 1 << (bit % 8));
-        assert!(matches!(refusal(&changed), OpenError::BadIdentity { .. }), "bit {bit}");
+}
+
+#[test]
+fn damaged_identity_is_written_again_from_the_segments() {
+    let (storage, written) = closed_log(3);
+    let intact = storage.file(FileName::Identity).unwrap();
+    let flipped = (0..64 * 8).map(|bit| change(&storage, FileName::Identity, |file| file[bit / 8] ^= 1 << (bit % 8)));
+    let wiped = [Vec::new(), vec![0; 64]].map(|bytes| change(&storage, FileName::Identity, |file| *file = bytes));
+    for damaged in flipped.chain(wiped) {
+        let (log, recovered) = Log::open(damaged.clone(), small()).unwrap();
+        assert_eq!(records(&recovered), written);
+        assert!(matches!(&recovered.notes()[..], [note] if note.contains("identity was damaged")));
+        // The rest of the file has the time of creation, which no other file keeps.
+        assert_eq!(damaged.file(FileName::Identity).unwrap()[..32], intact[..32]);
+        drop((log, recovered));
+        assert_eq!(Log::open(damaged, small()).unwrap().1.notes(), [""; 0]);
     }
+}
+
+#[test]
+fn damaged_identity_is_refused_without_segments_that_agree() {
+    let damaged = change(&closed_log(10).0, FileName::Identity, |file| file[20] ^= 1);
+    let mixed = damaged.fork();
+    mixed.set_file(FileName::Segment(1), closed_log(11).0.file(FileName::Segment(1)));
+    assert!(matches!(refusal(&mixed), OpenError::Foreign { reason: ForeignReason::OtherStore { .. }, .. }));
+    let alone = MemoryStorage::new();
+    alone.set_file(FileName::Identity, damaged.file(FileName::Identity));
+    assert!(matches!(refusal(&alone), OpenError::BadIdentity { .. }));
 }
 
 /// The last segment under another name would look like one that was never written.

@@ -81,7 +81,8 @@ impl<S: Storage> Log<S> {
         replay: impl FnOnce(&Recovered) -> Result<T, E>,
     ) -> Result<(Log<S>, Recovered, T), E> {
         options.check().map_err(OpenError::from)?;
-        let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
+        let (identified, listing) = identify(&mut storage, options.store, options.created_ms)?;
+        let store = identified.identity.store;
         let pin = Arc::new(());
         let (initial_bytes, bug) = (storage.initial_segment_bytes(), storage.pace().bug);
         let bytes_for_volume =
@@ -96,6 +97,7 @@ impl<S: Storage> Log<S> {
             let replayed = replay(&findings.recovered);
             checking.join().unwrap_or_else(|panic| resume_unwind(panic)).map(|()| replayed)
         })??;
+        findings.recovered.identity_note = identified.repair(&mut storage);
         let has_page_cache = storage.has_page_cache();
         let handover = if has_page_cache { continue_at_proven(&mut findings) } else { continue_at_end(&mut findings) };
         let Findings { recovered, tail, .. } = findings;
