@@ -3,6 +3,7 @@
 //! | while | commits are limited to |
 //! |---|---|
 //! | the store is behind | a little less than the speed at which the store takes them |
+//! | the store frees space on a nearly full volume | a rate at which the remaining room would last for a minute |
 //! | old versions crowd the volume | the rate at which all can be [held back](crate::logged::feed::holdback) |
 //! | commits replace rows in a store that exceeds the memory, and the tail is small | the same rate |
 //!

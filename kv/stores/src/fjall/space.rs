@@ -20,11 +20,17 @@ const MEASUREMENT_LASTS: Duration = Duration::from_millis(20);
 /// The ballast grows in steps of this size, so a store that is smaller has none.
 const BALLAST_STEP_BYTES: u64 = 4 << 20;
 
+/// During a purge, commits get the rate at which they would need this time to use up the room for new rows.
+const SECONDS_TO_FILL: u64 = 60;
+/// That rate is at least one in this many bytes of the reserve a second, which is 128 KiB on a volume of 512 MiB.
+const LEAST_RATE_ONE_IN: u64 = 512;
+
 pub(super) struct Space {
     directory: PathBuf,
     /// Hints that guard no other memory, so their accesses are relaxed.
     was_full: AtomicBool,
     crowding: AtomicU8,
+    is_purging: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -49,6 +55,7 @@ impl Space {
             directory,
             was_full: AtomicBool::new(false),
             crowding: AtomicU8::new(Crowding::None as u8),
+            is_purging: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }
@@ -102,6 +109,23 @@ impl Space {
         [Crowding::None, Crowding::Some, Crowding::Severe][usize::from(self.crowding.load(Ordering::Relaxed))]
     }
 
+    /// Whether the store is freeing space one table at a time (`tree/purge.rs`).
+    #[inline]
+    pub fn is_purging(&self) -> bool {
+        self.is_purging.load(Ordering::Relaxed)
+    }
+
+    pub fn set_purging(&self, is_purging: bool) {
+        self.is_purging.store(is_purging, Ordering::Relaxed);
+    }
+
+    /// The time that each committed byte should take, so that a purge frees space faster than commits take it. Otherwise
+    /// level 0 would outgrow the room for its compaction, for good. 0 without a purge.
+    #[inline]
+    pub fn seconds_per_byte(&self) -> f64 {
+        if self.is_purging() { self.recent().map_or(0.0, seconds_per_byte_during_purge) } else { 0.0 }
+    }
+
     pub fn note_older_versions(&self, growth_bytes: i64) {
         if growth_bytes != 0 {
             let mut state = lock(&self.state);
@@ -140,5 +164,24 @@ impl Space {
             // The earlier file is closed after the lock is free again.
             let _earlier = lock(&self.state).ballast.replace(Ballast { _file: file.into(), bytes });
         }
+    }
+}
+
+fn seconds_per_byte_during_purge(volume: Volume) -> f64 {
+    // A full volume takes only deletes, which the purge needs.
+    let Some(room_bytes) = volume.free_bytes.checked_sub(volume.reserve_bytes()) else { return 0.0 };
+    let bytes_per_second = (room_bytes / SECONDS_TO_FILL).max(volume.reserve_bytes() / LEAST_RATE_ONE_IN);
+    1.0 / bytes_per_second.max(1) as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_slow_down_as_the_room_shrinks_during_a_purge() {
+        let with_free_mib = |mib: u64| Volume { total_bytes: 512 << 20, free_bytes: mib << 20 };
+        let seconds_per_mib = |mib| (seconds_per_byte_during_purge(with_free_mib(mib)) * f64::from(1 << 20)).round();
+        assert_eq!([124, 94, 79, 64, 63].map(seconds_per_mib), [1.0, 2.0, 4.0, 8.0, 0.0]);
     }
 }

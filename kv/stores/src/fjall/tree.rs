@@ -78,9 +78,9 @@ use crate::{BoxError, lock};
 
 /// How often a thread that waits for a rewrite asks its caller whether to go on waiting.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// For how long a stopped writer waits for a purge, which reads the whole store. The writer may be a committing thread,
-/// whose client would not learn the outcome after a longer wait.
-const PURGE_WAIT_MAX: Duration = Duration::from_millis(500);
+/// For how long a stopped writer waits for a flush that lacks room. The purge that frees room reads the whole store. The
+/// writer may be a committing thread, whose client would not learn the outcome after a longer wait.
+const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The new state of one key.
 pub(super) struct KeyChange {
@@ -190,7 +190,7 @@ impl Tree {
     /// Delays a writer of this many bytes while the worker is behind. The caller must hold no lock that a reader needs.
     ///
     /// # Errors
-    /// If the writer is stopped, and the last flush has failed or a purge goes on for long.
+    /// If the writer is stopped, and the last flush has failed or the next flush lacks room for long.
     pub fn admit(&self, bytes: u64) -> io::Result<()> {
         // Committing threads learn from this measurement that the volume is full.
         self.shared.space.recent();
@@ -200,7 +200,7 @@ impl Tree {
         }
         let mut stopped_at = None;
         loop {
-            match admission(&self.view(), self.shared.sizes, &requests, bytes) {
+            match admission(&self.view(), self.shared.sizes, &requests, self.space().is_purging(), bytes) {
                 Admission::After(delay) => {
                     drop(requests);
                     if !delay.is_zero() {
@@ -210,10 +210,11 @@ impl Tree {
                 }
                 Admission::Stopped => {
                     requests.flush_result()?;
-                    if stopped_at.get_or_insert_with(Instant::now).elapsed() >= PURGE_WAIT_MAX && requests.is_purging {
+                    let stopped_for = stopped_at.get_or_insert_with(Instant::now).elapsed();
+                    if requests.does_flush_lack_room && stopped_for >= ROOM_WAIT_MAX {
                         return Err(io::Error::new(io::ErrorKind::StorageFull, "it is freeing space: try again later"));
                     }
-                    requests = self.shared.wait(requests, Some(PURGE_WAIT_MAX));
+                    requests = self.shared.wait(requests, Some(ROOM_WAIT_MAX));
                 }
             }
         }

@@ -152,7 +152,9 @@ impl LocalFiles for FjallStore {
 
     #[inline]
     fn intake(&self) -> Option<Intake> {
-        Some(self.opening.intake.read())
+        let measured = self.opening.intake.read();
+        let seconds_per_byte = measured.seconds_per_byte.max(self.opening.space.seconds_per_byte());
+        Some(Intake { seconds_per_byte, ..measured })
     }
 
     fn damage(&self) -> FileDamage {

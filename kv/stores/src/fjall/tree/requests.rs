@@ -104,7 +104,8 @@ pub(super) struct Requests {
     examination_failure: Option<Failure>,
     /// Whether the files of the current view may be gone.
     pub is_replacing: bool,
-    pub is_purging: bool,
+    /// Whether a flush is due in the middle of another job, and waits for the room that this job may free.
+    pub does_flush_lack_room: bool,
     pub damage_found_at: Option<Instant>,
     pub scrub_at: Instant,
 }
@@ -131,7 +132,7 @@ impl Requests {
             suspects: VecDeque::new(),
             examination_failure: None,
             is_replacing: false,
-            is_purging: false,
+            does_flush_lack_room: false,
             damage_found_at: None,
             scrub_at: Instant::now() + FIRST_PAUSE,
         }
@@ -229,7 +230,11 @@ impl Requests {
 
     /// Whether the last attempt to compact has succeeded, so that a writer gains by waiting for compactions.
     pub fn can_compact(&self) -> bool {
-        self.compaction_failure.is_none() && !self.lacks_room_to_compact
+        !self.has_compaction_failed() && !self.lacks_room_to_compact
+    }
+
+    pub fn has_compaction_failed(&self) -> bool {
+        self.compaction_failure.is_some()
     }
 
     pub fn is_rewriting(&self) -> bool {

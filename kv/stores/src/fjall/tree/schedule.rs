@@ -101,12 +101,18 @@ pub(super) struct PurgeClock {
     /// The flushes since the last purge began, and their bytes.
     flushes: usize,
     flushed_bytes: u64,
+    /// Whether the last purge has ended before all tables had their turn.
+    is_unfinished: bool,
 }
 
 impl PurgeClock {
     pub fn note_flush(&mut self, bytes: u64) {
         self.flushes += 1;
         self.flushed_bytes += bytes;
+    }
+
+    pub fn note_unfinished(&mut self) {
+        self.is_unfinished = true;
     }
 
     pub fn restart(&mut self) {
@@ -121,6 +127,7 @@ impl PurgeClock {
         volume.is_some_and(|volume| volume.is_nearly_full() && may_free_much(volume))
             || is_level_0_filling
             || is_level_0_full
+            || self.is_unfinished
     }
 }
 
@@ -132,14 +139,14 @@ pub(super) enum Admission {
 }
 
 /// When a write of this many bytes may go on.
-pub(super) fn admission(view: &View, sizes: Sizes, requests: &Requests, bytes: u64) -> Admission {
+pub(super) fn admission(view: &View, sizes: Sizes, requests: &Requests, is_purging: bool, bytes: u64) -> Admission {
     let memtable_bytes: u64 = view.memtables().map(|memtable| memtable.size()).sum();
     let of_memtables = pressure(memtable_bytes as f64 / sizes.memtable_bytes as f64, 1.5, 2.0);
     let flushed_count = if !requests.can_compact() {
         // A tree that cannot compact is not worth waiting for.
         0
-    } else if requests.is_purging {
-        // No compaction runs during a purge, so a stop would last until the whole store has been read.
+    } else if is_purging {
+        // If no compaction fits during a purge, a stop would last until the whole store has been read.
         view.tables.flushed_count().min(STOPPING_TABLES - 1)
     } else {
         view.tables.flushed_count()

@@ -153,8 +153,8 @@ impl Worker {
         Arc::clone(&self.shared.view.load().tables)
     }
 
-    /// The bytes that the copy of a table may take now.
-    fn room_for_copy(&self) -> u64 {
+    /// The bytes that a flush or the copy of a table may take now.
+    fn room(&self) -> u64 {
         let room = self.shared.space.room();
         #[cfg(test)]
         let room = room.min(self.room_max.load(Ordering::Relaxed));
@@ -178,6 +178,7 @@ impl Worker {
     pub fn flush(&self) -> io::Result<u64> {
         if let Some(memtable) = self.seal() {
             self.check_room(&memtable)?;
+            lock(&self.shared.requests).does_flush_lack_room = false;
             self.write_table(&memtable).map_err(to_io)?;
             lock(&self.purge_clock).note_flush(memtable.size());
             // Reading the keys from the tables takes many blocks of each, which large values can make gigabytes.
@@ -196,7 +197,7 @@ impl Worker {
     /// Fails if the table of this memtable would not fit on the disk, or into the manifest.
     fn check_room(&self, memtable: &Memtable) -> io::Result<()> {
         // A flush that filled the disk before it failed would make the sequencer's log fail too.
-        if self.shared.space.room() < memtable.size() {
+        if self.room() < memtable.size() {
             return Err(ErrorKind::StorageFull.into());
         }
         if self.tables().flushed_count() >= FLUSHED_TABLES_MAX {
@@ -232,7 +233,11 @@ impl Worker {
     /// installs no manifest before the cleanup. A flush without room waits, because the job may be what makes the room.
     fn flush_meanwhile(&self) -> io::Result<()> {
         let is_due = lock(&self.shared.requests).is_flush_due(self.is_memtable_due());
-        if !is_due || self.seal().is_some_and(|memtable| self.check_room(&memtable).is_err()) {
+        if !is_due {
+            return Ok(());
+        }
+        if self.seal().is_some_and(|memtable| self.check_room(&memtable).is_err()) {
+            lock(&self.shared.requests).does_flush_lack_room = true;
             return Ok(());
         }
         let flushed = self.flush();
@@ -318,19 +323,24 @@ impl Worker {
         let salvage = Salvage { keyspace: &self.files.directory, manifest, damaged, new_id, flushed_to };
         // A copy that filled the disk before it failed would make the sequencer's log fail too.
         let needed_bytes = salvage.copy_bytes()?;
-        if needed_bytes > self.room_for_copy() {
+        if needed_bytes > self.room() {
             let why = format!("the copy of a damaged file needs {needed_bytes} bytes: make room on its volume");
             return Err(io::Error::new(ErrorKind::StorageFull, why));
         }
         salvage.run()
     }
 
-    /// Does the next compaction that is due.
-    fn compact(self: &Arc<Worker>) -> io::Result<Compacted> {
+    /// Does a purge if that is due, or else the next compaction.
+    pub fn compact(self: &Arc<Worker>) -> io::Result<Compacted> {
         let volume = self.shared.space.measure();
         if lock(&self.purge_clock).is_due(&self.tables(), volume) && self.purge()? {
             return Ok(Compacted::Some);
         }
+        self.merge_next()
+    }
+
+    /// Does the next compaction that is due and fits on the volume.
+    fn merge_next(self: &Arc<Worker>) -> io::Result<Compacted> {
         let compactions = compactions(&self.tables(), self.shared.sizes);
         let mut result = Compacted::Nothing;
         for compaction in compactions {
@@ -434,22 +444,35 @@ impl Worker {
     ///
     /// # Errors
     /// The failure of a group is returned only after all other groups have had their turn.
-    pub fn purge(&self) -> io::Result<bool> {
-        lock(&self.shared.requests).is_purging = true;
+    pub fn purge(self: &Arc<Worker>) -> io::Result<bool> {
+        self.shared.space.set_purging(true);
         let purged = self.purge_groups();
-        lock(&self.shared.requests).is_purging = false;
+        self.shared.space.set_purging(false);
         purged
     }
 
-    fn purge_groups(&self) -> io::Result<bool> {
+    /// Compacts in the middle of a purge while level 0 is filling up. Each further table there slows the purge's lookups
+    /// down, so under a steady load a purge without compactions would never catch up.
+    ///
+    /// Compactions that keep failing are left out, because the purge may be what lets them succeed.
+    fn merge_meanwhile(self: &Arc<Worker>) -> io::Result<()> {
+        if lock(&self.shared.requests).has_compaction_failed() {
+            return Ok(());
+        }
+        while is_behind(&self.tables()) && self.merge_next()? == Compacted::Some {}
+        Ok(())
+    }
+
+    fn purge_groups(self: &Arc<Worker>) -> io::Result<bool> {
         let manifest_version = || self.files.tree().current_version().id();
         let standstill = *lock(&self.standstill);
-        if standstill.is_some_and(|standstill| standstill.lasts(manifest_version(), self.room_for_copy())) {
+        if standstill.is_some_and(|standstill| standstill.lasts(manifest_version(), self.room())) {
             return Ok(false);
         }
         let mut has_changed = false;
         loop {
             let mut has_copied = false;
+            let mut has_merged = false;
             let mut shortages = Vec::new();
             let mut failure = None;
             lock(&self.purge_clock).restart();
@@ -460,6 +483,13 @@ impl Worker {
                     return Err(ErrorKind::Interrupted.into());
                 }
                 self.flush_meanwhile()?;
+                let version_before_merges = manifest_version();
+                if let Err(error) = self.merge_meanwhile() {
+                    // The job must end, so that the merge's files are removed. The remaining groups still need their turn.
+                    lock(&self.purge_clock).note_unfinished();
+                    return Err(error);
+                }
+                has_merged |= manifest_version() != version_before_merges;
                 let copy_id = self.files.take_table_id();
                 match self.copy_group(&ids, copy_id) {
                     Ok(Copied::Table(copy)) => {
@@ -474,15 +504,16 @@ impl Worker {
                     }
                 }
             }
-            has_changed |= has_copied;
+            has_changed |= has_copied || has_merged;
             if has_copied && !shortages.is_empty() {
                 continue;
             }
             if let Some(error) = failure {
                 return Err(error);
             }
-            // A flush during the purge may have made entries obsolete in the groups that had their turn before.
-            let has_seen_all = self.tables().position() == flushed_to;
+            // A flush during the purge may have made entries obsolete in the groups that had their turn before. The tables
+            // that a merge has written have had no turn.
+            let has_seen_all = self.tables().position() == flushed_to && !has_merged;
             let standstill =
                 Standstill { manifest_version: manifest_version(), needed_bytes: shortages.into_iter().min() };
             *lock(&self.standstill) = has_seen_all.then_some(standstill);
@@ -495,7 +526,7 @@ impl Worker {
         let tables = self.tables();
         let Some(group) = Group::find(&tables, ids) else { return Ok(Copied::NotWorthwhile) };
         let Some(needed_bytes) = group.copy_bytes().map_err(to_io)? else { return Ok(Copied::NotWorthwhile) };
-        if needed_bytes > self.room_for_copy() {
+        if needed_bytes > self.room() {
             return Ok(Copied::NoRoom { needed_bytes });
         }
         let mut copy = NewTable::create(&self.files.directory, copy_id)?;

@@ -67,18 +67,54 @@ fn flush_updates_the_spare_keys_without_reading_tables() {
 fn writer_does_not_wait_for_the_end_of_a_long_purge() {
     let directory = tempfile::tempdir().unwrap();
     let (worker, tree) = open_without_thread(directory.path(), LARGE);
-    while admission(&tree.view(), LARGE, &lock(&tree.shared.requests), 1) != Admission::Stopped {
+    while admission(&tree.view(), LARGE, &lock(&tree.shared.requests), false, 1) != Admission::Stopped {
         tree.write([KeyChange::insert([1], "")]);
         worker.flush().unwrap();
     }
-    lock(&tree.shared.requests).is_purging = true;
+    tree.space().set_purging(true);
     tree.admit(1).expect("the tables of level 0 only delay a writer during a purge");
     assert!(worker.purge().unwrap());
     tree.admit(1).unwrap();
+}
 
-    lock(&tree.shared.requests).is_purging = true;
-    tree.write([KeyChange::insert([2], vec![0; 2 * LARGE.memtable_bytes as usize])]);
+#[test]
+fn stopped_writer_gives_up_only_if_the_flush_lacks_room() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    // A purge has to copy these two tables, and so goes on once there is room.
+    flush_table(&worker, &tree, 0..10, &[1; 400]);
+    flush_table(&worker, &tree, 0..10, &[2; 400]);
+    put(&tree, 0, &vec![0; 2 * SIZES.memtable_bytes as usize]);
+    worker.room_max.store(1_000, Ordering::Relaxed);
+    worker.purge().unwrap();
+    let began = Instant::now();
     assert_eq!(tree.admit(1).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    let patience = began.elapsed();
+
+    worker.room_max.store(u64::MAX, Ordering::Relaxed);
+    worker.purge().unwrap();
+    put(&tree, 0, &vec![0; 2 * SIZES.memtable_bytes as usize]);
+    // The purge is busy with one table for longer than the writer has waited above.
+    tree.space().set_purging(true);
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| tree.admit(1));
+        wait_until("the writer has waited for long", || writer.is_finished() || began.elapsed() > 3 * patience);
+        worker.flush().unwrap();
+        writer.join().unwrap().unwrap();
+    });
+}
+
+#[test]
+fn purge_compacts_a_level_0_that_is_filling_up() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    // The tables overlap, but none has an obsolete row, and no two fit into one group. So no copy shortens level 0.
+    for first in 0..12 {
+        flush_table(&worker, &tree, (first..360).step_by(12), &[1; 400]);
+    }
+    let before = content(&tree);
+    assert!(worker.purge().unwrap());
+    assert_eq!((tree.view().tables.flushed_count(), content(&tree)), (0, before));
 }
 
 #[test]
@@ -181,4 +217,18 @@ fn new_loss_never_gets_the_number_of_an_ended_loss() {
     flip_middle(&keyspace, copy);
     worker.examine(copy).unwrap();
     assert!(tree.losses().0[0].number > ended.number);
+}
+
+#[test]
+fn purge_is_repeated_without_a_compaction_that_has_failed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    let obsolete = flush_table(&worker, &tree, (0..360).step_by(12), &[1; 400]);
+    let tables = Vec::from_iter((0..12).map(|first| flush_table(&worker, &tree, (first..360).step_by(12), &[2; 400])));
+    flip_middle(directory.path(), tables[5]);
+    let failed = worker.files.with_cleanup(|| worker.purge()).map(|_| Compacted::Some);
+    assert!(failed.is_err() && tree.view().tables.ids().contains(&obsolete));
+    lock(&tree.shared.requests).note_compaction(&failed);
+    worker.compact().unwrap_err();
+    assert!(!tree.view().tables.ids().contains(&obsolete));
 }
