@@ -248,6 +248,9 @@ pub(crate) fn replay(
     let mut report = RecoveryReport { new_store: recovered.last_stamp.is_none(), ..RecoveryReport::default() };
     report.notes.extend(recovered.notes());
 
+    let mut tails = memory_check::RecoveredTails::new();
+    // Only tails make an image large.
+    tails.check(recovered.image.as_ref().map_or(0, |image| image.bytes().len() as u64));
     let mut published = from_image(recovered, options.outcomes_max)?;
     history.attach(&mut published);
     #[cfg(feature = "cluster")]
@@ -261,6 +264,7 @@ pub(crate) fn replay(
             continue;
         }
         apply_group(&mut published, &group, |_| {}).map_err(replay_error)?;
+        tails.check(published.feeds().size());
         each(published.csn().0);
         let now = clock.monotonic();
         if now.saturating_sub(reported_at) >= PROGRESS_EVERY {

@@ -54,6 +54,34 @@ pub fn warn_of_tails(fixed_bytes: usize, tail_bytes: u64) {
     }
 }
 
+/// Warns once during recovery, if the feeds' tails come from a larger machine and may not fit into this one.
+///
+/// The start is not refused, because the later part of the log may release those entries.
+pub(crate) struct RecoveredTails {
+    /// `None` once the warning is given.
+    limit_bytes: Option<u64>,
+}
+
+impl RecoveredTails {
+    pub fn new() -> RecoveredTails {
+        RecoveredTails { limit_bytes: Some(resident_limit()) }
+    }
+
+    /// Call it before the tails grow much beyond `tail_bytes`. Returns whether it has warned.
+    pub fn check(&mut self, tail_bytes: u64) -> bool {
+        // The mirror of a table server makes a second copy of the entries, and their way into a store a third.
+        let needed_bytes = 3 * tail_bytes + OTHER_BYTES as u64;
+        let Some(limit_bytes) = self.limit_bytes.take_if(|limit| *limit < needed_bytes) else { return false };
+        warn!(
+            "recovery has to keep at least {} MiB of the log in memory, and the machine or cgroup has {} MiB: if this start is \
+             killed, start the server once with the memory that it had before, and stop it after a minute",
+            tail_bytes >> 20,
+            limit_bytes >> 20
+        );
+        true
+    }
+}
+
 /// Bytes of the segments that a log in memory starts with.
 pub fn log_bytes(storage: &impl Storage, options: &LogOptions) -> usize {
     let segments = if storage.is_durable() { 0 } else { options.segments_ahead.saturating_add(1) };
@@ -72,4 +100,16 @@ fn too_little(limits: &Limits, source: io::Error) -> StartError {
 /// The memory and swap that this process may use, in bytes.
 fn resident_limit() -> u64 {
     MemoryLimit::of_process().with_swap
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_tail_that_may_not_fit_is_warned_of() {
+        let mut tails = RecoveredTails { limit_bytes: Some(128 << 20) };
+        // The default tail of such a machine has 16 MiB.
+        assert_eq!([16, 50, 60].map(|mib| tails.check(mib << 20)), [false, true, false]);
+    }
 }
