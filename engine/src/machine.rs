@@ -24,8 +24,10 @@ pub enum Part {
     OpenAlone,
     /// The same beside tables.
     OpenBesideTables,
-    /// Each of the event ring, the winners of conflicts, and the outcomes.
+    /// Each of the event ring and the winners of conflicts.
     RecentEvents,
+    /// The outcomes of recent transactions, which every image has too.
+    Outcomes,
     /// The tail of a feed, of which an image makes further copies in memory and on disk.
     Tail,
     /// The history of feeds, which takes only disk space.
@@ -51,6 +53,7 @@ impl Part {
             Part::Mirror | Part::Cache | Part::Buffers => (Some(16), None),
             Part::IndexBesideHistory | Part::OpenBesideTables => (Some(32), None),
             Part::RecentEvents => (Some(64), None),
+            Part::Outcomes => (Some(64), Some(64)),
             Part::Tail => (Some(8), Some(32)),
             Part::Memtable => (Some(32), Some(128)),
             Part::History => (None, Some(8)),
@@ -103,7 +106,7 @@ impl Machine {
         let limits = &mut options.limits;
         limits.event_ring_slots = self.fit_items(Part::RecentEvents, limits.event_ring_slots, 128);
         limits.winners = self.fit_items(Part::RecentEvents, limits.winners, 12);
-        options.outcomes_max = self.fit(Part::RecentEvents, options.outcomes_max as u64 * 16) as usize / 16;
+        options.outcomes_max = self.fit(Part::Outcomes, options.outcomes_max as u64 * 16) as usize / 16;
     }
 
     /// The options of a sequencer that runs in the process of its tables.
@@ -197,6 +200,13 @@ mod tests {
             assert_eq!(limits.check(), Ok(()));
             assert!((limits.index_bytes() + limits.table_bytes()) as u64 <= (memory_bytes / 5).max(4 << 20));
         }
+    }
+
+    /// A million outcomes in each of three images would fill this volume, whatever the size of the database.
+    #[test]
+    fn outcomes_fit_a_small_volume() {
+        let options = Machine { memory_bytes: 16 << 30, volume_bytes: Some(64 << 20) }.options_beside_tables();
+        assert_eq!(options.outcomes_max, 65_536);
     }
 
     #[test]

@@ -170,7 +170,8 @@ impl Db {
     /// is then a [`fjall::OpenError`](crate::store::fjall::OpenError) or the log's error, and nothing was changed.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     pub fn open(directory: impl AsRef<Path>) -> Result<Db, Error> {
-        Db::open_with(directory.as_ref(), &Machine::with_directory(None).options_beside_tables())
+        let directory = directory.as_ref();
+        Db::open_with(directory, &Machine::with_directory(Some(directory)).options_beside_tables())
     }
 
     /// Opens an embedded database as [`Db::open`] does, but trusts the system clock even if it is more than 300 days
@@ -181,7 +182,7 @@ impl Db {
     /// As [`Db::open`].
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     pub fn open_accepting_clock(directory: impl AsRef<Path>) -> Result<Db, Error> {
-        let usual = Machine::with_directory(None).options_beside_tables();
+        let usual = Machine::with_directory(Some(directory.as_ref())).options_beside_tables();
         Db::open_with(directory.as_ref(), &seriatim_engine::Options { accept_clock: true, ..usual })
     }
 
