@@ -122,6 +122,17 @@ def cpu_seconds(*processes: HasProcess) -> float:
     return seconds
 
 
+def written_bytes(*processes: HasProcess) -> int:
+    """The bytes that these processes and their children have written to a disk, or to its page cache."""
+    total = 0
+    for parent in (each.process.pid for each in processes):
+        # A parent's figure includes the children that have ended.
+        for pid in parent, *_children(parent):
+            with contextlib.suppress(OSError):
+                total += int(re.findall(r"\nwrite_bytes: (\d+)", Path(f"/proc/{pid}/io").read_text())[0])
+    return total
+
+
 def steal_since(before: tuple[int, int]) -> float:
     """The percentage of the processors that the host has taken since this result of `kit.machine_ticks`."""
     ticks, stolen = kit.machine_ticks()

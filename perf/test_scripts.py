@@ -12,13 +12,13 @@ from pathlib import Path
 from unittest import mock
 
 from perf import ROOT, charts, rounds, table_report
-from perf.cells import BENCHMARKS
+from perf.cells import BENCHMARKS, limits
 from perf.run import LINKS
-from perf.runner import turns
+from perf.runner import sustained, turns
 
 
 def load_tests(_loader: unittest.TestLoader, tests: unittest.TestSuite, _pattern: str) -> unittest.TestSuite:
-    tests.addTests(doctest.DocTestSuite(module) for module in (charts, rounds, table_report, turns))
+    tests.addTests(doctest.DocTestSuite(module) for module in (charts, limits, rounds, sustained, table_report, turns))
     return tests
 
 

@@ -84,13 +84,15 @@ class GoProgram:
 
         return Load(side, make, ROWS_WRITTEN[operation])
 
-    def sustain(self, side: Side, table: Table, callers: int, seconds: tuple[float, float], rate: int) -> dict[str, Any]:
-        """Makes transfers, and also returns the figures of each second. `seconds` has the warm-up and the load.
+    def sustain(
+        self, side: Side, operation: str, table: Table, callers: int, seconds: tuple[float, float], rate: int
+    ) -> dict[str, Any]:
+        """Makes a load, and also returns the figures of each second. `seconds` has the warm-up and the load.
 
-        The transfers are due at `rate` a second. With 0, each is due when its caller has the last reply.
+        The operations are due at `rate` a second. With 0, each is due when its caller has the last reply.
         """
         client = side.servers.kind, side.servers.address, callers
-        return self._figures(*client, *seconds, "transfer", table.name, table.rows, table.value_bytes, rate)
+        return self._figures(*client, *seconds, operation, table.name, table.rows, table.value_bytes, rate)
 
     def _figures(self, *arguments: object) -> dict[str, Any]:
         assert self.process.stdin and self.process.stdout

@@ -74,9 +74,9 @@ class Run:
         self.directory = stack.enter_context(data_directory(Path(options.dir)))
         self.exit_code = 0
 
-    def start(self, setup: str, before: Path | None = None) -> Side:
+    def start(self, setup: str, before: Path | None = None, name_prefix: str = "") -> Side:
         """Starts the servers of a setup of `servers.start`. With `before`, they are those of that earlier program."""
-        name = f"{setup}-before" if before else setup
+        name = name_prefix + (f"{setup}-before" if before else setup)
         started = servers.start(self.stack, self.directory / name, before or self.binary, setup)
         started.stop_rewrites()
         processes = (f"{kind} pid {' '.join(map(str, ids))}" for kind, ids in started.process_ids().items())

@@ -21,7 +21,7 @@ from typing import Any, Callable, NamedTuple, TypeVar
 import kit
 
 import seriatim
-from perf.rounds import Figures, cpu_seconds, fail, send_to_family
+from perf.rounds import Figures, cpu_seconds, fail, send_to_family, written_bytes
 
 BALANCE = 1000
 CHUNK_ROWS = 1000
@@ -191,6 +191,9 @@ class Servers(ABC):
         """How far the `clocks` have advanced."""
         return {name: value - start[name] for name, value in self.clocks().items()}
 
+    def written_bytes(self) -> int:
+        return written_bytes(*self._all_processes())
+
     def idle_processors(self, seconds: float) -> Figures:
         """The share of a processor that each kind of process uses without a load."""
         start = self.clocks()
@@ -298,8 +301,8 @@ class InTables(Servers):
     kind = "tables"
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, binary: Path, *options: str) -> None:
-        server = stack.enter_context(kit.TableServer(binary, directory / "tables", *options).start())
-        self.address, self._processes = server.address, {"tables": [server]}
+        self._server = stack.enter_context(kit.TableServer(binary, directory / "tables", *options).start())
+        self.address, self._processes = self._server.address, {"tables": [self._server]}
         self._db = stack.enter_context(seriatim.open_tables(self.address, timeout=60))
         # Programs from before the second layout of stores hold no commits back.
         asked = subprocess.run([binary, "tables", "upgrade", "--help"], capture_output=True, check=False)
@@ -314,6 +317,14 @@ class InTables(Servers):
 
     def _sum(self, table: Table) -> int:
         return sum(sum_of_balances(self._db.get_many(table.name, keys)) for keys in table.chunks())
+
+    def start_again(self, table: Table) -> None:
+        """Starts the table server after its end, and waits until it has answered a read of this table."""
+        self._server.start()
+        # A client that has lost its server makes pauses, which a new client does not.
+        with seriatim.open_tables(self.address, timeout=60) as db:
+            if db.get(table.name, table.key(0)) is None:
+                fail(f"the first row of the table {table.name} is missing")
 
     def fill_cache(self, table: Table, rows_max: int) -> None:
         for keys in table._replace(rows=min(table.rows, rows_max)).chunks():

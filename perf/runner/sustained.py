@@ -2,6 +2,8 @@
 
 Nothing is charged for deferred work, because a side does that work during its own load. Each turn has two loads: callers who wait
 for their replies, and calls that are due at a fixed rate. A plain program makes synced writes beside both, to show the disk's own stalls.
+
+Each side also has an idle twin with a few rows, which runs during all turns and shows what an unused server writes.
 """
 
 from __future__ import annotations
@@ -30,6 +32,8 @@ WARMUP_SECONDS = 2.0
 PROBE_EVERY_SECONDS = 0.02
 OURS, BASELINE = "default", "postgres-vacuuming"
 TIMELINE_ROWS = 20
+IDLE_ROWS, IDLE_MB_A_DAY_MAX = 1000, 10
+DAY_SECONDS = 86_400
 LOG_FOLDERS = {"log", "pg_wal"}
 
 Turn = dict[str, Any]
@@ -43,19 +47,19 @@ class Figure(NamedTuple):
     """Gets the medians of the server and of PostgreSQL."""
 
 
-def worst_second(turn: Turn) -> float:
+def worst_second(load: dict[str, Any]) -> float:
     """The rate of the slowest second, as a share of the mean rate.
 
-    >>> worst_second({"full": {"by_second": [{"operations": 3}, {"operations": 1}]}})
+    >>> worst_second({"by_second": [{"operations": 3}, {"operations": 1}]})
     0.5
     """
-    rates = [second["operations"] for second in turn["full"]["by_second"]]
+    rates = [second["operations"] for second in load["by_second"]]
     return float(min(rates) / mean(rates))
 
 
 FIGURES = [
     Figure("transfers a second", lambda turn: turn["full"]["per_second"], "4 times", lambda ours, theirs: ours >= 4 * theirs),
-    Figure("the worst second, of the mean", worst_second, "0.6", lambda ours, _: ours >= 0.6),
+    Figure("the worst second, of the mean", lambda turn: worst_second(turn["full"]), "0.6", lambda ours, _: ours >= 0.6),
     Figure("at 1 000 a second: p99, ms", lambda turn: turn["fixed"]["p99_us"] / 1000, "below", float.__lt__),
     Figure("the same: p99.9, ms", lambda turn: turn["fixed"]["p999_us"] / 1000, "below", float.__lt__),
     Figure("the plain writer's longest sync at the full rate, ms", lambda turn: max(turn["full"]["sync_ms"])),
@@ -104,7 +108,11 @@ def read_into_page_cache(directory: Path) -> None:
 def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> dict[str, Any]:
     """Returns the report."""
     go, seconds = GoProgram(run), run.options.secs
-    sides = [run.start(OURS), *([run.start(OURS, before)] if before else []), *([run.start(BASELINE)] if has_baseline else [])]
+    setups = [(OURS, None), *([(OURS, before)] if before else []), *([(BASELINE, None)] if has_baseline else [])]
+    sides = [run.start(*setup) for setup in setups]
+    idle_twins = {side.name: run.start(*setup, name_prefix="idle-").servers for side, setup in zip(sides, setups)}
+    for twin in idle_twins.values():
+        twin.load(table._replace(rows=IDLE_ROWS))
     for side in sides:
         side.servers.load(table)
         side.servers.wait_until_idle(1)
@@ -115,7 +123,7 @@ def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> 
     def load(side: Side, rate: int) -> dict[str, Any]:
         clocks, ticks, client = side.servers.clocks(), kit.machine_ticks(), cpu_seconds(go)
         with plain_writer(run.directory / "plain-writer") as longest:
-            found = go.sustain(side, table, CALLERS, (min(WARMUP_SECONDS, seconds), seconds), rate)
+            found = go.sustain(side, "transfer", table, CALLERS, (min(WARMUP_SECONDS, seconds), seconds), rate)
         used = {"servers_us": side.servers.since(clocks)["servers"], "client_us": cpu_seconds(go) - client}
         per_operation = {name: 1e6 * cpu / found["operations"] for name, cpu in used.items()}
         return found | per_operation | {"sync_ms": longest, "steal": steal_since(ticks)}
@@ -129,7 +137,10 @@ def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> 
         os.sync()
         return found
 
+    began, written_before = time.monotonic(), {name: twin.written_bytes() for name, twin in idle_twins.items()}
     turns = alternate(run.options.rounds, sides, turn)
+    days = (time.monotonic() - began) / DAY_SECONDS
+    idle_mb_a_day = {name: (twin.written_bytes() - written_before[name]) / 1e6 / days for name, twin in idle_twins.items()}
     memory = {
         side.name: memory_mib(side.servers.table_server(), "VmHWM") for side in sides if isinstance(side.servers, InTables)
     }
@@ -137,7 +148,12 @@ def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> 
     for side in sides:
         with side.running():
             wrong_sums += [] if side.servers.has_right_sum(table) else [f"{table.name} on {side.name}"]
-    return {"turns": {side.name: turns[side] for side in sides}, "peak_memory_mib": memory, "wrong_sums": wrong_sums}
+    return {
+        "turns": {side.name: turns[side] for side in sides},
+        "idle_mb_a_day": idle_mb_a_day,
+        "peak_memory_mib": memory,
+        "wrong_sums": wrong_sums,
+    }
 
 
 def in_periods(seconds: list[float]) -> list[list[float]]:
@@ -174,6 +190,9 @@ def markdown(report: dict[str, Any]) -> str:
         if figure.is_met and BASELINE in found:
             verdict += ": met" if figure.is_met(median(found[OURS]), median(found[BASELINE])) else ": **missed**"
         lines.append(row(figure.title, *(", ".join(map(rounded, values)) for values in found.values()), verdict))
+    idle: dict[str, float] = report["idle_mb_a_day"]
+    verdict = f"{IDLE_MB_A_DAY_MAX}: {'met' if idle[OURS] <= IDLE_MB_A_DAY_MAX else '**missed**'}"
+    lines.append(row("written by an idle server in a day, extrapolated, MB", *map(rounded, idle.values()), verdict))
     lines += ["", *timeline(turns)]
     lines += [f"\nPeak memory of {name}: {mib:.0f} MiB." for name, mib in report["peak_memory_mib"].items()]
     return "\n".join(lines + [f"\nWRONG SUM: {wrong}" for wrong in report["wrong_sums"]])
