@@ -35,7 +35,7 @@ pub(super) fn start_timelines(state: &mut Published, log: &mut Log<impl Storage>
 pub(super) fn excluded(state: &Published, known: WritePointer, now_ms: u64) -> (WritePointer, WritePointer) {
     let first = state.first_free().max(WritePointer(1));
     // The window of a resting sequencer is behind that sequencer's clock. This matters if that clock was ahead of this one.
-    let was_clock_ahead = state.window_end().ms_since_epoch() > now_ms + PACED_LEAD_MS_MIN;
+    let was_clock_ahead = known.ms_since_epoch() > now_ms + PACED_LEAD_MS_MIN;
     let rest_ms = if was_clock_ahead && !state.feeds().is_empty() { RENEWAL_AT_REST_EVERY_MS } else { 0 };
     let margin = WritePointer::at_ms(known.ms_since_epoch().max(now_ms) + rest_ms + CLOCK_SKEW_MS);
     (first, margin.max(first))

@@ -140,14 +140,16 @@ fn forced_cluster_starts_a_timeline() {
 /// The original may have rested for up to ten minutes since its last window, and then issued pointers by its own clock.
 #[test]
 fn restore_allows_for_a_rest_if_the_clock_was_ahead() {
+    const HOUR_MS: u64 = 3_600_000;
     let mut original = Node::new(options(), FeedSettings::default());
     original.write(b"a").unwrap();
     let (_, recovered) = Log::open(original.disk.fork(), original.options.log.clone()).unwrap();
-    let excluded_minutes = |lead_ms: u64| {
+    let excluded_minutes = |lead_ms: u64, age_ms: u64| {
         let state = SavedState::replay_until(&recovered, Until::End).unwrap();
-        let known = state.published.window_end();
-        let (_, end) = state.restore(MemoryStorage::new(), known, original.clock.wall_ms() - lead_ms).unwrap();
+        let known = WritePointer::at_ms(state.published.window_end().ms_since_epoch() + age_ms);
+        let (_, end) = state.restore(MemoryStorage::new(), known, original.clock.wall_ms() + age_ms - lead_ms).unwrap();
         (end.ms_since_epoch() - known.ms_since_epoch()) / 60_000
     };
-    assert_eq!([excluded_minutes(0), excluded_minutes(3_600_000)], [1, 11]);
+    assert_eq!([excluded_minutes(0, 0), excluded_minutes(0, 2 * HOUR_MS)], [1, 1]);
+    assert_eq!([excluded_minutes(HOUR_MS, 0), excluded_minutes(HOUR_MS, 2 * HOUR_MS)], [11, 11]);
 }
