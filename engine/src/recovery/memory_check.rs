@@ -73,9 +73,9 @@ impl RecoveredTails {
         let needed_bytes = 3 * tail_bytes + OTHER_BYTES as u64;
         let Some(limit_bytes) = self.limit_bytes.take_if(|limit| *limit < needed_bytes) else { return false };
         warn!(
-            "recovery has to keep at least {} MiB of the log in memory, and the machine or cgroup has {} MiB: if this start is \
-             killed, start the server once with the memory that it had before, and stop it after a minute",
-            tail_bytes >> 20,
+            "the commits in this log may take {} MiB of memory or more, and the machine or cgroup has {} MiB: if this process is \
+             killed, raise the limit. A server needs the higher limit only until it has run for a minute, and was stopped",
+            needed_bytes >> 20,
             limit_bytes >> 20
         );
         true
