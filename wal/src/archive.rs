@@ -156,6 +156,10 @@ impl Archiver {
             (Some(found), _) if found.identity.store != self.store => {
                 return Err(other_sequencer(&self.target, name, found.identity.store, self.store).into());
             }
+            // Without its time of creation, nothing shows that the archive belongs to this directory.
+            (Some(found), _) if found.identity != of_source.identity && found.is_file_damaged => {
+                return Err(OpenError::BadIdentity { file: self.target.display(name) }.into());
+            }
             (Some(found), _) if found.identity != of_source.identity => {
                 return Err(ArchiveError::OtherDirectory { archive: self.target.directory() });
             }

@@ -231,7 +231,7 @@ impl Inspection {
         if self.has_damaged_identity {
             let file = self.files.display(FileName::Identity);
             found.recovered.identity_note =
-                Some(format!("{file} is damaged: the next start, or the next backup into an archive, writes it again"));
+                Some(format!("{file} is damaged, and the segments have given the sequencer ID"));
         }
         Ok(found.recovered)
     }

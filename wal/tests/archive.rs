@@ -188,7 +188,7 @@ fn archive_accepts_only_its_source_directory() {
 }
 
 #[test]
-fn damaged_identity_of_source_or_archive_stops_no_backup() {
+fn backups_go_on_after_damage_to_either_identity() {
     let (places, mut writer) = Places::new();
     writer.commit(1, b"x");
     let [of_source, of_archive] = [&places.data, &places.archive].map(|directory| directory.join("identity"));
@@ -200,6 +200,12 @@ fn damaged_identity_of_source_or_archive_stops_no_backup() {
         places.copy();
         assert_eq!(fs::read(&of_archive).unwrap(), intact);
     }
+    // The time of creation is lost too, so the operator has to copy the source's file.
+    fs::write(&of_archive, [0xff; 64]).unwrap();
+    let refused = archive(&places.data, &places.archive).unwrap_err();
+    assert!(matches!(refused, ArchiveError::Open(OpenError::BadIdentity { .. })), "{refused}");
+    fs::copy(&of_source, &of_archive).unwrap();
+    places.copy();
 }
 
 #[test]
