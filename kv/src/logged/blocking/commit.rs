@@ -32,7 +32,6 @@ use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{CommitFailure, WritesFailure};
-use crate::store::partitions::Intake;
 use crate::store::{DynStore, PageLimits};
 use crate::tx::finish::{End, Open, conclude, refused};
 use crate::tx::retry::RetryPolicy;
@@ -305,7 +304,7 @@ impl Driver {
     fn spare_store(&self, committed: Committed) {
         let Process { core, io, throttle, .. } = self.process();
         for files in io.stores().iter().filter_map(|store| store.local_files()) {
-            let intake = files.intake().unwrap_or(Intake { seconds_per_byte: 0.0, replaces_cold_rows: false });
+            let intake = files.intake().unwrap_or_default();
             if let Some(cost) = throttle::cost_of(committed, intake, files.crowding(), core.maintenance.tail_share()) {
                 ready(io.pause(throttle.pause_after(cost, io.now())));
             }

@@ -49,12 +49,13 @@ impl Committed {
 #[inline]
 pub(super) fn cost_of(committed: Committed, intake: Intake, crowding: Crowding, room_bytes: u64) -> Option<Duration> {
     let must_hold_back = crowding == Crowding::Severe || (intake.replaces_cold_rows && room_bytes < AMPLE_ROOM_BYTES);
-    if !must_hold_back && intake.seconds_per_byte == 0.0 {
+    let seconds_per_byte = (CATCH_UP_FACTOR * intake.seconds_per_byte).max(intake.purge_seconds_per_byte);
+    if !must_hold_back && seconds_per_byte == 0.0 {
         return None;
     }
     let share_of_room = if must_hold_back { committed.held_bytes as f64 / room_bytes.max(1) as f64 } else { 0.0 };
     let held_seconds = HELD_BACK_FOR.as_secs_f64() * share_of_room;
-    let applied_seconds = CATCH_UP_FACTOR * intake.seconds_per_byte * committed.entry_bytes as f64;
+    let applied_seconds = seconds_per_byte * committed.entry_bytes as f64;
     Some(Duration::from_secs_f64(held_seconds.max(applied_seconds).min((CREDIT + PAUSE_MAX).as_secs_f64())))
 }
 
@@ -90,7 +91,11 @@ mod tests {
     fn commit_costs_the_longer_of_both_times() {
         let committed = Committed { entry_bytes: 1 << 19, held_bytes: 1 << 20 };
         let cost_ms = |mib_per_second: f64, replaces_cold_rows, crowding, room_mib: u64| {
-            let intake = Intake { seconds_per_byte: 1.0 / f64::from(1 << 20) / mib_per_second, replaces_cold_rows };
+            let intake = Intake {
+                seconds_per_byte: 1.0 / f64::from(1 << 20) / mib_per_second,
+                replaces_cold_rows,
+                ..Intake::default()
+            };
             cost_of(committed, intake, crowding, room_mib << 20).map(|cost| cost.as_millis())
         };
         let in_step = f64::INFINITY;
@@ -100,5 +105,7 @@ mod tests {
             [Some(250); 2]
         );
         assert_eq!(cost_ms(1.0, true, Crowding::None, 8), Some(625));
+        let purging = Intake { purge_seconds_per_byte: 1.0 / f64::from(1 << 20), ..Intake::default() };
+        assert_eq!(cost_of(committed, purging, Crowding::None, 64 << 20), Some(Duration::from_millis(500)));
     }
 }

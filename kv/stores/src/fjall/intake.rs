@@ -72,7 +72,11 @@ impl IntakeGauge {
     pub fn read(&self) -> Intake {
         let is_hinted = self.may_be_behind.load(Ordering::Relaxed);
         let seconds_per_byte = if is_hinted { self.seconds_per_byte_at(Instant::now()) } else { 0.0 };
-        Intake { seconds_per_byte, replaces_cold_rows: self.replaces_cold_rows.load(Ordering::Relaxed) }
+        Intake {
+            seconds_per_byte,
+            purge_seconds_per_byte: 0.0,
+            replaces_cold_rows: self.replaces_cold_rows.load(Ordering::Relaxed),
+        }
     }
 
     fn seconds_per_byte_at(&self, now: Instant) -> f64 {

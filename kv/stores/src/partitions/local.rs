@@ -62,10 +62,12 @@ pub enum Crowding {
 }
 
 /// How a store takes the commits of its own process.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Intake {
-    /// The time that the store takes for each byte of keys and values, while it is behind or is freeing space. Otherwise 0.
+    /// The time that the store takes for each byte of keys and values, while it is behind. Otherwise 0.
     pub seconds_per_byte: f64,
+    /// The time that each such byte should take while the store frees space on its volume. Otherwise 0.
+    pub purge_seconds_per_byte: f64,
     /// Whether the store exceeds the memory, and many of the latest commits have replaced rows.
     pub replaces_cold_rows: bool,
 }

@@ -152,9 +152,7 @@ impl LocalFiles for FjallStore {
 
     #[inline]
     fn intake(&self) -> Option<Intake> {
-        let measured = self.opening.intake.read();
-        let seconds_per_byte = measured.seconds_per_byte.max(self.opening.space.seconds_per_byte());
-        Some(Intake { seconds_per_byte, ..measured })
+        Some(Intake { purge_seconds_per_byte: self.opening.space.seconds_per_byte(), ..self.opening.intake.read() })
     }
 
     fn damage(&self) -> FileDamage {

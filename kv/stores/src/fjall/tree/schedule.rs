@@ -111,12 +111,13 @@ impl PurgeClock {
         self.flushed_bytes += bytes;
     }
 
-    pub fn note_unfinished(&mut self) {
-        self.is_unfinished = true;
+    /// Notes that a purge begins. The next purge is due at once, unless this one gets [finished](Self::note_finished).
+    pub fn restart(&mut self) {
+        *self = PurgeClock { is_unfinished: true, ..PurgeClock::default() };
     }
 
-    pub fn restart(&mut self) {
-        *self = PurgeClock::default();
+    pub fn note_finished(&mut self) {
+        self.is_unfinished = false;
     }
 
     /// A purge reads the whole store. So it is due only if compactions seem to lack room, and much may be obsolete.

@@ -484,11 +484,7 @@ impl Worker {
                 }
                 self.flush_meanwhile()?;
                 let version_before_merges = manifest_version();
-                if let Err(error) = self.merge_meanwhile() {
-                    // The job must end, so that the merge's files are removed. The remaining groups still need their turn.
-                    lock(&self.purge_clock).note_unfinished();
-                    return Err(error);
-                }
+                self.merge_meanwhile()?;
                 has_merged |= manifest_version() != version_before_merges;
                 let copy_id = self.files.take_table_id();
                 match self.copy_group(&ids, copy_id) {
@@ -508,11 +504,14 @@ impl Worker {
             if has_copied && !shortages.is_empty() {
                 continue;
             }
+            // The tables that a merge has written have had no turn. On a full volume no flush may come to make a purge due.
+            if !has_merged || self.shared.space.full_volume().is_none() {
+                lock(&self.purge_clock).note_finished();
+            }
             if let Some(error) = failure {
                 return Err(error);
             }
-            // A flush during the purge may have made entries obsolete in the groups that had their turn before. The tables
-            // that a merge has written have had no turn.
+            // A flush during the purge may have made entries obsolete in the groups that had their turn before.
             let has_seen_all = self.tables().position() == flushed_to && !has_merged;
             let standstill =
                 Standstill { manifest_version: manifest_version(), needed_bytes: shortages.into_iter().min() };
