@@ -196,6 +196,13 @@ impl SimNetwork {
         }
     }
 
+    /// Lets all pending requests count as read in this turn, for [`Self::overdue`].
+    pub fn restart_waits(&mut self) {
+        for socket in self.sockets.values_mut() {
+            socket.monitor.restart_waits(self.turn);
+        }
+    }
+
     /// True if there is input for the next turn.
     pub fn has_input(&self) -> bool {
         !self.events.is_empty() || !self.later.is_empty()

@@ -146,6 +146,13 @@ impl ReplyMonitor {
         self.pending.retain(|pending| pending.id != id);
     }
 
+    /// Lets all pending requests count as read in `turn`.
+    pub fn restart_waits(&mut self, turn: u64) {
+        for pending in &mut self.pending {
+            pending.since = turn;
+        }
+    }
+
     /// A request that should have been answered by `turn`. A scan may wait only for other scans; requests behind it are
     /// exempt.
     pub fn overdue(&self, turn: u64) -> Option<PendingRequest> {

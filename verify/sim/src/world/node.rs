@@ -1,6 +1,7 @@
 //! A simulated machine and the server on it: start, turns, shutdown and crashes.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use seriatim_core::{Published, Snapshot, WritePointer};
 use seriatim_net::{ClusterStart, MemberId, Pipeline, StartError};
@@ -29,6 +30,8 @@ use crate::world::World;
 const RECLAIM_EVERY_US: u64 = 250_000;
 /// Number of consecutive idle turns without a wait that counts as a busy loop.
 const IDLE_TURNS_MAX: u32 = 2_000;
+/// A little less than the time without a begin after which a sequencer with a feed rests.
+const REST_AFTER: Duration = Duration::from_millis(4_500);
 /// Duration of a write to a slow disk.
 const SLOW_US: (u64, u64) = (1_800_000, 2_400_000);
 
@@ -82,6 +85,20 @@ pub(crate) struct Server {
     idle_turns: u32,
     /// When its replaced snapshots were last known to be reclaimed.
     reclaimed_us: u64,
+    /// The number of transactions that it has begun, and the time by its own clock at which that number last grew.
+    begun: (u64, Duration),
+}
+
+impl Server {
+    /// Whether the server has begun nothing for so long that it may be resting, if it has a feed. Call it after each turn.
+    fn is_long_unused(&mut self) -> bool {
+        let (count, (now, _)) = (self.pipeline.counts().begun.get(), self.pipeline.inspect_queues());
+        let (last_count, grown_at) = &mut self.begun;
+        if std::mem::replace(last_count, count) != count {
+            *grown_at = now;
+        }
+        now >= *grown_at + REST_AFTER
+    }
 }
 
 /// The offset of a wrong wall clock: up to an hour either way, and one time in three up to three years.
@@ -205,6 +222,7 @@ impl World {
             is_stopping: false,
             idle_turns: 0,
             reclaimed_us: 0,
+            begun: (0, Duration::ZERO),
         });
         let is_promised = node.incarnation > 1 && now - node.received_us < PROMISE.as_micros() as u64;
         self.probes.hit_if(is_promised, Probe::RestartInPromise);
@@ -353,7 +371,12 @@ impl World {
             queues.end_run();
         }
         queues.check_turn(&mut server.pipeline, &mut self.probes)?;
+        let may_rest = self.logged.is_some() && server.is_long_unused();
         let network = server.pipeline.network();
+        if may_rest {
+            // The first begin after a rest waits for a window, and so do the later requests of its connection.
+            network.restart_waits();
+        }
         let seen = std::mem::take(&mut network.seen);
         self.probes.add(Probe::WholeSnapshot, seen.whole_with_base);
         self.probes.add(Probe::SnapshotDelta, seen.deltas);
