@@ -164,8 +164,7 @@ fn waiting_or_returning_consumer_raises_no_false_alarm() {
 fn idle_server_stops_writing_and_keeps_the_time() {
     let home = tempfile::tempdir().unwrap();
     let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
-    let assert_begins_now = |server: &Observed| {
-        let before_ms = now_ms();
+    let assert_begins_since = |before_ms: u64, server: &Observed| {
         let tx =
             server.open(None).run_with(RunOptions::default(), |tx| tx.put("t", "key", "value")).unwrap().tx.unwrap();
         assert!((before_ms..=now_ms()).contains(&tx.ms_since_epoch()), "{tx} at {before_ms}");
@@ -183,9 +182,11 @@ fn idle_server_stops_writing_and_keeps_the_time() {
     };
     let server = Observed::start(home.path(), "");
     await_rest(&server);
-    assert_begins_now(&server);
+    assert_begins_since(now_ms(), &server);
     await_rest(&server);
     // The kill skips no pointer of the future, so no value expires early.
     drop(server);
-    assert_begins_now(&Observed::start(home.path(), ""));
+    // The pointers of a sequencer that is awake follow the clock in steps of milliseconds, from its start on.
+    let restarted_ms = now_ms();
+    assert_begins_since(restarted_ms, &Observed::start(home.path(), ""));
 }
