@@ -1,5 +1,6 @@
 //! `seriatim backup`: online incremental backup of a data directory, and point-in-time restore.
 
+mod copied_at;
 mod earlier_restores;
 pub mod restore;
 
@@ -13,7 +14,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 use seriatim_database::directory::{is_embedded_log, log_in, require_directory};
-use seriatim_net::SavedState;
+use seriatim_net::{Clock, SavedState, SystemClock};
 use seriatim_values::format::{SequencerIdKeys, utc};
 use seriatim_wal::{Inspection, LogRange, Lsn, OpenError, archive};
 
@@ -206,6 +207,8 @@ fn create(args: &CreateArgs) -> Outcome {
     require_directory(&args.data)?;
     let log = log_in(&args.data);
     let copied = archive(&log, &args.to)?;
+    copied_at::write(&args.to, SystemClock::default().wall_ms())
+        .map_err(|error| format!("write {}: {error}", copied_at::path(&args.to).display()))?;
     let lacks_tables = is_embedded_log(&log);
     if lacks_tables {
         tracing::warn!(

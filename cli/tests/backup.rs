@@ -13,6 +13,7 @@ use seriatim_core::{
     BeginOptions, ChangeId, CommitNumber, InvalidCause, Kind, Published, SequencerTime, Status, WritePointer,
 };
 use seriatim_kit::Signal;
+use seriatim_net::{Clock, SystemClock};
 use seriatim_wal::{DiskOptions, DiskStorage, Log, Options, Stamp};
 
 fn backup(arguments: &[&str]) -> Ended {
@@ -143,6 +144,32 @@ fn restore_to_a_commit_excludes_later_commits() {
         }
         assert!(tx.write_pointer().0 >= end);
     }
+}
+
+/// The log of a resting sequencer does not show that the sequencer's clock is ahead of the restoring machine's.
+#[test]
+fn restore_goes_beyond_the_clock_of_the_last_copy() {
+    let (_, _, _archive, archive) = places();
+    let served = Served::start(&[]);
+    commit(&served.connect(), [1]);
+    let before_ms = SystemClock::default().wall_ms();
+    backup(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]).ok();
+    let file = Path::new(&archive).join("copied-at");
+    let copied_ms: u64 = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
+    assert!((before_ms..=SystemClock::default().wall_ms()).contains(&copied_ms));
+
+    let skipped_minutes = |lead_ms: u64| {
+        std::fs::write(&file, (copied_ms + lead_ms).to_string()).unwrap();
+        // Each restore would otherwise begin above the last one.
+        drop(std::fs::remove_file(Path::new(&archive).join("restores.jsonl")));
+        let (_restored, data, _, _) = places();
+        let report = backup(&["restore", &archive, "--to", &data]).ok();
+        (WritePointer(report["excluded"][1].as_u64().unwrap()).ms_since_epoch() - before_ms + 10_000) / 60_000
+    };
+    assert_eq!(skipped_minutes(0), 1);
+    assert_eq!(skipped_minutes(120_000), 3);
+    // No rest is longer than three minutes, so a clock that is far ahead does not make all values expire.
+    assert_eq!(skipped_minutes(24 * 3_600_000), 4);
 }
 
 #[test]

@@ -21,7 +21,7 @@ use seriatim_values::time_arg::{TimeArg, TimeArgError};
 use seriatim_wal::{FileName, Inspection, LogRange, Lsn, OpenError};
 
 use super::earlier_restores::EarlierRestores;
-use super::{Part, open_archive, utc};
+use super::{Part, copied_at, open_archive, utc};
 
 #[derive(Args)]
 pub struct RestoreArgs {
@@ -120,7 +120,12 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     drop(inspection);
     let earlier = EarlierRestores::read(&args.archive, &mut notes);
     earlier.supersede_in(&mut state.published);
-    let known = WritePointer::at_ms(known.max(earlier.reach()).ms_since_epoch() + age_ms(&args.archive, now_ms));
+    let logged_ms = known.max(earlier.reach()).ms_since_epoch() + age_ms(&args.archive, now_ms);
+    let rested_ms = copied_at::read(&args.archive).map_or(0, |copied_ms| {
+        let rested = SavedState::reach_at(known, copied_ms);
+        rested.ms_since_epoch() + age_ms(&copied_at::path(&args.archive), now_ms)
+    });
+    let known = WritePointer::at_ms(logged_ms.max(rested_ms));
     let excluded = if args.dry_run {
         None
     } else {
@@ -280,11 +285,11 @@ fn damaged(error: OpenError) -> Box<dyn Error> {
     }
 }
 
-/// Time since the archive last changed. A second restore, say after a wrong restore point, must not reuse the pointers
-/// of the first, which may have served clients. Adding this age makes each restore start at higher pointers, even if
-/// the original server's clock was far ahead.
-fn age_ms(archive: &Path, now_ms: u64) -> u64 {
-    let changed = fs::metadata(archive).and_then(|archive| archive.modified()).ok();
+/// Time since the archive, or a file in it, last changed. A second restore, say after a wrong restore point, must not
+/// reuse the pointers of the first, which may have served clients. Adding this age makes each restore start at higher
+/// pointers, even if the original server's clock was far ahead.
+fn age_ms(path: &Path, now_ms: u64) -> u64 {
+    let changed = fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
     let changed_ms = changed.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map(|at| at.as_millis() as u64);
     changed_ms.map_or(0, |changed_ms| now_ms.saturating_sub(changed_ms))
 }

@@ -23,10 +23,10 @@ const WINDOW_AHEAD_MS: u64 = 100;
 /// Time without a request for pointers after which the sequencer counts as idle: 5 s.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// How often a resting sequencer renews its window all the same. The log then shows for how long the sequencer has run,
-/// by which the history expires.
-pub(crate) const RENEWAL_AT_REST_EVERY_MS: u64 = 600_000;
+/// by which the history expires. A forced new cluster skips this much time more (`recovery/exclusion.rs`).
+pub(crate) const RENEWAL_AT_REST_EVERY_MS: u64 = 180_000;
 /// The lead of the counter over the clock from which a [`Pace`] begins: 5 min. Crashes and restores leave less.
-pub(crate) const PACED_LEAD_MS_MIN: u64 = 300_000;
+const PACED_LEAD_MS_MIN: u64 = 300_000;
 /// A [`Pace`] is slower than real time by one part in this many, so that the clock catches up in the end.
 const PACE_LOSS_DIVISOR: u64 = 100;
 

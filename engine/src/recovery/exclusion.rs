@@ -4,7 +4,7 @@ use seriatim_core::event::Event;
 use seriatim_core::{InvalidCause, Published, StoreName, WritePointer};
 use seriatim_wal::{Log, Storage};
 
-use crate::group_commit::window::{PACED_LEAD_MS_MIN, RENEWAL_AT_REST_EVERY_MS};
+use crate::group_commit::window::RENEWAL_AT_REST_EVERY_MS;
 
 /// Margin in case the original server's clock was ahead of this machine's: 1 min.
 const CLOCK_SKEW_MS: u64 = 60_000;
@@ -34,9 +34,11 @@ pub(super) fn start_timelines(state: &mut Published, log: &mut Log<impl Storage>
 /// The pointers that may have been handed out after a state.
 pub(super) fn excluded(state: &Published, known: WritePointer, now_ms: u64) -> (WritePointer, WritePointer) {
     let first = state.first_free().max(WritePointer(1));
-    // The window of a resting sequencer is behind that sequencer's clock. This matters if that clock was ahead of this one.
-    let was_clock_ahead = known.ms_since_epoch() > now_ms + PACED_LEAD_MS_MIN;
-    let rest_ms = if was_clock_ahead && !state.feeds().is_empty() { RENEWAL_AT_REST_EVERY_MS } else { 0 };
-    let margin = WritePointer::at_ms(known.ms_since_epoch().max(now_ms) + rest_ms + CLOCK_SKEW_MS);
+    let margin = WritePointer::at_ms(known.ms_since_epoch().max(now_ms) + CLOCK_SKEW_MS);
     (first, margin.max(first))
+}
+
+/// The farthest that the clock of a resting sequencer can be, while its log reserves only the pointers below `reserved`.
+pub(super) fn end_of_rest(reserved: WritePointer) -> WritePointer {
+    WritePointer::at_ms(reserved.ms_since_epoch() + RENEWAL_AT_REST_EVERY_MS)
 }

@@ -34,7 +34,7 @@ use seriatim_core::{FeedRecord, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
 use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, SEGMENT_BYTES_MIN, Stamp, Storage};
 use seriatim_wire::SequencerId;
 
-use super::exclusion::{abandon_future, excluded, start_timelines};
+use super::exclusion::{abandon_future, end_of_rest, excluded, start_timelines};
 use super::from_image;
 use super::saved_state::SavedState;
 use crate::clock::Now;
@@ -164,9 +164,16 @@ impl SavedState {
         }
     }
 
+    /// The pointer that a sequencer would have issued next when its clock showed `clock_ms`, if its log then reserved
+    /// only the pointers below `reserved`. That is above `reserved` if the sequencer was resting.
+    pub fn reach_at(reserved: WritePointer, clock_ms: u64) -> WritePointer {
+        let end_ms = end_of_rest(reserved).ms_since_epoch();
+        reserved.max(WritePointer::at_ms(clock_ms.min(end_ms)))
+    }
+
     /// Creates a data directory with this state, for a sequencer that kept running after it. `known` is the lowest
-    /// pointer that, to the caller's knowledge, was never issued; `now_ms` is the current time. Returns the half-open
-    /// range of pointers that will never be visible or issued.
+    /// pointer that, to the caller's knowledge, was never issued (see [`Self::reach_at`]); `now_ms` is the current time.
+    /// Returns the half-open range of pointers that will never be visible or issued.
     ///
     /// # Errors
     /// If a write fails. The directory is then unusable.

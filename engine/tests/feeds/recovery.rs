@@ -118,10 +118,12 @@ fn each_restore_has_its_own_timeline_and_its_ancestors() {
 
 #[cfg(feature = "cluster")]
 #[test]
-fn forced_cluster_starts_a_timeline() {
-    use seriatim_engine::{ClusterOptions, ClusterStart, force_new};
+fn forced_cluster_starts_a_timeline_beyond_a_rest() {
+    use seriatim_engine::{ClusterOptions, ClusterStart, SystemClock, force_new};
 
     let mut node = Node::new(options(), FeedSettings::default());
+    // The lost machines' clocks were a day ahead of this one.
+    node.pass_ms(SystemClock::default().wall_ms() + 24 * 3_600_000 - node.clock.wall_ms());
     node.write(b"a").unwrap();
     let [peers, clients, rack] = Default::default();
     let birth = ClusterStart::Founder;
@@ -132,24 +134,11 @@ fn forced_cluster_starts_a_timeline() {
     assert_eq!(member.ask(release("store", at(1))), Err(FeedError::Overloaded(Full::EventRing)), "a follower");
     member.disk = member.disk.fork();
     force_new(member.disk.clone(), &member.options, |_| true).unwrap();
+    let (_, recovered) = Log::open(member.disk.fork(), member.options.log.clone()).unwrap();
+    let first_ms = SavedState::replay_until(&recovered, Until::End).unwrap().published.first_free().ms_since_epoch();
+    // The lost leader may have rested for three minutes, and then served for one.
+    assert_eq!((first_ms - member.clock.wall_ms()) / 60_000, 4);
     let mut forced = member.crash();
     assert_eq!(contents(&forced.follow(after(at(0))).unwrap()), [(1, &b"a"[..])]);
     assert!(matches!(forced.follow(after(at(2))), Err(FeedError::Forked { at, .. }) if at == forced.position(1)));
-}
-
-/// The original may have rested for up to ten minutes since its last window, and then issued pointers by its own clock.
-#[test]
-fn restore_allows_for_a_rest_if_the_clock_was_ahead() {
-    const HOUR_MS: u64 = 3_600_000;
-    let mut original = Node::new(options(), FeedSettings::default());
-    original.write(b"a").unwrap();
-    let (_, recovered) = Log::open(original.disk.fork(), original.options.log.clone()).unwrap();
-    let excluded_minutes = |lead_ms: u64, age_ms: u64| {
-        let state = SavedState::replay_until(&recovered, Until::End).unwrap();
-        let known = WritePointer::at_ms(state.published.window_end().ms_since_epoch() + age_ms);
-        let (_, end) = state.restore(MemoryStorage::new(), known, original.clock.wall_ms() + age_ms - lead_ms).unwrap();
-        (end.ms_since_epoch() - known.ms_since_epoch()) / 60_000
-    };
-    assert_eq!([excluded_minutes(0, 0), excluded_minutes(0, 2 * HOUR_MS)], [1, 1]);
-    assert_eq!([excluded_minutes(HOUR_MS, 0), excluded_minutes(HOUR_MS, 2 * HOUR_MS)], [11, 11]);
 }
