@@ -158,18 +158,26 @@ fn restore_goes_beyond_the_clock_of_the_last_copy() {
     let copied_ms: u64 = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
     assert!((before_ms..=SystemClock::default().wall_ms()).contains(&copied_ms));
 
-    let skipped_minutes = |lead_ms: u64| {
-        std::fs::write(&file, (copied_ms + lead_ms).to_string()).unwrap();
+    let skipped_minutes = |lead_ms: u64, age_ms: u64| {
+        std::fs::write(&file, (copied_ms + lead_ms - age_ms).to_string()).unwrap();
+        let changed = std::time::UNIX_EPOCH + std::time::Duration::from_millis(copied_ms - age_ms);
+        std::fs::File::open(&file).unwrap().set_modified(changed).unwrap();
         // Each restore would otherwise begin above the last one.
         drop(std::fs::remove_file(Path::new(&archive).join("restores.jsonl")));
         let (_restored, data, _, _) = places();
         let report = backup(&["restore", &archive, "--to", &data]).ok();
         (WritePointer(report["excluded"][1].as_u64().unwrap()).ms_since_epoch() - before_ms + 10_000) / 60_000
     };
-    assert_eq!(skipped_minutes(0), 1);
-    assert_eq!(skipped_minutes(120_000), 3);
+    assert_eq!(skipped_minutes(0, 0), 1);
+    assert_eq!(skipped_minutes(0, 24 * 3_600_000), 1, "an earlier release has added to the archive since");
+    assert_eq!(skipped_minutes(120_000, 0), 3);
     // No rest is longer than three minutes, so a clock that is far ahead does not make all values expire.
-    assert_eq!(skipped_minutes(24 * 3_600_000), 4);
+    assert_eq!(skipped_minutes(24 * 3_600_000, 0), 4);
+
+    std::fs::write(&file, "damaged").unwrap();
+    let (_restored, data, _, _) = places();
+    let notes = backup(&["restore", &archive, "--to", &data]).ok()["notes"].to_string();
+    assert!(notes.contains("copied-at"), "{notes}");
 }
 
 #[test]

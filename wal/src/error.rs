@@ -57,7 +57,10 @@ pub enum OpenError {
         successor: Option<Successor>,
     },
     /// The identity file is damaged.
-    #[error("{file} is damaged: restore it from a copy, or get the rows of tables out with `seriatim tables salvage`")]
+    #[error(
+        "{file} is damaged: restore it from a copy (a data directory and its archive have the same file), or get the rows of tables \
+         out with `seriatim tables salvage`"
+    )]
     BadIdentity {
         /// The file.
         file: String,

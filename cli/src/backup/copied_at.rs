@@ -8,6 +8,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::OFlags;
+
 /// The path of the file in an archive.
 pub fn path(archive: &Path) -> PathBuf {
     archive.join("copied-at")
@@ -15,12 +17,26 @@ pub fn path(archive: &Path) -> PathBuf {
 
 /// Overwrites the file in place, because a restore takes a change of the directory for new contents of the archive.
 pub fn write(archive: &Path, now_ms: u64) -> io::Result<()> {
-    let mut file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path(archive))?;
-    file.write_all(format!("{now_ms:020}\n").as_bytes())?;
+    let path = path(archive);
+    let existing = File::options().write(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(&path);
+    let mut file = existing.or_else(|_| seriatim_wal::create_private_file(&path))?;
+    let line = format!("{now_ms}\n");
+    file.write_all(line.as_bytes())?;
+    file.set_len(line.len() as u64)?;
     file.sync_all()
 }
 
-/// The time in ms since the Unix epoch. Archives of releases whose sequencers never rested have none.
-pub fn read(archive: &Path) -> Option<u64> {
-    fs::read_to_string(path(archive)).ok()?.trim_end().parse().ok()
+/// The time in ms since the Unix epoch. Earlier releases wrote no such file. If the file is unreadable, this returns
+/// the latest possible time, and adds a note for the operator.
+pub fn read(archive: &Path, notes: &mut Vec<String>) -> Option<u64> {
+    let path = path(archive);
+    let parse = |line: String| line.trim_end().parse().map_err(io::Error::other);
+    match fs::read_to_string(&path).and_then(parse) {
+        Ok(copied_ms) => Some(copied_ms),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => {
+            notes.push(format!("read {}: {error}; values may expire up to three minutes earlier", path.display()));
+            Some(u64::MAX)
+        }
+    }
 }

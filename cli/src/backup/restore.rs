@@ -120,10 +120,11 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     drop(inspection);
     let earlier = EarlierRestores::read(&args.archive, &mut notes);
     earlier.supersede_in(&mut state.published);
-    let logged_ms = known.max(earlier.reach()).ms_since_epoch() + age_ms(&args.archive, now_ms);
-    let rested_ms = copied_at::read(&args.archive).map_or(0, |copied_ms| {
-        let rested = SavedState::reach_at(known, copied_ms);
-        rested.ms_since_epoch() + age_ms(&copied_at::path(&args.archive), now_ms)
+    let archive_age_ms = age_ms(&args.archive, now_ms);
+    let logged_ms = known.max(earlier.reach()).ms_since_epoch() + archive_age_ms;
+    let rested_ms = copied_at::read(&args.archive, &mut notes).map_or(0, |copied_ms| {
+        let reached_ms = copied_ms.min(SavedState::end_of_rest(known).ms_since_epoch());
+        reached_ms + age_ms(&copied_at::path(&args.archive), now_ms).min(archive_age_ms)
     });
     let known = WritePointer::at_ms(logged_ms.max(rested_ms));
     let excluded = if args.dry_run {

@@ -23,7 +23,7 @@ const WINDOW_AHEAD_MS: u64 = 100;
 /// Time without a request for pointers after which the sequencer counts as idle: 5 s.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// How often a resting sequencer renews its window all the same. The log then shows for how long the sequencer has run,
-/// by which the history expires. A forced new cluster skips this much time more (`recovery/exclusion.rs`).
+/// by which the history expires. A forced new cluster skips this much time more (`recovery/member.rs`).
 pub(crate) const RENEWAL_AT_REST_EVERY_MS: u64 = 180_000;
 /// The lead of the counter over the clock from which a [`Pace`] begins: 5 min. Crashes and restores leave less.
 const PACED_LEAD_MS_MIN: u64 = 300_000;

@@ -4,8 +4,6 @@ use seriatim_core::event::Event;
 use seriatim_core::{InvalidCause, Published, StoreName, WritePointer};
 use seriatim_wal::{Log, Storage};
 
-use crate::group_commit::window::RENEWAL_AT_REST_EVERY_MS;
-
 /// Margin in case the original server's clock was ahead of this machine's: 1 min.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
@@ -36,9 +34,4 @@ pub(super) fn excluded(state: &Published, known: WritePointer, now_ms: u64) -> (
     let first = state.first_free().max(WritePointer(1));
     let margin = WritePointer::at_ms(known.ms_since_epoch().max(now_ms) + CLOCK_SKEW_MS);
     (first, margin.max(first))
-}
-
-/// The farthest that the clock of a resting sequencer can be, while its log reserves only the pointers below `reserved`.
-pub(super) fn end_of_rest(reserved: WritePointer) -> WritePointer {
-    WritePointer::at_ms(reserved.ms_since_epoch() + RENEWAL_AT_REST_EVERY_MS)
 }

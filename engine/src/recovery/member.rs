@@ -5,7 +5,8 @@ use seriatim_quorum::Quorum;
 use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, Reach};
 use seriatim_wal::{Group, Log, Recovered, SequencerId, Storage};
 
-use super::exclusion::{abandon_future, end_of_rest, start_timelines};
+use super::exclusion::{abandon_future, start_timelines};
+use super::saved_state::SavedState;
 use super::{Opened, Ready, Replayed, memory_check};
 use crate::clock::{Clock, SystemClock, Times};
 use crate::failure::{Failure, StartError};
@@ -169,7 +170,7 @@ pub fn force_new<S: Storage>(
     }
     let reserved = published.first_free().max(published.window_end());
     // Only a sequencer with a feed rests. This member may have missed the window with which the leader ended a rest.
-    let known = if published.feeds().is_empty() { reserved } else { end_of_rest(reserved) };
+    let known = if published.feeds().is_empty() { reserved } else { SavedState::end_of_rest(reserved) };
     let now_ms = SystemClock::default().wall_ms();
     let events = abandon_future(&published, known, log.random().max(1), now_ms);
     start_timelines(&mut published, &mut log, now_ms);

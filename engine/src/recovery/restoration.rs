@@ -34,11 +34,12 @@ use seriatim_core::{FeedRecord, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
 use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, SEGMENT_BYTES_MIN, Stamp, Storage};
 use seriatim_wire::SequencerId;
 
-use super::exclusion::{abandon_future, end_of_rest, excluded, start_timelines};
+use super::exclusion::{abandon_future, excluded, start_timelines};
 use super::from_image;
 use super::saved_state::SavedState;
 use crate::clock::Now;
 use crate::failure::{Failure, ReplayError, StartError};
+use crate::group_commit::window::RENEWAL_AT_REST_EVERY_MS;
 use crate::replay::{apply_event, apply_group, enter_group, replay_error};
 use crate::run::stamp;
 
@@ -164,15 +165,14 @@ impl SavedState {
         }
     }
 
-    /// The pointer that a sequencer would have issued next when its clock showed `clock_ms`, if its log then reserved
-    /// only the pointers below `reserved`. That is above `reserved` if the sequencer was resting.
-    pub fn reach_at(reserved: WritePointer, clock_ms: u64) -> WritePointer {
-        let end_ms = end_of_rest(reserved).ms_since_epoch();
-        reserved.max(WritePointer::at_ms(clock_ms.min(end_ms)))
+    /// The highest pointer that the clock of a sequencer can show while its log reserves only the pointers below
+    /// `reserved`. A sequencer with a feed reserves no further pointers while it rests, and then jumps to its clock.
+    pub fn end_of_rest(reserved: WritePointer) -> WritePointer {
+        WritePointer::at_ms(reserved.ms_since_epoch() + RENEWAL_AT_REST_EVERY_MS)
     }
 
     /// Creates a data directory with this state, for a sequencer that kept running after it. `known` is the lowest
-    /// pointer that, to the caller's knowledge, was never issued (see [`Self::reach_at`]); `now_ms` is the current time.
+    /// pointer that, to the caller's knowledge, was never issued (see [`Self::end_of_rest`]); `now_ms` is the current time.
     /// Returns the half-open range of pointers that will never be visible or issued.
     ///
     /// # Errors
