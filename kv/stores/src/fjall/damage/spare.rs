@@ -12,7 +12,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::Path;
 use std::{fs, io};
 
-use lsm_tree::{InternalValue, Memtable, ValueType};
+use lsm_tree::{InternalValue, ValueType};
 
 use super::super::fields::{Fields, number};
 use super::super::keys::{is_vital, vital_rows_of};
@@ -62,11 +62,10 @@ impl SpareKeys {
         Ok(SpareKeys { position: tables.position(), entries })
     }
 
-    /// The keys after the flush of a memtable, which has brought the tables to `position`.
-    pub fn after_flush(self, memtable: &Memtable, position: u64) -> SpareKeys {
-        let flushed = memtable.iter().filter(|entry| is_vital(&entry.key.user_key));
-        let mut entries = Vec::from_iter(flushed.chain(self.entries));
-        // The sort is stable, and a memtable yields the newest entry of a key first.
+    /// The keys after a flush, which has written these vital entries and has brought the tables to `position`.
+    pub fn after_flush(self, flushed: Vec<InternalValue>, position: u64) -> SpareKeys {
+        let mut entries = Vec::from_iter(flushed.into_iter().chain(self.entries));
+        // The sort is stable, so a flushed entry comes before the older entry of its key.
         entries.sort_by(|left, right| left.key.user_key.cmp(&right.key.user_key));
         entries.dedup_by(|later, earlier| later.key.user_key == earlier.key.user_key);
         SpareKeys { position, entries }

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use lsm_tree::compaction::Choice;
-use lsm_tree::mvcc_stream::MvccStream;
-use lsm_tree::{AbstractTree, AnyTree, Memtable, SeqNo, TableId};
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, Memtable, SeqNo, TableId};
 
 use super::super::damage::loss::{Loss, Losses};
 use super::super::damage::salvage::Salvage;
 use super::super::damage::spare::{self, SpareKeys};
 use super::super::files::{give_to_owner, if_found};
+use super::super::keys::is_vital;
 use super::super::manifest::{Listed, Manifest, table_path, tables_folder};
 use super::super::memory::Sizes;
 use super::super::new_table::{NewTable, to_io};
@@ -179,11 +179,11 @@ impl Worker {
         if let Some(memtable) = self.seal() {
             self.check_room(&memtable)?;
             lock(&self.shared.requests).does_flush_lack_room = false;
-            self.write_table(&memtable).map_err(to_io)?;
+            let vital_entries = self.write_table(&memtable).map_err(to_io)?;
             lock(&self.purge_clock).note_flush(memtable.size());
             // Reading the keys from the tables takes many blocks of each, which large values can make gigabytes.
             let position = Tables::of(&self.files.tree()).position();
-            let spare = lock(&self.spare_keys).take().map(|spare| spare.after_flush(&memtable, position));
+            let spare = lock(&self.spare_keys).take().map(|spare| spare.after_flush(vital_entries, position));
             drop(memtable);
             self.publish_tables(|view| view.sealed = None);
             self.save_spare_keys(spare);
@@ -217,16 +217,25 @@ impl Worker {
         self.shared.view.load().sealed.clone()
     }
 
-    fn write_table(&self, memtable: &Memtable) -> lsm_tree::Result<()> {
-        let mut output = self.new_output();
-        let newest_entries = MvccStream::new(memtable.iter().map(Ok)).map(|entry| {
-            let entry = entry?;
+    /// Returns the entries with [vital](is_vital) keys, which saves their spare a second pass over the memtable.
+    fn write_table(&self, memtable: &Memtable) -> lsm_tree::Result<Vec<InternalValue>> {
+        let (mut output, mut vital_entries, mut last_key) = (self.new_output(), Vec::new(), None);
+        // A memtable yields the newest entry of a key first.
+        let is_newest = |entry: &InternalValue| {
+            let key = &entry.key.user_key;
+            last_key.replace(key.clone()).is_none_or(|last_key| last_key != *key)
+        };
+        let newest_entries = memtable.iter().filter(is_newest).map(|entry| {
+            if is_vital(&entry.key.user_key) {
+                vital_entries.push(entry.clone());
+            }
             output.add(entry.key.user_key.len() + entry.value.len())?;
             Ok(entry)
         });
         let tree = self.files.tree();
         let tables = tree.flush_to_tables(newest_entries)?.map(|(tables, _)| tables).unwrap_or_default();
-        tree.register_tables(&tables, None, None, &[], SeqNo::MAX)
+        tree.register_tables(&tables, None, None, &[], SeqNo::MAX)?;
+        Ok(vital_entries)
     }
 
     /// Does a flush that is waiting, in the middle of another job. That job must fail if the flush fails, so that it
