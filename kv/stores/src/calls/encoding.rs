@@ -159,7 +159,7 @@ structs! {
     Step<'a> { partition, timeline, from, to, puts, overwrites, removals, bound }
     Version { pointer, value }
     Versions { newest, more }
-    Volume { total_bytes, free_bytes }
+    Volume { total_bytes, free_bytes, compaction_bytes }
 }
 
 impl<T: Encode + ?Sized> Encode for &T {

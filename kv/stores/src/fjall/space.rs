@@ -40,6 +40,8 @@ struct State {
     ballast: Option<Ballast>,
     /// What the running compaction has written so far. Its inputs are at least as large, and are deleted at its end.
     scratch_bytes: u64,
+    /// See [`Volume::compaction_bytes`].
+    compaction_bytes: u64,
     /// About the size of the older versions that this process has left in the store.
     older_version_bytes: u64,
 }
@@ -63,7 +65,8 @@ impl Space {
     /// The volume as the operating system reports it.
     fn read_volume(&self) -> Option<Volume> {
         let disk = rustix::fs::statvfs(&self.directory).ok().filter(|disk| disk.f_blocks > 0)?;
-        Some(Volume { total_bytes: disk.f_blocks * disk.f_frsize, free_bytes: disk.f_bavail * disk.f_frsize })
+        let (total_bytes, free_bytes) = (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize);
+        Some(Volume { total_bytes, free_bytes, compaction_bytes: 0 })
     }
 
     /// Measures the volume, and drops the ballast if its space is needed.
@@ -74,7 +77,8 @@ impl Space {
             if read.free_bytes + ballast_bytes < read.reserve_bytes() {
                 state.ballast = None;
             }
-            Volume { free_bytes: read.free_bytes + ballast_bytes + state.scratch_bytes, ..read }
+            let free_bytes = read.free_bytes + ballast_bytes + state.scratch_bytes;
+            Volume { free_bytes, compaction_bytes: state.compaction_bytes, ..read }
         });
         state.last = Some((Instant::now(), volume));
         self.was_full.store(volume.is_some_and(Volume::is_full), Ordering::Relaxed);
@@ -149,6 +153,13 @@ impl Space {
         lock(&self.state).scratch_bytes = bytes;
     }
 
+    pub fn set_compaction_bytes(&self, bytes: u64) {
+        let has_changed = std::mem::replace(&mut lock(&self.state).compaction_bytes, bytes) != bytes;
+        if has_changed {
+            self.measure();
+        }
+    }
+
     /// Lets the ballast grow with the store, up to half of the reserve. A failure leaves the ballast as it is.
     pub fn grow_ballast(&self, store_bytes: u64) {
         let Some(volume) = self.read_volume() else { return };
@@ -180,7 +191,7 @@ mod tests {
 
     #[test]
     fn commits_slow_down_as_the_room_shrinks_during_a_purge() {
-        let with_free_mib = |mib: u64| Volume { total_bytes: 512 << 20, free_bytes: mib << 20 };
+        let with_free_mib = |mib: u64| Volume { total_bytes: 512 << 20, free_bytes: mib << 20, compaction_bytes: 0 };
         let seconds_per_mib = |mib| (seconds_per_byte_during_purge(with_free_mib(mib)) * f64::from(1 << 20)).round();
         assert_eq!([124, 94, 79, 64, 63].map(seconds_per_mib), [1.0, 2.0, 4.0, 8.0, 0.0]);
     }

@@ -13,6 +13,8 @@ pub struct Volume {
     pub total_bytes: u64,
     /// The free space. It includes what the store has set aside, and what a compaction takes only while it runs.
     pub free_bytes: u64,
+    /// The room for a compaction without which the store can take no further rows. Normally 0.
+    pub compaction_bytes: u64,
 }
 
 impl Volume {
@@ -23,7 +25,7 @@ impl Volume {
 
     /// The free space that new rows must leave, so that deletes can still be logged, stored and compacted.
     pub fn reserve_bytes(self) -> u64 {
-        Volume::RESERVE_BYTES_MAX.min(self.total_bytes / 8)
+        Volume::RESERVE_BYTES_MAX.min(self.total_bytes / 8) + self.compaction_bytes
     }
 
     /// Whether new rows are to be refused.

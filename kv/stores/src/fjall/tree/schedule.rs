@@ -25,6 +25,9 @@ const RATIO_MAX: f64 = 8.0;
 /// The numbers of tables in level 0 from which writers are delayed, and at which they are stopped.
 const DELAYING_TABLES: usize = 10;
 const STOPPING_TABLES: usize = 26;
+/// The number of tables in level 0 from which new rows are refused, unless the volume has room to merge that level. The
+/// remaining places are for the flushes of deletes, because a purge sees no delete in a memtable.
+pub(super) const REFUSING_TABLES: usize = 200;
 /// The number of tables in level 0 at which flushes fail. A manifest can list at most 255 runs in a level.
 pub(super) const FLUSHED_TABLES_MAX: usize = 250;
 /// The delay for each byte at the least pressure, in ns. This lets 400 MB a second through.

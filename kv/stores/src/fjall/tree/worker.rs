@@ -35,7 +35,7 @@ use super::output::Output;
 use super::pace::Pace;
 use super::purge::{self, Copied, Group, Standstill};
 use super::requests::{Compacted, Job, Requests};
-use super::schedule::{Compaction, FLUSHED_TABLES_MAX, PurgeClock, compactions, is_behind};
+use super::schedule::{Compaction, FLUSHED_TABLES_MAX, PurgeClock, REFUSING_TABLES, compactions, is_behind};
 use super::scrub::Scrub;
 use super::view::{Tables, View};
 use crate::lock;
@@ -161,6 +161,13 @@ impl Worker {
         room
     }
 
+    fn room_for_compaction(&self) -> u64 {
+        let room = self.shared.space.room_for_compaction();
+        #[cfg(test)]
+        let room = room.min(self.room_max.load(Ordering::Relaxed));
+        room
+    }
+
     /// Frees some space of deleted tables, if that is due. Returns the time until more is due.
     fn dispose(&self) -> Option<Duration> {
         let mut disposal = lock(&self.disposal);
@@ -257,6 +264,9 @@ impl Worker {
     /// Publishes the library's current tables, together with a further `change` of the view.
     fn publish_tables(&self, change: impl FnOnce(&mut View)) {
         let tables = Arc::new(Tables::of(&self.files.tree()));
+        if tables.flushed_count() < REFUSING_TABLES {
+            self.shared.space.set_compaction_bytes(0);
+        }
         let replaced = self.shared.change_view(|view| {
             view.tables = tables;
             change(view);
@@ -351,17 +361,20 @@ impl Worker {
     /// Does the next compaction that is due and fits on the volume.
     fn merge_next(self: &Arc<Worker>) -> io::Result<Compacted> {
         let compactions = compactions(&self.tables(), self.shared.sizes);
-        let mut result = Compacted::Nothing;
+        let mut lacking_bytes = None;
         for compaction in compactions {
             let allows_flushes = !compaction.stays_in_level_0;
             let terms = Terms { allows_flushes, is_paced: allows_flushes, flushed_tables_max: usize::MAX };
-            if self.input_bytes(&compaction) > self.shared.space.room_for_compaction() {
-                result = Compacted::NoRoom;
+            let input_bytes = self.input_bytes(&compaction);
+            if input_bytes > self.room_for_compaction() {
+                lacking_bytes = lacking_bytes.max(Some(input_bytes));
             } else if self.merge(terms, |tree| tree.compact(compaction.strategy, SeqNo::MAX))? {
                 return Ok(Compacted::Some);
             }
         }
-        Ok(result)
+        let is_level_0_long = self.tables().flushed_count() >= REFUSING_TABLES;
+        self.shared.space.set_compaction_bytes(lacking_bytes.filter(|_| is_level_0_long).unwrap_or(0));
+        Ok(if lacking_bytes.is_some() { Compacted::NoRoom } else { Compacted::Nothing })
     }
 
     /// The size of the tables that a compaction would merge.
@@ -381,7 +394,7 @@ impl Worker {
         // The sealed memtable and the active memtable take a flush each.
         self.flush_meanwhile()?;
         self.flush_meanwhile()?;
-        if self.shared.space.is_nearly_full() || self.tables().bytes > self.shared.space.room_for_compaction() {
+        if self.shared.space.is_nearly_full() || self.tables().bytes > self.room_for_compaction() {
             return self.purge().map(|_| false);
         }
         self.merge_all().map(|_| true)
@@ -425,7 +438,7 @@ impl Worker {
             return Err(ErrorKind::Interrupted.into());
         }
         self.shared.space.set_scratch_bytes(output.written_bytes());
-        if self.shared.space.room_for_compaction() == 0 {
+        if self.room_for_compaction() == 0 {
             return Err(ErrorKind::StorageFull.into());
         }
         if terms.allows_flushes {

@@ -2,7 +2,9 @@
 
 use super::super::super::damage::spare::SpareKeys;
 use super::super::requests::{Compacted, Job};
+use super::super::schedule::REFUSING_TABLES;
 use super::*;
+use crate::partitions::Volume;
 
 const LARGE: Sizes = Sizes { memtable_bytes: 8 << 20, ..SIZES };
 
@@ -231,4 +233,31 @@ fn purge_is_repeated_without_a_compaction_that_has_failed() {
     lock(&tree.shared.requests).note_compaction(&failed);
     worker.compact().unwrap_err();
     assert!(!tree.view().tables.ids().contains(&obsolete));
+}
+
+#[test]
+fn long_level_0_without_room_refuses_rows_until_deletes_come() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    // The room would do for any one table, but no two tables fit into one group of a purge.
+    let room_bytes = 100_000;
+    let keys = 0..REFUSING_TABLES as u32;
+    let is_full_with_room_after_flush = |key: u32| {
+        worker.room_max.store(room_bytes, Ordering::Relaxed);
+        tree.write([KeyChange::insert(key.to_be_bytes(), [1; 10_000]), KeyChange::insert([0xff; 8], "")]);
+        worker.flush().unwrap();
+        // Only the last two tables decide, and each earlier purge would take long.
+        if key + 2 >= keys.end {
+            assert_eq!(worker.compact().unwrap(), Compacted::NoRoom);
+        }
+        let volume = tree.space().measure().unwrap();
+        let usual_reserve_bytes = Volume { compaction_bytes: 0, ..volume }.reserve_bytes();
+        Volume { free_bytes: usual_reserve_bytes + room_bytes, ..volume }.is_full()
+    };
+    assert_eq!(keys.clone().position(is_full_with_room_after_flush), Some(REFUSING_TABLES - 1));
+
+    tree.write((0..5_u32).map(|key| KeyChange::remove(key.to_be_bytes())).chain([KeyChange::insert([0xff; 8], "")]));
+    worker.flush().unwrap();
+    assert!(worker.purge().unwrap());
+    assert_eq!((tree.space().measure().unwrap().compaction_bytes, content(&tree).len()), (0, REFUSING_TABLES - 5));
 }
