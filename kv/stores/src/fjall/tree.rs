@@ -33,6 +33,7 @@
 //! | `requests.rs` | what other threads ask of the worker, and what the worker reports |
 //! | `worker.rs` | the worker's jobs |
 //! | `files.rs` | opening the library's tree, and cleaning up after a failed job |
+//! | `memtable.rs` | what a flush writes, and the room that this takes |
 //! | `filter.rs` | calling the worker in the middle of a compaction |
 //! | `purge.rs` | freeing space without room for a compaction |
 //! | `scrub.rs` | verifying the tables in the background |
@@ -45,6 +46,7 @@ mod disposal;
 mod failure;
 mod files;
 mod filter;
+mod memtable;
 mod output;
 mod pace;
 mod purge;
@@ -78,8 +80,8 @@ use crate::{BoxError, lock};
 
 /// How often a thread that waits for a rewrite asks its caller whether to go on waiting.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// For how long a stopped writer waits for a flush that lacks room. The purge that frees room reads the whole store. The
-/// writer may be a committing thread, whose client would not learn the outcome after a longer wait.
+/// For how long a thread waits for a flush that lacks room. The purge that frees room reads the whole store. The thread
+/// may be committing, and its client would not learn the outcome after a longer wait.
 const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The new state of one key.
@@ -151,6 +153,19 @@ impl Shared {
             None => self.has_changed.wait(requests).unwrap_or_else(PoisonError::into_inner),
         }
     }
+
+    /// Waits for a change, for a thread that has needed a flush or a compaction `since` this time. Fails instead if the
+    /// flush lacks room for long.
+    fn wait_for_worker<'a>(
+        &self,
+        requests: MutexGuard<'a, Requests>,
+        since: Instant,
+    ) -> io::Result<MutexGuard<'a, Requests>> {
+        if requests.does_flush_lack_room && since.elapsed() >= ROOM_WAIT_MAX {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "it is freeing space: try again later"));
+        }
+        Ok(self.wait(requests, Some(ROOM_WAIT_MAX)))
+    }
 }
 
 impl Tree {
@@ -210,11 +225,7 @@ impl Tree {
                 }
                 Admission::Stopped => {
                     requests.flush_result()?;
-                    let stopped_for = stopped_at.get_or_insert_with(Instant::now).elapsed();
-                    if requests.does_flush_lack_room && stopped_for >= ROOM_WAIT_MAX {
-                        return Err(io::Error::new(io::ErrorKind::StorageFull, "it is freeing space: try again later"));
-                    }
-                    requests = self.shared.wait(requests, Some(ROOM_WAIT_MAX));
+                    requests = self.shared.wait_for_worker(requests, *stopped_at.get_or_insert_with(Instant::now))?;
                 }
             }
         }
@@ -246,11 +257,11 @@ impl Tree {
     /// Waits until every write that has returned is durable.
     ///
     /// # Errors
-    /// If an attempt to flush fails meanwhile.
+    /// If an attempt to flush fails meanwhile, or the flush lacks room for long.
     pub fn flush(&self) -> io::Result<()> {
         let position = *lock(&self.shared.next_number);
         let mut requests = lock(&self.shared.requests);
-        let failures = requests.failed_flushes();
+        let (failures, began) = (requests.failed_flushes(), Instant::now());
         while !requests.is_flushed_to(position) {
             if requests.failed_flushes() > failures || requests.has_worker_ended() {
                 requests.flush_result()?;
@@ -258,7 +269,7 @@ impl Tree {
             if requests.ask_for_flush(position) {
                 self.shared.has_changed.notify_all();
             }
-            requests = self.shared.wait(requests, None);
+            requests = self.shared.wait_for_worker(requests, began)?;
         }
         Ok(())
     }

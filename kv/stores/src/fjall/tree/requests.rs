@@ -295,7 +295,10 @@ impl Requests {
                 self.flushed_at = Instant::now();
                 self.may_need_compaction = true;
             }
-            Err(_) => self.failed_flushes += 1,
+            Err(error) => {
+                self.failed_flushes += 1;
+                self.may_need_compaction |= error.kind() == ErrorKind::StorageFull;
+            }
         }
     }
 

@@ -106,12 +106,20 @@ pub(super) struct PurgeClock {
     flushed_bytes: u64,
     /// Whether the last purge has ended before all tables had their turn.
     is_unfinished: bool,
+    /// Whether a flush has found no room since the last flush or purge.
+    is_flush_blocked: bool,
 }
 
 impl PurgeClock {
     pub fn note_flush(&mut self, bytes: u64) {
         self.flushes += 1;
         self.flushed_bytes += bytes;
+        self.is_flush_blocked = false;
+    }
+
+    /// A new process has counted no flush, although its predecessor may have left much that is obsolete.
+    pub fn note_blocked_flush(&mut self) {
+        self.is_flush_blocked = true;
     }
 
     /// Notes that a purge begins. The next purge is due at once, unless this one gets [finished](Self::note_finished).
@@ -132,6 +140,7 @@ impl PurgeClock {
             || is_level_0_filling
             || is_level_0_full
             || self.is_unfinished
+            || self.is_flush_blocked
     }
 }
 

@@ -31,6 +31,7 @@ use super::disposal::Disposal;
 use super::failure::{ReadFailure, suspects_in};
 use super::files::Files;
 use super::filter::Filters;
+use super::memtable::{FlushSize, newest_entries};
 use super::output::Output;
 use super::pace::Pace;
 use super::purge::{self, Copied, Group, Standstill};
@@ -57,6 +58,7 @@ pub(super) struct Worker {
     pub files: Files,
     filters: Arc<Filters>,
     on_flush: Mutex<FlushListener>,
+    flush_size: Mutex<FlushSize>,
     purge_clock: Mutex<PurgeClock>,
     standstill: Mutex<Option<Standstill>>,
     pace: Mutex<Pace>,
@@ -103,6 +105,7 @@ impl Worker {
             files,
             filters,
             on_flush: Mutex::new(on_flush),
+            flush_size: Mutex::default(),
             purge_clock: Mutex::default(),
             standstill: Mutex::default(),
             pace: Mutex::default(),
@@ -184,7 +187,7 @@ impl Worker {
     /// Flushes the sealed memtable, or else seals and flushes the active memtable. Returns the durable position.
     pub fn flush(&self) -> io::Result<u64> {
         if let Some(memtable) = self.seal() {
-            self.check_room(&memtable)?;
+            self.check_room(&memtable).inspect_err(|_| lock(&self.purge_clock).note_blocked_flush())?;
             lock(&self.shared.requests).does_flush_lack_room = false;
             let vital_entries = self.write_table(&memtable).map_err(to_io)?;
             lock(&self.purge_clock).note_flush(memtable.size());
@@ -204,7 +207,7 @@ impl Worker {
     /// Fails if the table of this memtable would not fit on the disk, or into the manifest.
     fn check_room(&self, memtable: &Memtable) -> io::Result<()> {
         // A flush that filled the disk before it failed would make the sequencer's log fail too.
-        if self.room() < memtable.size() {
+        if !lock(&self.flush_size).fits(memtable, self.room()) {
             return Err(ErrorKind::StorageFull.into());
         }
         if self.tables().flushed_count() >= FLUSHED_TABLES_MAX {
@@ -226,13 +229,8 @@ impl Worker {
 
     /// Returns the entries with [vital](is_vital) keys, which saves their spare a second pass over the memtable.
     fn write_table(&self, memtable: &Memtable) -> lsm_tree::Result<Vec<InternalValue>> {
-        let (mut output, mut vital_entries, mut last_key) = (self.new_output(), Vec::new(), None);
-        // A memtable yields the newest entry of a key first.
-        let is_newest = |entry: &InternalValue| {
-            let key = &entry.key.user_key;
-            last_key.replace(key.clone()).is_none_or(|last_key| last_key != *key)
-        };
-        let newest_entries = memtable.iter().filter(is_newest).map(|entry| {
+        let (mut output, mut vital_entries) = (self.new_output(), Vec::new());
+        let entries = newest_entries(memtable).map(|entry| {
             if is_vital(&entry.key.user_key) {
                 vital_entries.push(entry.clone());
             }
@@ -240,7 +238,7 @@ impl Worker {
             Ok(entry)
         });
         let tree = self.files.tree();
-        let tables = tree.flush_to_tables(newest_entries)?.map(|(tables, _)| tables).unwrap_or_default();
+        let tables = tree.flush_to_tables(entries)?.map(|(tables, _)| tables).unwrap_or_default();
         tree.register_tables(&tables, None, None, &[], SeqNo::MAX)?;
         Ok(vital_entries)
     }
@@ -580,7 +578,7 @@ impl Worker {
         requests.scrub_at = Instant::now() + scrubbed.pause;
     }
 
-    fn report_flush(&self, result: &io::Result<u64>) {
+    pub fn report_flush(&self, result: &io::Result<u64>) {
         let is_first_failure = self.shared.announce(|requests| {
             let had_failed = requests.flush_result().is_err();
             requests.note_flush(result);

@@ -261,3 +261,50 @@ fn long_level_0_without_room_refuses_rows_until_deletes_come() {
     assert!(worker.purge().unwrap());
     assert_eq!((tree.space().measure().unwrap().compaction_bytes, content(&tree).len()), (0, REFUSING_TABLES - 5));
 }
+
+#[test]
+fn flush_without_room_starts_a_purge_in_a_new_process() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), LARGE);
+    let obsolete = flush_table(&worker, &tree, 0..300, &[1; 400]);
+    flush_table(&worker, &tree, 0..300, &[2; 400]);
+    drop((worker, tree));
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    worker.room_max.store(1_000, Ordering::Relaxed);
+    put(&tree, 0, &[3; 2_000]);
+    let next_job = || lock(&tree.shared.requests).take_job(false);
+    assert_eq!(next_job(), Job::Compact);
+
+    // After a long pause of this thread, the flush would be due again.
+    wait_until("the failed flush is followed by a compaction", || {
+        worker.report_flush(&worker.flush());
+        next_job() == Job::Compact
+    });
+    worker.compact().unwrap();
+    assert!(!tree.view().tables.ids().contains(&obsolete));
+}
+
+#[test]
+fn flush_needs_no_room_for_overwritten_values() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), LARGE);
+    (0..200).for_each(|round| put(&tree, 0, &[round; 10_000]));
+    worker.room_max.store(10_000, Ordering::Relaxed);
+    assert_eq!(worker.flush().unwrap_err().kind(), io::ErrorKind::StorageFull);
+    worker.room_max.store(20_000, Ordering::Relaxed);
+    worker.flush().unwrap();
+    assert!(tree.view().tables.bytes > 10_000 && content(&tree)[&0] == [199; 10_000]);
+}
+
+#[test]
+fn caller_of_a_flush_does_not_wait_for_the_end_of_a_purge() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    flush_table(&worker, &tree, 0..10, &[1; 400]);
+    put(&tree, 0, &[0; SIZES.memtable_bytes as usize]);
+    worker.room_max.store(1_000, Ordering::Relaxed);
+    worker.purge().unwrap();
+    let flushing = thread::spawn(move || tree.flush());
+    wait_until("the caller gives up", || flushing.is_finished());
+    assert_eq!(flushing.join().unwrap().unwrap_err().kind(), io::ErrorKind::StorageFull);
+}
