@@ -191,6 +191,23 @@ fn flush_passes_a_long_compaction() {
 }
 
 #[test]
+fn flush_passes_a_rewrite_of_removed_rows() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    let keys = || (0..40_u32).map(u32::to_be_bytes);
+    tree.write(keys().map(|key| KeyChange::insert(key, [0; 100_000])));
+    worker.flush().unwrap();
+    tree.write(keys().map(KeyChange::remove).chain([KeyChange::insert([0xff; 8], "")]));
+    worker.flush().unwrap();
+    put(&tree, 7, b"newer");
+    let position = *lock(&tree.shared.next_number);
+    lock(&tree.shared.requests).ask_for_flush(position);
+    worker.merge_all().unwrap();
+    assert!(lock(&tree.shared.requests).is_flushed_to(position));
+    assert_eq!(content(&tree), BTreeMap::from([(7, b"newer".to_vec())]));
+}
+
+#[test]
 fn closing_spares_another_store_at_the_same_path() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("tree");

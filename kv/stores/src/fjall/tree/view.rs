@@ -97,6 +97,14 @@ impl Tables {
         self.levels.iter().map(bytes_of).collect()
     }
 
+    /// About the size of the entries that removals hide, if those entries have the mean size.
+    pub(super) fn removed_bytes(&self) -> u64 {
+        let entries: u64 = self.iter().map(|table| table.metadata.item_count).sum();
+        let removals: u64 = self.iter().map(|table| table.metadata.tombstone_count).sum();
+        let mean_bytes = self.bytes / (entries - removals).max(1);
+        removals.saturating_mul(mean_bytes).min(self.bytes)
+    }
+
     /// The position up to which the tables have all batches.
     pub fn position(&self) -> u64 {
         self.iter().map(|table| table.get_highest_seqno() + 1).max().unwrap_or(0)

@@ -48,6 +48,9 @@ const READERS_WAIT_MAX: Duration = Duration::from_millis(100);
 const SPARE_REMOVALS_MAX: usize = 1024;
 /// The number of tables in level 0 at which a rewrite gives way to ordinary compactions.
 const REWRITE_FLUSHED_TABLES_MAX: usize = 12;
+/// A rewrite begins with a purge if the removed rows would fill more memtables than this. A smaller range passes
+/// before writers have filled the two memtables, and a purge has a price: each table that it replaces empties the cache.
+const MERGED_REMOVED_MEMTABLES_MAX: u64 = 16;
 
 /// Is told each position that has become durable. If it fails, the flush counts as failed, and it is told again.
 pub(in crate::fjall) type FlushListener = Box<dyn FnMut(u64) -> io::Result<()> + Send>;
@@ -399,6 +402,10 @@ impl Worker {
     }
 
     pub fn merge_all(self: &Arc<Worker>) -> io::Result<bool> {
+        // The library calls no filter for removed rows, so no flush could pass a merge of a long range of such rows.
+        if self.tables().removed_bytes() > MERGED_REMOVED_MEMTABLES_MAX * self.shared.sizes.memtable_bytes {
+            self.purge()?;
+        }
         let terms = Terms { allows_flushes: true, is_paced: false, flushed_tables_max: REWRITE_FLUSHED_TABLES_MAX };
         self.merge(terms, |tree| tree.major_compact(self.shared.sizes.memtable_bytes, SeqNo::MAX))
     }
