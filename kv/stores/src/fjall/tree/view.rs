@@ -97,6 +97,10 @@ impl Tables {
         self.levels.iter().map(bytes_of).collect()
     }
 
+    pub(super) fn bytes_of(&self, ids: &[TableId]) -> u64 {
+        self.iter().filter(|table| ids.contains(&table.id())).map(|table| table.metadata.file_size).sum()
+    }
+
     /// About the size of the entries that removals hide, if those entries have the mean size.
     pub(super) fn removed_bytes(&self) -> u64 {
         let entries: u64 = self.iter().map(|table| table.metadata.item_count).sum();

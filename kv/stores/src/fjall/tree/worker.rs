@@ -366,10 +366,11 @@ impl Worker {
         for compaction in compactions {
             let allows_flushes = !compaction.stays_in_level_0;
             let terms = Terms { allows_flushes, is_paced: allows_flushes, flushed_tables_max: usize::MAX };
-            let input_bytes = self.input_bytes(&compaction);
+            let inputs = self.inputs_of(&compaction);
+            let input_bytes = self.tables().bytes_of(&inputs);
             if input_bytes > self.room_for_compaction() {
                 lacking_bytes = lacking_bytes.max(Some(input_bytes));
-            } else if self.merge(terms, |tree| tree.compact(compaction.strategy, SeqNo::MAX))? {
+            } else if self.merge(terms, inputs, |tree| tree.compact(compaction.strategy, SeqNo::MAX))? {
                 return Ok(Compacted::Some);
             }
         }
@@ -378,13 +379,12 @@ impl Worker {
         Ok(if lacking_bytes.is_some() { Compacted::NoRoom } else { Compacted::Nothing })
     }
 
-    /// The size of the tables that a compaction would merge.
-    fn input_bytes(&self, compaction: &Compaction) -> u64 {
+    /// The tables that a compaction would merge, from new to old.
+    fn inputs_of(&self, compaction: &Compaction) -> Vec<TableId> {
         let tree = self.files.tree();
         let choice = compaction.strategy.choose(&tree.current_version(), tree.tree_config(), &Default::default());
-        let Choice::Merge(input) = choice else { return 0 };
-        let tables = self.tables();
-        tables.iter().filter(|table| input.table_ids.contains(&table.id())).map(|table| table.metadata.file_size).sum()
+        let Choice::Merge(input) = choice else { return Vec::new() };
+        self.tables().ids().into_iter().filter(|id| input.table_ids.contains(id)).collect()
     }
 
     /// Flushes, and merges all tables into the last level, which drops the removed keys. Without room for that, purges
@@ -407,13 +407,15 @@ impl Worker {
             self.purge()?;
         }
         let terms = Terms { allows_flushes: true, is_paced: false, flushed_tables_max: REWRITE_FLUSHED_TABLES_MAX };
-        self.merge(terms, |tree| tree.major_compact(self.shared.sizes.memtable_bytes, SeqNo::MAX))
+        self.merge(terms, self.tables().ids(), |tree| tree.major_compact(self.shared.sizes.memtable_bytes, SeqNo::MAX))
     }
 
-    /// Runs a compaction of the library under these terms. Returns whether the tables have changed.
+    /// Runs a compaction of the library under these terms. Returns whether the tables have changed. A failed read makes
+    /// the `inputs` suspects.
     fn merge(
         self: &Arc<Worker>,
         terms: Terms,
+        inputs: Vec<TableId>,
         compact: impl FnOnce(&AnyTree) -> lsm_tree::Result<()>,
     ) -> io::Result<bool> {
         let tree = self.files.tree();
@@ -431,7 +433,7 @@ impl Worker {
             self.publish_tables(|_| ());
         }
         self.shared.space.set_scratch_bytes(0);
-        result.map(|()| has_changed).map_err(|error| ReadFailure::among(error, || self.tables().ids()).into())
+        result.map(|()| has_changed).map_err(|error| ReadFailure::among(error, || inputs).into())
     }
 
     fn after_portion(&self, terms: Terms, output: &mut Output, work: Duration) -> io::Result<()> {

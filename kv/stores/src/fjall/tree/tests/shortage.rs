@@ -308,3 +308,17 @@ fn caller_of_a_flush_does_not_wait_for_the_end_of_a_purge() {
     wait_until("the caller gives up", || flushing.is_finished());
     assert_eq!(flushing.join().unwrap().unwrap_err().kind(), io::ErrorKind::StorageFull);
 }
+
+#[test]
+fn failed_merge_suspects_only_its_inputs() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    flush_table(&worker, &tree, 0..50, &[1; 400]);
+    worker.merge_all().unwrap();
+    let untouched = tree.view().tables.ids()[0];
+    let flushed = [(); 4].map(|()| flush_table(&worker, &tree, 1_000..1_020, &[1; 400]));
+    flip_middle(directory.path(), flushed[0]);
+    let error = worker.compact().unwrap_err();
+    let suspects = failure::suspects_in(&error);
+    assert!(suspects.contains(&flushed[0]) && !suspects.contains(&untouched), "{suspects:?}");
+}
