@@ -12,6 +12,8 @@ use super::scrub::FIRST_PAUSE;
 const FLUSH_REST: Duration = Duration::from_millis(500);
 /// The pause after a damaged table could not be replaced.
 const EXAMINATION_REST: Duration = Duration::from_secs(5);
+/// The longest pause before the worker returns to such a table by itself.
+const POSTPONEMENT_MAX: Duration = Duration::from_secs(120);
 /// The first and the longest pause after a failed compaction, which may have written much before it failed.
 const COMPACTION_REST_MIN: Duration = Duration::from_secs(1);
 const COMPACTION_REST_MAX: Duration = Duration::from_secs(120);
@@ -102,6 +104,11 @@ pub(super) struct Requests {
     /// The tables that are yet to be examined. The first stays here while it is examined.
     suspects: VecDeque<TableId>,
     examination_failure: Option<Failure>,
+    /// The suspects for which no caller is waiting: those of the scrub, and those whose examination has failed.
+    postponed: VecDeque<TableId>,
+    /// The pause after the last failed examination. It grows until a table is replaced.
+    postponement: Duration,
+    pub postponed_until: Instant,
     /// Whether the files of the current view may be gone.
     pub is_replacing: bool,
     /// Whether a flush is due in the middle of another job, and waits for the room that this job may free.
@@ -131,6 +138,9 @@ impl Requests {
             has_rewrite_failed: false,
             suspects: VecDeque::new(),
             examination_failure: None,
+            postponed: VecDeque::new(),
+            postponement: Duration::ZERO,
+            postponed_until: Instant::now(),
             is_replacing: false,
             does_flush_lack_room: false,
             damage_found_at: None,
@@ -170,6 +180,13 @@ impl Requests {
         let new = Vec::from_iter(tables.iter().filter(|id| !self.suspects.contains(id)));
         self.suspects.extend(new);
         true
+    }
+
+    /// Asks the worker to examine a table between two jobs, and again after each failure.
+    pub fn postpone(&mut self, table: TableId) {
+        if !self.postponed.contains(&table) {
+            self.postponed.push_back(table);
+        }
     }
 
     /// Call this when the first suspect has proved damaged, before it is replaced. The other tables were suspected of the
@@ -266,6 +283,10 @@ impl Requests {
         if self.is_flush_due(is_memtable_due) {
             return Job::Flush;
         }
+        let now = Instant::now();
+        if self.suspects.is_empty() && self.postponed_until <= now {
+            self.suspects.extend(self.postponed.pop_front());
+        }
         if let Some(suspect) = self.suspects.front() {
             return Job::Examine(*suspect);
         }
@@ -273,7 +294,6 @@ impl Requests {
             self.is_rewrite_running = true;
             return Job::Rewrite;
         }
-        let now = Instant::now();
         self.may_need_compaction |= self.look_for_room_at.take_if(|at| *at <= now).is_some();
         let room_rest = self.look_for_room_at.map(|at| at - now);
         let compaction_rest = rest_after(self.compaction_failure.as_ref());
@@ -283,7 +303,9 @@ impl Requests {
         }
         let flush_rest = needs_flush.then(|| rest_after(self.flush_failure.as_ref()).unwrap_or_default());
         let Some(scrub_rest) = self.scrub_at.checked_duration_since(Instant::now()) else { return Job::Scrub };
-        Job::Wait(flush_rest.into_iter().chain(compaction_rest).chain(room_rest).fold(scrub_rest, Duration::min))
+        let examination_rest = self.postponed.front().map(|_| self.postponed_until - now);
+        let rests = [flush_rest, compaction_rest, room_rest, examination_rest];
+        Job::Wait(rests.into_iter().flatten().fold(scrub_rest, Duration::min))
     }
 
     /// Notes the position that a flush has reached, or the flush's failure.
@@ -305,11 +327,15 @@ impl Requests {
     /// Notes whether the first suspect was damaged and is replaced, or why the examination has failed.
     pub fn note_examination(&mut self, result: &io::Result<bool>) {
         self.examination_failure = result.as_ref().err().map(|error| Failure::new(error, EXAMINATION_REST));
-        self.suspects.pop_front();
-        if result.is_err() {
+        let examined = self.suspects.pop_front();
+        if let (Some(table), Err(_)) = (examined, result) {
             self.suspects.clear();
+            self.postpone(table);
+            self.postponement = (2 * self.postponement).clamp(EXAMINATION_REST, POSTPONEMENT_MAX);
+            self.postponed_until = Instant::now() + self.postponement;
         }
         if matches!(result, Ok(true)) {
+            self.postponement = Duration::ZERO;
             self.compaction_failure = None;
             self.is_rewrite_wanted |= std::mem::take(&mut self.has_rewrite_failed);
         }

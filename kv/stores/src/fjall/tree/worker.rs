@@ -583,7 +583,9 @@ impl Worker {
         }
         let scrubbed = scrub.read_portion(&self.tables());
         let mut requests = lock(&self.shared.requests);
-        requests.suspect(scrubbed.suspect.as_slice());
+        if let Some(table) = scrubbed.suspect {
+            requests.postpone(table);
+        }
         requests.scrub_at = Instant::now() + scrubbed.pause;
     }
 

@@ -322,3 +322,20 @@ fn failed_merge_suspects_only_its_inputs() {
     let suspects = failure::suspects_in(&error);
     assert!(suspects.contains(&flushed[0]) && !suspects.contains(&untouched), "{suspects:?}");
 }
+
+#[test]
+fn failed_examination_is_repeated_and_hides_no_other_suspect() {
+    let mut requests = Requests::new(0);
+    requests.scrub_at += Duration::from_secs(3_600);
+    requests.suspect(&[1]);
+    assert_eq!(requests.take_job(false), Job::Examine(1));
+    requests.note_examination(&Err(io::ErrorKind::StorageFull.into()));
+    requests.postpone(2);
+    for (table, rest_secs) in [(1, 5), (2, 10), (1, 20)] {
+        let job = requests.take_job(false);
+        assert!(matches!(job, Job::Wait(rest) if rest.as_secs() <= rest_secs), "{job:?}");
+        requests.postponed_until = Instant::now();
+        assert_eq!(requests.take_job(false), Job::Examine(table));
+        requests.note_examination(&Err(io::ErrorKind::StorageFull.into()));
+    }
+}
