@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use lsm_tree::table::Writer;
-use lsm_tree::{InternalValue, Slice, TableId};
+use lsm_tree::{CompressionType, InternalValue, Slice, TableId};
 
 use super::manifest::{Listed, table_path};
 use super::memory::BLOCK_BYTES;
@@ -59,6 +59,11 @@ impl NewTable {
         let writer = Writer::new(table_path(keyspace, id), id, level).map_err(to_io)?;
         let writer = writer.use_data_block_size(BLOCK_BYTES).use_partitioned_index().use_partitioned_filter();
         Ok(NewTable { writer, last_key: None })
+    }
+
+    /// Call this before the first entry. Without it, the table is not compressed.
+    pub fn compressed(self, compression: CompressionType) -> NewTable {
+        NewTable { writer: self.writer.use_data_block_compression(compression), ..self }
     }
 
     /// Entries must come in the order of their keys. Of several entries for a key, only the first is kept.

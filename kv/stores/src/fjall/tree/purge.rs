@@ -13,7 +13,7 @@
 use std::ops::Range;
 
 use lsm_tree::merge::Merger;
-use lsm_tree::{InternalValue, Table, TableId};
+use lsm_tree::{CompressionType, InternalValue, Table, TableId};
 
 use super::super::manifest::Listed;
 use super::super::new_table::TableSize;
@@ -109,6 +109,12 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
+    /// Release `d59a2388` has compressed its tables. An uncompressed copy of such a table would take more space than it frees.
+    pub fn compression(&self) -> CompressionType {
+        let mut compressions = self.members.iter().map(|table| table.metadata.data_block_compression);
+        compressions.find(|compression| *compression != CompressionType::None).unwrap_or(CompressionType::None)
+    }
+
     /// The size of the copy, or `None` if a copy gains too little.
     pub fn copy_bytes(&self) -> lsm_tree::Result<Option<u64>> {
         let (mut kept, mut freed) = (0, 0);
@@ -122,6 +128,15 @@ impl<'a> Group<'a> {
             Ok(())
         })?;
         let gains_enough = freed >= FREED_BYTES_ENOUGH.min((kept + freed).div_ceil(FREED_ONE_IN));
-        Ok((gains_enough || self.members.len() > 1).then_some(copy.bytes()))
+        let mut bytes = copy.bytes();
+        if self.compression() != CompressionType::None {
+            let mut file_bytes = 0;
+            for table in &self.members {
+                file_bytes += table.path.metadata()?.len();
+            }
+            // The rows come together in other blocks, which may compress a little worse.
+            bytes = bytes.min(file_bytes + file_bytes / 4);
+        }
+        Ok((gains_enough || self.members.len() > 1).then_some(bytes))
     }
 }

@@ -11,6 +11,7 @@ use super::super::keys::upgrading_key;
 use super::super::manifest::{Manifest, manifest_path, table_path};
 use super::*;
 
+mod older;
 mod shortage;
 
 const SIZES: Sizes = Sizes { cache_bytes: 1 << 20, memtable_bytes: 16 << 10, machine_bytes: 1 << 30 };

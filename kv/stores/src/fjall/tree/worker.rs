@@ -557,7 +557,7 @@ impl Worker {
         if needed_bytes > self.room() {
             return Ok(Copied::NoRoom { needed_bytes });
         }
-        let mut copy = NewTable::create(&self.files.directory, copy_id)?;
+        let mut copy = NewTable::create(&self.files.directory, copy_id)?.compressed(group.compression());
         group.for_each(|entry, is_needed| if is_needed { Ok(copy.add(entry)?) } else { Ok(()) }).map_err(to_io)?;
         copy.finish().map(Copied::Table)
     }
