@@ -656,7 +656,7 @@ impl<S: Storage> GroupCommit<S> {
         self.run.feeds.expect_answers(&mut self.published);
         apply(self)?;
         if self.has_fitted_tails() && matches!(self.log, Quorum::Solo(_)) {
-            self.published.move_laggards_to_history(self.settings.feeds.tail_bytes_max);
+            self.run.feeds.trim_laggards(&mut self.published, self.settings.feeds.tail_bytes_max);
         }
         self.history.take_from(&mut self.published);
         self.run.feeds.deliver_answers(&mut self.published, &self.settings.feeds);

@@ -227,14 +227,15 @@ impl Feed {
     /// Drops the entries that only consumers hold which are more than `lag_bytes_max` behind the end.
     ///
     /// A consumer with limits of its own keeps its entries. A replay would find that consumer in the tail, where its limits
-    /// are applied more strictly, and could drop it although it has caught up since.
-    pub(super) fn trim_laggards(&mut self, lag_bytes_max: u64) {
-        let end_offset = self.tail.end_offset;
+    /// are applied more strictly, and could drop it although it has caught up since. Returns whether an entry was dropped.
+    pub(super) fn trim_laggards(&mut self, lag_bytes_max: u64) -> bool {
+        let (start, end_offset) = (self.tail.start, self.tail.end_offset);
         let is_laggard = |holder: &Holder| {
             holder.kind == HolderKind::Consumer(HolderLimits::NONE) && end_offset - holder.offset > lag_bytes_max
         };
         let staying = self.holders.values().filter(|holder| self.keeps_for(holder) && !is_laggard(holder));
         self.tail.drop_before(staying.map(|holder| holder.offset).min().unwrap_or(end_offset));
+        self.tail.start != start
     }
 
     fn held_from(&self) -> u64 {

@@ -70,13 +70,15 @@ impl Feeds {
     }
 
     /// See [`Published::move_laggards_to_history`](crate::Published::move_laggards_to_history).
-    pub(crate) fn move_laggards_to_history(&mut self, lag_bytes_max: u64) {
+    pub(crate) fn move_laggards_to_history(&mut self, lag_bytes_max: u64) -> bool {
         let has_laggards = |(id, feed): &(FeedId, &Feed)| {
             feed.tail.size() > lag_bytes_max && feed.relies_on_history() && feed.optional_size(*id) > 0
         };
+        let mut has_trimmed = false;
         for id in Vec::from_iter(self.iter().filter(has_laggards).map(|(id, _)| id)) {
-            self.get_mut(id).into_iter().for_each(|feed| feed.trim_laggards(lag_bytes_max));
+            has_trimmed |= self.get_mut(id).into_iter().any(|feed| feed.trim_laggards(lag_bytes_max));
         }
+        has_trimmed
     }
 
     /// Drops consumers, first those that alone keep most, until the feeds are within their bound. Returns their number.

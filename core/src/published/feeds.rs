@@ -188,10 +188,10 @@ impl Published {
     }
 
     /// Stops keeping entries in memory for the consumers that are more than `lag_bytes_max` behind, if their feed has a
-    /// history. No record says so, and so a member of a cluster must not call this.
+    /// history. No record says so, and so a member of a cluster must not call this. Returns whether an entry was dropped.
     #[doc(hidden)]
-    pub fn move_laggards_to_history(&mut self, lag_bytes_max: u64) {
-        self.feeds.feeds.move_laggards_to_history(lag_bytes_max);
+    pub fn move_laggards_to_history(&mut self, lag_bytes_max: u64) -> bool {
+        self.feeds.feeds.move_laggards_to_history(lag_bytes_max)
     }
 
     /// Counters of feeds.

@@ -3,6 +3,11 @@
 //! A change is judged at its place in the log, by the code that applies its record, so no earlier unpublished change can make its
 //! answer wrong or its record unreplayable. The answer is known once the record is durable. Only while no change is unpublished does
 //! the published state answer a request that would have no effect, and nothing is written then.
+//!
+//! On a small machine, a standalone sequencer drops the entries of lagging consumers from the tail without a record. A replay then has
+//! a longer tail, and could accept a remap that this run has refused for a position before the tail. So once such entries are
+//! dropped, a remap with a position is logged only after the published state has accepted it, and no entry is dropped in that way
+//! until the remap is published.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -88,6 +93,10 @@ pub struct AbsentReplicas {
 pub(super) struct FeedRequests {
     /// The places for the answers of the unpublished changes, in the order of their records.
     unpublished: VecDeque<Arc<OnceLock<Reply>>>,
+    /// The number of those changes up to and including the last remap with a position.
+    unpublished_to_remap: usize,
+    /// Whether this run has dropped entries without a record.
+    has_trimmed: bool,
     absent: BTreeMap<(FeedId, StoreName), AbsentReplicas>,
     unconfirmed_releases: u64,
 }
@@ -106,9 +115,17 @@ impl FeedRequests {
     pub fn deliver_answers(&mut self, published: &mut Published, settings: &FeedSettings) {
         if !self.unpublished.is_empty() {
             let answers = published.take_feed_answers();
+            self.unpublished_to_remap = self.unpublished_to_remap.saturating_sub(answers.len());
             for (place, answer) in self.unpublished.drain(..answers.len()).zip(answers) {
                 place.get_or_init(|| with_limit(answer, published.feeds(), settings));
             }
+        }
+    }
+
+    /// Drops the entries that only consumers hold which are more than `lag_bytes_max` behind, unless a remap needs the tail's start.
+    pub fn trim_laggards(&mut self, published: &mut Published, lag_bytes_max: u64) {
+        if self.unpublished_to_remap == 0 {
+            self.has_trimmed |= published.move_laggards_to_history(lag_bytes_max);
         }
     }
 
@@ -297,10 +314,12 @@ impl<S: Storage> GroupCommit<S> {
         // The change is judged by the feed's mode at its place in the log.
         let is_mode_published = self.published.feeds().history_mode(feed).is_none() || self.log_history_mode(feed);
         let feeds = self.published.feeds();
-        if self.run.feeds.unpublished.is_empty()
-            && is_mode_published
-            && let Some(reply) = feeds.answer_if_unchanged(feed, &change, csn)
-        {
+        let is_all_published = self.run.feeds.unpublished.is_empty() && is_mode_published;
+        let needs_tail = matches!(&change, FeedChange::Remap(remap) if remap.gains.is_some());
+        if needs_tail && self.run.feeds.has_trimmed && !is_all_published {
+            return Err(Full::EventRing.into());
+        }
+        if is_all_published && let Some(reply) = feeds.answer_if_unchanged(feed, &change, csn) {
             return known(match with_limit(reply, feeds, &self.settings.feeds) {
                 Err(FeedError::Dropped { holder, start }) => {
                     Err(FeedError::Dropped { holder, start: self.earliest_position(feed, start) })
@@ -310,6 +329,9 @@ impl<S: Storage> GroupCommit<S> {
         }
         let is_creation = matches!(change, FeedChange::Create(_));
         let due = self.log_change(feed, change)?;
+        if needs_tail {
+            self.run.feeds.unpublished_to_remap = self.run.feeds.unpublished.len();
+        }
         if is_creation {
             self.log_history_mode(feed);
         }

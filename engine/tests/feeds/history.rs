@@ -530,6 +530,25 @@ fn move_still_learns_that_replicas_are_absent() {
 }
 
 #[test]
+fn replay_refuses_a_remap_that_a_fitted_tail_has_refused() {
+    let mut fitted = tail_of(10_000);
+    fitted.entry_bytes_max = 1 << 20;
+    let mut node = Node::with_history(fitted);
+    let remap = |replaces, id, from| {
+        let (map, gains) = (FeedMap { id, bytes: Vec::new() }, Some((name("store"), at(from))));
+        FeedRequest::Remap(FEED, Box::new(Remap { replaces, map, stores: vec![name("store")], gains }))
+    };
+    node.ask(hold("mover", None, None)).unwrap();
+    let last = node.write_released(20, 1_000);
+    let _unpublished = node.send(hold("other", None, None));
+    node.ask(remap(0, 5, 1)).unwrap_err();
+    node.publish();
+    assert_eq!(node.ask(remap(0, 5, 1)), Err(before(last)));
+    assert_eq!(node.ask(remap(0, 6, last)), Ok(FeedReply::Done));
+    assert_eq!(node.crash().info().map.id, 6);
+}
+
+#[test]
 fn feed_relies_on_no_history_until_every_member_replays_that() {
     let disk = MemoryStorage::new();
     disk.set_history(MemoryHistory::default());
