@@ -257,6 +257,7 @@ pub(crate) fn replay(
     let mut raft_state = member::raft_state_of_image(recovered)?;
     report.image = recovered.image.as_ref().map(|_| published.csn().0);
     let image = published.csn();
+    let mut recording_limit = memory_check::RecordingLimit::new();
     let mut reported_at = clock.monotonic();
     for group in recovered.groups() {
         #[cfg(feature = "cluster")]
@@ -264,6 +265,7 @@ pub(crate) fn replay(
             continue;
         }
         apply_group(&mut published, &group, |_| {}).map_err(replay_error)?;
+        recording_limit.check(&mut published, group.header().payload_bytes.into());
         tails.check(published.feeds().size());
         each(published.csn().0);
         let now = clock.monotonic();

@@ -107,6 +107,26 @@ impl Published {
         self.feeds.recorder.known.clear();
     }
 
+    /// If the recorded blocks exceed `bytes_max`, drops those that have left the tail. A feed whose history was known at the
+    /// start of the recording keeps its blocks, because a gap would cost that history too. Not a stable API.
+    #[doc(hidden)]
+    pub fn limit_recorded(&mut self, bytes_max: u64) {
+        let (Recorder { known, closed, .. }, feeds) = (&mut self.feeds.recorder, &self.feeds.feeds);
+        let bytes_of = |recorded: &Recorded| match recorded {
+            Recorded::Block(_, block) => block.payload.len() as u64,
+            Recorded::Removed(_) => 0,
+        };
+        if closed.iter().map(bytes_of).sum::<u64>() <= bytes_max {
+            return;
+        }
+        closed.retain(|recorded| match recorded {
+            Recorded::Block(id, block) => {
+                known.contains_key(id) || feeds.get(*id).is_ok_and(|feed| block.range.last > feed.tail_start())
+            }
+            Recorded::Removed(_) => true,
+        });
+    }
+
     /// Stops recording, and drops what was not taken.
     pub fn stop_recording(&mut self) {
         self.feeds.recorder = Recorder::default();

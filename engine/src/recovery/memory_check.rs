@@ -6,7 +6,7 @@
 use std::io;
 
 use memmap2::MmapOptions;
-use seriatim_core::Limits;
+use seriatim_core::{Limits, Published};
 use seriatim_wal::{Options as LogOptions, Storage};
 
 use crate::failure::StartError;
@@ -79,6 +79,30 @@ impl RecoveredTails {
             limit_bytes >> 20
         );
         true
+    }
+}
+
+/// Keeps the entries that a replay records for the history within an eighth of the memory, or about that.
+///
+/// A history that has given way to a full disk has no files, so the replay would copy the whole log since the image.
+pub(crate) struct RecordingLimit {
+    bytes_max: u64,
+    unchecked_bytes: u64,
+}
+
+impl RecordingLimit {
+    pub fn new() -> RecordingLimit {
+        RecordingLimit { bytes_max: resident_limit() / 8, unchecked_bytes: 0 }
+    }
+
+    /// Call it after each group.
+    pub fn check(&mut self, published: &mut Published, group_bytes: u64) {
+        self.unchecked_bytes += group_bytes;
+        // A check visits every recorded block.
+        if self.unchecked_bytes > self.bytes_max / 8 {
+            self.unchecked_bytes = 0;
+            published.limit_recorded(self.bytes_max);
+        }
     }
 }
 

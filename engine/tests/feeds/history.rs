@@ -303,6 +303,25 @@ fn history_gives_way_before_the_disk_is_full() {
 }
 
 #[test]
+fn recording_without_files_keeps_only_the_tail_beyond_its_limit() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.ask(hold("away", None, None)).unwrap();
+    node.write_released(3, 300_000);
+    node.write(&entry(4, 300_000)).unwrap();
+    let kept_with = |known: &[FeedId], bytes_max| {
+        let mut published = node.log.published().clone();
+        published.start_recording(known.iter().map(|feed| (*feed, CommitNumber(0))).collect());
+        assert!(published.move_laggards_to_history(0));
+        published.limit_recorded(bytes_max);
+        let last_of = |recorded| if let Recorded::Block(_, block) = recorded { block.range.last.0 } else { 0 };
+        Vec::from_iter(published.take_all_recorded().into_iter().map(last_of))
+    };
+    assert_eq!(kept_with(&[], 2_000_000), [1, 2, 3, 4]);
+    assert_eq!(kept_with(&[], 1_000_000), [4]);
+    assert_eq!(kept_with(&[FEED], 1_000_000), [1, 2, 3, 4]);
+}
+
+#[test]
 fn damage_to_any_byte_is_reported_or_harmless() {
     let mut whole = Node::with_history(limited(24 * 300));
     let last = whole.write_released(6, 100);
