@@ -61,7 +61,7 @@ use crate::failure::Failure;
 use crate::history::History;
 use crate::monitoring::tally::Tally;
 use crate::options::{FeedSettings, Options};
-use crate::recovery::Ready;
+use crate::recovery::{Ready, SMALL_TAILS_BYTES_MAX};
 use crate::replay::{apply_event, apply_group, enter_group};
 use crate::run::{Run, stamp};
 use crate::slicing::Slicing;
@@ -104,6 +104,8 @@ pub struct GroupCommit<S: Storage> {
     may_create_feeds: bool,
     /// Every member can replay the records about their histories.
     may_use_history: bool,
+    /// The next start would pass through large tails again, as this run's start has. An image of small tails ends that.
+    replay_has_large_tails: bool,
     demand: Demand,
     holds: Holds,
     pacer: Pacer,
@@ -209,7 +211,7 @@ impl RunState {
 impl<S: Storage> GroupCommit<S> {
     /// Keeps `snapshots_max` snapshots, at least 1, as bases for deltas.
     pub fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> GroupCommit<S> {
-        let Ready { history, run, published, log, store, shadow_replay, .. } = ready;
+        let Ready { history, run, published, log, store, shadow_replay, had_large_tails, .. } = ready;
         let (invalid_max, delays, feeds) = (options.invalid_max, Delays::new(options), FeedSettings::default());
         let settings = Settings { shadow_replay, snapshots_max, invalid_max, delays, feeds };
         let mut group_commit = GroupCommit {
@@ -218,6 +220,7 @@ impl<S: Storage> GroupCommit<S> {
             transfers: Default::default(),
             may_create_feeds: matches!(log, Quorum::Solo(_)),
             may_use_history: matches!(log, Quorum::Solo(_)),
+            replay_has_large_tails: had_large_tails,
             run: RunState::new(run, &published, &settings),
             log,
             has_log: true,
@@ -688,9 +691,14 @@ impl<S: Storage> GroupCommit<S> {
             Some(Err(error)) => warn!("{error}: {}", error.source),
             None => {}
         }
-        if self.has_log_for_image() || self.run.history.wants_image {
+        let would_shrink_replay = self.replay_has_large_tails && !self.has_large_tails();
+        if self.has_log_for_image() || self.run.history.wants_image || would_shrink_replay {
             self.start_image();
         }
+    }
+
+    fn has_large_tails(&self) -> bool {
+        self.published.feeds().size() > SMALL_TAILS_BYTES_MAX
     }
 
     #[inline]
@@ -723,6 +731,7 @@ impl<S: Storage> GroupCommit<S> {
             Err(error) => warn!("cannot save an image: {error}"),
         }
         self.run.history.note_image(self.published.csn());
+        self.replay_has_large_tails &= self.has_large_tails();
     }
 
     /// Waits for an image under way, so that a server that is often restarted still gets one. Also syncs the history, which the

@@ -35,6 +35,8 @@ use crate::run::{Run, StartMark, stamp};
 
 /// Interval between progress reports of a long replay.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+/// Larger tails than this may not fit into a small container.
+pub(crate) const SMALL_TAILS_BYTES_MAX: u64 = 16 << 20;
 
 /// The result of recovery.
 pub struct Ready<S: Storage> {
@@ -45,6 +47,8 @@ pub struct Ready<S: Storage> {
     pub(crate) times: Option<Times>,
     pub(crate) store: SequencerId,
     pub(crate) shadow_replay: bool,
+    /// See [`Replayed::had_large_tails`].
+    pub(crate) had_large_tails: bool,
     pub(crate) report: RecoveryReport,
 }
 
@@ -219,11 +223,11 @@ impl<S: Storage> Opened<S> {
     /// Builds the decided state of a standalone server whose start mark is durable.
     fn into_ready(self, mark: StartMark, times: Times, options: &Options) -> Result<Ready<S>, StartError> {
         let Opened { history, log, replayed, store, shadow_replay, .. } = self;
-        let Replayed { mut published, conflicts, report, .. } = replayed;
+        let Replayed { mut published, conflicts, had_large_tails, report, .. } = replayed;
         memory_check::check_tables(&options.limits)?;
         let run = mark.serve(&mut published, options.limits.clone(), conflicts);
         let log = Quorum::Solo(Solo::new(log));
-        Ok(Ready { history, run, published, log, times: Some(times), store, shadow_replay, report })
+        Ok(Ready { history, run, published, log, times: Some(times), store, shadow_replay, had_large_tails, report })
     }
 }
 
@@ -231,6 +235,8 @@ impl<S: Storage> Opened<S> {
 pub(crate) struct Replayed {
     pub published: Published,
     pub conflicts: RecoveredConflicts,
+    /// Whether the tails have exceeded [`SMALL_TAILS_BYTES_MAX`] at some point of the replay.
+    pub had_large_tails: bool,
     pub report: RecoveryReport,
     /// Raft's persistent state.
     #[cfg(feature = "cluster")]
@@ -257,6 +263,7 @@ pub(crate) fn replay(
     let mut raft_state = member::raft_state_of_image(recovered)?;
     report.image = recovered.image.as_ref().map(|_| published.csn().0);
     let image = published.csn();
+    let mut had_large_tails = published.feeds().size() > SMALL_TAILS_BYTES_MAX;
     let mut recording_limit = memory_check::RecordingLimit::new();
     let mut reported_at = clock.monotonic();
     for group in recovered.groups() {
@@ -266,7 +273,9 @@ pub(crate) fn replay(
         }
         apply_group(&mut published, &group, |_| {}).map_err(replay_error)?;
         recording_limit.check(&mut published, group.header().payload_bytes.into());
-        tails.check(published.feeds().size());
+        let tail_bytes = published.feeds().size();
+        tails.check(tail_bytes);
+        had_large_tails |= tail_bytes > SMALL_TAILS_BYTES_MAX;
         each(published.csn().0);
         let now = clock.monotonic();
         if now.saturating_sub(reported_at) >= PROGRESS_EVERY {
@@ -292,6 +301,7 @@ pub(crate) fn replay(
     Ok(Replayed {
         published,
         conflicts,
+        had_large_tails,
         report,
         #[cfg(feature = "cluster")]
         raft_state,

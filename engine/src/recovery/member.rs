@@ -79,7 +79,7 @@ pub(super) fn start_as_follower<S: Storage>(
         opened.write_mark(options, clock)?;
     }
     let Opened { mut history, mut log, replayed, store, shadow_replay, .. } = opened;
-    let Replayed { mut published, conflicts, report, raft_state } = replayed;
+    let Replayed { mut published, conflicts, report, raft_state, .. } = replayed;
     let cluster = options.cluster.as_ref().ok_or(StartError::IsMember)?;
     let raft_state = match raft_state.member()? {
         Some(_) => raft_state,
@@ -106,7 +106,7 @@ pub(super) fn start_as_follower<S: Storage>(
     )?;
     let run = idle(&mut published, conflicts);
     let log = Quorum::Raft(Box::new(raft));
-    Ok(Ready { history, run, published, log, times: Some(times), store, shadow_replay, report })
+    Ok(Ready { history, run, published, log, times: Some(times), store, shadow_replay, had_large_tails: false, report })
 }
 
 /// The state with which [`force_new`] lets a member continue alone.

@@ -74,7 +74,8 @@ impl RecoveredTails {
         let Some(limit_bytes) = self.limit_bytes.take_if(|limit| *limit < needed_bytes) else { return false };
         warn!(
             "the commits in this log may take {} MiB of memory or more, and the machine or cgroup has {} MiB: if this process is \
-             killed, raise the limit. A server needs the higher limit only until it has run for a minute, and was stopped",
+             killed, raise the limit. A server needs the higher limit only until its stores have these commits: let it run \
+             without a load for a minute, and stop it",
             needed_bytes >> 20,
             limit_bytes >> 20
         );

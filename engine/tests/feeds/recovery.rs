@@ -142,3 +142,17 @@ fn forced_cluster_starts_a_timeline_beyond_a_rest() {
     assert_eq!(contents(&forced.follow(after(at(0))).unwrap()), [(1, &b"a"[..])]);
     assert!(matches!(forced.follow(after(at(2))), Err(FeedError::Forked { at, .. }) if at == forced.position(1)));
 }
+
+#[test]
+fn large_tail_is_replayed_only_until_its_store_has_it() {
+    let mut node = Node::new(options(), FeedSettings::default());
+    for _ in 0..17 {
+        node.write(&vec![1; 1_000_000]).unwrap();
+    }
+    let mut node = node.crash();
+    node.ask(release("store", at(17))).unwrap();
+    node.log.finish_image();
+    let mut ready = recover(node.disk.fork(), &node.options, &node.clock, false).unwrap();
+    let (report, _) = ready.take_report_and_times();
+    assert_eq!((report.image, report.commits), (Some(17), 0));
+}
