@@ -19,7 +19,7 @@ use clap::{Args, value_parser};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
 use seriatim_database::backup::{Damaged, Source};
 use seriatim_database::progress::Progress;
-use seriatim_database::rebuild::{inner_error, open_backup, warn_of_namesakes};
+use seriatim_database::rebuild::{inner_error, open_backup, refuse_if_outrun, warn_of_namesakes};
 use seriatim_database::running::advise_if_locked;
 use seriatim_database::stores::{
     DatabaseArgs, EXIT_INTERRUPTED, History, Place, check_embedded, is_mismatch, open_halves, stop_on_signals,
@@ -150,9 +150,12 @@ fn keep_rebuilding(args: &RebuildArgs, db: &Db, mut backup: Option<Source>) -> R
     let stop = stop_on_signals()?;
     let mut progress = Progress::new();
     let mut failing_since = None;
+    // A backup that only seems incomplete must cost no rows, so the first attempt with a backup accepts no loss.
+    let mut accepts_loss = args.accept_loss && backup.is_none();
     loop {
         let rows = backup.as_ref().map_or(0, Source::rows);
-        let ended = rebuild::run(db, args.request(backup.as_mut()), &mut |at| {
+        let request = Request { accepts_loss, ..args.request(backup.as_mut()) };
+        let ended = rebuild::run(db, request, &mut |at| {
             if progress.is_due() {
                 // The report at the end meets the same error.
                 let _ = args.output.print(&Step::of(at, rows), |step, _| {
@@ -164,7 +167,21 @@ fn keep_rebuilding(args: &RebuildArgs, db: &Db, mut backup: Option<Source>) -> R
         });
         let error = match ended {
             Err(RebuildError::Database(error)) if is_passing(&error) => error,
-            ended => return ended.map_err(inner_error),
+            Err(RebuildError::Converting) if accepts_loss != args.accept_loss => {
+                accepts_loss = true;
+                continue;
+            }
+            Err(error) => return Err(inner_error(error)),
+            Ok(rebuilt) => {
+                if let (Some(directory), Some(source)) = (&args.backup, &backup) {
+                    refuse_if_outrun(directory, source, &rebuilt)?;
+                }
+                if rebuilt.outcome != rebuild::Outcome::Incomplete || accepts_loss == args.accept_loss {
+                    return Ok(rebuilt);
+                }
+                accepts_loss = true;
+                continue;
+            }
         };
         let is_first_failure = failing_since.is_none();
         let failing_secs = failing_since.get_or_insert_with(Instant::now).elapsed().as_secs();

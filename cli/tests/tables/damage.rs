@@ -1,10 +1,13 @@
 //! A table server whose embedded store has a damaged block, and the commands that bring the block's rows back.
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::Path;
 
+use seriatim_database::rebuild::{open_backup, refuse_if_outrun};
 use seriatim_kit::wait_until;
 use seriatim_kv::Db;
+use seriatim_kv::logged::rebuild::{self, Outcome, Request};
 
 use crate::common::observed::Observed;
 use crate::common::{Ended, command};
@@ -50,6 +53,14 @@ fn drop_history(home: &Path) {
     let server = Observed::start(home, "--data data --feed-history-mb 0");
     server.open(None).put("other", "key", "value").unwrap();
     wait_until("the history is gone", || server.json("/status", None)["sequencer"]["feeds"][0]["history_bytes"] == 0);
+}
+
+/// Makes a commit that the tail keeps only for consumers.
+fn commit_and_release(home: &Path) {
+    let db = Db::open(home.join("data")).unwrap();
+    let table = db.table("other");
+    db.run(|tx| tx.put(&table, b"key", b"newer")).unwrap();
+    db.catch_up().unwrap();
 }
 
 #[test]
@@ -120,4 +131,56 @@ fn command_repairs_a_block_while_the_server_runs() {
     for row in 0..ROWS {
         assert_eq!(tables.get("t", key_of(row)).unwrap(), Some(value_of(row).into_bytes()));
     }
+}
+
+#[test]
+fn server_names_a_lost_range_that_stops_its_first_backup() {
+    let home = tempfile::tempdir().unwrap();
+    create_damaged(home.path(), || drop_history(home.path()));
+    let server = Observed::start(home.path(), "--data data --feed-history-mb 0 --backup-to backup");
+    server.open(None).get("t", key_of(250)).unwrap_err();
+    wait_until("the log names the way out", || !server.lines_with("with --backup or --accept-loss").is_empty());
+    run(home.path(), &format!("rebuild --addr {} --accept-loss", server.address)).prints(0, "");
+}
+
+#[test]
+fn backup_that_grows_during_a_repair_is_not_called_incomplete() {
+    let home = tempfile::tempdir().unwrap();
+    let directory = home.path().join("backup");
+    let mut outdated = None;
+    create_damaged(home.path(), || {
+        drop_history(home.path());
+        for _ in 0..2 {
+            commit_and_release(home.path());
+            run(home.path(), "backup --data data --to backup --keep 1d").prints(0, "");
+            outdated.get_or_insert_with(|| open_backup(&directory).unwrap());
+        }
+    });
+    let db = Db::open(home.path().join("data")).unwrap();
+    rebuild::verify_files(&db).unwrap();
+    let repair_from = |mut source| {
+        let request = Request { backup: Some(&mut source), ..Request::default() };
+        let rebuilt = rebuild::run(&db, request, &mut |_| ControlFlow::Continue(())).unwrap();
+        refuse_if_outrun(&directory, &source, &rebuilt).map(|()| rebuilt.outcome).map_err(|error| error.to_string())
+    };
+    assert!(repair_from(outdated.unwrap()).unwrap_err().contains("pause the writes"));
+    assert_eq!(repair_from(open_backup(&directory).unwrap()), Ok(Outcome::Done));
+}
+
+#[test]
+fn command_accepts_a_loss_beside_a_backup_with_a_gap() {
+    let home = tempfile::tempdir().unwrap();
+    create_damaged(home.path(), || {
+        drop_history(home.path());
+        run(home.path(), "backup --data data --to backup").prints(0, "");
+        let server = Observed::start(home.path(), "--data data --feed-history-mb 0");
+        let listing = server.run(&format!("feed ls --addr {}", server.address)).prints(0, "");
+        let holder = listing.split('"').find(|word| word.starts_with("seriatim-backup/")).unwrap();
+        server.run(&format!("feed remove-consumer {holder} --yes --addr {}", server.address)).prints(0, "");
+        drop(server);
+        commit_and_release(home.path());
+    });
+    run(home.path(), "rebuild --data data --backup backup").prints(3, "--accept-loss");
+    run(home.path(), "rebuild --data data --backup backup --accept-loss").prints(0, "consumers of the feed are told");
+    assert_eq!(run(home.path(), "export --data data --table t").out().lines().count(), ROWS);
 }

@@ -85,6 +85,11 @@ impl Backup {
         is_backup(directory)
     }
 
+    /// Whether a directory has a backup whose first copy is not finished.
+    pub(crate) fn is_unfinished(directory: &Path) -> bool {
+        is_backup(directory) && Catalog::read(directory).is_ok_and(|catalog| catalog.restorable().next().is_none())
+    }
+
     /// Reads the catalog. The error is a [`Damaged`] if both the catalog and its spare are damaged.
     pub fn open(directory: &Path) -> Result<Backup, Box<dyn Error>> {
         require_directory(directory)?;

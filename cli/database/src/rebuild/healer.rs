@@ -18,7 +18,8 @@ use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::rebuild::{self, Outcome, Progress, Rebuilt, Request, Stage};
 
-use super::{inner_error, list, open_backup};
+use super::{inner_error, list, open_backup, refuse_if_outrun};
+use crate::backup::Backup;
 
 /// How often the thread looks whether a loss was met.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -37,7 +38,7 @@ impl Healer {
     /// `backup` is the directory in which the server keeps its backup, if it keeps one.
     pub fn start(db: &Db, backup: Option<&Path>) -> io::Result<Healer> {
         let (keeps_running, running) = mpsc::channel();
-        let work = Work { db: db.clone(), backup: backup.map(Path::to_owned), running };
+        let work = Work { db: db.clone(), backup: backup.map(Path::to_owned), awaits_backup: false, running };
         rebuild::expect_healing(db, true);
         let thread = thread::Builder::new().name("tables-rebuild".into()).spawn(move || work.run())?;
         Ok(Healer { keeps_running: Some(keeps_running), thread: Some(thread) })
@@ -55,18 +56,21 @@ impl Drop for Healer {
 struct Work {
     db: Db,
     backup: Option<PathBuf>,
+    /// Whether damaged rows are left that the backup may have, once its first copy is finished.
+    awaits_backup: bool,
     running: Receiver<()>,
 }
 
 impl Work {
-    fn run(&self) {
+    fn run(mut self) {
         // After a failure, the next attempt follows even if no further loss is met. It may find the database whole.
         let mut retry_after = None;
         // The sources will not gain rows that they lack, so each loss in the files is worked on once.
         let mut known_losses = Vec::new();
-        while self.running.recv_timeout(retry_after.unwrap_or(LOOK_EVERY)) == Err(RecvTimeoutError::Timeout) {
+        while self.running.recv_timeout(retry_after.unwrap_or(self.look_every())) == Err(RecvTimeoutError::Timeout) {
             let losses = rebuild::losses_in_files(&self.db);
-            if !rebuild::take_suspicion(&self.db) && retry_after.is_none() && losses == known_losses {
+            let has_news = rebuild::take_suspicion(&self.db) || losses != known_losses || self.has_awaited_backup();
+            if !has_news && retry_after.is_none() {
                 continue;
             }
             let healed = self.heal();
@@ -96,15 +100,30 @@ impl Work {
         }
     }
 
+    fn look_every(&self) -> Duration {
+        if self.awaits_backup { PAUSE_FIRST } else { LOOK_EVERY }
+    }
+
+    fn has_awaited_backup(&self) -> bool {
+        self.awaits_backup && self.backup.as_deref().is_some_and(|directory| Backup::open(directory).is_ok())
+    }
+
     /// Tries the history alone, and then the history after the server's backup.
-    fn heal(&self) -> Result<Rebuilt, Box<dyn Error>> {
+    fn heal(&mut self) -> Result<Rebuilt, Box<dyn Error>> {
+        self.awaits_backup = false;
         let rebuilt = self.rebuild_from(None)?;
-        match &self.backup {
-            Some(directory) if rebuilt.outcome == Outcome::Incomplete => {
-                self.rebuild_from(Some(&mut open_backup(directory)?))
-            }
-            _ => Ok(rebuilt),
+        let Some(directory) = self.backup.as_deref().filter(|_| rebuilt.outcome == Outcome::Incomplete) else {
+            return Ok(rebuilt);
+        };
+        // A backup's first copy reads every row, and so cannot finish while rows are lost.
+        if rebuilt.plan.lost.is_empty() && Backup::is_unfinished(directory) {
+            self.awaits_backup = true;
+            return Ok(rebuilt);
         }
+        let mut source = open_backup(directory)?;
+        let rebuilt = self.rebuild_from(Some(&mut source))?;
+        refuse_if_outrun(directory, &source, &rebuilt)?;
+        Ok(rebuilt)
     }
 
     fn rebuild_from(&self, backup: Option<&mut dyn BackupSource>) -> Result<Rebuilt, Box<dyn Error>> {
