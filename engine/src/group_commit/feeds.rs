@@ -6,8 +6,8 @@
 //!
 //! On a small machine, a standalone sequencer drops the entries of lagging consumers from the tail without a record. A replay then has
 //! a longer tail, and could accept a remap that this run has refused for a position before the tail. So once such entries are
-//! dropped, a remap with a position is logged only after the published state has accepted it, and no entry is dropped in that way
-//! until the remap is published.
+//! dropped, a remap with a position is logged only if nothing unpublished can take that position out of the tail. No entry is
+//! dropped without a record until the remap is published.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -315,10 +315,8 @@ impl<S: Storage> GroupCommit<S> {
         let is_mode_published = self.published.feeds().history_mode(feed).is_none() || self.log_history_mode(feed);
         let feeds = self.published.feeds();
         let is_all_published = self.run.feeds.unpublished.is_empty() && is_mode_published;
-        let needs_tail = matches!(&change, FeedChange::Remap(remap) if remap.gains.is_some());
-        if needs_tail && self.run.feeds.has_trimmed && !is_all_published {
-            return Err(Full::EventRing.into());
-        }
+        let needed =
+            if let FeedChange::Remap(remap) = &change { remap.gains.as_ref().map(|(_, at)| *at) } else { None };
         if is_all_published && let Some(reply) = feeds.answer_if_unchanged(feed, &change, csn) {
             return known(match with_limit(reply, feeds, &self.settings.feeds) {
                 Err(FeedError::Dropped { holder, start }) => {
@@ -327,15 +325,28 @@ impl<S: Storage> GroupCommit<S> {
                 reply => reply,
             });
         }
+        let may_leave_tail = |at| !is_all_published || (self.has_unsynced() && !self.outlasts_commits(feed, at));
+        if self.run.feeds.has_trimmed && needed.is_some_and(may_leave_tail) {
+            return Err(Full::EventRing.into());
+        }
         let is_creation = matches!(change, FeedChange::Create(_));
         let due = self.log_change(feed, change)?;
-        if needs_tail {
+        if needed.is_some() {
             self.run.feeds.unpublished_to_remap = self.run.feeds.unpublished.len();
         }
         if is_creation {
             self.log_history_mode(feed);
         }
         Ok(due)
+    }
+
+    /// Whether the tail keeps the entries after a position for a holder that no commit can drop.
+    fn outlasts_commits(&self, feed: FeedId, position: FeedPosition) -> bool {
+        let Some(info) = self.published.feeds().list(Some(feed), 0).pop() else { return false };
+        let is_lasting = |kind| matches!(kind, HolderKind::Store { .. } | HolderKind::Consumer(HolderLimits::NONE));
+        info.holders
+            .iter()
+            .any(|holder| is_lasting(holder.kind) && (info.start..=position.csn).contains(&holder.released))
     }
 
     /// The start of a feed, if a consumer that has no live holder asks for a position before it. Replay knows only the tail, and

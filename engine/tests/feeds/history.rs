@@ -611,3 +611,23 @@ fn removed_feed_leaves_no_file_and_no_entry_to_its_successor() {
     node.write_released(1, 100);
     assert_eq!(node.crash().read_after(0), Ok(vec![3]));
 }
+
+#[test]
+fn replay_refuses_a_remap_whose_only_holder_was_dropped() {
+    let mut fitted = tail_of(10_000);
+    fitted.entry_bytes_max = 1 << 20;
+    let mut node = Node::with_history(fitted);
+    node.ask(hold("laggard", None, None)).unwrap();
+    let last = node.write_released(20, 1_000);
+    node.ask(hold("limited", None, Some(HolderLimits { bytes: size(1_000), ..HolderLimits::NONE }))).unwrap();
+    node.write_released(2, 1_000);
+    // This commit drops the limited consumer, and is not published yet.
+    let tx = node.begin();
+    let _unpublished = node.decide(tx, &keys([]), writes(0, &[0; 1_000]));
+    let (map, gains) = (FeedMap { id: 5, bytes: Vec::new() }, Some((name("store"), at(last))));
+    let remap = Remap { replaces: 0, map, stores: vec![name("store")], gains };
+    node.ask(FeedRequest::Remap(FEED, Box::new(remap))).unwrap_err();
+    node.publish();
+    assert_eq!(node.kind_of("limited"), HolderKind::Dropped);
+    assert_eq!(node.crash().info().map.id, 0);
+}
