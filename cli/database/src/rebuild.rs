@@ -40,7 +40,7 @@ pub fn refuse_if_outrun(directory: &Path, source: &Source, rebuilt: &Rebuilt) ->
     if lacks_rows && Backup::open(directory).is_ok_and(|backup| !backup.ends_before(&next_commit)) {
         return Err(format!(
             "the backup in {} has grown while it was read, and the sequencer has no history of the new commits: pause \
-             the writes during the repair, or give the history room; accept no loss",
+             the writes during the repair, or give the history space; accept no loss",
             directory.display()
         )
         .into());

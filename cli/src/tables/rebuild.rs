@@ -165,23 +165,18 @@ fn keep_rebuilding(args: &RebuildArgs, db: &Db, mut backup: Option<Source>) -> R
             }
             if stop.load(Ordering::Relaxed) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
+        if let (Some(directory), Some(source), Ok(rebuilt)) = (&args.backup, &backup, &ended) {
+            refuse_if_outrun(directory, source, rebuilt)?;
+        }
         let error = match ended {
             Err(RebuildError::Database(error)) if is_passing(&error) => error,
-            Err(RebuildError::Converting) if accepts_loss != args.accept_loss => {
+            Ok(Rebuilt { outcome: rebuild::Outcome::Incomplete, .. }) | Err(RebuildError::Converting)
+                if accepts_loss != args.accept_loss =>
+            {
                 accepts_loss = true;
                 continue;
             }
-            Err(error) => return Err(inner_error(error)),
-            Ok(rebuilt) => {
-                if let (Some(directory), Some(source)) = (&args.backup, &backup) {
-                    refuse_if_outrun(directory, source, &rebuilt)?;
-                }
-                if rebuilt.outcome != rebuild::Outcome::Incomplete || accepts_loss == args.accept_loss {
-                    return Ok(rebuilt);
-                }
-                accepts_loss = true;
-                continue;
-            }
+            ended => return ended.map_err(inner_error),
         };
         let is_first_failure = failing_since.is_none();
         let failing_secs = failing_since.get_or_insert_with(Instant::now).elapsed().as_secs();
