@@ -231,6 +231,10 @@ class Servers(ABC):
         for keys in table.chunks():
             self._write(table, [(key, table.opening_value()) for key in keys])
 
+    def write_out(self, table: Table) -> None:
+        """Has the servers write the loaded rows of this table to their final files now. They might otherwise take an hour."""
+        self._finish_due_work()
+
     def has_right_sum(self, table: Table) -> bool:
         """Reads every row."""
         return self._sum(table) == table.rows * BALANCE
@@ -285,6 +289,10 @@ class InPostgres(Servers):
             self._write(table, [(key, table.opening_value()) for key in keys])
         self._store.ask(f"ANALYZE {table.name}")
 
+    def write_out(self, table: Table) -> None:
+        super().write_out(table)
+        self._store.ask("CHECKPOINT")
+
     def _write(self, table: Table, rows: Rows) -> None:
         self._store.ask(f"COPY {table.name} FROM STDIN", "".join(f"{key}\t{value}\n" for key, value in rows))
 
@@ -325,6 +333,10 @@ class InTables(Servers):
         with seriatim.open_tables(self.address, timeout=60) as db:
             if db.get(table.name, table.key(0)) is None:
                 fail(f"the first row of the table {table.name} is missing")
+
+    def write_out(self, table: Table) -> None:
+        self._server.stop()
+        self.start_again(table)
 
     def fill_cache(self, table: Table, rows_max: int) -> None:
         for keys in table._replace(rows=min(table.rows, rows_max)).chunks():

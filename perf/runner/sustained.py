@@ -111,8 +111,11 @@ def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> 
     setups = [(OURS, None), *([(OURS, before)] if before else []), *([(BASELINE, None)] if has_baseline else [])]
     sides = [run.start(*setup) for setup in setups]
     idle_twins = {side.name: run.start(*setup, name_prefix="idle-").servers for side, setup in zip(sides, setups)}
+    idle_table = table._replace(rows=IDLE_ROWS)
     for twin in idle_twins.values():
-        twin.load(table._replace(rows=IDLE_ROWS))
+        twin.load(idle_table)
+        # These rows are written only once, so the extrapolation to a day must not multiply them.
+        twin.write_out(idle_table)
     for side in sides:
         side.servers.load(table)
         side.servers.wait_until_idle(1)
