@@ -209,7 +209,10 @@ impl DiskStorage {
 
     /// Switches to the sync method that a deferred probe has found. If anything fails, the log keeps its method.
     fn advance_probe(&mut self) {
-        let Some(probed) = self.probe.as_mut().and_then(|probe| probe.on_write(self.directory.path())) else { return };
+        let Some(probed) = self.probe.as_mut().and_then(|probe| probe.on_write(self.directory.path(), Instant::now()))
+        else {
+            return;
+        };
         self.probe = None;
         match probed.and_then(|probed| self.switch_to(probed.sync).map(|()| probed)) {
             Ok(probed) => self.keep(probed, matches!(self.writer, Some(Writer::Uring(_)))),

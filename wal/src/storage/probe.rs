@@ -30,6 +30,8 @@ const WRITES_PER_ROUND: usize = 8;
 
 /// The write of the log that starts a deferred probe. A shorter run would gain less than the probe costs.
 const DEFERRED_UNTIL_WRITE: u64 = 32;
+/// A write after such a pause does not count. The probe writes as much as an idle log does in three hours.
+const IDLE_PAUSE: Duration = Duration::from_secs(30);
 
 /// A deferred probe shares the disk with the log, so it needs more samples.
 const DEFERRED_ROUNDS: usize = 12;
@@ -65,6 +67,7 @@ pub(crate) fn faster_sync(directory: &Path, open: OpenWriter) -> io::Result<Prob
 pub(crate) struct DeferredProbe {
     open: OpenWriter,
     writes: u64,
+    last_write_at: Option<Instant>,
     /// Relaxed: guards no other memory.
     is_cancelled: Arc<AtomicBool>,
     thread: Option<JoinHandle<io::Result<Probed>>>,
@@ -72,13 +75,14 @@ pub(crate) struct DeferredProbe {
 
 impl DeferredProbe {
     pub(crate) fn new(open: OpenWriter) -> DeferredProbe {
-        DeferredProbe { open, writes: 0, is_cancelled: Arc::default(), thread: None }
+        DeferredProbe { open, writes: 0, last_write_at: None, is_cancelled: Arc::default(), thread: None }
     }
 
     /// Counts a write of the log, and starts the probe when it is due. Returns its result once. Never waits for it.
-    pub(crate) fn on_write(&mut self, directory: &Path) -> Option<io::Result<Probed>> {
-        self.writes += 1;
-        if self.writes == DEFERRED_UNTIL_WRITE {
+    pub(crate) fn on_write(&mut self, directory: &Path, now: Instant) -> Option<io::Result<Probed>> {
+        let is_in_use = self.last_write_at.replace(now).is_none_or(|last| now < last + IDLE_PAUSE);
+        self.writes += u64::from(is_in_use);
+        if is_in_use && self.writes == DEFERRED_UNTIL_WRITE {
             let (directory, open, is_cancelled) = (directory.to_owned(), self.open, Arc::clone(&self.is_cancelled));
             let run = move || probe(&directory, open, DEFERRED_ROUNDS, &is_cancelled);
             match std::thread::Builder::new().name("seriatim-probe".into()).spawn(run) {
@@ -194,4 +198,22 @@ fn make_probe_file(path: &Path) -> io::Result<()> {
     disable_copy_on_write(&file);
     file.write_all_at(&[0; WRITES_PER_ROUND * BLOCK_BYTES], 0)?;
     file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_of_an_idle_log_start_no_probe() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut probe = DeferredProbe::new(|sync, _, wake| Writer::thread(sync, wake));
+        let mut now = Instant::now();
+        let mut starts_after = |pause| {
+            now += pause;
+            probe.on_write(directory.path(), now).is_some() || probe.thread.is_some()
+        };
+        assert!(!(0..2 * DEFERRED_UNTIL_WRITE).any(|_| starts_after(Duration::from_secs(180))));
+        assert!((0..DEFERRED_UNTIL_WRITE).any(|_| starts_after(Duration::from_secs(1))));
+    }
 }
