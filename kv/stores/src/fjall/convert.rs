@@ -63,7 +63,8 @@ impl LoggedStore {
     /// Removes the partitions and the manifest. No other call may run meanwhile.
     fn remove_partitions(&mut self, partitions: &[Partition]) -> Result<(), StoreError> {
         self.locks.fill_with(|| Hints::default().into());
-        self.remove_range(PUT_BACK, vec![PARTITION_ROWS.start]..vec![PARTITION_ROWS.end], &mut drop)?;
+        let rows = vec![PARTITION_ROWS.start]..vec![PARTITION_ROWS.end];
+        self.mending(|store| store.remove_range(PUT_BACK, rows.clone(), &mut drop))?;
         let headers = partitions.iter().map(|partition| header_key(Layout::One, *partition));
         self.write_unlocked(PUT_BACK, headers.chain([manifest_key(Layout::One)]).map(KeyChange::remove).collect())?;
         self.stage.set(None);
@@ -89,7 +90,8 @@ impl Convertible for FjallStore {
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
         let mut engine = self.lock_engine(PUT_BACK)?;
         let Engine::Logged(logged) = &mut *engine else { return Ok(()) };
-        let is_unchanged = logged.header(PUT_BACK, Layout::One, partitions[0])? == Some(header);
+        let is_unchanged =
+            logged.mending(|logged| logged.header(PUT_BACK, Layout::One, partitions[0]))? == Some(header);
         match logged.stage.get() {
             Some(UpgradeStage::NotBegun) if is_unchanged => {
                 // fjall would refuse the whole store for a damaged table that has gone unnoticed.

@@ -66,7 +66,15 @@ impl Reclaimer {
         if !tree.await_rewrite(is_stopping) {
             return;
         }
-        match is_much_obsolete(tree, is_stopping) {
+        let measured = loop {
+            let replacements = tree.replacements();
+            let measured = is_much_obsolete(tree, is_stopping);
+            // The worker may have deleted a table that the measurement had yet to read.
+            if measured.is_ok() || !tree.await_replacement(&[], replacements) {
+                break measured;
+            }
+        };
+        match measured {
             Ok(true) => {
                 *lock(&self.waste_bytes) = 0;
                 tree.begin_rewrite();

@@ -318,7 +318,7 @@ impl Tree {
 
 /// The calls about [damage](super::damage).
 impl Tree {
-    /// A count that rises whenever a damaged table is replaced.
+    /// A count that rises whenever tables are replaced whose files a reader of an earlier view may then miss.
     #[inline]
     pub fn replacements(&self) -> u64 {
         self.shared.replacements.load(Ordering::Acquire)

@@ -25,7 +25,8 @@ use crate::{StoreError, lock};
 const REPETITIONS_MAX: usize = 16;
 
 impl LoggedStore {
-    /// Makes a call, and makes it again once a damaged table that it has met is replaced. The call must be idempotent.
+    /// Makes a call, and makes it again once a table that it could not read is replaced, because that table was
+    /// damaged or obsolete. The call must be idempotent.
     ///
     /// A failed read has changed nothing, so its error says so. A table server would exit after a doubtful call.
     #[inline]

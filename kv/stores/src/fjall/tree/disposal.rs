@@ -30,7 +30,8 @@ impl Disposal {
         Disposal { files: VecDeque::new(), step_at: Instant::now() }
     }
 
-    /// Takes over the files that have lost their last name. Any other file may still be read, and is only closed.
+    /// Takes over the files that have lost their last name. Any other file is only closed. A reader who still has a
+    /// nameless file open fails, and makes its call again.
     pub fn adopt(&mut self, files: Vec<File>) {
         for file in files {
             if let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.nlink() == 0) {

@@ -40,6 +40,12 @@ impl Output {
         if self.unsynced_bytes < PORTION_BYTES {
             return Ok(false);
         }
+        self.end_portion()?;
+        Ok(true)
+    }
+
+    /// Syncs what the job has written so far.
+    pub fn end_portion(&mut self) -> io::Result<()> {
         self.synced_bytes += std::mem::take(&mut self.unsynced_bytes);
         let next_id = self.files.next_table_id();
         if std::mem::replace(&mut self.next_id, next_id) != next_id {
@@ -48,7 +54,7 @@ impl Output {
         if let Some(table) = &self.table {
             table.sync_data()?;
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Disregards the tables that another job has created since the last portion.

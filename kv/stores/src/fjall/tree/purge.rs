@@ -89,13 +89,13 @@ impl<'a> Group<'a> {
         (members.len() == ids.len() && is_alone_in_runs).then_some(Group { tables, members, runs })
     }
 
-    /// Passes each entry on, in the order of the keys, and says whether the entry is still needed.
-    pub fn for_each(&self, mut each: impl FnMut(InternalValue, bool) -> lsm_tree::Result<()>) -> lsm_tree::Result<()> {
+    /// Each entry in the order of the keys, and whether the entry is still needed.
+    pub fn entries(&self) -> lsm_tree::Result<impl Iterator<Item = lsm_tree::Result<(InternalValue, bool)>>> {
         let unreadable = |error| ReadFailure::among(error, || self.members.iter().map(|table| table.id()).collect());
         let scans = self.members.iter().map(|table| table.scan()).collect::<Result<_, _>>().map_err(unreadable)?;
         let (newer, older) = (&self.tables.runs[..self.runs.start], &self.tables.runs[self.runs.end..]);
         let mut last_key = None;
-        for entry in Merger::new(scans) {
+        Ok(Merger::new(scans).map(move |entry| {
             let entry = entry.map_err(unreadable)?;
             let key = &entry.key.user_key;
             let hash = key_hash(key);
@@ -104,9 +104,19 @@ impl<'a> Group<'a> {
             let hides_nothing = || matches!(entry_in(older, key, hash), Ok(None));
             let is_newest = last_key.replace(key.clone()).as_ref() != Some(key) && !is_replaced();
             let is_needed = is_newest && !(entry.is_tombstone() && hides_nothing());
-            each(entry, is_needed)?;
+            Ok((entry, is_needed))
+        }))
+    }
+
+    /// Whether no entry is needed any more. This reads only up to the first entry that is needed.
+    pub fn is_obsolete(&self) -> lsm_tree::Result<bool> {
+        for entry in self.entries()? {
+            let (_, is_needed) = entry?;
+            if is_needed {
+                return Ok(false);
+            }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Release `d59a2388` has compressed its tables. An uncompressed copy of such a table would take more space than it frees.
@@ -119,14 +129,14 @@ impl<'a> Group<'a> {
     pub fn copy_bytes(&self) -> lsm_tree::Result<Option<u64>> {
         let (mut kept, mut freed) = (0, 0);
         let mut copy = TableSize::default();
-        self.for_each(|entry, is_needed| {
+        for entry in self.entries()? {
+            let (entry, is_needed) = entry?;
             let bytes = (entry.key.user_key.len() + entry.value.len()) as u64 + ENTRY_BYTES;
             *(if is_needed { &mut kept } else { &mut freed }) += bytes;
             if is_needed {
                 copy.add(&entry);
             }
-            Ok(())
-        })?;
+        }
         let gains_enough = freed >= FREED_BYTES_ENOUGH.min((kept + freed).div_ceil(FREED_ONE_IN));
         let mut bytes = copy.bytes();
         if self.compression() != CompressionType::None {

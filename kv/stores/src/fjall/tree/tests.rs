@@ -209,6 +209,32 @@ fn flush_passes_a_rewrite_of_removed_rows() {
 }
 
 #[test]
+fn flush_passes_an_ordinary_merge_of_removed_rows() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    let keys = |table: u32| (10 * table..10 * table + 10).map(u32::to_be_bytes);
+    let flush = |changes: Vec<KeyChange>| {
+        tree.write(changes.into_iter().chain([KeyChange::insert([0xff; 8], "")]));
+        worker.flush().unwrap();
+    };
+    for table in 0..4 {
+        flush(keys(table).map(|key| KeyChange::insert(key, [1; 10_000])).collect());
+    }
+    // The last row keeps its table from being obsolete.
+    flush((0..4).flat_map(keys).take(39).map(KeyChange::remove).collect());
+    put(&tree, 7, b"newer");
+    let position = *lock(&tree.shared.next_number);
+    lock(&tree.shared.requests).ask_for_flush(position);
+    worker.compact().unwrap();
+    assert!(lock(&tree.shared.requests).is_flushed_to(position));
+    assert_eq!(tree.replacements(), 1, "the three obsolete tables go together");
+    assert_eq!(table_files(directory.path()), 3);
+    drop((worker, tree));
+    let content = content(&open(directory.path(), SIZES));
+    assert_eq!(content, BTreeMap::from([(7, b"newer".to_vec()), (39, vec![1; 10_000])]));
+}
+
+#[test]
 fn closing_spares_another_store_at_the_same_path() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("tree");

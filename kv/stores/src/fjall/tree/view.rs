@@ -101,12 +101,9 @@ impl Tables {
         self.iter().filter(|table| ids.contains(&table.id())).map(|table| table.metadata.file_size).sum()
     }
 
-    /// About the size of the entries that removals hide, if those entries have the mean size.
-    pub(super) fn removed_bytes(&self) -> u64 {
-        let entries: u64 = self.iter().map(|table| table.metadata.item_count).sum();
-        let removals: u64 = self.iter().map(|table| table.metadata.tombstone_count).sum();
-        let mean_bytes = self.bytes / (entries - removals).max(1);
-        removals.saturating_mul(mean_bytes).min(self.bytes)
+    /// Whether any of these tables has a removal.
+    pub(super) fn have_removals(&self, ids: &[TableId]) -> bool {
+        self.iter().any(|table| table.metadata.tombstone_count > 0 && ids.contains(&table.id()))
     }
 
     /// The position up to which the tables have all batches.

@@ -48,9 +48,13 @@ const READERS_WAIT_MAX: Duration = Duration::from_millis(100);
 const SPARE_REMOVALS_MAX: usize = 1024;
 /// The number of tables in level 0 at which a rewrite gives way to ordinary compactions.
 const REWRITE_FLUSHED_TABLES_MAX: usize = 12;
-/// A rewrite begins with a purge if the removed rows would fill more memtables than this. A smaller range passes
-/// before writers have filled the two memtables, and a purge has a price: each table that it replaces empties the cache.
-const MERGED_REMOVED_MEMTABLES_MAX: u64 = 16;
+/// A merge reads obsolete tables of at most the size of this many memtables, which takes a second on a cloud volume.
+/// Deleting the tables beforehand has a price too: it empties the cache.
+const MERGED_OBSOLETE_MEMTABLES_MAX: u64 = 4;
+/// The search for obsolete tables ends after this many flushes, so that level 0 gets its turn again.
+const SEARCH_FLUSHES_MAX: usize = 4;
+/// The search also ends once it has found the size of this many memtables, which the disposal can take.
+const DELETED_MEMTABLES_MAX: u64 = 32;
 
 /// Is told each position that has become durable. If it fails, the flush counts as failed, and it is told again.
 pub(in crate::fjall) type FlushListener = Box<dyn FnMut(u64) -> io::Result<()> + Send>;
@@ -279,15 +283,15 @@ impl Worker {
         while Arc::strong_count(&replaced) > 1 && began.elapsed() < READERS_WAIT_MAX {
             thread::sleep(Duration::from_micros(200));
         }
-        let obsolete = self.open_obsolete(&replaced.tables);
+        let obsolete = self.open_obsolete(&replaced.tables, self.tables().ids());
         drop(replaced);
         lock(&self.disposal).adopt(obsolete);
     }
 
-    /// Opens those of the earlier tables that are no longer in use, as far as the disposal takes them.
-    fn open_obsolete(&self, earlier: &Tables) -> Vec<File> {
-        let current = BTreeSet::from_iter(self.tables().ids());
-        let obsolete = earlier.ids().into_iter().filter(|id| !current.contains(id));
+    /// Opens those of the earlier tables that are not `kept`, as far as the disposal takes them.
+    fn open_obsolete(&self, earlier: &Tables, kept: impl IntoIterator<Item = TableId>) -> Vec<File> {
+        let kept = BTreeSet::from_iter(kept);
+        let obsolete = earlier.ids().into_iter().filter(|id| !kept.contains(id));
         let vacancies = lock(&self.disposal).vacancies(self.shared.space.room());
         let open = |id| File::options().write(true).open(table_path(&self.files.directory, id)).ok();
         obsolete.filter_map(open).take(vacancies).collect()
@@ -314,12 +318,14 @@ impl Worker {
     fn replace_tables(&self, manifest: Manifest, loss: Option<Loss>) -> io::Result<()> {
         lock(&self.shared.requests).is_replacing = true;
         let mut losses = Vec::from_iter(loss);
+        let obsolete = self.open_obsolete(&self.tables(), manifest.tables().map(Listed::id));
         // The library opens every table anew, and may so meet damage that has gone unnoticed.
         let installed = self.files.install(&manifest).or_else(|_| self.install_mended(manifest, &mut losses));
         if installed.is_ok() {
             self.publish_tables(|view| Arc::make_mut(&mut view.losses).0.extend(losses.into_iter().map(Arc::new)));
             // Release, paired with the acquire in `Tree::replacements`: a call that sees this count has the new view.
             self.shared.replacements.fetch_add(1, Ordering::Release);
+            lock(&self.disposal).adopt(obsolete);
         }
         self.shared.announce(|requests| requests.is_replacing = false);
         installed
@@ -367,6 +373,11 @@ impl Worker {
             let allows_flushes = !compaction.stays_in_level_0;
             let terms = Terms { allows_flushes, is_paced: allows_flushes, flushed_tables_max: usize::MAX };
             let inputs = self.inputs_of(&compaction);
+            if self.tables().bytes_of(&inputs) <= self.room_for_compaction() && self.delete_obsolete(&inputs)? {
+                return Ok(Compacted::Some);
+            }
+            // A flush during the search may have changed the choice.
+            let inputs = self.inputs_of(&compaction);
             let input_bytes = self.tables().bytes_of(&inputs);
             if input_bytes > self.room_for_compaction() {
                 lacking_bytes = lacking_bytes.max(Some(input_bytes));
@@ -402,12 +413,49 @@ impl Worker {
     }
 
     pub fn merge_all(self: &Arc<Worker>) -> io::Result<bool> {
-        // The library calls no filter for removed rows, so no flush could pass a merge of a long range of such rows.
-        if self.tables().removed_bytes() > MERGED_REMOVED_MEMTABLES_MAX * self.shared.sizes.memtable_bytes {
-            self.purge()?;
+        while self.delete_obsolete(&self.tables().ids())? {
+            self.merge_meanwhile()?;
         }
         let terms = Terms { allows_flushes: true, is_paced: false, flushed_tables_max: REWRITE_FLUSHED_TABLES_MAX };
         self.merge(terms, self.tables().ids(), |tree| tree.major_compact(self.shared.sizes.memtable_bytes, SeqNo::MAX))
+    }
+
+    /// Deletes those `inputs` of a merge of which nothing is needed, unless they are few. Returns whether it has.
+    ///
+    /// The library calls no filter for removed rows, so no flush could pass the merge of a long range of such rows.
+    fn delete_obsolete(&self, inputs: &[TableId]) -> io::Result<bool> {
+        let memtable_bytes = self.shared.sizes.memtable_bytes;
+        let merged_bytes_max = MERGED_OBSOLETE_MEMTABLES_MAX * memtable_bytes;
+        if self.tables().bytes_of(inputs) <= merged_bytes_max || !self.tables().have_removals(inputs) {
+            return Ok(false);
+        }
+        let flushed_count_max = self.tables().flushed_count() + SEARCH_FLUSHES_MAX;
+        let mut obsolete = Vec::new();
+        for id in inputs.iter().rev() {
+            self.give_way()?;
+            let tables = self.tables();
+            if Group::find(&tables, &[*id]).map_or(Ok(false), |table| table.is_obsolete()).map_err(to_io)? {
+                obsolete.push(*id);
+            }
+            let has_found_enough = tables.bytes_of(&obsolete) >= DELETED_MEMTABLES_MAX * memtable_bytes;
+            if has_found_enough || tables.flushed_count() >= flushed_count_max {
+                break;
+            }
+        }
+        if self.tables().bytes_of(&obsolete) <= merged_bytes_max {
+            return Ok(false);
+        }
+        self.replace_tables(self.files.manifest()?.replacing(&obsolete, None)?, None)?;
+        Ok(true)
+    }
+
+    /// Between two steps of a long job, fails if the job must end, and does the short jobs that are waiting.
+    fn give_way(&self) -> io::Result<()> {
+        self.dispose();
+        if lock(&self.shared.requests).must_interrupt() {
+            return Err(ErrorKind::Interrupted.into());
+        }
+        self.flush_meanwhile()
     }
 
     /// Runs a compaction of the library under these terms. Returns whether the tables have changed. A failed read makes
@@ -421,12 +469,7 @@ impl Worker {
         let tree = self.files.tree();
         let manifest = tree.current_version().id();
         let worker = Arc::clone(self);
-        let mut portion_began = Instant::now();
-        let after_portion = Box::new(move |output: &mut Output| {
-            let result = worker.after_portion(terms, output, portion_began.elapsed());
-            portion_began = Instant::now();
-            result
-        });
+        let after_portion = Box::new(move |output: &mut Output, work| worker.after_portion(terms, output, work));
         let result = self.filters.watch(self.new_output(), after_portion, || compact(&tree));
         let has_changed = tree.current_version().id() != manifest;
         if has_changed {
@@ -480,10 +523,10 @@ impl Worker {
         purged
     }
 
-    /// Compacts in the middle of a purge while level 0 is filling up. Each further table there slows the purge's lookups
-    /// down, so under a steady load a purge without compactions would never catch up.
+    /// Compacts in the middle of a long job while level 0 is filling up. Each further table there slows the job's lookups
+    /// down, so under a steady load a job without compactions would never catch up.
     ///
-    /// Compactions that keep failing are left out, because the purge may be what lets them succeed.
+    /// Compactions that keep failing are left out, because the job may be what lets them succeed.
     fn merge_meanwhile(self: &Arc<Worker>) -> io::Result<()> {
         if lock(&self.shared.requests).has_compaction_failed() {
             return Ok(());
@@ -508,10 +551,7 @@ impl Worker {
             let flushed_to = self.tables().position();
             let groups = purge::groups(&self.tables(), self.shared.sizes.memtable_bytes);
             for ids in groups {
-                if lock(&self.shared.requests).must_interrupt() {
-                    return Err(ErrorKind::Interrupted.into());
-                }
-                self.flush_meanwhile()?;
+                self.give_way()?;
                 let version_before_merges = manifest_version();
                 self.merge_meanwhile()?;
                 has_merged |= manifest_version() != version_before_merges;
@@ -558,7 +598,11 @@ impl Worker {
             return Ok(Copied::NoRoom { needed_bytes });
         }
         let mut copy = NewTable::create(&self.files.directory, copy_id)?.compressed(group.compression());
-        group.for_each(|entry, is_needed| if is_needed { Ok(copy.add(entry)?) } else { Ok(()) }).map_err(to_io)?;
+        for entry in group.entries().map_err(to_io)? {
+            if let (entry, true) = entry.map_err(to_io)? {
+                copy.add(entry)?;
+            }
+        }
         copy.finish().map(Copied::Table)
     }
 
@@ -623,9 +667,12 @@ impl Worker {
         self.shared.announce(|requests| requests.note_rewrite(result));
     }
 
-    /// Logs a failure, unless the job has given way or has met damage, which the next job looks for.
+    /// Logs a failure, unless the job has given way. If the job may have met damage, the next job looks for that damage.
+    ///
+    /// Such a failure is logged too, because a merge's failed write has the same error as its failed read.
     fn report_failure(&self, action: &str, error: &io::Error, advice: &str) {
-        if error.kind() != ErrorKind::Interrupted && !lock(&self.shared.requests).suspect(suspects_in(error)) {
+        if error.kind() != ErrorKind::Interrupted {
+            lock(&self.shared.requests).suspect(suspects_in(error));
             let directory = self.files.directory.display();
             tracing::warn!("cannot {action} the embedded store in {directory}: {error}; check its disk; {advice}");
         }
