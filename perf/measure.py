@@ -220,6 +220,12 @@ def sustained(run: Run, *wrapper: str | Path) -> Iterator[str]:
     yield run.output(*wrapper, run.binary("seriatim"), "bench tables --sustained --dir . --source", ROOT, sizes)
 
 
+def sustained_slow(run: Run) -> Iterator[str]:
+    """The page has only the first table of this run, under a header of its own."""
+    for output in sustained(run, "env SLOW_VOLUME_GIB=14", ROOT / "perf/slow-volume.sh"):
+        yield output.partition("\n\n")[0].replace("| figure |", "| on the imitated cloud volume |", 1)
+
+
 def tephra_clients(run: Run) -> Iterator[str]:
     yield run.perf(
         "tephra --seriatim", run.binary("seriatim"), run.size("--old-ms 10000", "--only 1 --rounds 1 --side-ms 300")
@@ -319,7 +325,7 @@ def startup(run: Run) -> Iterator[str]:
 SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "tables": tables,
     "sustained": sustained,
-    "sustained-slow": lambda run: sustained(run, "env SLOW_VOLUME_GIB=14", ROOT / "perf/slow-volume.sh"),
+    "sustained-slow": sustained_slow,
     "results": results,
     "other-systems": other_systems,
     "saturation": saturation,
@@ -342,7 +348,7 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "connections": lambda run: run.benchmark("connections"),
     "long-runs": long_runs,
 }
-ONLY_PRINTED = {"sustained-slow", "transfers", "workloads", "table-server", "startup", "imports", "connections", "long-runs"}
+ONLY_PRINTED = {"transfers", "workloads", "table-server", "startup", "imports", "connections", "long-runs"}
 """The sections for which the page has no table. To record a section, copy its tables into the page, and remove it here."""
 
 

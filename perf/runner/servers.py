@@ -232,7 +232,7 @@ class Servers(ABC):
             self._write(table, [(key, table.opening_value()) for key in keys])
 
     def write_out(self, table: Table) -> None:
-        """Has the servers write the loaded rows of this table to their final files now. They might otherwise take an hour."""
+        """Has the servers write the loaded rows of this table to their final files now, rather than minutes later."""
         self._finish_due_work()
 
     def has_right_sum(self, table: Table) -> bool:
