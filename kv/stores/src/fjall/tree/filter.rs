@@ -13,7 +13,7 @@ use super::output::Output;
 use crate::lock;
 
 /// A portion also ends after this time, because a compaction may read many removed rows for each row that it keeps.
-/// The filter sees no removal either, so a range with nothing but removals is read without a pause.
+/// The time is checked only at a kept row, so a range without any kept row is still read without a pause.
 const PORTION_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// Gets the time that the portion has taken.
