@@ -19,6 +19,7 @@ mod bell;
 mod commits;
 mod feeds;
 mod hand_over;
+mod idle;
 pub(crate) mod lending;
 mod log_writer;
 mod maintenance;
@@ -49,6 +50,7 @@ use seriatim_wire::SequencerId;
 
 use self::feeds::SharedFeeds;
 use self::hand_over::HandOver;
+use self::idle::Idle;
 use self::log_writer::{LogWriter, LogWriterGuard, Step};
 use self::monitoring::SharedMonitoring;
 use self::queues::SharedQueues;
@@ -104,8 +106,7 @@ struct Shared {
     released_to: AtomicU64,
     /// The log cannot allocate another segment. New work is refused, to leave space for decisions already made.
     is_out_of_space: AtomicBool,
-    /// At the last maintenance, no pointer had been taken since the last tick.
-    is_idle: AtomicBool,
+    idle: Idle,
     /// Whether the pointer window may have run out. Only the log writer changes this, and sets it a second before the
     /// window ends, so relaxed accesses are enough. A caller that misses it takes a pointer from the time of its call.
     is_resting: AtomicBool,
@@ -202,20 +203,21 @@ impl Embedded {
         if group_commit.core().open_len() > 0 {
             group_commit.core().for_each_open(|open| newest_survivor = newest_survivor.max(open.tx));
         }
+        let mut writer = LogWriter::new(group_commit, times, clock);
         let shared = Arc::new(Shared {
-            core: group_commit.core().clone(),
-            sequencer_id: SequencerId(group_commit.sequencer_id().0),
+            core: writer.group_commit.core().clone(),
+            sequencer_id: SequencerId(writer.group_commit.sequencer_id().0),
             fork: forkguard::new(),
             started,
             newest_survivor,
             snapshot_age: Duration::from_millis(u64::from(options.snapshot_age_ms)),
             released_to: AtomicU64::new(0),
             is_out_of_space: AtomicBool::new(false),
-            is_idle: AtomicBool::new(true),
+            idle: Idle::new(&mut writer),
             is_resting: AtomicBool::new(false),
             is_writing: AtomicBool::new(false),
             has_log,
-            writer: Mutex::new(LogWriter::new(group_commit, times, clock)),
+            writer: Mutex::new(writer),
             large_sets: Mutex::default(),
             large_commit: Mutex::default(),
             spins,
@@ -564,19 +566,6 @@ impl Shared {
             Ok(writer) => Some(LogWriterGuard::new(self, Ok(writer))),
             Err(TryLockError::Poisoned(panicked)) => Some(LogWriterGuard::new(self, Err(panicked))),
             Err(TryLockError::WouldBlock) => None,
-        }
-    }
-
-    /// Advances the pointer counter to the clock before the first pointer after an idle period. Skipped if there is a
-    /// log writer, which does the same.
-    fn tick_if_idle(&self) {
-        if self.is_idle.load(Ordering::Relaxed)
-            && let Some(mut writer) = self.try_lock_writer()
-            && writer.check().is_ok()
-        {
-            let now = writer.now();
-            writer.group_commit.tick(now);
-            self.is_idle.store(false, Ordering::Relaxed);
         }
     }
 

@@ -487,6 +487,11 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
+    /// The time to which a tick advances the pointer counter.
+    pub(crate) fn pointer_clock_ms(&self, now: Now) -> u64 {
+        self.run.window.clock_ms(now)
+    }
+
     /// Whether the stop event is queued, so that this run may issue no further pointer.
     pub fn has_stopped(&self) -> bool {
         self.run.window.has_stopped()

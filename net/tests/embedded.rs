@@ -68,7 +68,6 @@ fn idle_sequencer_tracks_the_clock_and_rarely_writes() {
     let wait = |ms| thread::sleep(Duration::from_millis(ms));
     wait(100);
     let before = records(&embedded);
-    // A pointer may be one run of that thread behind the clock, so the waits last longer than the 400 ms below.
     wait(400);
     let after = records(&embedded);
     assert!(after - before <= 3, "{} records while idle", after - before);

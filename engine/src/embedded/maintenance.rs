@@ -59,8 +59,7 @@ impl Shared {
                 self.hand_over.turn_off();
                 continue;
             }
-            // Relaxed: a thread that misses this hint takes a pointer a few milliseconds behind the clock.
-            self.is_idle.store(writer.group_commit.is_idle(), Ordering::Relaxed);
+            self.idle.note(&mut writer);
             writer.group_commit.retire_snapshots();
             let stepped = match self.take_log_if(wants_log, &writer) {
                 true => self.write_paced(&mut writer).map(|next| due_in = next),

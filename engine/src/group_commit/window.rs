@@ -65,7 +65,7 @@ impl Window {
 
     /// The time that pointers follow.
     #[inline]
-    fn clock_ms(&self, now: Now) -> u64 {
+    pub fn clock_ms(&self, now: Now) -> u64 {
         let Some(Pace { from_ms, since }) = self.pace else { return now.wall_ms };
         let passed_ms = now.monotonic.saturating_sub(since).as_millis() as u64;
         now.wall_ms.max(from_ms + passed_ms - passed_ms / PACE_LOSS_DIVISOR)
