@@ -69,6 +69,13 @@ impl Clock for SystemClock {
     }
 }
 
+/// The machine's wall clock at the kernel's last timer tick, which is a few milliseconds old but much cheaper to read.
+#[inline]
+pub(crate) fn coarse_wall_ms() -> u64 {
+    let time = clock_gettime(ClockId::RealtimeCoarse);
+    time.tv_sec.max(0) as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000
+}
+
 /// One reading of the clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Now {

@@ -52,7 +52,7 @@ use self::feeds::SharedFeeds;
 use self::hand_over::HandOver;
 use self::log_writer::{LogWriter, LogWriterGuard, Step};
 use self::monitoring::SharedMonitoring;
-use self::pointer_clock::Idle;
+use self::pointer_clock::PointerClock;
 use self::queues::SharedQueues;
 use self::wait_queue::WaitQueue;
 use crate::append_guard::SHADOW_REPLAY;
@@ -106,7 +106,7 @@ struct Shared {
     released_to: AtomicU64,
     /// The log cannot allocate another segment. New work is refused, to leave space for decisions already made.
     is_out_of_space: AtomicBool,
-    idle: Idle,
+    pointer_clock: PointerClock,
     /// Whether the pointer window may have run out. Only the log writer changes this, and sets it a second before the
     /// window ends, so relaxed accesses are enough. A caller that misses it takes a pointer from the time of its call.
     is_resting: AtomicBool,
@@ -213,7 +213,7 @@ impl Embedded {
             snapshot_age: Duration::from_millis(u64::from(options.snapshot_age_ms)),
             released_to: AtomicU64::new(0),
             is_out_of_space: AtomicBool::new(false),
-            idle: Idle::new(&mut writer),
+            pointer_clock: PointerClock::new(&mut writer),
             is_resting: AtomicBool::new(false),
             is_writing: AtomicBool::new(false),
             has_log,
@@ -307,9 +307,11 @@ impl Embedded {
         if shared.has_run_out_of_space() {
             return Err(shared.refuse_begin(BeginError::Overloaded(Full::Disk)));
         }
-        let admit = || shared.core.admit(shared.now(), options, writer, &[(count, owner)]);
+        let admit = || {
+            shared.tick_if_behind().map_err(BeginError::Overloaded)?;
+            shared.core.admit(shared.now(), options, writer, &[(count, owner)])
+        };
         shared.wake()?;
-        shared.tick_if_idle();
         let admitted = match admit() {
             Err(BeginError::Overloaded(_)) => {
                 // Maintenance is behind. Drain the ring here; if the retry fails too, the disk is the limit.
@@ -485,7 +487,7 @@ impl Embedded {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
         shared.wake()?;
-        shared.tick_if_idle();
+        shared.tick_if_behind().map_err(|full| EmbeddedError::Refused(BeginError::Overloaded(full)))?;
         let (first, _) = shared.core.timestamps(count).map_err(EmbeddedError::Refused)?;
         if shared.monitoring.is_on() {
             shared.monitoring.counts.timestamps.add(count.into());

@@ -479,17 +479,12 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Like [`Self::tick`], for embedded callers, which take pointers unannounced. Ticks only if a pointer was taken
-    /// since the last tick, so the passing of time alone writes nothing. The first caller after an idle period ticks
-    /// itself.
+    /// since the last tick, so the passing of time alone writes nothing. A caller that finds the counter behind
+    /// the clock ticks itself.
     pub(crate) fn tick_after_use(&mut self, now: Now) {
         if !self.is_idle() {
             self.tick(now);
         }
-    }
-
-    /// The time to which a tick advances the pointer counter.
-    pub(crate) fn pointer_clock_ms(&self, now: Now) -> u64 {
-        self.run.window.clock_ms(now)
     }
 
     /// Whether the stop event is queued, so that this run may issue no further pointer.
@@ -498,7 +493,7 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Whether no pointer was taken since the last tick.
-    pub(crate) fn is_idle(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.run.window.is_unused(&self.run.publisher)
     }
 

@@ -69,6 +69,20 @@ impl Sequencer {
         self.pointers.tick_and_keep(now_ms);
     }
 
+    /// The pointer that is issued next, unless a tick comes first.
+    #[doc(hidden)]
+    #[inline]
+    pub fn next_pointer(&self) -> WritePointer {
+        self.pointers.next()
+    }
+
+    /// The first pointer that may not be issued.
+    #[doc(hidden)]
+    #[inline]
+    pub fn window_end(&self) -> WritePointer {
+        self.pointers.end()
+    }
+
     /// Takes `count` consecutive pointers that are unique and ascending and never become transactions. They are
     /// reported as finished at once.
     ///

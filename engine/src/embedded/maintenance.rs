@@ -59,7 +59,7 @@ impl Shared {
                 self.hand_over.turn_off();
                 continue;
             }
-            self.idle.note(&mut writer);
+            self.pointer_clock.update(&mut writer);
             writer.group_commit.retire_snapshots();
             let stepped = match self.take_log_if(wants_log, &writer) {
                 true => self.write_paced(&mut writer).map(|next| due_in = next),

@@ -1,78 +1,116 @@
-//! Advances the pointers of an idle sequencer to the clock.
+//! Keeps the pointers of an embedded sequencer close to the clock, because values expire by write pointers.
 //!
-//! The log writer ticks only after a pointer was taken, so that time alone writes nothing. The first caller after an idle
-//! period must therefore tick itself, even while another thread is the log writer. Otherwise its pointer would show the time
-//! of the previous call, and values expire by write pointers.
+//! The log writer ticks only after a pointer was taken, so that time alone writes nothing. It also makes no tick while it
+//! waits for the disk, or while the process is paused. So before a caller takes a pointer, it compares the counter with the
+//! clock, and ticks if the counter lags.
 //!
-//! The log writer may be waiting for the disk, and a begin must not. So that caller ticks without the lock, as a server's
-//! workers do, and reads the time from the [`Anchor`] of the last maintenance.
+//! A begin must not wait for the disk. If another thread is the log writer, the caller therefore ticks without the lock, and
+//! tells the time from the [`Reading`] of the last maintenance.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};
+
+use seriatim_core::Full;
 
 use super::Shared;
 use super::log_writer::LogWriter;
-use crate::clock::{Anchor, Now, SystemClock};
+use crate::clock::{Anchor, SystemClock, coarse_wall_ms};
 
-/// What the maintenance thread tells the callers about an idle period.
-pub(super) struct Idle {
-    /// At the last maintenance, no pointer had been taken since the last tick. A caller clears this with a release after its
-    /// tick, paired with the acquire of the next caller, whose pointer is then beyond that tick.
-    is_idle: AtomicBool,
-    /// The time that pointers follow.
-    anchor: Mutex<Anchor>,
+/// How far the counter may be behind the clock. Under load the log writer ticks more often, so callers have no need to.
+const LAG_MS_MAX: u64 = 10;
+
+/// The time that pointers follow, for threads that are not the log writer.
+pub(super) struct PointerClock {
+    /// The lead of that time over [`coarse_wall_ms`]. Relaxed: the lead only decides whether a caller tries a tick.
+    lead_ms: AtomicI64,
+    reading: Mutex<Reading>,
     clock: SystemClock,
 }
 
-impl Idle {
-    pub(super) fn new(writer: &mut LogWriter) -> Idle {
-        Idle { is_idle: AtomicBool::new(true), anchor: Mutex::new(pointer_anchor(writer)), clock: writer.clock }
+#[derive(Clone, Copy)]
+struct Reading {
+    anchor: Anchor,
+    /// The lead of the pointers' time over the anchor's. It is 0 unless an earlier run had a clock that was ahead.
+    pace_lead_ms: u64,
+    /// See [`PointerClock::lead_ms`].
+    lead_ms: i64,
+}
+
+impl Reading {
+    fn take(writer: &mut LogWriter) -> Reading {
+        let now = writer.now();
+        let pointer_ms = writer.group_commit.pointer_clock_ms(now);
+        Reading {
+            anchor: writer.times.anchor(now),
+            pace_lead_ms: pointer_ms - now.wall_ms,
+            lead_ms: pointer_ms as i64 - coarse_wall_ms() as i64,
+        }
+    }
+}
+
+impl PointerClock {
+    pub(super) fn new(writer: &mut LogWriter) -> PointerClock {
+        let reading = Reading::take(writer);
+        PointerClock { lead_ms: AtomicI64::new(reading.lead_ms), reading: Mutex::new(reading), clock: writer.clock }
     }
 
     /// Called in each maintenance.
-    pub(super) fn note(&self, writer: &mut LogWriter) {
-        let is_idle = writer.group_commit.is_idle();
-        if is_idle {
-            *self.anchor.lock().unwrap_or_else(PoisonError::into_inner) = pointer_anchor(writer);
-        }
-        self.is_idle.store(is_idle, Ordering::Release);
+    pub(super) fn update(&self, writer: &mut LogWriter) {
+        let reading = Reading::take(writer);
+        *self.reading.lock().unwrap_or_else(PoisonError::into_inner) = reading;
+        self.lead_ms.store(reading.lead_ms, Ordering::Relaxed);
     }
 
-    fn pointer_clock_ms(&self) -> u64 {
-        let anchor = *self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
-        let (now, _is_steady) = anchor.look(&self.clock);
-        now.wall_ms
+    /// Cheap, but misled by a step of the wall clock since the last maintenance.
+    #[inline]
+    fn estimate_ms(&self) -> u64 {
+        coarse_wall_ms().saturating_add_signed(self.lead_ms.load(Ordering::Relaxed))
     }
-}
 
-fn pointer_anchor(writer: &mut LogWriter) -> Anchor {
-    let now = writer.now();
-    writer.times.anchor(Now { wall_ms: writer.group_commit.pointer_clock_ms(now), ..now })
+    /// `None` if the wall clock has leapt since the last maintenance. Only the log writer can tell a step from a suspension.
+    fn steady_ms(&self) -> Option<u64> {
+        let reading = *self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, is_steady) = reading.anchor.look(&self.clock);
+        is_steady.then_some(now.wall_ms + reading.pace_lead_ms)
+    }
 }
 
 impl Shared {
-    /// Call it before a pointer is taken.
+    /// Call it before a begin or a timestamp takes its pointer. Fails if the window has ended before the present.
     #[inline]
-    pub(super) fn tick_if_idle(&self) {
-        if self.idle.is_idle.load(Ordering::Acquire) {
-            self.end_idle_period();
-        }
+    pub(super) fn tick_if_behind(&self) -> Result<(), Full> {
+        let counter_ms = self.core.next_pointer().ms_since_epoch();
+        if counter_ms + LAG_MS_MAX < self.pointer_clock.estimate_ms() { self.catch_up() } else { Ok(()) }
     }
 
     #[cold]
-    fn end_idle_period(&self) {
-        // Without a log, the writer waits for no disk, and does not look for the ticks of other threads.
-        let writer = if self.has_log { self.try_lock_writer() } else { self.lock_writer().ok() };
-        match writer {
-            Some(mut writer) if writer.check().is_ok() => {
-                let now = writer.now();
-                writer.group_commit.tick(now);
-            }
-            None if self.has_log => self.core.tick(self.idle.pointer_clock_ms()),
-            // The sequencer has failed, so nothing more can commit.
-            _ => return,
+    fn catch_up(&self) -> Result<(), Full> {
+        // A tick ends at the end of the window. The next window may arrive before the caller takes its pointer, which would then
+        // be as old as that end.
+        match self.tick_as_caller() {
+            Some(time_ms) if self.core.next_pointer().ms_since_epoch() < time_ms => Err(Full::Window),
+            _ => Ok(()),
         }
-        self.idle.is_idle.store(false, Ordering::Release);
+    }
+
+    /// Returns the time of the tick. There is no tick if the log has failed or is full, since nothing new can commit then.
+    fn tick_as_caller(&self) -> Option<u64> {
+        if self.is_out_of_space.load(Ordering::Relaxed) {
+            return None;
+        }
+        let mut writer = match (self.try_lock_writer(), self.pointer_clock.steady_ms()) {
+            (Some(writer), _) => writer,
+            // Without a log, the lock's holder waits for no disk, and does not collect the ticks of other threads.
+            (None, Some(time_ms)) if self.has_log => {
+                self.core.tick(time_ms);
+                return Some(time_ms);
+            }
+            (None, _) => self.lock_writer().ok()?,
+        };
+        writer.check().ok()?;
+        let now = writer.now();
+        writer.group_commit.tick(now);
+        Some(writer.group_commit.pointer_clock_ms(now))
     }
 }
 
@@ -80,62 +118,75 @@ impl Shared {
 mod tests {
     use std::thread;
 
-    use seriatim_core::{BeginOptions, ChangeSet, Status};
+    use seriatim_core::{BeginOptions, ChangeSet, Status, WritePointer};
     use seriatim_wal::MemoryStorage;
 
     use super::*;
     use crate::clock::Clock;
-    use crate::embedded::log_writer::LogWriterGuard;
+    use crate::embedded::MAINTENANCE_EVERY;
+    use crate::run::WINDOW_MS;
     use crate::{Embedded, Options};
 
-    /// Becomes the log writer of a sequencer that the maintenance has found idle.
-    fn lock_idle(embedded: &Embedded) -> LogWriterGuard<'_> {
+    /// Waits until the counter lags the clock by too much, and returns the time.
+    fn let_counter_lag(embedded: &Embedded) -> u64 {
         let shared = &embedded.inner.shared;
-        let mut writer = shared.lock_writer().unwrap();
-        let now = writer.now();
-        writer.group_commit.tick(now);
-        shared.idle.note(&mut writer);
-        writer
-    }
-
-    /// Waits until the wall clock has advanced by `ms`, and returns its time.
-    fn let_pass(ms: u64) -> u64 {
-        let clock = SystemClock::default();
-        let until_ms = clock.wall_ms() + ms;
-        while clock.wall_ms() < until_ms {
+        while shared.pointer_clock.estimate_ms() <= shared.core.next_pointer().ms_since_epoch() + LAG_MS_MAX {
             thread::yield_now();
         }
-        until_ms
+        SystemClock::default().wall_ms()
+    }
+
+    fn assert_is_from(pointer: WritePointer, called_ms: u64) {
+        assert!(pointer.ms_since_epoch() >= called_ms, "{} ms behind", called_ms - pointer.ms_since_epoch());
     }
 
     #[test]
-    fn first_begin_beside_the_log_writer_follows_the_clock() {
+    fn begins_beside_the_log_writer_follow_the_clock() {
         let disk = MemoryStorage::new();
         let open = || Embedded::over(Box::new(disk.clone()), &Options::default()).unwrap().0;
         let embedded = open();
-        let writer = lock_idle(&embedded);
-        let called_ms = let_pass(5);
-        let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
+        let writer = embedded.inner.shared.lock_writer().unwrap();
+        let begun = [(); 2].map(|()| {
+            let called_ms = let_counter_lag(&embedded);
+            (embedded.begin(&BeginOptions::default()).unwrap().first, called_ms)
+        });
         drop(writer);
-        assert!(tx.ms_since_epoch() >= called_ms, "{} ms behind", called_ms - tx.ms_since_epoch());
-        // The log must have the jump before the commit.
+        begun.iter().for_each(|(tx, called_ms)| assert_is_from(*tx, *called_ms));
+        // The log must have the jumps before the commit.
+        let (tx, _) = begun[1];
         let number = embedded.commit(tx, &ChangeSet::default()).unwrap();
         drop(embedded);
         assert_eq!(open().status(tx), Status::Committed(number));
     }
 
     #[test]
-    fn first_timestamp_without_a_log_follows_the_clock() {
+    fn timestamp_without_a_log_follows_the_clock() {
         let embedded = Embedded::in_memory(&Options::default()).unwrap();
-        let writer = lock_idle(&embedded);
-        let called_ms = let_pass(5);
+        let writer = embedded.inner.shared.lock_writer().unwrap();
+        let called_ms = let_counter_lag(&embedded);
         let timestamp = thread::scope(|scope| {
             let caller = scope.spawn(|| embedded.timestamps(1).unwrap());
             // The result is the same if the caller comes later, but then it does not meet the lock.
-            let_pass(20);
+            (0..1_000).for_each(|_| thread::yield_now());
             drop(writer);
             caller.join().unwrap()
         });
-        assert!(timestamp.ms_since_epoch() >= called_ms, "{} ms behind", called_ms - timestamp.ms_since_epoch());
+        assert_is_from(timestamp, called_ms);
+    }
+
+    #[test]
+    fn begin_after_a_pause_beyond_the_window_follows_the_clock() {
+        let (embedded, _) = Embedded::over(Box::new(MemoryStorage::new()), &Options::default()).unwrap();
+        let (shared, clock) = (&embedded.inner.shared, SystemClock::default());
+        // Nothing renews the window while this lock is held, as in a paused process.
+        let writer = shared.lock_writer().unwrap();
+        let window_end_ms = clock.wall_ms() + WINDOW_MS;
+        while shared.pointer_clock.estimate_ms() <= window_end_ms + 2 * LAG_MS_MAX {
+            thread::sleep(MAINTENANCE_EVERY);
+        }
+        assert_eq!(shared.tick_if_behind(), Err(Full::Window));
+        let called_ms = clock.wall_ms();
+        drop(writer);
+        assert_is_from(embedded.begin(&BeginOptions::default()).unwrap().first, called_ms);
     }
 }

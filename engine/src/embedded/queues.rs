@@ -111,10 +111,10 @@ impl Embedded {
         let entrant = Entrant::new(id, Duration::from_millis(options.queue_wait_ms()), priority, lease_max);
         let wait = entrant.wait;
         shared.wake()?;
-        shared.tick_if_idle();
+        let has_window = shared.tick_if_behind().is_ok();
         let mut queues = shared.queues.lock();
         shared.queues.is_used.store(true, Ordering::Relaxed);
-        let begin = |waiter| shared.answer_waiter(waiter, Exit::Begin);
+        let begin = |waiter| if has_window { shared.answer_waiter(waiter, Exit::Begin) } else { None };
         queues.join(entrant, waiter, shared.queue_context(), begin);
         drop(queues);
         let begun = received.recv_timeout(wait).or_else(|_| {

@@ -153,7 +153,7 @@ impl Appender {
             if has_more {
                 publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided));
             }
-            // The drained events may name pointers beyond a worker's tick.
+            // The drained events may name pointers beyond another thread's tick.
             if std::mem::take(&mut is_first) || has_more {
                 let mut ticks = publisher.take_ticks();
                 while let Some(tick) = ticks.pop() {

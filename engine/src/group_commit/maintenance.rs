@@ -74,6 +74,11 @@ impl<S: Storage> GroupCommit<S> {
         self.demand.may_rest = true;
     }
 
+    /// The time to which a tick advances the pointer counter.
+    pub(crate) fn pointer_clock_ms(&self, now: Now) -> u64 {
+        self.run.window.clock_ms(now)
+    }
+
     /// Whether the window is left to run out.
     #[inline]
     pub fn is_resting(&self) -> bool {

@@ -81,7 +81,7 @@ impl Window {
         ticks
     }
 
-    /// Whether no pointer was taken since the last tick.
+    /// Whether no pointer was taken since the last tick. Another thread's tick counts as a use, since a pointer follows it.
     #[inline]
     pub fn is_unused(&self, publisher: &Publisher) -> bool {
         publisher.next_pointer() == self.ticked_to
