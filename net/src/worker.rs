@@ -194,15 +194,17 @@ impl Worker {
 }
 
 impl Serving {
-    /// Catches up with the event loop. Also returns the time, and whether it may decide: no clock has stepped, and no
-    /// other member can be the leader now.
+    /// Catches up with the event loop. Also returns the time, and whether it may decide: no clock has stepped, the
+    /// window reaches the present, and no other member can be the leader now.
     fn look(&mut self, shared: &Shared, clock: &dyn Clock) -> (View, Now, bool) {
         let view = shared.view();
         let lease_until = shared.lease_until();
         let (now, is_steady) = view.anchor.look(clock);
         self.handler.group_commit.released_to = view.released_to;
         self.turn.set_sizes(view.excluded, view.large_ids);
-        (view, now, is_steady && lease_until.is_none_or(|until| now.monotonic < until))
+        // A tick stops at the window's end. If the next window arrived before the begin, its pointer would be as old as that end.
+        let has_window = now.wall_ms < self.handler.group_commit.core.window_end().ms_since_epoch();
+        (view, now, is_steady && has_window && lease_until.is_none_or(|until| now.monotonic < until))
     }
 
     fn release(&mut self, now: Now) {

@@ -193,6 +193,18 @@ fn idle_and_unread_connections_return() {
 }
 
 #[test]
+fn worker_leaves_a_begin_beyond_the_window_to_the_event_loop() {
+    let mut server = with_worker(&Machine::new());
+    let client = lent(&mut server, 1);
+    server.machine.clock.pass(Duration::from_secs(30));
+    let begin = server.send_begin(client, BeginOptions::default(), 1);
+    server.turn_worker(0);
+    assert!(!server.has_reply(client, begin));
+    server.settle_down();
+    assert!(server.has_reply(client, begin));
+}
+
+#[test]
 fn stop_answers_the_commits_of_workers() {
     let mut server = with_worker(&Machine::new());
     let client = lent(&mut server, 1);
