@@ -7,6 +7,7 @@ use std::path::Path;
 use seriatim_database::rebuild::{open_backup, refuse_if_outrun};
 use seriatim_kit::wait_until;
 use seriatim_kv::Db;
+use seriatim_kv::backup::HOLDER_PREFIX;
 use seriatim_kv::logged::rebuild::{self, Outcome, Request};
 
 use crate::common::observed::Observed;
@@ -141,6 +142,15 @@ fn server_names_a_lost_range_that_stops_its_first_backup() {
     server.open(None).get("t", key_of(250)).unwrap_err();
     wait_until("the log names the way out", || !server.lines_with("with --backup or --accept-loss").is_empty());
     run(home.path(), &format!("rebuild --addr {} --accept-loss", server.address)).prints(0, "");
+}
+
+#[test]
+fn first_backup_that_meets_damage_leaves_no_holder() {
+    let home = tempfile::tempdir().unwrap();
+    create_damaged(home.path(), || ());
+    run(home.path(), "backup --data data --to backup").fails(1, "tables rebuild");
+    let holders = Db::open(home.path().join("data")).unwrap().feed_report().unwrap().feed.holders;
+    assert!(!holders.iter().any(|holder| holder.name.as_str().starts_with(HOLDER_PREFIX)), "{holders:?}");
 }
 
 #[test]

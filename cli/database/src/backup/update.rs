@@ -126,12 +126,18 @@ pub fn run(
     let database = identify(db, directory)?;
     match take_turn(db, database, directory, settings.keep, is_stopping)? {
         Turn::Own(mut appender) => {
-            let report = update(db, &mut appender, settings, is_stopping, progress)?;
-            let is_first_run = report.copy.is_some_and(|copy| copy.reason == Reason::First);
-            if is_first_run && settings.keep.is_none() {
-                // There may never be a second run, and a holder that is left behind raises `consumer_dropped`.
-                appender.tap.rely_on_history(StoreName::new(&appender.writer.catalog.holder)?)?;
+            let updated = update(db, &mut appender, settings, is_stopping, progress);
+            let is_first_run = match &updated {
+                Ok(report) => report.copy.is_some_and(|copy| copy.reason == Reason::First),
+                Err(_) => appender.writer.catalog.restorable().next().is_none(),
+            };
+            if !is_first_run || settings.keep.is_some() {
+                return updated;
             }
+            // There may never be a second run, and a holder that is left behind raises `consumer_dropped`.
+            let released = appender.tap.rely_on_history(StoreName::new(&appender.writer.catalog.holder)?);
+            let report = updated?;
+            released?;
             Ok(report)
         }
         Turn::Done(catalog) => {
