@@ -275,7 +275,8 @@ pub enum Error {
     /// the store takes rows again once there is room.
     #[error(
         "the volume of the embedded store is full, with {} MiB free of the {} MiB that this commit needs: delete \
-         rows, drop a table, remove other files, enlarge the volume, or split a large transaction",
+         rows, drop a table, remove other files, enlarge the volume, or split a large transaction; deleted rows \
+         may take minutes to free their space",
         free_bytes >> 20, reserve_bytes.div_ceil(1 << 20)
     )]
     VolumeFull {

@@ -319,7 +319,9 @@ impl<S: Storage> RequestHandler<S> {
             let message = format!("cannot create a log segment: {error}; nothing was done");
             return origin.deny(ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(Full::Disk as u64, 0));
         }
-        origin.deny(ErrorReply::new(ErrorCode::DiskFull, "no disk space for another log segment; nothing was done"));
+        let message = "no disk space for another log segment; nothing was done: remove other files from the volume of \
+                       the data directory, or enlarge that volume";
+        origin.deny(ErrorReply::new(ErrorCode::DiskFull, message));
     }
 
     /// Decides a request that is answered item by item, or a slice of one. An error fails the whole request, which is

@@ -243,11 +243,12 @@ impl AlarmInfo {
     pub const VOLUME_FULL: AlarmInfo = AlarmInfo {
         bit: 26,
         name: "volume_full",
-        what: "the volume of the embedded store is full: new rows are refused, while reads and deletes go on",
+        what: "the volume of the embedded store is full: new rows are refused; reads go on, and so do deletes unless \
+               disk_full is raised too",
         next_step: "enlarge the volume, remove other files from it, delete rows, or drop a table",
     };
 
-    /// A file of the embedded store was found damaged within the last day, or has cost rows that are not repaired.
+    /// Damage to the embedded store has cost rows that are not repaired, or this run has found damage within the last day.
     pub const STORE_DAMAGED: AlarmInfo = AlarmInfo {
         bit: 27,
         name: "store_damaged",
