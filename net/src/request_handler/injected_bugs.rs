@@ -37,11 +37,13 @@ impl<S: Storage> RequestHandler<S> {
             request => request,
         };
         let is_unlogged = on.unlogged_checkpoint && matches!(request, Request::Checkpoint(_));
+        // A client reads a registration back at once, so an early reply would stop a check before its first transaction.
+        let acks_early = on.ack_before_sync && !matches!(request, Request::Store(_));
         // A reply that does not wait for the disk triggers no write either.
-        let flags = if on.ack_before_sync || is_unlogged { frame.flags | FLAG_DEFER_SYNC } else { frame.flags };
+        let flags = if acks_early || is_unlogged { frame.flags | FLAG_DEFER_SYNC } else { frame.flags };
         let held_before = self.run.held.replies_len();
         self.answer_with_bugs(connection, &Frame { flags, ..*frame }, request, now, bugs);
-        let leaves_early = |reply: &_| on.ack_before_sync || (is_unlogged && has_only_new_checkpoints(reply));
+        let leaves_early = |reply: &_| acks_early || (is_unlogged && has_only_new_checkpoints(reply));
         self.reply_early(connection, held_before, leaves_early);
     }
 
