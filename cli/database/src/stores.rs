@@ -192,6 +192,8 @@ pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
     refuse_unfinished_restore(data)?;
     if data.join("store").is_dir() {
         Ok(())
+    } else if let Some(database) = enclosing_database(data) {
+        Err(format!("{} is a part of a database: give its directory, {}", data.display(), database.display()).into())
     } else if data.join("identity").is_file() || data.join(EXTERNAL_STORES_MARK).exists() {
         let next = "choose a new directory, or serve it with `seriatim tables serve --data DIR --stores FILE`";
         Err(format!("{} is the data directory of a sequencer, and has no tables: {next}", data.display()).into())
@@ -200,6 +202,15 @@ pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
         let has_log = data.join("log/identity").is_file();
         check_empty_except(data, |name| ["log", "panicked"].contains(&name) || (has_log && name == MOVED_STORES_FILE))
     }
+}
+
+/// The directory of the embedded database whose log or store is `folder`.
+fn enclosing_database(folder: &Path) -> Option<PathBuf> {
+    let folder = folder.canonicalize().ok()?;
+    let database = folder.parent()?;
+    let is_half = folder.ends_with("log") || folder.ends_with("store");
+    let is_database = database.join("store").is_dir() && database.join("log/identity").is_file();
+    (is_half && is_database).then(|| database.to_owned())
 }
 
 /// Opens an embedded database, which may be new. It completes the creation of a logged one that was cut off.

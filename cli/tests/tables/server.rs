@@ -267,3 +267,15 @@ fn bytes_and_counters_come_back_whole_and_escaped() {
     assert_eq!(served.run("tables ls").prints(0, "\"t\\u{7}\"").lines().count(), 3);
     assert!(served.http("GET /metrics", &[]).1.contains("\nseriatim_tables_committed_transactions_total 7\n"));
 }
+
+#[test]
+fn part_of_a_database_is_refused_with_its_directory() {
+    let home = tempfile::tempdir().unwrap();
+    let data = home.path().canonicalize().unwrap().join("data");
+    drop(Db::open(&data).unwrap());
+    for part in ["log", "store"] {
+        let line = format!("tables serve --data data/{part} --listen 127.0.0.1:0 --admin off");
+        Ended::after(command(&line).current_dir(&home)).fails(1, &format!("give its directory, {}", data.display()));
+    }
+    serve(&home, "--data data").run("tables put t k v").prints(0, "committed");
+}

@@ -213,10 +213,13 @@ impl TableServerArgs {
     fn warn_ignored(&self) {
         let (given, mode) = (&self.given, self.mode());
         if mode == Mode::InMemory {
-            given.warn_ignored(&DISK_ONLY, "with --dev nothing is written to disk");
+            given.warn_ignored(&DISK_ONLY, "with --dev or --storage memory nothing is written to disk");
         }
         if mode != Mode::Embedded {
-            given.warn_ignored(&["store-cache-mb"], "with --dev or --stores there is no embedded store");
+            given.warn_ignored(
+                &["store-cache-mb"],
+                "with --dev, --storage memory or --stores there is no embedded store",
+            );
         }
         match mode {
             Mode::InMemory | Mode::Embedded => {
