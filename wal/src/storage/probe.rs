@@ -30,7 +30,7 @@ const WRITES_PER_ROUND: usize = 8;
 
 /// The write of the log that starts a deferred probe. A shorter run would gain less than the probe costs.
 const DEFERRED_UNTIL_WRITE: u64 = 32;
-/// A write after such a pause does not count. The probe writes as much as an idle log does in three hours.
+/// After such a pause, the count of writes starts again. The probe writes as much as an idle log does in three hours.
 const IDLE_PAUSE: Duration = Duration::from_secs(30);
 
 /// A deferred probe shares the disk with the log, so it needs more samples.
@@ -81,8 +81,8 @@ impl DeferredProbe {
     /// Counts a write of the log, and starts the probe when it is due. Returns its result once. Never waits for it.
     pub(crate) fn on_write(&mut self, directory: &Path, now: Instant) -> Option<io::Result<Probed>> {
         let is_in_use = self.last_write_at.replace(now).is_none_or(|last| now < last + IDLE_PAUSE);
-        self.writes += u64::from(is_in_use);
-        if is_in_use && self.writes == DEFERRED_UNTIL_WRITE {
+        self.writes = if is_in_use { self.writes + 1 } else { 1 };
+        if self.writes == DEFERRED_UNTIL_WRITE && self.thread.is_none() {
             let (directory, open, is_cancelled) = (directory.to_owned(), self.open, Arc::clone(&self.is_cancelled));
             let run = move || probe(&directory, open, DEFERRED_ROUNDS, &is_cancelled);
             match std::thread::Builder::new().name("seriatim-probe".into()).spawn(run) {
@@ -213,7 +213,9 @@ mod tests {
             now += pause;
             probe.on_write(directory.path(), now).is_some() || probe.thread.is_some()
         };
-        assert!(!(0..2 * DEFERRED_UNTIL_WRITE).any(|_| starts_after(Duration::from_secs(180))));
+        // An idle log follows each group with a second write.
+        let mut idle_pauses = [Duration::from_secs(180), Duration::from_millis(100)].into_iter().cycle().take(200);
+        assert!(!idle_pauses.any(&mut starts_after));
         assert!((0..DEFERRED_UNTIL_WRITE).any(|_| starts_after(Duration::from_secs(1))));
     }
 }
