@@ -5,7 +5,8 @@
 //! clock, and ticks if the counter lags.
 //!
 //! A begin must not wait for the disk. If another thread is the log writer, the caller therefore ticks without the lock, and
-//! tells the time from the [`Reading`] of the last maintenance.
+//! tells the time from the [`Reading`] of the last maintenance. The caller waits for the lock only if there is no log, or if the
+//! wall clock has leapt since that reading.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -38,12 +39,14 @@ struct Reading {
 
 impl Reading {
     fn take(writer: &mut LogWriter) -> Reading {
+        // In this order, a pause between the two readings makes the lead too large, which only costs needless ticks.
+        let coarse_ms = coarse_wall_ms();
         let now = writer.now();
         let pointer_ms = writer.group_commit.pointer_clock_ms(now);
         Reading {
             anchor: writer.times.anchor(now),
             pace_lead_ms: pointer_ms - now.wall_ms,
-            lead_ms: pointer_ms as i64 - coarse_wall_ms() as i64,
+            lead_ms: pointer_ms as i64 - coarse_ms as i64,
         }
     }
 }

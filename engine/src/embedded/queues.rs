@@ -114,6 +114,7 @@ impl Embedded {
         let has_window = shared.tick_if_behind().is_ok();
         let mut queues = shared.queues.lock();
         shared.queues.is_used.store(true, Ordering::Relaxed);
+        // A waiter that gets no answer makes an ordinary begin below, which renews the window.
         let begin = |waiter| if has_window { shared.answer_waiter(waiter, Exit::Begin) } else { None };
         queues.join(entrant, waiter, shared.queue_context(), begin);
         drop(queues);
