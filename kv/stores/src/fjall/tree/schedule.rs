@@ -63,7 +63,7 @@ pub(super) fn compactions(tables: &Tables, sizes: Sizes) -> Vec<Compaction> {
     let base_bytes = base_memtables * sizes.memtable_bytes;
     let ratios = ratios(level_bytes[last] as f64 / base_bytes as f64, last - base);
     // The strategy takes the product of these two numbers for the size of the base.
-    let merging_level_0_at = |flushed_tables: u64| {
+    let merging_level_0_at = |flushed_tables: u64, base_bytes: u64| {
         let leveled = Leveled::default()
             .with_l0_threshold(flushed_tables as u8)
             .with_table_target_size(base_bytes / flushed_tables)
@@ -72,8 +72,14 @@ pub(super) fn compactions(tables: &Tables, sizes: Sizes) -> Vec<Compaction> {
     };
     // The base's tables so get at most twice the size of a memtable, which the volume's reserve has room to copy.
     let due_tables = base_memtables.div_ceil(2).max(FLUSHED_TABLES as u64);
+    let mut compactions = Vec::new();
+    // The strategy adds a base as soon as a sole level exceeds the base's size. A base above a level of less than twice
+    // its size would save no writes, and each scan would have to search both levels.
+    if base == last && (base_bytes..2 * base_bytes).contains(&level_bytes[last]) {
+        compactions.push(merging_level_0_at(due_tables, 2 * base_bytes));
+    }
     // Moving the excess down comes first. Under a heavy load, level 0 so collects more tables for one merge.
-    let mut compactions = vec![merging_level_0_at(base_memtables), merging_level_0_at(due_tables)];
+    compactions.extend([merging_level_0_at(base_memtables, base_bytes), merging_level_0_at(due_tables, base_bytes)]);
     // The leveled strategy does nothing if it finds no small merge for its fullest level, even if level 0 is due.
     if tables.flushed_count() as u64 >= due_tables {
         compactions.push(Compaction::into_lower_level(PullDown(0, base as u8)));

@@ -82,6 +82,31 @@ fn reads_match_a_model_through_compactions_and_openings() {
 }
 
 #[test]
+fn store_gets_a_base_only_above_twice_the_size_of_a_base() {
+    let sizes = Sizes { memtable_bytes: 256 << 10, ..SIZES };
+    let lower_levels_after_overwrites = |memtables: u32, room_memtables: u64| {
+        let directory = tempfile::tempdir().unwrap();
+        let (worker, tree) = open_without_thread(directory.path(), sizes);
+        let rows = 16 * memtables;
+        let flush_rows = |keys: &mut dyn Iterator<Item = u32>| {
+            tree.write(keys.map(|key| KeyChange::insert(key.to_be_bytes(), [0; 16 << 10])));
+            worker.flush().unwrap();
+        };
+        flush_rows(&mut (0..rows));
+        worker.merge_all().unwrap();
+        (0..4).for_each(|first| flush_rows(&mut (first..rows).step_by(memtables as usize)));
+        worker.room_max.store(room_memtables * sizes.memtable_bytes, Ordering::Relaxed);
+        while worker.compact().unwrap() == requests::Compacted::Some {}
+        assert_eq!((tree.view().tables.flushed_count(), content(&tree).len()), (0, rows as usize));
+        tree.view().tables.lower_levels()
+    };
+    assert_eq!(lower_levels_after_overwrites(6, 100), 1);
+    assert_eq!(lower_levels_after_overwrites(9, 100), 2);
+    // A new base needs less space than a merge with the whole store.
+    assert_eq!(lower_levels_after_overwrites(6, 5), 2);
+}
+
+#[test]
 fn small_flushes_leave_the_lower_levels_alone() {
     let directory = tempfile::tempdir().unwrap();
     let tree = open(directory.path(), Sizes { memtable_bytes: 1 << 20, ..SIZES });
