@@ -24,6 +24,7 @@ use super::recovery::Verified;
 use super::rows::{Entries, KeyBounds, Rows};
 use super::shared_sync::{SharedSync, SyncError};
 use super::{ANCHOR, REMOVALS_PER_BATCH, ROW_BYTES_MAX, check_lengths, doubtful, encode, key};
+use crate::partitions::Order;
 use crate::{BoxError, Durability, RowVersion, StoreError, lock};
 
 const KEYSPACE: &str = "seriatim_rows";
@@ -153,8 +154,8 @@ impl Rows for DirectStore {
     }
 
     /// The keyspace's own `range` makes the same call, but also registers a snapshot that it does not read from.
-    fn range(&self, bounds: KeyBounds<'_>) -> Entries {
-        Box::new(self.rows.tree.range::<&[u8], _>(bounds, SeqNo::MAX, None).map(Guard::into_inner))
+    fn range_in(&self, order: Order, bounds: KeyBounds<'_>) -> Entries {
+        Box::new(order.arrange(self.rows.tree.range::<&[u8], _>(bounds, SeqNo::MAX, None)).map(Guard::into_inner))
     }
 }
 

@@ -6,20 +6,25 @@ use lsm_tree::Slice;
 use seriatim_core::WritePointer;
 
 use super::{ROW_BYTES_MAX, decode, doubtful, short_key, split};
+use crate::partitions::Order;
 use crate::{Budget, StoreError, Version, Versions};
 
 /// The lower and the upper bound of a range of keys.
 pub(super) type KeyBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// Keys with their values, in the order of the keys.
-pub(super) type Entries = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<(Slice, Slice)>>>;
+/// Keys with their values.
+pub(super) type Entries = Box<dyn Iterator<Item = lsm_tree::Result<(Slice, Slice)>>>;
 
 /// The keys of a store. No key or bound may be longer than [`KEY_BYTES_MAX`](super::KEY_BYTES_MAX).
 pub(super) trait Rows {
     fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>>;
 
     /// The result may or may not show writes that are made while it is in use.
-    fn range(&self, bounds: KeyBounds<'_>) -> Entries;
+    fn range_in(&self, order: Order, bounds: KeyBounds<'_>) -> Entries;
+
+    fn range(&self, bounds: KeyBounds<'_>) -> Entries {
+        self.range_in(Order::Ascending, bounds)
+    }
 
     fn range_inclusive(&self, first: &[u8], last: &[u8]) -> Entries {
         self.range((Bound::Included(first), Bound::Included(last)))

@@ -234,7 +234,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Notes the keys of the next large values as gaps, once a scan has used up the known keys. An iterator of the tree
-    /// reads two values beyond the value that it returns, so learning one key at a time would read each value thrice.
+    /// reads up to two values beyond the value that it returns, so learning one key at a time would read values again.
     fn survey(&self) -> lsm_tree::Result<()> {
         let mut scout = Cursor::in_order(self.rows, self.gaps, self.rest(), self.order);
         scout.previous = self.previous;
@@ -297,7 +297,7 @@ impl<'a> Cursor<'a> {
         let mut reached: Option<Vec<u8>> = None;
         loop {
             if let Some(stretch) = &mut self.stretch {
-                if let Some(found) = self.order.next_of(&mut stretch.entries) {
+                if let Some(found) = stretch.entries.next() {
                     let (key, value) = found?;
                     return Ok(Some(Entry { key, value_bytes: value.len(), value: Some(value) }));
                 }
@@ -322,7 +322,7 @@ impl<'a> Cursor<'a> {
                 Ahead::Unknown { next_gap } => {
                     let next_gap = next_gap.filter(|bound| rest.contains(&bound.as_slice()));
                     let unknown = self.order.covered(rest, next_gap.as_deref());
-                    let entries = self.rows.range(key_bounds(unknown.start, unknown.end));
+                    let entries = self.rows.range_in(self.order, key_bounds(unknown.start, unknown.end));
                     self.stretch = Some(Stretch { entries, next_gap });
                 }
             }

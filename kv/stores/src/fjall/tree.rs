@@ -29,6 +29,7 @@
 //! | file in `tree/` | job |
 //! |---|---|
 //! | `view.rs` | the memtables and tables that a reader sees |
+//! | `merged.rs` | reading a range of keys from a view |
 //! | `failure.rs` | why a read has failed, and which tables it suspects |
 //! | `requests.rs` | what other threads ask of the worker, and what the worker reports |
 //! | `worker.rs` | the worker's jobs |
@@ -47,6 +48,7 @@ mod failure;
 mod files;
 mod filter;
 mod memtable;
+mod merged;
 mod output;
 mod pace;
 mod purge;
@@ -76,6 +78,7 @@ use super::damage::loss::{Loss, Losses};
 use super::memory::Sizes;
 use super::rows::{Entries, KeyBounds, Rows};
 use super::space::Space;
+use crate::partitions::Order;
 use crate::{BoxError, lock};
 
 /// How often a thread that waits for a rewrite asks its caller whether to go on waiting.
@@ -390,10 +393,10 @@ impl Rows for Tree {
         view.trusted(key, view.entry(key)?)
     }
 
-    fn range(&self, bounds: KeyBounds<'_>) -> Entries {
+    fn range_in(&self, order: Order, bounds: KeyBounds<'_>) -> Entries {
         let view = self.shared.view.load_full();
         let barrier = view.losses.barrier(bounds).filter(|_| !view.ignores_losses);
-        view.range(bounds, barrier)
+        view.range(bounds, order, barrier)
     }
 }
 
@@ -406,8 +409,8 @@ impl Rows for Unchecked<'_> {
         self.0.view().entry(key).map(value_of)
     }
 
-    fn range(&self, bounds: KeyBounds<'_>) -> Entries {
-        self.0.shared.view.load_full().range(bounds, None)
+    fn range_in(&self, order: Order, bounds: KeyBounds<'_>) -> Entries {
+        self.0.shared.view.load_full().range(bounds, order, None)
     }
 }
 

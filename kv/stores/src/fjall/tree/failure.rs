@@ -12,7 +12,7 @@ pub(in crate::fjall) enum ReadFailure {
     /// The read needs a key that an earlier damage may have cost.
     #[error(transparent)]
     Lost(LostRange),
-    /// The read of a file has failed. One of the `suspects` is probably damaged, the first most probably.
+    /// The read of a file has failed. One of the `suspects` is probably damaged.
     #[error("{cause}")]
     Unreadable { suspects: Vec<TableId>, cause: io::Error },
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::ops::Bound::Unbounded;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::RangeBounds;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use seriatim_kit::wait_until;
@@ -79,6 +80,48 @@ fn reads_match_a_model_through_compactions_and_openings() {
     }
     let levels = tree.view().tables.level_bytes();
     assert!(levels[1..].iter().filter(|bytes| **bytes > 0).count() >= 2, "{levels:?}");
+}
+
+#[test]
+fn ranges_match_a_model_for_all_bounds_in_both_orders() {
+    let directory = tempfile::tempdir().unwrap();
+    let (worker, tree) = open_without_thread(directory.path(), SIZES);
+    let mut model = BTreeMap::new();
+    let mut random = fastrand::Rng::with_seed(1);
+    for round in 0..6_u8 {
+        // The first round's rows fill several tables. The later rounds also overwrite rows within a memtable.
+        for step in 0..if round == 0 { 3_000_u16 } else { 60 } {
+            let key = vec![random.u8(..12), random.u8(..12)][..random.usize(1..=2)].to_vec();
+            let value = (random.u8(..4) > 0)
+                .then(|| [&[round; 20_000][..random.usize(..20_000)], &step.to_be_bytes()].concat());
+            tree.write([KeyChange { key: key.as_slice().into(), value: value.as_deref().map(Slice::from) }]);
+            model.insert(key, value);
+        }
+        match round {
+            0 => assert!(worker.flush().is_ok() && worker.merge_all().unwrap()),
+            1..=3 => drop(worker.flush().unwrap()),
+            4 => {
+                worker.room_max.store(0, Ordering::Relaxed);
+                worker.flush().unwrap_err();
+            }
+            _ => {}
+        }
+    }
+    let view = tree.view();
+    assert!(view.sealed.is_some() && view.tables.run_count() == 4 && view.tables.runs[3].len() > 1);
+    for _ in 0..1_000 {
+        let keys = [(); 2].map(|()| vec![random.u8(..13), random.u8(..13)][..random.usize(..=2)].to_vec());
+        let [lower, upper] =
+            keys.each_ref().map(|key| [Included(&key[..]), Excluded(&key[..]), Unbounded][random.usize(..3)]);
+        for order in [Order::Ascending, Order::Descending] {
+            let found = tree.range_in(order, (lower, upper)).map(Result::unwrap);
+            let within = model.iter().filter(|(key, _)| RangeBounds::<[u8]>::contains(&(lower, upper), &key[..]));
+            let expected = order
+                .arrange(within)
+                .filter_map(|(key, value)| Some((key.as_slice().into(), value.as_deref()?.into())));
+            assert!(found.eq(expected), "{lower:?} {upper:?} {order:?}");
+        }
+    }
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! The memtables and tables that a reader sees. A view never changes, apart from the content of its active memtable.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use lsm_tree::{AbstractTree, InternalValue, Memtable, MemtableId, SeqNo, Slice, Table, TableId};
@@ -10,18 +9,11 @@ use super::super::damage::loss::{Barrier, Losses};
 use super::super::rows::{Entries, KeyBounds};
 use super::super::table_file::key_hash;
 use super::failure::ReadFailure;
+use super::merged::Merged;
 use crate::partitions::Order;
 
 /// Tables whose keys do not overlap, in the order of their keys.
 pub(super) type Run = Vec<Table>;
-
-type OwnedBounds = (Bound<Slice>, Bound<Slice>);
-
-/// The newest entry of each key that is not removed.
-type Merged = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
-
-/// Merges the tables with the older of two memtables, or with the only memtable, and with a newer memtable.
-type Merge = dyn Fn(Arc<Memtable>, Option<Arc<Memtable>>, &OwnedBounds) -> Merged + Send + Sync;
 
 #[derive(Clone)]
 pub(in crate::fjall) struct View {
@@ -40,8 +32,6 @@ pub(in crate::fjall) struct Tables {
     pub(super) runs: Vec<Run>,
     /// The number of runs in each level.
     levels: Vec<usize>,
-    /// `lsm-tree` does not export the type of its list of tables, so only a closure can keep that list.
-    merge: Box<Merge>,
     /// The size of all tables, without their indexes and filters.
     pub bytes: u64,
 }
@@ -53,14 +43,7 @@ impl Tables {
         let runs = version.iter_levels().flat_map(|level| level.iter().map(|run| run.to_vec())).collect();
         let levels = version.iter_levels().map(|level| level.run_count()).collect();
         let bytes = version.iter_levels().map(|level| level.size()).sum();
-        let listed = files.get_version_history_lock().latest_version();
-        let merge = move |older, newer: Option<Arc<Memtable>>, bounds: &OwnedBounds| -> Merged {
-            let mut listed = listed.clone();
-            listed.active_memtable = older;
-            let newer = newer.map(|memtable| (memtable, SeqNo::MAX));
-            Box::new(lsm_tree::Tree::create_internal_range(listed, bounds, SeqNo::MAX, newer))
-        };
-        Tables { runs, levels, merge: Box::new(merge), bytes }
+        Tables { runs, levels, bytes }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Table> {
@@ -127,22 +110,6 @@ impl Tables {
         }
         Ok(newest.into_values().collect())
     }
-
-    /// The tables that a scan in this order reads, in about the order in which the scan reaches them.
-    fn passed_by(&self, (lower, upper): &OwnedBounds, order: Order) -> Vec<TableId> {
-        let bounds = (lower.as_ref().map(|key| &key[..]), upper.as_ref().map(|key| &key[..]));
-        let mut ranked = Vec::new();
-        for run in &self.runs {
-            let mut passed =
-                Vec::from_iter(run.iter().filter(|it| it.metadata.key_range.overlaps_with_bounds(&bounds)));
-            if order == Order::Descending {
-                passed.reverse();
-            }
-            ranked.extend(passed.into_iter().map(Table::id).enumerate());
-        }
-        ranked.sort_by_key(|(rank, _)| *rank);
-        ranked.into_iter().map(|(_, id)| id).collect()
-    }
 }
 
 /// The newest entry of a key in these runs.
@@ -196,34 +163,36 @@ impl View {
     }
 
     /// With a `barrier`, the entries end in an error there.
-    pub(super) fn range(self: Arc<View>, (lower, upper): KeyBounds<'_>, barrier: Option<Barrier>) -> Entries {
-        let bounds = (lower.map(Slice::from), upper.map(Slice::from));
-        let active = Arc::clone(&self.active);
-        let entries = match &self.sealed {
-            Some(sealed) => (self.tables.merge)(Arc::clone(sealed), Some(active), &bounds),
-            None => (self.tables.merge)(active, None, &bounds),
-        };
-        Box::new(EntriesOfView { entries, bounds, barrier: barrier.map(Box::new), view: self })
+    pub(super) fn range(self: Arc<View>, bounds: KeyBounds<'_>, order: Order, barrier: Option<Barrier>) -> Entries {
+        let merged = MergedView::new(self, |view| {
+            Merged::new(view.memtables().map(Arc::as_ref), &view.tables.runs, bounds, order)
+        });
+        Box::new(EntriesOfView { merged, order, barrier: barrier.map(Box::new) })
     }
 }
 
-/// Keeps a view referenced while its entries are read, so that the worker can tell when the view is unused.
+self_cell::self_cell!(
+    /// Keeps a view referenced while its entries are read, so that the worker can tell when the view is unused.
+    struct MergedView {
+        owner: Arc<View>,
+        #[not_covariant]
+        dependent: Merged,
+    }
+);
+
 struct EntriesOfView {
-    entries: Merged,
-    bounds: OwnedBounds,
+    merged: MergedView,
+    order: Order,
     barrier: Option<Box<Barrier>>,
-    view: Arc<View>,
 }
 
 impl EntriesOfView {
     #[inline]
-    fn next_in(&mut self, order: Order) -> lsm_tree::Result<Option<(Slice, Slice)>> {
-        let found = order.next_of(&mut self.entries).transpose();
-        let found =
-            found.map_err(|error| ReadFailure::among(error, || self.view.tables.passed_by(&self.bounds, order)))?;
+    fn next_entry(&mut self) -> lsm_tree::Result<Option<(Slice, Slice)>> {
+        let found = self.merged.with_dependent_mut(|_, merged| merged.next_entry())?;
         if let Some(barrier) = &self.barrier {
             let key = found.as_ref().map(|entry| &entry.key.user_key[..]);
-            let (is_reached, lost) = match order {
+            let (is_reached, lost) = match self.order {
                 Order::Ascending => (key.is_none_or(|key| key >= &barrier.first.0[..]), &barrier.first.1),
                 Order::Descending => (key.is_none_or(|key| key <= &barrier.last.0[..]), &barrier.last.1),
             };
@@ -239,12 +208,6 @@ impl Iterator for EntriesOfView {
     type Item = lsm_tree::Result<(Slice, Slice)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.next_in(Order::Ascending).transpose()
-    }
-}
-
-impl DoubleEndedIterator for EntriesOfView {
-    fn next_back(&mut self) -> Option<Self::Item> {
-        self.next_in(Order::Descending).transpose()
+        self.next_entry().transpose()
     }
 }
