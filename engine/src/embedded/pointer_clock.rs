@@ -1,8 +1,8 @@
 //! Keeps the pointers of an embedded sequencer close to the clock, because values expire by write pointers.
 //!
 //! The log writer ticks only after a pointer was taken, so that time alone writes nothing. It also makes no tick while it
-//! waits for the disk, or while the process is paused. So before a caller takes a pointer, it compares the counter with the
-//! clock, and ticks if the counter lags.
+//! waits for the disk, or while the process is paused. So before a caller begins or takes a timestamp, it compares the
+//! counter with the clock, and ticks if the counter lags.
 //!
 //! A begin must not wait for the disk. If another thread is the log writer, the caller therefore ticks without the lock, and
 //! tells the time from the [`Reading`] of the last maintenance. The caller waits for the lock only if there is no log, or if the
@@ -121,7 +121,7 @@ impl Shared {
 mod tests {
     use std::thread;
 
-    use seriatim_core::{BeginOptions, ChangeSet, Status, WritePointer};
+    use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Status, WritePointer};
     use seriatim_wal::MemoryStorage;
 
     use super::*;
@@ -160,6 +160,19 @@ mod tests {
         let number = embedded.commit(tx, &ChangeSet::default()).unwrap();
         drop(embedded);
         assert_eq!(open().status(tx), Status::Committed(number));
+    }
+
+    #[test]
+    fn overdue_waiter_beside_the_log_writer_follows_the_clock() {
+        let (embedded, _) = Embedded::over(Box::new(MemoryStorage::new()), &Options::default()).unwrap();
+        let (queue, impatient) =
+            (ChangeId::of(b"hot"), BeginOptions { timeout_ms: Some(100), ..BeginOptions::default() });
+        let _writer = embedded.inner.shared.lock_writer().unwrap();
+        embedded.begin_queued(&BeginOptions::default(), None, queue).unwrap();
+        let called_ms = SystemClock::default().wall_ms();
+        let begun = embedded.begin_queued(&impatient, None, queue).unwrap();
+        // The coarse clock may itself lag by as much as the counter.
+        assert_is_from(begun.first, called_ms + impatient.queue_wait_ms() - 2 * LAG_MS_MAX);
     }
 
     #[test]

@@ -111,16 +111,14 @@ impl Embedded {
         let entrant = Entrant::new(id, Duration::from_millis(options.queue_wait_ms()), priority, lease_max);
         let wait = entrant.wait;
         shared.wake()?;
-        let has_window = shared.tick_if_behind().is_ok();
+        let answer = shared.tick_for_waiters();
         let mut queues = shared.queues.lock();
         shared.queues.is_used.store(true, Ordering::Relaxed);
-        // A waiter that gets no answer makes an ordinary begin below, which renews the window.
-        let begin = |waiter| if has_window { shared.answer_waiter(waiter, Exit::Begin) } else { None };
-        queues.join(entrant, waiter, shared.queue_context(), begin);
+        queues.join(entrant, waiter, shared.queue_context(), |waiter| answer(waiter, Exit::Begin));
         drop(queues);
         let begun = received.recv_timeout(wait).or_else(|_| {
             // The log writer may be waiting for a stalled disk.
-            let answer = |waiter, exit| shared.answer_waiter(waiter, exit);
+            let answer = shared.tick_for_waiters();
             shared.queues.lock().advance(shared.queue_context(), |_| Status::Deciding, answer);
             received.recv()
         });
@@ -141,6 +139,16 @@ impl Shared {
             let (mut queues, status) = (self.queues.lock(), |tx| writer.group_commit.status(tx));
             queues.advance(self.queue_context(), status, |waiter, exit| self.answer_waiter(waiter, exit));
             self.queues.is_used.store(!queues.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    /// Brings the pointers up to the clock, and returns how a thread that is not the log writer answers waiters. Call it before
+    /// locking the queues, because a tick may lock the log writer.
+    fn tick_for_waiters(&self) -> impl Fn(Waiter, Exit) -> Option<WritePointer> {
+        let has_window = self.tick_if_behind().is_ok();
+        // A waiter that gets no answer makes an ordinary begin, which renews the window.
+        move |waiter, exit| {
+            if has_window || exit == Exit::StillQueued { self.answer_waiter(waiter, exit) } else { None }
         }
     }
 
