@@ -12,7 +12,7 @@ use crate::{Budget, StoreError, Version, Versions};
 /// The lower and the upper bound of a range of keys.
 pub(super) type KeyBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// Keys with their values.
+/// Keys with their values. A reader must stop at the first error, because later entries may be outdated.
 pub(super) type Entries = Box<dyn Iterator<Item = lsm_tree::Result<(Slice, Slice)>>>;
 
 /// The keys of a store. No key or bound may be longer than [`KEY_BYTES_MAX`](super::KEY_BYTES_MAX).

@@ -1,7 +1,8 @@
 //! Reads a range of keys from memtables and runs of tables, as a single sequence.
 //!
-//! `lsm-tree`'s own merge can be read from both ends. It therefore searches each block for the end of the range, which
-//! decodes the block's entries a second time. This merge has one direction, and looks for the end only in its result.
+//! `lsm-tree`'s own merge can be read from both ends. In the first table of each run, it therefore searches every block
+//! for the end of the range, which decodes the entries a second time. This merge has one direction. If that is ascending,
+//! the merge looks for the end only among its results.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -18,7 +19,7 @@ use crate::partitions::Order;
 /// The entries of a memtable or a run, in the order of the merge. A key may have several entries.
 type Source<'a> = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + 'a>;
 
-/// The newest entry of each key that is not removed. After an error, further entries must not be read.
+/// The newest entry of each key that is not removed.
 pub(super) struct Merged<'a> {
     order: Order,
     lower: Bound<Slice>,
