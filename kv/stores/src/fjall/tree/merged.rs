@@ -13,7 +13,6 @@ use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, Table, ValueType};
 
 use super::super::rows::KeyBounds;
 use super::failure::ReadFailure;
-use super::view::Run;
 use crate::partitions::Order;
 
 /// The entries of a memtable or a run, in the order of the merge. A key may have several entries.
@@ -40,7 +39,7 @@ impl<'a> Merged<'a> {
     /// Reads no block yet.
     pub fn new(
         memtables: impl Iterator<Item = &'a Memtable>,
-        runs: &'a [Run],
+        runs: &'a [Vec<Table>],
         (lower, upper): KeyBounds<'_>,
         order: Order,
     ) -> Merged<'a> {
