@@ -217,7 +217,11 @@ impl Replicated {
                 server.take().into_iter().for_each(Supervised::stop);
                 let server = server.insert(postgres::start_standby_of(upstream)?);
                 let streams = || postgres::query(server, "SELECT status FROM pg_stat_wal_receiver");
-                wait_for("a standby to stream", || streams().is_ok_and(|status| status == "streaming"))
+                wait_for("a standby to stream", || streams().is_ok_and(|status| status == "streaming"))?;
+                // The primary knows a connection for a standby's only from the standby's first report on.
+                let newest =
+                    "SELECT replay_lsn IS NOT NULL FROM pg_stat_replication ORDER BY backend_start DESC LIMIT 1";
+                wait_for("a standby to report", || self.ask(self.primary, newest).is_ok_and(|has| has == "t"))
             }
         }
     }
