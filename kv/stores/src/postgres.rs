@@ -162,6 +162,10 @@ pub struct PostgresStore {
     /// True if the table was missing when the store connected, and this store has not created it since. Relaxed
     /// ordering is enough, because a second attempt to create the table does no harm.
     lacks_table: AtomicBool,
+    /// True once the table was seen to belong to a logged database. If it is dropped later, the store reads as empty, as
+    /// it would after a restart, and the missing partitions show the loss. Relaxed ordering is enough, because a read
+    /// that misses the change only fails.
+    was_logged: AtomicBool,
     /// The number of the layout that the store was last seen to have, or 0 if that has to be looked up. Relaxed
     /// ordering is enough, because a call in an outdated layout changes nothing and corrects the number.
     known_layout: AtomicU8,
@@ -201,6 +205,7 @@ impl PostgresStore {
         let location = Location::of(&format!("{hosts}/{}", first.place().map_err(refused)?));
         Ok(PostgresStore {
             lacks_table: AtomicBool::new(!first.has_table),
+            was_logged: AtomicBool::new(false),
             known_layout: AtomicU8::new(0),
             connections: Connections::new(SPARE_MAX, first, open).limited(limit),
             logins,
@@ -212,13 +217,17 @@ impl PostgresStore {
         })
     }
 
-    /// Creates the table if it was missing when the store connected. A table that disappears later is not created
-    /// again, so that lost data causes an error and does not look like an empty store.
+    /// Creates the table if it was missing when the store connected. No read or write creates a table that has
+    /// disappeared since, so that a direct database gets an error for its lost data.
+    ///
+    /// The creation of a logged store always looks for the table. Its caller has found the store empty, and has decided to
+    /// fill it, as a rebuild does through a table server that connected before the loss.
     fn create_table(&self, action: &'static str) -> Result<(), StoreError> {
+        let is_creation = action == super::partitions::CREATE;
         // Creating a logged database alters the table, which only its owner may do. A role that is refused here is then
         // told to ask for ownership, and not only for access.
-        let need = if action == super::partitions::CREATE { Need::Own } else { Need::Use };
-        if self.lacks_table.load(Ordering::Relaxed) {
+        let need = if is_creation { Need::Own } else { Need::Use };
+        if is_creation || self.lacks_table.load(Ordering::Relaxed) {
             // Creating the table is sent as a read request: like a read, it can be repeated, and its failure leaves no
             // row in doubt.
             let create = |session: &mut Session| {
@@ -248,7 +257,8 @@ impl PostgresStore {
         if request != Request::Read {
             self.create_table(action)?;
         }
-        let may_lack_table = required.is_none() && self.lacks_table.load(Ordering::Relaxed);
+        let reads_logged_store = request == Request::Read && self.was_logged.load(Ordering::Relaxed);
+        let may_lack_table = required.is_none() && (self.lacks_table.load(Ordering::Relaxed) || reads_logged_store);
         match self.connections.ask(action, request, |session| session.query(request, statement, with, required)) {
             Err(error) if may_lack_table && has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
             // The column `key` is missing only if a logged database has taken the table over and renamed it.

@@ -82,9 +82,9 @@ fn database_that_a_new_address_has_created_is_taken_back() {
     site.run(&format!("rebuild {at}")).fails(0, &removal);
 
     sequencer.run(&removal).prints(0, "removed");
-    site.redis.run(&["FLUSHALL"]).unwrap();
+    site.list("only.toml", "redis", &[("only", 2)]);
     site.run(&format!("rebuild {at}")).prints(0, r#""result":"rebuilt""#);
-    assert_eq!(contents(&site.db(&[("only", 0)], &sequencer)), before);
+    assert_eq!(contents(&site.db(&[("only", 2)], &sequencer)), before);
 }
 
 #[test]
@@ -185,5 +185,42 @@ fn consumer_whose_position_was_lost_is_told() {
         served.run("tables remove-consumer counter --yes").prints(0, "removed");
         consume(&served).unwrap();
         assert_eq!(served.run("tables get counts commits").out().trim(), "1");
+    }
+}
+
+#[test]
+fn running_server_gets_back_a_postgres_without_its_table() {
+    let site = Site::start();
+    let server = start_postgres("");
+    let ask = |statement: &str| postgres::query(&server, statement).unwrap();
+    ask("CREATE DATABASE shop");
+    let shop = format!("postgres://{}@{}/shop", postgres::USER, postgres::host(&server));
+    let in_schema = format!("{}?schema=bank", postgres::address(&server, postgres::USER));
+    std::fs::write(site.path("two.toml"), format!("bank = {in_schema:?}\nshop = {shop:?}\n")).unwrap();
+    let line = "serve --data data --stores two.toml --conflict-index-mb 4 --cache-mb 0";
+    let served = Served::tables(&mut tables_in(site.directory.path(), line));
+    for key in 0..8 {
+        served.run(&format!("tables put t {key} value")).prints(0, "committed");
+    }
+    let before = served.run("tables scan t").prints(0, "value");
+
+    let losses: [&[&str]; 3] = [
+        &["DROP TABLE bank.seriatim_versions"],
+        &["DROP DATABASE shop WITH (FORCE)", "CREATE DATABASE shop"],
+        &["DROP SCHEMA bank CASCADE", "DROP DATABASE shop WITH (FORCE)", "CREATE DATABASE shop"],
+    ];
+    for statements in losses {
+        for statement in statements {
+            ask(statement);
+        }
+        let tables_before = ask("SELECT to_regclass('bank.seriatim_versions')");
+        served.run("tables rebuild --dry-run").prints(0, "of 16 partitions");
+        assert_eq!(
+            ask("SELECT to_regclass('bank.seriatim_versions')"),
+            tables_before,
+            "only a rebuild creates the table"
+        );
+        served.run("tables rebuild --retry-secs 0 -o json").prints(0, r#""result":"rebuilt""#);
+        assert_eq!(served.run("tables scan t").prints(0, "value"), before);
     }
 }

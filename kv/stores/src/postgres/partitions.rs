@@ -174,6 +174,7 @@ impl PostgresStore {
             if session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
                 return Ok(None);
             }
+            self.was_logged.store(true, Ordering::Relaxed);
             session.avoid_table_scans()?;
             let keys = STATE_KEYS.to_vec();
             Ok(Content::of(&session.query(Request::Read, HEADERS, &[(&keys, Type::BYTEA_ARRAY)], None)?))
@@ -229,7 +230,8 @@ impl Partitions for PostgresStore {
             if session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
                 let is_plain_table: bool = table.try_get(1)?;
                 if !is_plain_table {
-                    let why = "seriatim_versions is not a plain table: drop it, and connect again";
+                    let why =
+                        "seriatim_versions is not a plain table: rename it, or name another schema in the address";
                     return Err(Failure::new(Fault::Refused, why));
                 }
                 session.require_owner()?;

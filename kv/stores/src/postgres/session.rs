@@ -44,6 +44,8 @@ const READ_ONLY_LOGIN: &str = "SELECT FROM pg_settings
 /// missing), the backend's process ID, and whether `full_page_writes` is on.
 const FIND: &str = "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
     pg_backend_pid(), current_setting('full_page_writes') = 'on'";
+/// Returns a line if the table exists.
+const HAS_TABLE: &str = "SELECT WHERE to_regclass('seriatim_versions') IS NOT NULL";
 const UNCONFIRMED: &str = "no synchronous standby has confirmed the write, because the wait was cancelled: \
     check that the standbys are connected";
 /// Selects the table's location as `database/schema`, whether the role is forbidden to read the table, and whether no
@@ -163,13 +165,13 @@ impl Session {
         Ok(!self.query(Request::Read, READ_ONLY_LOGIN, &[], None)?.is_empty())
     }
 
-    /// Creates the table if it is missing. Nothing is sent if the table exists, because a role that may use the table
-    /// need not be allowed to create tables.
+    /// Creates the table if it is missing. It looks for the table first, because a role that may use the table need not
+    /// be allowed to create tables.
     ///
     /// If the role may not create the table, the error lists the statements with which an administrator gives it the
     /// access in `need`.
     pub fn create_table(&mut self, need: Need) -> Result<(), Failure> {
-        if self.has_table {
+        if !self.query(Request::Read, HAS_TABLE, &[], None)?.is_empty() {
             return Ok(());
         }
         let lacks_schema: bool = self.look_around()?.try_get(2)?;
