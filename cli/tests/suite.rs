@@ -19,4 +19,5 @@ mod remedies;
 mod tables;
 mod tephra;
 mod tidy;
+mod times;
 mod wal;

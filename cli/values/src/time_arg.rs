@@ -1,10 +1,14 @@
 //! Times as arguments: `2026-12-18T21:00:00Z`, `2026-12-18 21:00` in local time, `10 min ago`, `now-1h30m`, or
 //! milliseconds since the Unix epoch.
+//!
+//! A wrong guess would take a restore to another hour. So a local time is refused if its zone is unknown, or if a change
+//! of the clocks skips or repeats that time.
 
 use std::str::FromStr;
 
 use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{Span, SpanRelativeTo, Timestamp};
 use seriatim_core::WritePointer;
 
@@ -40,6 +44,23 @@ pub enum TimeArgError {
         "{0} is too small for milliseconds since 1970: for Unix seconds write {0}000, or write a date, as 2026-12-18T21:00:00Z"
     )]
     TooSmall(u64),
+    /// A local time, whose zone is not set, is misspelt, or has no data on this machine.
+    #[error(
+        "the time zone of {text:?} is unknown: add its offset from UTC, as in {local}+01:00, or {local}Z for UTC itself; \
+         or name a zone such as Europe/Berlin in the variable TZ, which needs the package tzdata"
+    )]
+    UnknownZone { text: String, local: DateTime },
+    /// A local time that occurs twice, with both ways to write it.
+    #[error(
+        "{text:?} occurs twice, because the clocks were set back: write {first} for the first time, or {second} for the second"
+    )]
+    Repeated { text: String, first: String, second: String },
+    /// A local time that does not occur, with both ways to write it.
+    #[error(
+        "{text:?} does not exist, because the clocks were set forward: write {before} for the time by the old clock, or \
+         {after} by the new one"
+    )]
+    Skipped { text: String, before: String, after: String },
 }
 
 /// An absolute or relative time.
@@ -64,7 +85,7 @@ impl FromStr for TimeArg {
             };
         }
         let Some(mut rest) = text.strip_prefix("now") else {
-            return date(text).or_else(|| ago(text)).ok_or_else(|| TimeArgError::UnknownFormat(text.to_owned()));
+            return date(text)?.or_else(|| ago(text)).ok_or_else(|| TimeArgError::UnknownFormat(text.to_owned()));
         };
         let mut distance = 0;
         while !rest.is_empty() {
@@ -95,11 +116,34 @@ impl TimeArg {
     }
 }
 
-/// Parses a date and time; the default zone is the system's.
-fn date(text: &str) -> Option<TimeArg> {
-    let local = || TimeZone::system().to_timestamp(text.parse::<DateTime>().ok()?).ok();
-    let timestamp = text.parse::<Timestamp>().ok().or_else(local)?;
-    u64::try_from(timestamp.as_millisecond()).ok().map(TimeArg::At)
+/// Parses a date and time. Returns `None` if the text is no date since 1970.
+fn date(text: &str) -> Result<Option<TimeArg>, TimeArgError> {
+    let timestamp = match (text.parse::<Timestamp>(), text.parse::<DateTime>()) {
+        (Ok(timestamp), _) => Some(timestamp),
+        (_, Ok(local)) => offset_of(text, local)?.to_timestamp(local).ok(),
+        _ => None,
+    };
+    Ok(timestamp.and_then(|timestamp| u64::try_from(timestamp.as_millisecond()).ok()).map(TimeArg::At))
+}
+
+/// The offset from UTC of a time without one. Its zone is the one that `text` names in brackets, or else the system's.
+fn offset_of(text: &str, local: DateTime) -> Result<Offset, TimeArgError> {
+    let named = Pieces::parse(text).and_then(|pieces| pieces.to_time_zone());
+    let zone = named.and_then(|named| named.map_or_else(TimeZone::try_system, Ok));
+    let text = text.to_owned();
+    let Some(zone) = zone.ok().filter(|zone| !zone.is_unknown()) else {
+        return Err(TimeArgError::UnknownZone { text, local });
+    };
+    let with = |offset: Offset| Pieces::from(local).with_offset(offset).to_string();
+    match zone.to_ambiguous_timestamp(local).offset() {
+        AmbiguousOffset::Unambiguous { offset } => Ok(offset),
+        AmbiguousOffset::Fold { before, after } => {
+            Err(TimeArgError::Repeated { text, first: with(before), second: with(after) })
+        }
+        AmbiguousOffset::Gap { before, after } => {
+            Err(TimeArgError::Skipped { text, before: with(before), after: with(after) })
+        }
+    }
 }
 
 /// Parses a time such as `10 min ago`.
@@ -172,11 +216,10 @@ mod tests {
     }
 
     #[test]
-    fn date_without_a_zone_is_local_time() {
-        let local = Timestamp::from_millisecond(NOW as i64).unwrap().to_zoned_datetime(TimeZone::system());
-        let text = local.datetime().to_string();
-        assert_eq!(text.parse(), Ok(TimeArg::At(NOW)));
-        assert_eq!(text.replace('T', " ").parse(), Ok(TimeArg::At(NOW)));
+    fn zone_in_brackets_is_used_or_refused() {
+        assert_eq!("2026-09-21 19:13:20[+05:00]".parse(), Ok(TimeArg::At(NOW)));
+        let unknown = "2026-09-21 19:13:20[Europe/Nowhere]".parse::<TimeArg>();
+        assert!(matches!(unknown, Err(TimeArgError::UnknownZone { .. })), "{unknown:?}");
     }
 
     #[test]
