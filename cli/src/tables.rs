@@ -78,8 +78,8 @@ pub enum TablesCommand {
     /// Create a new database from a backup, as of any moment, beside the original. It can be killed and repeated
     #[command(after_help = restore::EXAMPLES)]
     Restore(restore::RestoreArgs),
-    /// Write rows from a backup into the running database, and keep all later work; exit code 3 if they differ
-    /// afterwards. It can be repeated
+    /// Write earlier rows from the history or a backup into the running database, and keep all later work; exit code 3
+    /// if the history lacks rows, or if they differ afterwards. It can be repeated
     #[command(after_help = put_back::EXAMPLES)]
     PutBack(Box<put_back::PutBackArgs>),
     /// Bring back a wiped store or a lost partition from a backup and the sequencer's history, while the other rows stay

@@ -5,6 +5,7 @@ mod kept_backups;
 mod moments;
 mod monitoring;
 mod pauses;
+mod put_backs;
 mod rust_client;
 mod server;
 mod temporary;

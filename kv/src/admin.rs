@@ -23,6 +23,7 @@
 //! | `admin/running.rs` | opens the database of a running table server, and moves an embedded one to other stores |
 //! | `admin/moved_stores.rs` | the file in which an embedded database keeps the addresses of those stores |
 //! | `admin/transfer.rs` | what import and export need beyond transactions |
+//! | `admin/history.rs` | what the sequencer's history alone proves about earlier rows, for a put-back |
 //! | `admin/selection.rs` | the tables and keys to which an export or a restore is limited |
 //! | `admin/stores_file.rs` | reads the TOML file with the stores' names and addresses |
 //!
@@ -33,6 +34,7 @@
 pub mod backup;
 pub(crate) mod change_stores;
 pub mod convert;
+pub mod history;
 #[cfg(feature = "_servers")]
 pub(crate) mod moved_stores;
 #[cfg(feature = "client")]

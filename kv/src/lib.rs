@@ -140,7 +140,7 @@ pub use admin::running;
 #[doc(hidden)]
 pub use admin::stores_file;
 #[doc(hidden)]
-pub use admin::{backup, convert, salvage, transfer, upgrade};
+pub use admin::{backup, convert, history, salvage, transfer, upgrade};
 #[doc(hidden)]
 pub use db::cleaner;
 

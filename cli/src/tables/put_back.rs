@@ -1,9 +1,13 @@
-//! `seriatim tables put-back`: writes some rows of a backup into the running database, whose other rows stay.
+//! `seriatim tables put-back`: writes some rows of a backup or of the sequencer's history into the running database,
+//! whose other rows stay.
 //!
 //! 1. Unpack the selected rows as of the moment, and sort them into a temporary file.
 //! 2. Write the rows with the loading of an import, in ordinary transactions that each look their keys up first. So a
 //!    row that a program writes meanwhile is replaced only with `--overwrite`. A dry run only looks the keys up.
 //! 3. Compare the tables with the sorted rows.
+//!
+//! **Without a backup**, the history may lack the values of some keys (`put_back/history.rs`). The command neither writes
+//! nor deletes such a key. It puts the other rows back, names what it lacks, and fails.
 //!
 //! **Counters** are put and never added to, so a repetition cannot count twice. A counter that was deleted and then
 //! added to exists, and so is kept like any row with another value: its adds are later work.
@@ -15,9 +19,11 @@
 //! **Durability.** The command keeps no state. A kill leaves some whole transactions, whose rows the next run finds
 //! equal.
 
+mod history;
+
 use std::error::Error;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -34,26 +40,29 @@ use seriatim_database::stores::{DatabaseArgs, History, Place, fail_on_mismatch, 
 use seriatim_kv::transfer::{self, Selection};
 use seriatim_kv::{Db, RunOptions, Table};
 
+use self::history::{IncompleteTable, Proof, USE_BACKUP};
 use super::import::apply_feed;
 use super::import::load::{Command, Duplicates, Existing, Load, Step};
 use super::import::report::{Found, Named};
 use super::import::spool::Spool;
 use super::import::targets::name;
 use super::restore::MOMENT_HELP;
-use super::restore::moment::AsOf;
+use super::restore::moment::{AsOf, DatedSource};
 use super::restore::unpacked::Unpacked;
 use super::rows::kind::{Kind, TableRows};
 use super::selection::{KeysArgs, choose_tables, scan_keys};
 
 pub const EXAMPLES: &str = "Examples:
+  seriatim tables put-back --at '15 min ago' --table orders
   seriatim tables put-back --backup /backup/shop --at '15 min ago' --table orders --dry-run
   seriatim tables put-back --backup /backup/shop --at commit:4711 --table users --key alice --overwrite";
 
 #[derive(Args)]
 pub struct PutBackArgs {
-    /// Directory in which `tables backup` keeps this database
+    /// Directory in which `tables backup` keeps this database. Without it, the rows come from the sequencer's history,
+    /// which lacks the values that were written before its start
     #[arg(long, value_name = "BACKUP")]
-    backup: PathBuf,
+    backup: Option<PathBuf>,
     #[arg(long, value_name = "MOMENT", help = MOMENT_HELP)]
     at: Moment,
     /// Table whose rows are put back; may be repeated
@@ -68,7 +77,7 @@ pub struct PutBackArgs {
     #[arg(long, requires = "overwrite")]
     delete_newer: bool,
     /// Accept a backup of another database, such as the original of a restored one
-    #[arg(long)]
+    #[arg(long, requires = "backup")]
     other_database: bool,
     #[command(flatten)]
     clock: ClockArgs,
@@ -86,7 +95,7 @@ pub struct PutBackArgs {
 
 #[derive(Serialize)]
 struct Report {
-    /// False if the final comparison found a difference.
+    /// False if the history lacks rows, or if the final comparison found a difference.
     ok: bool,
     dry_run: bool,
     #[serde(flatten)]
@@ -102,6 +111,12 @@ struct Report {
     deleted: Named,
     /// The rows of the moment whose time to live has ended since.
     expired: Named,
+    /// Whether the source has all rows of the tables. Otherwise the counts cover only the keys that the history has.
+    has_all_rows: bool,
+    /// The keys that have changed since the moment, and whose earlier value the history lacks.
+    unknown: Named,
+    /// The tables that may lack further rows, whose keys the history cannot name.
+    incomplete_tables: Vec<IncompleteTable>,
     /// What still differs after the writes, although it should not.
     differences: Differences,
 }
@@ -134,9 +149,17 @@ fn put_back(args: &PutBackArgs) -> Outcome {
     let open = || place.open(History::unless_dry_run(args.dry_run)).inspect(|db| db.set_cache_bytes(0));
     let db = open()?;
     require_database(&db)?;
-    let mut source = moment_of(args, &db)?;
     let selection = args.keys.in_tables(&args.tables);
-    let Wanted { as_of, tables, rows, counts, expired } = read_wanted(args, &mut source, &selection, &db)?;
+    let (wanted, proof) = match &args.backup {
+        Some(backup) => (read_wanted(args, &mut moment_of(args, backup, &db)?, None, &selection, &db)?, None),
+        None => {
+            let directory = temp_dir_or_default(args.temp_dir.as_deref());
+            let (mut excerpt, proof) = history::read(&db, args.at, &selection, &directory)?;
+            (read_wanted(args, &mut excerpt, Some(&proof), &selection, &db)?, Some(proof))
+        }
+    };
+    let Wanted { as_of, tables, rows, counts, expired } = wanted;
+    let unknown = proof.as_ref().map(|proof| proof.unknown_keys(&db, &tables, args.overwrite)).transpose()?;
 
     let load = Load {
         db: &db,
@@ -149,7 +172,11 @@ fn put_back(args: &PutBackArgs) -> Outcome {
     };
     let pass = |load: &Load<'_>, step: Step| -> Result<(Found, Named), Box<dyn Error>> {
         let found = load.run(step)?;
-        let newer = if args.delete_newer { load.other_keys(step, &selection.keys)? } else { Named::default() };
+        let newer = if args.delete_newer {
+            load.other_keys(step, &selection.keys, proven_by(proof.as_ref()))?
+        } else {
+            Named::default()
+        };
         Ok((found, newer))
     };
     let started = Instant::now();
@@ -166,8 +193,11 @@ fn put_back(args: &PutBackArgs) -> Outcome {
     let Found { missing: put_back, equal: unchanged, different, .. } = found;
     let (overwritten, kept) =
         if args.overwrite { (different, Named::default()) } else { (Named::default(), different) };
+    let has_all_rows = proof.as_ref().is_none_or(Proof::is_whole);
+    let unknown = unknown.unwrap_or_default();
+    let incomplete_tables = proof.map(|proof| proof.incomplete_tables).unwrap_or_default();
     let report = Report {
-        ok: differences.each().iter().all(|(_, keys)| keys.count == 0),
+        ok: differences.is_empty() && unknown.count == 0 && incomplete_tables.is_empty(),
         dry_run: args.dry_run,
         as_of,
         tables: counts,
@@ -177,10 +207,19 @@ fn put_back(args: &PutBackArgs) -> Outcome {
         kept,
         deleted,
         expired,
+        has_all_rows,
+        unknown,
+        incomplete_tables,
         differences,
     };
     args.output.print(&report, Report::write)?;
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+/// Tells for keys in ascending order whether the source has their state at the moment. A backup needs no proof.
+fn proven_by(proof: Option<&Proof>) -> impl FnMut(usize, &[u8]) -> Result<bool, String> {
+    let mut cursor = proof.map(Proof::cursor);
+    move |table, key| cursor.as_mut().map_or(Ok(true), |cursor| cursor.proves(table, key))
 }
 
 /// Names the ways out if a key of the backup no longer fits, as in a table that was emptied since.
@@ -202,17 +241,17 @@ fn cut_off(error: Box<dyn Error>) -> Box<dyn Error> {
 }
 
 /// The backup as of `--at`. A backup of `db` that ends before that moment first gets the newest commits.
-fn moment_of(args: &PutBackArgs, db: &Db) -> Result<Source, Box<dyn Error>> {
-    let backup = Backup::open(&args.backup)?;
+fn moment_of(args: &PutBackArgs, directory: &Path, db: &Db) -> Result<Source, Box<dyn Error>> {
+    let backup = Backup::open(directory)?;
     let is_of_db = db.verify()?.database == backup.database();
     if !is_of_db && !args.other_database {
-        let backup = args.backup.display();
+        let backup = directory.display();
         let advice = "check which database the command names, or add --other-database";
         return Err(format!("{backup} is a backup of another database: {advice}").into());
     }
     if is_of_db && backup.ends_before(&args.at) {
-        bring_up_to_date(db, &args.backup)?;
-        return Backup::open(&args.backup)?.at(&args.at);
+        bring_up_to_date(db, directory)?;
+        return Backup::open(directory)?.at(&args.at);
     }
     backup.at(&args.at)
 }
@@ -220,13 +259,15 @@ fn moment_of(args: &PutBackArgs, db: &Db) -> Result<Source, Box<dyn Error>> {
 /// Reads the selected rows of the moment.
 fn read_wanted(
     args: &PutBackArgs,
-    source: &mut Source,
+    source: &mut dyn DatedSource,
+    proof: Option<&Proof>,
     selection: &Selection,
     db: &Db,
 ) -> Result<Wanted, Box<dyn Error>> {
     let unpacked = Unpacked::from_backup(source, selection, args.temp_dir.as_deref())?;
     let view = transfer::view_of_moment(&unpacked.db)?;
-    let earlier_tables = choose_tables(transfer::all_tables(&unpacked.db)?, selection, "the chosen moment")?;
+    let owner = if proof.is_some() { "the history at that moment" } else { "the chosen moment" };
+    let earlier_tables = choose_tables(transfer::all_tables(&unpacked.db)?, selection, owner)?;
     let present_tables = db.tables()?;
     // Values expire by write pointers, which need not agree with this machine's clock.
     let now = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
@@ -235,11 +276,16 @@ fn read_wanted(
     let mut wanted =
         Wanted { as_of: unpacked.as_of, tables: Vec::new(), rows, counts: Vec::new(), expired: Named::default() };
     let mut progress = Progress::new();
+    let mut is_proven = proven_by(proof);
     for (index, earlier) in earlier_tables.iter().enumerate() {
         let table = present_kind(earlier, &present_tables)?;
         transfer::check_unowned(db, table.name())?;
         let mut count = 0;
         scan_keys(&view, earlier, &selection.keys, |entry, expires_ms| {
+            // A counter of which the history has only some adds has a wrong sum here.
+            if !is_proven(index, &entry.key)? {
+                return Ok(());
+            }
             let lead = if expires_ms.is_some() || table.time_to_live().is_some() { lead? } else { Lead::default() };
             let now_in_backup = WritePointer::at_ms(lead.database_time(now.ms_since_epoch()));
             let is_too_old = entry.version.is_some_and(|version| transfer::has_expired(&table, version, now_in_backup));
@@ -279,8 +325,10 @@ fn present_kind(earlier: &Table, present: &[Table]) -> Result<Table, String> {
         return Ok(table.clone());
     }
     Err(format!(
-        "table {} was of kind {} at that moment, and is {} now: drop the table and create it with its earlier kind, \
-         choose a later moment, or get the rows with `seriatim tables export --backup`, and import them into another table",
+        "table {} was of kind {} at that moment, and is {} now: choose a later moment, or get the rows with \
+         `seriatim tables export --backup`, and import them into another table. To reuse this table, first save its \
+         present rows with `seriatim tables export`, and check that file. Then drop the table, and create it with its \
+         earlier kind",
         quote(table.name()),
         Kind::of(earlier),
         Kind::of(table),
@@ -300,6 +348,10 @@ impl Differences {
             different: if overwrites { after.different } else { Named::default() },
             newer,
         }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.each().iter().all(|(_, keys)| keys.count == 0)
     }
 
     /// Each kind of difference, with the words that precede its keys.
@@ -331,21 +383,41 @@ impl Report {
         if self.unchanged > 0 {
             writeln!(out, "unchanged: {}", self.unchanged)?;
         }
-        if rows == 0 && self.expired.count == 0 {
+        let is_incomplete = self.unknown.count > 0 || !self.incomplete_tables.is_empty();
+        if is_incomplete {
+            self.write_what_is_lacking(out)?;
+        } else if !self.has_all_rows {
+            writeln!(out, "rows that the history lacks are not counted: none of them is missing from the database")?;
+        } else if rows == 0 && self.expired.count == 0 {
             writeln!(out, "that moment has none of the selected rows: check the keys, or choose an earlier moment")?;
         }
-        if rows > 0 && rows == self.unchanged && self.deleted.count + self.expired.count == 0 {
+        if !is_incomplete && rows > 0 && rows == self.unchanged && self.deleted.count + self.expired.count == 0 {
             writeln!(out, "the database has all these rows already: if you miss a row, choose an earlier moment")?;
         }
-        if self.dry_run || (self.ok && rows + self.deleted.count == 0) {
+        if self.dry_run || (self.differences.is_empty() && rows + self.deleted.count == 0) {
             return writeln!(out, "no row was written");
         }
-        if self.ok {
+        if self.differences.is_empty() {
             return writeln!(out, "compared: a second read of the tables found these rows");
         }
         for (what, keys) in self.differences.each().into_iter().filter(|(_, keys)| keys.count > 0) {
             writeln!(out, "FAILED: {what} {keys}")?;
         }
         writeln!(out, "stop the programs that write these keys, and repeat the command")
+    }
+
+    fn write_what_is_lacking(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.unknown.count > 0 {
+            writeln!(
+                out,
+                "INCOMPLETE: changed since, and the history lacks their state at that moment: {}",
+                self.unknown
+            )?;
+        }
+        for IncompleteTable { table, reason } in &self.incomplete_tables {
+            let table = quote(table);
+            writeln!(out, "INCOMPLETE: table {table} may lack rows that are older than the history, because {reason}")?;
+        }
+        writeln!(out, "these rows are left as they are: to put them back, {USE_BACKUP}")
     }
 }

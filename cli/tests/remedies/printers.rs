@@ -76,7 +76,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/src/tables/holder.rs", "", These(&["tables backup", "tables export"])),
     ("cli/src/tables/manage.rs", "", Among(&["tables create", "tables empty", "tables drop"])),
     ("cli/src/tables/moves.rs", "", These(&["tables add-store", "tables remove-store"])),
-    ("cli/src/tables/put_back.rs", "", These(&["tables put-back"])),
+    ("cli/src/tables/put_back", "", These(&["tables put-back"])),
     ("cli/src/tables/restore/unpacked.rs", "", These(&["tables export", "tables put-back"])),
     ("cli/src/tables/rows", "", These(&["tables import"])),
     // These are added to the commands that the start message suggests.

@@ -150,10 +150,10 @@ impl Load<'_> {
     /// The first keys that these tables have and the rows lack.
     pub fn only_in(&self, is_wanted: impl Fn(&Table) -> bool) -> Result<Named, Box<dyn Error>> {
         let mut found = Named::default();
-        self.find_other_keys(is_wanted, &Keys::All, |table, keys| {
+        self.find_other_keys(is_wanted, &Keys::All, |at, keys| {
             for key in keys {
                 if !found.is_full() {
-                    found.add(|| name(table, key));
+                    found.add(|| name(&self.tables[at], key));
                 }
             }
             Ok(if found.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
@@ -161,14 +161,27 @@ impl Load<'_> {
         Ok(found)
     }
 
-    /// All keys among `selected` that the tables have and the rows lack. [`Step::Write`] deletes them.
-    pub fn other_keys(&self, step: Step, selected: &Keys) -> Result<Named, Box<dyn Error>> {
+    /// All keys among `selected` that the tables have and the rows lack, if they are known to have been absent.
+    /// [`Step::Write`] deletes them. `was_absent` gets the index of a table and a key, in ascending order.
+    pub fn other_keys(
+        &self,
+        step: Step,
+        selected: &Keys,
+        mut was_absent: impl FnMut(usize, &[u8]) -> Result<bool, String>,
+    ) -> Result<Named, Box<dyn Error>> {
         let mut found = Named::default();
         let has_warned = AtomicBool::new(false);
-        let each = |table: &Table, keys: &[Vec<u8>]| {
+        let each = |at: usize, others: &[Vec<u8>]| {
+            let table = &self.tables[at];
+            let mut keys = Vec::new();
+            for key in others {
+                if was_absent(at, key)? {
+                    keys.push(key);
+                }
+            }
             keys.iter().for_each(|key| found.add(|| name(table, key)));
             if step == Step::Write && !keys.is_empty() {
-                self.transact_in_parts(keys, &has_warned, &|tx, part| {
+                self.transact_in_parts(&keys, &has_warned, &|tx, part| {
                     part.iter().try_for_each(|key| tx.delete(table, key))?;
                     Ok(Found::default())
                 })?;
@@ -179,12 +192,13 @@ impl Load<'_> {
         Ok(found)
     }
 
-    /// Passes the keys among `selected` that the wanted tables have and the rows lack to `each`, a page at a time.
+    /// Passes the keys among `selected` that the wanted tables have and the rows lack to `each`, a page at a time,
+    /// with the index of their table.
     fn find_other_keys(
         &self,
         is_wanted: impl Fn(&Table) -> bool,
         selected: &Keys,
-        mut each: impl FnMut(&Table, &[Vec<u8>]) -> Result<ControlFlow<()>, BoxError>,
+        mut each: impl FnMut(usize, &[Vec<u8>]) -> Result<ControlFlow<()>, BoxError>,
     ) -> Result<(), Box<dyn Error>> {
         let (mut sorted, mut progress, mut done) = (self.rows.sorted(), Progress::new(), 0);
         let mut head = sorted.take()?;
@@ -206,7 +220,7 @@ impl Load<'_> {
                             others.push(key);
                         }
                     }
-                    if each(table, &others).map_err(|error| error as Box<dyn Error>)?.is_break() {
+                    if each(at, &others).map_err(|error| error as Box<dyn Error>)?.is_break() {
                         return Ok(());
                     }
                     progress.bar("looking for other keys", done, || Some((done, self.total)));

@@ -28,6 +28,36 @@ use seriatim_wire::SequencerId;
 
 use super::target::{Contents, Intended, Loading, Target, TargetDatabase};
 
+/// The rows and entries of one moment, with the time of that moment.
+pub trait DatedSource: BackupSource {
+    /// A time at which the database had this state, in ms since the Unix epoch.
+    fn at_ms(&self) -> u64;
+    /// How far the database's time was ahead of that time.
+    fn lead(&self) -> Lead;
+    /// How far that time was ahead of the clock of the machine that has kept the entries.
+    fn date_lead(&self) -> Lead;
+    /// The number of rows and entries.
+    fn records(&self) -> u64;
+}
+
+impl DatedSource for Source {
+    fn at_ms(&self) -> u64 {
+        Source::at_ms(self)
+    }
+
+    fn lead(&self) -> Lead {
+        Source::lead(self)
+    }
+
+    fn date_lead(&self) -> Lead {
+        Source::date_lead(self)
+    }
+
+    fn records(&self) -> u64 {
+        self.rows() + self.entries()
+    }
+}
+
 /// The moment of a backup that a command has read.
 #[derive(Clone, Copy, Serialize)]
 pub struct AsOf {
@@ -43,7 +73,7 @@ fn as_text<S: Serializer>(position: &FeedPosition, serializer: S) -> Result<S::O
 }
 
 impl AsOf {
-    pub fn of(source: &Source) -> AsOf {
+    pub fn of(source: &dyn DatedSource) -> AsOf {
         AsOf { position: source.extent().end, time_ms: source.at_ms() }
     }
 }
@@ -69,7 +99,11 @@ pub fn target_for<'a>(partitions: usize, directory: &'a Path, stores: Option<&'a
 }
 
 /// Creates a database with the rows of `source`, in a target from [`target_for`].
-pub fn restore_source(source: &mut Source, purpose: Purpose<'_>, target: &Target<'_>) -> Result<(), Box<dyn Error>> {
+pub fn restore_source(
+    source: &mut dyn DatedSource,
+    purpose: Purpose<'_>,
+    target: &Target<'_>,
+) -> Result<(), Box<dyn Error>> {
     let mut id = [0; size_of::<u128>()];
     getrandom(&mut id, GetRandomFlags::empty())?;
     // After a wrong clock, the original's pointers may be ahead of today's clock. If the new pointers went on from the
@@ -84,7 +118,7 @@ pub fn restore_source(source: &mut Source, purpose: Purpose<'_>, target: &Target
 }
 
 struct SourceContents<'a> {
-    source: &'a mut Source,
+    source: &'a mut dyn DatedSource,
     purpose: Purpose<'a>,
     intended: Intended,
 }
@@ -113,9 +147,9 @@ impl Contents for SourceContents<'_> {
         let everything = Selection::default();
         let (step, selection) = match self.purpose {
             Purpose::Serving => ("restoring", &everything),
-            Purpose::Reading(selection) => ("reading the backup", selection),
+            Purpose::Reading(selection) => ("unpacking", selection),
         };
-        let total = self.source.rows() + self.source.entries();
+        let total = self.source.records();
         let mut progress = Progress::new();
         let mut draw = |loaded: &Loaded| {
             let done = loaded.rows + loaded.entries;

@@ -1,5 +1,5 @@
-//! Some rows of a backup in a temporary embedded database, for an export or a put-back. These commands so read counters
-//! and times to live with the same code as any program.
+//! Some rows of a backup or of the history in a temporary embedded database, for an export or a put-back. These commands
+//! so read counters and times to live with the same code as any program.
 //!
 //! The database is in a directory of its own, which its process keeps locked. The directory is removed when the command
 //! ends, also by SIGINT or SIGTERM. After any other kill, the next command that unpacks rows in the same place
@@ -13,17 +13,15 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use seriatim_console::output::chain;
-use seriatim_database::backup::Source;
 use seriatim_database::directory::temp_dir_or_default;
 use seriatim_database::lead::Lead;
 use seriatim_database::stores::{History, Place};
 use seriatim_kv::Db;
-use seriatim_kv::backup::BackupSource;
 use seriatim_kv::transfer::Selection;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::moment::{AsOf, Purpose, restore_source, target_for};
+use super::moment::{AsOf, DatedSource, Purpose, restore_source, target_for};
 
 /// The start of the names of the temporary directories.
 const PREFIX: &str = "seriatim-unpacked-";
@@ -45,7 +43,7 @@ pub struct Unpacked {
 impl Unpacked {
     /// Unpacks the selected rows below `temp_dir`, which is the value of the flag `--temp-dir`.
     pub fn from_backup(
-        source: &mut Source,
+        source: &mut dyn DatedSource,
         selection: &Selection,
         temp_dir: Option<&Path>,
     ) -> Result<Unpacked, Box<dyn Error>> {
