@@ -174,10 +174,10 @@ impl Tail {
     }
 }
 
-/// A committed group does not continue this member's log. The member has diverged and must stop: empty its directory
-/// and join it again.
+/// A committed group does not continue this member's log. The member has diverged and must stop: move its directory
+/// aside, and join it again.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("this member's log has diverged from the cluster's: {0}; empty its data directory and join it again")]
+#[error("this member's log has diverged from the cluster's: {0}; move its data directory aside and join it again")]
 pub struct Divergence(#[from] pub NoReason);
 
 /// A log whose records are committed when a quorum has them.

@@ -341,8 +341,8 @@ impl<'a> MemberRecord<'a> {
 /// A member's directory has lost data that other members rely on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "the directory has lost its image of the cluster's state and must not vote: empty it, join again, and remove the old \
-     member"
+    "the directory has lost its image of the cluster's state and must not vote: move it aside, join again with an \
+     empty one, and remove the old member"
 )]
 pub struct Forgetful;
 
