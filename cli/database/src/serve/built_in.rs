@@ -220,8 +220,8 @@ impl<'a> BuiltIn<'a> {
         if self.log.sequencer.zip(self.options.pipeline.log.store).is_some_and(|(own, found)| own != found) {
             return Err(format!(
                 "{} holds another database than the cluster that runs on the listed members: if this directory is the \
-                 right one, as after a restore, stop the other members and empty their data directories; otherwise \
-                 empty this directory",
+                 right one, as after a restore, stop the other members and move their data directories aside; \
+                 otherwise move this directory aside",
                 self.args.data.display()
             )
             .into());

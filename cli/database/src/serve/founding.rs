@@ -47,8 +47,8 @@ pub const STORES_WITHOUT_LOG: &str = "the stores hold a database, but the log of
     directory with that log, and check that its disk is mounted; if the log is lost for good, get the rows out with \
     `seriatim tables salvage`, or use `seriatim tables restore` if your backup is further than the stores";
 
-const HAS_BEGUN_TO_JOIN: &str = "has begun to join a cluster: if that cluster is gone, stop that server, empty its data \
-    directory, and start it again";
+const HAS_BEGUN_TO_JOIN: &str = "has begun to join a cluster: if that cluster is gone, stop that server, move its data \
+    directory aside, and start it again";
 
 /// What another server has answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -155,9 +155,8 @@ fn choose(own: Content, first: Option<&str>, answers: impl Iterator<Item = (Stri
             Answer::HasData if own == Content::Nothing => {
                 obstacles.push(format!("{member} has data, and is to create the cluster: see its log if this lasts"));
             }
-            Answer::HasData => obstacles.push(format!(
-                "{member} has data too, but a cluster starts from one directory: empty the other directories"
-            )),
+            Answer::HasData => obstacles
+                .push(format!("{member} has data too, but a cluster starts from one directory: move the others aside")),
             Answer::Unclear(why) => obstacles.push(format!("{member} {why}")),
         }
     }
