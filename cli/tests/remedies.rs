@@ -135,3 +135,22 @@ fn messages_name_only_commands_and_flags_that_exist() {
         assert!(checker.problems.drain(..).any(|found| found.contains(problem)), "{text}");
     }
 }
+
+/// A data directory or a store may hold the last copy of some commits, so an operator moves it aside or leaves it alone.
+#[test]
+fn no_message_advises_to_empty_a_directory_or_a_store() {
+    const ADVICE: [&str; 8] = [
+        "empty it,",
+        "empty its data",
+        "empty their data",
+        "empty this directory",
+        "empty the other directories",
+        "empty these stores",
+        "manifest: delete them",
+        ": drop it,",
+    ];
+    let literals = sources().into_iter().flat_map(|(file, source)| literals_of(&file, &source));
+    let destructive = literals.filter(|literal| ADVICE.iter().any(|advice| literal.text.contains(advice)));
+    let found = Vec::from_iter(destructive.map(|Literal { file, text }| format!("{file}: {text}")));
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}

@@ -22,8 +22,9 @@ pub fn warn_of_namesakes(db: &Db) {
     tracing::warn!(
         "these stores hold database {own}, and the sequencer has another database at other addresses: {others}. If you \
          meant the other database, correct the addresses. Only if {own} was created by mistake, in the replacements \
-         for lost stores: export its rows, stop its table servers, run `seriatim feed remove {own} --yes`, empty these \
-         stores, and run `seriatim tables rebuild`"
+         for lost stores: export its rows, stop its table servers, give the stores another key-prefix or schema, and \
+         check the other database's backup with `seriatim tables backups DIR --verify`. Then run `seriatim feed remove \
+         {own} --yes` and `seriatim tables rebuild`"
     );
 }
 

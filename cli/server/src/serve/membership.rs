@@ -379,7 +379,7 @@ impl Joining {
                 self.remove_predecessor(connection, old, peer).map(|()| false)
             }
             (Err(ClientError::Members(MembersRefusal::AlreadyThere)), _) if self.is_listed && known.is_none() => Err(
-                "the cluster has removed this member: stop the server, empty its data directory, and start it again"
+                "the cluster has removed this member: stop the server, move its data directory aside, and start it again"
                     .to_owned(),
             ),
             (Err(ClientError::Members(MembersRefusal::AlreadyThere)), Some(old)) => Err(format!(

@@ -183,8 +183,8 @@ fn create_in_cluster(
         confirmed::<Vec<Vec<u8>>>(store, CREATE, &[call]).map(|mut replies| replies.remove(0))
     };
     let taken = || {
-        let why =
-            "keys of its partitions exist, although the store has no manifest: delete them, or use another key-prefix";
+        let why = "keys of its partitions exist, although the store has no manifest: use another key-prefix, or run \
+                   `seriatim tables rebuild` if their database is still needed";
         StoreError::Refused { action: CREATE, source: why.into() }
     };
     // Look whether the partitions' keys exist before reading the plan, the stored list of what to create. A concurrent
