@@ -1,7 +1,7 @@
 """Checks that the first remedy which an operator finds for a loss is the one that loses least.
 
 A restore gives up all commits since the backup, while most losses have a remedy that gives up none. So the table at the top of
-`backup.md` chooses the remedy, and other pages link to that table.
+`backup.md` chooses the remedy, and other pages link to that table. No page has an operator destroy data before its replacement is verified.
 """
 
 import re
@@ -27,8 +27,13 @@ ADVICE_TO_RESTORE = re.compile(
     r"(?<!\ba )\brestore (?!of )(?:[\w']+ ){1,4}backup\b|#restoring-the-whole-database|\$ seriatim tables restore",
     re.IGNORECASE,
 )
-ADVICE_TO_EMPTY = re.compile(r"\b(?:empty|wipe) (?:the|their|its|all|that) (?:[\w']+ ){0,2}(?:director|store)", re.IGNORECASE)
-VERIFICATION = re.compile(r"verify the backup|tables backups \S+ --verify", re.IGNORECASE)
+# A data directory or a damaged file may hold the last copy of some commits, so an operator moves it aside.
+ADVICE_TO_DESTROY = re.compile(
+    r"\b(?:empty|wipe) (?:the|their|its|all|that|this) (?:[\w']+ ){0,2}(?:director|store)"
+    r"|\bdelete (?:that file from the archive|its PersistentVolumeClaim)|\bdeletes the history",
+    re.IGNORECASE,
+)
+SAFEGUARD = re.compile(r"verify the backup|tables backups \S+ --verify|\bRetain\b", re.IGNORECASE)
 
 
 def check_table_of_losses(page: Path) -> Iterator[str]:
@@ -46,9 +51,9 @@ def check_section(page: Path, section: str) -> Iterator[str]:
     if page.name not in PAGES_THAT_MAY_RESTORE:
         for advice in ADVICE_TO_RESTORE.findall(section):
             yield f"{page.name}: '{advice}': another remedy may lose less, so link to the top of backup.md"
-    emptying = ADVICE_TO_EMPTY.search(section)
-    if emptying and "backup" in section and not VERIFICATION.search(section[: emptying.start()]):
-        yield f"{page.name}: '{emptying[0]}…': verify the backup first, or move the data aside"
+    for advice in ADVICE_TO_DESTROY.finditer(section):
+        if not SAFEGUARD.search(section[: advice.start()]):
+            yield f"{page.name}: '{advice[0]}…': verify the backup first, or move the data aside"
 
 
 def check_remedies(pages: list[Path]) -> Iterator[str]:
