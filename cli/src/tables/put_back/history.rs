@@ -23,7 +23,7 @@ use seriatim_database::progress::Progress;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_kv::history::{Evidence, History, Reach, UnknownTimeToLive};
 use seriatim_kv::store::Version;
-use seriatim_kv::transfer::{Keys, Selection};
+use seriatim_kv::transfer::{self, Keys, Selection};
 use seriatim_kv::{BoxError, Db, Table};
 use seriatim_net::{Clock, SystemClock};
 use seriatim_values::format::utc;
@@ -36,7 +36,7 @@ use crate::tables::restore::moment::DatedSource;
 /// The way out of every refusal.
 pub const USE_BACKUP: &str = "name a backup that has the moment with --backup";
 /// The number of keys that one transaction looks up.
-const LOOKUP_KEYS: usize = 1000;
+const LOOKUP_KEYS: usize = 256;
 
 /// The origins of the sorted keys: a write that settles the key, and a write after the moment.
 const SETTLED: u64 = 0;
@@ -316,12 +316,11 @@ impl Proof {
             for items in batch.chunk_by(|one, next| one.table == next.table) {
                 let table = &tables[items[0].table];
                 let keys = Vec::from_iter(items.iter().map(|item| &item.key[..]));
-                // One at a time, so that large values take no memory together.
-                let are_kept = db.run(|tx| {
-                    keys.iter()
-                        .map(|key| Ok(!overwrites && tx.get(table, key)?.is_some()))
-                        .collect::<Result<Vec<_>, _>>()
-                })?;
+                let are_kept = if overwrites {
+                    vec![false; keys.len()]
+                } else {
+                    db.run(|tx| transfer::get_many(tx, table, &keys))?.iter().map(Option::is_some).collect()
+                };
                 for (key, _) in keys.iter().zip(are_kept).filter(|(_, is_kept)| !is_kept) {
                     unknown.add(|| name(table, key));
                 }
