@@ -3,12 +3,14 @@
 //! They change only by records, so every member and every replay has the same ones. A clone takes one reference,
 //! and the next change copies the list of feeds and that of one tail's pages.
 
+mod continuation;
 mod history;
 mod holders;
 mod image;
 mod space;
 mod tail;
 
+pub use continuation::ContinuedFeed;
 pub(crate) use holders::check_limit;
 pub(crate) use space::Usage;
 pub(crate) use tail::{Head, piece_size};

@@ -65,7 +65,7 @@ pub use deprecated::*;
 #[doc(hidden)]
 pub use doorbell::Doorbell;
 pub use feed_record::{EncodedRecord, FeedChange, FeedRecord, HolderChange, LoggedEntry};
-pub use feeds::Feeds;
+pub use feeds::{ContinuedFeed, Feeds};
 pub use history_block::{BlockRange, HistoryBlock};
 pub use history_record::{HistoryChange, HistoryRecord};
 pub use hot_ids::HOT_IDS_MAX;

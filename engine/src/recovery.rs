@@ -7,6 +7,7 @@
 //! The original of a copied directory may have logged more commits, whose numbers the copy uses again. So the first start mark of a copy
 //! also starts a timeline in each feed. The directory is marked as an original only after that, so a crash in between repeats it.
 
+mod continuation;
 mod exclusion;
 pub(crate) mod injected_bugs;
 #[cfg(feature = "cluster")]

@@ -88,6 +88,7 @@ use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::identity::served_id;
 pub use crate::logged::blocking::Postponed;
 use crate::logged::blocking::{Setback, ToCommit};
 use crate::logged::follower::{self, Follower};
@@ -191,11 +192,11 @@ impl Host {
         let Some(built_in) = db.backend().coordinator.built_in() else {
             return Err(Error::Transport(TransportError::new("it does not tell its ID", false)));
         };
-        let SequencerId(sequencer_id) = built_in.sequencer();
+        let id = served_id(built_in.sequencer(), identity.database);
         let has_local_sequencer = built_in.is_local();
         Ok(Host {
             db,
-            id: SequencerId(sequencer_id ^ u128::from(identity.database)),
+            id,
             kinds: KnownKinds::default(),
             has_local_sequencer,
             lacks_space: false.into(),

@@ -47,6 +47,11 @@ use crate::store::{Location, StoreError};
 /// needs a new format only if a release that ignores the field would misread the store.
 const FORMAT: u64 = 1;
 
+/// The ID by which the clients of a table server know a database.
+pub(crate) fn served_id(sequencer: SequencerId, database: u64) -> SequencerId {
+    SequencerId(sequencer.0 ^ u128::from(database))
+}
+
 /// The identity of a database. All stores of the database record the same identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

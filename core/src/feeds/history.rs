@@ -106,7 +106,7 @@ impl Feed {
     }
 
     /// Returns the number of consumers that are dropped, because nothing has their entries any more.
-    fn set_history_mode(&mut self, mode: HistoryMode) -> u64 {
+    pub(super) fn set_history_mode(&mut self, mode: HistoryMode) -> u64 {
         let gains_history = !self.relies_on_history() && mode != HistoryMode::Off;
         self.history = mode;
         let mut dropped = 0;

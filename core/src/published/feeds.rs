@@ -8,9 +8,9 @@ use super::recorder::Recorder;
 use super::{ApplyError, Published};
 use crate::encoding::{EventError, put_varint, take_varint};
 use crate::event::take_pointer;
-use crate::feed::{FeedError, FeedId, FeedReply, PIECES_MAX, Timeline};
+use crate::feed::{FeedError, FeedId, FeedPiece, FeedReply, PIECE_BYTES_MAX, PIECES_MAX, Timeline};
 use crate::feed_record::{FeedChange, FeedRecord, HolderChange, LoggedEntry, put_bytes, take_bytes, take_word};
-use crate::feeds::{Feeds, ForkPoint, Head, piece_size};
+use crate::feeds::{ContinuedFeed, Feeds, ForkPoint, Head, piece_size};
 use crate::history_record::HistoryRecord;
 use crate::pointer::{CommitNumber, WritePointer};
 
@@ -218,6 +218,35 @@ impl Published {
     pub fn fork_feeds(&mut self, random: u64) {
         let shared = self.feeds.fork_point.take().map_or_else(|| self.fork_point(), |point| *point);
         self.feeds.feeds.fork(random, &shared, &std::mem::take(&mut self.feeds.superseded));
+    }
+
+    /// Gives a state without commits the feed of a lost sequencer, and that sequencer's last commit. The entries follow
+    /// with [`Published::add_restored_entry`]. Not a stable API.
+    #[doc(hidden)]
+    pub fn continue_feed(&mut self, continued: &ContinuedFeed) {
+        debug_assert_eq!(self.csn, CommitNumber(0), "the state has commits of its own");
+        self.csn = continued.end;
+        self.feeds.was_used = true;
+        self.feeds.was_history_used = true;
+        self.feeds.feeds.continue_feed(continued);
+    }
+
+    /// Adds the next whole entry to a feed from [`Published::continue_feed`]. Not a stable API.
+    #[doc(hidden)]
+    pub fn add_restored_entry(&mut self, id: FeedId, entry: &FeedPiece) {
+        let Some(feed) = self.feeds.feeds.get_mut(id) else { return };
+        let (after, offset) = (feed.last(), feed.end_offset());
+        debug_assert!(after < entry.csn && entry.csn <= self.csn, "the entry is out of order");
+        let count = entry.bytes.len().div_ceil(PIECE_BYTES_MAX).max(1) as u32;
+        let label = entry.label.as_deref();
+        let head = Head { csn: entry.csn, tx: entry.tx, at_ms: entry.at_ms, label, index: 0, count };
+        let mut pieces = entry.bytes.chunks(PIECE_BYTES_MAX);
+        for index in 0..count {
+            let (head, piece) = (Head { index, ..head }, pieces.next().unwrap_or_default());
+            self.feeds.recorder.push(id, after, &head, piece);
+            feed.push(head, piece.into());
+        }
+        feed.pass_restored_entry(&head, offset);
     }
 
     /// Notes that an earlier restore of the same log has begun `timeline`, with this state or a later one. After

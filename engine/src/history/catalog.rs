@@ -239,6 +239,11 @@ impl Catalog {
         self.is_failing || self.is_recent(self.feeds.get(&feed).and_then(|feed| feed.damaged_at))
     }
 
+    /// Whether every block is in a file, and the last write or sync has succeeded.
+    pub fn has_written_all(&self) -> bool {
+        self.queue.is_empty() && !self.is_failing
+    }
+
     /// Whether entries were removed for a full disk recently.
     pub fn has_given_way(&self) -> bool {
         self.is_recent(self.gave_way_at)

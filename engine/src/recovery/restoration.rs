@@ -225,6 +225,19 @@ fn create_log<S: Storage>(
     created_ms: u64,
     wall_ms: u64,
 ) -> Result<(Log<S>, Stamp), StartError> {
+    let (mut log, stamp) = open_new_log(storage, state, id, created_ms, wall_ms)?;
+    save_first_image(&mut log, state, created_ms)?;
+    Ok((log, stamp))
+}
+
+/// Creates a log that is refused until [`save_first_image`] has returned. Returns it with the stamp for further groups.
+pub(super) fn open_new_log<S: Storage>(
+    storage: S,
+    state: &Published,
+    id: Option<SequencerId>,
+    created_ms: u64,
+    wall_ms: u64,
+) -> Result<(Log<S>, Stamp), StartError> {
     let options = LogOptions {
         // Only a few records go here; the server creates larger segments.
         segment_bytes: SEGMENT_BYTES_MIN,
@@ -238,17 +251,26 @@ fn create_log<S: Storage>(
     let stamp = stamp(state.csn(), 0, Now { wall_ms, sequencer: state.time(), monotonic: std::time::Duration::ZERO });
     // No transaction has this pointer, so the record fails to replay.
     write(&mut log, &[Event::Refused { tx: WritePointer(1) }], &stamp)?;
+    Ok((log, stamp))
+}
+
+/// Saves `state` as the image of a new log, with a new timeline in each feed.
+pub(super) fn save_first_image<S: Storage>(
+    log: &mut Log<S>,
+    state: &Published,
+    created_ms: u64,
+) -> Result<(), StartError> {
     let mut state = state.clone();
-    start_timelines(&mut state, &mut log, created_ms);
+    start_timelines(&mut state, log, created_ms);
     let image = state.save_image();
     let covers = log.durable();
     log.save_image(covers, Box::new(move |out| out.write_all(&image))).map_err(StartError::RestoreImage)?;
     log.wait_for_image().map_err(StartError::RestoredImage)?;
-    Ok((log, stamp))
+    Ok(())
 }
 
 /// Writes a closing group, so that damage to the last one would be noticed.
-fn close_log<S: Storage>(log: &mut Log<S>, stamp: &Stamp) -> Result<(), StartError> {
+pub(super) fn close_log<S: Storage>(log: &mut Log<S>, stamp: &Stamp) -> Result<(), StartError> {
     log.close_group(stamp).map_err(StartError::FirstSubmit)?;
     while log.is_in_flight() {
         log.wait().map_err(Failure::from)?;

@@ -32,7 +32,7 @@ use crate::db::backend::Mode;
 use crate::direct::recorded::readdress;
 use crate::error::Error;
 use crate::identity::shards::kinds;
-use crate::identity::{Identity, records};
+use crate::identity::{Identity, records, served_id};
 use crate::logged::blocking::io::Blocking;
 pub use crate::logged::setup::loader::Loaded;
 pub use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX};
@@ -180,6 +180,14 @@ fn copy_range<E: From<Error>>(
 pub fn new_identity(db: &Db, sequencer: SequencerId) -> Identity {
     let shards = db.shards();
     Identity::new(Some(sequencer), shards.names(), &shards.all()[0].unguarded().location())
+}
+
+/// The sequencer ID with which the clients of a table server know the new database `restored` by the ID `served`, and so
+/// take it for the database that it replaces. Stores still tell the two apart, and their sequencers. Not a stable API.
+#[doc(hidden)]
+pub fn sequencer_id_to_serve_as(served: SequencerId, restored: &Identity) -> SequencerId {
+    // The function is its own inverse.
+    served_id(served, restored.database)
 }
 
 /// Changes the state of a restored sequencer so that the database `restored` takes the place of the database with the

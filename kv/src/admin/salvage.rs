@@ -151,6 +151,13 @@ impl<'a> Remains<'a> {
         self.manifest.identity.database
     }
 
+    /// The ID by which the clients of a table server knew the database, if the stores name their sequencer. Not a
+    /// stable API.
+    #[doc(hidden)]
+    pub fn served_id(&self) -> Option<seriatim_wire::SequencerId> {
+        self.manifest.identity.sequencer.map(|sequencer| crate::identity::served_id(sequencer, self.database()))
+    }
+
     /// The number of the database's partitions, kept or not.
     pub fn partition_count(&self) -> usize {
         self.partitions.len()

@@ -192,7 +192,9 @@ impl Host {
         let has_caught_up = record.position.csn >= held.csn() || follower.is_at_end();
         let is_idle = commits.is_empty() && !is_copying && has_caught_up;
         let position = record.position;
-        follower.acknowledge_if_lagging(if is_idle { position } else { stored.position }, is_idle)?;
+        // The stored record may name a timeline that a restore has made the feed forget.
+        let committed = FeedPosition { csn: stored.position.csn, ..position };
+        follower.acknowledge_if_lagging(if is_idle { position } else { committed }, is_idle)?;
         if is_idle {
             return Ok(ConsumerWork { held: None, commits, copied, position });
         }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use seriatim_core::feed::{
-    FeedError, FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderInfo, HolderKind,
-    HolderLimits, Release, Timeline,
+    FeedError, FeedId, FeedInfo, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderInfo,
+    HolderKind, HolderLimits, Release, Timeline,
 };
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
@@ -574,9 +574,13 @@ fn hold(
     }
 }
 
+pub(crate) fn find_feed(sequencer: &dyn Coordinator, feed: FeedId) -> Result<Option<FeedInfo>, Error> {
+    let FeedReply::Feeds(mut feeds) = sequencer.feed(FeedRequest::List(Some(feed)))? else { return Ok(None) };
+    Ok(feeds.pop())
+}
+
 fn find_holder(sequencer: &dyn Coordinator, feed: FeedId, name: &StoreName) -> Result<Option<HolderInfo>, Error> {
-    let FeedReply::Feeds(feeds) = sequencer.feed(FeedRequest::List(Some(feed)))? else { return Ok(None) };
-    Ok(feeds.into_iter().flat_map(|feed| feed.holders).find(|holder| holder.name == *name))
+    Ok(find_feed(sequencer, feed)?.into_iter().flat_map(|feed| feed.holders).find(|holder| holder.name == *name))
 }
 
 pub(crate) fn end(sequencer: &dyn Coordinator, feed: FeedId) -> Result<FeedPosition, Error> {

@@ -9,14 +9,17 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use seriatim_core::feed::{
-    FeedError, FeedId, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HistoryMode, HolderKind, Release,
+    FeedError, FeedId, FeedInfo, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HistoryMode, HolderKind,
+    Release,
 };
 use seriatim_core::{BeginOptions, RegisteredStore, StoreName, StoreRefusal, WritePointer};
+use seriatim_wire::SequencerId;
 
 use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::logged::follower::page;
+use crate::identity::served_id;
+use crate::logged::follower::{find_feed, page};
 use crate::logged::setup::source::HOLDER_PREFIX;
 use crate::sequencer::{Coordinator, StoreFailure, TransportError};
 
@@ -49,7 +52,7 @@ impl Db {
             Mode::Logged(driver) => driver.feed(),
             Mode::Direct(_) => return Ok(None),
         };
-        let recorded = Tap::new(self, feed.0).read_bookmark()?;
+        let recorded = Tap::new(self, feed.0).read_bookmark("")?;
         // The bookmark stays in the future after a clock that was ahead. No backup is newer than its last report.
         let complete_ms = recorded.map(|bookmark| bookmark.bound.ms_since_epoch().min(bookmark.acknowledged_ms));
         Ok(complete_ms.filter(|ms| *ms > 0))
@@ -86,6 +89,22 @@ impl Tap {
         let follow = Follow { feed: self.feed, after: None, skip: 0, needs: None, wait_ms: 0, bytes_max: 0 };
         let page = page(self.sequencer(), follow)?;
         Ok(FeedPosition { timeline: page.timeline, csn: page.complete_to })
+    }
+
+    /// The feed with its holders. Not a stable API.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer, or lacks the feed.
+    #[doc(hidden)]
+    pub fn info(&self) -> Result<FeedInfo, Error> {
+        find_feed(self.sequencer(), self.feed)?.ok_or(Error::Feed(FeedError::UnknownFeed(self.feed)))
+    }
+
+    /// The ID by which the clients of a table server know the database. `None` if the sequencer does not tell its own
+    /// ID. Not a stable API.
+    #[doc(hidden)]
+    pub fn served_id(&self) -> Option<SequencerId> {
+        self.sequencer().built_in().map(|built_in| served_id(built_in.sequencer(), self.feed.0))
     }
 
     /// The next pieces after a position, without the first `skip` pieces of the first entry. It does not wait for any.
@@ -129,8 +148,7 @@ impl Tap {
     /// Removes the holders of the backups that are furthest behind, if there are too many. Such a backup knows its own
     /// position, and creates its holder again if it is still in use.
     fn make_room_for_holder(&self) -> Result<(), Error> {
-        let FeedReply::Feeds(feeds) = self.sequencer().feed(FeedRequest::List(Some(self.feed)))? else { return Ok(()) };
-        let mut holders = Vec::from_iter(feeds.into_iter().flat_map(|feed| feed.holders));
+        let mut holders = self.info()?.holders;
         holders.retain(|holder| !matches!(holder.kind, HolderKind::Store { .. }));
         holders.retain(|holder| holder.name.as_str().starts_with(HOLDER_PREFIX));
         holders.sort_by_key(|holder| Reverse(holder.released));
@@ -140,15 +158,27 @@ impl Tap {
         Ok(())
     }
 
-    fn bookmark(&self) -> StoreName {
-        StoreName::bookmark(&format!("tables/{}/backup", self.feed)).expect("a short name")
+    /// The bookmark of the database's backups, or with a `suffix` one of a single backup.
+    fn bookmark(&self, suffix: &str) -> StoreName {
+        StoreName::bookmark(&format!("tables/{}/backup{suffix}", self.feed)).expect("a short name")
     }
 
-    fn read_bookmark(&self) -> Result<Option<RegisteredStore>, Error> {
+    fn read_bookmark(&self, suffix: &str) -> Result<Option<RegisteredStore>, Error> {
         let Some(built_in) = self.sequencer().built_in() else { return Ok(None) };
         let entries = built_in.entries().map_err(Error::Transport)?.unwrap_or_default();
-        let bookmark = self.bookmark();
+        let bookmark = self.bookmark(suffix);
         Ok(entries.into_iter().find(|(name, _)| *name == bookmark).map(|(_, entry)| entry))
+    }
+
+    fn raise_bookmark(&self, suffix: &str, to: WritePointer) -> Result<(), Error> {
+        let bookmark = self.bookmark(suffix);
+        match self.sequencer().store_cleaned(&bookmark, to) {
+            Err(StoreFailure::Refused(StoreRefusal::Unknown)) => {
+                self.sequencer().register_store(&bookmark)?;
+                Ok(self.sequencer().store_cleaned(&bookmark, to)?)
+            }
+            raised => Ok(raised?),
+        }
     }
 
     /// Records that a backup is durable and complete up to this time, for [`Db::last_backup_ms`].
@@ -156,14 +186,26 @@ impl Tap {
     /// # Errors
     /// If the sequencer refuses the bookmark, or does not answer.
     pub fn report(&self, complete_ms: u64) -> Result<(), Error> {
-        let (bookmark, time) = (self.bookmark(), WritePointer::at_ms(complete_ms));
-        match self.sequencer().store_cleaned(&bookmark, time) {
-            Err(StoreFailure::Refused(StoreRefusal::Unknown)) => {
-                self.sequencer().register_store(&bookmark)?;
-                Ok(self.sequencer().store_cleaned(&bookmark, time)?)
-            }
-            reported => Ok(reported?),
-        }
+        self.raise_bookmark("", WritePointer::at_ms(complete_ms))
+    }
+
+    /// A count through which a command asks the writer of a backup for some work; 0 if it was never raised. `name` has
+    /// at most 32 bytes. Not a stable API.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer.
+    #[doc(hidden)]
+    pub fn requests(&self, name: &str) -> Result<u64, Error> {
+        Ok(self.read_bookmark(&format!("/{name}"))?.map_or(0, |bookmark| bookmark.bound.0))
+    }
+
+    /// Raises the count of [`Tap::requests`]. Not a stable API.
+    ///
+    /// # Errors
+    /// As for [`Tap::report`].
+    #[doc(hidden)]
+    pub fn raise_requests(&self, name: &str, count: u64) -> Result<(), Error> {
+        self.raise_bookmark(&format!("/{name}"), WritePointer(count))
     }
 
     /// The present time by the clock that dates the entries. Every entry with an earlier time is in the feed when the
@@ -177,7 +219,7 @@ impl Tap {
     pub fn now_ms(&self) -> Result<u64, Error> {
         self.report(0)?;
         let removed = || Error::Transport(TransportError::new("the bookmark of backups was removed: try again", true));
-        Ok(self.read_bookmark()?.ok_or_else(removed)?.acknowledged_ms)
+        Ok(self.read_bookmark("")?.ok_or_else(removed)?.acknowledged_ms)
     }
 
     /// A new write pointer, which tells the time by which keys expire. `None` if the sequencer refuses a begin or does

@@ -1,11 +1,12 @@
 //! A follower for a consumer that stores its position in the tables, and whose holder only keeps the entries for it.
 
-use seriatim_core::feed::{FeedPosition, HolderKind};
+use seriatim_core::feed::{FeedError, FeedId, FeedPosition, Follow, HolderKind};
 use seriatim_core::{CommitNumber, StoreName};
 
-use super::{FollowOptions, Follower, Origin, WITHHELD_MAX, end, find_holder, hold, lag_ms};
+use super::{FollowOptions, Follower, Origin, WITHHELD_MAX, end, find_feed, find_holder, hold, lag_ms, page};
 use crate::db::Db;
 use crate::error::Error;
+use crate::sequencer::Coordinator;
 
 /// An idle consumer's holder is acknowledged once its oldest entry has this age, so that it shows no lag to operators.
 const IDLE_LAG_MS_MAX: u64 = 1_000;
@@ -24,11 +25,18 @@ impl Follower {
     ) -> Result<Follower, Error> {
         let feed = db.feed("consume the feed")?;
         let sequencer = db.shards().sequencer();
-        let listed = find_holder(sequencer, feed, &holder)?;
+        let info = find_feed(sequencer, feed)?;
+        let timeline = info.as_ref().map_or(stored.timeline, |info| info.timeline);
+        let listed = info.and_then(|info| info.holders.into_iter().find(|listed| listed.name == holder));
         let options = FollowOptions { holder: Some(holder.clone()), ..FollowOptions::default() };
         let position = match &listed {
             Some(listed) if trusts_holder && listed.released > stored.csn => {
-                FeedPosition { csn: listed.released, ..end(sequencer, feed)? }
+                FeedPosition { timeline, csn: listed.released }
+            }
+            // A restored copy does not know the original's timeline, and neither does a database that was restored
+            // twice. The holder proves that the restore has continued the feed.
+            Some(_) if stored.timeline != timeline && is_forgotten(sequencer, feed, stored)? => {
+                FeedPosition { timeline, ..stored }
             }
             _ => stored,
         };
@@ -75,5 +83,14 @@ impl Follower {
         let is_due =
             lag_ms(&holder) > age_max.min(limits.age_ms / 2) || holder.bytes > WITHHELD_MAX.bytes.min(limits.bytes / 2);
         if is_due && holder.released < to.csn { self.release(to) } else { Ok(()) }
+    }
+}
+
+/// Whether the feed knows nothing of a position's timeline.
+fn is_forgotten(sequencer: &dyn Coordinator, feed: FeedId, position: FeedPosition) -> Result<bool, Error> {
+    let follow = Follow { feed, after: Some(position), skip: 0, needs: None, wait_ms: 0, bytes_max: 0 };
+    match page(sequencer, follow) {
+        Err(Error::Feed(refusal)) => Ok(matches!(refusal, FeedError::UnknownTimeline(_))),
+        page => page.map(|_| false),
     }
 }

@@ -1,7 +1,7 @@
 //! Fills the partitions of a new database from a backup, before the database is *registered*: entered in the
 //! sequencer's registry of stores.
 //!
-//! The rows keep the versions that they have in the backup, and count as written before the feed's first entry.
+//! The rows keep the versions that they have in the backup, and count as written before the feed's next entry.
 //! `loader.rs` writes them, while each partition has the header of a *draft*, which no client accepts.
 //!
 //! No client opens an unregistered database, and [`create`] registers the database only when every partition durably
@@ -12,8 +12,8 @@
 //! therefore still has a draft, and is refused if it is ever promoted. That is necessary because the feed does not have
 //! the rows that the replica lacks.
 //!
-//! The feed may exist already, without entries and on a new timeline, so that its consumers learn of the restore. The
-//! partitions then start on that timeline, because they have no versions to undo.
+//! The feed may exist already, on a new timeline, so that its consumers learn of the restore. The entries that it has
+//! then are in the loaded rows. So the partitions start at the feed's end, and on that timeline.
 //!
 //! An attempt may seize a partition that the attempt before it has already published, and a copy of that seizure may
 //! arrive after the restore has ended. So no two attempts may publish the same header. A new timeline is random, and
@@ -128,6 +128,7 @@ impl Restore {
         let mut first = manifest.first_header();
         if let Some(info) = feed_info(io, manifest.feed()).await? {
             first.timeline = info.timeline;
+            first.position.csn = info.last;
         }
         let needs_mark = first == manifest.first_header();
         if needs_mark {
