@@ -280,6 +280,24 @@ groups:
             Free disk space if it is short. A member of a cluster fetches what it lacks from the others, so remove no other member
             meanwhile.
 
+      - alert: SeriatimBackupFailing
+        expr: seriatim_alarm{name="backup_failing"} == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.instance }} fails, hangs or is refused"
+          description: >-
+            New commits are not protected. The server's log names the cause and the remedy, and the backup then goes on by itself.
+
+      - alert: SeriatimBackupDamaged
+        expr: seriatim_alarm{name="backup_damaged"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A file in the backup of {{ $labels.instance }} was damaged or missing"
+          description: >-
+            The server protects the coming moments by itself. Check the backup's disk or bucket. `seriatim tables backups --verify`
+            shows the moments that are left.
+
       - alert: SeriatimBackupOld
         expr: seriatim_alarm{name="backup_old"} == 1
         for: 5m

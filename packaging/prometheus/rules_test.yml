@@ -263,6 +263,8 @@ tests:
       - {series: 'seriatim_tables_lost_stores{instance="lost"}', values: 1x30}
       - {series: 'seriatim_alarm{instance="lost", name="store_lost"}', values: 1x30}
       - {series: 'seriatim_alarm{instance="late", name="backup_old"}', values: 1x30}
+      - {series: 'seriatim_alarm{instance="late", name="backup_failing"}', values: 1x30}
+      - {series: 'seriatim_alarm{instance="damaged", name="backup_damaged"}', values: 1x30}
       - {series: 'seriatim_alarm{instance="damaged", name="store_damaged"}', values: 1x30}
       - {series: 'seriatim_alarm{instance="full", name="volume_full"}', values: 1x30}
       - {series: 'seriatim_alarm{instance="full", name="volume_nearly_full"}', values: 1x30}
@@ -276,6 +278,8 @@ tests:
         exp_samples:
           - {labels: '{alertname="SeriatimStoreLost", instance="lost"}', value: 1}
           - {labels: '{alertname="SeriatimBackupOld", instance="late"}', value: 1}
+          - {labels: '{alertname="SeriatimBackupFailing", instance="late"}', value: 1}
+          - {labels: '{alertname="SeriatimBackupDamaged", instance="damaged"}', value: 1}
           - {labels: '{alertname="SeriatimStoreDamaged", instance="damaged"}', value: 1}
           - {labels: '{alertname="SeriatimVolumeFull", instance="full"}', value: 1}
           - {labels: '{alertname="SeriatimVolumeNearlyFull", instance="full"}', value: 1}

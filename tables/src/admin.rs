@@ -14,7 +14,7 @@ use seriatim_net::{Count, ServerOptions};
 
 use crate::counts::{FAILURES, REQUESTS, TableCounts};
 use crate::lock;
-use crate::monitoring::{Setup, Thresholds};
+use crate::monitoring::{BackupState, Setup, Thresholds};
 use crate::rights::RightsCheck;
 use crate::server::{ServeError, TableServer};
 
@@ -57,6 +57,12 @@ impl TableServer {
         });
         Ok(reporter)
     }
+
+    /// Raises the alarms, and reports the lag, of a backup that this process keeps. Call it once. Not a stable API.
+    #[doc(hidden)]
+    pub fn watch_backup(&self, state: impl Fn() -> BackupState + Send + Sync + 'static) {
+        self.counts().monitoring.backup.get_or_init(|| Box::new(state));
+    }
 }
 
 impl Observed for TableCounts {
@@ -82,6 +88,7 @@ impl Observed for TableCounts {
             (database.troubles.len() as u64, database.last_backup_ms.unwrap_or(0) / 1000);
         let damaged_ranges = database.damaged_ranges;
         drop(database);
+        let backup_lag = self.monitoring.backup.get().map(|state| state().lag).unwrap_or_default();
         let slow = self.monitoring.slow_transactions.get();
         let failures = FAILURES.into_iter().zip(&self.failures).chain([("forbidden", &self.forbidden)]);
         vec![
@@ -114,6 +121,11 @@ impl Observed for TableCounts {
                 "last_backup_timestamp_seconds",
                 "Unix time up to which the last backup is complete; 0 if there is none",
                 Gauge(last_backup_s),
+            ),
+            (
+                "backup_lag_seconds",
+                "The backup that this server keeps lacks no older commit; 0 if it keeps none",
+                Gauge(backup_lag.as_millis().div_ceil(1000) as u64),
             ),
         ]
     }

@@ -69,7 +69,7 @@ mod waiting;
 
 pub use counts::{FAILURES, REQUESTS, TableCounts};
 pub use dispatcher::TableLimits;
-pub use monitoring::Thresholds;
+pub use monitoring::{BackupState, Thresholds};
 #[doc(hidden)]
 pub use rights::RightsCheck;
 pub use server::{ServeError, TableServer};

@@ -52,6 +52,18 @@ impl Default for Thresholds {
     }
 }
 
+/// How the backup fares that a server's process keeps up to date. Not a stable API.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupState {
+    /// The backup lacks no commit that is older than this.
+    pub lag: Duration,
+    /// Whether the backup fails, or is far behind.
+    pub is_failing: bool,
+    /// Whether a damaged file was found recently.
+    pub is_damaged: bool,
+}
+
 /// The findings of monitoring, for any thread.
 #[derive(Default)]
 pub(crate) struct Monitoring {
@@ -65,6 +77,8 @@ pub(crate) struct Monitoring {
     pub contended_keys: Mutex<ContendedKeys>,
     pub database: Mutex<DatabaseState>,
     pub sizes: Sizes,
+    /// Set before the server runs, if its process keeps a backup.
+    pub backup: OnceLock<Box<dyn Fn() -> BackupState + Send + Sync>>,
 }
 
 impl Monitoring {

@@ -256,15 +256,35 @@ impl AlarmInfo {
         next_step: "check the disk (`dmesg`); the server's log names any rows that it could not repair, and the remedy",
     };
 
+    /// The backup that a table server keeps has failed, or is far behind.
+    pub const BACKUP_FAILING: AlarmInfo = AlarmInfo {
+        bit: 28,
+        name: "backup_failing",
+        what: "the backup that this server keeps fails, hangs or is refused: new commits are not protected",
+        next_step: "the server's log names the cause and the remedy; the backup then goes on by itself",
+    };
+
+    /// A table server has found a damaged or missing file in its backup within the last day.
+    pub const BACKUP_DAMAGED: AlarmInfo = AlarmInfo {
+        bit: 29,
+        name: "backup_damaged",
+        what: "a file of the backup that this server keeps was damaged or missing",
+        next_step: "check the backup's disk or bucket; `seriatim tables backups --verify` shows the moments that are left",
+    };
+
     /// The alarms that a table server raises about any kind of store. See also [`AlarmInfo::is_of_tables`].
     pub const OF_TABLES: [AlarmInfo; 2] = [AlarmInfo::STORE_LOST, AlarmInfo::BACKUP_OLD];
 
     const OF_EMBEDDED_STORE: [AlarmInfo; 3] =
         [AlarmInfo::VOLUME_FULL, AlarmInfo::STORE_DAMAGED, AlarmInfo::VOLUME_NEARLY_FULL];
 
+    const OF_KEPT_BACKUP: [AlarmInfo; 2] = [AlarmInfo::BACKUP_FAILING, AlarmInfo::BACKUP_DAMAGED];
+
     /// Whether only a table server raises this alarm.
     pub fn is_of_tables(self) -> bool {
-        AlarmInfo::OF_TABLES.contains(&self) || AlarmInfo::OF_EMBEDDED_STORE.contains(&self)
+        let groups: [&[AlarmInfo]; 3] =
+            [&AlarmInfo::OF_TABLES, &AlarmInfo::OF_EMBEDDED_STORE, &AlarmInfo::OF_KEPT_BACKUP];
+        groups.iter().any(|group| group.contains(&self))
     }
 
     /// Every alarm, the most urgent first.
@@ -276,6 +296,7 @@ impl AlarmInfo {
             .chain(AlarmInfo::OF_EMBEDDED_STORE)
             .chain([AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::REPLICAS_ABSENT])
             .chain([AlarmInfo::REPLICA_GIVEN_UP, AlarmInfo::HISTORY_DAMAGED, AlarmInfo::HISTORY_INCOMPLETE])
+            .chain(AlarmInfo::OF_KEPT_BACKUP)
             .chain([AlarmInfo::BACKUP_OLD, AlarmInfo::CONSUMER_DROPPED, AlarmInfo::TEPHRA_INVALID_LIST])
             .chain([AlarmInfo::STORE_NOT_CLEANED, AlarmInfo::CLEANING_HELD_BACK, AlarmInfo::INVALID_PILE_UP])
     }

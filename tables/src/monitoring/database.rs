@@ -42,6 +42,10 @@ impl Monitoring {
     pub fn watch_database(&self, host: &Host, uptime: Duration) {
         let Some(setup) = self.setup.get() else { return };
         setup.alarms.update();
+        if let Some(backup) = self.backup.get().map(|state| state()) {
+            setup.alarms.set(AlarmInfo::BACKUP_FAILING, backup.is_failing);
+            setup.alarms.set(AlarmInfo::BACKUP_DAMAGED, backup.is_damaged);
+        }
         self.watch_files(host);
         let (feed, last_backup) = (host.feed_info(), host.db().last_backup_ms());
         let now_ms = SystemClock::default().wall_ms();
