@@ -47,14 +47,14 @@ fn address_is_refused_wherever_a_path_is_expected() {
         "tables init --data s3:/bucket/shop",
         "tables init --data 127.0.0.1:7650",
         "tables init --data localhost:7650",
-        "tables serve --listen 127.0.0.1:0 --backup-to s3://bucket/shop",
+        "tables serve --listen 127.0.0.1:0 --backup-to gs://bucket/shop",
         "tables backup --data shop --to backup@vault:/shop",
         "tables export --data shop --to gs://bucket/shop.jsonl",
         "backup create --data shop --to file:///backup",
     ] {
         run_there(line).fails(2, "this is an address");
     }
-    run_with("config tables show", &[("SERIATIM_TABLES_BACKUP_TO", "s3://bucket/shop")]).fails(2, "this is an address");
+    run_with("config tables show", &[("SERIATIM_TABLES_BACKUP_TO", "gs://bucket/shop")]).fails(2, "this is an address");
     assert!(check("data = \"s3://bucket/shop\"").errors.contains("this is an address"));
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 

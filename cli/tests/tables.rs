@@ -6,6 +6,7 @@ mod moments;
 mod monitoring;
 mod pauses;
 mod put_backs;
+mod restored_feeds;
 mod rust_client;
 mod server;
 mod temporary;

@@ -35,7 +35,7 @@ const CRATES: [(&str, &str); 30] = [
     ("cli/server", "core files wal quorum wire net client console discovery kit"),
     ("cli/generator", "net load console server"),
     ("cli/values", "core"),
-    ("cli/database", "core wal quorum wire net client kv tables console server values kit"),
+    ("cli/database", "core files wal quorum wire net client kv tables console server values kit"),
     ("verify/check", "core wal wire net client kv perf history console kit"),
     ("cli", "console server generator values database check core files wal quorum wire tephra net client kv perf kit"),
 ];

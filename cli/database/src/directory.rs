@@ -11,7 +11,7 @@ use seriatim_core::Published;
 use seriatim_kv::backup::RESTORE_JOURNAL;
 use seriatim_net::SavedState;
 use seriatim_server::serve::tephra::RESTORED_MARK;
-use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, OpenError};
+use seriatim_wal::{DiskOptions, DiskStorage, FileName, HISTORY_DIRECTORY, Inspection, OpenError};
 
 #[derive(Args)]
 pub struct DirectoryArgs {
@@ -161,6 +161,7 @@ pub fn write_directory<T>(
         match path.file_name().and_then(|name| FileName::parse(name.to_str()?)) {
             Some(FileName::Identity) => identity = Some(path),
             Some(name) => fs::rename(&path, to.join(name.to_string())).map_err(named)?,
+            None if path.ends_with(HISTORY_DIRECTORY) => move_history(&path, to).map_err(named)?,
             None => {}
         }
     }
@@ -170,4 +171,24 @@ pub fn write_directory<T>(
     part.close().map_err(named)?;
     sync().map_err(named)?;
     Ok(written)
+}
+
+/// Moves the files of a history into a data directory, whose folder for them may be a mount point.
+fn move_history(from: &Path, data: &Path) -> io::Result<()> {
+    let folder = data.join(HISTORY_DIRECTORY);
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        seriatim_wal::create_directory(&folder)?;
+        let target = folder.join(entry.file_name());
+        match fs::rename(entry.path(), &target) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                let mut copy = seriatim_wal::create_private_file(&target)?;
+                io::copy(&mut File::open(entry.path())?, &mut copy)?;
+                copy.sync_all()?;
+            }
+            moved => moved?,
+        }
+        File::open(&folder)?.sync_all()?;
+    }
+    Ok(())
 }

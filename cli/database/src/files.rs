@@ -70,6 +70,11 @@ impl Damaged {
     pub fn file(path: &Path) -> Damaged {
         Damaged { file: path.to_owned(), advice: "use an intact copy".into() }
     }
+
+    /// The file's name, without its directory.
+    pub fn name(&self) -> String {
+        self.file.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
 }
 
 impl fmt::Display for Damaged {

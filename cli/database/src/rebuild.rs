@@ -3,13 +3,12 @@
 pub(crate) mod healer;
 
 use std::error::Error;
-use std::path::Path;
 
 use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::rebuild::{self, Namesakes, Outcome, RebuildError, Rebuilt};
 
-use crate::backup::{Backup, Moment, Source};
+use crate::backup::{Backup, Location, Moment, Source};
 
 /// Warns if `db` may have been created by mistake, in empty stores that were meant for another database. That is no
 /// reason to refuse: the databases of one sequencer may well give their stores the same names.
@@ -29,20 +28,19 @@ pub fn warn_of_namesakes(db: &Db) {
 }
 
 /// A backup up to its newest moment.
-pub fn open_backup(directory: &Path) -> Result<Source, Box<dyn Error>> {
-    Backup::open(directory)?.at(&Moment::default())
+pub fn open_backup(location: &Location) -> Result<Source, Box<dyn Error>> {
+    Backup::open(location)?.at(&Moment::default())
 }
 
 /// Fails if damaged rows have stayed unrepaired only because `source` is no longer the end of its backup. Without a history,
 /// the sequencer drops the commits that follow `source` as soon as the backup has them.
-pub fn refuse_if_outrun(directory: &Path, source: &Source, rebuilt: &Rebuilt) -> Result<(), Box<dyn Error>> {
+pub fn refuse_if_outrun(location: &Location, source: &Source, rebuilt: &Rebuilt) -> Result<(), Box<dyn Error>> {
     let next_commit = Moment::Commit(source.extent().end.csn.0 + 1);
     let lacks_rows = rebuilt.outcome == Outcome::Incomplete && rebuilt.plan.lost.is_empty();
-    if lacks_rows && Backup::open(directory).is_ok_and(|backup| !backup.ends_before(&next_commit)) {
+    if lacks_rows && Backup::open(location).is_ok_and(|backup| !backup.ends_before(&next_commit)) {
         return Err(format!(
-            "the backup in {} has grown while it was read, and the sequencer has no history of the new commits: pause \
-             the writes during the repair, or give the history space; accept no loss",
-            directory.display()
+            "the backup in {location} has grown while it was read, and the sequencer has no history of the new commits: pause \
+             the writes during the repair, or give the history space; accept no loss"
         )
         .into());
     }

@@ -126,10 +126,8 @@ fn serve(args: &TableServerArgs) -> Outcome {
         handle_signals(move || signalled.begin_shutdown(), reload)?;
     }
     let opened = match (&stores, built_in) {
-        (Some(stores), Some(built_in)) => open_with_built_in(built_in, stores, admin.as_ref(), &lifecycle),
-        (Some(stores), None) => {
-            Ok((Database::connect(stores, args.sequencer.connect_patiently()?, args.mode())?, None))
-        }
+        (Some(stores), Some(built_in)) => open_with_built_in(args, built_in, stores, admin.as_ref(), &lifecycle),
+        (Some(stores), None) => Ok((Database::connect(stores, args.sequencer.connect_patiently()?, args)?, None)),
         (None, _) => Ok((Database::embedded(args)?, None)),
     };
     let served = opened.and_then(|(database, own_sequencer)| {
@@ -149,6 +147,7 @@ fn serve(args: &TableServerArgs) -> Outcome {
 
 /// Starts the built-in sequencer, and opens the database in the stores.
 fn open_with_built_in(
+    args: &TableServerArgs,
     built_in: BuiltIn<'_>,
     stores: &Stores,
     admin: Option<&Admin>,
@@ -157,7 +156,7 @@ fn open_with_built_in(
     let waiting = Waiting::default();
     if !built_in.is_member {
         let (own, client) = built_in.start(stores, lifecycle, &waiting)?;
-        return Ok((Database::connect(stores, client, Mode::BuiltInSequencer)?, Some(own)));
+        return Ok((Database::connect(stores, client, args)?, Some(own)));
     }
     // The wait may last until the operator has started the next machine, so the service manager must not wait with it.
     lifecycle.report_to_supervisor()?;
@@ -166,8 +165,7 @@ fn open_with_built_in(
     let (own, client) = built_in.start(stores, lifecycle, &waiting)?;
     // The other members need this one's vote, and the commands that repair a store need the cluster. So a member
     // outlasts any trouble with the stores.
-    let connect =
-        || Database::connect(stores, client.clone(), Mode::BuiltInSequencer).map_err(|error| chain(error.as_ref()));
+    let connect = || Database::connect(stores, client.clone(), args).map_err(|error| chain(error.as_ref()));
     Ok((waiting.until(connect), Some(own)))
 }
 

@@ -6,7 +6,7 @@
 mod image;
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use seriatim_database::backup::copying::Interrupted;
 use seriatim_database::backup::follow::Follower;
 use seriatim_database::backup::report::Report;
 use seriatim_database::backup::retention::Age;
-use seriatim_database::backup::update::{self, Settings};
-use seriatim_database::backup::{Backup, writer};
+use seriatim_database::backup::settings::{LAG_DEFAULT, Settings};
+use seriatim_database::backup::{Backup, Location, check_location, update};
 use seriatim_kv::Db;
 
 use super::holder::DeadlineArgs;
@@ -33,6 +33,7 @@ use seriatim_database::stores::{
 pub const EXAMPLES: &str = "Examples:
   seriatim tables backup --to /backup/shop --keep 7d             from the running table server; repeat it to add the rest
   seriatim tables backup --to /backup/shop --keep 7d --follow    and stay to add each second's commits
+  seriatim tables backup --to s3://backups/shop --keep 7d        with the credentials of the AWS_ variables
   seriatim tables backup --stores shop.toml --to /backup/shop --keep 7d
 
 With --stores, but without --keep and --follow, a new directory gets the older kind of backup: one moment, with an
@@ -41,15 +42,21 @@ image of the sequencer.";
 #[derive(Args)]
 #[command(mut_arg("addr", table_server_by_default))]
 pub struct BackupArgs {
-    /// Directory of the backup, created if missing. Each database needs its own
-    #[arg(long, value_name = "DIR")]
-    to: PathBuf,
+    /// Directory of the backup, created if missing, or s3://BUCKET/PATH. Each database needs its own
+    #[arg(long, value_name = "BACKUP")]
+    to: Location,
     /// Prune what is not needed to restore the moments of this last period, such as 7d or 12h [default: prune nothing]
     #[arg(long, value_name = "AGE")]
     keep: Option<Age>,
-    /// Stay, and add the new commits about every second, until Ctrl-C or SIGTERM
+    /// Stay, and keep adding the new commits, until Ctrl-C or SIGTERM
     #[arg(long, conflicts_with_all = ["data", "dry_run"])]
     follow: bool,
+    /// With --follow, the time within which each commit is to be in the backup, such as 2s or 1m
+    #[arg(long, value_name = "TIME", default_value = LAG_DEFAULT, requires = "follow")]
+    lag: Age,
+    /// Go on with the backup although another copy of this database has written it, which this copy replaces for good
+    #[arg(long)]
+    take_over: bool,
     /// Take a new copy of the tables although none is due, for example after a file of the backup was damaged
     #[arg(long)]
     new_copy: bool,
@@ -79,10 +86,10 @@ fn table_server_by_default(addr: Arg) -> Arg {
 }
 
 impl BackupArgs {
-    /// Whether the command line is one that has always written the older kind of backup.
-    fn asks_for_image(&self) -> bool {
-        let has_newer_flag = self.keep.is_some() || self.follow || self.new_copy;
-        !self.stores.is_empty() && !has_newer_flag && !Backup::is_in(&self.to)
+    /// The directory, if the command line is one that has always written the older kind of backup.
+    fn directory_for_image(&self) -> Option<&Path> {
+        let has_newer_flag = self.keep.is_some() || self.follow || self.new_copy || self.take_over;
+        self.to.directory().filter(|_| !self.stores.is_empty() && !has_newer_flag && !Backup::is_in(&self.to))
     }
 
     fn open_database(&self) -> Result<Db, Box<dyn Error>> {
@@ -103,17 +110,19 @@ impl BackupArgs {
 /// Runs the command.
 pub fn run(args: &BackupArgs) -> Outcome {
     let BackupArgs { to, stores, common, .. } = args;
-    if args.asks_for_image() {
+    if let Some(to) = args.directory_for_image() {
         if args.dry_run {
             return Err("the older kind of backup has no dry run: leave out --dry-run, or add --keep 7d".into());
         }
         return image::run(&image::Request { stores, to, deadline: args.deadline, common });
     }
-    writer::check_directory(to)?;
+    check_location(to)?;
     let db = args.open_database()?;
     let settings = Settings {
-        directory: to.clone(),
+        location: to.clone(),
         keep: args.keep,
+        lag_max: args.lag.duration(),
+        takes_over: args.take_over,
         copy_time_max: Some(Duration::from_millis(args.deadline.timeout_ms())),
         wants_copy: args.new_copy,
     };
@@ -142,7 +151,7 @@ pub fn run(args: &BackupArgs) -> Outcome {
     };
     common.output.print(&report, Report::write)?;
     if appender.is_some() {
-        Follower::new(db, Settings { wants_copy: false, ..settings }, appender).run(&is_stopping)?;
+        Follower::new(db, Settings { wants_copy: false, takes_over: false, ..settings }, appender).run(&is_stopping)?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,22 +1,21 @@
 //! `seriatim tables backups`: the moments that a backup can restore, and the check of all its files.
 
 use std::io::{self, Write};
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
-use seriatim_database::backup::catalog::{Cause, Stretch};
-use seriatim_database::backup::ranges::{Damage, Range, ranges_of};
-use seriatim_database::backup::{Backup, Damaged};
+use seriatim_database::backup::catalog::{Cause, Damage, Stretch};
+use seriatim_database::backup::ranges::{Range, ranges_of};
+use seriatim_database::backup::{Backup, Damaged, Location};
 use seriatim_values::format::{size, utc};
 
 #[derive(Args)]
 pub struct BackupsArgs {
-    /// Directory of the backup
-    #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    /// Directory of the backup, or s3://BUCKET/PATH
+    #[arg(value_name = "BACKUP")]
+    location: Location,
     /// Read all files, and verify their checksums. Without it, only missing and short files are noticed
     #[arg(long)]
     verify: bool,
@@ -59,7 +58,7 @@ struct ListedCopy {
 
 /// Runs the command.
 pub fn run(args: &BackupsArgs) -> Outcome {
-    let (backup, damage) = match Backup::open(&args.directory).and_then(|backup| backup.inspect(args.verify)) {
+    let (backup, damage) = match Backup::open(&args.location).and_then(|backup| backup.inspect(args.verify)) {
         Err(error) if error.is::<Damaged>() => {
             print_error(&*error);
             return Ok(ExitCode::from(EXIT_FAILED));
@@ -68,7 +67,7 @@ pub fn run(args: &BackupsArgs) -> Outcome {
     };
     let catalog = backup.catalog();
     let mut report = Report {
-        database_id: format!("{:016x}", catalog.database),
+        database_id: format!("{:016x}", backup.database()),
         holder: catalog.holder.clone(),
         bytes: catalog.bytes(),
         ranges: Vec::new(),
@@ -118,7 +117,7 @@ fn write_report(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "{}", if report.ranges.is_empty() { "no moment can be restored" } else { "restorable:" })?;
     for ListedRange { range, after } in &report.ranges {
         match *after {
-            Some("branch") => writeln!(out, "  then the sequencer was restored")?,
+            Some("branch") => writeln!(out, "  then the database was restored or replaced")?,
             Some(_) => writeln!(out, "  then a gap")?,
             None => {}
         }

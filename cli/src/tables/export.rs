@@ -17,7 +17,7 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, note, restrict_output_file};
 use seriatim_core::text::quote;
-use seriatim_database::backup::{Backup, Moment};
+use seriatim_database::backup::{Backup, Location, Moment};
 use seriatim_database::lead::{ClockArgs, Lead};
 use seriatim_database::progress::{self, Progress};
 use seriatim_database::stores::{DatabaseArgs, Reading, fail_on_mismatch, require_database};
@@ -49,9 +49,9 @@ pub struct ExportArgs {
     tables: Vec<String>,
     #[command(flatten)]
     keys: KeysArgs,
-    /// Export from this directory of `tables backup`, and not from a database. No server is needed
+    /// Export from this directory of `tables backup`, or s3://BUCKET/PATH, and not from a database. No server is needed
     #[arg(long, value_name = "BACKUP", conflicts_with_all = ["given", "file", "data", "addr"])]
-    backup: Option<PathBuf>,
+    backup: Option<Location>,
     #[arg(long, value_name = "MOMENT", requires = "backup", help = MOMENT_HELP)]
     at: Option<Moment>,
     /// Directory in which the backup's rows are unpacked; it needs room for them [default: $TMPDIR, or /var/tmp]
@@ -106,11 +106,11 @@ fn export(args: &ExportArgs) -> Outcome {
     let format = args.format.or(to.and_then(FileFormat::of)).unwrap_or(FileFormat::Jsonl);
     let to = to.map(destination).transpose()?;
     let selection = args.keys.in_tables(&args.tables);
-    let unpack = |backup: &Path| {
+    let unpack = |backup: &Location| {
         let mut source = Backup::open(backup)?.at(&args.at.unwrap_or_default())?;
         Unpacked::from_backup(&mut source, &selection, args.temp_dir.as_deref())
     };
-    let unpacked = args.backup.as_deref().map(unpack).transpose()?;
+    let unpacked = args.backup.as_ref().map(unpack).transpose()?;
     let Reading { db, client } = match &unpacked {
         Some(unpacked) => Reading { db: unpacked.db.clone(), client: None },
         None => args.database.place()?.open_for_reading()?,

@@ -23,7 +23,7 @@ mod history;
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -32,7 +32,7 @@ use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
 use seriatim_core::WritePointer;
 use seriatim_core::text::quote;
-use seriatim_database::backup::{Backup, Moment, Source, bring_up_to_date};
+use seriatim_database::backup::{Backup, Location, Moment, Source, bring_up_to_date};
 use seriatim_database::directory::temp_dir_or_default;
 use seriatim_database::lead::{ClockArgs, Lead, MeasuredLead};
 use seriatim_database::progress::Progress;
@@ -59,10 +59,10 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Args)]
 pub struct PutBackArgs {
-    /// Directory in which `tables backup` keeps this database. Without it, the rows come from the sequencer's history,
+    /// Directory or bucket in which `tables backup` keeps this database. Without it, the rows come from the sequencer's history,
     /// which lacks the values that were written before its start
     #[arg(long, value_name = "BACKUP")]
-    backup: Option<PathBuf>,
+    backup: Option<Location>,
     #[arg(long, value_name = "MOMENT", help = MOMENT_HELP)]
     at: Moment,
     /// Table whose rows are put back; may be repeated
@@ -241,17 +241,16 @@ fn cut_off(error: Box<dyn Error>) -> Box<dyn Error> {
 }
 
 /// The backup as of `--at`. A backup of `db` that ends before that moment first gets the newest commits.
-fn moment_of(args: &PutBackArgs, directory: &Path, db: &Db) -> Result<Source, Box<dyn Error>> {
-    let backup = Backup::open(directory)?;
+fn moment_of(args: &PutBackArgs, location: &Location, db: &Db) -> Result<Source, Box<dyn Error>> {
+    let backup = Backup::open(location)?;
     let is_of_db = db.verify()?.database == backup.database();
     if !is_of_db && !args.other_database {
-        let backup = directory.display();
         let advice = "check which database the command names, or add --other-database";
-        return Err(format!("{backup} is a backup of another database: {advice}").into());
+        return Err(format!("{location} is a backup of another database: {advice}").into());
     }
     if is_of_db && backup.ends_before(&args.at) {
-        bring_up_to_date(db, directory)?;
-        return Backup::open(directory)?.at(&args.at);
+        bring_up_to_date(db, location)?;
+        return Backup::open(location)?.at(&args.at);
     }
     backup.at(&args.at)
 }

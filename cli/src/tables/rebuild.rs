@@ -9,7 +9,7 @@ mod report;
 
 use std::error::Error;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use clap::{Args, value_parser};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
-use seriatim_database::backup::{Damaged, Source};
+use seriatim_database::backup::{Damaged, Location, Source};
 use seriatim_database::progress::Progress;
 use seriatim_database::rebuild::{inner_error, open_backup, refuse_if_outrun, warn_of_namesakes};
 use seriatim_database::running::advise_if_locked;
@@ -47,7 +47,7 @@ pub struct RebuildArgs {
     database: DatabaseArgs,
     /// A backup of the database. It is needed unless the sequencer's history reaches back to the database's creation
     #[arg(long, value_name = "DIR")]
-    backup: Option<PathBuf>,
+    backup: Option<Location>,
     /// Rebuild from what exists even if commits are missing. Their writes to the lost partitions or to
     /// damaged rows are gone for good
     #[arg(long)]
@@ -93,7 +93,7 @@ pub fn run(args: &RebuildArgs) -> Outcome {
 }
 
 fn open_and_rebuild(args: &RebuildArgs) -> Outcome {
-    let mut backup = args.backup.as_deref().map(open_backup).transpose()?;
+    let mut backup = args.backup.as_ref().map(open_backup).transpose()?;
     let history = History::unless_dry_run(args.dry_run);
     let db = match args.database.place_to_create()? {
         Place::Embedded(data) => open_embedded(data, history).map_err(|error| advise_if_locked(error, data))?,

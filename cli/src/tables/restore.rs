@@ -22,28 +22,30 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, print_error};
-use seriatim_database::backup::{Backup, Moment};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
+use seriatim_database::backup::{Backup, Location, Moment};
 use seriatim_database::files;
 use seriatim_database::stores::{DurabilityArgs, Stores};
+use seriatim_kv::backup::BackupSource;
 
 use self::moment::{AsOf, Purpose};
-use self::target::Target;
+use self::target::{Original, Target};
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables restore /backup/shop --dry-run
+  seriatim tables restore s3://backups/shop --to /var/lib/seriatim-tables --replace
   seriatim tables restore /backup/shop --at '10 min ago' --to restored
   seriatim tables restore /backup/shop --stores empty.toml --to restored-sequencer";
 
 /// The help of the flag `--at`.
-pub const MOMENT_HELP: &str = "The moment of the backup: 2026-12-18T21:00:00Z, \"2026-12-18 21:00\" for local time, \
+pub const MOMENT_HELP: &str = "The moment: 2026-12-18T21:00:00Z, \"2026-12-18 21:00\" for local time, \
     \"10 min ago\", commit:N, a position of the feed, or before:POSITION";
 
 #[derive(Args)]
 pub struct RestoreArgs {
-    /// Directory that `tables backup` wrote
+    /// Directory that `tables backup` wrote, or s3://BUCKET/PATH
     #[arg(value_name = "BACKUP")]
-    backup: PathBuf,
+    backup: Location,
     #[arg(long, value_name = "MOMENT", help = format!("{MOMENT_HELP} [default: its end]"))]
     at: Option<Moment>,
     /// Directory to create, for an embedded database or, with --stores, for the sequencer; it must be missing or empty
@@ -53,6 +55,10 @@ pub struct RestoreArgs {
     /// with the original names of the stores and, if there are several, of the files
     #[arg(long, value_name = "FILE", requires = "to")]
     stores: Vec<PathBuf>,
+    /// The original is gone for good: its running clients and its backup are to go on with the restored database.
+    /// Without this flag the result is a copy, which both refuse
+    #[arg(long)]
+    replace: bool,
     /// Verify the backup, and the directory and the stores if they are given, and write nothing; exit code 3 for damage
     #[arg(long)]
     dry_run: bool,
@@ -74,12 +80,20 @@ struct Report {
     copied_rows: u64,
     /// The entries of the feed between that copy and the moment.
     entries: u64,
+    /// The holders of the feed's readers that can go on, and those for which the backup lacks entries.
+    holders: Vec<String>,
+    lost_holders: Vec<String>,
+    /// Whether running clients and the backup take the restored database for the original.
+    replaces: bool,
     written: bool,
 }
 
 /// Runs the command.
 pub fn run(args: &RestoreArgs) -> Outcome {
-    let outcome = if Backup::is_in(&args.backup) { restore(args) } else { image::restore(args) };
+    let outcome = match args.backup.directory().filter(|_| !Backup::is_in(&args.backup)) {
+        Some(directory) => image::restore(args, directory),
+        None => restore(args),
+    };
     match outcome {
         // A dry run is a check, and has then done its work.
         Err(error) if args.dry_run && error.is::<files::Damaged>() => {
@@ -100,20 +114,26 @@ fn restore(args: &RestoreArgs) -> Outcome {
     let target = args.to.as_deref().map(|to| moment::target_for(backup.partitions(), to, stores.as_ref()));
     target.iter().try_for_each(Target::check)?;
     let mut source = backup.at(&args.at.unwrap_or_default())?;
+    let feed = if args.replace { source.feed()? } else { source.feed()?.for_copy() };
+    let original = backup.served_id().map(|served_id| Original { served_id, is_replaced: args.replace });
     let target = target.filter(|_| !args.dry_run);
     if let Some(target) = &target {
-        moment::restore_source(&mut source, Purpose::Serving, target).map_err(|error| {
+        moment::restore_source(&mut source, Purpose::Serving { feed: &feed, original }, target).map_err(|error| {
             let advice = "remove the cause, and repeat the command with the same --to";
             format!("restore into {}: {}; {advice}", target.directory.display(), chain(&*error))
         })?;
     }
     let as_of = AsOf::of(&source);
+    let (holders, lost_holders) = feed.kept_and_lost_holders();
     let report = Report {
-        database_id: format!("{:016x}", backup.database()),
+        database_id: format!("{:016x}", source.extent().database),
         commit: as_of.position.csn.0,
         as_of,
         copied_rows: source.rows(),
         entries: source.entries(),
+        holders,
+        lost_holders,
+        replaces: args.replace && original.is_some(),
         written: target.is_some(),
     };
     args.output.finish(&report, |report, out| report.write(args, out))
@@ -125,10 +145,28 @@ impl Report {
         let done = if self.written { "restored" } else { "would restore" };
         writeln!(out, "{done} database {database_id} as of {as_of}")?;
         writeln!(out, "  from a copy of {copied_rows} rows, and {entries} commits after it")?;
+        if !self.holders.is_empty() {
+            writeln!(out, "  with the places of the feed's readers: {}", escape(&self.holders.join(", ")))?;
+        }
+        if !self.lost_holders.is_empty() {
+            let names = escape(&self.lost_holders.join(", ")).into_owned();
+            writeln!(
+                out,
+                "  the backup lacks commits that these readers had not processed, so they must copy again: {names}"
+            )?;
+        }
         let Some(to) = args.to.as_deref().filter(|_| self.written) else {
             return writeln!(out, "no damage found; nothing was written");
         };
-        writeln!(out, "this is a new database: its consumers must copy the tables again, and it needs its own backup")?;
+        let standing = match (args.replace, self.replaces) {
+            (_, true) => "it replaces the original, which must not run again: running clients and the backup go on",
+            (false, _) => "this is a copy, which the original's running clients and its backup refuse; see --replace",
+            (true, _) => {
+                "an earlier release has written this backup, and has not recorded how clients know the database: once \
+                 the server runs, restart the applications, and run `seriatim tables backup` with --take-over"
+            }
+        };
+        writeln!(out, "{standing}")?;
         match args.stores.first() {
             Some(file) => {
                 writeln!(out, "next:  seriatim tables serve --data {} --stores {}", to.display(), file.display())

@@ -14,7 +14,7 @@ use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPosition, Timeline};
-use seriatim_database::backup::CopyWriter;
+use seriatim_database::backup::{CopyWriter, Location};
 use seriatim_database::lead::Lead;
 use seriatim_database::progress::Progress;
 use seriatim_database::stores::{DurabilityArgs, Place, Stores};
@@ -38,9 +38,9 @@ pub struct SalvageArgs {
     /// Directory of an embedded database whose folder `log` is lost or damaged
     #[arg(long, value_name = "DIR", group = "which")]
     data: Option<PathBuf>,
-    /// Directory of the backup to create; it must be missing or empty
-    #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
-    to: Option<PathBuf>,
+    /// Directory of the backup to create; it must be missing or empty. It may be s3://BUCKET/PATH
+    #[arg(long, value_name = "BACKUP", required_unless_present = "dry_run")]
+    to: Option<Location>,
     /// Accept the loss of the commits and partitions that the stores lack
     #[arg(long)]
     accept_loss: bool,
@@ -117,7 +117,7 @@ pub fn run(args: &SalvageArgs) -> Outcome {
     let remains = Remains::survey(&stores)?;
     let mut report = Report::of(&remains);
     let is_accepted = args.accept_loss && (args.accept_partial_commits || !report.has_partial_commits());
-    let written_to = args.to.as_deref().filter(|_| is_accepted);
+    let written_to = args.to.as_ref().filter(|_| is_accepted);
     if let Some(to) = written_to {
         let (rows, newest) = write_backup(&remains, to)?;
         report.rows = rows;
@@ -149,7 +149,7 @@ fn connect_stores(file: &Path) -> Result<Vec<(StoreName, AnyStore)>, Box<dyn Err
 }
 
 /// Returns the number of rows, and their newest write pointer.
-fn write_backup(remains: &Remains<'_>, to: &Path) -> Result<(u64, WritePointer), Box<dyn Error>> {
+fn write_backup(remains: &Remains<'_>, to: &Location) -> Result<(u64, WritePointer), Box<dyn Error>> {
     let mut writer = CopyWriter::create(to)?;
     let mut progress = Progress::new();
     let mut rows = 0;
@@ -165,7 +165,8 @@ fn write_backup(remains: &Remains<'_>, to: &Path) -> Result<(u64, WritePointer),
     // its own keeps `tables rebuild` and `tables backup` from combining the two.
     let position = FeedPosition { timeline: Timeline(RandomState::new().hash_one(())), csn: remains.whole_to() };
     let partitions = remains.partition_count();
-    writer.finish(Extent { database: remains.database(), partitions, copied_at: position, end: position, newest })?;
+    let extent = Extent { database: remains.database(), partitions, copied_at: position, end: position, newest };
+    writer.finish(extent, remains.served_id())?;
     Ok((rows, newest))
 }
 
@@ -173,7 +174,7 @@ fn list(partitions: impl Iterator<Item = Partition>) -> String {
     Vec::from_iter(partitions.map(|partition| partition.to_string())).join(", ")
 }
 
-fn text(report: &Report, is_embedded: bool, written_to: Option<&Path>, out: &mut dyn Write) -> io::Result<()> {
+fn text(report: &Report, is_embedded: bool, written_to: Option<&Location>, out: &mut dyn Write) -> io::Result<()> {
     let Report { database_id, whole_to, reached, partitions, kept, missing, rows, .. } = report;
     writeln!(out, "the stores have database {database_id} up to commit {whole_to}")?;
     if is_embedded {
@@ -215,7 +216,7 @@ fn text(report: &Report, is_embedded: bool, written_to: Option<&Path>, out: &mut
         writeln!(out, "         Times to live go on from that write. If a table's keys must not expire late,")?;
         writeln!(out, "         run `seriatim tables empty TABLE` after the restore")?;
     }
-    let Some(to) = written_to.map(Path::display) else {
+    let Some(to) = written_to else {
         writeln!(out, "nothing was written. If you have a backup, compare its end: `seriatim tables backups DIR`")?;
         return writeln!(out, "next:  repeat the command with --to DIR {}", report.needed_flags());
     };

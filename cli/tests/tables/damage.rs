@@ -4,6 +4,7 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use seriatim_database::backup::Location;
 use seriatim_database::rebuild::{open_backup, refuse_if_outrun};
 use seriatim_kit::wait_until;
 use seriatim_kv::Db;
@@ -156,14 +157,14 @@ fn first_backup_that_meets_damage_leaves_no_holder() {
 #[test]
 fn backup_that_grows_during_a_repair_is_not_called_incomplete() {
     let home = tempfile::tempdir().unwrap();
-    let directory = home.path().join("backup");
+    let location = Location::Directory(home.path().join("backup"));
     let mut outdated = None;
     create_damaged(home.path(), || {
         drop_history(home.path());
         for _ in 0..2 {
             commit_and_release(home.path());
             run(home.path(), "backup --data data --to backup --keep 1d").prints(0, "");
-            outdated.get_or_insert_with(|| open_backup(&directory).unwrap());
+            outdated.get_or_insert_with(|| open_backup(&location).unwrap());
         }
     });
     let db = Db::open(home.path().join("data")).unwrap();
@@ -171,10 +172,10 @@ fn backup_that_grows_during_a_repair_is_not_called_incomplete() {
     let repair_from = |mut source| {
         let request = Request { backup: Some(&mut source), ..Request::default() };
         let rebuilt = rebuild::run(&db, request, &mut |_| ControlFlow::Continue(())).unwrap();
-        refuse_if_outrun(&directory, &source, &rebuilt).map(|()| rebuilt.outcome).map_err(|error| error.to_string())
+        refuse_if_outrun(&location, &source, &rebuilt).map(|()| rebuilt.outcome).map_err(|error| error.to_string())
     };
     assert!(repair_from(outdated.unwrap()).unwrap_err().contains("pause the writes"));
-    assert_eq!(repair_from(open_backup(&directory).unwrap()), Ok(Outcome::Done));
+    assert_eq!(repair_from(open_backup(&location).unwrap()), Ok(Outcome::Done));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 use seriatim_kit::{Process, Signal, wait_until};
 
+use crate::common::observed::Observed;
 use crate::common::{Ended, Served, command};
 
 fn tables(home: &Path, line: &str) -> Command {
@@ -83,6 +84,7 @@ fn server_keeps_its_backup_through_restores() {
     let home = home.path();
     fs::write(home.join("other"), "").unwrap();
     run(home, "serve --data data --backup-to . --listen 127.0.0.1:0").fails(1, "backup-to: . is not empty");
+    run(home, "serve --data data --backup-to other --listen 127.0.0.1:0").fails(1, "other is a file");
     let served = serve(home, "--data data --backup-to backup");
     wait_until("the first copy is there", || !ranges(home).is_empty());
     put(&served, "first");
@@ -94,8 +96,14 @@ fn server_keeps_its_backup_through_restores() {
     let served = serve(home, "--data data --backup-to backup");
     put(&served, "undone");
     served.stop();
+    let copy = Observed::start(home, "--data older --backup-to backup");
+    wait_until("the copy is refused", || copy.has_alarm("backup_failing"));
+    assert!(!copy.lines_with("--take-over").is_empty() && ranges(home).len() == 1);
+    run(home, &format!("backup --to backup --take-over --addr {}", copy.address)).prints(0, "on another timeline");
+    wait_until("the server goes on", || !copy.has_alarm("backup_failing"));
+    drop(copy);
+    run(home, "backup --data data --to backup").fails(1, "another copy of this data directory");
     let served = serve(home, "--data older --backup-to backup");
-    wait_until("the branch has its copy", || ranges(home).len() == 2);
     put(&served, "second");
     served.stop();
     let listed = ranges(home);
@@ -105,7 +113,7 @@ fn server_keeps_its_backup_through_restores() {
     run(home, "export --backup backup --at commit:2").fails(1, "more than once");
 
     run(home, "restore backup --to restored").prints(0, "");
-    run(home, "backup --data restored --to backup").fails(1, "move that directory away");
+    run(home, "backup --data restored --to backup").fails(1, "is a restored copy");
     let served = serve(home, "--data restored --backup-to backup");
     put(&served, "third");
     fs::rename(home.join("backup"), home.join("old")).unwrap();
@@ -123,9 +131,12 @@ fn backup_of_a_lost_database_names_the_restore() {
     served.stop();
     run(home, "backup --data data --to backup").prints(0, "");
     fs::remove_dir_all(home.join("data")).unwrap();
+    let restore = "`seriatim tables restore backup --to DIR --replace`";
+    run(home, "serve --data data --backup-to backup --listen 127.0.0.1:0").fails(1, restore);
+    run(home, "restore backup --to data --dry-run").prints(0, "no damage found");
     serve(home, "--data data").stop();
 
-    run(home, "backup --data data --to backup").fails(1, "`seriatim tables restore backup --to DIR`");
+    run(home, "backup --data data --to backup --take-over").fails(1, restore);
     run(home, "restore backup --to restored").prints(0, "");
     run(home, "export --data restored").prints(0, "kept");
 }

@@ -17,8 +17,8 @@ const ALL_TABLES: &str = "--table visits --table accounts --table sessions --tab
 fn shop_with_old_rows(fill: impl FnOnce(&Db)) -> Shop {
     let shop = Shop::new();
     fill(&shop.open("shop"));
-    shop.back_up();
-    shop.run("restore backup --to old -o json").ok();
+    shop.run("backup --data shop --to without-entries -o json").ok();
+    shop.run("restore without-entries --to old -o json").ok();
     shop
 }
 

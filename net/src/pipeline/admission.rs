@@ -196,7 +196,13 @@ impl Admission {
                 unauthorized(Role::Client, None, why)
             }
             _ if hello.store.is_some_and(|wanted| wanted != store) => {
-                message = format!("this server's {what} ID is {store}");
+                let advice = match what {
+                    "database" => {
+                        ": check the address; after a `seriatim tables restore` without --replace, restart the application"
+                    }
+                    _ => "",
+                };
+                message = format!("this server's {what} ID is {store}{advice}");
                 ErrorReply::new(ErrorCode::WrongStore, &message)
             }
             (version, Some(credentials)) => {

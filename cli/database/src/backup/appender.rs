@@ -1,13 +1,13 @@
 //! Appends the feed's entries to the last stretch of a backup, and prunes the backup.
 //!
-//! A round reads the sequencer's clock, and then the feed up to its end. The backup is then complete up to that time,
-//! even if nothing was committed. The round saves the catalog, and only afterwards tells the sequencer how far the
-//! backup has come. So the sequencer never drops an entry that a crash could take from the backup.
+//! A round reads the feed's holders and the sequencer's clock, and then the feed up to its end. The backup is then
+//! complete up to that time, even if nothing was committed. The round makes a step, and only afterwards tells the
+//! sequencer how far the backup has come. So the sequencer never drops an entry that a crash could take from the backup.
 //!
 //! After a failure of the sequencer, a round can be repeated. After any other failure the appender must be dropped.
 
 use std::error::Error;
-use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::StoreName;
@@ -16,73 +16,95 @@ use seriatim_kv::Db;
 use seriatim_kv::backup::{Tap, database_id};
 use seriatim_kv::logged::Pieces;
 
-use super::blocks::BlockWriter;
-use super::catalog::{Catalog, ENTRIES_PREFIX, EntriesFile, Point, Stretch, is_backup};
-use super::retention::{self, Age, Reason};
+use super::catalog::{Cause, Stretch};
+use super::head::Head;
+use super::health::Health;
+use super::holders::Holders;
+use super::location::Location;
+use super::names::FileName;
+use super::ownership;
+use super::retention::{self, Reason};
+use super::settings::Settings;
+use super::sweep::Sweeper;
 use super::writer::Writer;
 use crate::lead::Lead;
 use crate::progress::Progress;
 
-/// How often a long round saves its progress, and how often a follower begins a round.
-pub const SYNC_EVERY: Duration = Duration::from_secs(1);
+/// A long round makes a step at least this often, which shows other writers that this one is alive.
+const STEP_EVERY: Duration = Duration::from_secs(1);
 /// If the sequencer's clock is further behind the end of the backup than this, the backup begins a new stretch.
 const CLOCK_BEHIND_MS_MAX: u64 = 10_000;
 /// How often a round measures the [`Lead`], which takes an empty transaction.
 const LEAD_EVERY: Duration = Duration::from_secs(60);
+/// How often the holders go among the entries although none has moved. A restore reads the entries from there on.
+const SAME_HOLDERS_EVERY: Duration = Duration::from_secs(60);
 
 /// Tells whether the work is to end.
 pub type IsStopping<'a> = &'a dyn Fn() -> bool;
 
+/// A process that wants to write a backup.
+#[derive(Clone)]
+pub struct Claimant {
+    /// A random number, by which the process recognises its own steps.
+    pub id: u64,
+    /// Whether the process keeps the backup up to date until it is stopped.
+    pub stays: bool,
+    /// If the backup's last step has this number, its writer counts as dead.
+    pub displaces: Option<u64>,
+    pub health: Arc<Health>,
+}
+
+/// The result of [`Appender::open`].
+pub enum Opened {
+    Own(Box<Appender>),
+    /// Another process writes the backup of the same database. `None` before that process's first step.
+    Locked(Option<Box<Head>>),
+}
+
 /// The writer of a backup, with its access to the feed.
 pub struct Appender {
     pub writer: Writer,
+    pub sweeper: Sweeper,
     pub tap: Tap,
-    keep: Option<Age>,
-    /// The last file of entries, if further entries may go into it.
-    open_file: Option<BlockWriter>,
+    pub database: u64,
+    pub settings: Settings,
+    pub claimant: Claimant,
+    /// Whether the last stretch is of another database, or of another copy, so that the feed must not continue it.
+    must_branch: bool,
     /// The start of the newest copy, finished or not. Later entries begin a new file, so that the earlier ones can be
     /// pruned with the older copy.
     copied_commit: u64,
     /// Whether the last round found the end of the backup in the future, as after a start with a corrected clock.
     is_clock_behind: bool,
+    /// The sequencer's time in the last round, and when it was read.
+    last_time: Option<(u64, Instant)>,
     /// When this appender has last measured the [`Lead`] for the last stretch.
     lead_measured_at: Option<Instant>,
+    /// The holders that this appender has last put among the entries, and when.
+    written_holders: Option<(Holders, Instant)>,
     /// The entries that this appender has added, and the bytes that it has pruned.
     pub entries: u64,
     pub pruned_bytes: u64,
 }
 
-/// Finds the ID of the database that a backup is to be kept of, and refuses the backup of another database.
+/// Finds the ID of the database that a backup is to be kept of.
 ///
 /// If the stores cannot tell the ID, that of an existing backup is used. The sequencer refuses an ID that it lacks.
-pub fn identify(db: &Db, directory: &Path) -> Result<u64, Box<dyn Error>> {
-    let catalog = is_backup(directory).then(|| Catalog::read(directory)).transpose()?;
-    let backed_up = catalog.filter(|catalog| catalog.restorable().next().is_some()).map(|catalog| catalog.database);
-    match (database_id(db), backed_up) {
-        (Ok(database), Some(backed_up)) if database != backed_up => Err(another_database(directory, backed_up)),
-        (Ok(database), _) => Ok(database),
-        (Err(seriatim_kv::Error::NotLogged { .. }), _) => {
+pub fn identify(db: &Db, location: &Location) -> Result<u64, Box<dyn Error>> {
+    match database_id(db) {
+        Ok(database) => Ok(database),
+        Err(seriatim_kv::Error::NotLogged { .. }) => {
             let why = "only a logged database has the feed that such a backup needs: convert a direct database with \
                        `seriatim tables convert`, or take the older kind of backup with \
                        `seriatim tables backup --stores FILE --to DIR`";
             Err(why.into())
         }
-        (Err(error), None) => Err(error.into()),
-        (Err(error), Some(backed_up)) => match Tap::new(db, backed_up).end() {
-            Ok(_) => Ok(backed_up),
-            Err(_) => Err(error.into()),
-        },
+        Err(error) => {
+            let head = Head::load(location)?;
+            let backed_up = head.and_then(|head| Some(head.catalog.restorable().next_back()?.origin.database));
+            Ok(backed_up.filter(|database| Tap::new(db, *database).end().is_ok()).ok_or(error)?)
+        }
     }
-}
-
-pub fn another_database(directory: &Path, backed_up: u64) -> Box<dyn Error> {
-    format!(
-        "{0} has the backup of another database, {backed_up:016x}. If that database's data directory is lost, stop the \
-         server, and get the rows back with `seriatim tables restore {0} --to DIR`. If this database is meant to be a \
-         new or a restored one, keep the old backup: move that directory away, or choose a new one",
-        directory.display()
-    )
-    .into()
 }
 
 /// What the feed has after the end of a backup.
@@ -109,45 +131,132 @@ pub fn next_after(tap: &Tap, position: FeedPosition, skip: u32) -> Result<Next, 
     }
 }
 
-impl Appender {
-    /// Locks the backup of the database that [`identify`] has found, and clears away what a killed writer has left.
-    pub fn open(db: &Db, database: u64, directory: &Path, keep: Option<Age>) -> Result<Appender, Box<dyn Error>> {
-        let tap = Tap::new(db, database);
-        tap.end()?;
-        let mut writer = Writer::open(directory)?;
-        let catalog = &mut writer.catalog;
-        if catalog.database != database && catalog.restorable().next().is_some() {
-            return Err(another_database(directory, catalog.database));
-        }
-        if catalog.is_copying {
-            catalog.is_copying = false;
-            catalog.stretches.retain(|stretch| !stretch.copies.is_empty());
-            writer.save()?;
-            writer.remove_unlisted()?;
-        }
-        writer.catalog.database = database;
-        let stretch = writer.catalog.stretches.last();
-        let copied_commit = stretch.and_then(|stretch| stretch.copies.last()).map_or(0, |copy| copy.start_commit);
-        let last_file = stretch.and_then(|stretch| stretch.entries.last());
-        let open_file = match last_file.filter(|file| file.is_whole(directory)) {
-            Some(file) => Some(writer.append_to(&file.name(), file.blocks)?),
-            None => None,
-        };
-        Ok(Appender {
-            writer,
-            tap,
-            keep,
-            open_file,
-            copied_commit,
-            is_clock_behind: false,
-            lead_measured_at: None,
-            entries: 0,
-            pruned_bytes: 0,
-        })
+impl Claimant {
+    pub fn new(settings: &Settings, stays: bool) -> Claimant {
+        Claimant { id: fastrand::u64(..), stays, displaces: None, health: Arc::new(Health::new(settings.lag_max)) }
     }
 
-    pub fn stretch_mut(&mut self) -> &mut Stretch {
-        self.writer.catalog.stretches.last_mut().expect("a stretch was begun")
+    /// Whether a bucket's writer has to be left alone. A database that takes the backup over does not wait for the
+    /// writer of the database that it replaces.
+    fn yields_to(&self, head: &Head, database: u64, end: FeedPosition) -> bool {
+        let is_of_same_feed = |last: &Stretch| last.origin.database == database && last.timeline == end.timeline.0;
+        let is_first_copy = head.catalog.restorable().next().is_none();
+        head.writer.is_some_and(|writer| writer != self.id)
+            && self.displaces != Some(head.step)
+            && (is_first_copy || head.catalog.stretches.last().is_some_and(is_of_same_feed))
+    }
+}
+
+impl Appender {
+    /// Becomes the writer of the backup of the database that [`identify`] has found, if that database may write there.
+    pub fn open(db: &Db, database: u64, settings: &Settings, claimant: &Claimant) -> Result<Opened, Box<dyn Error>> {
+        let (location, tap) = (&settings.location, Tap::new(db, database));
+        let end = tap.end()?;
+        let head = Head::load(location)?;
+        if let Some(head) = &head {
+            ownership::check(&tap, database, (location, &head.catalog), settings.takes_over)?;
+        }
+        if location.is_bucket() && head.as_ref().is_some_and(|head| claimant.yields_to(head, database, end)) {
+            return Ok(Opened::Locked(head.map(Box::new)));
+        }
+        let (checked_step, unreadable) = head.as_ref().map_or((0, vec![]), |head| (head.step, head.unreadable.clone()));
+        let Some(writer) = Writer::open(location, head)? else {
+            return Ok(Opened::Locked(Head::load(location)?.map(Box::new)));
+        };
+        if writer.step() != checked_step {
+            ownership::check(&tap, database, (location, &writer.catalog), settings.takes_over)?;
+        }
+        let mut appender = Appender {
+            writer,
+            sweeper: Sweeper::default(),
+            tap,
+            database,
+            settings: settings.clone(),
+            claimant: claimant.clone(),
+            must_branch: false,
+            copied_commit: 0,
+            is_clock_behind: false,
+            last_time: None,
+            lead_measured_at: None,
+            written_holders: None,
+            entries: 0,
+            pruned_bytes: 0,
+        };
+        appender.take_up_catalog()?;
+        appender.note_damage(unreadable);
+        // A process that stays lists a bucket between its rounds.
+        if !(claimant.stays && location.is_bucket()) {
+            appender.check_files()?;
+        }
+        if !location.is_bucket() {
+            // The remains of a killed writer may have filled the disk. In a bucket, their writer may be alive until
+            // this one has made a step.
+            appender.sweeper.remove(&appender.writer, || true)?;
+        }
+        Ok(Opened::Own(Box::new(appender)))
+    }
+
+    /// Gives up the copy of a killed writer, and finds out whether the feed can continue the last stretch.
+    fn take_up_catalog(&mut self) -> Result<(), Box<dyn Error>> {
+        self.writer.id = self.claimant.stays.then_some(self.claimant.id);
+        self.writer.catalog.copying = None;
+        if self.writer.catalog.stretches.last().is_some_and(|last| last.copies.is_empty()) {
+            let unfinished = self.writer.remove_last_stretch();
+            if unfinished.cause == Cause::Branch {
+                // The empty stretch still shows whose the backup is.
+                self.writer.catalog.stretches.push(Stretch { entries: vec![], ..unfinished });
+            }
+        }
+        let Some(last) = self.writer.catalog.stretches.last() else { return Ok(()) };
+        self.copied_commit = last.copies.last().map_or(0, |copy| copy.start_commit);
+        self.must_branch = last.copies.is_empty()
+            || last.origin.database != self.database
+            || ownership::has_diverged(&self.tap, last)?;
+        if !self.must_branch && self.tap.end()?.timeline.0 == last.timeline {
+            // Format 2 did not record the ID.
+            self.writer.stretch_mut().origin.set_served_id(self.tap.served_id());
+        }
+        Ok(())
+    }
+
+    /// Notices the files that are missing or too short, and damage to the catalog.
+    fn check_files(&mut self) -> Result<(), Box<dyn Error>> {
+        let lacking = self.sweeper.list_all(&self.writer)?;
+        self.note_damage(lacking.iter().map(FileName::to_string));
+        self.check_head()
+    }
+
+    /// Notices damage to the files from which a reader finds the present state.
+    pub fn check_head(&mut self) -> Result<(), Box<dyn Error>> {
+        let mut damaged = Vec::new();
+        for file in self.writer.head_files() {
+            if !Head::is_intact(&self.writer.location, file)? {
+                damaged.push(file.to_string());
+            }
+        }
+        self.note_damage(damaged);
+        Ok(())
+    }
+
+    /// Notes damaged files for the next step. That step mends the catalog, and other damage may call for a new copy.
+    pub fn note_damage(&mut self, names: impl IntoIterator<Item = String>) {
+        for name in names {
+            let is_listed = self.writer.catalog.lists(&name);
+            let is_of_head = self.writer.may_have_in_head(&name);
+            if self.writer.catalog.damage.contains_key(&name) || !(is_listed || is_of_head) {
+                continue;
+            }
+            let location = &self.writer.location;
+            tracing::warn!(
+                "the file {name} of the backup in {location} is damaged or missing: check that disk or bucket. The \
+                 coming moments will not need the file; `seriatim tables backups {location} --verify` shows which do"
+            );
+            self.claimant.health.note_damage();
+            self.writer.forget_saved_catalog();
+            if is_listed {
+                self.writer.catalog.damage.insert(name, None);
+            }
+        }
     }
 
     /// The position up to which the backup has the feed.
@@ -155,21 +264,31 @@ impl Appender {
         self.writer.catalog.stretches.last().map(|stretch| stretch.position(stretch.end.commit))
     }
 
-    /// Whether the feed has an entry that the backup lacks, or cannot go on. Unlike a round, this writes nothing anywhere.
+    /// Whether a round would add more than the time. Unlike a round, this call writes nothing anywhere.
     pub fn is_behind(&self) -> Result<bool, seriatim_kv::Error> {
-        let Some(end) = self.end() else { return Ok(true) };
-        Ok(!matches!(next_after(&self.tap, end, 0)?, Next::Page(page) if page.last <= end.csn))
+        let Some(last) = self.writer.catalog.stretches.last().filter(|_| !self.must_branch) else { return Ok(true) };
+        let feed = self.tap.info()?;
+        let has_same_holders = last.holders.as_ref().is_some_and(|known| known.places == Holders::of(&feed).places);
+        let has_same_entries = feed.timeline.0 == last.timeline && feed.last.0 <= last.end.commit;
+        Ok(!(has_same_holders && has_same_entries && self.writer.has_saved_catalog()))
     }
 
     /// Notes that a copy has started after this commit. With `new_stretch`, the later entries go into that stretch.
-    pub fn begin_copy(&mut self, commit: u64, new_stretch: Option<Stretch>) -> Result<(), String> {
+    pub fn begin_copy(&mut self, commit: u64, new_stretch: Option<Stretch>) -> Result<(), Box<dyn Error>> {
         if let Some(stretch) = new_stretch {
-            self.close_file()?;
-            self.writer.catalog.stretches.push(stretch);
+            self.writer.close_file()?;
+            let catalog = &mut self.writer.catalog;
+            catalog.replaced.extend(catalog.stretches.iter().map(|earlier| earlier.origin.database));
+            catalog.replaced.retain(|database| *database != self.database);
+            catalog.replaced.sort_unstable();
+            catalog.replaced.dedup();
+            catalog.stretches.retain(|earlier| !earlier.copies.is_empty());
+            catalog.stretches.push(stretch);
+            self.must_branch = false;
             self.lead_measured_at = None;
         }
         self.copied_commit = commit;
-        self.writer.catalog.is_copying = true;
+        self.writer.id = Some(self.claimant.id);
         Ok(())
     }
 
@@ -185,48 +304,46 @@ impl Appender {
         mut progress: Option<&mut Progress>,
     ) -> Result<Option<Reason>, Box<dyn Error>> {
         let Some(mut position) = self.end() else { return Ok(Some(Reason::First)) };
+        let began = Instant::now();
+        let holders = Holders::of(&self.tap.info()?);
         let is_lead_due = self.lead_measured_at.is_none_or(|measured| measured.elapsed() >= LEAD_EVERY);
         // The pointer is taken before the time, so that a pause between the two cannot pass for a lead.
         let mut pointer = if is_lead_due { self.tap.new_pointer() } else { None };
-        let now_ms = self.tap.now_ms()?;
+        let now_ms = self.read_clock()?;
+        if self.must_branch {
+            return Ok(Some(Reason::Branch));
+        }
         let date_lead = Lead::over_this_machine(now_ms);
         let goal = self.tap.end()?;
-        self.is_clock_behind = self.stretch_mut().end.at_ms > now_ms + CLOCK_BEHIND_MS_MAX;
-        // Pruning comes first, because it may make room on a full disk.
-        self.prune(now_ms)?;
+        let mut earlier_holders = self.holders_to_write();
         let mut pieces = Pieces::default();
         let mut saved_at = Instant::now();
-        loop {
+        let mut is_pruned = false;
+        while !(is_pruned && (position.csn >= goal.csn || is_stopping())) {
             let mut page = match next_after(&self.tap, position, pieces.skip())? {
                 Next::Page(page) => page,
-                Next::Break(reason) => {
-                    self.save()?;
-                    return Ok(Some(reason));
-                }
+                Next::Break(reason) => return self.end_stretch(reason, now_ms).map(Some),
             };
+            // Pruning comes before the entries, because it may free space on a full disk.
+            if !std::mem::replace(&mut is_pruned, true) {
+                self.prune(now_ms)?;
+            }
             // A stretch that ends in the future has the dates of the wrong clock, with which its pointers agree.
             if let Some(pointer) = pointer.take().filter(|_| !self.is_clock_behind) {
-                self.stretch_mut().leads.note(now_ms, Lead::between(pointer, now_ms));
-                self.stretch_mut().date_leads.note(now_ms, date_lead);
+                self.writer.stretch_mut().leads.note(now_ms, Lead::between(pointer, now_ms));
+                self.writer.stretch_mut().date_leads.note(now_ms, date_lead);
                 self.lead_measured_at = Some(Instant::now());
             }
             self.correct_future_dates(&mut page.pieces, now_ms)?;
             for piece in page.pieces {
                 if let Some(entry) = pieces.push(piece)? {
-                    self.append(&entry)?;
+                    self.append(earlier_holders.take(), &entry)?;
                 }
             }
             position.csn = position.csn.max(page.complete_to);
-            let stretch = self.stretch_mut();
-            stretch.end.commit = stretch.end.commit.max(position.csn.0);
-            if position.csn >= goal.csn {
-                stretch.end.at_ms = stretch.end.at_ms.max(now_ms);
-                break;
-            }
-            if is_stopping() {
-                break;
-            }
-            if saved_at.elapsed() >= SYNC_EVERY {
+            let end = &mut self.writer.stretch_mut().end;
+            end.commit = end.commit.max(position.csn.0);
+            if position.csn < goal.csn && (self.writer.is_full() || saved_at.elapsed() >= STEP_EVERY) {
                 self.save_and_report()?;
                 saved_at = Instant::now();
                 if let Some(progress) = &mut progress {
@@ -234,8 +351,44 @@ impl Appender {
                 }
             }
         }
+        if position.csn < goal.csn {
+            return self.save_and_report().map(|()| None);
+        }
+        let stretch = self.writer.stretch_mut();
+        stretch.end.at_ms = stretch.end.at_ms.max(now_ms);
+        stretch.holders = Some(holders);
         self.save_and_report()?;
+        self.claimant.health.note_appended(began, self.writer.catalog.is_whole());
         Ok(None)
+    }
+
+    /// Reads the sequencer's clock, and notes by how much it differs from what the backup has seen.
+    fn read_clock(&mut self) -> Result<u64, seriatim_kv::Error> {
+        let now_ms = self.tap.now_ms()?;
+        let end_ms = self.writer.stretch_mut().end.at_ms;
+        let watched = self.last_time.replace((now_ms, Instant::now()));
+        let expected_ms = watched.map_or(end_ms, |(ms, at)| ms + at.elapsed().as_millis() as u64);
+        self.writer.catalog.pauses.note(expected_ms, now_ms, self.claimant.stays);
+        self.is_clock_behind = end_ms > now_ms + CLOCK_BEHIND_MS_MAX;
+        Ok(now_ms)
+    }
+
+    /// Saves the last stretch, which the feed does not continue. A sequencer may have been exchanged since the backup was
+    /// opened.
+    fn end_stretch(&mut self, reason: Reason, now_ms: u64) -> Result<Reason, Box<dyn Error>> {
+        let backup = (&self.writer.location, &self.writer.catalog);
+        ownership::check(&self.tap, self.database, backup, self.settings.takes_over)?;
+        self.writer.save()?;
+        self.prune(now_ms)?;
+        Ok(reason)
+    }
+
+    /// The holders of the last round, unless the entries have the same from a recent round.
+    fn holders_to_write(&mut self) -> Option<Holders> {
+        let holders = self.writer.stretch_mut().holders.clone()?;
+        let is_recent =
+            |(written, at): &(Holders, Instant)| written.places == holders.places && at.elapsed() < SAME_HOLDERS_EVERY;
+        (!self.written_holders.as_ref().is_some_and(is_recent)).then_some(holders)
     }
 
     /// Gives the present time to fetched pieces that are dated in the future. `round_ms` is the time of the round's start.
@@ -254,57 +407,30 @@ impl Appender {
         Ok(())
     }
 
-    fn append(&mut self, entry: &FeedPiece) -> Result<(), String> {
-        let point = Point { commit: entry.csn.0, at_ms: entry.at_ms };
-        let copied_commit = self.copied_commit;
-        let is_before_copy = |file: &EntriesFile| file.first.commit <= copied_commit;
-        if point.commit > copied_commit && self.stretch_mut().entries.last().is_some_and(is_before_copy) {
-            self.close_file()?;
+    fn append(&mut self, holders: Option<Holders>, entry: &FeedPiece) -> Result<(), Box<dyn Error>> {
+        if self.writer.open_since().is_some_and(|first| (first..entry.csn.0).contains(&self.copied_commit)) {
+            self.writer.close_file()?;
         }
-        if self.open_file.is_none() {
-            let (file, blocks) = self.writer.create(ENTRIES_PREFIX)?;
-            self.open_file = Some(file);
-            self.stretch_mut().entries.push(EntriesFile { blocks, first: point, last: point });
+        self.writer.append(holders.as_ref(), entry);
+        if let Some(holders) = holders {
+            self.written_holders = Some((holders, Instant::now()));
         }
-        self.open_file.as_mut().expect("it was opened above").put_entry(entry)?;
         self.entries += 1;
-        let stretch = self.stretch_mut();
-        stretch.entries.last_mut().expect("the open file is listed").last = point;
-        // The next entry may have the same time.
-        stretch.end = Point { commit: point.commit, at_ms: stretch.end.at_ms.max(point.at_ms.saturating_sub(1)) };
         Ok(())
     }
 
-    fn sync_file(&mut self) -> Result<(), String> {
-        if let Some(file) = &mut self.open_file {
-            let blocks = file.sync()?;
-            self.stretch_mut().entries.last_mut().expect("the open file is listed").blocks = blocks;
-        }
-        Ok(())
-    }
-
-    fn close_file(&mut self) -> Result<(), String> {
-        self.sync_file()?;
-        self.open_file = None;
-        Ok(())
-    }
-
-    /// Makes the appended entries and the catalog durable.
-    pub fn save(&mut self) -> Result<(), String> {
-        self.sync_file()?;
-        self.writer.save()
-    }
-
-    /// Saves the backup, and then tells the sequencer how far it reaches.
+    /// Makes a step, and then tells the sequencer how far the backup reaches.
     pub fn save_and_report(&mut self) -> Result<(), Box<dyn Error>> {
-        self.save()?;
+        self.writer.save()?;
         let stretch = self.writer.catalog.stretches.last().expect("a stretch was begun");
         self.acknowledge(stretch.position(stretch.end.commit))?;
+        Ok(self.report(stretch.end.at_ms)?)
+    }
+
+    /// Tells the sequencer that the backup is complete up to a time.
+    pub fn report(&self, complete_ms: u64) -> Result<(), seriatim_kv::Error> {
         // While the last moment cannot be restored, the backup must not keep the alarm about its age away.
-        if !stretch.copies.is_empty() && !stretch.lacks_file(self.writer.directory()) {
-            self.tap.report(stretch.end.at_ms)?;
-        }
-        Ok(())
+        if self.writer.catalog.is_whole() { self.tap.report(complete_ms) } else { Ok(()) }
     }
 
     /// Has the sequencer keep the entries after a position for this backup.
@@ -312,23 +438,20 @@ impl Appender {
         Ok(self.tap.acknowledge(&StoreName::new(&self.writer.catalog.holder)?, position)?)
     }
 
-    /// Removes the files that no moment within the age needs. It does nothing during a copy, whose file is not
-    /// listed yet.
-    pub fn prune(&mut self, now_ms: u64) -> Result<(), String> {
-        let Some(keep) = self.keep.filter(|_| !self.writer.catalog.is_copying) else { return Ok(()) };
-        self.sync_file()?;
-        let mut pruned = self.writer.catalog.clone();
-        retention::prune(&mut pruned, keep, now_ms, |stretch, copy| stretch.has_whole(copy, self.writer.directory()));
-        if pruned == self.writer.catalog {
+    /// Removes the files that no moment within the age needs. It does nothing during a copy, which is not listed yet.
+    pub fn prune(&mut self, now_ms: u64) -> Result<(), Box<dyn Error>> {
+        let Some(keep) = self.settings.keep.filter(|_| self.writer.catalog.copying.is_none()) else { return Ok(()) };
+        let oldest_ms = self.writer.catalog.pauses.time_before(keep.ms, now_ms);
+        if retention::prune(&mut self.writer.catalog.clone(), oldest_ms).is_empty() {
             return Ok(());
         }
-        self.pruned_bytes += self.writer.catalog.bytes() - pruned.bytes();
-        self.writer.catalog = pruned;
-        if self.stretch_mut().entries.is_empty() {
-            self.open_file = None;
-        }
+        self.writer.close_file()?;
+        let pruned = retention::prune(&mut self.writer.catalog, oldest_ms);
         self.writer.save()?;
-        self.writer.remove_unlisted()
+        self.pruned_bytes += pruned.iter().map(|blocks| blocks.bytes).sum::<u64>();
+        self.sweeper.discard(pruned.into_iter().flat_map(|blocks| blocks.files()));
+        // A bucket does not fill up, and its many requests can wait until the entries are appended.
+        self.sweeper.remove(&self.writer, || !self.settings.location.is_bucket())
     }
 
     /// Why the backup needs a new copy, after a round that the feed has continued.
@@ -338,9 +461,9 @@ impl Appender {
             // Finding a moment by its time, and pruning by age, rely on times that rise within a stretch.
             return Some(Reason::Clock);
         }
-        if stretch.lacks_file(self.writer.directory()) {
+        if stretch.lacks_file(&self.writer.catalog.damage) {
             return Some(Reason::Damage);
         }
-        retention::copy_due(stretch, self.keep, stretch.end.at_ms)
+        retention::copy_due(stretch, self.settings.keep, stretch.end.at_ms)
     }
 }

@@ -4,23 +4,31 @@
 //! stopped before the database closes.
 
 use std::error::Error;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use seriatim_console::output::chain;
 use seriatim_kv::Db;
+use seriatim_tables::BackupState;
 
 use super::follow::Follower;
+use super::head::Head;
+use super::health::Health;
+use super::location::{Location, LocationError};
 use super::retention::Age;
-use super::update::Settings;
-use super::writer::check_directory;
+use super::settings::{LAG_DEFAULT, Settings};
+use super::writer::check_location;
 
+/// How long a start waits for the directory of a backup, before it goes on without having checked the directory.
+const CHECK_WITHIN: Duration = Duration::from_secs(2);
+/// How long the creation of a database waits for the location to say whether it has a backup.
+const LOOK_WITHIN: Duration = Duration::from_secs(20);
+/// The least time between two warnings of a backup that stands still.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 /// How long a stop waits for the thread. Only a disk, a store or a sequencer that hangs takes that long, and the
 /// server has just 8 s for its whole stop.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
@@ -28,12 +36,15 @@ const STOP_WITHIN: Duration = Duration::from_secs(3);
 /// The flags of `tables serve` for its backup.
 #[derive(Args)]
 pub struct BackgroundArgs {
-    /// Keep a backup in this directory, from which any moment can be restored. Each server needs its own
-    #[arg(long, value_name = "DIR")]
-    backup_to: Option<PathBuf>,
+    /// Keep a backup in this directory, or at s3://BUCKET/PATH, from which any moment can be restored
+    #[arg(long, value_name = "BACKUP")]
+    backup_to: Option<Location>,
     /// How long the moments of that backup stay restorable, such as 7d or 12h
     #[arg(long, value_name = "AGE", default_value = "7d")]
     backup_keep: Age,
+    /// The time within which each commit is to be in that backup, such as 2s or 1m. A longer time saves requests
+    #[arg(long, value_name = "TIME", default_value = LAG_DEFAULT)]
+    backup_lag: Age,
 }
 
 /// The thread. Dropping the value appends the last commits, and waits until the thread has ended.
@@ -42,43 +53,111 @@ pub struct Background {
     thread: Option<JoinHandle<()>>,
     /// Nothing is sent. The thread drops the sender when it ends.
     running: Receiver<()>,
+    location: Location,
+    health: Arc<Health>,
+}
+
+/// Looks at a location on another thread. `None` if that takes longer than `limit`, as on a mount whose host is down.
+fn look_within<T: Send + 'static>(
+    location: &Location,
+    limit: Duration,
+    look: impl FnOnce(&Location) -> T + Send + 'static,
+) -> Option<T> {
+    let (location, (answer, answered)) = (location.clone(), mpsc::channel());
+    thread::Builder::new().name("backup-check".into()).spawn(move || answer.send(look(&location))).ok()?;
+    answered.recv_timeout(limit).ok()
 }
 
 impl BackgroundArgs {
-    pub fn directory(&self) -> Option<&Path> {
-        self.backup_to.as_deref()
+    pub fn location(&self) -> Option<&Location> {
+        self.backup_to.as_ref()
     }
 
-    /// Refuses a directory with other files. A directory that cannot be read may be on a disk that comes back, and does
-    /// not keep the server from starting.
+    /// Refuses a file, and a directory with other files. A directory that cannot be read may be on a disk that comes
+    /// back, and does not keep the server from starting. Neither does any trouble with a bucket.
     pub fn check(&self) -> Result<(), Box<dyn Error>> {
-        match &self.backup_to {
-            Some(directory) if fs::read_dir(directory).is_ok() => {
-                check_directory(directory).map_err(|error| format!("backup-to: {error}").into())
+        let Some(location) = self.backup_to.as_ref().filter(|location| !location.is_bucket()) else { return Ok(()) };
+        let find_mistake = |location: &Location| match check_location(location) {
+            _ if location.directory().is_some_and(|path| path.is_file()) => {
+                Some(format!("{location} is a file: name a directory"))
             }
-            _ => Ok(()),
+            Err(error) if !error.is::<LocationError>() => Some(error.to_string()),
+            _ => None,
+        };
+        match look_within(location, CHECK_WITHIN, find_mistake) {
+            Some(Some(mistake)) => return Err(format!("backup-to: {mistake}").into()),
+            Some(None) => {}
+            None => tracing::warn!("backup-to: {location} does not answer: check its mount; the start goes on"),
+        }
+        Ok(())
+    }
+
+    /// Fails if a new database would stand beside the backup of an earlier one. The server's disk is then probably lost
+    /// or not mounted, and applications would take the empty tables for the truth.
+    pub fn check_new_database(&self) -> Result<(), String> {
+        let Some(location) = &self.backup_to else { return Ok(()) };
+        let has_backup = |location: &Location| {
+            let head = Head::load(location).map_err(|error| chain(&*error))?;
+            Ok(head.is_some_and(|head| head.catalog.restorable().next().is_some()))
+        };
+        let no_answer = || Err(format!("it has not answered in {} s", LOOK_WITHIN.as_secs()));
+        match look_within(location, LOOK_WITHIN, has_backup).unwrap_or_else(no_answer) {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(format!(
+                "there is no database to serve, but {location} has the backup of one: check that the disk of the data \
+                 directory is mounted. If the database is lost, bring it back with `seriatim tables restore {location} \
+                 --to DIR --replace`, and if only its stores are lost, with `seriatim tables rebuild`. To begin an empty database, give backup-to another place"
+            )),
+            Err(why) => Err(format!(
+                "there is no database to serve, and {location} may have the backup of one, but cannot be read: {why}. \
+                 Mend that, or start once without backup-to to begin an empty database"
+            )),
         }
     }
 
     /// Starts the thread, if the flags ask for a backup.
     pub fn start(&self, db: &Db, is_logged: bool) -> Result<Option<Background>, Box<dyn Error>> {
-        let Some(directory) = self.backup_to.clone() else { return Ok(None) };
+        let Some(location) = self.backup_to.clone() else { return Ok(None) };
         if !is_logged {
             let why = "backup-to needs a logged database, and this one is direct: convert it with \
                        `seriatim tables convert`, or leave the setting out";
             return Err(why.into());
         }
-        let settings = Settings { directory, keep: Some(self.backup_keep), copy_time_max: None, wants_copy: false };
+        let (keep, lag_max) = (Some(self.backup_keep), self.backup_lag.duration());
+        let follower = Follower::new(db.clone(), Settings { keep, lag_max, ..Settings::of(&location) }, None);
+        let health = follower.health();
         let stop = Arc::new(AtomicBool::new(false));
-        let (db, stop_seen) = (db.clone(), Arc::clone(&stop));
+        let stop_seen = Arc::clone(&stop);
         let (is_running, running) = mpsc::channel();
         let thread = thread::Builder::new().name("seriatim-backup".into()).spawn(move || {
-            if let Err(error) = Follower::new(db, settings, None).run(&|| stop_seen.load(Ordering::SeqCst)) {
+            if let Err(error) = follower.run(&|| stop_seen.load(Ordering::SeqCst)) {
                 tracing::warn!("the backup could not be completed before the stop: {}", chain(&*error));
             }
             drop(is_running);
         })?;
-        Ok(Some(Background { stop, thread: Some(thread), running }))
+        Ok(Some(Background { stop, thread: Some(thread), running, location, health }))
+    }
+}
+
+impl Background {
+    /// A function for the server's monitoring, which also logs what the backup's thread cannot: that the thread hangs.
+    pub fn watcher(&self) -> impl Fn() -> BackupState + Send + Sync + 'static {
+        let (location, health) = (self.location.clone(), Arc::clone(&self.health));
+        let warned_at = Mutex::new(None::<Instant>);
+        move || {
+            let mut warned_at = warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(stalled) = health.stalled_for()
+                && warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+            {
+                *warned_at = Some(Instant::now());
+                tracing::warn!(
+                    "the backup in {location} has not caught up for {} s: check whether its disk, its network or the \
+                     sequencer hangs or is too slow; commits go on",
+                    stalled.as_secs()
+                );
+            }
+            health.state()
+        }
     }
 }
 

@@ -1,39 +1,46 @@
-//! The *catalog* of a backup: the file `backup.json`, which lists all other files with their lengths and checksums.
+//! The *catalog* of a backup, which lists its copies and its files of entries with their lengths and checksums.
 //!
 //! Only what the catalog lists belongs to the backup. So a missing file and a cut file are noticed, wherever the cut
-//! is, and the unfinished end that a killed writer leaves is ignored. No other file can be read without the catalog, so
-//! a backup has the catalog twice.
+//! is, and what a killed writer leaves is ignored. `head.rs` says how the catalog is stored.
 
-use std::error::Error;
-use std::path::Path;
-use std::{fs, io};
+use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedPosition, Timeline};
+use seriatim_wire::SequencerId;
 
-use crate::files::Damaged;
+use super::holders::Holders;
+use super::names::FileName;
+use super::pauses::Pauses;
 use crate::lead::Leads;
 
-pub const CATALOG: &str = "backup.json";
-pub const SPARE_CATALOG: &str = "backup-spare.json";
-pub const COPY_PREFIX: &str = "copy-";
-pub const ENTRIES_PREFIX: &str = "entries-";
 /// The older format of `files.rs` has the number 1.
-const FORMAT: u32 = 2;
+pub const FORMAT: u64 = 3;
+
+/// The files that are known to be damaged, by name. A file of entries has its last intact entry, if that is known.
+pub type Damage = BTreeMap<String, Option<Point>>;
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub struct Catalog {
-    format: u32,
+    format: u64,
     /// The name under which the sequencer keeps the backup's place in the feed.
     pub holder: String,
-    /// The ID of the database. It means nothing while there is no stretch.
-    pub database: u64,
-    pub partitions: usize,
-    /// The number of the next new file. No name is used twice, so a reader never takes a new file for a pruned one.
-    pub next_file: u64,
-    /// Whether a copy is under way, or was when its writer died.
-    pub is_copying: bool,
+    /// The databases from which another database has taken this backup over.
+    #[serde(default)]
+    pub replaced: Vec<u64>,
+    /// The number of the copy that is under way, or was when its writer died.
+    #[serde(default)]
+    pub copying: Option<u64>,
+    /// The last request for a new copy that a finished copy has served.
+    #[serde(default)]
+    pub copies_asked: u64,
+    /// The listed files that a writer has found damaged.
+    #[serde(default)]
+    pub damage: Damage,
+    #[serde(default)]
+    pub pauses: Pauses,
     /// In the order in which they were begun.
     pub stretches: Vec<Stretch>,
 }
@@ -43,9 +50,18 @@ pub struct Catalog {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub struct Stretch {
     pub cause: Cause,
+    pub origin: Origin,
     pub timeline: u64,
+    /// The stretch has every entry after this commit. The start precedes the first copy if a reader of the feed lagged.
+    pub start: u64,
     /// The stretch has every entry up to this commit, and lacks no entry that is dated before this time.
     pub end: Point,
+    /// The commit number and the transaction of the newest entry.
+    #[serde(default)]
+    pub last_entry: Option<(u64, u64)>,
+    /// The feed's readers near the end. `None` in a stretch of format 2, and in a salvaged one.
+    #[serde(default)]
+    pub holders: Option<Holders>,
     /// From the oldest to the newest, as are the entries.
     pub copies: Vec<CopyFile>,
     pub entries: Vec<EntriesFile>,
@@ -57,6 +73,16 @@ pub struct Stretch {
     pub date_leads: Leads,
 }
 
+/// The database that a stretch was taken from.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Origin {
+    pub database: u64,
+    pub partitions: usize,
+    /// The high and the low half of [`Origin::served_id`].
+    #[serde(default)]
+    served_as: Option<(u64, u64)>,
+}
+
 /// Why a stretch does not continue the stretch before it.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(rename_all = "snake_case")]
@@ -65,24 +91,25 @@ pub enum Cause {
     First,
     /// The sequencer's history no longer reached back to the end of the backup, or its clock had gone back.
     Gap,
-    /// The sequencer was restored, and is on another timeline.
+    /// The sequencer or the whole database was restored, and is on another timeline.
     Branch,
 }
 
 /// A state of the database: the last commit that it includes, and a time at which the database had that state.
-#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Point {
     pub commit: u64,
     /// In ms since the Unix epoch, by the sequencer's clock.
     pub at_ms: u64,
 }
 
-/// The part of a file of blocks that belongs to the backup.
+/// A chain of blocks, which may lie in several files.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Blocks {
-    /// The number in the file's name.
+    /// The number in the name of the first file.
     pub number: u64,
-    /// The random start of the file's chain of checksums.
+    pub stored: Stored,
+    /// The random start of the chain of checksums.
     pub seed: u32,
     /// The checksum of the last block.
     pub crc32c: u32,
@@ -93,7 +120,20 @@ pub struct Blocks {
     pub records: u64,
 }
 
-#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
+/// The files that hold a chain of blocks.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum Stored {
+    /// This many parts of a copy.
+    Copy(u64),
+    /// This many consecutive steps, each after its header.
+    Steps(u64),
+    Merged,
+    /// A file of entries of format 2, which may be longer than the chain.
+    OldEntries,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub struct CopyFile {
     pub blocks: Blocks,
     /// The last commit before the copy began. The copy may lack the rows that later commits have written.
@@ -102,6 +142,9 @@ pub struct CopyFile {
     pub of: Point,
     /// No version in the copy has a greater write pointer.
     pub newest: u64,
+    /// The feed's readers before the copy began.
+    #[serde(default)]
+    pub holders: Option<Holders>,
 }
 
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
@@ -111,58 +154,98 @@ pub struct EntriesFile {
     pub last: Point,
 }
 
+impl Origin {
+    pub fn new(database: u64, partitions: usize, served_id: Option<SequencerId>) -> Origin {
+        let mut origin = Origin { database, partitions, served_as: None };
+        origin.set_served_id(served_id);
+        origin
+    }
+
+    pub fn set_served_id(&mut self, id: Option<SequencerId>) {
+        self.served_as = id.map(|id| ((id.0 >> 64) as u64, id.0 as u64));
+    }
+
+    /// The ID by which the clients of a table server know the database. Format 2 did not record it.
+    pub fn served_id(&self) -> Option<SequencerId> {
+        self.served_as.map(|(high, low)| SequencerId(u128::from(high) << 64 | u128::from(low)))
+    }
+}
+
 impl Blocks {
-    /// Whether the file exists, and has at least the listed length.
-    fn is_whole(&self, path: &Path) -> bool {
-        fs::metadata(path).is_ok_and(|file| file.len() >= self.bytes)
+    /// A chain without blocks.
+    pub fn empty(number: u64, stored: Stored) -> Blocks {
+        let seed = fastrand::u32(..);
+        Blocks { number, stored, seed, crc32c: seed, bytes: 0, raw_bytes: 0, records: 0 }
+    }
+
+    pub fn file_count(&self) -> u64 {
+        match self.stored {
+            Stored::Copy(count) | Stored::Steps(count) => count,
+            Stored::Merged | Stored::OldEntries => 1,
+        }
+    }
+
+    pub fn file(&self, index: u64) -> FileName {
+        match self.stored {
+            Stored::Copy(_) => FileName::Copy { number: self.number, part: index },
+            Stored::Steps(_) => FileName::Step(self.number + index),
+            Stored::Merged => FileName::Merged(self.number),
+            Stored::OldEntries => FileName::OldEntries(self.number),
+        }
+    }
+
+    pub fn files(self) -> impl Iterator<Item = FileName> {
+        (0..self.file_count()).map(move |index| self.file(index))
+    }
+
+    pub fn has(&self, file: FileName) -> bool {
+        let index = match file {
+            FileName::Copy { part, .. } => part,
+            file => file.number().wrapping_sub(self.number),
+        };
+        index < self.file_count() && self.file(index) == file
+    }
+
+    /// What is known of a damaged file of this chain. `None` if no file is known to be damaged.
+    pub fn damage_in(&self, damage: &Damage) -> Option<Option<Point>> {
+        let is_own = |name: &str| FileName::parse(name).is_some_and(|file| self.has(file));
+        damage.iter().find(|(name, _)| is_own(name)).map(|(_, last_intact)| *last_intact)
+    }
+
+    /// A file that is missing or too short, if a list of the files with their sizes shows one.
+    pub fn lacking_in(&self, sizes: &BTreeMap<FileName, u64>) -> Option<FileName> {
+        let mut bytes = 0;
+        for file in self.files() {
+            let Some(size) = sizes.get(&file) else { return Some(file) };
+            bytes += size;
+        }
+        self.files().last().filter(|_| bytes < self.bytes)
     }
 }
 
 impl CopyFile {
+    /// The name of the copy's first file.
     pub fn name(&self) -> String {
-        file_name(COPY_PREFIX, self.blocks.number)
+        self.blocks.file(0).to_string()
     }
 
-    pub fn is_whole(&self, directory: &Path) -> bool {
-        self.blocks.is_whole(&directory.join(self.name()))
+    /// The commit after which a restore from this copy needs the entries: for the rows, and for the feed's readers.
+    pub fn needs_after(&self) -> u64 {
+        self.holders.iter().map(Holders::needed_after).fold(self.start_commit, u64::min)
     }
-}
-
-impl EntriesFile {
-    pub fn name(&self) -> String {
-        file_name(ENTRIES_PREFIX, self.blocks.number)
-    }
-
-    pub fn is_whole(&self, directory: &Path) -> bool {
-        self.blocks.is_whole(&directory.join(self.name()))
-    }
-}
-
-pub fn file_name(prefix: &str, number: u64) -> String {
-    format!("{prefix}{number:08}")
-}
-
-/// Whether a writer gives this name to a copy or to a file of entries.
-pub fn is_file_of_blocks(name: &str) -> bool {
-    let number = name.strip_prefix(COPY_PREFIX).or_else(|| name.strip_prefix(ENTRIES_PREFIX));
-    number.is_some_and(|number| number.len() >= 8 && number.bytes().all(|byte| byte.is_ascii_digit()))
-}
-
-/// Whether a directory has a backup in this format, which may be damaged or lack its first copy.
-pub fn is_backup(directory: &Path) -> bool {
-    let is_known = |entry: fs::DirEntry| entry.file_name().to_str().is_some_and(is_file_of_blocks);
-    directory.join(CATALOG).exists()
-        || directory.join(SPARE_CATALOG).exists()
-        || fs::read_dir(directory).is_ok_and(|all| all.flatten().any(is_known))
 }
 
 impl Stretch {
     /// A stretch that has no file yet.
-    pub fn new(cause: Cause, timeline: u64, end: Point) -> Stretch {
+    pub fn new(cause: Cause, origin: Origin, timeline: u64, start: Point) -> Stretch {
         Stretch {
             cause,
+            origin,
             timeline,
-            end,
+            start: start.commit,
+            end: start,
+            last_entry: None,
+            holders: None,
             copies: vec![],
             entries: vec![],
             leads: Leads::default(),
@@ -179,22 +262,23 @@ impl Stretch {
         &self.entries[self.entries.partition_point(|file| file.last.commit <= copy.start_commit)..]
     }
 
-    /// Whether a copy, and the entries up to its end, have their listed lengths.
-    pub fn has_whole(&self, copy: &CopyFile, directory: &Path) -> bool {
-        let mut completing = self.entries_after(copy).iter().take_while(|file| file.first.commit <= copy.of.commit);
-        copy.is_whole(directory) && completing.all(|file| file.is_whole(directory))
+    /// Whether a copy, and the entries up to its end, are free of known damage.
+    pub fn has_whole(&self, copy: &CopyFile, damage: &Damage) -> bool {
+        let completing = self.entries_after(copy).iter().take_while(|file| file.first.commit <= copy.of.commit);
+        let mut chains = completing.map(|file| file.blocks).chain([copy.blocks]);
+        chains.all(|blocks| blocks.damage_in(damage).is_none())
     }
 
-    /// Whether a file that the last moment needs is missing or too short.
-    pub fn lacks_file(&self, directory: &Path) -> bool {
-        let are_entries_whole = |copy: &CopyFile| self.entries_after(copy).iter().all(|file| file.is_whole(directory));
-        self.copies.last().is_some_and(|copy| !copy.is_whole(directory) || !are_entries_whole(copy))
+    /// Whether the newest copy, or a file of the entries since, is known to be damaged.
+    pub fn lacks_file(&self, damage: &Damage) -> bool {
+        let Some(copy) = self.copies.last() else { return false };
+        let mut chains = self.entries_after(copy).iter().map(|file| file.blocks).chain([copy.blocks]);
+        chains.any(|blocks| blocks.damage_in(damage).is_some())
     }
 
-    /// The name and the listed part of each file.
-    pub fn files(&self) -> impl Iterator<Item = (String, Blocks)> {
-        let copies = self.copies.iter().map(|copy| (copy.name(), copy.blocks));
-        copies.chain(self.entries.iter().map(|file| (file.name(), file.blocks)))
+    /// The blocks of the copies and of the entries.
+    pub fn chains(&self) -> impl Iterator<Item = Blocks> {
+        self.copies.iter().map(|copy| copy.blocks).chain(self.entries.iter().map(|file| file.blocks))
     }
 }
 
@@ -203,10 +287,11 @@ impl Catalog {
         Catalog {
             format: FORMAT,
             holder,
-            database: 0,
-            partitions: 0,
-            next_file: 1,
-            is_copying: false,
+            replaced: vec![],
+            copying: None,
+            copies_asked: 0,
+            damage: Damage::new(),
+            pauses: Pauses::default(),
             stretches: vec![],
         }
     }
@@ -216,42 +301,37 @@ impl Catalog {
         self.stretches.iter().filter(|stretch| !stretch.copies.is_empty())
     }
 
-    /// The size of all listed files.
+    /// Whether the last moment can be restored, as far as the writers know.
+    pub fn is_whole(&self) -> bool {
+        self.stretches.last().is_some_and(|last| !last.copies.is_empty() && !last.lacks_file(&self.damage))
+    }
+
+    pub fn chains(&self) -> impl Iterator<Item = Blocks> {
+        self.stretches.iter().flat_map(Stretch::chains)
+    }
+
+    /// Whether the file with this name holds listed blocks.
+    pub fn lists(&self, name: &str) -> bool {
+        FileName::parse(name).is_some_and(|file| self.chains().any(|blocks| blocks.has(file)))
+    }
+
+    /// The size of all listed blocks.
     pub fn bytes(&self) -> u64 {
-        self.stretches.iter().flat_map(Stretch::files).map(|(_, blocks)| blocks.bytes).sum()
+        self.chains().map(|blocks| blocks.bytes).sum()
     }
+}
 
-    /// The text of the file: JSON in which a checksum precedes the catalog.
-    pub fn encode(&self) -> String {
-        with_checksum(&serde_json::to_string(self).expect("a catalog has only numbers and texts"))
-    }
+/// One line of JSON, in which a checksum precedes the value.
+pub fn encode_line(value: &impl Serialize) -> String {
+    with_checksum(&serde_json::to_string(value).expect("a catalog has only numbers and texts"))
+}
 
-    /// Reads the catalog of a directory for which [`is_backup`] is true. The spare stands in for a catalog that is
-    /// missing, damaged or unreadable.
-    pub fn read(directory: &Path) -> Result<Catalog, Box<dyn Error>> {
-        Catalog::read_file(directory, CATALOG)
-            .or_else(|error| Catalog::read_file(directory, SPARE_CATALOG).or(Err(error)))
-    }
-
-    /// Reads either [`CATALOG`] or [`SPARE_CATALOG`].
-    pub fn read_file(directory: &Path, name: &str) -> Result<Catalog, Box<dyn Error>> {
-        let path = directory.join(name);
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Damaged::file(&path).into()),
-            Err(error) => return Err(format!("read {}: {error}", path.display()).into()),
-        };
-        let text = String::from_utf8(bytes).map_err(|_| Damaged::file(&path))?;
-        let body = text.split_once("\"backup\":").and_then(|(_, rest)| rest.strip_suffix("}\n"));
-        let body = body.filter(|body| with_checksum(body) == text).ok_or_else(|| Damaged::file(&path))?;
-        let json: serde_json::Value = serde_json::from_str(body).map_err(|_| Damaged::file(&path))?;
-        if let Some(format) = json["format"].as_u64().filter(|format| *format > u64::from(FORMAT)) {
-            let shown = directory.display();
-            let why = format!("{shown} has format {format}, but this release reads up to {FORMAT}: upgrade it");
-            return Err(why.into());
-        }
-        Ok(serde_json::from_value(json).map_err(|_| Damaged::file(&path))?)
-    }
+/// Decodes the line at the start of `bytes`, and returns its length too. `None` if the line is damaged.
+pub fn decode_line<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, usize)> {
+    let length = bytes.iter().position(|byte| *byte == b'\n')? + 1;
+    let line = str::from_utf8(&bytes[..length]).ok()?;
+    let body = line.split_once("\"backup\":")?.1.strip_suffix("}\n").filter(|body| with_checksum(body) == line)?;
+    Some((serde_json::from_str(body).ok()?, length))
 }
 
 fn with_checksum(body: &str) -> String {

@@ -1,6 +1,6 @@
 //! Takes a new copy of the tables for a backup.
 //!
-//! The feed is appended every second while the copy is read. So the backup stays up to date during a long copy, and the
+//! The feed is appended as usual while the copy is read. So the backup stays up to date during a long copy, and the
 //! sequencer need not keep the entries of all that time. The catalog lists the copy only once it is whole and durable,
 //! and the entries reach its end.
 //!
@@ -8,16 +8,21 @@
 //! them. It does not go slower still, because a new backup protects nothing until its first copy is finished.
 
 use std::error::Error;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use serde::Serialize;
+use seriatim_core::CommitNumber;
+use seriatim_core::feed::{FeedError, FeedPosition};
 use seriatim_kv::Db;
 use seriatim_kv::backup::{Copier, database_id};
 
-use super::appender::{Appender, IsStopping, SYNC_EVERY, another_database};
-use super::blocks::BlockWriter;
-use super::catalog::{COPY_PREFIX, CopyFile, Point, Stretch, file_name};
+use super::appender::{Appender, IsStopping};
+use super::catalog::{CopyFile, Origin, Point, Stretch};
+use super::copy_files::CopyFiles;
+use super::holders::Holders;
+use super::ownership::another_database;
+use super::requests::Request;
 use super::retention::Reason;
 use crate::progress::Progress;
 
@@ -27,6 +32,8 @@ const PAUSE_PER_WORK: u32 = 3;
 const WORK_MIN: Duration = Duration::from_millis(2);
 /// The longest pause. A page takes long if a store hangs, and that is no work.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// During a copy there is a round at least this often, which shows other writers that this one is alive.
+const ROUND_EVERY_MAX: Duration = Duration::from_secs(5);
 /// How long a copy waits for a sequencer or a store that fails, for example during an election.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 
@@ -46,81 +53,90 @@ pub struct Copied {
 /// What a copy needs besides the backup.
 pub struct Copying<'a> {
     pub db: &'a Db,
-    /// The time after which the copy fails.
-    pub time_max: Option<Duration>,
     pub is_stopping: IsStopping<'a>,
     pub progress: Option<&'a mut Progress>,
 }
 
 impl Copying<'_> {
-    /// Takes a copy, right after a round of the appender. After a failure the appender must be dropped.
+    /// Takes a copy, after a round of the appender. After a failure the appender must be dropped.
     pub fn take(&mut self, appender: &mut Appender, reason: Reason) -> Result<Copied, Box<dyn Error>> {
-        let database = appender.writer.catalog.database;
-        if database_id(self.db)? != database {
-            return Err(another_database(appender.writer.directory(), database));
+        if database_id(self.db)? != appender.database {
+            return Err(another_database(&appender.writer.location, appender.database));
         }
-        if reason.cause().is_some() {
-            // The holder is there before the snapshot, so the sequencer keeps every entry that the copy lacks.
-            appender.acknowledge(appender.tap.end()?)?;
-        }
-        let expected_rows = appender.writer.catalog.restorable().next_back().and_then(|stretch| stretch.copies.last());
-        let expected_rows = expected_rows.map(|copy| copy.blocks.records);
+        let held_after = reason.cause().map(|_| hold_unprocessed(appender)).transpose()?;
+        let catalog = &appender.writer.catalog;
+        let served_request = Request::Copy.last(&appender.tap, catalog)?.max(catalog.copies_asked);
+        let last_copy = catalog.restorable().next_back().and_then(|stretch| stretch.copies.last());
+        let expected_rows = last_copy.map(|copy| copy.blocks.records);
+        let holders = Holders::of(&appender.tap.info()?);
         let mut copier = self.through_outage(|| Ok(Copier::begin(self.db)?))?;
         let position = copier.start();
-        let start = Point { commit: position.csn.0, at_ms: appender.tap.now_ms()? };
-        let timeline = position.timeline.0;
-        let new_stretch = reason.cause().map(|cause| Stretch::new(cause, timeline, start));
-        appender.begin_copy(start.commit, new_stretch)?;
-        appender.writer.catalog.partitions = copier.partitions();
-        appender.save()?;
+        let origin = Origin::new(appender.database, copier.partitions(), appender.tap.served_id());
+        let start = Point { commit: held_after.unwrap_or(0).min(position.csn.0), at_ms: appender.tap.now_ms()? };
+        let new_stretch = reason.cause().map(|cause| Stretch::new(cause, origin, position.timeline.0, start));
+        appender.begin_copy(position.csn.0, new_stretch)?;
 
-        let (mut file, empty) = appender.writer.create(COPY_PREFIX)?;
-        let path = appender.writer.directory().join(file_name(COPY_PREFIX, empty.number));
-        let written = self.write_rows(&mut copier, &mut file, appender, expected_rows);
-        let finished = written.and_then(|()| self.finish(&copier, &mut file, appender));
-        // The unfinished file may have filled the disk.
-        let copy = finished.inspect_err(|_| drop(fs::remove_file(&path)))?;
-
-        appender.stretch_mut().copies.push(copy);
-        appender.writer.catalog.is_copying = false;
+        let mut files = CopyFiles::begin(&mut appender.writer)?;
+        let written = self.write_rows(&mut copier, &mut files, appender, expected_rows);
+        let copy = match written.and_then(|()| self.finish(&copier, &mut files, appender)) {
+            Ok(copy) => CopyFile { holders: Some(holders), ..copy },
+            Err(error) => {
+                files.discard();
+                return Err(error);
+            }
+        };
+        let copied = Copied { reason, rows: copy.blocks.records, bytes: copy.blocks.bytes };
+        appender.writer.stretch_mut().copies.push(copy);
+        appender.writer.catalog.copying = None;
+        appender.writer.catalog.copies_asked = served_request;
+        appender.writer.id.take_if(|_| !appender.claimant.stays);
         appender.save_and_report()?;
-        let now_ms = appender.stretch_mut().end.at_ms;
+        let now_ms = appender.writer.stretch_mut().end.at_ms;
         appender.prune(now_ms)?;
-        Ok(Copied { reason, rows: copy.blocks.records, bytes: copy.blocks.bytes })
+        Ok(copied)
     }
 
     /// Writes all rows, and appends the feed meanwhile.
     fn write_rows(
         &mut self,
         copier: &mut Copier,
-        file: &mut BlockWriter,
+        files: &mut CopyFiles,
         appender: &mut Appender,
         expected_rows: Option<u64>,
     ) -> Result<(), Box<dyn Error>> {
         let began = Instant::now();
+        let round_every = ROUND_EVERY_MAX.min(appender.settings.round_every());
+        let mut round_at = Instant::now();
         let mut others_commit = self.append_feed(appender)?;
-        let mut appended_at = Instant::now();
         let mut working_since = Instant::now();
         while let Some(page) = self.through_outage(|| Ok(copier.next_page()?))? {
-            if self.time_max.is_some_and(|time_max| began.elapsed() > time_max) {
+            if appender.settings.copy_time_max.is_some_and(|time_max| began.elapsed() > time_max) {
                 return Err("the copy has taken longer than --deadline-secs: run the backup with a higher value".into());
             }
             for copied in page {
-                file.put_row(&copied.row, &copied.version)?;
+                files.put_row(&copied.row, &copied.version)?;
             }
             if let Some(progress) = &mut self.progress {
-                let rows = file.rows_or_entries();
+                let rows = files.rows();
                 progress.bar("copying the tables", rows, || expected_rows.map(|all| (rows, all)));
             }
             if others_commit && working_since.elapsed() >= WORK_MIN {
-                thread::sleep(PAUSE_MAX.min(PAUSE_PER_WORK * working_since.elapsed()));
+                let until_round = round_every.saturating_sub(round_at.elapsed());
+                thread::sleep(PAUSE_MAX.min(PAUSE_PER_WORK * working_since.elapsed()).min(until_round));
                 working_since = Instant::now();
             }
-            if appended_at.elapsed() >= SYNC_EVERY {
-                others_commit = self.append_feed(appender)?;
-                appended_at = Instant::now();
+            // A slow location must leave the copy some time between the rounds.
+            while round_at.elapsed() >= round_every || files.is_blocked() {
+                if round_at.elapsed() >= round_every {
+                    let round_began = Instant::now();
+                    others_commit = self.append_feed(appender)?;
+                    round_at = round_began + round_began.elapsed().saturating_sub(round_every / 2);
+                } else {
+                    thread::sleep(WORK_MIN);
+                }
                 working_since = Instant::now();
             }
+            files.write_if_full()?;
         }
         Ok(())
     }
@@ -129,15 +145,15 @@ impl Copying<'_> {
     fn finish(
         &self,
         copier: &Copier,
-        file: &mut BlockWriter,
+        files: &mut CopyFiles,
         appender: &mut Appender,
     ) -> Result<CopyFile, Box<dyn Error>> {
         let end = self.through_outage(|| Ok(copier.end()?))?;
         let at_ms = self.through_outage(|| Ok(appender.tap.now_ms()?))?;
-        let blocks = file.sync()?;
+        let blocks = files.finish()?;
         self.append_feed(appender)?;
         let of = Point { commit: end.commit.0, at_ms };
-        Ok(CopyFile { blocks, start_commit: copier.start().csn.0, of, newest: end.newest.0 })
+        Ok(CopyFile { blocks, start_commit: copier.start().csn.0, of, newest: end.newest.0, holders: None })
     }
 
     /// Makes a whole round of the appender, and returns whether there were new entries.
@@ -163,6 +179,23 @@ impl Copying<'_> {
                 Err(error) if may_pass(&*error) && began.elapsed() < OUTAGE_MAX => thread::sleep(PAUSE_MAX),
                 result => return result,
             }
+        }
+    }
+}
+
+/// Has the sequencer keep the entries that a new stretch needs: those that its copy will lack, and those that a reader
+/// of the feed has not processed. Returns the commit after which the sequencer has them.
+fn hold_unprocessed(appender: &Appender) -> Result<u64, Box<dyn Error>> {
+    let feed = appender.tap.info()?;
+    let mut after = FeedPosition { timeline: feed.timeline, csn: CommitNumber(Holders::of(&feed).needed_after()) };
+    loop {
+        // A reader may go on meanwhile, or have lost its entries without being dropped yet.
+        let held = appender.acknowledge(after).and_then(|()| Ok(appender.tap.page(after, 0)?));
+        match held.as_ref().map_err(|error| error.downcast_ref()) {
+            Err(Some(seriatim_kv::Error::Feed(FeedError::BeforeTail { start }))) if start.csn > after.csn => {
+                after = *start;
+            }
+            _ => return held.map(|_| after.csn.0),
         }
     }
 }

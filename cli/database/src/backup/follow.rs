@@ -1,9 +1,10 @@
-//! Keeps a backup up to date until it is stopped, through failures of the disk, the sequencer and the stores.
+//! Keeps a backup up to date until it is stopped, through failures of the location, the sequencer and the stores.
 //!
-//! After any failure the follower drops its appender, and starts again from what is on the disk. A copy that has failed
-//! waits for longer than a round, so the feed is still appended while a store is down.
+//! After any failure the follower drops its appender, and starts again from what is in the location. A copy that has
+//! failed waits for longer than a round, so the feed is still appended while a store is down.
 
 use std::error::Error;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,35 +12,78 @@ use seriatim_console::output::chain;
 use seriatim_kv::Db;
 use seriatim_values::format::size;
 
-use super::appender::{Appender, IsStopping, SYNC_EVERY, identify};
+use super::appender::{Appender, Claimant, IsStopping, Opened, identify};
 use super::copying::{Copying, Interrupted};
+use super::health::Health;
+use super::maintenance::Maintenance;
+use super::requests::Request;
 use super::retention::Reason;
-use super::update::Settings;
+use super::settings::Settings;
+use super::standby::Standby;
+use super::writer::Locked;
 
-/// The time between two rounds once nothing has been committed for as long. Such a round only records that the backup
-/// is still complete, and costs a write on the backup's disk and on the sequencer's.
-const IDLE_ROUND_EVERY: Duration = Duration::from_secs(10);
+/// The longest time between two looks at the sequencer.
+const TURN_EVERY_MAX: Duration = Duration::from_secs(1);
+/// How often the sequencer is told that an idle backup is still complete, which costs a write to its log.
+const IDLE_REPORT_EVERY: Duration = Duration::from_secs(10);
+/// A round without commits only moves the last moment that can be named by its time. The pause before such a round
+/// doubles, from the first of these times to the second.
+const IDLE_ROUNDS_OF_DIRECTORY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
+const IDLE_ROUNDS_OF_BUCKET: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(3600)];
 /// The least time between two warnings.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// The pause after a failed copy doubles up to this limit. It is also at least as long as the failed copy took.
 const COPY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The pause before a bucket is tried again grows by a second with each failure in a row, up to this limit.
+const BUCKET_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A follower that is displaced again within this time doubles its patience, up to that same time. Otherwise two
+/// followers on a slow link would take turns, and neither would finish a copy.
+const DISPLACED_AGAIN_WITHIN: Duration = Duration::from_secs(600);
 /// How long the last round may go on appending, when the follower is stopped.
 const LAST_ROUND_MAX: Duration = Duration::from_millis(1500);
 
 pub struct Follower {
     db: Db,
     settings: Settings,
-    appender: Option<Appender>,
+    claimant: Claimant,
+    role: Role,
     /// Whether the directory has had the backup. If it is missing after that, its disk is probably unmounted, and a new
     /// directory would fill another disk.
     has_opened: bool,
-    round_at: Instant,
-    appended_at: Instant,
+    rounds: Rounds,
+    maintenance: Maintenance,
     /// No copy is begun before this time.
     copy_from: Instant,
     copy_pause: Duration,
-    /// Whether the last attempt to append has failed, and whether the last attempt to copy has.
-    is_append_failing: bool,
+    /// For how long another writer may fall behind, and when such a writer has last displaced this one.
+    patience: Duration,
+    displaced_at: Option<Instant>,
+    failures: Failures,
+}
+
+enum Role {
+    Closed,
+    Writer(Box<Appender>),
+    Standby(Box<Standby>),
+}
+
+/// When the next round is due.
+struct Rounds {
+    /// When the backup was last found to lack nothing.
+    complete_at: Instant,
+    /// When the last round began. `None` if the appender has made none.
+    round_at: Option<Instant>,
+    idle_pause: Duration,
+    reported_at: Instant,
+    /// The last request for a round that a round has served.
+    served_request: u64,
+}
+
+#[derive(Default)]
+struct Failures {
+    /// The failed attempts to append since the last that has succeeded, and the time of the last.
+    of_appends: u32,
+    last_at: Option<Instant>,
     is_copy_failing: bool,
     warned_at: Option<Instant>,
     /// Whether a warning was logged, and no recovery since.
@@ -51,18 +95,32 @@ impl Follower {
         let now = Instant::now();
         Follower {
             db,
-            settings,
+            claimant: appender.as_ref().map_or_else(|| Claimant::new(&settings, true), |own| own.claimant.clone()),
             has_opened: appender.is_some(),
-            appender,
-            round_at: now,
-            appended_at: now,
+            role: appender.map_or(Role::Closed, |appender| Role::Writer(Box::new(appender))),
+            rounds: Rounds {
+                complete_at: now,
+                round_at: None,
+                idle_pause: Duration::ZERO,
+                reported_at: now,
+                served_request: 0,
+            },
+            maintenance: Maintenance::new(&settings.location),
             copy_from: now,
-            copy_pause: SYNC_EVERY,
-            is_append_failing: false,
-            is_copy_failing: false,
-            warned_at: None,
-            has_warned: false,
+            copy_pause: TURN_EVERY_MAX,
+            patience: settings.lag_max,
+            displaced_at: None,
+            failures: Failures::default(),
+            settings,
         }
+    }
+
+    pub fn health(&self) -> Arc<Health> {
+        Arc::clone(&self.claimant.health)
+    }
+
+    fn turn_every(&self) -> Duration {
+        TURN_EVERY_MAX.min(self.settings.round_every())
     }
 
     /// Works until `is_stopping`, and then appends the last commits. Unparking the thread ends a pause early. The error
@@ -72,14 +130,19 @@ impl Follower {
             let began = Instant::now();
             self.turn(is_stopping);
             if !is_stopping() {
-                thread::park_timeout(SYNC_EVERY.saturating_sub(began.elapsed()));
+                thread::park_timeout(self.turn_every().saturating_sub(began.elapsed()));
             }
         }
-        if self.is_append_failing {
+        if self.failures.of_appends > 0 {
             return Err(self.incomplete());
         }
         let began = Instant::now();
-        let appender = self.open()?;
+        if !matches!(self.role, Role::Writer(_)) {
+            self.open()?;
+        }
+        let Role::Writer(appender) = &mut self.role else { return Ok(()) };
+        // The next writer need not wait for this one.
+        appender.writer.id = None;
         appender.catch_up(&|| began.elapsed() > LAST_ROUND_MAX)?;
         if began.elapsed() > LAST_ROUND_MAX && appender.is_behind()? {
             return Err(self.incomplete());
@@ -88,95 +151,197 @@ impl Follower {
     }
 
     fn incomplete(&self) -> Box<dyn Error> {
-        let directory = self.settings.directory.display();
-        format!("the backup in {directory} lacks the last commits: run the backup again").into()
+        format!("the backup in {} lacks the last commits: run the backup again", self.settings.location).into()
     }
 
     /// Makes a round if one is due, and then a copy if one is due.
     pub fn turn(&mut self, is_stopping: IsStopping<'_>) {
+        let pause = BUCKET_PAUSE_MAX.min(Duration::from_secs(self.failures.of_appends.into()));
+        if self.settings.location.is_bucket() && self.failures.last_at.is_some_and(|at| at.elapsed() < pause) {
+            return;
+        }
         let appended = self.append(is_stopping);
-        self.is_append_failing = appended.is_err();
-        let copied = match appended {
-            Ok(Some(reason)) if Instant::now() >= self.copy_from && !is_stopping() => self.copy(reason, is_stopping),
-            appended => appended.map(drop),
-        };
-        match copied {
-            Ok(()) if self.has_warned && !self.is_copy_failing => {
-                self.has_warned = false;
-                tracing::info!("the backup in {} is up to date again", self.settings.directory.display());
-            }
-            Ok(()) => {}
+        let is_append_failing = appended.is_err();
+        let worked = appended.and_then(|reason| match reason {
+            Some(reason) if Instant::now() >= self.copy_from && !is_stopping() => self.copy(reason, is_stopping),
+            _ => Ok(()),
+        });
+        match worked {
+            Ok(()) => self.note_success(),
             Err(error) => {
-                self.appender = None;
-                if !error.is::<Interrupted>() {
-                    self.warn(&*error);
+                if matches!(self.role, Role::Writer(_)) {
+                    self.role = Role::Closed;
+                }
+                if error.is::<Locked>() {
+                    self.note_displaced();
+                } else if !error.is::<Interrupted>() {
+                    self.note_failure(&*error, is_append_failing);
                 }
             }
         }
     }
 
-    fn warn(&mut self, error: &dyn Error) {
-        if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARN_EVERY) {
-            return;
-        }
-        self.warned_at = Some(Instant::now());
-        self.has_warned = true;
-        let (directory, why) = (self.settings.directory.display(), chain(error));
-        match self.is_append_failing {
-            true => tracing::warn!("the backup in {directory} is falling behind, and is tried again: {why}"),
-            false => tracing::warn!("the backup in {directory} needs a new copy, which is tried again: {why}"),
+    fn note_success(&mut self) {
+        let failures = &mut self.failures;
+        failures.of_appends = 0;
+        self.claimant.health.note_failure(failures.is_copy_failing);
+        if !failures.is_copy_failing && std::mem::take(&mut failures.has_warned) {
+            tracing::info!("the backup in {} is up to date again", self.settings.location);
         }
     }
 
-    fn open(&mut self) -> Result<&mut Appender, Box<dyn Error>> {
-        if self.appender.is_none() {
-            let Settings { directory, keep, .. } = &self.settings;
-            if self.has_opened && !directory.is_dir() {
-                return Err("its directory is gone: mount its disk, or create the directory for a new backup".into());
-            }
-            self.appender = Some(Appender::open(&self.db, identify(&self.db, directory)?, directory, *keep)?);
-            self.has_opened = true;
+    fn note_displaced(&mut self) {
+        let is_again =
+            self.displaced_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < DISPLACED_AGAIN_WITHIN);
+        let doubled = DISPLACED_AGAIN_WITHIN.min(2 * self.patience);
+        self.patience = self.settings.lag_max.max(if is_again { doubled } else { Duration::ZERO });
+        self.failures.is_copy_failing = false;
+    }
+
+    fn note_failure(&mut self, error: &(dyn Error + 'static), is_append_failing: bool) {
+        let failures = &mut self.failures;
+        // An election is over in a moment, and has alarms of its own. If it lasts, the lag raises the backup's alarm.
+        let is_of_sequencer = matches!(error.downcast_ref(), Some(seriatim_kv::Error::Transport(_)));
+        if !is_of_sequencer {
+            self.claimant.health.note_failure(true);
+            failures.last_at = Some(Instant::now());
         }
-        Ok(self.appender.as_mut().expect("it was opened above"))
+        failures.of_appends = if is_append_failing { failures.of_appends + 1 } else { 0 };
+        if failures.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARN_EVERY) {
+            return;
+        }
+        failures.warned_at = Some(Instant::now());
+        failures.has_warned = true;
+        let (location, why) = (&self.settings.location, chain(error));
+        match is_append_failing {
+            true => tracing::warn!("the backup in {location} is falling behind, and is tried again: {why}"),
+            false => tracing::warn!("the backup in {location} needs a new copy, which is tried again: {why}"),
+        }
+    }
+
+    /// Becomes the writer, or else a standby.
+    fn open(&mut self) -> Result<(), Box<dyn Error>> {
+        let location = &self.settings.location;
+        if self.has_opened && location.directory().is_some_and(|directory| !directory.is_dir()) {
+            return Err("its directory is gone: mount its disk, or create the directory for a new backup".into());
+        }
+        let database = identify(&self.db, location)?;
+        self.claimant.displaces = if let Role::Standby(standby) = &self.role { standby.probed_step() } else { None };
+        match Appender::open(&self.db, database, &self.settings, &self.claimant)? {
+            Opened::Own(appender) => {
+                if matches!(self.role, Role::Standby(_)) {
+                    tracing::info!("this process writes the backup in {location} now");
+                }
+                self.role = Role::Writer(appender);
+                self.rounds.round_at = None;
+            }
+            Opened::Locked(head) => {
+                if !matches!(self.role, Role::Standby(_)) {
+                    tracing::info!(
+                        "another process writes the backup in {location}; this one takes over if that stops"
+                    );
+                    self.role = Role::Standby(Box::new(Standby::new(&self.db, database)?));
+                    self.failures.is_copy_failing = false;
+                }
+                if let Role::Standby(standby) = &mut self.role {
+                    standby.note_locked(head.as_deref())?;
+                }
+            }
+        }
+        self.has_opened = true;
+        Ok(())
     }
 
     /// Returns why a copy is due, if one is.
     fn append(&mut self, is_stopping: IsStopping<'_>) -> Result<Option<Reason>, Box<dyn Error>> {
-        let is_round_due = self.appender.is_none()
-            || self.appended_at.elapsed() < IDLE_ROUND_EVERY
-            || self.round_at.elapsed() >= IDLE_ROUND_EVERY;
-        let appender = self.open()?;
-        let was_asked = appender.writer.was_asked_for_round();
-        if !(is_round_due || was_asked || appender.is_behind()?) {
-            return Ok(None);
+        let is_open_due = match &mut self.role {
+            Role::Closed => true,
+            Role::Writer(_) => false,
+            Role::Standby(standby) => standby.watch(&self.claimant.health, self.patience)?,
+        };
+        if is_open_due {
+            self.open()?;
         }
-        let entries_before = appender.entries;
-        let reason = appender.catch_up(is_stopping)?.or_else(|| appender.copy_due());
-        if appender.entries > entries_before {
-            self.appended_at = Instant::now();
+        let slack = self.turn_every() / 2;
+        let Role::Writer(appender) = &mut self.role else { return Ok(None) };
+        let catalog = &appender.writer.catalog;
+        let wants_copy = Request::Copy.last(&appender.tap, catalog)? > catalog.copies_asked;
+        let reason = match self.rounds.make_if_due(appender, slack, is_stopping)? {
+            Some(broken) => Some(broken),
+            None => appender.copy_due().or(wants_copy.then_some(Reason::Asked)),
+        };
+        self.failures.is_copy_failing &= reason.is_some();
+        // A round that the feed has not continued may have made no step.
+        if reason.is_none_or(|reason| reason.cause().is_none()) {
+            self.maintenance.work(appender)?;
         }
-        self.round_at = Instant::now();
-        self.is_copy_failing &= reason.is_some();
         Ok(reason)
     }
 
     fn copy(&mut self, reason: Reason, is_stopping: IsStopping<'_>) -> Result<(), Box<dyn Error>> {
         let began = Instant::now();
-        let appender = self.appender.as_mut().expect("a round has just been made");
-        let time_max = self.settings.copy_time_max;
-        let taken = Copying { db: &self.db, time_max, is_stopping, progress: None }.take(appender, reason);
-        self.is_copy_failing = taken.is_err();
+        let Role::Writer(appender) = &mut self.role else { return Ok(()) };
+        let taken = Copying { db: &self.db, is_stopping, progress: None }.take(appender, reason);
+        self.failures.is_copy_failing = taken.is_err();
         let copied = taken.inspect_err(|_| {
             self.copy_from = Instant::now() + self.copy_pause.max(began.elapsed());
             self.copy_pause = COPY_PAUSE_MAX.min(2 * self.copy_pause);
         })?;
-        self.copy_pause = SYNC_EVERY;
-        let (directory, copy_size) = (self.settings.directory.display(), size(copied.bytes));
-        let message = format!("the backup in {directory} has a new copy of {copy_size}, because {}", reason.explain());
+        self.copy_pause = TURN_EVERY_MAX;
+        let (location, copy_size) = (&self.settings.location, size(copied.bytes));
+        let message = format!("the backup in {location} has a new copy of {copy_size}, because {}", reason.explain());
         match reason {
             Reason::Gap | Reason::Branch | Reason::Clock | Reason::Damage => tracing::warn!("{message}"),
             Reason::First | Reason::Size | Reason::Age | Reason::Asked => tracing::info!("{message}"),
         }
         Ok(())
+    }
+
+    #[cfg(test)]
+    pub(super) fn read_all_files_next(&mut self) {
+        let Role::Writer(appender) = &mut self.role else { panic!("the follower is no writer") };
+        self.maintenance.begin_pass(appender).unwrap();
+    }
+}
+
+impl Rounds {
+    /// Makes a round, unless it can wait. A round that is due within `slack` is made now. Returns why the feed cannot
+    /// continue the backup, if a round has found that.
+    fn make_if_due(
+        &mut self,
+        appender: &mut Appender,
+        slack: Duration,
+        is_stopping: IsStopping<'_>,
+    ) -> Result<Option<Reason>, Box<dyn Error>> {
+        let began = Instant::now();
+        let request = Request::Round.last(&appender.tap, &appender.writer.catalog)?;
+        // The time comes before the look at the feed, which then proves the backup complete up to that time.
+        let report_ms = (self.reported_at.elapsed() >= IDLE_REPORT_EVERY).then(|| appender.tap.now_ms()).transpose()?;
+        let is_behind = appender.is_behind()?;
+        let is_due = match self.round_at {
+            Some(_) if request != self.served_request => true,
+            Some(_) if is_behind => self.complete_at.elapsed() + slack >= appender.settings.round_every(),
+            Some(round_at) => round_at.elapsed() + slack >= self.idle_pause,
+            None => true,
+        };
+        if report_ms.is_some() || is_due {
+            self.reported_at = began;
+        }
+        if !is_due && !is_behind {
+            self.complete_at = began;
+            appender.claimant.health.note_appended(began, appender.writer.catalog.is_whole());
+            report_ms.map_or(Ok(()), |ms| appender.report(ms))?;
+        }
+        if !is_due {
+            return Ok(None);
+        }
+        let is_bucket = appender.settings.location.is_bucket();
+        let [pause_min, pause_max] = if is_bucket { IDLE_ROUNDS_OF_BUCKET } else { IDLE_ROUNDS_OF_DIRECTORY };
+        self.idle_pause = if is_behind { pause_min } else { (2 * self.idle_pause).clamp(pause_min, pause_max) };
+        let broken = appender.catch_up(is_stopping)?;
+        self.round_at = broken.is_none().then_some(began);
+        self.complete_at = began;
+        self.served_request = request;
+        Ok(broken)
     }
 }

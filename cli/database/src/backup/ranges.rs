@@ -1,16 +1,12 @@
 //! Which moments of a backup can be restored, if some of its files are damaged or none is.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 use seriatim_core::feed::FeedPosition;
 use seriatim_values::format::utc;
 
-use super::catalog::{Catalog, EntriesFile, Point, Stretch};
-
-/// The files that are known to be damaged, by name. A file of entries has its last intact entry, if there is one.
-pub type Damage = BTreeMap<String, Option<Point>>;
+use super::catalog::{Catalog, Damage, EntriesFile, Point, Stretch};
 
 /// Consecutive moments that can all be restored.
 #[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +31,7 @@ impl fmt::Display for Range {
 
 /// The last moment that a file of entries reaches. `None` if the file is intact.
 fn end_before_damage(file: &EntriesFile, damage: &Damage) -> Option<Point> {
-    let last_intact = damage.get(&file.name())?;
+    let last_intact = file.blocks.damage_in(damage)?;
     // The first damaged entry may have the same time as the last intact one.
     Some(match last_intact {
         Some(entry) => Point { commit: entry.commit, at_ms: entry.at_ms.saturating_sub(1) },
@@ -46,7 +42,7 @@ fn end_before_damage(file: &EntriesFile, damage: &Damage) -> Option<Point> {
 /// The ranges of one stretch, from the oldest to the newest.
 pub fn ranges_of(stretch: &Stretch, damage: &Damage) -> Vec<Range> {
     let mut ranges: Vec<Range> = Vec::new();
-    for copy in stretch.copies.iter().filter(|copy| !damage.contains_key(&copy.name())) {
+    for copy in stretch.copies.iter().filter(|copy| copy.blocks.damage_in(damage).is_none()) {
         let damaged_at = stretch.entries_after(copy).iter().find_map(|file| end_before_damage(file, damage));
         let end = damaged_at.unwrap_or(stretch.end);
         if end.commit < copy.of.commit && copy.start_commit < copy.of.commit {

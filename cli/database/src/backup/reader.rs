@@ -4,33 +4,37 @@
 //! So a restore learns of damage before it has written anything. If the copy is damaged, an older copy and more entries
 //! serve as well.
 //!
-//! **Beside a writer.** Readers take no lock. A writer never changes the bytes that a catalog has listed, but may prune
-//! a file. A [`Source`] keeps its files open, and so is not affected. If a file goes before it is opened, the reader
-//! starts over with the new catalog.
+//! **Beside a writer.** A writer never changes a file, but may prune one. In a directory, a [`Source`] keeps the writer
+//! from removing files. If a file goes before that, the reader starts over with the new catalog.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::{Path, PathBuf};
 
 use seriatim_console::output::note;
 use seriatim_core::WritePointer;
 use seriatim_kv::BoxError;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_values::format::utc;
+use seriatim_wire::SequencerId;
 
-use super::blocks::BlockFile;
-use super::catalog::{CATALOG, Catalog, CopyFile, Point, SPARE_CATALOG, Stretch, is_backup};
+use super::blocks::{BlockReader, Record};
+use super::catalog::{Blocks, Catalog, CopyFile, Damage, Point, Stretch};
+use super::head::Head;
+use super::holders::Holders;
+use super::location::{Location, Names, ReadersLock};
 use super::moment::Moment;
-use super::ranges::{self, Damage};
+use super::names::{FORMAT_FILE, FileName, OLD_SPARE_CATALOG};
+use super::ranges;
+use super::saved_feed::SavedFeed;
 use crate::directory::require_directory;
 use crate::files::{Damaged, MANIFEST};
 use crate::lead::Lead;
 use crate::progress::Progress;
 
-/// The directory of a backup, with its catalog as of the time at which it was opened.
+/// A backup, with its catalog as of the time at which it was opened.
 pub struct Backup {
-    directory: PathBuf,
-    catalog: Catalog,
+    location: Location,
+    head: Head,
 }
 
 /// A backup as of one moment.
@@ -39,12 +43,12 @@ pub struct Source {
     at_ms: u64,
     lead: Lead,
     date_lead: Lead,
-    rows: u64,
     entries: u64,
-    copy: BlockFile,
-    /// The entries up to this commit precede the copy.
-    start_commit: u64,
-    files: Vec<BlockFile>,
+    location: Location,
+    stretch: Stretch,
+    copy: CopyFile,
+    holders: Option<Holders>,
+    _lock: Option<ReadersLock>,
 }
 
 /// Where the entries for a moment end.
@@ -74,109 +78,136 @@ impl Limit {
     }
 }
 
-/// `?` cannot drop the bounds of a boxed error.
-fn widen(error: BoxError) -> Box<dyn Error> {
-    error
+/// The result of a read. If the read has met a damaged file, the file is noted in `damage`, with the last intact entry.
+fn unless_damaged<T>(
+    read: Result<T, BoxError>,
+    damage: &mut Damage,
+    last_intact: Option<Point>,
+) -> Result<Option<T>, Box<dyn Error>> {
+    let error = match read {
+        Ok(value) => return Ok(Some(value)),
+        Err(error) => error,
+    };
+    let Some(damaged) = error.downcast_ref::<Damaged>() else { return Err(error) };
+    damage.insert(damaged.name(), last_intact);
+    Ok(None)
+}
+
+fn keep_newer(known: &mut Option<Holders>, other: Holders) {
+    if known.as_ref().is_none_or(|known| known.commit <= other.commit) {
+        *known = Some(other);
+    }
 }
 
 impl Backup {
-    /// Whether a directory has a backup of this kind, and not one of the older kind with a single moment.
-    pub fn is_in(directory: &Path) -> bool {
-        is_backup(directory)
+    /// Whether a location may have a backup of this kind, and not one of the older kind with a single moment.
+    pub fn is_in(location: &Location) -> bool {
+        let is_known = |name: &str| [FORMAT_FILE, OLD_SPARE_CATALOG].contains(&name) || FileName::parse(name).is_some();
+        let has_known_file =
+            || location.list(Names::default()).is_ok_and(|all| all.iter().any(|of| is_known(&of.name)));
+        location.is_bucket() || has_known_file()
     }
 
-    /// Whether a directory has a backup whose first copy is not finished.
-    pub(crate) fn is_unfinished(directory: &Path) -> bool {
-        is_backup(directory) && Catalog::read(directory).is_ok_and(|catalog| catalog.restorable().next().is_none())
+    /// Whether a location has a backup whose first copy is not finished.
+    pub(crate) fn is_unfinished(location: &Location) -> bool {
+        Head::load(location).is_ok_and(|head| head.is_some_and(|head| head.catalog.restorable().next().is_none()))
     }
 
-    /// Reads the catalog. The error is a [`Damaged`] if both the catalog and its spare are damaged.
-    pub fn open(directory: &Path) -> Result<Backup, Box<dyn Error>> {
-        require_directory(directory)?;
-        let shown = directory.display();
-        if !is_backup(directory) {
-            let why = if directory.join(MANIFEST).exists() {
+    /// Reads the catalog. The error is a [`Damaged`] if no catalog and no spare can be read.
+    pub fn open(location: &Location) -> Result<Backup, Box<dyn Error>> {
+        location.directory().map_or(Ok(()), require_directory)?;
+        let Some(head) = Head::load(location)? else {
+            let why = if location.read(MANIFEST, 0, 1)?.is_some() {
                 format!(
-                    "{shown} is a backup of the older kind, which has a single moment and no feed: restore it with \
-                     `seriatim tables restore`, or take a new one with `seriatim tables backup --to DIR --keep 7d`"
+                    "{location} is a backup of the older kind, which has a single moment and no feed: restore it from a \
+                     directory with `seriatim tables restore`, or take a new one with `seriatim tables backup --to DIR \
+                     --keep 7d`"
                 )
             } else {
-                format!("{shown} has no {CATALOG}: name a directory that `seriatim tables backup` has written")
+                format!("{location} has no {FORMAT_FILE}: name a place that `seriatim tables backup` has written")
             };
             return Err(why.into());
+        };
+        if head.catalog.restorable().next().is_none() {
+            return Err(match head.unreadable.first() {
+                Some(name) => location.damaged(name).into(),
+                None => format!(
+                    "the first copy of the backup in {location} is not finished: wait for it, or run `seriatim tables \
+                     backup --to {location}` again"
+                )
+                .into(),
+            });
         }
-        let catalog = Catalog::read(directory)?;
-        if catalog.restorable().next().is_none() {
-            return Err(format!(
-                "the first copy of the backup in {shown} is not finished: wait for it, or run `seriatim tables backup \
-                 --to {shown}` again"
-            )
-            .into());
-        }
-        Ok(Backup { directory: directory.to_owned(), catalog })
+        Ok(Backup { location: location.clone(), head })
     }
 
-    /// The ID of the database.
+    fn newest(&self) -> &Stretch {
+        self.catalog().restorable().next_back().expect("an open backup has a copy")
+    }
+
+    /// The ID of the database. Older moments may be of a database that this one has replaced.
     pub fn database(&self) -> u64 {
-        self.catalog.database
+        self.newest().origin.database
+    }
+
+    /// The ID by which clients know the database, unless the backup was last written by an earlier release.
+    pub fn served_id(&self) -> Option<SequencerId> {
+        self.catalog().stretches.last()?.origin.served_id()
     }
 
     /// The number of the database's partitions.
     pub fn partitions(&self) -> usize {
-        self.catalog.partitions
+        self.newest().origin.partitions
     }
 
     pub fn catalog(&self) -> &Catalog {
-        &self.catalog
+        &self.head.catalog
+    }
+
+    fn lock(&self) -> Option<ReadersLock> {
+        self.location.directory().and_then(ReadersLock::take)
     }
 
     /// Finds the files that are missing or too short, and with `reads_all` those that have any damage. Returns them with
     /// the backup that lists them, which is a newer one if a writer has pruned meanwhile.
     pub fn inspect(self, reads_all: bool) -> Result<(Backup, Damage), Box<dyn Error>> {
+        let _lock = self.lock();
+        let listed = self.location.list(Names::default())?.into_iter();
+        let sizes = BTreeMap::from_iter(listed.filter_map(|file| Some((FileName::parse(&file.name)?, file.bytes))));
+        let is_suspect = |blocks: Blocks| {
+            reads_all || blocks.lacking_in(&sizes).is_some() || blocks.damage_in(&self.catalog().damage).is_some()
+        };
         let mut damage = Damage::new();
         let mut progress = Progress::new();
-        for stretch in self.catalog.restorable() {
-            for copy in stretch.copies.iter().filter(|copy| reads_all || !copy.is_whole(&self.directory)) {
-                match self.verify_copy(copy, &mut progress) {
-                    Ok(_) => {}
-                    Err(error) if error.is::<Damaged>() => drop(damage.insert(copy.name(), None)),
-                    Err(error) => return Err(widen(error)),
-                }
+        for stretch in self.catalog().restorable() {
+            for copy in stretch.copies.iter().filter(|copy| is_suspect(copy.blocks)) {
+                unless_damaged(self.verify_copy(copy, &mut progress), &mut damage, None)?;
             }
-            for listed in stretch.entries.iter().filter(|file| reads_all || !file.is_whole(&self.directory)) {
+            for listed in stretch.entries.iter().filter(|file| is_suspect(file.blocks)) {
                 let mut last_intact = None;
-                let read = BlockFile::open(self.directory.join(listed.name()), listed.blocks).and_then(|file| {
-                    file.read_entries(&mut |entry| {
-                        last_intact = Some(Point { commit: entry.csn.0, at_ms: entry.at_ms });
-                        if progress.is_due() {
-                            progress.draw(&format!("verifying commit {} of {}", entry.csn.0, stretch.end.commit));
-                        }
-                        Ok(true)
-                    })
+                let read = BlockReader::new(&self.location, listed.blocks).read_records(&mut |record| {
+                    let Record::Entry(entry) = record else { return Ok(true) };
+                    last_intact = Some(Point { commit: entry.csn.0, at_ms: entry.at_ms });
+                    if progress.is_due() {
+                        progress.draw(&format!("verifying commit {} of {}", entry.csn.0, stretch.end.commit));
+                    }
+                    Ok(true)
                 });
-                match read {
-                    Ok(_) => {}
-                    Err(error) if error.is::<Damaged>() => drop(damage.insert(listed.name(), last_intact)),
-                    Err(error) => return Err(widen(error)),
-                }
+                unless_damaged(read, &mut damage, last_intact)?;
             }
         }
+        let of_head = self.head.damaged_files(&self.location)?;
+        damage.extend(of_head.into_iter().map(|name| (name, None)));
         // Reading all again might never end beside a writer, so the files that it has added since stay unread.
-        let backup = self.after_pruning(&damage).unwrap_or(self);
-        let files = backup.catalog.stretches.iter().flat_map(Stretch::files);
-        let listed = BTreeSet::from_iter(files.map(|(name, _)| name));
-        damage.retain(|name, _| listed.contains(name));
-        for name in [CATALOG, SPARE_CATALOG] {
-            if Catalog::read_file(&backup.directory, name).is_err() {
-                damage.insert(name.to_owned(), None);
-            }
-        }
-        Ok((backup, damage))
+        let Some(newer) = self.after_pruning(&damage) else { return Ok((self, damage)) };
+        damage.retain(|name, _| newer.catalog().lists(name));
+        damage.extend(newer.head.damaged_files(&newer.location)?.into_iter().map(|name| (name, None)));
+        Ok((newer, damage))
     }
 
     /// Whether a moment is later than the last moment that the backup has.
     pub fn ends_before(&self, moment: &Moment) -> bool {
-        let newest = self.catalog.restorable().next_back().expect("an open backup has a copy");
+        let newest = self.newest();
         match *moment {
             Moment::End => false,
             Moment::Time(at_ms) => Limit::Time(at_ms).is_after(newest.end),
@@ -189,36 +220,39 @@ impl Backup {
 
     /// The backup as of a moment. The error is a [`Damaged`] if the moment needs a damaged file.
     pub fn at(&self, moment: &Moment) -> Result<Source, Box<dyn Error>> {
+        let lock = self.lock();
         let mut damage = Damage::new();
-        let found = self.find(moment, &mut damage)?;
-        if !damage.is_empty()
-            && let Some(newer) = self.after_pruning(&damage)
-        {
+        if *moment == Moment::End || self.ends_before(moment) {
+            // The backup has gone further than the state that can be read.
+            damage.extend(self.head.unreadable.iter().map(|name| (name.clone(), None)));
+        }
+        let found = if damage.is_empty() { self.find(moment, &mut damage)? } else { None };
+        if let Some(newer) = self.after_pruning(&damage) {
             return newer.at(moment);
         }
         let Some(source) = found else { return Err(self.damaged(&damage).into()) };
         for name in damage.keys() {
-            note!("seriatim: {} is damaged, so an older copy is used", self.directory.join(name).display());
+            note!("seriatim: {} is damaged, so an older copy is used", self.location.damaged(name).file.display());
         }
-        Ok(source)
+        Ok(Source { _lock: lock, ..source })
     }
 
-    /// The backup as it is now, if a writer has pruned a file that seemed damaged.
+    /// The backup as it is now, if a writer has given up a file that seemed damaged.
     fn after_pruning(&self, damage: &Damage) -> Option<Backup> {
-        let newer = Backup::open(&self.directory).ok()?;
-        let listed = newer.catalog.stretches.iter().flat_map(Stretch::files);
-        let still_listed = listed.filter(|(name, _)| damage.contains_key(name)).count();
-        (still_listed < damage.len()).then_some(newer)
+        damage.first_key_value()?;
+        let newer = Backup::open(&self.location).ok().filter(|newer| newer.head.step != self.head.step)?;
+        let is_needed = |name: &String| newer.catalog().lists(name) || newer.head.unreadable.contains(name);
+        (!damage.keys().all(is_needed)).then_some(newer)
     }
 
     /// The error for damaged files, which tells the moments that do not need them.
     fn damaged(&self, damage: &Damage) -> Damaged {
         let (name, _) = damage.last_key_value().expect("a file is damaged");
-        let advice = match ranges::describe(&self.catalog, damage) {
+        let advice = match ranges::describe(self.catalog(), damage) {
             Some(ranges) => format!("use an intact copy of it, or choose a moment that does not need it: {ranges}"),
             None => "every moment needs it, so use an intact copy of it, or another backup".into(),
         };
-        Damaged { file: self.directory.join(name), advice }
+        Damaged { advice, ..self.location.damaged(name) }
     }
 
     /// Returns `None` if the files in `damage` leave no way to the moment.
@@ -226,23 +260,22 @@ impl Backup {
         let (stretch, limit) = self.locate(moment)?;
         let mut progress = Progress::new();
         for copy in stretch.copies.iter().rev().filter(|copy| limit.includes(copy.of)) {
-            match self.verify_copy(copy, &mut progress) {
-                Ok(file) => return self.add_entries(stretch, copy, file, limit, damage).map_err(widen),
-                Err(error) if error.is::<Damaged>() => drop(damage.insert(copy.name(), None)),
-                Err(error) => return Err(widen(error)),
+            if unless_damaged(self.verify_copy(copy, &mut progress), damage, None)?.is_some() {
+                return self.add_entries(stretch, copy, limit, damage);
             }
         }
         Ok(None)
     }
 
-    fn verify_copy(&self, copy: &CopyFile, progress: &mut Progress) -> Result<BlockFile, BoxError> {
-        let file = BlockFile::open(self.directory.join(copy.name()), copy.blocks)?;
-        let step = format!("verifying {}", copy.name());
-        file.verify(&mut |bytes| {
-            let rows = (u128::from(copy.blocks.records) * u128::from(bytes) / u128::from(copy.blocks.bytes)) as u64;
-            progress.bar(&step, rows, || Some((bytes, copy.blocks.bytes)));
-        })?;
-        Ok(file)
+    /// Verifies all checksums of a copy, without decompressing anything.
+    fn verify_copy(&self, copy: &CopyFile, progress: &mut Progress) -> Result<(), BoxError> {
+        let (Blocks { records, bytes, .. }, step) = (copy.blocks, format!("verifying {}", copy.name()));
+        let mut reader = BlockReader::new(&self.location, copy.blocks);
+        while reader.next_block()?.is_some() {
+            let rows = (u128::from(records) * u128::from(reader.offset()) / u128::from(bytes)) as u64;
+            progress.bar(&step, rows, || Some((reader.offset(), bytes)));
+        }
+        Ok(())
     }
 
     /// Reads the entries after a verified copy, to find the last one within the limit.
@@ -250,44 +283,42 @@ impl Backup {
         &self,
         stretch: &Stretch,
         copy: &CopyFile,
-        copy_file: BlockFile,
         limit: Limit,
         damage: &mut Damage,
-    ) -> Result<Option<Source>, BoxError> {
+    ) -> Result<Option<Source>, Box<dyn Error>> {
         let mut last = copy.of;
         let mut newest = WritePointer(copy.newest);
         let mut entries = 0;
-        let mut files = Vec::new();
+        let mut holders = copy.holders.clone();
         // The copy needs the entries up to its end, even if a clock that went back has dated them after the limit.
         let is_needed = |entry: Point| entry.commit <= copy.of.commit || limit.includes(entry);
         for listed in stretch.entries_after(copy).iter().take_while(|listed| is_needed(listed.first)) {
             let mut last_intact = None;
-            let read = BlockFile::open(self.directory.join(listed.name()), listed.blocks).and_then(|file| {
-                let wants_more = file.read_entries(&mut |entry| {
-                    let point = Point { commit: entry.csn.0, at_ms: entry.at_ms };
-                    last_intact = Some(point);
-                    if point.commit <= copy.start_commit {
+            let read = BlockReader::new(&self.location, listed.blocks).read_records(&mut |record| {
+                let entry = match record {
+                    Record::Entry(entry) => entry,
+                    Record::Holders(later) => {
+                        keep_newer(&mut holders, later);
                         return Ok(true);
                     }
-                    if !is_needed(point) {
-                        return Ok(false);
-                    }
-                    last = Point { commit: point.commit.max(last.commit), at_ms: point.at_ms.max(last.at_ms) };
-                    newest = newest.max(entry.tx);
-                    entries += 1;
-                    Ok(!matches!(limit, Limit::Commit(commit) if commit == point.commit))
-                })?;
-                files.push(file);
-                Ok(wants_more)
-            });
-            match read {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) if error.is::<Damaged>() => {
-                    damage.insert(listed.name(), last_intact);
-                    return Ok(None);
+                };
+                let point = Point { commit: entry.csn.0, at_ms: entry.at_ms };
+                last_intact = Some(point);
+                if point.commit <= copy.start_commit {
+                    return Ok(true);
                 }
-                Err(error) => return Err(error),
+                if !is_needed(point) {
+                    return Ok(false);
+                }
+                last = Point { commit: point.commit.max(last.commit), at_ms: point.at_ms.max(last.at_ms) };
+                newest = newest.max(entry.tx);
+                entries += 1;
+                Ok(!matches!(limit, Limit::Commit(commit) if commit == point.commit))
+            });
+            match unless_damaged(read, damage, last_intact)? {
+                Some(true) => {}
+                Some(false) => break,
+                None => return Ok(None),
             }
         }
         let end = match limit {
@@ -295,9 +326,12 @@ impl Backup {
             Limit::Commit(commit) => Point { commit, ..last },
             Limit::Time(at_ms) => Point { at_ms, ..last },
         };
+        if let Some(at_end) = stretch.holders.clone().filter(|at_end| at_end.commit <= end.commit) {
+            keep_newer(&mut holders, at_end);
+        }
         let extent = Extent {
-            database: self.catalog.database,
-            partitions: self.catalog.partitions,
+            database: stretch.origin.database,
+            partitions: stretch.origin.partitions,
             copied_at: stretch.position(copy.of.commit),
             end: stretch.position(end.commit),
             newest,
@@ -308,17 +342,18 @@ impl Backup {
             // A salvaged backup has no measurements, but its newest pointer shows the least possible lead.
             lead: stretch.leads.at(end.at_ms).max(Lead::between(newest, end.at_ms)),
             date_lead: stretch.date_leads.at(end.at_ms),
-            rows: copy.blocks.records,
             entries,
-            copy: copy_file,
-            start_commit: copy.start_commit,
-            files,
+            location: self.location.clone(),
+            stretch: stretch.clone(),
+            copy: copy.clone(),
+            holders,
+            _lock: None,
         }))
     }
 
     /// Finds the stretch that has a moment.
     fn locate(&self, moment: &Moment) -> Result<(&Stretch, Limit), String> {
-        let mut stretches = Vec::from_iter(self.catalog.restorable());
+        let mut stretches = Vec::from_iter(self.catalog().restorable());
         let newest = *stretches.last().expect("an open backup has a copy");
         let (limit, wanted) = match *moment {
             Moment::End => return Ok((newest, Limit::Commit(newest.end.commit))),
@@ -339,7 +374,7 @@ impl Backup {
         match (&having[..], limit) {
             ([], _) => Err(self.explain_absence(&stretches, limit, &wanted)),
             ([older, .., newer], Limit::Commit(commit)) if older.timeline != newer.timeline => Err(format!(
-                "the sequencer was restored, so the backup has {wanted} more than once: name the position {} from \
+                "the database was restored, so the backup has {wanted} more than once: name the position {} from \
                  before the restore, or {} from after it",
                 older.position(commit),
                 newer.position(commit)
@@ -350,7 +385,7 @@ impl Backup {
 
     /// Says why none of `stretches` has a moment, and names the nearest moments.
     fn explain_absence(&self, stretches: &[&Stretch], limit: Limit, wanted: &str) -> String {
-        let shown = self.directory.display();
+        let shown = &self.location;
         let name =
             |stretch: &Stretch, point: Point| format!("{} ({})", utc(point.at_ms), stretch.position(point.commit));
         let before = stretches.iter().rev().find(|stretch| limit.is_after(stretch.end));
@@ -394,12 +429,18 @@ impl Source {
 
     /// The number of rows in the copy.
     pub fn rows(&self) -> u64 {
-        self.rows
+        self.copy.blocks.records
     }
 
     /// The number of entries between the copy's start and the moment.
     pub fn entries(&self) -> u64 {
         self.entries
+    }
+
+    /// The feed's readers at the moment, with their entries. The call verifies the entries from before the copy.
+    pub fn feed(&self) -> Result<SavedFeed, Box<dyn Error>> {
+        let commits = (self.copy.start_commit, self.extent.end.csn.0);
+        SavedFeed::verify(&self.location, &self.stretch, self.holders.clone(), commits).map_err(|error| error as _)
     }
 }
 
@@ -409,19 +450,21 @@ impl BackupSource for Source {
     }
 
     fn read_rows(&mut self, each: EachRow<'_>) -> Result<(), BoxError> {
-        self.copy.read_rows(each)
+        BlockReader::new(&self.location, self.copy.blocks).read_rows(each)
     }
 
     fn read_entries(&mut self, each: EachEntry<'_>) -> Result<(), BoxError> {
         // The count stops the read before a later block, which may be damaged.
         let mut left = self.entries;
-        for file in &self.files {
+        for file in self.stretch.entries_after(&self.copy) {
             if left == 0 {
                 break;
             }
-            file.read_entries(&mut |entry| {
-                if entry.csn.0 > self.start_commit {
-                    each(entry)?;
+            BlockReader::new(&self.location, file.blocks).read_records(&mut |record| {
+                if let Record::Entry(entry) = record
+                    && entry.csn.0 > self.copy.start_commit
+                {
+                    each(&entry)?;
                     left -= 1;
                 }
                 Ok(left > 0)

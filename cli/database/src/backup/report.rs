@@ -1,19 +1,20 @@
 //! What `tables backup` prints.
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use seriatim_values::format::size;
 
 use super::catalog::Catalog;
 use super::copying::Copied;
-use super::ranges::{Damage, Range, ranges_of};
+use super::location::Location;
+use super::ranges::{Range, ranges_of};
 use super::retention::Reason;
 
 #[derive(Serialize, Debug)]
 pub struct Report {
-    pub directory: PathBuf,
+    /// The backup's directory, or its address in a bucket.
+    pub directory: String,
     pub database_id: String,
     pub dry_run: bool,
     /// Whether another process writes the backup, so that the command has only waited for it.
@@ -32,10 +33,10 @@ pub struct Report {
 
 impl Report {
     /// The report of a command that has done nothing to a backup, which may not exist yet.
-    pub fn of(directory: &Path, database: u64, catalog: Option<&Catalog>) -> Report {
-        let newest = catalog.and_then(|catalog| catalog.restorable().next_back());
+    pub fn of(location: &Location, database: u64, catalog: Option<&Catalog>) -> Report {
+        let newest_range = |catalog: &Catalog| ranges_of(catalog.restorable().next_back()?, &catalog.damage).pop();
         Report {
-            directory: directory.to_owned(),
+            directory: location.to_string(),
             database_id: format!("{database:016x}"),
             dry_run: false,
             kept_by_another_process: false,
@@ -44,24 +45,26 @@ impl Report {
             entries: 0,
             pruned_bytes: 0,
             bytes: catalog.map_or(0, Catalog::bytes),
-            restorable: newest.and_then(|stretch| ranges_of(stretch, &Damage::new()).pop()),
+            restorable: catalog.and_then(newest_range),
         }
     }
 
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        let directory = self.directory.display();
+        let directory = &self.directory;
         if self.dry_run {
             match self.copy_due {
                 Some(reason) => writeln!(out, "would copy the tables to {directory}, because {}", reason.explain())?,
                 None => writeln!(out, "would append the new commits to {directory}")?,
             }
-        } else if self.kept_by_another_process {
-            writeln!(out, "another process writes the backup in {directory}, and has brought it up to date")?;
         } else {
             if let Some(Copied { reason, rows, bytes }) = self.copy {
                 writeln!(out, "copied {rows} rows into {}, because {}", size(bytes), reason.explain())?;
             }
-            writeln!(out, "appended {} commits", self.entries)?;
+            if self.kept_by_another_process {
+                writeln!(out, "another process writes the backup in {directory}, and has brought it up to date")?;
+            } else {
+                writeln!(out, "appended {} commits", self.entries)?;
+            }
         }
         if self.pruned_bytes > 0 {
             let verb = if self.dry_run { "would prune" } else { "pruned" };

@@ -2,13 +2,16 @@
 //!
 //! To restore every moment within an age, a backup keeps the newest copy that is older than that age, and all that
 //! follows it. A new copy is taken once the newest copy has that age, so no file stays for much more than twice the age.
+//! Entries from before that copy stay only if a reader of the feed had not processed them.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::Serialize;
 use seriatim_values::time_arg::span_ms;
 
-use super::catalog::{Catalog, Cause, CopyFile, Stretch};
+use super::catalog::{Blocks, Catalog, Cause, CopyFile, Stretch};
+use super::holders::Holders;
 
 /// Entries of less than this size never call for a new copy, however small the tables are: 4 MiB.
 const ENTRIES_BYTES_MIN: u64 = 4 << 20;
@@ -16,10 +19,16 @@ const ENTRIES_BYTES_MIN: u64 = 4 << 20;
 /// second, and a catalog of many megabytes. This way a week has about a thousand.
 const PAUSE_PER_COPY_MS: u64 = 1_000;
 
-/// For how long the moments of a backup stay restorable.
+/// A time in the settings of a backup, such as for how long its moments stay restorable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Age {
     pub ms: u64,
+}
+
+impl Age {
+    pub fn duration(self) -> Duration {
+        Duration::from_millis(self.ms)
+    }
 }
 
 impl FromStr for Age {
@@ -28,7 +37,7 @@ impl FromStr for Age {
     fn from_str(text: &str) -> Result<Age, &'static str> {
         match span_ms(text) {
             Ok(ms @ 1..) => Ok(Age { ms }),
-            _ => Err("write an age above zero with its unit, such as 7d, 12h or 30m"),
+            _ => Err("write a time above zero with its unit, such as 7d, 12h, 30m or 5s"),
         }
     }
 }
@@ -63,9 +72,9 @@ impl Reason {
         match self {
             Reason::First => "the backup is new",
             Reason::Gap => "the feed's history no longer reaches back to the end of the backup, which leaves a gap",
-            Reason::Branch => "the sequencer was restored, and is on another timeline",
+            Reason::Branch => "the database was restored or replaced, and is on another timeline",
             Reason::Clock => "the sequencer's clock has gone back, and dates new commits before older ones",
-            Reason::Damage => "a file of the backup is missing or cut off",
+            Reason::Damage => "a file of the backup is damaged or missing",
             Reason::Size => "the commits since the last copy outweigh it",
             Reason::Age => "the last copy is older than the age that is kept",
             Reason::Asked => "it was asked for",
@@ -88,23 +97,28 @@ pub fn copy_due(stretch: &Stretch, keep: Option<Age>, now_ms: u64) -> Option<Rea
     }
 }
 
-/// Takes out of the catalog what no moment within the age needs. The last moment always stays. A copy replaces older
-/// copies and older stretches only if it `is_whole`.
-pub fn prune(catalog: &mut Catalog, keep: Age, now_ms: u64, is_whole: impl Fn(&Stretch, &CopyFile) -> bool) {
-    let oldest_ms = now_ms.saturating_sub(keep.ms);
-    let has_whole_copy = |stretch: &Stretch| stretch.copies.iter().any(|copy| is_whole(stretch, copy));
-    let Some(newest) = catalog.stretches.iter().rposition(has_whole_copy) else { return };
-    let expired = catalog.stretches[..newest].iter().take_while(|stretch| stretch.end.at_ms < oldest_ms).count();
-    catalog.stretches.drain(..expired);
-    for stretch in &mut catalog.stretches {
-        let Some(base) = stretch.copies.iter().rposition(|copy| copy.of.at_ms <= oldest_ms && is_whole(stretch, copy))
-        else {
-            continue;
-        };
-        let base_commit = stretch.copies[base].start_commit;
+/// Takes out of the catalog what no moment from `oldest_ms` on needs, and returns it. The last moment always stays. A copy
+/// replaces older copies and older stretches only if it is not known to be damaged.
+pub fn prune(catalog: &mut Catalog, oldest_ms: u64) -> Vec<Blocks> {
+    let Catalog { stretches, damage, .. } = catalog;
+    let has_whole_copy = |stretch: &Stretch| stretch.copies.iter().any(|copy| stretch.has_whole(copy, damage));
+    let Some(newest) = stretches.iter().rposition(has_whole_copy) else { return Vec::new() };
+    let expired = stretches[..newest].iter().take_while(|stretch| stretch.end.at_ms < oldest_ms).count();
+    let mut pruned = Vec::from_iter(stretches[..expired].iter().flat_map(Stretch::chains));
+    stretches.drain(..expired);
+    for stretch in stretches {
+        let is_base = |copy: &CopyFile| copy.of.at_ms <= oldest_ms && stretch.has_whole(copy, damage);
+        let Some(base) = stretch.copies.iter().rposition(is_base) else { continue };
         stretch.leads.forget_before(stretch.copies[base].of.at_ms);
         stretch.date_leads.forget_before(stretch.copies[base].of.at_ms);
-        stretch.copies.drain(..base);
-        stretch.entries.retain(|file| file.last.commit > base_commit);
+        pruned.extend(stretch.copies.drain(..base).map(|copy| copy.blocks));
+        let of_copies = stretch.copies.iter().map(CopyFile::needs_after);
+        let needed_after = of_copies.chain(stretch.holders.as_ref().map(Holders::needed_after)).min().unwrap_or(0);
+        let unneeded = stretch.entries.partition_point(|file| file.last.commit <= needed_after);
+        for file in stretch.entries.drain(..unneeded) {
+            stretch.start = file.last.commit;
+            pruned.push(file.blocks);
+        }
     }
+    pruned
 }

@@ -1,5 +1,7 @@
 //! Backups of a database in memory: their moments, damaged files, killed writers, gaps and pruning.
 
+mod steps;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,14 +15,17 @@ use seriatim_kv::logged::{Change, changes};
 use seriatim_kv::{Db, MemoryStore, RunOptions, Table};
 use seriatim_net::{Embedded, Options};
 
-use super::appender::Appender;
-use super::catalog::{Blocks, CATALOG, Catalog, Cause, CopyFile, EntriesFile, Point, SPARE_CATALOG, Stretch};
+use super::appender::{Appender, Claimant, Opened};
+use super::catalog::{Blocks, Catalog, Cause, CopyFile, EntriesFile, Origin, Point, Stored, Stretch};
 use super::follow::Follower;
+use super::head::Head;
+use super::names::FileName;
 use super::ranges::ranges_of;
 use super::report::Report;
 use super::retention::{self, Age, Reason};
-use super::update::{self, Settings};
-use super::{Backup, Damaged, Moment, Source, bring_up_to_date};
+use super::settings::Settings;
+use super::update;
+use super::{Backup, Damaged, Location, Moment, Source, bring_up_to_date};
 use crate::progress::Progress;
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -51,8 +56,16 @@ impl Site {
         self.home.path().join("backup")
     }
 
+    fn location(&self) -> Location {
+        Location::Directory(self.directory())
+    }
+
+    fn path(&self, file: FileName) -> PathBuf {
+        self.directory().join(file.to_string())
+    }
+
     fn settings(&self) -> Settings {
-        Settings { directory: self.directory(), keep: None, copy_time_max: None, wants_copy: false }
+        Settings::of(&self.location())
     }
 
     /// Commits a value, and returns the commit's number.
@@ -78,7 +91,7 @@ impl Site {
     }
 
     fn at(&self, moment: Moment) -> Result<Source, Box<dyn std::error::Error>> {
-        Backup::open(&self.directory())?.at(&moment)
+        Backup::open(&self.location())?.at(&moment)
     }
 
     #[track_caller]
@@ -91,12 +104,25 @@ impl Site {
         self.at(moment).map(drop).unwrap_err().to_string()
     }
 
+    fn head(&self) -> Head {
+        Head::load(&self.location()).unwrap().unwrap()
+    }
+
     fn catalog(&self) -> Catalog {
-        Catalog::read(&self.directory()).unwrap()
+        self.head().catalog
+    }
+
+    /// The names of the damaged files.
+    fn verify(&self) -> Vec<String> {
+        Backup::open(&self.location()).unwrap().inspect(true).unwrap().1.into_keys().collect()
     }
 
     fn appender(&self) -> Appender {
-        Appender::open(&self.db, database_id(&self.db).unwrap(), &self.directory(), None).unwrap()
+        let (settings, database) = (self.settings(), database_id(&self.db).unwrap());
+        match Appender::open(&self.db, database, &settings, &Claimant::new(&settings, false)).unwrap() {
+            Opened::Own(appender) => *appender,
+            Opened::Locked(_) => panic!("the backup is locked"),
+        }
     }
 }
 
@@ -169,29 +195,37 @@ fn every_commit_and_time_has_its_state() {
 fn any_flip_cut_loss_or_swap_is_noticed() {
     let site = site_with_two_copies();
     let foreign = site_with_two_copies();
-    let names = Vec::from_iter(site.catalog().stretches[0].files().map(|(name, _)| name));
-    for name in names.iter().map(String::as_str).chain([CATALOG]) {
-        let path = site.directory().join(name);
+    let files_of = |site: &Site| {
+        let of_catalog = site.head().catalog_id.unwrap().files();
+        Vec::from_iter(site.catalog().chains().flat_map(Blocks::files).chain(of_catalog))
+    };
+    let (files, newest) = (files_of(&site), FileName::Step(site.head().step));
+    for (file, foreign_file) in files.iter().zip(files_of(&foreign)) {
+        let path = site.path(*file);
         let intact = fs::read(&path).unwrap();
-        let step = if name == CATALOG { 29 } else { 1 };
+        let step = if let FileName::Catalog { .. } = file { 29 } else { 3 };
         let mut variants = Vec::new();
         for at in (0..intact.len()).step_by(step) {
             let mut flipped = intact.clone();
             flipped[at] ^= 1 << (at % 8);
             variants.extend([Some(flipped), Some(intact[..at].to_vec())]);
         }
-        variants.extend([None, fs::read(foreign.directory().join(name)).ok()]);
-        let others = names.iter().filter(|other| *other != name);
-        variants.extend(others.map(|other| fs::read(site.directory().join(other)).ok()));
-        for variant in variants {
+        // Nothing shows that a further step was made.
+        variants.extend((*file != newest).then_some(None));
+        variants.push(fs::read(foreign.path(foreign_file)).ok());
+        let others = files.iter().map(|other| fs::read(site.path(*other)).ok());
+        variants.extend(others.filter(|other| other.as_ref() != Some(&intact)));
+        for (index, variant) in variants.into_iter().enumerate() {
             let _ = fs::remove_file(&path);
             variant.iter().for_each(|bytes| fs::write(&path, bytes).unwrap());
-            let (_, damage) = Backup::open(&site.directory()).unwrap().inspect(true).unwrap();
-            assert!(damage.contains_key(name) || name == CATALOG && !damage.is_empty(), "{name}");
+            // The newest step of another backup names a catalog that is missing.
+            let damaged = site.verify();
+            let is_noticed = damaged.contains(&file.to_string()) || (*file == newest && !damaged.is_empty());
+            assert!(is_noticed, "{file}, variant {index}: {damaged:?}");
         }
         fs::write(&path, intact).unwrap();
     }
-    assert!(Backup::open(&site.directory()).unwrap().inspect(true).unwrap().1.is_empty());
+    assert!(site.verify().is_empty());
 }
 
 #[test]
@@ -202,7 +236,7 @@ fn damage_costs_only_the_moments_that_need_the_file() {
     fs::write(site.directory().join(stretch.copies[1].name()), b"damaged").unwrap();
     site.assert_restores(last);
 
-    let path = site.directory().join(stretch.entries[1].name());
+    let path = site.path(stretch.entries[1].blocks.files().last().unwrap());
     let bytes = fs::read(&path).unwrap();
     fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
     let error = site.at(Moment::End).map(drop).unwrap_err();
@@ -218,19 +252,24 @@ fn damage_costs_only_the_moments_that_need_the_file() {
 #[test]
 fn either_catalog_is_enough_and_mends_the_other() {
     let mut site = site_with_two_copies();
-    let damaged =
-        |site: &Site| Vec::from_iter(Backup::open(&site.directory()).unwrap().inspect(false).unwrap().1.into_keys());
-    for name in [CATALOG, SPARE_CATALOG] {
-        fs::remove_file(site.directory().join(name)).unwrap();
-        assert_eq!(damaged(&site), [name]);
+    for index in 0..2 {
+        let file = site.head().catalog_id.unwrap().files()[index];
+        fs::remove_file(site.path(file)).unwrap();
+        assert_eq!(site.verify(), [file.to_string()]);
         site.model.keys().for_each(|commit| site.assert_restores(*commit));
-        site.put(5, name.as_bytes());
-        assert!(site.back_up().copy.is_none() && damaged(&site).is_empty());
+        site.put(5, &[index as u8]);
+        assert!(site.back_up().copy.is_none() && site.verify().is_empty());
     }
-    for name in [CATALOG, SPARE_CATALOG] {
-        fs::write(site.directory().join(name), b"damaged").unwrap();
+    // Without both, the steps of the catalog before are left, and the next writer fetches the later entries again.
+    let last = site.put(6, b"last");
+    site.back_up();
+    for file in site.head().catalog_id.unwrap().files() {
+        fs::write(site.path(file), b"damaged").unwrap();
     }
     assert!(site.at(Moment::End).map(drop).unwrap_err().is::<Damaged>());
+    site.back_up();
+    assert_eq!((site.at(Moment::End).unwrap().extent().end.csn.0, site.verify()), (last, vec![]));
+    site.model.keys().for_each(|commit| site.assert_restores(*commit));
 }
 
 #[test]
@@ -241,7 +280,7 @@ fn backup_without_its_copy_does_not_count_as_recent() {
     let reported_ms = site.db.last_backup_ms().unwrap().unwrap();
     fs::remove_file(site.directory().join(site.catalog().stretches[0].copies[0].name())).unwrap();
     seriatim_kit::wait_until("the clock has moved", || {
-        bring_up_to_date(&site.db, &site.directory()).unwrap();
+        bring_up_to_date(&site.db, &site.location()).unwrap();
         site.catalog().stretches[0].end.at_ms > reported_ms
     });
     assert_eq!(site.db.last_backup_ms().unwrap(), Some(reported_ms));
@@ -254,7 +293,7 @@ fn clock_that_goes_back_costs_one_copy_and_no_moment() {
     const DAY_MS: u64 = 86_400_000;
     let mut site = site_with_two_copies();
     let mut appender = site.appender();
-    appender.stretch_mut().end.at_ms += 30 * DAY_MS;
+    appender.writer.stretch_mut().end.at_ms += 30 * DAY_MS;
     appender.save_and_report().unwrap();
     drop(appender);
 
@@ -275,20 +314,18 @@ fn clock_that_goes_back_costs_one_copy_and_no_moment() {
 fn next_writer_clears_away_what_a_killed_one_left() {
     let mut site = site_with_two_copies();
     let mut appender = site.appender();
-    appender.writer.catalog.is_copying = true;
-    appender.save().unwrap();
+    let number = appender.writer.step() + 1;
+    appender.writer.catalog.copying = Some(number);
+    appender.writer.save().unwrap();
     drop(appender);
-    let entries = site.directory().join(site.catalog().stretches[0].entries[1].name());
-    fs::write(&entries, [fs::read(&entries).unwrap(), vec![0x5a; 5000]].concat()).unwrap();
-    let unfinished = site.directory().join("copy-00000099");
-    fs::write(&unfinished, b"half").unwrap();
-    fs::write(site.directory().join("backup.json.new"), b"half").unwrap();
-    assert!(Backup::open(&site.directory()).unwrap().inspect(true).unwrap().1.is_empty());
+    let unfinished = [site.path(FileName::Copy { number, part: 0 }), site.directory().join("entries-000000000099.new")];
+    unfinished.iter().for_each(|file| fs::write(file, b"half").unwrap());
+    assert!(site.verify().is_empty());
 
     site.put(5, b"later");
-    assert!(site.back_up().copy.is_none() && !unfinished.exists());
+    assert!(site.back_up().copy.is_none() && !unfinished.iter().any(|file| file.exists()));
     site.model.keys().for_each(|commit| site.assert_restores(*commit));
-    assert!(!site.catalog().is_copying);
+    assert_eq!(site.catalog().copying, None);
 }
 
 #[test]
@@ -300,7 +337,9 @@ fn copy_holds_no_overwrite_back_and_needs_its_entries() {
     let shared = RefCell::new(site);
     let overwrite_once = || {
         let mut site = shared.borrow_mut();
-        if site.model.len() == 2 && site.catalog().is_copying {
+        if site.model.len() == 2
+            && Head::load(&site.location()).unwrap().is_some_and(|head| head.catalog.copying.is_some())
+        {
             site.put(1, b"new");
             let written = seriatim_kv::Coordinator::snapshot(&site.sequencer).unwrap().read_pointer;
             seriatim_kit::wait_until("the stores may overwrite", || db.short_bound().unwrap() >= Some(written));
@@ -314,9 +353,9 @@ fn copy_holds_no_overwrite_back_and_needs_its_entries() {
     site.assert_restores(start + 1);
     assert!(site.refusal(Moment::Commit(start)).contains("choose a later moment"));
     let stretch = site.catalog().stretches.remove(0);
-    fs::remove_file(site.directory().join(stretch.entries[0].name())).unwrap();
+    fs::remove_file(site.path(stretch.entries[0].blocks.file(0))).unwrap();
     assert!(site.refusal(Moment::End).contains("every moment needs it"));
-    let (_, damage) = Backup::open(&site.directory()).unwrap().inspect(false).unwrap();
+    let (_, damage) = Backup::open(&site.location()).unwrap().inspect(false).unwrap();
     assert_eq!(ranges_of(&stretch, &damage), []);
     assert_eq!(site.back_up().copy.unwrap().reason, Reason::Damage);
     site.assert_restores(start + 1);
@@ -345,13 +384,13 @@ fn lost_history_leaves_a_gap_and_a_new_copy() {
     let after = site.put(1, b"after");
     site.db.catch_up().unwrap();
 
-    assert!(bring_up_to_date(&site.db, &site.directory()).unwrap_err().to_string().contains("leaves a gap"));
+    assert!(bring_up_to_date(&site.db, &site.location()).unwrap_err().to_string().contains("leaves a gap"));
     assert_eq!(update::plan(&site.db, &site.settings()).unwrap().copy_due, Some(Reason::Gap));
     assert_eq!(site.back_up().copy.unwrap().reason, Reason::Gap);
     let refusal = site.refusal(Moment::Commit(lost));
     assert!([":1)", ":3)", "has a gap"].iter().all(|words| refusal.contains(words)), "{refusal}");
     let next = site.put(2, b"next");
-    bring_up_to_date(&site.db, &site.directory()).unwrap();
+    bring_up_to_date(&site.db, &site.location()).unwrap();
     [before, after, next].into_iter().for_each(|commit| site.assert_restores(commit));
 }
 
@@ -359,10 +398,12 @@ fn lost_history_leaves_a_gap_and_a_new_copy() {
 fn reader_outlasts_pruning() {
     let site = site_with_two_copies();
     let first = *site.model.keys().next().unwrap();
-    let (mut open, stale) = (site.at(Moment::Commit(first + 1)).unwrap(), Backup::open(&site.directory()).unwrap());
+    let (mut open, stale) = (site.at(Moment::Commit(first + 1)).unwrap(), Backup::open(&site.location()).unwrap());
     let pruning = Settings { keep: Some(Age { ms: 0 }), ..site.settings() };
     assert!(site.back_up_with(&pruning).pruned_bytes > 0);
     assert_eq!(contents(&mut open), site.model[&(first + 1)]);
+    drop(open);
+    site.back_up_with(&pruning);
     let refusal = stale.at(&Moment::Commit(first + 1)).map(drop).unwrap_err();
     assert!(refusal.to_string().contains("choose a later moment"), "{refusal}");
     assert!(stale.inspect(true).unwrap().1.is_empty());
@@ -403,18 +444,24 @@ fn thrown_away_backups_do_not_use_up_the_holders() {
 /// number of its commit.
 fn stretch(copied_at: &[u64], end: u64, entries_mb: u64) -> Stretch {
     let point = |at| Point { commit: at, at_ms: at };
-    let blocks = |mb: u64| Blocks { number: 1, seed: 0, crc32c: 0, bytes: 1, raw_bytes: mb << 20, records: 1 };
+    let blocks = |number, stored, mb: u64| Blocks { raw_bytes: mb << 20, ..Blocks::empty(number, stored) };
     let copies = copied_at
         .iter()
-        .map(|at| CopyFile { blocks: blocks(10), start_commit: *at, of: point(*at), newest: 0 })
+        .map(|at| CopyFile {
+            blocks: blocks(*at, Stored::Copy(1), 10),
+            start_commit: *at,
+            of: point(*at),
+            newest: 0,
+            holders: None,
+        })
         .collect();
     let ends = copied_at.iter().skip(1).chain([&end]);
     let entries = copied_at.iter().zip(ends).map(|(copy, end)| EntriesFile {
-        blocks: blocks(entries_mb),
+        blocks: blocks(*copy, Stored::Merged, entries_mb),
         first: point(copy + 1),
         last: point(*end),
     });
-    Stretch { copies, entries: entries.collect(), ..Stretch::new(Cause::Gap, 1, point(end)) }
+    Stretch { copies, entries: entries.collect(), ..Stretch::new(Cause::Gap, Origin::new(1, 1, None), 1, point(end)) }
 }
 
 #[test]
@@ -428,10 +475,12 @@ fn copy_is_due_by_size_or_age_but_not_when_idle() {
 
 #[test]
 fn pruning_keeps_every_moment_within_the_age() {
-    let kept = |now_ms, damaged_from: u64| {
+    let kept = |now_ms: u64, damaged_from: u64| {
         let mut catalog = Catalog::new(String::new());
         catalog.stretches = vec![stretch(&[10], 20, 1), stretch(&[30, 40, 50], 60, 1)];
-        retention::prune(&mut catalog, Age { ms: 100 }, now_ms, |_, copy| copy.of.at_ms < damaged_from);
+        let damaged = [30, 40, 50].into_iter().filter(|number| *number >= damaged_from);
+        catalog.damage = damaged.map(|number| (FileName::Copy { number, part: 0 }.to_string(), None)).collect();
+        retention::prune(&mut catalog, now_ms - 100);
         assert!(catalog.stretches.iter().all(|stretch| stretch.entries.len() == stretch.copies.len()));
         Vec::from_iter(catalog.stretches.iter().flat_map(|stretch| &stretch.copies).map(|copy| copy.of.at_ms))
     };

@@ -1,252 +1,344 @@
-//! Changes the directory of a backup: its lock, new files, and the replacement of the catalog.
+//! Makes the steps of a backup.
 //!
-//! **Durability.** A writer appends blocks and syncs them. Then it writes a new catalog under a temporary name, syncs
-//! it and renames it. It does the same for the spare catalog, and syncs the directory. A new file's name is synced when
-//! the file is created. Files are removed only after a catalog without them is durable. So a kill or a power cut leaves
-//! the old catalog or the new one, with all bytes that it lists. The next writer removes the files that are not listed,
-//! and cuts off an unlisted end before it appends.
+//! **Durability.** A step's file is created last, after the copy, the merged file and the catalog that the step refers
+//! to. Files are removed only after a step without them. So a kill or a power cut leaves the old state or the new one,
+//! each with all its files.
 //!
-//! **Concurrency.** A writer holds an exclusive lock on the file `lock`. Readers take no lock.
+//! **Concurrency.** In a directory, a writer holds a lock. A bucket has no locks: there, the writer that fails to create
+//! the next step has been displaced, and stops. A step that is no longer needed stays for at least `sweep::GRACE`, so a
+//! writer that has paused for nearly that long also looks for later steps.
+//!
+//! **Merging.** The entries of up to [`STEPS_PER_FILE`] steps form one chain of blocks. When the chain ends and is small,
+//! it is written again as one file, so that a restore needs few requests.
 
-use std::collections::BTreeSet;
 use std::error::Error;
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
-use rustix::rand::{GetRandomFlags, getrandom};
-use seriatim_kv::Version;
-use seriatim_kv::backup::{Extent, HOLDER_PREFIX};
-use seriatim_net::{Clock, SystemClock};
+use serde_json::json;
+use seriatim_core::feed::FeedPiece;
+use seriatim_kv::backup::HOLDER_PREFIX;
 
-use super::blocks::{BlockWriter, write_error};
-use super::catalog::{
-    Blocks, CATALOG, COPY_PREFIX, Catalog, Cause, CopyFile, Point, SPARE_CATALOG, Stretch, file_name, is_backup,
-    is_file_of_blocks,
-};
+use super::blocks::{BlockReader, BlockWriter, FILE_BYTES};
+use super::catalog::{Blocks, Catalog, EntriesFile, FORMAT, Point, Stored, Stretch, encode_line};
+use super::head::{CatalogFile, Changes, Head, Header, read_json, steps_after};
+use super::holders::Holders;
+use super::location::{Location, LocationError, Names, WritersLock};
+use super::names::{CatalogId, FORMAT_FILE, FileName, OLD_SPARE_CATALOG};
 use crate::directory::check_empty_except;
 use crate::files::MANIFEST;
 
-const LOCK: &str = "lock";
-const NEW_CATALOG: &str = "backup.json.new";
-/// The most characters of the directory's name that go into the name of the backup's holder.
+/// A file of entries ends after this many steps. With a step every second, a week has about 2 000 such files.
+pub const STEPS_PER_FILE: u64 = 300;
+/// A step that ends this long after the start of the step before may have taken the name of a removed step.
+const UNCHECKED_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The most characters of the location's name that go into the name of the backup's holder.
 const NAME_CHARACTERS_MAX: usize = 32;
 
-/// Another process holds the lock of a backup.
+/// Another process writes a backup.
 #[derive(Debug, thiserror::Error)]
-#[error("another process is writing the backup in {}: leave the backup to it, or stop it first", .0.display())]
-pub struct Locked(PathBuf);
+#[error("another process is writing the backup in {0}: leave the backup to it, or stop it first")]
+pub struct Locked(String);
 
-/// The only writer of a backup. After any failure it must be dropped, because its catalog may be ahead of the disk.
+impl Locked {
+    pub fn of(location: &Location) -> Locked {
+        Locked(location.to_string())
+    }
+}
+
+/// The writer of a backup. After any failure it must be dropped, because its catalog may be ahead of the files.
 pub struct Writer {
-    directory: PathBuf,
-    lock: File,
-    /// When the file `lock` was last changed, as far as this writer has seen.
-    asked_at: Option<SystemTime>,
+    pub location: Location,
+    lock: Option<WritersLock>,
     /// The catalog that [`Writer::save`] writes.
     pub catalog: Catalog,
+    /// The ID that the steps show. `None` tells other writers that they need not wait for this one.
+    pub id: Option<u64>,
+    /// The number of the last step.
+    step: u64,
+    /// When the last step began, by both clocks: one stands still in a suspended machine, and the other may be set.
+    stepped_at: (Instant, SystemTime),
+    /// The catalog in the newest catalog's file, without its [`Changes`].
+    saved: Option<(CatalogId, Catalog)>,
+    open_file: Option<OpenFile>,
+    has_format_file: bool,
 }
 
-/// Refuses a directory that has anything but a backup, or the first files of one.
-pub fn check_directory(directory: &Path) -> Result<(), Box<dyn Error>> {
-    if is_backup(directory) {
+/// The last file of entries, while further entries may go into it.
+struct OpenFile {
+    blocks: BlockWriter,
+    /// The blocks of all steps so far, unless an earlier writer has made some of the steps, or they are too many bytes.
+    all_blocks: Option<Vec<u8>>,
+}
+
+/// Refuses a location that has anything but a backup, or the first files of one.
+pub fn check_location(location: &Location) -> Result<(), Box<dyn Error>> {
+    let is_of_backup = |name: &str| [FORMAT_FILE, OLD_SPARE_CATALOG].contains(&name) || FileName::parse(name).is_some();
+    let files = location.list_page(Names::default(), None)?.files;
+    if files.iter().any(|file| is_of_backup(&file.name)) {
         return Ok(());
     }
-    if directory.join(MANIFEST).exists() {
-        let shown = directory.display();
-        return Err(format!("{shown} has a backup of the older kind, which cannot grow: choose a new directory").into());
+    if files.iter().any(|file| file.name == MANIFEST) {
+        let why = format!("{location} has a backup of the older kind, which cannot grow: choose a new directory");
+        return Err(why.into());
     }
-    check_empty_except(directory, |name| name == LOCK || name == NEW_CATALOG)
+    match location.directory() {
+        Some(directory) => check_empty_except(directory, WritersLock::may_leave),
+        None if files.iter().all(|file| WritersLock::may_leave(&file.name)) => Ok(()),
+        None => Err(format!("{location} is not empty: choose a new path in the bucket").into()),
+    }
 }
 
-fn random() -> io::Result<u32> {
-    let mut bytes = [0; 4];
-    getrandom(&mut bytes, GetRandomFlags::empty())?;
-    Ok(u32::from_ne_bytes(bytes))
-}
-
-fn new_holder_name(directory: &Path) -> io::Result<String> {
-    let path = directory.canonicalize()?;
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
+fn new_holder_name(location: &Location) -> String {
+    let name = location.last_name();
     let plain = name.chars().filter(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(*letter));
-    Ok(format!("{HOLDER_PREFIX}{}-{:08x}", String::from_iter(plain.take(NAME_CHARACTERS_MAX)), random()?))
-}
-
-/// Opens the file `lock`, which is never replaced, so that all writers lock the same file.
-fn open_lock(directory: &Path) -> io::Result<File> {
-    let path = directory.join(LOCK);
-    let file = match File::options().write(true).create_new(true).mode(0o600).open(&path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return File::options().write(true).open(&path),
-        created => created?,
-    };
-    // A command that root runs must not lock the directory's owner out. Any other user fails here, which does no harm.
-    let owner = fs::metadata(directory)?;
-    let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));
-    Ok(file)
-}
-
-/// Asks the process that writes a backup to bring it up to date at once, by changing the time of the file `lock`.
-pub fn ask_for_round(directory: &Path) {
-    // Without the request, the writer's next regular round serves.
-    let lock = File::options().write(true).open(directory.join(LOCK));
-    let _ = lock.and_then(|lock| lock.set_modified(SystemTime::now()));
+    format!("{HOLDER_PREFIX}{}-{:08x}", String::from_iter(plain.take(NAME_CHARACTERS_MAX)), fastrand::u32(..))
 }
 
 impl Writer {
-    /// Locks a backup, which is created if the directory is missing or empty. The error may be [`Locked`].
-    pub fn open(directory: &Path) -> Result<Writer, Box<dyn Error>> {
-        let named = |error: io::Error| write_error(directory, &error);
-        check_directory(directory)?;
-        seriatim_wal::create_directory(directory).map_err(named)?;
-        let lock = open_lock(directory).map_err(named)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(Locked(directory.to_owned()).into()),
-            Err(TryLockError::Error(error)) => return Err(named(error).into()),
+    /// Opens a backup, which the first step creates if the location is missing or empty. `head` is what the caller has
+    /// loaded from the location. Returns `None` if another process has the lock of a directory.
+    pub fn open(location: &Location, head: Option<Head>) -> Result<Option<Writer>, Box<dyn Error>> {
+        if head.is_none() {
+            check_location(location)?;
         }
-        let is_new = !is_backup(directory);
-        let catalog =
-            if is_new { Catalog::new(new_holder_name(directory).map_err(named)?) } else { Catalog::read(directory)? };
-        let mut writer = Writer { directory: directory.to_owned(), lock, asked_at: None, catalog };
-        if is_new {
-            writer.save()?;
+        let Some(directory) = location.directory() else { return Ok(Some(Writer::after(location, None, head))) };
+        let Some(lock) = WritersLock::take(directory)? else { return Ok(None) };
+        // The holder of the lock may have made further steps meanwhile.
+        Ok(Some(Writer::after(location, Some(lock), Head::load(location)?)))
+    }
+
+    fn after(location: &Location, lock: Option<WritersLock>, head: Option<Head>) -> Writer {
+        let mut writer = Writer {
+            location: location.clone(),
+            lock,
+            catalog: Catalog::new(new_holder_name(location)),
+            id: None,
+            step: 0,
+            stepped_at: (Instant::now(), SystemTime::UNIX_EPOCH),
+            saved: None,
+            open_file: None,
+            has_format_file: false,
+        };
+        let Some(head) = head else { return writer };
+        writer.catalog = head.catalog;
+        writer.step = head.step;
+        // After steps that cannot be read, the entries begin a new file, and the catalog is written anew.
+        if let Some(id) = head.catalog_id.filter(|_| head.unreadable.is_empty()) {
+            if head.has_open_file {
+                let listed = writer.last_file().blocks;
+                writer.open_file = Some(OpenFile { blocks: BlockWriter::after(listed), all_blocks: None });
+            }
+            writer.saved = Some((id, writer.split_catalog().0));
         }
-        // The last writer may have died before its catalog's name was durable.
-        writer.sync_directory()?;
-        writer.remove_unlisted()?;
-        Ok(writer)
+        writer
     }
 
-    pub fn directory(&self) -> &Path {
-        &self.directory
+    pub fn step(&self) -> u64 {
+        self.step
     }
 
-    /// Whether [`ask_for_round`] may have been called since the last call.
-    pub fn was_asked_for_round(&mut self) -> bool {
-        let asked_at = self.lock.metadata().and_then(|lock| lock.modified()).ok();
-        std::mem::replace(&mut self.asked_at, asked_at) != asked_at
+    /// The files from which a reader finds the present state. There are none while the catalog has to be written.
+    pub fn head_files(&self) -> Vec<FileName> {
+        self.saved.iter().flat_map(|(id, _)| id.files().into_iter().chain([FileName::Step(self.step)])).collect()
     }
 
-    /// Fails if the directory was moved or removed, or its disk was unmounted. The lock then protects nothing.
-    fn check_place(&self) -> Result<(), String> {
-        let identity = |file: fs::Metadata| (file.dev(), file.ino());
-        let held = self.lock.metadata().map(identity).ok();
-        if held.is_some() && held == fs::metadata(self.directory.join(LOCK)).map(identity).ok() {
+    pub fn has_saved_catalog(&self) -> bool {
+        self.saved.is_some()
+    }
+
+    /// Whether a reader may need the file with this name to find the present state, or a coming one.
+    pub fn may_have_in_head(&self, name: &str) -> bool {
+        match FileName::parse(name) {
+            Some(FileName::Step(step)) if self.may_need_step(step) => true,
+            Some(file) => self.saved.is_none() || self.head_files().contains(&file),
+            None => false,
+        }
+    }
+
+    /// Whether later entries may continue a chain that has passed over this step.
+    pub fn may_need_step(&self, step: u64) -> bool {
+        self.open_file.as_ref().is_some_and(|open| step >= open.blocks.written.number)
+    }
+
+    /// Makes the next step write the catalog, as after damage to its file.
+    pub fn forget_saved_catalog(&mut self) {
+        self.saved = None;
+        self.has_format_file = false;
+    }
+
+    /// Fails if the directory is no longer the one that was locked.
+    pub fn check_lock(&self) -> Result<(), LocationError> {
+        self.lock.as_ref().map_or(Ok(()), WritersLock::check)
+    }
+
+    /// Whether a process reads the directory, so that no file should be removed.
+    pub fn has_readers(&self) -> bool {
+        self.lock.as_ref().is_some_and(WritersLock::has_readers)
+    }
+
+    pub fn stretch_mut(&mut self) -> &mut Stretch {
+        self.catalog.stretches.last_mut().expect("a stretch was begun")
+    }
+
+    /// Takes the last stretch out of the catalog.
+    pub fn remove_last_stretch(&mut self) -> Stretch {
+        self.open_file = None;
+        self.catalog.stretches.pop().expect("a stretch was begun")
+    }
+
+    fn last_file(&mut self) -> &mut EntriesFile {
+        self.stretch_mut().entries.last_mut().expect("the open file is listed")
+    }
+
+    /// The commit of the first entry in the file that further entries go into, if there is such a file.
+    pub fn open_since(&mut self) -> Option<u64> {
+        self.open_file.is_some().then(|| self.last_file().first.commit)
+    }
+
+    /// Whether the entries since the last step are enough for a step.
+    pub fn is_full(&self) -> bool {
+        self.open_file.as_ref().is_some_and(|open| open.blocks.is_full())
+    }
+
+    /// Adds an entry to the last stretch, after the holders if there are any.
+    pub fn append(&mut self, holders: Option<&Holders>, entry: &FeedPiece) {
+        let point = Point { commit: entry.csn.0, at_ms: entry.at_ms };
+        if self.open_file.is_none() {
+            let blocks = Blocks::empty(self.step + 1, Stored::Steps(0));
+            self.open_file = Some(OpenFile { blocks: BlockWriter::after(blocks), all_blocks: Some(Vec::new()) });
+            self.stretch_mut().entries.push(EntriesFile { blocks, first: point, last: point });
+        }
+        let blocks = &mut self.open_file.as_mut().expect("it was opened above").blocks;
+        if let Some(holders) = holders {
+            blocks.put_holders(holders);
+        }
+        blocks.put_entry(entry);
+        self.last_file().last = point;
+        let stretch = self.stretch_mut();
+        stretch.last_entry = Some((entry.csn.0, entry.tx.0));
+        // The next entry may have the same time.
+        stretch.end = Point { commit: point.commit, at_ms: stretch.end.at_ms.max(point.at_ms.saturating_sub(1)) };
+    }
+
+    /// Makes a step that ends the open file of entries, if there is one.
+    pub fn close_file(&mut self) -> Result<(), Box<dyn Error>> {
+        if self.open_file.is_none() {
             return Ok(());
         }
-        Err(format!(
-            "the backup in {} was moved or removed, or its disk is gone: put it back",
-            self.directory.display()
-        ))
+        self.saved = None;
+        self.save()
     }
 
-    fn sync_directory(&self) -> Result<(), String> {
-        let synced = File::open(&self.directory).and_then(|directory| directory.sync_all());
-        synced.map_err(|error| write_error(&self.directory, &error))
-    }
-
-    /// Creates a file that the catalog does not list yet.
-    pub fn create(&mut self, prefix: &str) -> Result<(BlockWriter, Blocks), String> {
-        self.check_place()?;
-        let number = self.catalog.next_file;
-        self.catalog.next_file += 1;
-        let path = self.directory.join(file_name(prefix, number));
-        let seed = random().map_err(|error| write_error(&path, &error))?;
-        let file = seriatim_wal::create_private_file(&path).map_err(|error| write_error(&path, &error))?;
-        self.sync_directory()?;
-        let empty = Blocks { number, seed, crc32c: seed, bytes: 0, raw_bytes: 0, records: 0 };
-        Ok((BlockWriter::new(file, path, empty)?, empty))
-    }
-
-    /// Opens a listed file in order to append to it. The file must have at least the listed length.
-    pub fn append_to(&self, name: &str, listed: Blocks) -> Result<BlockWriter, String> {
-        self.check_place()?;
-        let path = self.directory.join(name);
-        let file = File::options().write(true).open(&path).map_err(|error| write_error(&path, &error))?;
-        BlockWriter::new(file, path, listed)
-    }
-
-    /// Durably replaces the catalog and its spare. All that the catalog lists must be durable.
-    pub fn save(&mut self) -> Result<(), String> {
-        self.check_place()?;
-        let text = self.catalog.encode();
-        let new = self.directory.join(NEW_CATALOG);
-        for name in [CATALOG, SPARE_CATALOG] {
-            let path = self.directory.join(name);
-            let written = seriatim_wal::create_private_file(&new).and_then(|mut file| {
-                file.write_all(text.as_bytes())?;
-                file.sync_all()?;
-                fs::rename(&new, &path)
-            });
-            written.map_err(|error| write_error(&path, &error))?;
-        }
-        self.sync_directory()
-    }
-
-    /// Removes the copies and the files of entries that the catalog does not list. The catalog must be saved.
-    pub fn remove_unlisted(&self) -> Result<(), String> {
-        self.check_place()?;
-        let listed = BTreeSet::from_iter(self.catalog.stretches.iter().flat_map(Stretch::files).map(|(name, _)| name));
-        let named = |error: io::Error| write_error(&self.directory, &error);
-        for entry in fs::read_dir(&self.directory).map_err(named)? {
-            let name = entry.map_err(named)?.file_name();
-            if name.to_str().is_some_and(|name| is_file_of_blocks(name) && !listed.contains(name)) {
-                fs::remove_file(self.directory.join(name)).map_err(named)?;
+    /// Makes a step, and with it the appended entries and the catalog durable. The error may be [`Locked`].
+    pub fn save(&mut self) -> Result<(), Box<dyn Error>> {
+        self.check_lock()?;
+        let began = (Instant::now(), SystemTime::now());
+        let step = self.step + 1;
+        let mut blocks = self.take_blocks(step);
+        let is_file_due =
+            self.open_file.as_ref().is_some_and(|open| step + 1 >= open.blocks.written.number + STEPS_PER_FILE);
+        let (lasting, mut changes) = self.split_catalog();
+        let catalog = match &self.saved {
+            Some((id, saved)) if *saved == lasting && !is_file_due => *id,
+            _ => {
+                if self.merge_open_file(&blocks)? {
+                    blocks.clear();
+                }
+                changes.open_file = None;
+                self.write_catalog(step)?
             }
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        // Closing the file is not enough while a child process that another thread has just started shares it.
-        let _ = self.lock.unlock();
-    }
-}
-
-/// Writes a new backup that has one copy and no entries. Until [`CopyWriter::finish`], the directory has no moment that
-/// could be restored, and a further `CopyWriter` starts over in it.
-pub struct CopyWriter {
-    writer: Writer,
-    copy: BlockWriter,
-    newest: u64,
-}
-
-impl CopyWriter {
-    /// The directory must be missing or empty, or have only an unfinished copy.
-    pub fn create(directory: &Path) -> Result<CopyWriter, Box<dyn Error>> {
-        let mut writer = Writer::open(directory)?;
-        if writer.catalog.restorable().next().is_some() {
-            return Err(format!("{} has a backup already: choose a new directory", directory.display()).into());
-        }
-        let (copy, _) = writer.create(COPY_PREFIX)?;
-        Ok(CopyWriter { writer, copy, newest: 0 })
-    }
-
-    /// Adds a row. The reserved rows must come first.
-    pub fn push(&mut self, row: &[u8], version: &Version) -> Result<(), String> {
-        self.newest = self.newest.max(version.pointer.0);
-        self.copy.put_row(row, version)
-    }
-
-    /// Makes the backup durable. Its only moment is `extent.copied_at`, which gets the present time.
-    pub fn finish(mut self, extent: Extent) -> Result<(), String> {
-        let of = Point { commit: extent.copied_at.csn.0, at_ms: SystemClock::default().wall_ms() };
-        let copy = CopyFile {
-            blocks: self.copy.sync()?,
-            start_commit: of.commit,
-            of,
-            newest: self.newest.max(extent.newest.0),
         };
-        let timeline = extent.copied_at.timeline.0;
-        let catalog = &mut self.writer.catalog;
-        catalog.database = extent.database;
-        catalog.partitions = extent.partitions;
-        catalog.stretches = vec![Stretch { copies: vec![copy], ..Stretch::new(Cause::First, timeline, of) }];
-        self.writer.save()?;
-        self.writer.remove_unlisted()
+        let header = encode_line(&Header { step, bytes: blocks.len(), catalog, writer: self.id, changes });
+        self.create(FileName::Step(step), &[header.as_bytes(), &blocks].concat())?;
+        self.step = step;
+        let (before, before_by_date) = std::mem::replace(&mut self.stepped_at, began);
+        let pause = before.elapsed().max(before_by_date.elapsed().unwrap_or(Duration::MAX));
+        if self.lock.is_none() && pause > UNCHECKED_PAUSE_MAX && !steps_after(&self.location, step)?.is_empty() {
+            return Err(Locked::of(&self.location).into());
+        }
+        self.write_format_file()
+    }
+
+    /// Takes the blocks for a step, and lists them in the catalog.
+    fn take_blocks(&mut self, step: u64) -> Vec<u8> {
+        let Some(open) = &mut self.open_file else { return Vec::new() };
+        let blocks = open.blocks.take();
+        if !blocks.is_empty() {
+            open.blocks.written.stored = Stored::Steps(step + 1 - open.blocks.written.number);
+        }
+        let written = open.blocks.written;
+        open.all_blocks.take_if(|_| written.bytes > FILE_BYTES as u64);
+        if let Some(all_blocks) = &mut open.all_blocks {
+            all_blocks.extend_from_slice(&blocks);
+        }
+        self.last_file().blocks = written;
+        blocks
+    }
+
+    /// The part of the catalog that only a catalog's file has, and the part that a step's header has.
+    fn split_catalog(&self) -> (Catalog, Changes) {
+        let mut lasting = self.catalog.clone();
+        let mut changes = Changes::take_from(&mut lasting);
+        if self.open_file.is_some() {
+            changes.open_file = lasting.stretches.last_mut().and_then(|stretch| stretch.entries.pop());
+        }
+        (lasting, changes)
+    }
+
+    /// Ends the open file. Returns whether its blocks, up to `last_blocks` of the coming step, are in a merged file now.
+    fn merge_open_file(&mut self, last_blocks: &[u8]) -> Result<bool, Box<dyn Error>> {
+        let Some(OpenFile { blocks, all_blocks }) = self.open_file.take() else { return Ok(false) };
+        let listed = blocks.written;
+        if listed.file_count() == 1 || listed.bytes > FILE_BYTES as u64 {
+            return Ok(false);
+        }
+        let Some(all_blocks) = all_blocks.or_else(|| self.read_back(listed, last_blocks)) else { return Ok(false) };
+        // A killed writer may have left another file of this name. The steps then stay as they are.
+        let is_merged = self.location.create(&FileName::Merged(listed.number).to_string(), &all_blocks)?;
+        if is_merged {
+            self.last_file().blocks.stored = Stored::Merged;
+        }
+        Ok(is_merged)
+    }
+
+    /// The blocks of a chain, of which `last_blocks` are in no step yet. `None` if they cannot be read.
+    fn read_back(&self, listed: Blocks, last_blocks: &[u8]) -> Option<Vec<u8>> {
+        let (mut reader, mut blocks) = (BlockReader::new(&self.location, listed), Vec::new());
+        while ((blocks.len() + last_blocks.len()) as u64) < listed.bytes {
+            blocks.extend_from_slice(reader.next_block().ok()??);
+        }
+        blocks.extend_from_slice(last_blocks);
+        Some(blocks)
+    }
+
+    fn write_catalog(&mut self, step: u64) -> Result<CatalogId, Box<dyn Error>> {
+        let mut damage = std::mem::take(&mut self.catalog.damage);
+        damage.retain(|name, _| self.catalog.lists(name));
+        self.catalog.damage = damage;
+        let id = CatalogId { step, random: fastrand::u32(..) };
+        let line = encode_line(&CatalogFile { id, catalog: &self.catalog });
+        for file in id.files() {
+            self.create(file, line.as_bytes())?;
+        }
+        self.saved = Some((id, self.split_catalog().0));
+        Ok(id)
+    }
+
+    fn create(&self, file: FileName, content: &[u8]) -> Result<(), Box<dyn Error>> {
+        let is_created = self.location.create(&file.to_string(), content)?;
+        if is_created { Ok(()) } else { Err(Locked::of(&self.location).into()) }
+    }
+
+    /// Puts the file that names the format in the place of the catalogs of format 2. A writer of that format would
+    /// remove every file that those catalogs do not list.
+    fn write_format_file(&mut self) -> Result<(), Box<dyn Error>> {
+        let format = json!({ "format": FORMAT });
+        if !self.has_format_file && read_json(&self.location, FORMAT_FILE)?.as_ref() != Some(&format) {
+            self.location.remove(OLD_SPARE_CATALOG)?;
+            self.location.remove(FORMAT_FILE)?;
+            self.location.create(FORMAT_FILE, encode_line(&format).as_bytes())?;
+        }
+        self.has_format_file = true;
+        Ok(())
     }
 }

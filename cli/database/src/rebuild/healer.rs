@@ -8,7 +8,6 @@
 use std::error::Error;
 use std::io;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -19,7 +18,7 @@ use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::rebuild::{self, Outcome, Progress, Rebuilt, Request, Stage};
 
 use super::{inner_error, list, open_backup, refuse_if_outrun};
-use crate::backup::Backup;
+use crate::backup::{Backup, Location};
 
 /// How often the thread looks whether a loss was met.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -35,10 +34,10 @@ pub struct Healer {
 }
 
 impl Healer {
-    /// `backup` is the directory in which the server keeps its backup, if it keeps one.
-    pub fn start(db: &Db, backup: Option<&Path>) -> io::Result<Healer> {
+    /// `backup` is where the server keeps its backup, if it keeps one.
+    pub fn start(db: &Db, backup: Option<&Location>) -> io::Result<Healer> {
         let (keeps_running, running) = mpsc::channel();
-        let work = Work { db: db.clone(), backup: backup.map(Path::to_owned), awaits_backup: false, running };
+        let work = Work { db: db.clone(), backup: backup.cloned(), awaits_backup: false, running };
         rebuild::expect_healing(db, true);
         let thread = thread::Builder::new().name("tables-rebuild".into()).spawn(move || work.run())?;
         Ok(Healer { keeps_running: Some(keeps_running), thread: Some(thread) })
@@ -55,7 +54,7 @@ impl Drop for Healer {
 
 struct Work {
     db: Db,
-    backup: Option<PathBuf>,
+    backup: Option<Location>,
     /// Whether damaged rows are left that the backup may have, once its first copy is finished.
     awaits_backup: bool,
     running: Receiver<()>,
@@ -105,24 +104,24 @@ impl Work {
     }
 
     fn has_awaited_backup(&self) -> bool {
-        self.awaits_backup && self.backup.as_deref().is_some_and(|directory| Backup::open(directory).is_ok())
+        self.awaits_backup && self.backup.as_ref().is_some_and(|location| Backup::open(location).is_ok())
     }
 
     /// Tries the history alone, and then the history after the server's backup.
     fn heal(&mut self) -> Result<Rebuilt, Box<dyn Error>> {
         self.awaits_backup = false;
         let rebuilt = self.rebuild_from(None)?;
-        let Some(directory) = self.backup.as_deref().filter(|_| rebuilt.outcome == Outcome::Incomplete) else {
+        let Some(location) = self.backup.as_ref().filter(|_| rebuilt.outcome == Outcome::Incomplete) else {
             return Ok(rebuilt);
         };
         // A backup's first copy reads every row, and so cannot finish while rows are lost.
-        if rebuilt.plan.lost.is_empty() && Backup::is_unfinished(directory) {
+        if rebuilt.plan.lost.is_empty() && Backup::is_unfinished(location) {
             self.awaits_backup = true;
             return Ok(rebuilt);
         }
-        let mut source = open_backup(directory)?;
+        let mut source = open_backup(location)?;
         let rebuilt = self.rebuild_from(Some(&mut source))?;
-        refuse_if_outrun(directory, &source, &rebuilt)?;
+        refuse_if_outrun(location, &source, &rebuilt)?;
         Ok(rebuilt)
     }
 

@@ -208,7 +208,8 @@ impl<'a> BuiltIn<'a> {
         let is_restart = self.log.content == Content::Member;
         if !is_restart {
             let client_options = self.new_client_options();
-            let candidate = Candidate { members, own, log: &self.log, stores, options: &self.options, client_options };
+            let (log, options, backup) = (&self.log, &self.options, &self.args.backup);
+            let candidate = Candidate { members, own, log, stores, backup, options, client_options };
             if candidate.decide(waiting)? == Step::Create {
                 self.check_stores_fit(stores)?;
                 self.log.mark()?;
@@ -245,6 +246,7 @@ impl<'a> BuiltIn<'a> {
         let is_about_to_found = self.is_member && self.log.content == Content::Standalone;
         match self.log.content {
             Content::Nothing if holds_database(stores)? => return Err(STORES_WITHOUT_LOG.into()),
+            Content::Nothing => self.args.backup.check_new_database()?,
             Content::Standalone if self.log.was_embedded && !holds_database(stores)? => {
                 let if_wiped = "If the stores were wiped since, serve it that way, and run `seriatim tables rebuild`";
                 return Err(format!("the stores are empty, and {NOT_MOVED}. {if_wiped}").into());

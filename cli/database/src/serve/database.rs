@@ -26,6 +26,10 @@ impl Database {
     pub fn embedded(args: &TableServerArgs) -> Result<Database, Box<dyn Error>> {
         let db = match args.directory() {
             Some(directory) => {
+                // Opening would leave files in the directory, which a restore then refuses.
+                if !directory.join("store").exists() && !directory.join("log/identity").exists() {
+                    args.backup.check_new_database()?;
+                }
                 let (cache_bytes, outlasts_losses) = (Some(args.store_cache_bytes()), true);
                 let db = open_or_create(directory, &args.embedded_options(), cache_bytes, outlasts_losses)?;
                 refuse_half_upgraded(&db, directory)?;
@@ -37,12 +41,15 @@ impl Database {
         let embedded = db.embedded_sequencer().expect("the database was opened with an embedded sequencer");
         // Before the database is created: a new feed must not begin a history that the flags turn off.
         args.built_in.adjust(args.sizes(), Adjustable::Embedded(&embedded))?;
-        Database::prepare(db)
+        Database::prepare(db, args)
     }
 
     /// Creates the database unless it exists. Several servers may do that at once.
-    fn prepare(db: Db) -> Result<Database, Box<dyn Error>> {
+    fn prepare(db: Db, args: &TableServerArgs) -> Result<Database, Box<dyn Error>> {
         let found = db.is_logged().and_then(|is_logged| Ok(is_logged || db.examine()?.is_some()));
+        if matches!(found, Ok(false)) {
+            args.backup.check_new_database()?;
+        }
         let is_new = match found {
             Ok(true) => false,
             Err(error @ seriatim_kv::Error::Transport(_)) => return Err(error.into()),
@@ -64,7 +71,7 @@ impl Database {
     }
 
     /// Connects to the stores. A logged database opens while some of its stores are down or wiped.
-    pub fn connect(stores: &Stores, client: Client, mode: Mode) -> Result<Database, Box<dyn Error>> {
+    pub fn connect(stores: &Stores, client: Client, args: &TableServerArgs) -> Result<Database, Box<dyn Error>> {
         let mut failures = Vec::new();
         let each = stores.connect_each(AnyStore::connect_lazily);
         let connected = Vec::from_iter(each.filter_map(|store| store.map_err(|why| failures.push(why)).ok()));
@@ -73,11 +80,11 @@ impl Database {
         }
         let db = stores.open_with(connected, client);
         rebuild::outlast_losses(&db);
-        if mode == Mode::BuiltInSequencer {
+        if args.mode() == Mode::BuiltInSequencer {
             rebuild::claim_sequencer(&db);
         }
         if failures.is_empty() {
-            return Database::prepare(db);
+            return Database::prepare(db, args);
         }
         // Nothing may be created or adopted in a part of the stores.
         let mut records = db.identities()?.into_iter().filter_map(|(_, record)| record);

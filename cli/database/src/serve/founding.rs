@@ -36,6 +36,7 @@ use seriatim_wire::ErrorCode;
 use super::log_directory::{Content, LogDirectory};
 use super::member_list::{ListedMember, MemberList};
 use super::waiting::Waiting;
+use crate::backup::background::BackgroundArgs;
 use crate::stores::Stores;
 
 /// The sequencer IDs of the two kinds of waiting rooms. Real IDs are random.
@@ -73,6 +74,7 @@ pub struct Candidate<'a> {
     pub own: &'a ListedMember,
     pub log: &'a LogDirectory,
     pub stores: &'a Stores,
+    pub backup: &'a BackgroundArgs,
     /// The options of the sequencer that it will run.
     pub options: &'a ServerOptions,
     /// The options for asking the others.
@@ -113,12 +115,13 @@ impl Candidate<'_> {
         choose(self.log.content, (first != self.own).then_some(first.host.as_str()), answers)
     }
 
-    /// Fails while the stores cannot be asked, or forbid a cluster that starts empty.
+    /// Fails while the stores cannot be asked, or they or the backup forbid a cluster that starts empty.
     fn check_stores_answer(&self) -> Result<(), String> {
         let holds_database = holds_database(self.stores).map_err(|error| chain(error.as_ref()))?;
-        match holds_database && self.log.content == Content::Nothing {
-            true => Err(format!("no member has data; {STORES_WITHOUT_LOG}")),
-            false => Ok(()),
+        match self.log.content {
+            Content::Nothing if holds_database => Err(format!("no member has data; {STORES_WITHOUT_LOG}")),
+            Content::Nothing => self.backup.check_new_database(),
+            _ => Ok(()),
         }
     }
 }

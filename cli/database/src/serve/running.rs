@@ -41,10 +41,13 @@ impl Running<'_> {
         db.fit_to(args.sizes().machine);
         db.set_cache_bytes(args.cache_bytes());
         let backup = args.backup.start(&db, is_logged)?;
-        let healer = Healer::start(&db, args.backup.directory())?;
+        let healer = Healer::start(&db, args.backup.location())?;
         let mut server = TableServer::start(db.clone(), &options, args.limits())?;
         if args.built_in.no_busy_poll {
             server.disable_busy_poll();
+        }
+        if let Some(backup) = &backup {
+            server.watch_backup(backup.watcher());
         }
         let stop = server.stop_handle();
         lifecycle.add_tables(stop.clone(), server.counts());
@@ -76,8 +79,7 @@ impl Running<'_> {
         let storage = format!("{} database in {place}", started.kind);
         let about = About { revision: REVISION, address, database, storage, durable: args.is_durable() };
         let member = own_sequencer.as_mut().and_then(|own| own.observed.take());
-        let reporter =
-            server.observe(about, &options, member, args.monitoring.thresholds(args.backup.directory().is_some()))?;
+        let reporter = server.observe(about, &options, member, args.monitoring.thresholds(backup.is_some()))?;
         let _admin = admin.map(|admin| admin.serve_tables(reporter.clone())).transpose()?;
         args.listeners.write_ports(&[
             ("client", Some(address)),

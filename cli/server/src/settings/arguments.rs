@@ -31,7 +31,7 @@ pub fn expanding_paths(command: Command) -> Command {
 }
 
 /// Refuses an address, and expands any other path.
-pub(crate) fn local_path(path: PathBuf) -> Result<PathBuf, &'static str> {
+pub fn local_path(path: PathBuf) -> Result<PathBuf, &'static str> {
     refuse_address(&path)?;
     expand_home(path)
 }

@@ -41,7 +41,7 @@ struct Report {
 
 /// A verified backup on its way into the directory `to`.
 struct ImageContents<'a> {
-    args: &'a RestoreArgs,
+    backup: &'a Path,
     manifest: &'a Manifest,
     state: &'a SavedState,
     to: &'a Path,
@@ -49,7 +49,12 @@ struct ImageContents<'a> {
 
 impl Contents for ImageContents<'_> {
     fn intended(&self) -> Intended {
-        Intended { id: self.state.store, commits: self.state.published.csn(), newest: reach(self.state) }
+        Intended {
+            id: self.state.store,
+            commits: self.state.published.csn(),
+            newest: reach(self.state),
+            original: None,
+        }
     }
 
     fn write_sequencer(&mut self, directory: &Path, identities: &[Identity]) -> Result<(), Box<dyn Error>> {
@@ -68,7 +73,7 @@ impl Contents for ImageContents<'_> {
     }
 
     fn load(&mut self, index: usize, mut database: Loading<'_>) -> Result<(), Box<dyn Error>> {
-        read_rows(self.args, self.manifest, index, "loaded", |part| match &mut database {
+        read_rows(self.backup, self.manifest, index, "loaded", |part| match &mut database {
             Loading::Logged(logged) => Ok(logged.load(part)?),
             Loading::Direct(db) => Ok(backup::load(db, part)?),
         })
@@ -76,8 +81,13 @@ impl Contents for ImageContents<'_> {
 }
 
 /// Verifies the backup, and restores it unless the command is a dry run.
-pub fn restore(args: &RestoreArgs) -> Outcome {
-    let manifest = Manifest::read(&args.backup)?;
+pub fn restore(args: &RestoreArgs, backup: &Path) -> Outcome {
+    let manifest = Manifest::read(backup)?;
+    if args.replace {
+        return Err("this backup has the older format, whose restore clients take for another database: leave out \
+                    --replace, and restart the applications afterwards"
+            .into());
+    }
     if args.at.is_some() {
         let time = utc(manifest.as_of_ms);
         return Err(format!("this backup has the older format, and only the moment {time}: leave out --at").into());
@@ -86,7 +96,7 @@ pub fn restore(args: &RestoreArgs) -> Outcome {
         let why = "this backup has the older format, which restores only into Redis or PostgreSQL: add --stores\n";
         clap::Error::raw(ErrorKind::MissingRequiredArgument, why).exit();
     }
-    let image = files::read(&args.backup.join(IMAGE), manifest.image, |input| {
+    let image = files::read(&backup.join(IMAGE), manifest.image, |input| {
         let mut image = Vec::new();
         input.read_to_end(&mut image)?;
         Ok(image)
@@ -101,13 +111,13 @@ pub fn restore(args: &RestoreArgs) -> Outcome {
     let target = args.to.as_deref().map(|directory| Target { directory, databases, direct_backup });
     target.iter().try_for_each(Target::check)?;
     for at in 0..manifest.databases.len() {
-        read_rows(args, &manifest, at, "verified", |_| Ok(()))?;
+        read_rows(backup, &manifest, at, "verified", |_| Ok(()))?;
     }
     let consumers = manifest.databases.iter().flat_map(|database| consumers(database, &state.published));
     let consumers = consumers.map(|name| name.to_string()).collect();
     let target = target.filter(|_| !args.dry_run);
     if let Some(target) = &target {
-        target.fill(&mut ImageContents { args, manifest: &manifest, state: &state, to: target.directory })?;
+        target.fill(&mut ImageContents { backup, manifest: &manifest, state: &state, to: target.directory })?;
     }
     let written_to = target.map(|target| target.directory);
     let report = Report { manifest, batches: state.published.batches_len(), consumers, written: written_to.is_some() };
@@ -158,14 +168,14 @@ fn match_stores(args: &RestoreArgs, manifest: &Manifest) -> Result<Vec<Stores>, 
 
 /// Passes the rows of a database to `each`, in parts, and fails at the end if the file is damaged.
 fn read_rows(
-    args: &RestoreArgs,
+    backup: &Path,
     manifest: &Manifest,
     at: usize,
     done: &str,
     mut each: impl FnMut(&[(Vec<u8>, Version)]) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
     let Database { name, rows, digest, .. } = &manifest.databases[at];
-    files::read(&args.backup.join(rows_file(at)), *digest, |input| {
+    files::read(&backup.join(rows_file(at)), *digest, |input| {
         let (mut part, mut bytes, mut count, mut progress) = (Vec::new(), 0, 0, Progress::new());
         while let Some((row, version)) = files::take_version(input)? {
             bytes += row.len() + version.value.as_ref().map_or(0, Vec::len);

@@ -2,9 +2,12 @@
 //!
 //! Such a backup has nothing of the original sequencer. The restore creates a new one, which counts every write pointer
 //! up to the source's newest as committed, and hands out only greater pointers. Its log is dated now, so the age of the
-//! backup is no jump of the clock. The database gets a new identity and an empty feed. So no store, sequencer or
-//! consumer of the original passes for a part of the restored database, and both can run side by side. In return, every
-//! consumer must copy the tables again.
+//! backup is no jump of the clock. The database gets a new identity, so no store or sequencer of the original passes for a
+//! part of the restored database, and both can run side by side. Clients refuse the restored database too, unless it is
+//! to replace the original.
+//!
+//! The new feed continues the original's feed from the moment, on a new timeline. It has the holders, and the entries
+//! that their readers had not processed. Only a replacement accepts the original's positions.
 
 use std::error::Error;
 use std::path::Path;
@@ -12,21 +15,21 @@ use std::{fmt, iter};
 
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::{Serialize, Serializer};
-use seriatim_core::feed::FeedPosition;
+use seriatim_core::feed::{FeedId, FeedPosition};
 use seriatim_core::{CommitNumber, OUTCOMES_MAX_DEFAULT, Published};
-use seriatim_database::backup::Source;
+use seriatim_database::backup::{SavedFeed, Source};
 use seriatim_database::directory::storage_in;
 use seriatim_database::lead::Lead;
 use seriatim_database::progress::Progress;
 use seriatim_database::stores::Stores;
-use seriatim_kv::backup::{self, BackupSource, Loaded};
+use seriatim_kv::backup::{BackupSource, Loaded};
 use seriatim_kv::transfer::Selection;
 use seriatim_kv::{BoxError, Identity};
 use seriatim_net::{Clock, SavedState, SystemClock};
 use seriatim_values::format::utc;
 use seriatim_wire::SequencerId;
 
-use super::target::{Contents, Intended, Loading, Target, TargetDatabase};
+use super::target::{Contents, Intended, Loading, Original, Target, TargetDatabase};
 
 /// The rows and entries of one moment, with the time of that moment.
 pub trait DatedSource: BackupSource {
@@ -87,8 +90,8 @@ impl fmt::Display for AsOf {
 /// What a restored database is for.
 #[derive(Clone, Copy)]
 pub enum Purpose<'a> {
-    /// A server will serve all rows, and tell each consumer that the feed was restored. Values expire by today's time.
-    Serving,
+    /// A server will serve all rows, and go on with the feed. Values expire by today's time.
+    Serving { feed: &'a SavedFeed, original: Option<Original> },
     /// This process will read the selected rows. Values expire as of the moment, until a transaction ends.
     Reading(&'a Selection),
 }
@@ -109,11 +112,17 @@ pub fn restore_source(
     // After a wrong clock, the original's pointers may be ahead of today's clock. If the new pointers went on from the
     // last commit, the keys that have expired since that commit would come back.
     let until_ms = match purpose {
-        Purpose::Serving if source.lead() != Lead::default() => source.at_ms().max(SystemClock::default().wall_ms()),
-        Purpose::Serving | Purpose::Reading(_) => source.at_ms(),
+        Purpose::Serving { .. } if source.lead() != Lead::default() => {
+            source.at_ms().max(SystemClock::default().wall_ms())
+        }
+        Purpose::Serving { .. } | Purpose::Reading(_) => source.at_ms(),
     };
     let newest = source.extent().newest.max(source.lead().pointer_reached_at(until_ms));
-    let intended = Intended { id: SequencerId(u128::from_ne_bytes(id)), commits: CommitNumber(0), newest };
+    let (commits, original) = match purpose {
+        Purpose::Serving { original, .. } => (source.extent().end.csn, original),
+        Purpose::Reading(_) => (CommitNumber(0), None),
+    };
+    let intended = Intended { id: SequencerId(u128::from_ne_bytes(id)), commits, newest, original };
     target.fill(&mut SourceContents { source, purpose, intended })
 }
 
@@ -130,23 +139,31 @@ impl Contents for SourceContents<'_> {
 
     fn write_sequencer(&mut self, directory: &Path, identities: &[Identity]) -> Result<(), Box<dyn Error>> {
         let identity = &identities[0];
-        let mut state = Published::continuing(self.intended.newest, iter::empty(), OUTCOMES_MAX_DEFAULT);
-        // A feed that exists in this state starts on a new timeline. Opening a database with such a feed ends a
-        // transaction, which would move the time by which values expire to the present.
-        if let Purpose::Serving = self.purpose {
-            backup::create_feed(&mut state, identity);
-        }
+        let state = Published::continuing(self.intended.newest, iter::empty(), OUTCOMES_MAX_DEFAULT);
         // The stores that an interrupted attempt has left name that attempt's sequencer, which has never served.
         let id = identity.sequencer;
-        SavedState::create_with_id(storage_in(directory), &state, id, SystemClock::default().wall_ms())?;
-        Ok(())
+        let (storage, now_ms) = (storage_in(directory), SystemClock::default().wall_ms());
+        // A feed that exists in the state starts on a new timeline. Opening a database with such a feed ends a
+        // transaction, which would move the time by which values expire to the present.
+        let Purpose::Serving { feed, .. } = self.purpose else {
+            return Ok(SavedState::create_with_id(storage, &state, id, now_ms).map(drop)?);
+        };
+        let continued = feed.continued_as(FeedId(identity.database), identity.shards.clone());
+        SavedState::create_with_feed(
+            storage,
+            (state, id),
+            (&continued, feed.held_bytes()),
+            |each| feed.read(each),
+            now_ms,
+        )
+        .map_err(|error| error as Box<dyn Error>)
     }
 
     fn load(&mut self, _: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>> {
         let Loading::Logged(restore) = database else { unreachable!("the target has partitions") };
         let everything = Selection::default();
         let (step, selection) = match self.purpose {
-            Purpose::Serving => ("restoring", &everything),
+            Purpose::Serving { .. } => ("restoring", &everything),
             Purpose::Reading(selection) => ("unpacking", selection),
         };
         let total = self.source.records();

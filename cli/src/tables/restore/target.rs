@@ -23,7 +23,7 @@ use seriatim_database::stores::{Stores, is_mismatch};
 use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL};
 use seriatim_kv::{Db, Durability, FjallStore, Identity, Mismatch, StoreError};
 use seriatim_net::{Embedded, Options};
-use seriatim_wal::FileName;
+use seriatim_wal::{FileName, HISTORY_DIRECTORY};
 use seriatim_wire::SequencerId;
 
 use super::journal::{Journal, Notes};
@@ -72,13 +72,42 @@ pub struct Intended {
     pub commits: CommitNumber,
     /// The sequencer hands out only greater write pointers.
     pub newest: WritePointer,
+    /// The database that is restored, if the backup says how clients know it.
+    pub original: Option<Original>,
+}
+
+/// A database as its clients know it.
+#[derive(Clone, Copy)]
+pub struct Original {
+    pub served_id: SequencerId,
+    /// Whether the clients are to take the restored database for the original.
+    pub is_replaced: bool,
+}
+
+impl Original {
+    /// The sequencer with which a new database replaces the original.
+    fn sequencer_to_replace(self, restored: &Identity) -> SequencerId {
+        backup::sequencer_id_to_serve_as(self.served_id, restored)
+    }
+
+    /// Fails if an earlier attempt has given the stores an identity for the other choice, which they keep for good.
+    fn check_unfinished(self, unfinished: &Identity) -> Result<(), String> {
+        if (unfinished.sequencer == Some(self.sequencer_to_replace(unfinished))) == self.is_replaced {
+            return Ok(());
+        }
+        let earlier = if self.is_replaced { "without" } else { "with" };
+        Err(format!(
+            "an unfinished restore {earlier} --replace has prepared these stores: repeat it {earlier} --replace, or name \
+             other empty stores"
+        ))
+    }
 }
 
 impl Target<'_> {
     /// Refuses a directory or a store with anything but the remains of an unfinished restore. It changes nothing.
     pub fn check(&self) -> Result<(), Box<dyn Error>> {
         self.check_directory()?;
-        if self.is_embedded() { Ok(()) } else { self.choose_identities(SequencerId(0)).map(drop) }
+        if self.is_embedded() { Ok(()) } else { self.choose_identities(SequencerId(0), None).map(drop) }
     }
 
     /// Restores `contents`. After a failure, the directory and the stores are left as after a kill.
@@ -94,14 +123,14 @@ impl Target<'_> {
     fn attempt(&self, contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
         let directory = self.directory;
         let named = |error: io::Error| format!("write {}: {error}", directory.display());
-        let Intended { id, commits, newest } = contents.intended();
+        let Intended { id, commits, newest, original } = contents.intended();
         // Verifying the backup took time. The first check keeps the journal out of a directory that has been filled
         // meanwhile, and the second check sees what another restore has done until this one has got the lock.
         self.check_directory()?;
         let mut journal = Journal::open(directory).map_err(named)?;
         self.check_directory()?;
         remove_unfinished(directory).map_err(named)?;
-        let identities = self.choose_identities(id)?;
+        let identities = self.choose_identities(id, original)?;
         journal.note_identities(&identities).map_err(named)?;
         let log = if self.is_embedded() { directory.join(LOG) } else { directory.to_owned() };
         let is_right = |replayed: &Published| {
@@ -171,24 +200,36 @@ impl Target<'_> {
     }
 
     /// An identity for each database. Fails if a store has anything but the remains of an unfinished restore.
-    fn choose_identities(&self, sequencer: SequencerId) -> Result<Vec<Identity>, Box<dyn Error>> {
+    fn choose_identities(
+        &self,
+        sequencer: SequencerId,
+        original: Option<Original>,
+    ) -> Result<Vec<Identity>, Box<dyn Error>> {
+        let new_identity = |db: &Db| {
+            let mut identity = backup::new_identity(db, sequencer);
+            if let Some(replaced) = original.filter(|original| original.is_replaced) {
+                identity.sequencer = Some(replaced.sequencer_to_replace(&identity));
+            }
+            identity
+        };
         let notes = Notes::read(self.directory);
         notes.check_backup(self.direct_backup.as_deref())?;
         let unused = Arc::new(Embedded::in_memory(&Options::default())?);
         let mut identities = Vec::new();
         for (index, database) in self.databases.iter().enumerate() {
             let Some(stores) = database.stores else {
-                identities.push(backup::new_identity(&self.open_embedded(&unused)?, sequencer));
+                identities.push(new_identity(&self.open_embedded(&unused)?));
                 continue;
             };
             let stores = stores.connect()?;
             let empty = stores.iter().map(|(_, store)| store.is_empty()).collect::<Vec<_>>();
             let db = Db::sharded(stores, Arc::clone(&unused));
-            let mut identity = backup::new_identity(&db, sequencer);
+            let mut identity = new_identity(&db);
             for (place, ((name, record), is_empty)) in db.identities()?.into_iter().zip(empty).enumerate() {
                 let holds = match record {
                     // A logged store keeps its identity for good.
                     Some(record) if notes.has_identity(&record.identity) && record.identity.feed.is_some() => {
+                        original.map_or(Ok(()), |original| original.check_unfinished(&record.identity))?;
                         identity = record.identity;
                         continue;
                     }
@@ -229,7 +270,8 @@ fn refuse_repeated_store(db: &Db, identity: &Identity) -> Result<(), Box<dyn Err
 
 /// Whether a file of the directory may be left from steps 3 to 6.
 fn is_unfinished(name: &str) -> bool {
-    is_unfinished_folder(name) || FileName::parse(name).is_some_and(|name| name != FileName::Identity)
+    let is_folder = is_unfinished_folder(name) || name == HISTORY_DIRECTORY;
+    is_folder || FileName::parse(name).is_some_and(|name| name != FileName::Identity)
 }
 
 fn is_unfinished_folder(name: &str) -> bool {
@@ -241,8 +283,20 @@ fn remove_unfinished(directory: &Path) -> io::Result<()> {
         let entry = entry?;
         match entry.file_name().to_str().filter(|name| is_unfinished(name)) {
             Some(name) if is_unfinished_folder(name) => fs::remove_dir_all(entry.path())?,
+            Some(HISTORY_DIRECTORY) => remove_files_in(&entry.path())?,
             Some(_) => fs::remove_file(entry.path())?,
             None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Empties a folder that may be a mount point, with its `lost+found`.
+fn remove_files_in(folder: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            fs::remove_file(entry.path())?;
         }
     }
     Ok(())

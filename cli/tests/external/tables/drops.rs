@@ -86,7 +86,7 @@ fn backup_has_the_moments_before_and_after_a_drop() {
 }
 
 #[test]
-fn consumer_owns_and_rebuilds_its_table_after_a_restore() {
+fn consumer_keeps_its_table_and_rebuilds_it_after_a_salvage() {
     let home = tempfile::tempdir().unwrap();
     let in_home = |line: &str| Ended::after(command(line).current_dir(&home));
     let serve = |data: &str| {
@@ -114,7 +114,7 @@ fn consumer_owns_and_rebuilds_its_table_after_a_restore() {
     in_home("tables restore remains --to salvaged").prints(0, "");
     let rows = home.path().join("rows.csv");
     std::fs::write(&rows, "key,value\nforeign,v\n").unwrap();
-    for (data, expected) in [("shop", "k\tfirst\n"), ("restored", "k\trebuilt\n"), ("salvaged", "k\trebuilt\n")] {
+    for (data, expected) in [("shop", "k\tfirst\n"), ("restored", "k\tfirst\n"), ("salvaged", "k\trebuilt\n")] {
         let served = serve(data);
         served.run("tables put index foreign v").fails(1, "effects of consumer");
         served

@@ -1,0 +1,254 @@
+//! Finds the newest state of a backup.
+//!
+//! A backup advances in numbered *steps*, and each step is one new file. Creating that file is the only way to change
+//! the backup, so of two writers only one makes a step. The step's header names a file with the whole catalog, and has
+//! the few values that have changed since that file was written. The new entries follow the header.
+//!
+//! The catalog is written again only when a file of entries ends, a copy begins or ends, or something is pruned or
+//! damaged. No other file can be read without the catalog, so each catalog has a spare.
+
+use std::error::Error;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::catalog::{Catalog, EntriesFile, FORMAT, Point, Stored, decode_line};
+use super::holders::Holders;
+use super::location::{Location, Names};
+use super::names::{CATALOG_PREFIX, CatalogId, ENTRIES_PREFIX, FORMAT_FILE, FileName, OLD_SPARE_CATALOG};
+use super::pauses::Pauses;
+use crate::lead::Leads;
+
+/// No header is longer, even with the longest names of all holders: 256 KiB.
+const HEADER_BYTES_MAX: usize = 256 << 10;
+/// No catalog is longer: 256 MiB, which lists about a million files of entries.
+const CATALOG_BYTES_MAX: usize = 256 << 20;
+
+/// The first line of a step's file.
+#[derive(Serialize, Deserialize)]
+pub struct Header {
+    pub step: u64,
+    /// The size of the blocks that follow the header.
+    pub bytes: usize,
+    pub catalog: CatalogId,
+    /// The random ID of the writer, if the writer means to make further steps.
+    pub writer: Option<u64>,
+    pub changes: Changes,
+}
+
+/// The content of a catalog's file.
+#[derive(Serialize)]
+pub struct CatalogFile<'a> {
+    /// The ID tells the file from a catalog that was put under a wrong name.
+    pub id: CatalogId,
+    #[serde(flatten)]
+    pub catalog: &'a Catalog,
+}
+
+/// The values of a catalog that change from step to step.
+#[derive(Serialize, Deserialize, Default)]
+pub struct Changes {
+    pauses: Pauses,
+    end: Point,
+    last_entry: Option<(u64, u64)>,
+    holders: Option<Holders>,
+    leads: Leads,
+    date_leads: Leads,
+    /// The last file of entries, while further steps may add to that file.
+    pub open_file: Option<EntriesFile>,
+}
+
+impl Changes {
+    /// Takes the values out of a catalog, except for the open file.
+    pub fn take_from(catalog: &mut Catalog) -> Changes {
+        let mut changes = Changes::default();
+        changes.swap_with(catalog);
+        changes
+    }
+
+    fn swap_with(&mut self, catalog: &mut Catalog) {
+        std::mem::swap(&mut self.pauses, &mut catalog.pauses);
+        if let Some(stretch) = catalog.stretches.last_mut() {
+            std::mem::swap(&mut self.end, &mut stretch.end);
+            std::mem::swap(&mut self.last_entry, &mut stretch.last_entry);
+            std::mem::swap(&mut self.holders, &mut stretch.holders);
+            std::mem::swap(&mut self.leads, &mut stretch.leads);
+            std::mem::swap(&mut self.date_leads, &mut stretch.date_leads);
+        }
+    }
+
+    fn apply_to(mut self, catalog: &mut Catalog) {
+        self.swap_with(catalog);
+        if let Some(stretch) = catalog.stretches.last_mut() {
+            stretch.entries.extend(self.open_file);
+        }
+    }
+}
+
+/// The newest state of a backup that can be read.
+#[derive(Debug)]
+pub struct Head {
+    pub catalog: Catalog,
+    /// The number of the newest step, whether that step can be read or not.
+    pub step: u64,
+    /// The file of the catalog. `None` in format 2, and if no step can be read.
+    pub catalog_id: Option<CatalogId>,
+    pub has_open_file: bool,
+    /// As in [`Header::writer`].
+    pub writer: Option<u64>,
+    /// The damaged or missing files for which the newest steps cannot be read. The state is then an earlier one.
+    pub unreadable: Vec<String>,
+    pub is_of_format_2: bool,
+}
+
+impl Head {
+    /// `None` if the location has no backup. The error is a `Damaged` if no catalog can be read.
+    pub fn load(location: &Location) -> Result<Option<Head>, Box<dyn Error>> {
+        let mut catalogs = Vec::new();
+        for file in location.list(Names { prefix: CATALOG_PREFIX, after: "" })? {
+            if let Some(FileName::Catalog { id, .. }) = FileName::parse(&file.name) {
+                catalogs.push(id);
+            }
+        }
+        let Some(oldest) = catalogs.first() else { return load_format_2(location) };
+        let steps = steps_after(location, oldest.step.saturating_sub(1))?;
+        let newest = steps.last().copied();
+        let mut unreadable = Vec::new();
+        for &step in steps.iter().rev() {
+            let Some(header) = read_header(location, step)? else {
+                unreadable.push(FileName::Step(step).to_string());
+                continue;
+            };
+            let [file, spare] = header.catalog.files().map(|file| file.to_string());
+            if unreadable.contains(&file) {
+                continue;
+            }
+            let Some(mut catalog) = read_either(location, [&file, &spare])? else {
+                unreadable.extend([file, spare]);
+                continue;
+            };
+            let (catalog_id, has_open_file) = (Some(header.catalog), header.changes.open_file.is_some());
+            header.changes.apply_to(&mut catalog);
+            let step = newest.unwrap_or(step);
+            return Ok(Some(Head {
+                catalog_id,
+                has_open_file,
+                writer: header.writer,
+                ..Head::of(catalog, step, unreadable)
+            }));
+        }
+        // A catalog is written before its step, and lists only files that were durable by then, and that step.
+        for id in catalogs.iter().rev() {
+            let [file, spare] = id.files().map(|file| file.to_string());
+            if let Some(catalog) = read_either(location, [&file, &spare])? {
+                return Ok(Some(Head::of(catalog, newest.unwrap_or(0).max(id.step), unreadable)));
+            }
+        }
+        Err(location.damaged(&catalogs[catalogs.len() - 1].files()[0].to_string()).into())
+    }
+
+    fn of(catalog: Catalog, step: u64, unreadable: Vec<String>) -> Head {
+        Head { catalog, step, catalog_id: None, has_open_file: false, writer: None, unreadable, is_of_format_2: false }
+    }
+
+    /// Whether a catalog, or the header of a step, can be read.
+    pub fn is_intact(location: &Location, file: FileName) -> Result<bool, Box<dyn Error>> {
+        match file {
+            FileName::Step(step) => Ok(read_header(location, step)?.is_some()),
+            file => Ok(read_json(location, &file.to_string())?.is_some()),
+        }
+    }
+
+    /// The damaged or missing files from which the state is read, or would be.
+    pub fn damaged_files(&self, location: &Location) -> Result<Vec<String>, Box<dyn Error>> {
+        let mut catalogs =
+            Vec::from_iter(self.catalog_id.iter().flat_map(|id| id.files()).map(|file| file.to_string()));
+        if self.is_of_format_2 {
+            catalogs.extend([FORMAT_FILE.to_owned(), OLD_SPARE_CATALOG.to_owned()]);
+        }
+        let mut damaged = self.unreadable.clone();
+        for name in catalogs {
+            if read_json(location, &name)?.is_none() {
+                damaged.push(name);
+            }
+        }
+        Ok(damaged)
+    }
+}
+
+/// `None` if the step is missing, or its header is damaged.
+fn read_header(location: &Location, step: u64) -> Result<Option<Header>, Box<dyn Error>> {
+    let start = location.read(&FileName::Step(step).to_string(), 0, HEADER_BYTES_MAX)?.unwrap_or_default();
+    Ok(decode_line::<Header>(&start).map(|(header, _)| header).filter(|header| header.step == step))
+}
+
+/// The numbers of the steps after this one, in order.
+pub fn steps_after(location: &Location, step: u64) -> Result<Vec<u64>, Box<dyn Error>> {
+    let mut steps = Vec::new();
+    for file in location.list(Names { prefix: ENTRIES_PREFIX, after: &FileName::Step(step).to_string() })? {
+        if let Some(FileName::Step(number)) = FileName::parse(&file.name) {
+            steps.push(number);
+        }
+    }
+    Ok(steps)
+}
+
+/// Reads a file that is one line with a checksum. `None` if the file is missing or damaged.
+pub fn read_json(location: &Location, name: &str) -> Result<Option<Value>, Box<dyn Error>> {
+    let bytes = location.read(name, 0, CATALOG_BYTES_MAX)?.unwrap_or_default();
+    let Some((json, _)) = decode_line::<Value>(&bytes).filter(|(_, length)| *length == bytes.len()) else {
+        return Ok(None);
+    };
+    if let Some(format) = json["format"].as_u64().filter(|format| *format > FORMAT) {
+        return Err(format!("{location} has format {format}, but this release reads up to {FORMAT}: upgrade it").into());
+    }
+    let is_misnamed = matches!(FileName::parse(name), Some(FileName::Catalog { id, .. }) if json["id"] != json!(id));
+    Ok((!is_misnamed).then_some(json))
+}
+
+/// Reads a catalog, or else its spare, which also stands in for a file that cannot be read.
+fn read_json_or_spare(location: &Location, [file, spare]: [&str; 2]) -> Result<Option<Value>, Box<dyn Error>> {
+    match read_json(location, file) {
+        Ok(None) => read_json(location, spare),
+        Err(error) => read_json(location, spare).ok().flatten().map(Some).ok_or(error),
+        read => read,
+    }
+}
+
+fn read_either(location: &Location, files: [&str; 2]) -> Result<Option<Catalog>, Box<dyn Error>> {
+    Ok(read_json_or_spare(location, files)?.and_then(|json| serde_json::from_value(json).ok()))
+}
+
+/// Loads a backup of format 2, whose writer has replaced its one catalog again and again.
+fn load_format_2(location: &Location) -> Result<Option<Head>, Box<dyn Error>> {
+    let json = read_json_or_spare(location, [FORMAT_FILE, OLD_SPARE_CATALOG])?;
+    if let Some(head) = json.and_then(convert_format_2) {
+        return Ok(Some(head));
+    }
+    let files = location.list(Names::default())?;
+    let has_remains = files.iter().any(|file| file.name == OLD_SPARE_CATALOG || FileName::parse(&file.name).is_some());
+    match files.iter().any(|file| file.name.starts_with(CATALOG_PREFIX) && FileName::parse(&file.name).is_some()) {
+        // A writer has just made its first step.
+        true => Head::load(location),
+        false if has_remains => Err(location.damaged(FORMAT_FILE).into()),
+        false => Ok(None),
+    }
+}
+
+fn convert_format_2(mut json: Value) -> Option<Head> {
+    let step = json["next_file"].as_u64()?.checked_sub(1)?;
+    let origin = json!({ "database": json["database"], "partitions": json["partitions"] });
+    json["format"] = FORMAT.into();
+    for stretch in json["stretches"].as_array_mut()? {
+        let before_entries = stretch["entries"][0]["first"]["commit"].as_u64().map(|first| first.saturating_sub(1));
+        let before_copies = stretch["copies"][0]["start_commit"].as_u64();
+        stretch["start"] = before_entries.into_iter().chain(before_copies).min().unwrap_or_default().into();
+        stretch["origin"] = origin.clone();
+        for (list, stored) in [("copies", Stored::Copy(1)), ("entries", Stored::OldEntries)] {
+            for file in stretch[list].as_array_mut()? {
+                file["blocks"]["stored"] = json!(stored);
+            }
+        }
+    }
+    Some(Head { is_of_format_2: true, ..Head::of(serde_json::from_value(json).ok()?, step, Vec::new()) })
+}

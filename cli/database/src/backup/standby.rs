@@ -1,0 +1,84 @@
+//! Watches a backup that another process of the same database writes, such as another member of the cluster.
+//!
+//! The backup's holder and its reports show at the sequencer whether the writer keeps up, so watching costs the location
+//! no request. If the writer falls behind, the standby *probes* it: the standby asks for a round, and takes the backup
+//! if no step follows.
+
+use std::time::{Duration, Instant};
+
+use seriatim_core::CommitNumber;
+use seriatim_kv::backup::Tap;
+use seriatim_kv::{Db, Error};
+
+use super::head::Head;
+use super::health::Health;
+use super::requests::Request;
+
+/// The writer of an idle backup reports every 10 s. After this time without a report, the backup counts as abandoned.
+const REPORT_AGE_MS_MAX: u64 = 60_000;
+/// How often the age of that report is measured, which takes a write to the sequencer's log.
+const REPORT_CHECK_EVERY: Duration = Duration::from_secs(20);
+
+pub struct Standby {
+    db: Db,
+    tap: Tap,
+    holder: String,
+    /// The feed's last entry at a time. The goal moves on when the backup has reached it.
+    goal: (Instant, CommitNumber),
+    /// Whether the last report was recent, and when that was measured.
+    has_report: Option<(bool, Instant)>,
+    /// When the present probe began, and the backup's step at that time.
+    probe: Option<(Instant, u64)>,
+}
+
+impl Standby {
+    pub fn new(db: &Db, database: u64) -> Result<Standby, Error> {
+        let tap = Tap::new(db, database);
+        let goal = (Instant::now(), tap.info()?.last);
+        Ok(Standby { db: db.clone(), tap, holder: String::new(), goal, has_report: None, probe: None })
+    }
+
+    /// Notes that the backup still has another writer. That ends a probe, or else begins one.
+    pub fn note_locked(&mut self, head: Option<&Head>) -> Result<(), Error> {
+        let Some(head) = head else { return Ok(()) };
+        self.holder.clone_from(&head.catalog.holder);
+        if self.probe.take().is_none() {
+            Request::Round.ask(&self.tap, &head.catalog)?;
+            self.probe = Some((Instant::now(), head.step));
+        }
+        Ok(())
+    }
+
+    /// The step after which the probed writer has to make another.
+    pub fn probed_step(&self) -> Option<u64> {
+        self.probe.map(|(_, step)| step)
+    }
+
+    /// Notes how far the backup has come, and returns whether it is time to try to open the backup. The writer may take
+    /// `patience` for a commit, and as long again for a probe.
+    pub fn watch(&mut self, health: &Health, patience: Duration) -> Result<bool, Error> {
+        let has_report = self.has_recent_report()?;
+        let (now, feed) = (Instant::now(), self.tap.info()?);
+        let released = feed.holders.iter().find(|holder| holder.name.as_str() == self.holder).map(|own| own.released);
+        if released >= Some(self.goal.1) {
+            health.note_appended(if released >= Some(feed.last) { now } else { self.goal.0 }, has_report);
+            self.goal = (now, feed.last);
+        }
+        Ok(match self.probe {
+            Some((began, _)) => began.elapsed() >= patience,
+            None => !has_report || self.goal.0.elapsed() >= patience,
+        })
+    }
+
+    fn has_recent_report(&mut self) -> Result<bool, Error> {
+        if let Some((true, measured_at)) = self.has_report
+            && measured_at.elapsed() < REPORT_CHECK_EVERY
+        {
+            return Ok(true);
+        }
+        let reported_ms = self.db.last_backup_ms()?.unwrap_or(0);
+        let is_recent = self.tap.now_ms()?.saturating_sub(reported_ms) < REPORT_AGE_MS_MAX;
+        self.has_report = Some((is_recent, Instant::now()));
+        Ok(is_recent)
+    }
+}
