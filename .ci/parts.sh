@@ -168,6 +168,11 @@ leader_kills() {
     SERIATIM_REDIS_SERVER=$valkey SERIATIM_LEADER_KILLS=20 cargo test --workspace --test external when_the_leader_is_killed
 }
 
+# The loss of all machines under a longer load, and the way back from a bucket. The part `external` has a few seconds of load.
+drills() {
+    SERIATIM_REDIS_SERVER=$valkey SERIATIM_DRILL_OBJECTS=120 cargo test --workspace --test external buckets::drill -- --nocapture
+}
+
 # Atomic batches across Redis servers while every process is killed in turn.
 shards() {
     "$seriatim" check shards --secs 15 --kill-every 2 -o json

@@ -277,6 +277,23 @@ class Recovery(Case):
             self.assertEqual(services.rows("notes"), {b"upgraded": b"yes"})
             services.assert_continues()
 
+    def test_old_backup_has_the_commits_that_a_consumer_lacks(self) -> None:
+        with self.restore(self.backup) as services:
+            services.assert_consumer_continues()
+
+    def test_server_goes_on_with_its_old_backup(self) -> None:
+        server = self.box.serve_tables(NEW, self.data, "--backup-to", str(self.backup))
+        with Services(server) as services:
+            services.db.put("notes", "upgraded", "yes")
+        server.stop()
+        listed = run_json(NEW, "tables", "backups", self.backup)
+        self.assertEqual([copy["file"] for copy in listed["copies"]], ["copy-00000001"], "the backup has begun anew")
+        with self.restore(self.backup) as services:
+            self.assertEqual(services.rows("notes"), {b"upgraded": b"yes"})
+            services.assert_consumer_continues()
+        with self.restore(self.backup, self.first_order) as services:
+            self.assertEqual(services.rows("orders"), {b"1": b"lamp"})
+
     def test_copy_of_an_old_directory_is_recognised(self) -> None:
         directory = self.box.unpack("logged/embedded", as_copy=True)
         server = self.box.serve_tables(NEW, directory / "data")

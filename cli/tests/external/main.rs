@@ -1,4 +1,4 @@
-//! The tests that need Redis, PostgreSQL, Python, faketime, io_uring or root.
+//! The tests that need Redis, PostgreSQL, an S3 server, Python, faketime, io_uring or root.
 
 mod benchmarks;
 #[path = "../common/mod.rs"]

@@ -1,6 +1,7 @@
 //! `seriatim tables`, with real servers and Redis.
 
 mod backups;
+mod buckets;
 mod cleaning;
 mod conversions;
 mod drops;

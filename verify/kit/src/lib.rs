@@ -4,6 +4,7 @@
 
 mod certificates;
 mod mutex;
+mod object_store;
 mod port;
 pub mod postgres;
 mod process;
@@ -18,6 +19,7 @@ mod supervised;
 mod wait;
 
 pub use certificates::Certificates;
+pub use object_store::ObjectStore;
 pub use port::Port;
 pub use process::{Process, StartError, installed, open_log, resident_bytes};
 pub use proxy::{Fault, Link, Proxy, Unit, Way, connect, frames};

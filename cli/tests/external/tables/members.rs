@@ -15,25 +15,28 @@ use seriatim_kit::{Ports, Process, Signal, open_log, until, wait_until};
 use super::Site;
 use crate::common::{Ended, Served, command, http};
 
-const SMALL: &str = "--conflict-index-mb 4 --open-max 64 --no-busy-poll";
+pub(super) const SMALL: &str = "--conflict-index-mb 4 --open-max 64 --no-busy-poll";
 
 /// The files of `tables setup`, for members on loopback addresses that no other test has.
-struct Cluster {
-    site: Site,
-    hosts: Vec<String>,
+pub(super) struct Cluster {
+    pub site: Site,
+    pub hosts: Vec<String>,
+    /// Further variables for the members.
+    pub environment: Vec<(&'static str, String)>,
 }
 
 /// A member's process, which is killed when this is dropped.
-struct Member {
+pub(super) struct Member {
     process: Process,
     log: PathBuf,
     ports_file: PathBuf,
 }
 
 impl Cluster {
-    fn set_up(site: Site, count: u8) -> Cluster {
+    pub fn set_up(site: Site, count: u8) -> Cluster {
         let network = format!("127.{}.{}", fastrand::u8(128..), fastrand::u8(..));
-        let cluster = Cluster { site, hosts: (1..=count).map(|number| format!("{network}.{number}")).collect() };
+        let hosts = (1..=count).map(|number| format!("{network}.{number}")).collect();
+        let cluster = Cluster { site, hosts, environment: Vec::new() };
         cluster.run_setup().ok();
         cluster
     }
@@ -49,11 +52,12 @@ impl Cluster {
     }
 
     /// The same with a port for its tables, and other flags.
-    fn start_with(&self, place: usize, port: u16, flags: &str) -> Member {
+    pub fn start_with(&self, place: usize, port: u16, flags: &str) -> Member {
         let (log, ports_file) = (self.site.path(&format!("{place}.log")), self.site.path(&format!("{place}.ports")));
         let _ = (fs::remove_file(&log), fs::remove_file(&ports_file));
         let own = format!("--listen {}:{port} --data data-{place} --ports-file {place}.ports", self.hosts[place]);
         let mut serve = command(&format!("tables serve -c keys/machine/tables.toml {own} {flags}"));
+        serve.envs(self.environment.clone());
         serve.current_dir(&self.site.directory).stdout(Stdio::null()).stderr(open_log(&log).unwrap());
         Member { process: Process::spawn(&mut serve).unwrap(), log, ports_file }
     }
@@ -65,7 +69,7 @@ impl Cluster {
     }
 
     /// The options of a client with the token `admin` or `app`.
-    fn options(&self, token: &str) -> ClientOptions {
+    pub fn options(&self, token: &str) -> ClientOptions {
         let file = |name: &str| fs::read_to_string(self.site.path(name)).unwrap();
         let token = Some(file(&format!("keys/{token}.token")).as_str().into());
         ClientOptions {
@@ -111,11 +115,15 @@ impl Member {
     }
 
     /// Waits until it serves, and votes. Returns the address of its tables.
-    fn caught_up(&mut self) -> String {
+    pub fn caught_up(&mut self) -> String {
         let ports = self.process.ready(|| Ports::read(&self.ports_file));
         let Ports { client, admin, .. } = ports.unwrap_or_else(|error| panic!("{error}: {}", self.log()));
         wait_until("it has caught up", || http(admin.as_ref().unwrap(), "GET /caughtupz", &[]).1 == "ok\n");
         client
+    }
+
+    pub fn admin_address(&self) -> String {
+        Ports::read(&self.ports_file).and_then(|ports| ports.admin).unwrap()
     }
 
     fn exit_code(&mut self) -> Option<i32> {
