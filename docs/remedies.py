@@ -22,9 +22,9 @@ BEST_REMEDIES = {
     "everything": "`tables restore`",
 }
 # Direct databases have no other remedy than a restore, and neither has the way back to an earlier release.
-PAGES_THAT_MAY_RESTORE = ("backup.md", "older.md", "upgrading.md")
+PAGES_THAT_MAY_RESTORE = ("backup.md", "restore.md", "older.md", "upgrading.md")
 ADVICE_TO_RESTORE = re.compile(
-    r"(?<!\ba )\brestore (?!of )(?:[\w']+ ){1,4}backup\b|#restoring-the-whole-database|\$ seriatim tables restore",
+    r"(?<!\ba )\brestore (?!of )(?:[\w']+ ){1,4}backup\b|\(restore\.md\)|\$ seriatim tables restore",
     re.IGNORECASE,
 )
 # A data directory or a damaged file may hold the last copy of some commits, so an operator moves it aside.
