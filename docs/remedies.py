@@ -22,7 +22,7 @@ BEST_REMEDIES = {
     "everything": "`tables restore`",
 }
 # Direct databases have no other remedy than a restore, and neither has the way back to an earlier release.
-PAGES_THAT_MAY_RESTORE = ("backup.md", "restore.md", "older.md", "upgrading.md")
+PAGES_THAT_MAY_RESTORE = ("SUMMARY.md", "backup.md", "restore.md", "older.md", "upgrading.md")
 ADVICE_TO_RESTORE = re.compile(
     r"(?<!\ba )\brestore (?!of )(?:[\w']+ ){1,4}backup\b|\(restore\.md\)|\$ seriatim tables restore",
     re.IGNORECASE,

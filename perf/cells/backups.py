@@ -7,8 +7,13 @@ during a whole backup of the larger database with their rate without a backup, i
 from __future__ import annotations
 
 import argparse
+import contextlib
 import functools
+import json
 import shutil
+import subprocess
+import uuid
+from collections.abc import Iterator
 from statistics import mean, median
 
 from perf.cells.tables import VALUE_BYTES
@@ -27,19 +32,31 @@ RATE_MIN = 0.7
 def parse(words: list[str]) -> argparse.Namespace:
     parser = common_flags(__doc__, rounds=3, secs=2)
     parser.add_argument("--megabytes", type=positive, nargs=2, default=[200, 2000], help="the two sizes of the values")
+    parser.add_argument("--bucket", help="an s3:// address below which the backups go, and stay, in place of a directory")
     return parser.parse_args(words)
+
+
+@contextlib.contextmanager
+def new_backup(run: Run) -> Iterator[str]:
+    """The place for one backup."""
+    if run.options.bucket:
+        yield f"{run.options.bucket}/{uuid.uuid4()}"
+    else:
+        yield str(run.directory / "backup")
+        shutil.rmtree(run.directory / "backup")
 
 
 def on_idle_server(run: Run, side: Side, had_megabytes: int, megabytes: int) -> str:
     """Lets the database grow to `megabytes`, and then times a backup and a restore."""
     added = Table("documents", f"{megabytes}:", (megabytes - had_megabytes) * 10**6 // VALUE_BYTES, VALUE_BYTES)
     run.fill([side], lambda side: side.servers.load(added))
-    backup, restored = run.directory / "backup", run.directory / "restored"
-    with side.running():
-        taken = Command(run, "backup", "--to", backup, "--addr", side.servers.address).finish()
-    loaded = Command(run, "restore", backup, "--to", restored).finish()
-    size = sum(file.stat().st_size for file in backup.iterdir()) // 10**6
-    shutil.rmtree(backup)
+    restored = run.directory / "restored"
+    with new_backup(run) as backup:
+        with side.running():
+            taken = Command(run, "backup", "--to", backup, "--addr", side.servers.address).finish()
+        loaded = Command(run, "restore", backup, "--to", restored).finish()
+        listed = subprocess.check_output([run.binary, "tables", "backups", backup, "-o", "json"])
+    size = json.loads(listed)["bytes"] // 10**6
     shutil.rmtree(restored)
     commands = (f"{each['seconds']:.1f} | {each['mib']:.0f}" for each in (taken, loaded))
     server_mib = round(memory_mib(side.servers.table_server(), "VmHWM"))
@@ -59,12 +76,12 @@ def under_load(run: Run, side: Side) -> str:
         return joined([transfers(seconds) for _ in range(LOADS_WITHOUT_BACKUP)])
 
     def during_backup(seconds: float) -> Figures:
-        backup = Command(run, "backup", "--to", run.directory / "backup", "--addr", side.servers.address)
-        loads = [transfers(seconds)]
-        while backup.is_running():
-            loads.append(transfers(seconds))
-        backup_seconds = backup.finish()["seconds"]
-        shutil.rmtree(run.directory / "backup")
+        with new_backup(run) as place:
+            backup = Command(run, "backup", "--to", place, "--addr", side.servers.address)
+            loads = [transfers(seconds)]
+            while backup.is_running():
+                loads.append(transfers(seconds))
+            backup_seconds = backup.finish()["seconds"]
         # The last load has outlasted the backup.
         return joined(loads[:-1] or loads) | {"backup_seconds": backup_seconds}
 
