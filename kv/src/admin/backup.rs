@@ -35,7 +35,7 @@ use crate::identity::shards::kinds;
 use crate::identity::{Identity, records, served_id};
 use crate::logged::blocking::io::Blocking;
 pub use crate::logged::setup::loader::Loaded;
-pub use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX};
+pub use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX, timeline_in_copy};
 use crate::logged::{Manifest, Restore, owners};
 use crate::read::catalog::{Found, all_tables};
 use crate::read::source::Stores;

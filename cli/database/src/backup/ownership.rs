@@ -9,11 +9,10 @@ use std::error::Error;
 
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedError, FeedPosition, Timeline};
-use seriatim_kv::backup::Tap;
+use seriatim_kv::backup::{Tap, timeline_in_copy};
 
 use super::catalog::{Catalog, Stretch};
 use super::location::Location;
-use super::saved_feed::timeline_in_copy;
 
 /// What the feed knows of a stretch's timeline.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 //! The part of the feed that a restore brings back: the readers' places, and the entries that they had not processed.
 
-use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition, Timeline};
+use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition};
 use seriatim_core::{CommitNumber, ContinuedFeed, StoreName};
 use seriatim_kv::BoxError;
+use seriatim_kv::backup::timeline_in_copy;
 
 use super::blocks::{BlockReader, Record};
 use super::catalog::{EntriesFile, Stretch};
@@ -22,12 +23,6 @@ pub struct SavedFeed {
     files: Vec<EntriesFile>,
     /// `None` in format 2. A consumer then finds its place in the tables, and so gets all entries that the backup has.
     holders: Option<Holders>,
-}
-
-/// The name under which the feed of a restored copy knows a timeline of the original. A follower that has stored a
-/// position of the original is thus refused by the copy.
-pub(super) fn timeline_in_copy(original: Timeline) -> Timeline {
-    Timeline(!original.0)
 }
 
 impl SavedFeed {

@@ -6,6 +6,7 @@ use seriatim_core::{CommitNumber, StoreName};
 use super::{FollowOptions, Follower, Origin, WITHHELD_MAX, end, find_feed, find_holder, hold, lag_ms, page};
 use crate::db::Db;
 use crate::error::Error;
+use crate::logged::setup::source::timeline_in_copy;
 use crate::sequencer::Coordinator;
 
 /// An idle consumer's holder is acknowledged once its oldest entry has this age, so that it shows no lag to operators.
@@ -29,16 +30,18 @@ impl Follower {
         let timeline = info.as_ref().map_or(stored.timeline, |info| info.timeline);
         let listed = info.and_then(|info| info.holders.into_iter().find(|listed| listed.name == holder));
         let options = FollowOptions { holder: Some(holder.clone()), ..FollowOptions::default() };
+        let in_copy = FeedPosition { timeline: timeline_in_copy(stored.timeline), ..stored };
         let position = match &listed {
             Some(listed) if trusts_holder && listed.released > stored.csn => {
                 FeedPosition { timeline, csn: listed.released }
             }
+            _ if stored.timeline == timeline || !is_forgotten(sequencer, feed, stored)? => stored,
             // A restored copy does not know the original's timeline, and neither does a database that was restored
             // twice. The holder proves that the restore has continued the feed.
-            Some(_) if stored.timeline != timeline && is_forgotten(sequencer, feed, stored)? => {
-                FeedPosition { timeline, ..stored }
-            }
-            _ => stored,
+            Some(_) => FeedPosition { timeline, ..stored },
+            // A backup of an earlier release has no holders, and any backup lacks those of its last moments.
+            None if !is_forgotten(sequencer, feed, in_copy)? => in_copy,
+            None => stored,
         };
         let is_dropped = listed.as_ref().is_some_and(|listed| listed.kind == HolderKind::Dropped);
         // The history may still have the entries. A dropped holder would keep no later ones, and raises an alarm.

@@ -6,12 +6,19 @@
 //! they fitted the stores, even an entry that folds only some of a counter's adds.
 
 use seriatim_core::WritePointer;
-use seriatim_core::feed::{FeedPiece, FeedPosition};
+use seriatim_core::feed::{FeedPiece, FeedPosition, Timeline};
 
 use crate::store::{BoxError, Version};
 
 /// The start of the names of the holders that backups have.
 pub const HOLDER_PREFIX: &str = "seriatim-backup/";
+
+/// The name under which the feed of a restored copy knows a timeline of the original. A follower that has stored a
+/// position of the original is thus refused by the copy. Not a stable API.
+#[doc(hidden)]
+pub fn timeline_in_copy(original: Timeline) -> Timeline {
+    Timeline(!original.0)
+}
 
 /// What a [`BackupSource`] covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
