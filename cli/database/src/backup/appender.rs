@@ -191,7 +191,8 @@ impl Appender {
         if !location.is_bucket() {
             // The remains of a killed writer may have filled the disk. In a bucket, their writer may be alive until
             // this one has made a step.
-            appender.sweeper.remove(&appender.writer, || true)?;
+            // A file that cannot be removed is reported later, and must not keep the entries from being appended.
+            let _ = appender.sweeper.remove(&appender.writer, || true);
         }
         Ok(Opened::Own(Box::new(appender)))
     }
@@ -318,14 +319,14 @@ impl Appender {
         let mut earlier_holders = self.holders_to_write();
         let mut pieces = Pieces::default();
         let mut saved_at = Instant::now();
-        let mut is_pruned = false;
-        while !(is_pruned && (position.csn >= goal.csn || is_stopping())) {
+        let mut has_page = false;
+        while !(has_page && (position.csn >= goal.csn || is_stopping())) {
             let mut page = match next_after(&self.tap, position, pieces.skip())? {
                 Next::Page(page) => page,
-                Next::Break(reason) => return self.end_stretch(reason, now_ms).map(Some),
+                Next::Break(reason) => return self.end_stretch(reason, now_ms, has_page).map(Some),
             };
             // Pruning comes before the entries, because it may free space on a full disk.
-            if !std::mem::replace(&mut is_pruned, true) {
+            if !std::mem::replace(&mut has_page, true) {
                 self.prune(now_ms)?;
             }
             // A stretch that ends in the future has the dates of the wrong clock, with which its pointers agree.
@@ -373,12 +374,14 @@ impl Appender {
         Ok(now_ms)
     }
 
-    /// Saves the last stretch, which the feed does not continue. A sequencer may have been exchanged since the backup was
-    /// opened.
-    fn end_stretch(&mut self, reason: Reason, now_ms: u64) -> Result<Reason, Box<dyn Error>> {
+    /// Ends a round that the feed has not continued. `has_advanced` says whether the round has had a page before.
+    fn end_stretch(&mut self, reason: Reason, now_ms: u64, has_advanced: bool) -> Result<Reason, Box<dyn Error>> {
+        // The sequencer may have been exchanged since the backup was opened.
         let backup = (&self.writer.location, &self.writer.catalog);
         ownership::check(&self.tap, self.database, backup, self.settings.takes_over)?;
-        self.writer.save()?;
+        if has_advanced {
+            self.writer.save()?;
+        }
         self.prune(now_ms)?;
         Ok(reason)
     }
@@ -445,7 +448,7 @@ impl Appender {
         if retention::prune(&mut self.writer.catalog.clone(), oldest_ms).is_empty() {
             return Ok(());
         }
-        self.writer.close_file()?;
+        self.writer.end_file_as_it_is();
         let pruned = retention::prune(&mut self.writer.catalog, oldest_ms);
         self.writer.save()?;
         self.pruned_bytes += pruned.iter().map(|blocks| blocks.bytes).sum::<u64>();
@@ -463,6 +466,9 @@ impl Appender {
         }
         if stretch.lacks_file(&self.writer.catalog.damage) {
             return Some(Reason::Damage);
+        }
+        if stretch.lacks_unprocessed(&self.writer.catalog.damage) {
+            return Some(Reason::DamageForReader);
         }
         retention::copy_due(stretch, self.settings.keep, stretch.end.at_ms)
     }

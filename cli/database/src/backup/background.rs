@@ -106,7 +106,8 @@ impl BackgroundArgs {
             Ok(true) => Err(format!(
                 "there is no database to serve, but {location} has the backup of one: check that the disk of the data \
                  directory is mounted. If the database is lost, bring it back with `seriatim tables restore {location} \
-                 --to DIR --replace`, and if only its stores are lost, with `seriatim tables rebuild`. To begin an empty database, give backup-to another place"
+                 --to DIR --replace`, and if only its stores are lost, with `seriatim tables rebuild`. To begin an \
+                 empty database, give backup-to another place"
             )),
             Err(why) => Err(format!(
                 "there is no database to serve, and {location} may have the backup of one, but cannot be read: {why}. \

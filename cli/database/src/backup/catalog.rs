@@ -89,7 +89,8 @@ pub struct Origin {
 pub enum Cause {
     /// There was none.
     First,
-    /// The sequencer's history no longer reached back to the end of the backup, or its clock had gone back.
+    /// The sequencer's history no longer reached back to the end of the backup, or its clock had gone back, or
+    /// the entries for a reader of the feed had to be fetched again.
     Gap,
     /// The sequencer or the whole database was restored, and is on another timeline.
     Branch,
@@ -274,6 +275,12 @@ impl Stretch {
         let Some(copy) = self.copies.last() else { return false };
         let mut chains = self.entries_after(copy).iter().map(|file| file.blocks).chain([copy.blocks]);
         chains.any(|blocks| blocks.damage_in(damage).is_some())
+    }
+
+    /// Whether a file with entries that a reader of the feed has not processed is known to be damaged.
+    pub fn lacks_unprocessed(&self, damage: &Damage) -> bool {
+        let needed_after = self.holders.as_ref().map_or(u64::MAX, Holders::needed_after);
+        self.entries.iter().any(|file| file.last.commit > needed_after && file.blocks.damage_in(damage).is_some())
     }
 
     /// The blocks of the copies and of the entries.

@@ -39,20 +39,22 @@ impl CopyFiles {
         self.blocks.written.records
     }
 
-    /// Whether [`CopyFiles::write_if_full`] would wait for the file before.
-    pub fn is_blocked(&self) -> bool {
-        self.blocks.is_full() && self.creating.as_ref().is_some_and(|thread| !thread.is_finished())
+    /// Whether the rows that are in no file yet fill one.
+    pub fn is_full(&self) -> bool {
+        self.blocks.is_full()
+    }
+
+    /// Whether a file is being created, for which the next call that writes would wait.
+    pub fn is_busy(&self) -> bool {
+        self.creating.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
     pub fn put_row(&mut self, row: &[u8], version: &Version) -> Result<(), String> {
         self.blocks.put_row(row, version)
     }
 
-    pub fn write_if_full(&mut self) -> Result<(), Box<dyn Error>> {
-        if self.blocks.is_full() { self.write_file() } else { Ok(()) }
-    }
-
-    fn write_file(&mut self) -> Result<(), Box<dyn Error>> {
+    /// Begins to create a file with the rows so far.
+    pub fn write_file(&mut self) -> Result<(), Box<dyn Error>> {
         self.wait()?;
         let (content, part) = (self.blocks.take(), self.blocks.written.file_count());
         if content.is_empty() && part > 0 {
@@ -113,7 +115,10 @@ impl CopyWriter {
     pub fn push(&mut self, row: &[u8], version: &Version) -> Result<(), String> {
         self.newest = self.newest.max(version.pointer.0);
         self.files.put_row(row, version)?;
-        self.files.write_if_full().map_err(|error| error.to_string())
+        if self.files.is_full() {
+            self.files.write_file().map_err(|error| error.to_string())?;
+        }
+        Ok(())
     }
 
     /// Makes the backup durable. Its only moment is `extent.copied_at`, which gets the present time. `served_id` is the

@@ -50,6 +50,14 @@ pub struct Copied {
     pub bytes: u64,
 }
 
+/// The rounds that are made during a copy.
+struct Rounds {
+    every: Duration,
+    due_at: Instant,
+    /// Whether the last round has found new entries.
+    others_commit: bool,
+}
+
 /// What a copy needs besides the backup.
 pub struct Copying<'a> {
     pub db: &'a Db,
@@ -77,8 +85,10 @@ impl Copying<'_> {
         appender.begin_copy(position.csn.0, new_stretch)?;
 
         let mut files = CopyFiles::begin(&mut appender.writer)?;
-        let written = self.write_rows(&mut copier, &mut files, appender, expected_rows);
-        let copy = match written.and_then(|()| self.finish(&copier, &mut files, appender)) {
+        let every = ROUND_EVERY_MAX.min(appender.settings.round_every());
+        let mut rounds = Rounds { every, due_at: Instant::now(), others_commit: false };
+        let written = self.write_rows(&mut copier, &mut files, (appender, &mut rounds), expected_rows);
+        let copy = match written.and_then(|()| self.finish(&copier, &mut files, (appender, &mut rounds))) {
             Ok(copy) => CopyFile { holders: Some(holders), ..copy },
             Err(error) => {
                 files.discard();
@@ -101,13 +111,11 @@ impl Copying<'_> {
         &mut self,
         copier: &mut Copier,
         files: &mut CopyFiles,
-        appender: &mut Appender,
+        (appender, rounds): (&mut Appender, &mut Rounds),
         expected_rows: Option<u64>,
     ) -> Result<(), Box<dyn Error>> {
         let began = Instant::now();
-        let round_every = ROUND_EVERY_MAX.min(appender.settings.round_every());
-        let mut round_at = Instant::now();
-        let mut others_commit = self.append_feed(appender)?;
+        self.append_if_due(appender, rounds)?;
         let mut working_since = Instant::now();
         while let Some(page) = self.through_outage(|| Ok(copier.next_page()?))? {
             if appender.settings.copy_time_max.is_some_and(|time_max| began.elapsed() > time_max) {
@@ -120,23 +128,19 @@ impl Copying<'_> {
                 let rows = files.rows();
                 progress.bar("copying the tables", rows, || expected_rows.map(|all| (rows, all)));
             }
-            if others_commit && working_since.elapsed() >= WORK_MIN {
-                let until_round = round_every.saturating_sub(round_at.elapsed());
+            if rounds.others_commit && working_since.elapsed() >= WORK_MIN {
+                let until_round = rounds.due_at.saturating_duration_since(Instant::now());
                 thread::sleep(PAUSE_MAX.min(PAUSE_PER_WORK * working_since.elapsed()).min(until_round));
                 working_since = Instant::now();
             }
-            // A slow location must leave the copy some time between the rounds.
-            while round_at.elapsed() >= round_every || files.is_blocked() {
-                if round_at.elapsed() >= round_every {
-                    let round_began = Instant::now();
-                    others_commit = self.append_feed(appender)?;
-                    round_at = round_began + round_began.elapsed().saturating_sub(round_every / 2);
-                } else {
-                    thread::sleep(WORK_MIN);
-                }
+            if self.append_if_due(appender, rounds)? {
                 working_since = Instant::now();
             }
-            files.write_if_full()?;
+            if files.is_full() {
+                self.wait_for_file(files, appender, rounds)?;
+                files.write_file()?;
+                working_since = Instant::now();
+            }
         }
         Ok(())
     }
@@ -146,14 +150,43 @@ impl Copying<'_> {
         &self,
         copier: &Copier,
         files: &mut CopyFiles,
-        appender: &mut Appender,
+        (appender, rounds): (&mut Appender, &mut Rounds),
     ) -> Result<CopyFile, Box<dyn Error>> {
         let end = self.through_outage(|| Ok(copier.end()?))?;
         let at_ms = self.through_outage(|| Ok(appender.tap.now_ms()?))?;
+        self.wait_for_file(files, appender, rounds)?;
+        files.write_file()?;
+        self.wait_for_file(files, appender, rounds)?;
         let blocks = files.finish()?;
         self.append_feed(appender)?;
         let of = Point { commit: end.commit.0, at_ms };
         Ok(CopyFile { blocks, start_commit: copier.start().csn.0, of, newest: end.newest.0, holders: None })
+    }
+
+    /// Appends the feed while a file of the copy is being created.
+    fn wait_for_file(
+        &self,
+        files: &CopyFiles,
+        appender: &mut Appender,
+        rounds: &mut Rounds,
+    ) -> Result<(), Box<dyn Error>> {
+        while files.is_busy() {
+            self.append_if_due(appender, rounds)?;
+            thread::sleep(WORK_MIN);
+        }
+        Ok(())
+    }
+
+    /// Makes a round if one is due, and returns whether it was.
+    fn append_if_due(&self, appender: &mut Appender, rounds: &mut Rounds) -> Result<bool, Box<dyn Error>> {
+        let began = Instant::now();
+        if began < rounds.due_at {
+            return Ok(false);
+        }
+        rounds.others_commit = self.append_feed(appender)?;
+        // A slow location must leave the copy some time between the rounds.
+        rounds.due_at = (began + rounds.every).max(Instant::now() + rounds.every / 2);
+        Ok(true)
     }
 
     /// Makes a whole round of the appender, and returns whether there were new entries.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_console::output::chain;
 use seriatim_kv::Db;
+use seriatim_kv::backup::{Tap, database_id};
 use seriatim_values::format::size;
 
 use super::appender::{Appender, Claimant, IsStopping, Opened, identify};
@@ -36,9 +37,6 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 const COPY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The pause before a bucket is tried again grows by a second with each failure in a row, up to this limit.
 const BUCKET_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A follower that is displaced again within this time doubles its patience, up to that same time. Otherwise two
-/// followers on a slow link would take turns, and neither would finish a copy.
-const DISPLACED_AGAIN_WITHIN: Duration = Duration::from_secs(600);
 /// How long the last round may go on appending, when the follower is stopped.
 const LAST_ROUND_MAX: Duration = Duration::from_millis(1500);
 
@@ -55,9 +53,8 @@ pub struct Follower {
     /// No copy is begun before this time.
     copy_from: Instant,
     copy_pause: Duration,
-    /// For how long another writer may fall behind, and when such a writer has last displaced this one.
-    patience: Duration,
-    displaced_at: Option<Instant>,
+    /// The copies in a row during which another writer has displaced this one.
+    lost_copies: u32,
     failures: Failures,
 }
 
@@ -108,8 +105,7 @@ impl Follower {
             maintenance: Maintenance::new(&settings.location),
             copy_from: now,
             copy_pause: TURN_EVERY_MAX,
-            patience: settings.lag_max,
-            displaced_at: None,
+            lost_copies: 0,
             failures: Failures::default(),
             settings,
         }
@@ -126,6 +122,9 @@ impl Follower {
     /// Works until `is_stopping`, and then appends the last commits. Unparking the thread ends a pause early. The error
     /// is that of the last round.
     pub fn run(mut self, is_stopping: IsStopping<'_>) -> Result<(), Box<dyn Error>> {
+        if !self.has_opened {
+            self.note_lag_at_start();
+        }
         while !is_stopping() {
             let began = Instant::now();
             self.turn(is_stopping);
@@ -138,16 +137,30 @@ impl Follower {
         }
         let began = Instant::now();
         if !matches!(self.role, Role::Writer(_)) {
+            // A probe that is under way has not had its time.
+            self.role = Role::Closed;
             self.open()?;
         }
         let Role::Writer(appender) = &mut self.role else { return Ok(()) };
         // The next writer need not wait for this one.
         appender.writer.id = None;
-        appender.catch_up(&|| began.elapsed() > LAST_ROUND_MAX)?;
-        if began.elapsed() > LAST_ROUND_MAX && appender.is_behind()? {
+        let broken = appender.catch_up(&|| began.elapsed() > LAST_ROUND_MAX)?;
+        if broken.is_some() || (began.elapsed() > LAST_ROUND_MAX && appender.is_behind()?) {
             return Err(self.incomplete());
         }
         Ok(())
+    }
+
+    /// Asks only the sequencer, because the location may hang.
+    fn note_lag_at_start(&self) {
+        let Ok((database, Some(backed_up_ms))) =
+            database_id(&self.db).and_then(|id| Ok((id, self.db.last_backup_ms()?)))
+        else {
+            return;
+        };
+        if let Ok(now_ms) = Tap::new(&self.db, database).now_ms() {
+            self.claimant.health.note_behind_at_start(Duration::from_millis(now_ms.saturating_sub(backed_up_ms)));
+        }
     }
 
     fn incomplete(&self) -> Box<dyn Error> {
@@ -173,7 +186,7 @@ impl Follower {
                     self.role = Role::Closed;
                 }
                 if error.is::<Locked>() {
-                    self.note_displaced();
+                    self.lost_copies += u32::from(std::mem::take(&mut self.failures.is_copy_failing));
                 } else if !error.is::<Interrupted>() {
                     self.note_failure(&*error, is_append_failing);
                 }
@@ -190,14 +203,6 @@ impl Follower {
         }
     }
 
-    fn note_displaced(&mut self) {
-        let is_again =
-            self.displaced_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < DISPLACED_AGAIN_WITHIN);
-        let doubled = DISPLACED_AGAIN_WITHIN.min(2 * self.patience);
-        self.patience = self.settings.lag_max.max(if is_again { doubled } else { Duration::ZERO });
-        self.failures.is_copy_failing = false;
-    }
-
     fn note_failure(&mut self, error: &(dyn Error + 'static), is_append_failing: bool) {
         let failures = &mut self.failures;
         // An election is over in a moment, and has alarms of its own. If it lasts, the lag raises the backup's alarm.
@@ -207,10 +212,9 @@ impl Follower {
             failures.last_at = Some(Instant::now());
         }
         failures.of_appends = if is_append_failing { failures.of_appends + 1 } else { 0 };
-        if failures.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARN_EVERY) {
+        if !failures.is_warning_due() {
             return;
         }
-        failures.warned_at = Some(Instant::now());
         failures.has_warned = true;
         let (location, why) = (&self.settings.location, chain(error));
         match is_append_failing {
@@ -244,7 +248,7 @@ impl Follower {
                     self.failures.is_copy_failing = false;
                 }
                 if let Role::Standby(standby) = &mut self.role {
-                    standby.note_locked(head.as_deref())?;
+                    standby.note_locked(head.as_deref(), self.lost_copies)?;
                 }
             }
         }
@@ -257,7 +261,7 @@ impl Follower {
         let is_open_due = match &mut self.role {
             Role::Closed => true,
             Role::Writer(_) => false,
-            Role::Standby(standby) => standby.watch(&self.claimant.health, self.patience)?,
+            Role::Standby(standby) => standby.watch(&self.claimant.health, self.settings.round_every())?,
         };
         if is_open_due {
             self.open()?;
@@ -273,7 +277,15 @@ impl Follower {
         self.failures.is_copy_failing &= reason.is_some();
         // A round that the feed has not continued may have made no step.
         if reason.is_none_or(|reason| reason.cause().is_none()) {
-            self.maintenance.work(appender)?;
+            match self.maintenance.work(appender) {
+                Err(error) if error.is::<Locked>() => return Err(error),
+                // The rounds and the copies go on, and a new copy may get past the file that fails.
+                Err(error) if self.failures.is_warning_due() => {
+                    let (location, why) = (&self.settings.location, chain(&*error));
+                    tracing::warn!("a file of the backup in {location} cannot be checked or removed: {why}");
+                }
+                _ => {}
+            }
         }
         Ok(reason)
     }
@@ -288,10 +300,13 @@ impl Follower {
             self.copy_pause = COPY_PAUSE_MAX.min(2 * self.copy_pause);
         })?;
         self.copy_pause = TURN_EVERY_MAX;
+        self.lost_copies = 0;
         let (location, copy_size) = (&self.settings.location, size(copied.bytes));
         let message = format!("the backup in {location} has a new copy of {copy_size}, because {}", reason.explain());
         match reason {
-            Reason::Gap | Reason::Branch | Reason::Clock | Reason::Damage => tracing::warn!("{message}"),
+            Reason::Gap | Reason::Branch | Reason::Clock | Reason::Damage | Reason::DamageForReader => {
+                tracing::warn!("{message}")
+            }
             Reason::First | Reason::Size | Reason::Age | Reason::Asked => tracing::info!("{message}"),
         }
         Ok(())
@@ -301,6 +316,17 @@ impl Follower {
     pub(super) fn read_all_files_next(&mut self) {
         let Role::Writer(appender) = &mut self.role else { panic!("the follower is no writer") };
         self.maintenance.begin_pass(appender).unwrap();
+    }
+}
+
+impl Failures {
+    /// Whether to log a warning now. The next one is then due a minute later.
+    fn is_warning_due(&mut self) -> bool {
+        let is_due = self.warned_at.is_none_or(|warned_at| warned_at.elapsed() >= WARN_EVERY);
+        if is_due {
+            self.warned_at = Some(Instant::now());
+        }
+        is_due
     }
 }
 

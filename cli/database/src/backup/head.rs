@@ -110,9 +110,15 @@ impl Head {
                 catalogs.push(id);
             }
         }
-        let Some(oldest) = catalogs.first() else { return load_format_2(location) };
+        let Some(oldest) = catalogs.first() else { return load_without_catalogs(location) };
         let steps = steps_after(location, oldest.step.saturating_sub(1))?;
         let newest = steps.last().copied();
+        // The writer of the first step after format 2 may have died before that step.
+        if newest.is_none()
+            && let Some(head) = read_format_2(location)?
+        {
+            return Ok(Some(head));
+        }
         let mut unreadable = Vec::new();
         for &step in steps.iter().rev() {
             let Some(header) = read_header(location, step)? else {
@@ -137,7 +143,7 @@ impl Head {
                 ..Head::of(catalog, step, unreadable)
             }));
         }
-        // A catalog is written before its step, and lists only files that were durable by then, and that step.
+        // No step can be read. A catalog is the whole state as of its own step.
         for id in catalogs.iter().rev() {
             let [file, spare] = id.files().map(|file| file.to_string());
             if let Some(catalog) = read_either(location, [&file, &spare])? {
@@ -219,17 +225,23 @@ fn read_either(location: &Location, files: [&str; 2]) -> Result<Option<Catalog>,
     Ok(read_json_or_spare(location, files)?.and_then(|json| serde_json::from_value(json).ok()))
 }
 
-/// Loads a backup of format 2, whose writer has replaced its one catalog again and again.
-fn load_format_2(location: &Location) -> Result<Option<Head>, Box<dyn Error>> {
-    let json = read_json_or_spare(location, [FORMAT_FILE, OLD_SPARE_CATALOG])?;
-    if let Some(head) = json.and_then(convert_format_2) {
+/// Reads the catalog of format 2, which its writer has replaced again and again.
+fn read_format_2(location: &Location) -> Result<Option<Head>, Box<dyn Error>> {
+    Ok(read_json_or_spare(location, [FORMAT_FILE, OLD_SPARE_CATALOG])?.and_then(convert_format_2))
+}
+
+/// Loads a location that has no catalog of the present format.
+fn load_without_catalogs(location: &Location) -> Result<Option<Head>, Box<dyn Error>> {
+    if let Some(head) = read_format_2(location)? {
         return Ok(Some(head));
     }
     let files = location.list(Names::default())?;
     let has_remains = files.iter().any(|file| file.name == OLD_SPARE_CATALOG || FileName::parse(&file.name).is_some());
+    let has_steps = files.iter().any(|file| matches!(FileName::parse(&file.name), Some(FileName::Step(_))));
     match files.iter().any(|file| file.name.starts_with(CATALOG_PREFIX) && FileName::parse(&file.name).is_some()) {
         // A writer has just made its first step.
         true => Head::load(location),
+        false if has_steps => Err(location.damaged(&format!("{CATALOG_PREFIX}*.json")).into()),
         false if has_remains => Err(location.damaged(FORMAT_FILE).into()),
         false => Ok(None),
     }

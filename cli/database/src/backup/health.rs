@@ -23,6 +23,8 @@ struct Notes {
     appended_to: Instant,
     /// A restore would bring back every commit from before this time.
     restorable_to: Instant,
+    /// By how much the backup was behind when this process started. It counts until the backup has caught up.
+    behind_at_start: Duration,
     /// Whether the last attempt to append, or to take a copy that is due, has failed.
     has_failed: bool,
     damage_found_at: Option<Instant>,
@@ -31,7 +33,13 @@ struct Notes {
 impl Health {
     pub fn new(lag_max: Duration) -> Health {
         let now = Instant::now();
-        let notes = Notes { appended_to: now, restorable_to: now, has_failed: false, damage_found_at: None };
+        let notes = Notes {
+            appended_to: now,
+            restorable_to: now,
+            behind_at_start: Duration::ZERO,
+            has_failed: false,
+            damage_found_at: None,
+        };
         Health { lag_max, notes: Mutex::new(notes) }
     }
 
@@ -45,7 +53,12 @@ impl Health {
         notes.appended_to = to;
         if is_whole {
             notes.restorable_to = to;
+            notes.behind_at_start = Duration::ZERO;
         }
+    }
+
+    pub fn note_behind_at_start(&self, by: Duration) {
+        self.notes().behind_at_start = by;
     }
 
     pub fn note_failure(&self, has_failed: bool) {
@@ -66,7 +79,7 @@ impl Health {
         let is_stalled = self.stalled_for().is_some();
         let notes = self.notes();
         BackupState {
-            lag: notes.restorable_to.elapsed(),
+            lag: notes.behind_at_start + notes.restorable_to.elapsed(),
             is_failing: notes.has_failed || is_stalled,
             is_damaged: notes.damage_found_at.is_some_and(|at| at.elapsed() < DAMAGE_ALARM_LASTS),
         }

@@ -2,7 +2,7 @@
 //! needed, and reads all others again and again to find damage before a restore does.
 //!
 //! A bucket charges for requests and for the bytes that leave it, and verifies its objects itself. So a bucket is listed
-//! only after steps, and is read far more slowly than a directory.
+//! and read far less often than a directory. Neither is listed again before the next step.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use super::appender::Appender;
 use super::blocks::BlockReader;
 use super::catalog::Blocks;
 use super::location::Location;
-use super::names::FileName;
+use super::names::{FORMAT_FILE, FileName};
 use crate::files::Damaged;
 
 /// The time that each kind of work may take between two rounds. The last request may take longer.
@@ -24,7 +24,7 @@ const PAUSE_PER_LIST: u32 = 50;
 /// How often a location is looked at.
 struct Pace {
     list_every: Duration,
-    /// The least pause between two passes that read all files.
+    /// The least time between the starts of two passes that read all files.
     read_every: Duration,
     /// The average rate of those reads.
     read_bytes_per_second: u64,
@@ -44,8 +44,8 @@ pub struct Maintenance {
     /// The writer's step at the last list, and the time that the present list has taken so far.
     listed_step: Option<u64>,
     listing_time: Duration,
-    /// When the last pass has ended.
-    read_at: Instant,
+    /// No pass begins before this time.
+    read_from: Instant,
     /// The chains that the present pass has yet to read, with the newest last, and the reader of that last chain.
     unread: Vec<Blocks>,
     reader: Option<BlockReader>,
@@ -53,12 +53,13 @@ pub struct Maintenance {
 
 impl Maintenance {
     pub fn new(location: &Location) -> Maintenance {
+        let pace = if location.is_bucket() { &OF_BUCKET } else { &OF_DIRECTORY };
         Maintenance {
-            pace: if location.is_bucket() { &OF_BUCKET } else { &OF_DIRECTORY },
+            pace,
             list_from: Instant::now(),
             listed_step: None,
             listing_time: Duration::ZERO,
-            read_at: Instant::now(),
+            read_from: Instant::now() + pace.read_every,
             unread: Vec::new(),
             reader: None,
         }
@@ -72,8 +73,7 @@ impl Maintenance {
             removals += 1;
             removals <= REMOVALS_MIN || began.elapsed() < SLICE
         })?;
-        let pause = Duration::from_secs(appender.writer.catalog.bytes() / self.pace.read_bytes_per_second);
-        if self.unread.is_empty() && self.read_at.elapsed() >= pause.max(self.pace.read_every) {
+        if self.unread.is_empty() && Instant::now() >= self.read_from {
             self.begin_pass(appender)?;
         }
         self.read(appender)
@@ -85,6 +85,7 @@ impl Maintenance {
         if !is_due && !appender.sweeper.is_listing() {
             return Ok(());
         }
+        self.list_from = began + self.pace.list_every;
         let lacking = appender.sweeper.list_page(&appender.writer)?;
         self.listing_time += began.elapsed();
         if let Some(lacking) = lacking {
@@ -98,7 +99,8 @@ impl Maintenance {
 
     /// Begins a pass that reads all files.
     pub fn begin_pass(&mut self, appender: &mut Appender) -> Result<(), Box<dyn Error>> {
-        self.read_at = Instant::now();
+        let pause = Duration::from_secs(appender.writer.catalog.bytes() / self.pace.read_bytes_per_second);
+        self.read_from = Instant::now() + pause.max(self.pace.read_every);
         self.unread = appender.writer.catalog.chains().collect();
         self.unread.sort_unstable_by_key(|blocks| blocks.number);
         appender.check_head()
@@ -123,16 +125,18 @@ impl Maintenance {
                 }
                 Err(error) => match error.downcast_ref::<Damaged>() {
                     Some(damaged) => appender.note_damage([damaged.name()]),
-                    // A disk reports a bad sector as an error, which no repetition gets past.
-                    None if !appender.writer.location.is_bucket() => {
-                        tracing::warn!("{error}");
-                        appender.note_damage([reader.file().to_string()]);
+                    None => {
+                        self.unread.pop();
+                        let (location, name) = (&appender.writer.location, reader.file().to_string());
+                        // If only this file is refused, as an archived object is, a restore would fail too.
+                        if location.read(FORMAT_FILE, 0, 1).is_ok() && location.read(&name, 0, 1).is_err() {
+                            appender.note_damage([name]);
+                        }
+                        return Err(error);
                     }
-                    None => return Err(error),
                 },
             }
             self.unread.pop();
-            self.read_at = Instant::now();
         }
         Ok(())
     }

@@ -18,9 +18,12 @@ pub enum Request {
 
 impl Request {
     fn name(self, catalog: &Catalog) -> String {
-        // The holder's name ends with a random number.
-        let backup = catalog.holder.rsplit('-').next().unwrap_or_default();
-        format!("{backup}/{}", if let Request::Round = self { "round" } else { "copy" })
+        match self {
+            // All backups of a database share this count, because a further round costs little.
+            Request::Round => "round".to_owned(),
+            // The holder's name ends with a random number.
+            Request::Copy => format!("copy/{}", catalog.holder.rsplit('-').next().unwrap_or_default()),
+        }
     }
 
     /// The number of the last request.

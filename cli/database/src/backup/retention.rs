@@ -51,6 +51,8 @@ pub enum Reason {
     Branch,
     Clock,
     Damage,
+    #[serde(rename = "damage")]
+    DamageForReader,
     Size,
     Age,
     Asked,
@@ -61,7 +63,7 @@ impl Reason {
     pub fn cause(self) -> Option<Cause> {
         match self {
             Reason::First => Some(Cause::First),
-            Reason::Gap | Reason::Clock => Some(Cause::Gap),
+            Reason::Gap | Reason::Clock | Reason::DamageForReader => Some(Cause::Gap),
             Reason::Branch => Some(Cause::Branch),
             Reason::Damage | Reason::Size | Reason::Age | Reason::Asked => None,
         }
@@ -75,6 +77,7 @@ impl Reason {
             Reason::Branch => "the database was restored or replaced, and is on another timeline",
             Reason::Clock => "the sequencer's clock has gone back, and dates new commits before older ones",
             Reason::Damage => "a file of the backup is damaged or missing",
+            Reason::DamageForReader => "a file with commits that a reader has not processed is damaged or missing",
             Reason::Size => "the commits since the last copy outweigh it",
             Reason::Age => "the last copy is older than the age that is kept",
             Reason::Asked => "it was asked for",

@@ -18,6 +18,12 @@ use super::requests::Request;
 const REPORT_AGE_MS_MAX: u64 = 60_000;
 /// How often the age of that report is measured, which takes a write to the sequencer's log.
 const REPORT_CHECK_EVERY: Duration = Duration::from_secs(20);
+/// By how much a commit may reach the backup later than its round is due, before the writer is probed.
+const LATE_AFTER: Duration = Duration::from_secs(1);
+/// How long a writer may take to answer a probe. A writer looks for requests every second, whatever its lag.
+const PROBE_LASTS: Duration = Duration::from_secs(2);
+/// The same during a copy, which would be lost with its writer, and whose uploads slow the steps down.
+const PROBE_OF_COPY_LASTS: Duration = Duration::from_secs(15);
 
 pub struct Standby {
     db: Db,
@@ -27,7 +33,9 @@ pub struct Standby {
     goal: (Instant, CommitNumber),
     /// Whether the last report was recent, and when that was measured.
     has_report: Option<(bool, Instant)>,
-    /// When the present probe began, and the backup's step at that time.
+    /// Whether the end of the backup could be restored at the last look.
+    is_whole: bool,
+    /// When the present probe ends, and the backup's step at its start.
     probe: Option<(Instant, u64)>,
 }
 
@@ -35,16 +43,21 @@ impl Standby {
     pub fn new(db: &Db, database: u64) -> Result<Standby, Error> {
         let tap = Tap::new(db, database);
         let goal = (Instant::now(), tap.info()?.last);
-        Ok(Standby { db: db.clone(), tap, holder: String::new(), goal, has_report: None, probe: None })
+        Ok(Standby { db: db.clone(), tap, holder: String::new(), goal, has_report: None, is_whole: false, probe: None })
     }
 
-    /// Notes that the backup still has another writer. That ends a probe, or else begins one.
-    pub fn note_locked(&mut self, head: Option<&Head>) -> Result<(), Error> {
+    /// Notes that the backup still has another writer. That ends a probe, or else begins one. `lost_copies`
+    /// counts the copies in a row that this process has lost to a standby. Each doubles the time for a copying writer,
+    /// so that writers on a slow link do not take turns for good.
+    pub fn note_locked(&mut self, head: Option<&Head>, lost_copies: u32) -> Result<(), Error> {
         let Some(head) = head else { return Ok(()) };
         self.holder.clone_from(&head.catalog.holder);
+        self.is_whole = head.catalog.is_whole();
         if self.probe.take().is_none() {
+            let of_copy = PROBE_OF_COPY_LASTS * 2_u32.pow(lost_copies.min(5));
+            let time = if head.catalog.copying.is_some() { of_copy } else { PROBE_LASTS };
             Request::Round.ask(&self.tap, &head.catalog)?;
-            self.probe = Some((Instant::now(), head.step));
+            self.probe = Some((Instant::now() + time, head.step));
         }
         Ok(())
     }
@@ -54,19 +67,18 @@ impl Standby {
         self.probe.map(|(_, step)| step)
     }
 
-    /// Notes how far the backup has come, and returns whether it is time to try to open the backup. The writer may take
-    /// `patience` for a commit, and as long again for a probe.
-    pub fn watch(&mut self, health: &Health, patience: Duration) -> Result<bool, Error> {
-        let has_report = self.has_recent_report()?;
+    /// Notes how far the backup has come, and returns whether it is time to try to open the backup.
+    pub fn watch(&mut self, health: &Health, round_every: Duration) -> Result<bool, Error> {
+        let is_whole = self.is_whole && self.has_recent_report()?;
         let (now, feed) = (Instant::now(), self.tap.info()?);
         let released = feed.holders.iter().find(|holder| holder.name.as_str() == self.holder).map(|own| own.released);
         if released >= Some(self.goal.1) {
-            health.note_appended(if released >= Some(feed.last) { now } else { self.goal.0 }, has_report);
+            health.note_appended(if released >= Some(feed.last) { now } else { self.goal.0 }, is_whole);
             self.goal = (now, feed.last);
         }
         Ok(match self.probe {
-            Some((began, _)) => began.elapsed() >= patience,
-            None => !has_report || self.goal.0.elapsed() >= patience,
+            Some((ends_at, _)) => now >= ends_at,
+            None => !is_whole || self.goal.0.elapsed() >= round_every + LATE_AFTER,
         })
     }
 

@@ -111,21 +111,29 @@ impl Sweeper {
 }
 
 impl Listing {
+    /// The listed files that the present state does not need, and that may go now.
     fn unneeded(&self, writer: &Writer) -> Vec<FileName> {
         let newest = self.written_at.values().copied().max().unwrap_or(SystemTime::UNIX_EPOCH);
         let is_old = |at: &SystemTime| newest.duration_since(*at).is_ok_and(|age| age >= GRACE);
-        let catalogs = self.written_at.iter().filter(|(file, _)| matches!(file, FileName::Catalog { .. }));
-        // Only a new catalog makes a file unnecessary that is older than that catalog.
-        let settled = catalogs.clone().filter(|(_, at)| is_old(at)).map(|(file, _)| file.number()).max().unwrap_or(0);
-        let is_all_settled =
-            writer.head_files().iter().all(|file| matches!(file, FileName::Step(_)) || file.number() <= settled);
-        let needed = BTreeSet::from_iter(writer.catalog.chains().flat_map(Blocks::files).chain(writer.head_files()));
+        let is_catalog = |file: &FileName| matches!(file, FileName::Catalog { .. });
+        // The step of the newest catalog that even a mount has uploaded by now.
+        let old_catalogs = self.written_at.iter().filter(|(file, at)| is_catalog(file) && is_old(at));
+        let uploaded = old_catalogs.map(|(file, _)| file.number()).max().unwrap_or(0);
+        let head = writer.head_files();
+        let is_present_catalog_uploaded = head.iter().any(|file| is_catalog(file) && file.number() <= uploaded);
+        let needed = BTreeSet::from_iter(writer.catalog.chains().flat_map(Blocks::files).chain(head));
         let may_go = |file: FileName, written_at: &SystemTime| match file {
-            _ if needed.contains(&file) || file.number() > writer.step() => false,
-            FileName::Copy { number, .. } => writer.catalog.copying != Some(number),
+            _ if needed.contains(&file) => false,
+            // The catalog of a step that has failed. In a bucket, another writer may be about to make that step.
+            _ if file.number() > writer.step() => is_catalog(&file) && !writer.location.is_bucket(),
+            // The newest state could not be read, or is not saved yet, and may need any file.
             _ if !writer.has_saved_catalog() => false,
+            FileName::Copy { number, .. } => writer.catalog.copying != Some(number),
             FileName::Step(step) if writer.may_need_step(step) => false,
-            _ => file.number() < settled || (is_all_settled && is_old(written_at)),
+            // Each catalog ends the open chain. So the first catalog after a file has merged or replaced that file.
+            _ if file.number() < uploaded => true,
+            // A step without entries since the present catalog, which the next step has replaced.
+            _ => is_present_catalog_uploaded && is_old(written_at),
         };
         self.written_at.iter().filter(|(file, at)| may_go(**file, at)).map(|(file, _)| *file).collect()
     }

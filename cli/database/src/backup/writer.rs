@@ -5,8 +5,8 @@
 //! each with all its files.
 //!
 //! **Concurrency.** In a directory, a writer holds a lock. A bucket has no locks: there, the writer that fails to create
-//! the next step has been displaced, and stops. A step that is no longer needed stays for at least `sweep::GRACE`, so a
-//! writer that has paused for nearly that long also looks for later steps.
+//! the next step has been displaced, and stops. The name of a removed step is free again, so a writer that
+//! has paused for half of `sweep::GRACE` also looks for later steps. So does each sweep, which covers pruned steps.
 //!
 //! **Merging.** The entries of up to [`STEPS_PER_FILE`] steps form one chain of blocks. When the chain ends and is small,
 //! it is written again as one file, so that a restore needs few requests.
@@ -220,6 +220,12 @@ impl Writer {
         stretch.end = Point { commit: point.commit, at_ms: stretch.end.at_ms.max(point.at_ms.saturating_sub(1)) };
     }
 
+    /// Ends the open file without merging it, which would take space. No entry may wait for a step.
+    pub fn end_file_as_it_is(&mut self) {
+        self.open_file = None;
+        self.saved = None;
+    }
+
     /// Makes a step that ends the open file of entries, if there is one.
     pub fn close_file(&mut self) -> Result<(), Box<dyn Error>> {
         if self.open_file.is_none() {
@@ -241,7 +247,7 @@ impl Writer {
         let catalog = match &self.saved {
             Some((id, saved)) if *saved == lasting && !is_file_due => *id,
             _ => {
-                if self.merge_open_file(&blocks)? {
+                if self.merge_open_file(&blocks) {
                     blocks.clear();
                 }
                 changes.open_file = None;
@@ -286,19 +292,22 @@ impl Writer {
     }
 
     /// Ends the open file. Returns whether its blocks, up to `last_blocks` of the coming step, are in a merged file now.
-    fn merge_open_file(&mut self, last_blocks: &[u8]) -> Result<bool, Box<dyn Error>> {
-        let Some(OpenFile { blocks, all_blocks }) = self.open_file.take() else { return Ok(false) };
+    fn merge_open_file(&mut self, last_blocks: &[u8]) -> bool {
+        let Some(OpenFile { blocks, all_blocks }) = self.open_file.take() else { return false };
         let listed = blocks.written;
         if listed.file_count() == 1 || listed.bytes > FILE_BYTES as u64 {
-            return Ok(false);
+            return false;
         }
-        let Some(all_blocks) = all_blocks.or_else(|| self.read_back(listed, last_blocks)) else { return Ok(false) };
-        // A killed writer may have left another file of this name. The steps then stay as they are.
-        let is_merged = self.location.create(&FileName::Merged(listed.number).to_string(), &all_blocks)?;
+        // Hundreds of requests would hold up a writer that others wait for.
+        let may_read_back = self.id.is_none() || !self.location.is_bucket();
+        let all_blocks = all_blocks.or_else(|| may_read_back.then(|| self.read_back(listed, last_blocks))?);
+        // The steps stay as they are if the disk is nearly full, or if a killed writer has left a file of this name.
+        let name = FileName::Merged(listed.number).to_string();
+        let is_merged = all_blocks.is_some_and(|all| self.location.create(&name, &all).unwrap_or(false));
         if is_merged {
             self.last_file().blocks.stored = Stored::Merged;
         }
-        Ok(is_merged)
+        is_merged
     }
 
     /// The blocks of a chain, of which `last_blocks` are in no step yet. `None` if they cannot be read.

@@ -19,6 +19,8 @@ use super::{Listed, LocationError, Names};
 const LOCK: &str = "lock";
 /// The end of the name of a file that is being written.
 const TEMPORARY_SUFFIX: &str = ".new";
+/// The errors with which a disk or a file system reports a damaged file.
+const OF_BAD_FILES: [Errno; 4] = [Errno::IO, Errno::BADMSG, Errno::UCLEAN, Errno::ISDIR];
 
 fn read_error(path: &Path, error: &io::Error) -> LocationError {
     LocationError(format!("read {}: {error}", path.display()))
@@ -66,7 +68,14 @@ pub fn read(path: &Path, offset: u64, bytes_max: usize) -> Result<Option<Vec<u8>
         file.take(bytes_max as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     });
-    unless_missing(read).map_err(|error| read_error(path, &error))
+    match unless_missing(read) {
+        // Such a file counts as cut off, so that its spare, an older copy or a new copy stands in.
+        Err(error) if Errno::from_io_error(&error).is_some_and(|errno| OF_BAD_FILES.contains(&errno)) => {
+            tracing::warn!("{}", read_error(path, &error));
+            Ok(Some(Vec::new()))
+        }
+        read => read.map_err(|error| read_error(path, &error)),
+    }
 }
 
 pub fn create(directory: &Path, name: &str, content: &[u8]) -> Result<bool, LocationError> {

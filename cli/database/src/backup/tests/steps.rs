@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use seriatim_core::feed::{FeedId, FeedPosition};
 use seriatim_core::{CommitNumber, StoreName};
@@ -15,7 +15,7 @@ use crate::backup::names::FileName;
 use crate::backup::retention::Age;
 use crate::backup::settings::Settings;
 use crate::backup::writer::STEPS_PER_FILE;
-use crate::backup::{Backup, Moment};
+use crate::backup::{Backup, Location, Moment};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -225,4 +225,77 @@ fn older_snapshot_with_other_commits_is_refused() {
     follower.turn(&|| false);
     assert!(!follower.health().state().is_failing);
     assert_eq!(contents(&mut site.at(Moment::End).unwrap()), site.model[&last]);
+}
+
+#[test]
+fn unreadable_newest_step_costs_no_earlier_moment() {
+    let mut site = site_with_two_copies();
+    let earlier = *site.model.keys().next().unwrap();
+    // Reading a directory fails, as reading a bad sector does.
+    let newest = site.path(FileName::Step(site.head().step));
+    fs::remove_file(&newest).unwrap();
+    fs::create_dir(&newest).unwrap();
+    site.assert_restores(earlier);
+    site.put(5, b"later");
+    site.back_up();
+    site.model.keys().for_each(|commit| site.assert_restores(*commit));
+}
+
+#[test]
+fn catalogs_of_a_failed_step_do_not_pile_up() {
+    let mut site = site_with_two_copies();
+    let mut appender = site.appender();
+    let blocked = site.directory().join(format!("{}.new", FileName::Step(appender.writer.step() + 1)));
+    fs::create_dir(&blocked).unwrap();
+    site.put(5, b"later");
+    appender.writer.forget_saved_catalog();
+    let catalogs = || {
+        fs::read_dir(site.directory())
+            .unwrap()
+            .filter(|file| file.as_ref().unwrap().file_name().to_string_lossy().starts_with("catalog-"))
+            .count()
+    };
+    let before = catalogs();
+    appender.catch_up(&|| false).unwrap_err();
+    assert_eq!(catalogs(), before + 2);
+    drop(appender);
+    fs::remove_dir(blocked).unwrap();
+    drop(site.appender());
+    assert_eq!(catalogs(), before);
+}
+
+#[test]
+fn merge_that_fails_leaves_the_steps() {
+    let mut site = site_with_two_copies();
+    let mut appender = site.appender();
+    let open = site.catalog().stretches[0].entries[1].blocks;
+    fs::create_dir(site.directory().join(format!("{}.new", FileName::Merged(open.number)))).unwrap();
+    appender.writer.close_file().unwrap();
+    let last = site.put(5, b"later");
+    appender.catch_up(&|| false).unwrap();
+    assert_eq!(site.catalog().stretches[0].entries[1].blocks, open);
+    site.assert_restores(last);
+}
+
+#[test]
+fn damaged_entries_of_a_lagging_reader_are_fetched_again() {
+    let mut site = Site::new();
+    site.release("mailer", 0);
+    let unprocessed = site.put(0, b"unprocessed");
+    site.back_up();
+    fs::remove_file(site.path(site.catalog().stretches[0].entries[0].blocks.file(0))).unwrap();
+    site.back_up();
+    assert_eq!(site.unprocessed_at(Moment::End), (0, vec![unprocessed]));
+}
+
+#[test]
+fn lag_after_a_start_counts_from_the_last_backup() {
+    let site = site_with_two_copies();
+    let backed_up_at = Instant::now();
+    seriatim_kit::wait_until("time has passed", || backed_up_at.elapsed() > Duration::from_millis(300));
+    let unusable = Location::Directory(site.directory().join("lock/backup"));
+    let follower = Follower::new(site.db.clone(), Settings::of(&unusable), None);
+    let health = follower.health();
+    follower.run(&|| true).unwrap_err();
+    assert!(health.state().lag >= Duration::from_millis(290));
 }
