@@ -115,7 +115,9 @@ fn restore(args: &RestoreArgs) -> Outcome {
     target.iter().try_for_each(Target::check)?;
     let mut source = backup.at(&args.at.unwrap_or_default())?;
     let feed = if args.replace { source.feed()? } else { source.feed()?.for_copy() };
-    let original = backup.served_id().map(|served_id| Original { served_id, is_replaced: args.replace });
+    let last_pointer_ms = backup.last_pointer_ms();
+    let original =
+        backup.served_id().map(|served_id| Original { served_id, is_replaced: args.replace, last_pointer_ms });
     let target = target.filter(|_| !args.dry_run);
     if let Some(target) = &target {
         moment::restore_source(&mut source, Purpose::Serving { feed: &feed, original }, target).map_err(|error| {

@@ -150,6 +150,17 @@ fn followers_go_on_unless_they_have_seen_undone_commits() {
 }
 
 #[test]
+fn replacement_hands_out_no_pointer_of_a_lost_commit() {
+    let site = Site::start();
+    site.back_up("backup");
+    let end_ms = site.run("backups backup -o json").ok()["ranges"][0]["to_ms"].as_u64().unwrap();
+    site.run("restore backup --to restored --replace").prints(0, "");
+    let restored = seriatim_kv::Db::open(site.home().join("restored")).unwrap();
+    let first = restored.run_with(Default::default(), |_| Ok(())).unwrap().tx;
+    assert!(first.ms_since_epoch() >= end_ms + 5_000, "{first} is not after the lag of the backup");
+}
+
+#[test]
 fn running_client_accepts_only_a_declared_replacement() {
     let mut site = Site::start();
     let db = site.open();

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use seriatim_core::feed::{FeedInfo, HolderKind, HolderLimits};
 use seriatim_core::{CommitNumber, StoreName};
 use seriatim_kv::backup::HOLDER_PREFIX;
+use seriatim_kv::logged::MOVE_HOLDER;
 
 /// The holders of all consumers and followers, at one moment.
 ///
@@ -31,7 +32,8 @@ pub struct Place {
 impl Holders {
     pub fn of(feed: &FeedInfo) -> Holders {
         let mut places = Vec::new();
-        for holder in feed.holders.iter().filter(|holder| !holder.name.as_str().starts_with(HOLDER_PREFIX)) {
+        let is_of_reader = |name: &str| !name.starts_with(HOLDER_PREFIX) && name != MOVE_HOLDER;
+        for holder in feed.holders.iter().filter(|holder| is_of_reader(holder.name.as_str())) {
             let limits = match holder.kind {
                 HolderKind::Store { .. } => continue,
                 HolderKind::Dropped | HolderKind::Consumer(HolderLimits::NONE) => None,

@@ -155,6 +155,12 @@ impl Backup {
         self.catalog().stretches.last()?.origin.served_id()
     }
 
+    /// The time that the database's write pointers had reached at the end of the backup.
+    pub fn last_pointer_ms(&self) -> u64 {
+        let last = self.catalog().stretches.last().expect("an open backup has a stretch");
+        last.leads.at(last.end.at_ms).database_time(last.end.at_ms)
+    }
+
     /// The number of the database's partitions.
     pub fn partitions(&self) -> usize {
         self.newest().origin.partitions

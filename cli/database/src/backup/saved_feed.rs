@@ -1,6 +1,7 @@
 //! The part of the feed that a restore brings back: the readers' places, and the entries that they had not processed.
 
-use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition};
+use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition, HOLDERS_MAX};
+use seriatim_core::text::quote;
 use seriatim_core::{CommitNumber, ContinuedFeed, StoreName};
 use seriatim_kv::BoxError;
 use seriatim_kv::backup::timeline_in_copy;
@@ -68,9 +69,20 @@ impl SavedFeed {
         (kept.map(|place| place.name.clone()).collect(), lost.map(|place| place.name.clone()).collect())
     }
 
-    /// The feed as the sequencer of the restored database `feed` takes it.
+    /// The feed as the sequencer of the restored database `feed` takes it. Stores have holders too, which come first.
     pub fn continued_as(&self, feed: FeedId, stores: Vec<StoreName>) -> ContinuedFeed {
-        let readers = self.places().filter_map(Place::holder).collect();
+        let mut readers = Vec::new();
+        for reader @ (name, ..) in &Vec::from_iter(self.places().filter_map(Place::holder)) {
+            if stores.contains(name) || stores.len() + readers.len() >= HOLDERS_MAX {
+                tracing::warn!(
+                    "the holder {} is not restored, because a store has its name or the feed has too many holders: \
+                     its reader needs another holder, or restore into other stores",
+                    quote(name.as_str())
+                );
+            } else {
+                readers.push(reader.clone());
+            }
+        }
         ContinuedFeed { feed, stores, start: self.start, end: CommitNumber(self.end), readers }
     }
 

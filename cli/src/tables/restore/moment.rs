@@ -16,7 +16,7 @@ use std::{fmt, iter};
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::{Serialize, Serializer};
 use seriatim_core::feed::{FeedId, FeedPosition};
-use seriatim_core::{CommitNumber, OUTCOMES_MAX_DEFAULT, Published};
+use seriatim_core::{CommitNumber, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
 use seriatim_database::backup::{SavedFeed, Source};
 use seriatim_database::directory::storage_in;
 use seriatim_database::lead::Lead;
@@ -30,6 +30,12 @@ use seriatim_values::format::utc;
 use seriatim_wire::SequencerId;
 
 use super::target::{Contents, Intended, Loading, Original, Target, TargetDatabase};
+
+/// For how long a lost database may have served after the end of a backup that has kept its default lag.
+const AFTER_BACKUP_MS: u64 = 5_000;
+/// A replacement starts at most this far ahead of the clock. A backup that ends later has the dates of a wrong clock, and
+/// going on from those dates would make values expire.
+const AHEAD_MS_MAX: u64 = 300_000;
 
 /// The rows and entries of one moment, with the time of that moment.
 pub trait DatedSource: BackupSource {
@@ -122,8 +128,20 @@ pub fn restore_source(
         Purpose::Serving { original, .. } => (source.extent().end.csn, original),
         Purpose::Reading(_) => (CommitNumber(0), None),
     };
+    let newest = newest.max(original.and_then(last_pointer_in_doubt).unwrap_or_default());
     let intended = Intended { id: SequencerId(u128::from_ne_bytes(id)), commits, newest, original };
     target.fill(&mut SourceContents { source, purpose, intended })
+}
+
+/// A pointer above those of the commits that the original's clients may still have in doubt, unless the new sequencer is
+/// too far from that pointer to reach it while they ask.
+///
+/// The original has handed out pointers after the end of its backup. If this machine's clock is behind, the replacement
+/// would hand them out again, and would tell such a client the outcome of another transaction.
+fn last_pointer_in_doubt(original: Original) -> Option<WritePointer> {
+    let in_doubt_ms = original.last_pointer_ms + AFTER_BACKUP_MS;
+    let is_near = in_doubt_ms <= SystemClock::default().wall_ms() + AHEAD_MS_MAX;
+    (original.is_replaced && is_near).then(|| WritePointer::at_ms(in_doubt_ms))
 }
 
 struct SourceContents<'a> {

@@ -82,6 +82,8 @@ pub struct Original {
     pub served_id: SequencerId,
     /// Whether the clients are to take the restored database for the original.
     pub is_replaced: bool,
+    /// The time that the original's write pointers had reached at the end of the backup.
+    pub last_pointer_ms: u64,
 }
 
 impl Original {
