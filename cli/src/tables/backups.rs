@@ -34,6 +34,8 @@ struct Report {
     verified: bool,
     /// The names of the damaged files.
     damaged: Vec<String>,
+    /// Whether the last moment needs none of them.
+    is_end_intact: bool,
 }
 
 #[derive(Serialize)]
@@ -74,6 +76,8 @@ pub fn run(args: &BackupsArgs) -> Outcome {
         copies: catalog.restorable().flat_map(copies_of).collect(),
         verified: args.verify,
         damaged: damage.keys().cloned().collect(),
+        is_end_intact: damage.keys().all(|name| catalog.lists(name))
+            && catalog.restorable().next_back().is_some_and(|newest| !newest.lacks_file(&damage)),
     };
     for stretch in catalog.restorable() {
         add_ranges(&mut report.ranges, stretch, &damage);
@@ -131,7 +135,12 @@ fn write_report(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     for file in &report.damaged {
         writeln!(out, "damaged: {file}")?;
     }
-    if !report.damaged.is_empty() {
+    if !report.damaged.is_empty() && report.is_end_intact {
+        writeln!(
+            out,
+            "the newest moments do not need these files: put back intact ones, or wait until they are pruned"
+        )?;
+    } else if !report.damaged.is_empty() {
         writeln!(out, "put back intact files, or protect the coming moments with `seriatim tables backup --new-copy`")?;
     } else if report.verified {
         writeln!(out, "all checksums are right")?;

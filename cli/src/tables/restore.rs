@@ -83,7 +83,7 @@ struct Report {
     /// The holders of the feed's readers that can go on, and those for which the backup lacks entries.
     holders: Vec<String>,
     lost_holders: Vec<String>,
-    /// Whether running clients and the backup take the restored database for the original.
+    /// Whether running clients take the restored database for the original.
     replaces: bool,
     written: bool,
 }
@@ -115,9 +115,12 @@ fn restore(args: &RestoreArgs) -> Outcome {
     target.iter().try_for_each(Target::check)?;
     let mut source = backup.at(&args.at.unwrap_or_default())?;
     let feed = if args.replace { source.feed()? } else { source.feed()?.for_copy() };
-    let last_pointer_ms = backup.last_pointer_ms();
-    let original =
-        backup.served_id().map(|served_id| Original { served_id, is_replaced: args.replace, last_pointer_ms });
+    let original = Original {
+        database: backup.owner().database,
+        served_id: backup.owner().served_id(),
+        is_replaced: args.replace,
+        last_pointer_ms: backup.last_pointer_ms(),
+    };
     let target = target.filter(|_| !args.dry_run);
     if let Some(target) = &target {
         moment::restore_source(&mut source, Purpose::Serving { feed: &feed, original }, target).map_err(|error| {
@@ -135,7 +138,7 @@ fn restore(args: &RestoreArgs) -> Outcome {
         entries: source.entries(),
         holders,
         lost_holders,
-        replaces: args.replace && original.is_some(),
+        replaces: args.replace && original.served_id.is_some(),
         written: target.is_some(),
     };
     args.output.finish(&report, |report, out| report.write(args, out))
@@ -164,16 +167,16 @@ impl Report {
             (_, true) => "it replaces the original, which must not run again: running clients and the backup go on",
             (false, _) => "this is a copy, which the original's running clients and its backup refuse; see --replace",
             (true, _) => {
-                "an earlier release has written this backup, and has not recorded how clients know the database: once \
-                 the server runs, restart the applications, and run `seriatim tables backup` with --take-over"
+                "an earlier release has written this backup, and has not recorded how clients know the database: \
+                 restart the applications once the server runs"
             }
         };
         writeln!(out, "{standing}")?;
-        match args.stores.first() {
-            Some(file) => {
-                writeln!(out, "next:  seriatim tables serve --data {} --stores {}", to.display(), file.display())
-            }
-            None => writeln!(out, "next:  seriatim tables serve --data {}", to.display()),
+        let stores = args.stores.first().map(|file| format!(" --stores {}", file.display())).unwrap_or_default();
+        let (to, backup) = (to.display(), &args.backup);
+        match args.replace {
+            true => writeln!(out, "next:  seriatim tables serve --data {to}{stores} --backup-to {backup}"),
+            false => writeln!(out, "next:  seriatim tables serve --data {to}{stores}"),
         }
     }
 }

@@ -123,6 +123,22 @@ fn server_keeps_its_backup_through_restores() {
 }
 
 #[test]
+fn no_database_is_created_beside_an_unfinished_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    serve(home, "--data data").stop();
+    run(home, "backup --data data --to backup").prints(0, "");
+    // Only the first step is left, which has announced the copy.
+    for file in fs::read_dir(home.join("backup")).unwrap().map(Result::unwrap) {
+        if !file.file_name().to_string_lossy().contains("-000000000001") {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    run(home, "serve --data unmounted --backup-to backup --listen 127.0.0.1:0").fails(1, "has begun a backup");
+    serve(home, "--data unmounted --backup-to another").stop();
+}
+
+#[test]
 fn backup_of_a_lost_database_names_the_restore() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();

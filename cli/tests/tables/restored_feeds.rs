@@ -168,6 +168,7 @@ fn running_client_accepts_only_a_declared_replacement() {
     site.back_up("backup");
     site.run("restore backup --to copy").prints(0, "this is a copy");
     site.run("restore backup --to replacement --replace").prints(0, "it replaces the original");
+    site.run("restore backup --to abandoned --replace").prints(0, "--backup-to backup");
     site.serve("copy");
     let refusal = db.get("orders", [0]).unwrap_err().to_string();
     assert!(refusal.contains("restart the application"), "{refusal}");
@@ -177,6 +178,7 @@ fn running_client_accepts_only_a_declared_replacement() {
     // The backup goes on, and a replacement of the replacement is accepted too.
     order(&db, 1, b"later");
     site.back_up("backup");
+    site.run("backup --data abandoned --to backup").fails(1, "--take-over");
     site.run("restore backup --to third --replace").prints(0, "");
     site.serve("third");
     assert_eq!(db.get("orders", [1]).unwrap().unwrap(), b"later");

@@ -69,8 +69,8 @@ pub struct Appender {
     pub database: u64,
     pub settings: Settings,
     pub claimant: Claimant,
-    /// Whether the last stretch is of another database, or of another copy, so that the feed must not continue it.
-    must_branch: bool,
+    /// Why the feed must not continue the last stretch, although the feed may have its end.
+    must_end: Option<Reason>,
     /// The start of the newest copy, finished or not. Later entries begin a new file, so that the earlier ones can be
     /// pruned with the older copy.
     copied_commit: u64,
@@ -173,7 +173,7 @@ impl Appender {
             database,
             settings: settings.clone(),
             claimant: claimant.clone(),
-            must_branch: false,
+            must_end: None,
             copied_commit: 0,
             is_clock_behind: false,
             last_time: None,
@@ -210,10 +210,11 @@ impl Appender {
         }
         let Some(last) = self.writer.catalog.stretches.last() else { return Ok(()) };
         self.copied_commit = last.copies.last().map_or(0, |copy| copy.start_commit);
-        self.must_branch = last.copies.is_empty()
+        let must_branch = last.copies.is_empty()
             || last.origin.database != self.database
             || ownership::has_diverged(&self.tap, last)?;
-        if !self.must_branch && self.tap.end()?.timeline.0 == last.timeline {
+        self.must_end = must_branch.then_some(Reason::Branch);
+        if !must_branch && self.tap.end()?.timeline.0 == last.timeline {
             // Format 2 did not record the ID.
             self.writer.stretch_mut().origin.set_served_id(self.tap.served_id());
         }
@@ -267,7 +268,9 @@ impl Appender {
 
     /// Whether a round would add more than the time. Unlike a round, this call writes nothing anywhere.
     pub fn is_behind(&self) -> Result<bool, seriatim_kv::Error> {
-        let Some(last) = self.writer.catalog.stretches.last().filter(|_| !self.must_branch) else { return Ok(true) };
+        let Some(last) = self.writer.catalog.stretches.last().filter(|_| self.must_end.is_none()) else {
+            return Ok(true);
+        };
         let feed = self.tap.info()?;
         let has_same_holders = last.holders.as_ref().is_some_and(|known| known.places == Holders::of(&feed).places);
         let has_same_entries = feed.timeline.0 == last.timeline && feed.last.0 <= last.end.commit;
@@ -285,7 +288,7 @@ impl Appender {
             catalog.replaced.dedup();
             catalog.stretches.retain(|earlier| !earlier.copies.is_empty());
             catalog.stretches.push(stretch);
-            self.must_branch = false;
+            self.must_end = None;
             self.lead_measured_at = None;
         }
         self.copied_commit = commit;
@@ -311,8 +314,8 @@ impl Appender {
         // The pointer is taken before the time, so that a pause between the two cannot pass for a lead.
         let mut pointer = if is_lead_due { self.tap.new_pointer() } else { None };
         let now_ms = self.read_clock()?;
-        if self.must_branch {
-            return Ok(Some(Reason::Branch));
+        if self.must_end.is_some() {
+            return Ok(self.must_end);
         }
         let date_lead = Lead::over_this_machine(now_ms);
         let goal = self.tap.end()?;
@@ -370,6 +373,12 @@ impl Appender {
         let watched = self.last_time.replace((now_ms, Instant::now()));
         let expected_ms = watched.map_or(end_ms, |(ms, at)| ms + at.elapsed().as_millis() as u64);
         self.writer.catalog.pauses.note(expected_ms, now_ms, self.claimant.stays);
+        // When a slow clock is corrected, this stretch would claim the times that an earlier stretch really has.
+        let skipped = expected_ms + CLOCK_BEHIND_MS_MAX..=now_ms + CLOCK_BEHIND_MS_MAX;
+        let mut earlier = self.writer.catalog.stretches.iter().rev().skip(1);
+        if now_ms > *skipped.start() && earlier.any(|stretch| skipped.contains(&stretch.end.at_ms)) {
+            self.must_end.get_or_insert(Reason::Clock);
+        }
         self.is_clock_behind = end_ms > now_ms + CLOCK_BEHIND_MS_MAX;
         Ok(now_ms)
     }

@@ -4,6 +4,7 @@
 //! stopped before the database closes.
 
 use std::error::Error;
+use std::path::{self, Path};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -75,8 +76,11 @@ impl BackgroundArgs {
 
     /// Refuses a file, and a directory with other files. A directory that cannot be read may be on a disk that comes
     /// back, and does not keep the server from starting. Neither does any trouble with a bucket.
-    pub fn check(&self) -> Result<(), Box<dyn Error>> {
-        let Some(location) = self.backup_to.as_ref().filter(|location| !location.is_bucket()) else { return Ok(()) };
+    pub fn check(&self, data: &Path) -> Result<(), Box<dyn Error>> {
+        let Some(location @ Location::Directory(directory)) = &self.backup_to else { return Ok(()) };
+        if path::absolute(directory)?.starts_with(path::absolute(data)?) {
+            tracing::warn!("backup-to is inside the data directory, and may be lost with it: choose another disk");
+        }
         let find_mistake = |location: &Location| match check_location(location) {
             _ if location.directory().is_some_and(|path| path.is_file()) => {
                 Some(format!("{location} is a file: name a directory"))
@@ -96,14 +100,20 @@ impl BackgroundArgs {
     /// or not mounted, and applications would take the empty tables for the truth.
     pub fn check_new_database(&self) -> Result<(), String> {
         let Some(location) = &self.backup_to else { return Ok(()) };
+        // Whether the backup can be restored, if there is one.
         let has_backup = |location: &Location| {
             let head = Head::load(location).map_err(|error| chain(&*error))?;
-            Ok(head.is_some_and(|head| head.catalog.restorable().next().is_some()))
+            let begun = head.map(|head| head.catalog).filter(|catalog| !catalog.stretches.is_empty());
+            Ok(begun.map(|catalog| catalog.restorable().next().is_some()))
         };
         let no_answer = || Err(format!("it has not answered in {} s", LOOK_WITHIN.as_secs()));
         match look_within(location, LOOK_WITHIN, has_backup).unwrap_or_else(no_answer) {
-            Ok(false) => Ok(()),
-            Ok(true) => Err(format!(
+            Ok(None) => Ok(()),
+            Ok(Some(false)) => Err(format!(
+                "there is no database to serve, but one has begun a backup in {location}: check that the disk of the \
+                 data directory is mounted. To begin an empty database, give backup-to another place"
+            )),
+            Ok(Some(true)) => Err(format!(
                 "there is no database to serve, but {location} has the backup of one: check that the disk of the data \
                  directory is mounted. If the database is lost, bring it back with `seriatim tables restore {location} \
                  --to DIR --replace`, and if only its stores are lost, with `seriatim tables rebuild`. To begin an \

@@ -31,8 +31,9 @@ const IDLE_REPORT_EVERY: Duration = Duration::from_secs(10);
 /// doubles, from the first of these times to the second.
 const IDLE_ROUNDS_OF_DIRECTORY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
 const IDLE_ROUNDS_OF_BUCKET: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(3600)];
-/// The least time between two warnings.
+/// The least time between two warnings, and the same if the backup has recovered in between.
 const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARN_OF_NEWS_EVERY: Duration = Duration::from_secs(3);
 /// The pause after a failed copy doubles up to this limit. It is also at least as long as the failed copy took.
 const COPY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The pause before a bucket is tried again grows by a second with each failure in a row, up to this limit.
@@ -48,6 +49,8 @@ pub struct Follower {
     /// Whether the directory has had the backup. If it is missing after that, its disk is probably unmounted, and a new
     /// directory would fill another disk.
     has_opened: bool,
+    /// Whether this follower has seen a moment that could be restored.
+    has_seen_copy: bool,
     rounds: Rounds,
     maintenance: Maintenance,
     /// No copy is begun before this time.
@@ -94,6 +97,7 @@ impl Follower {
             db,
             claimant: appender.as_ref().map_or_else(|| Claimant::new(&settings, true), |own| own.claimant.clone()),
             has_opened: appender.is_some(),
+            has_seen_copy: false,
             role: appender.map_or(Role::Closed, |appender| Role::Writer(Box::new(appender))),
             rounds: Rounds {
                 complete_at: now,
@@ -164,7 +168,11 @@ impl Follower {
     }
 
     fn incomplete(&self) -> Box<dyn Error> {
-        format!("the backup in {} lacks the last commits: run the backup again", self.settings.location).into()
+        format!(
+            "the backup in {} lacks the last commits: remove any cause that is logged above, and run the backup again",
+            self.settings.location
+        )
+        .into()
     }
 
     /// Makes a round if one is due, and then a copy if one is due.
@@ -212,7 +220,7 @@ impl Follower {
             failures.last_at = Some(Instant::now());
         }
         failures.of_appends = if is_append_failing { failures.of_appends + 1 } else { 0 };
-        if !failures.is_warning_due() {
+        if !failures.is_warning_due(!failures.has_warned) {
             return;
         }
         failures.has_warned = true;
@@ -269,6 +277,14 @@ impl Follower {
         let slack = self.turn_every() / 2;
         let Role::Writer(appender) = &mut self.role else { return Ok(None) };
         let catalog = &appender.writer.catalog;
+        let has_copy = catalog.restorable().next().is_some();
+        if std::mem::replace(&mut self.has_seen_copy, has_copy) && !has_copy {
+            self.claimant.health.note_damage();
+            let location = &self.settings.location;
+            tracing::warn!(
+                "all earlier moments of the backup in {location} are gone: check what has removed its files"
+            );
+        }
         let wants_copy = Request::Copy.last(&appender.tap, catalog)? > catalog.copies_asked;
         let reason = match self.rounds.make_if_due(appender, slack, is_stopping)? {
             Some(broken) => Some(broken),
@@ -280,7 +296,7 @@ impl Follower {
             match self.maintenance.work(appender) {
                 Err(error) if error.is::<Locked>() => return Err(error),
                 // The rounds and the copies go on, and a new copy may get past the file that fails.
-                Err(error) if self.failures.is_warning_due() => {
+                Err(error) if self.failures.is_warning_due(false) => {
                     let (location, why) = (&self.settings.location, chain(&*error));
                     tracing::warn!("a file of the backup in {location} cannot be checked or removed: {why}");
                 }
@@ -320,9 +336,10 @@ impl Follower {
 }
 
 impl Failures {
-    /// Whether to log a warning now. The next one is then due a minute later.
-    fn is_warning_due(&mut self) -> bool {
-        let is_due = self.warned_at.is_none_or(|warned_at| warned_at.elapsed() >= WARN_EVERY);
+    /// Whether to log a warning now. `is_news` says that the last line of the log calls the backup up to date.
+    fn is_warning_due(&mut self, is_news: bool) -> bool {
+        let pause = if is_news { WARN_OF_NEWS_EVERY } else { WARN_EVERY };
+        let is_due = self.warned_at.is_none_or(|warned_at| warned_at.elapsed() >= pause);
         if is_due {
             self.warned_at = Some(Instant::now());
         }

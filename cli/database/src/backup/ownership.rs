@@ -46,10 +46,11 @@ pub fn check(
         .into());
     }
     let was_replaced = catalog.replaced.contains(&database);
-    if !was_replaced && last.origin.served_id().is_some_and(|served| Some(served) == tap.served_id()) {
+    if !was_replaced && tap.replaces(last.origin.database)? {
         return Ok(());
     }
-    let mut is_restored = false;
+    // Two replacements of one original are known to clients alike.
+    let mut is_restored = last.origin.served_id().is_some_and(|served| Some(served) == tap.served_id());
     for stretch in &catalog.stretches {
         let timeline = Timeline(stretch.timeline);
         for timeline in [timeline, timeline_in_copy(timeline)] {
@@ -64,8 +65,8 @@ pub fn check(
              server. If this database is the right one after all, stop the other, and run {take_over}"
         ),
         (false, true) => format!(
-            "this database is a restored copy of the one whose backup is in {location}. If this copy replaces the \
-             original, run {take_over}. Otherwise give this copy a backup of its own"
+            "this database is a restored copy, and the backup in {location} belongs to database {owner:016x}. If this \
+             copy replaces that database, run {take_over}. Otherwise give this copy a backup of its own"
         ),
         (false, false) => return Err(another_database(location, owner)),
     };

@@ -15,10 +15,9 @@ use seriatim_core::WritePointer;
 use seriatim_kv::BoxError;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_values::format::utc;
-use seriatim_wire::SequencerId;
 
 use super::blocks::{BlockReader, Record};
-use super::catalog::{Blocks, Catalog, CopyFile, Damage, Point, Stretch};
+use super::catalog::{Blocks, Catalog, CopyFile, Damage, Origin, Point, Stretch};
 use super::head::Head;
 use super::holders::Holders;
 use super::location::{Location, Names, ReadersLock};
@@ -150,9 +149,9 @@ impl Backup {
         self.newest().origin.database
     }
 
-    /// The ID by which clients know the database, unless the backup was last written by an earlier release.
-    pub fn served_id(&self) -> Option<SequencerId> {
-        self.catalog().stretches.last()?.origin.served_id()
+    /// The database that writes the backup now, even if its first copy is not finished.
+    pub fn owner(&self) -> Origin {
+        self.catalog().stretches.last().expect("an open backup has a stretch").origin
     }
 
     /// The time that the database's write pointers had reached at the end of the backup.

@@ -61,7 +61,10 @@ impl Report {
                 writeln!(out, "copied {rows} rows into {}, because {}", size(bytes), reason.explain())?;
             }
             if self.kept_by_another_process {
-                writeln!(out, "another process writes the backup in {directory}, and has brought it up to date")?;
+                writeln!(
+                    out,
+                    "another process writes the backup in {directory}, and has brought it up to date; it prunes by its own settings"
+                )?;
             } else {
                 writeln!(out, "appended {} commits", self.entries)?;
             }

@@ -37,7 +37,7 @@ impl FromStr for Age {
     fn from_str(text: &str) -> Result<Age, &'static str> {
         match span_ms(text) {
             Ok(ms @ 1..) => Ok(Age { ms }),
-            _ => Err("write a time above zero with its unit, such as 7d, 12h, 30m or 5s"),
+            _ => Err("write a time of at least one second with its unit, such as 7d, 12h, 30m or 5s"),
         }
     }
 }
@@ -75,7 +75,7 @@ impl Reason {
             Reason::First => "the backup is new",
             Reason::Gap => "the feed's history no longer reaches back to the end of the backup, which leaves a gap",
             Reason::Branch => "the database was restored or replaced, and is on another timeline",
-            Reason::Clock => "the sequencer's clock has gone back, and dates new commits before older ones",
+            Reason::Clock => "the sequencer's clock has gone back, or was behind",
             Reason::Damage => "a file of the backup is damaged or missing",
             Reason::DamageForReader => "a file with commits that a reader has not processed is damaged or missing",
             Reason::Size => "the commits since the last copy outweigh it",

@@ -248,7 +248,7 @@ impl TableServerArgs {
         self.listeners.describe(&mut options, reload)?;
         options.check()?;
         self.listeners.check_admin()?;
-        self.backup.check()?;
+        self.backup.check(&self.data)?;
         self.sequencer.server.credentials()?;
         Ok((options, self.stores.as_deref().map(|file| Stores::in_file(file, self.durability)).transpose()?))
     }

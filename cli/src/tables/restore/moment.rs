@@ -97,7 +97,7 @@ impl fmt::Display for AsOf {
 #[derive(Clone, Copy)]
 pub enum Purpose<'a> {
     /// A server will serve all rows, and go on with the feed. Values expire by today's time.
-    Serving { feed: &'a SavedFeed, original: Option<Original> },
+    Serving { feed: &'a SavedFeed, original: Original },
     /// This process will read the selected rows. Values expire as of the moment, until a transaction ends.
     Reading(&'a Selection),
 }
@@ -125,7 +125,7 @@ pub fn restore_source(
     };
     let newest = source.extent().newest.max(source.lead().pointer_reached_at(until_ms));
     let (commits, original) = match purpose {
-        Purpose::Serving { original, .. } => (source.extent().end.csn, original),
+        Purpose::Serving { original, .. } => (source.extent().end.csn, Some(original)),
         Purpose::Reading(_) => (CommitNumber(0), None),
     };
     let newest = newest.max(original.and_then(last_pointer_in_doubt).unwrap_or_default());

@@ -72,15 +72,17 @@ pub struct Intended {
     pub commits: CommitNumber,
     /// The sequencer hands out only greater write pointers.
     pub newest: WritePointer,
-    /// The database that is restored, if the backup says how clients know it.
+    /// The database that is restored, if the result may replace it.
     pub original: Option<Original>,
 }
 
-/// A database as its clients know it.
+/// The database whose backup is restored.
 #[derive(Clone, Copy)]
 pub struct Original {
-    pub served_id: SequencerId,
-    /// Whether the clients are to take the restored database for the original.
+    pub database: u64,
+    /// The ID by which clients know the database, unless an earlier release has written the backup.
+    pub served_id: Option<SequencerId>,
+    /// Whether the clients and the backup are to take the restored database for the original.
     pub is_replaced: bool,
     /// The time that the original's write pointers had reached at the end of the backup.
     pub last_pointer_ms: u64,
@@ -88,13 +90,14 @@ pub struct Original {
 
 impl Original {
     /// The sequencer with which a new database replaces the original.
-    fn sequencer_to_replace(self, restored: &Identity) -> SequencerId {
-        backup::sequencer_id_to_serve_as(self.served_id, restored)
+    fn sequencer_to_replace(self, restored: &Identity) -> Option<SequencerId> {
+        self.served_id.map(|served_id| backup::sequencer_id_to_serve_as(served_id, restored))
     }
 
     /// Fails if an earlier attempt has given the stores an identity for the other choice, which they keep for good.
     fn check_unfinished(self, unfinished: &Identity) -> Result<(), String> {
-        if (unfinished.sequencer == Some(self.sequencer_to_replace(unfinished))) == self.is_replaced {
+        let to_replace = self.sequencer_to_replace(unfinished);
+        if to_replace.is_none() || (unfinished.sequencer == to_replace) == self.is_replaced {
             return Ok(());
         }
         let earlier = if self.is_replaced { "without" } else { "with" };
@@ -179,6 +182,9 @@ impl Target<'_> {
         for (index, (db, logged)) in started.iter_mut().enumerate() {
             contents.load(index, logged.as_mut().map_or(Loading::Direct(db), Loading::Logged))?;
         }
+        if let Some(replaced) = contents.intended().original.filter(|original| original.is_replaced) {
+            backup::Tap::new(&started[0].0, identities[0].database).note_replaced(replaced.database)?;
+        }
         for (db, logged) in started {
             match logged {
                 Some(logged) => logged.finish().and_then(|()| db.catch_up())?,
@@ -210,7 +216,7 @@ impl Target<'_> {
         let new_identity = |db: &Db| {
             let mut identity = backup::new_identity(db, sequencer);
             if let Some(replaced) = original.filter(|original| original.is_replaced) {
-                identity.sequencer = Some(replaced.sequencer_to_replace(&identity));
+                identity.sequencer = replaced.sequencer_to_replace(&identity).or(identity.sequencer);
             }
             identity
         };

@@ -208,6 +208,24 @@ impl Tap {
         self.raise_bookmark(&format!("/{name}"), WritePointer(count))
     }
 
+    /// Records that this restored database replaces the database `original`. Not a stable API.
+    ///
+    /// # Errors
+    /// As for [`Tap::report`].
+    #[doc(hidden)]
+    pub fn note_replaced(&self, original: u64) -> Result<(), Error> {
+        self.raise_bookmark(&format!("/replaces/{original:016x}"), WritePointer(1))
+    }
+
+    /// Whether [`Tap::note_replaced`] was called for the database `original`. Not a stable API.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer.
+    #[doc(hidden)]
+    pub fn replaces(&self, original: u64) -> Result<bool, Error> {
+        Ok(self.read_bookmark(&format!("/replaces/{original:016x}"))?.is_some())
+    }
+
     /// The present time by the clock that dates the entries. Every entry with an earlier time is in the feed when the
     /// call returns.
     ///

@@ -6,13 +6,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use seriatim_core::feed::{FeedId, FeedPosition};
 use seriatim_core::{CommitNumber, StoreName};
-use seriatim_kv::backup::{Tap, database_id};
+use seriatim_kv::backup::{BackupSource, Tap, database_id};
+use seriatim_net::{Clock, SystemClock};
 
 use super::{Site, contents, site_with_two_copies};
 use crate::backup::catalog::Stored;
+use crate::backup::copying::Copying;
 use crate::backup::follow::Follower;
 use crate::backup::names::FileName;
-use crate::backup::retention::Age;
+use crate::backup::retention::{Age, Reason};
 use crate::backup::settings::Settings;
 use crate::backup::writer::STEPS_PER_FILE;
 use crate::backup::{Backup, Location, Moment};
@@ -298,4 +300,23 @@ fn lag_after_a_start_counts_from_the_last_backup() {
     let health = follower.health();
     follower.run(&|| true).unwrap_err();
     assert!(health.state().lag >= Duration::from_millis(290));
+}
+
+#[test]
+fn corrected_slow_clock_hides_no_earlier_moment() {
+    let mut site = Site::new();
+    let before = site.put(0, b"before");
+    let true_ms = site.back_up().restorable.unwrap().to_ms;
+    site.put(0, b"after");
+    // A run with a clock that is an hour behind has begun a second stretch.
+    let mut appender = site.appender();
+    Copying { db: &site.db, is_stopping: &|| false, progress: None }.take(&mut appender, Reason::Clock).unwrap();
+    let slow = appender.writer.stretch_mut();
+    slow.end.at_ms -= 3_600_000;
+    slow.copies[0].of.at_ms -= 3_600_000;
+    appender.writer.save().unwrap();
+    drop(appender);
+    seriatim_kit::wait_until("the clock has moved", || SystemClock::default().wall_ms() > true_ms + 1);
+    site.back_up();
+    assert_eq!(site.at(Moment::Time(true_ms)).unwrap().extent().end.csn.0, before);
 }
