@@ -33,7 +33,9 @@ use crate::direct::recorded::readdress;
 use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::identity::{Identity, records, served_id};
+use crate::logged::blocking::bookmarks;
 use crate::logged::blocking::io::Blocking;
+use crate::logged::follower::find_feed;
 pub use crate::logged::setup::loader::Loaded;
 pub use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX, timeline_in_copy};
 use crate::logged::{Manifest, Restore, owners};
@@ -281,6 +283,10 @@ impl LoggedRestore {
     /// # Errors
     /// As for [`LoggedRestore::load`], or if the sequencer fails.
     pub fn finish(self) -> Result<(), Error> {
+        let (sequencer, feed) = (&*self.io.sequencer, self.restore.loader.manifest.feed());
+        if find_feed(sequencer, feed)?.is_some_and(|continued| continued.last.0 > 0) {
+            sequencer.register_store(&bookmarks::continued(feed))?;
+        }
         ready(self.restore.finish(&self.io)).map_err(|error| self.io.explain(error))
     }
 }

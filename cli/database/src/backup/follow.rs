@@ -298,7 +298,9 @@ impl Follower {
                 // The rounds and the copies go on, and a new copy may get past the file that fails.
                 Err(error) if self.failures.is_warning_due(false) => {
                     let (location, why) = (&self.settings.location, chain(&*error));
-                    tracing::warn!("a file of the backup in {location} cannot be checked or removed: {why}");
+                    tracing::warn!(
+                        "a file of the backup in {location} cannot be checked or removed: {why}; check its rights"
+                    );
                 }
                 _ => {}
             }

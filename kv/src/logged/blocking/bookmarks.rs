@@ -4,6 +4,7 @@
 //! ```text
 //! tables/ID/partitions/N   the database has N partitions
 //! tables/ID/began-empty    the database had no rows before the first entry of its feed
+//! tables/ID/continued      a restore has continued the original's feed, so the positions in the tables still hold
 //! tables/ID/untold-loss    an operator has accepted a loss, and the feed does not say so yet
 //! tables/ID/rebuilt-from   its value is a commit number; a rebuilt partition may lack the values of older snapshots
 //! ```
@@ -38,6 +39,10 @@ pub(crate) fn partitions(manifest: &Manifest) -> StoreName {
 
 pub(crate) fn began_empty(feed: FeedId) -> StoreName {
     bookmark(feed, "began-empty")
+}
+
+pub(crate) fn continued(feed: FeedId) -> StoreName {
+    bookmark(feed, "continued")
 }
 
 pub(crate) fn untold_loss(feed: FeedId) -> StoreName {

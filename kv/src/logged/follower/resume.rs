@@ -6,6 +6,7 @@ use seriatim_core::{CommitNumber, StoreName};
 use super::{FollowOptions, Follower, Origin, WITHHELD_MAX, end, find_feed, find_holder, hold, lag_ms, page};
 use crate::db::Db;
 use crate::error::Error;
+use crate::logged::blocking::bookmarks;
 use crate::logged::setup::source::timeline_in_copy;
 use crate::sequencer::Coordinator;
 
@@ -37,11 +38,13 @@ impl Follower {
             }
             _ if stored.timeline == timeline || !is_forgotten(sequencer, feed, stored)? => stored,
             // A restored copy does not know the original's timeline, and neither does a database that was restored
-            // twice. The holder proves that the restore has continued the feed.
-            Some(_) => FeedPosition { timeline, ..stored },
+            // twice. A record from before a restore that began a new feed has no holder.
+            Some(_) if bookmarks::is_set(sequencer, &bookmarks::continued(feed))? => {
+                FeedPosition { timeline, ..stored }
+            }
             // A backup of an earlier release has no holders, and any backup lacks those of its last moments.
             None if !is_forgotten(sequencer, feed, in_copy)? => in_copy,
-            None => stored,
+            _ => stored,
         };
         let is_dropped = listed.as_ref().is_some_and(|listed| listed.kind == HolderKind::Dropped);
         // The history may still have the entries. A dropped holder would keep no later ones, and raises an alarm.
