@@ -17,6 +17,7 @@ pub(crate) use tail::{Head, piece_size};
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::feed::{
@@ -24,13 +25,16 @@ use crate::feed::{
     HistoryMode, HolderKind, MAP_BYTES_MAX, Remap, Timeline,
 };
 use crate::feed_record::FeedChange;
-use crate::pointer::{CommitNumber, WritePointer};
+use crate::pointer::{CommitNumber, POINTERS_PER_MS, WritePointer};
 use crate::store::StoreName;
 use holders::Holder;
 use tail::Tail;
 
 /// The earlier timelines that a feed remembers. A position on an older one is refused as unknown.
 const FORKS_MAX: usize = 256;
+
+/// The pointer offsets of restored feeds. They leave a tenth of the millisecond's pointers free on either side.
+const POINTER_OFFSETS: Range<u64> = POINTERS_PER_MS / 10..POINTERS_PER_MS / 10 * 9;
 
 /// The published feeds. Calls take the last published commit as `csn`.
 #[derive(Clone, Debug, Default)]
@@ -81,6 +85,18 @@ impl Feeds {
     /// Whether a restore or a forced recovery has started a timeline in any of them.
     pub fn has_forked(&self) -> bool {
         self.0.values().any(|feed| !feed.forks.is_empty())
+    }
+
+    /// How many pointers the sequencer leaves out at the start of each millisecond. Not a stable API.
+    ///
+    /// A restored sequencer whose clock is slow passes through milliseconds in which the original has begun transactions, and no
+    /// backup shows the last of those. If it issued such a pointer again, a client that settles a lost commit would get the outcome
+    /// of another transaction. So each restore moves the pointers to a random part of the millisecond, by its random timeline.
+    #[doc(hidden)]
+    pub fn pointer_offset(&self) -> u64 {
+        let restored = self.0.values().find(|feed| !feed.forks.is_empty());
+        let choices = POINTER_OFFSETS.end - POINTER_OFFSETS.start;
+        restored.map_or(0, |feed| POINTER_OFFSETS.start + feed.timeline.0 % choices)
     }
 
     /// Describes all feeds, or one if it exists. `tail_bytes_max` is the sequencer's setting.

@@ -14,6 +14,7 @@
 //! |---|---|---|---|
 //! | `ticks` | ticking threads; the publisher empties it | the publisher | its lock, which also covers the jump |
 //! | `next` | allocating and ticking threads | the same | Release/Acquire: a taken pointer has its slot |
+//! | `offset` | the run's start, before any tick | ticking threads | Relaxed: the start hands the sequencer to those threads |
 //! | `end` | the publisher | allocating threads | Relaxed: it only grows, so a stale value only refuses more |
 
 use std::sync::PoisonError;
@@ -31,6 +32,8 @@ pub(crate) struct Pointers {
     next: SharedWord,
     /// The first pointer that may not be issued.
     end: CachePadded<AtomicU64>,
+    /// Where in its millisecond a jump lands; see [`Feeds::pointer_offset`](crate::Feeds::pointer_offset).
+    offset: AtomicU64,
     /// Jumps that are not logged yet, in order.
     ticks: CachePadded<Mutex<Vec<Event>>>,
 }
@@ -41,6 +44,7 @@ impl Pointers {
         Pointers {
             next: SharedWord::new(next.0),
             end: CachePadded::new(AtomicU64::new(end.min(WritePointer::MAX).0)),
+            offset: AtomicU64::new(0),
             ticks: CachePadded::new(Mutex::new(Vec::new())),
         }
     }
@@ -64,13 +68,22 @@ impl Pointers {
         if fits { Ok(()) } else { Err(Full::Window) }
     }
 
-    /// Advances the counter to the first pointer of this millisecond, at most to the end of the window. Returns the
+    pub(crate) fn set_offset(&self, offset: u64) {
+        self.offset.store(offset, Ordering::Relaxed);
+    }
+
+    /// The first pointer that this counter issues in a millisecond, or else the end of the window.
+    fn target_at(&self, now_ms: u64) -> WritePointer {
+        WritePointer(WritePointer::at_ms(now_ms).0 + self.offset.load(Ordering::Relaxed)).min(self.end())
+    }
+
+    /// Advances the counter to its first pointer of this millisecond, at most to the end of the window. Returns the
     /// exact jump, or `None` if the counter is there already.
     ///
     /// The jump must be logged before any event of the new range. So the caller is either the publisher, which logs it
     /// before it drains more events, or [`Pointers::tick_and_keep`].
     pub(crate) fn tick(&self, now_ms: u64) -> Option<Event> {
-        let target = WritePointer::at_ms(now_ms).0.min(self.end.load(Ordering::Relaxed));
+        let target = self.target_at(now_ms).0;
         let old = self.next.update().fetch_max(target, Ordering::Relaxed);
         (old < target).then_some(Event::Tick { old_end: WritePointer(old), new_start: WritePointer(target) })
     }
@@ -78,7 +91,7 @@ impl Pointers {
     /// As [`Pointers::tick`], for any thread. The jump happens under the lock that [`Pointers::take_ticks`] takes, so a
     /// publisher that has seen a pointer of the new range finds it.
     pub(crate) fn tick_and_keep(&self, now_ms: u64) {
-        if self.next() < WritePointer::at_ms(now_ms).min(self.end()) {
+        if self.next() < self.target_at(now_ms) {
             let mut ticks = self.ticks.lock().unwrap_or_else(PoisonError::into_inner);
             ticks.extend(self.tick(now_ms));
         }

@@ -46,8 +46,10 @@ impl StartMark {
     pub(crate) fn new(published: &Published, random: u64, now: Now) -> StartMark {
         let kept = if published.feeds().is_empty() { 0 } else { Timeline::BOOT_BITS };
         let boot = ((published.boot() & kept) | (random & !kept)).max(1);
-        let first = WritePointer(published.first_free().0.max(WritePointer::at_ms(now.wall_ms).0).max(1));
-        let window_end = WritePointer::at_ms(now.wall_ms.max(first.ms_since_epoch()) + WINDOW_MS);
+        let first_ms = published.first_free().ms_since_epoch().max(now.wall_ms);
+        let at_offset = WritePointer::at_ms(first_ms).0 + published.feeds().pointer_offset();
+        let first = WritePointer(published.first_free().0.max(at_offset).max(1));
+        let window_end = WritePointer::at_ms(first_ms + WINDOW_MS);
         StartMark { boot, first, window_end, made_at: now.monotonic }
     }
 
@@ -96,7 +98,8 @@ impl StartMark {
             open: published.iter_open().collect(),
             batches: published.batches_after(WritePointer(0)).map(|(tx, kept)| (tx, kept.batch.clone())).collect(),
         };
-        let (_, publisher) = resume_with(limits, resume, conflicts);
+        let (sequencer, publisher) = resume_with(limits, resume, conflicts);
+        sequencer.set_pointer_offset(published.feeds().pointer_offset());
         Run { publisher, snapshot, first: Some(self.first), following: None }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, FollowOptions, Follower, Selection, Tables, Tx};
 use seriatim_client::{ClientOptions, Error, StoreName};
+use seriatim_core::POINTERS_PER_MS;
 use seriatim_core::feed::FeedPosition;
 use seriatim_kit::{Port, Process, wait_until};
 use seriatim_wire::tables::{Failure, FailureKind, FeedReason};
@@ -158,6 +159,25 @@ fn replacement_hands_out_no_pointer_of_a_lost_commit() {
     let restored = seriatim_kv::Db::open(site.home().join("restored")).unwrap();
     let first = restored.run_with(Default::default(), |_| Ok(())).unwrap().tx;
     assert!(first.ms_since_epoch() >= end_ms + 5_000, "{first} is not after the lag of the backup");
+}
+
+/// With a slow clock, a restored database passes through milliseconds in which the original has begun transactions.
+#[test]
+fn restored_database_uses_another_part_of_each_millisecond() {
+    let mut site = Site::start();
+    site.back_up("backup");
+    site.server = None;
+    site.run("restore backup --to restored").prints(0, "");
+    let numbers_in_milliseconds = |directory: &str| {
+        let db = seriatim_kv::Db::open(site.home().join(directory)).unwrap();
+        let begin = || db.run_with(Default::default(), |_| Ok(())).unwrap().tx;
+        let first = begin();
+        wait_until("the pointers follow the clock", || begin().ms_since_epoch() > first.ms_since_epoch());
+        [first, begin()].map(|tx| tx.0 % POINTERS_PER_MS)
+    };
+    let (original, restored) = (numbers_in_milliseconds("data"), numbers_in_milliseconds("restored"));
+    assert!(original.iter().all(|number| *number < 100_000), "{original:?}");
+    assert!(restored.iter().all(|number| *number >= 100_000), "{restored:?}");
 }
 
 #[test]

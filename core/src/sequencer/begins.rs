@@ -69,6 +69,12 @@ impl Sequencer {
         self.pointers.tick_and_keep(now_ms);
     }
 
+    /// Makes every tick skip the first `offset` pointers of its millisecond. Call it before the first tick. Not a stable API.
+    #[doc(hidden)]
+    pub fn set_pointer_offset(&self, offset: u64) {
+        self.pointers.set_offset(offset);
+    }
+
     /// The pointer that is issued next, unless a tick comes first.
     #[doc(hidden)]
     #[inline]

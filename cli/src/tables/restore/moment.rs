@@ -137,7 +137,8 @@ pub fn restore_source(
 /// too far from that pointer to reach it while they ask.
 ///
 /// The original has handed out pointers after the end of its backup. If this machine's clock is behind, the replacement
-/// would hand them out again, and would tell such a client the outcome of another transaction.
+/// would hand them out again, and would tell such a client the outcome of another transaction. For a backup that was
+/// further behind, the replacement's [pointer offset](seriatim_core::Feeds::pointer_offset) keeps the pointers apart.
 fn last_pointer_in_doubt(original: Original) -> Option<WritePointer> {
     let in_doubt_ms = original.last_pointer_ms + AFTER_BACKUP_MS;
     let is_near = in_doubt_ms <= SystemClock::default().wall_ms() + AHEAD_MS_MAX;
