@@ -129,7 +129,11 @@ fn restore(args: &RestoreArgs) -> Outcome {
         })?;
     }
     let as_of = AsOf::of(&source);
-    let (holders, lost_holders) = feed.kept_and_lost_holders();
+    let store_names = match &stores {
+        Some(stores) => stores.names().cloned().collect(),
+        None => vec![seriatim_kv::backup::embedded_store_name()],
+    };
+    let (holders, lost_holders) = feed.kept_and_lost_holders(&store_names);
     let report = Report {
         database_id: format!("{:016x}", source.extent().database),
         commit: as_of.position.csn.0,
@@ -157,7 +161,8 @@ impl Report {
             let names = escape(&self.lost_holders.join(", ")).into_owned();
             writeln!(
                 out,
-                "  the backup lacks commits that these readers had not processed, so they must copy again: {names}"
+                "  these readers must copy again, because the backup lacks commits that they had not processed, or \
+                 because a new store takes their holder's name or place: {names}"
             )?;
         }
         let Some(to) = args.to.as_deref().filter(|_| self.written) else {

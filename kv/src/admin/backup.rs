@@ -223,6 +223,11 @@ pub fn create_feed(state: &mut Published, restored: &Identity) {
     state.apply_feed_record::<BoxError>(&record).expect("a change can follow any event");
 }
 
+/// The name under which the sequencer knows the store of an embedded database.
+pub fn embedded_store_name() -> StoreName {
+    StoreName::new(crate::identity::guard::UNNAMED).expect("a name")
+}
+
 /// Lists the sequencer's registry: each store that has promised to remove the writes of failed transactions, with the
 /// write pointer up to which it has been cleaned, and each bookmark (a named write pointer that clients can only raise)
 /// with its value. The list is empty if the sequencer cannot list its registry.

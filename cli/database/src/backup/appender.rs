@@ -373,11 +373,11 @@ impl Appender {
         let watched = self.last_time.replace((now_ms, Instant::now()));
         let expected_ms = watched.map_or(end_ms, |(ms, at)| ms + at.elapsed().as_millis() as u64);
         self.writer.catalog.pauses.note(expected_ms, now_ms, self.claimant.stays);
-        // When a slow clock is corrected, this stretch would claim the times that an earlier stretch really has.
+        // When a slow clock is corrected, this stretch passes over times that an earlier stretch really has.
         let skipped = expected_ms + CLOCK_BEHIND_MS_MAX..=now_ms + CLOCK_BEHIND_MS_MAX;
         let mut earlier = self.writer.catalog.stretches.iter().rev().skip(1);
         if now_ms > *skipped.start() && earlier.any(|stretch| skipped.contains(&stretch.end.at_ms)) {
-            self.must_end.get_or_insert(Reason::Clock);
+            self.writer.stretch_mut().skipped_times.push((expected_ms + 1, now_ms - 1));
         }
         self.is_clock_behind = end_ms > now_ms + CLOCK_BEHIND_MS_MAX;
         Ok(now_ms)

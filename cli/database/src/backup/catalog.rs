@@ -71,6 +71,9 @@ pub struct Stretch {
     /// How far the stretch's dates were ahead of the clock of the backup's machine.
     #[serde(default, skip_serializing_if = "Leads::is_empty")]
     pub date_leads: Leads,
+    /// The times that the sequencer's clock has jumped over, if an earlier stretch ends in them. Each has its first and last ms.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped_times: Vec<(u64, u64)>,
 }
 
 /// The database that a stretch was taken from.
@@ -251,7 +254,12 @@ impl Stretch {
             entries: vec![],
             leads: Leads::default(),
             date_leads: Leads::default(),
+            skipped_times: vec![],
         }
+    }
+
+    pub fn has_skipped(&self, at_ms: u64) -> bool {
+        self.skipped_times.iter().any(|(first_ms, last_ms)| (*first_ms..=*last_ms).contains(&at_ms))
     }
 
     pub fn position(&self, commit: u64) -> FeedPosition {

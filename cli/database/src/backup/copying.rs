@@ -18,7 +18,7 @@ use seriatim_kv::Db;
 use seriatim_kv::backup::{Copier, database_id};
 
 use super::appender::{Appender, IsStopping};
-use super::catalog::{CopyFile, Origin, Point, Stretch};
+use super::catalog::{Cause, CopyFile, Origin, Point, Stretch};
 use super::copy_files::CopyFiles;
 use super::holders::Holders;
 use super::ownership::another_database;
@@ -71,7 +71,7 @@ impl Copying<'_> {
         if database_id(self.db)? != appender.database {
             return Err(another_database(&appender.writer.location, appender.database));
         }
-        let held_after = reason.cause().map(|_| hold_unprocessed(appender)).transpose()?;
+        let held_after = reason.cause().map(|_| hold_unprocessed(appender, None)).transpose()?;
         let catalog = &appender.writer.catalog;
         let served_request = Request::Copy.last(&appender.tap, catalog)?.max(catalog.copies_asked);
         let last_copy = catalog.restorable().next_back().and_then(|stretch| stretch.copies.last());
@@ -158,6 +158,7 @@ impl Copying<'_> {
         files.write_file()?;
         self.wait_for_file(files, appender, rounds)?;
         let blocks = files.finish()?;
+        leave_damaged_entries(appender, copier.start().csn, at_ms)?;
         self.append_feed(appender)?;
         let of = Point { commit: end.commit.0, at_ms };
         Ok(CopyFile { blocks, start_commit: copier.start().csn.0, of, newest: end.newest.0, holders: None })
@@ -216,11 +217,30 @@ impl Copying<'_> {
     }
 }
 
-/// Has the sequencer keep the entries that a new stretch needs: those that its copy will lack, and those that a reader
-/// of the feed has not processed. Returns the commit after which the sequencer has them.
-fn hold_unprocessed(appender: &Appender) -> Result<u64, Box<dyn Error>> {
+/// If entries that a reader of the feed has not processed are damaged, begins a stretch that fetches them again.
+///
+/// A stretch protects no commit before it has a copy. So the call comes only after the rows of a copy that has started
+/// after the commit `copy_start`, which goes into the new stretch.
+fn leave_damaged_entries(appender: &mut Appender, copy_start: CommitNumber, now_ms: u64) -> Result<(), Box<dyn Error>> {
+    let catalog = &appender.writer.catalog;
+    let Some(last) = catalog.stretches.last().filter(|last| last.lacks_unprocessed(&catalog.damage)) else {
+        return Ok(());
+    };
+    let start = Point { commit: hold_unprocessed(appender, Some(copy_start))?, at_ms: now_ms };
+    if start.commit > copy_start.0 {
+        // The reader has lost its entries, and only the last stretch has those that complete the copy.
+        return Ok(());
+    }
+    appender.begin_copy(copy_start.0, Some(Stretch::new(Cause::Gap, last.origin, last.timeline, start)))
+}
+
+/// Has the sequencer keep the entries that a new stretch needs: those after `copy_start`, or else after the present
+/// commit, and those that a reader of the feed has not processed. Returns the commit after which the sequencer has them.
+fn hold_unprocessed(appender: &Appender, copy_start: Option<CommitNumber>) -> Result<u64, Box<dyn Error>> {
     let feed = appender.tap.info()?;
-    let mut after = FeedPosition { timeline: feed.timeline, csn: CommitNumber(Holders::of(&feed).needed_after()) };
+    let unprocessed_after = CommitNumber(Holders::of(&feed).needed_after());
+    let csn = unprocessed_after.min(copy_start.unwrap_or(unprocessed_after));
+    let mut after = FeedPosition { timeline: feed.timeline, csn };
     loop {
         // A reader may go on meanwhile, or have lost its entries without being dropped yet.
         let held = appender.acknowledge(after).and_then(|()| Ok(appender.tap.page(after, 0)?));

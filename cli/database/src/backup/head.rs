@@ -104,6 +104,14 @@ pub struct Head {
 impl Head {
     /// `None` if the location has no backup. The error is a `Damaged` if no catalog can be read.
     pub fn load(location: &Location) -> Result<Option<Head>, Box<dyn Error>> {
+        match Head::load_once(location)? {
+            // A mount that fails for a moment makes the newest steps look damaged, and then serves an older step.
+            Some(head) if !head.unreadable.is_empty() => Head::load_once(location),
+            head => Ok(head),
+        }
+    }
+
+    fn load_once(location: &Location) -> Result<Option<Head>, Box<dyn Error>> {
         let mut catalogs = Vec::new();
         for file in location.list(Names { prefix: CATALOG_PREFIX, after: "" })? {
             if let Some(FileName::Catalog { id, .. }) = FileName::parse(&file.name) {

@@ -69,14 +69,15 @@ impl Maintenance {
     pub fn work(&mut self, appender: &mut Appender) -> Result<(), Box<dyn Error>> {
         self.list(appender)?;
         let (began, mut removals) = (Instant::now(), 0);
-        appender.sweeper.remove(&appender.writer, || {
+        // A location that refuses every removal must still be searched for damage.
+        let removed = appender.sweeper.remove(&appender.writer, || {
             removals += 1;
             removals <= REMOVALS_MIN || began.elapsed() < SLICE
-        })?;
+        });
         if self.unread.is_empty() && Instant::now() >= self.read_from {
             self.begin_pass(appender)?;
         }
-        self.read(appender)
+        self.read(appender).and(removed)
     }
 
     fn list(&mut self, appender: &mut Appender) -> Result<(), Box<dyn Error>> {

@@ -384,7 +384,10 @@ impl Backup {
                 older.position(commit),
                 newer.position(commit)
             )),
-            ([.., stretch], _) => Ok((*stretch, limit)),
+            ([.., newest], Limit::Time(at_ms)) => {
+                Ok((having.iter().rfind(|stretch| !stretch.has_skipped(at_ms)).unwrap_or(newest), limit))
+            }
+            ([.., newest], Limit::Commit(_)) => Ok((newest, limit)),
         }
     }
 

@@ -59,13 +59,13 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The cause of the new stretch that the copy begins. `None` if the copy belongs to the last stretch.
+    /// The cause of the new stretch that the copy begins. `None` if the copy begins in the last stretch.
     pub fn cause(self) -> Option<Cause> {
         match self {
             Reason::First => Some(Cause::First),
-            Reason::Gap | Reason::Clock | Reason::DamageForReader => Some(Cause::Gap),
+            Reason::Gap | Reason::Clock => Some(Cause::Gap),
             Reason::Branch => Some(Cause::Branch),
-            Reason::Damage | Reason::Size | Reason::Age | Reason::Asked => None,
+            Reason::Damage | Reason::DamageForReader | Reason::Size | Reason::Age | Reason::Asked => None,
         }
     }
 
@@ -75,7 +75,7 @@ impl Reason {
             Reason::First => "the backup is new",
             Reason::Gap => "the feed's history no longer reaches back to the end of the backup, which leaves a gap",
             Reason::Branch => "the database was restored or replaced, and is on another timeline",
-            Reason::Clock => "the sequencer's clock has gone back, or was behind",
+            Reason::Clock => "the sequencer's clock has gone back",
             Reason::Damage => "a file of the backup is damaged or missing",
             Reason::DamageForReader => "a file with commits that a reader has not processed is damaged or missing",
             Reason::Size => "the commits since the last copy outweigh it",

@@ -1,7 +1,6 @@
 //! The part of the feed that a restore brings back: the readers' places, and the entries that they had not processed.
 
-use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition, HOLDERS_MAX};
-use seriatim_core::text::quote;
+use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition, HOLDERS_MAX, HolderKind};
 use seriatim_core::{CommitNumber, ContinuedFeed, StoreName};
 use seriatim_kv::BoxError;
 use seriatim_kv::backup::timeline_in_copy;
@@ -61,28 +60,25 @@ impl SavedFeed {
         self.holders.iter().flat_map(|holders| &holders.places)
     }
 
-    /// The names of the holders that can go on, and of those for which the backup lacks entries.
-    pub fn kept_and_lost_holders(&self) -> (Vec<String>, Vec<String>) {
-        let live = || self.places().filter(|place| !place.is_dropped);
-        let kept = live().filter(|place| place.released >= self.start.csn.0);
-        let lost = live().filter(|place| place.released < self.start.csn.0);
-        (kept.map(|place| place.name.clone()).collect(), lost.map(|place| place.name.clone()).collect())
+    /// The names of the holders that can go on beside these stores, and of those that cannot.
+    pub fn kept_and_lost_holders(&self, stores: &[StoreName]) -> (Vec<String>, Vec<String>) {
+        let readers = self.readers_beside(stores);
+        let is_restored = |place: &Place| readers.iter().any(|(name, ..)| name.as_str() == place.name);
+        let live = self.places().filter(|place| !place.is_dropped);
+        let (kept, lost) = live.partition(|place| is_restored(place) && place.released >= self.start.csn.0);
+        let names = |places: Vec<&Place>| places.into_iter().map(|place| place.name.clone()).collect();
+        (names(kept), names(lost))
     }
 
-    /// The feed as the sequencer of the restored database `feed` takes it. Stores have holders too, which come first.
+    /// The holders for which a feed has a name and room. Stores have holders too, which come first.
+    fn readers_beside(&self, stores: &[StoreName]) -> Vec<(StoreName, HolderKind, CommitNumber)> {
+        let readers = self.places().filter_map(Place::holder).filter(|(name, ..)| !stores.contains(name));
+        readers.take(HOLDERS_MAX.saturating_sub(stores.len())).collect()
+    }
+
+    /// The feed as the sequencer of the restored database `feed` takes it.
     pub fn continued_as(&self, feed: FeedId, stores: Vec<StoreName>) -> ContinuedFeed {
-        let mut readers = Vec::new();
-        for reader @ (name, ..) in &Vec::from_iter(self.places().filter_map(Place::holder)) {
-            if stores.contains(name) || stores.len() + readers.len() >= HOLDERS_MAX {
-                tracing::warn!(
-                    "the holder {} is not restored, because a store has its name or the feed has too many holders: \
-                     its reader needs another holder, or restore into other stores",
-                    quote(name.as_str())
-                );
-            } else {
-                readers.push(reader.clone());
-            }
-        }
+        let readers = self.readers_beside(&stores);
         ContinuedFeed { feed, stores, start: self.start, end: CommitNumber(self.end), readers }
     }
 

@@ -13,6 +13,7 @@ use super::{Site, contents, site_with_two_copies};
 use crate::backup::catalog::Stored;
 use crate::backup::copying::Copying;
 use crate::backup::follow::Follower;
+use crate::backup::maintenance::Maintenance;
 use crate::backup::names::FileName;
 use crate::backup::retention::{Age, Reason};
 use crate::backup::settings::Settings;
@@ -153,7 +154,17 @@ fn reader_whose_entries_are_damaged_is_named() {
     site.back_up();
     fs::write(site.path(site.catalog().stretches[0].entries[0].blocks.file(0)), b"damaged").unwrap();
     let feed = site.at(Moment::End).unwrap().feed().unwrap();
-    assert_eq!(feed.kept_and_lost_holders(), (vec![], vec!["mailer".to_owned()]));
+    assert_eq!(feed.kept_and_lost_holders(&[]), (vec![], vec!["mailer".to_owned()]));
+}
+
+#[test]
+fn reader_with_the_name_of_a_new_store_is_named() {
+    let site = Site::new();
+    site.release("mailer", 0);
+    site.back_up();
+    let feed = site.at(Moment::End).unwrap().feed().unwrap();
+    assert_eq!(feed.kept_and_lost_holders(&[]), (vec!["mailer".to_owned()], vec![]));
+    assert_eq!(feed.kept_and_lost_holders(&[StoreName::new("mailer").unwrap()]), (vec![], vec!["mailer".to_owned()]));
 }
 
 #[test]
@@ -291,6 +302,47 @@ fn damaged_entries_of_a_lagging_reader_are_fetched_again() {
 }
 
 #[test]
+fn commits_stay_safe_during_a_copy_for_a_reader() {
+    let mut site = Site::new();
+    site.release("mailer", 0);
+    let unprocessed = site.put(0, b"unprocessed");
+    site.back_up();
+    site.take_copy();
+    fs::remove_file(site.path(site.catalog().stretches[0].entries[0].blocks.file(0))).unwrap();
+    let mut appender = site.appender();
+    assert_eq!(appender.copy_due(), Some(Reason::DamageForReader));
+    let during = site.put(1, b"during the copy");
+    // The machine is lost after the copy's first round.
+    let is_stopping = || site.catalog().stretches.last().unwrap().end.commit == during;
+    let mut copying = Copying { db: &site.db, is_stopping: &is_stopping, progress: None };
+    copying.take(&mut appender, Reason::DamageForReader).unwrap_err();
+    site.assert_restores(during);
+
+    drop(appender);
+    site.back_up();
+    site.assert_restores(during);
+    assert_eq!(site.unprocessed_at(Moment::End), (0, vec![unprocessed, during]));
+}
+
+#[test]
+fn failing_removal_does_not_stop_the_search_for_damage() {
+    let site = site_with_two_copies();
+    let mut appender = site.appender();
+    appender.catch_up(&|| false).unwrap();
+    let copy = site.directory().join(site.catalog().stretches[0].copies[1].name());
+    fs::write(&copy, vec![0; fs::read(&copy).unwrap().len()]).unwrap();
+    let unremovable = FileName::Merged(0);
+    fs::create_dir(site.path(unremovable)).unwrap();
+    let mut maintenance = Maintenance::new(&site.location());
+    maintenance.begin_pass(&mut appender).unwrap();
+    seriatim_kit::wait_until("the damage is found", || {
+        appender.sweeper.discard([unremovable].into_iter());
+        maintenance.work(&mut appender).unwrap_err();
+        appender.claimant.health.state().is_damaged
+    });
+}
+
+#[test]
 fn lag_after_a_start_counts_from_the_last_backup() {
     let site = site_with_two_copies();
     let backed_up_at = Instant::now();
@@ -303,7 +355,7 @@ fn lag_after_a_start_counts_from_the_last_backup() {
 }
 
 #[test]
-fn corrected_slow_clock_hides_no_earlier_moment() {
+fn corrected_slow_clock_hides_and_drops_no_moment() {
     let mut site = Site::new();
     let before = site.put(0, b"before");
     let true_ms = site.back_up().restorable.unwrap().to_ms;
@@ -317,6 +369,8 @@ fn corrected_slow_clock_hides_no_earlier_moment() {
     appender.writer.save().unwrap();
     drop(appender);
     seriatim_kit::wait_until("the clock has moved", || SystemClock::default().wall_ms() > true_ms + 1);
+    let [pending, _] = [1, 2].map(|key| site.put(key, b"not yet in the backup"));
     site.back_up();
     assert_eq!(site.at(Moment::Time(true_ms)).unwrap().extent().end.csn.0, before);
+    site.assert_restores(pending);
 }
