@@ -725,7 +725,7 @@ impl Db {
         let view = self.view(Purpose::Settings)?;
         let stored = self.backend.known_mode().tables(view.snapshot())?;
         let mut tables = Vec::from_iter(stored.iter().map(Table::without_generation));
-        tables.sort_by(|left, right| left.name().cmp(right.name()));
+        tables.sort_by(Table::compare_names);
         if self.backend.known_mode().is_logged() {
             tables.retain(|table| !is_internal_table(table.name()));
         }

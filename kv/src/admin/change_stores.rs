@@ -33,6 +33,7 @@ impl Db {
     ///
     /// # Errors
     /// As for [`Db::change_stores`].
+    #[inline]
     pub fn add_store(&self, name: &StoreName) -> Result<Moved, Error> {
         self.change_stores(&StoreChange::Add(name.clone()), &mut |_| ControlFlow::Continue(()))
     }
@@ -42,6 +43,7 @@ impl Db {
     ///
     /// # Errors
     /// As for [`Db::change_stores`].
+    #[inline]
     pub fn remove_store(&self, name: &StoreName) -> Result<Moved, Error> {
         self.change_stores(&StoreChange::Remove(name.clone()), &mut |_| ControlFlow::Continue(()))
     }
@@ -60,6 +62,8 @@ impl Db {
     /// # Errors
     /// [`Error::Move`], [`Error::NotLogged`] and [`Error::Mismatch`]. Or if the sequencer, a store or a replica fails:
     /// call it again.
+    // Inline, like its callers, so that only a program that moves partitions compiles the mover.
+    #[inline]
     pub fn change_stores(
         &self,
         change: &StoreChange,

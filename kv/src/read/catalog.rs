@@ -40,7 +40,10 @@ pub(crate) async fn all_tables(
     let mut with_rows = Vec::new();
     let foreign = search(&reader, Vec::new()..END.to_vec(), &mut with_rows).await?;
     // For each name, the table and whether its kind is stored.
-    let mut tables = BTreeMap::from_iter(stored.into_iter().map(|table| (table.name().to_owned(), (table, true))));
+    let mut tables = BTreeMap::new();
+    for table in stored {
+        tables.insert(table.name().to_owned(), (table, true));
+    }
     for table in with_rows {
         if !tables.contains_key(table.name()) && is_current(reader, &table).await? {
             tables.insert(table.name().to_owned(), (table, false));

@@ -232,6 +232,10 @@ impl Table {
         &self.name
     }
 
+    pub(crate) fn compare_names(&self, other: &Table) -> std::cmp::Ordering {
+        self.name().cmp(other.name())
+    }
+
     /// Decodes the key from a row of a [`Store`](crate::Store). Returns `None` if the row does not belong to this
     /// table.
     pub fn key_of(&self, row: &[u8]) -> Option<Vec<u8>> {

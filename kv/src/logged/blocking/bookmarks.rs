@@ -105,7 +105,7 @@ impl Recorded {
             let count = places.len();
             (places, Some(count))
         };
-        stores.sort();
+        stores.sort_unstable();
         stores.dedup();
         let recorded = Recorded { feed: info.feed, registration, stores, partitions, is_at_address };
         (!recorded.stores.is_empty()).then_some(recorded)

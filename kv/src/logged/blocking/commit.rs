@@ -275,7 +275,7 @@ impl Driver {
                 new_kinds.push(table.clone());
             }
         }
-        new_kinds.sort_by(|left, right| left.name().cmp(right.name()));
+        new_kinds.sort_by(Table::compare_names);
         if let Some([stored, used]) = new_kinds.array_windows().find(|[left, right]| left.name() == right.name()) {
             let [stored, used] = [stored, used].map(Table::without_generation);
             return Err(Mismatch::TableKind { stored, used }.into());

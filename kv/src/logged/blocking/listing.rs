@@ -39,7 +39,7 @@ impl Driver {
         let without_kind = ready(catalog::tables_in(reader, gaps))?;
         self.has_all_kinds.store(without_kind.is_empty(), Ordering::Relaxed);
         tables.extend(without_kind);
-        tables.sort_by(|left, right| left.name().cmp(right.name()));
+        tables.sort_by(Table::compare_names);
         Ok(tables)
     }
 

@@ -46,7 +46,7 @@ impl Manifest {
         mut stores: Vec<StoreName>,
         partitions: usize,
     ) -> Result<Manifest, Error> {
-        stores.sort();
+        stores.sort_unstable();
         let registration = StoreName::new(&format!("tables/{feed}/logged")).expect("a short name");
         Manifest::of(Identity { database: feed.0, sequencer, shards: stores, registration, feed: None }, partitions)
     }

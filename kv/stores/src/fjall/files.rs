@@ -48,7 +48,7 @@ pub(super) fn numbered(directory: &Path, suffix: &str) -> Result<Vec<(u64, PathB
     let paths: io::Result<Vec<PathBuf>> = list();
     let paths = paths.map_err(failed_to("list", directory))?;
     let mut entries: Vec<_> = paths.into_iter().filter_map(|path| Some((number(&path)?, path))).collect();
-    entries.sort();
+    entries.sort_unstable();
     Ok(entries)
 }
 
