@@ -294,6 +294,28 @@ class Recovery(Case):
         with self.restore(self.backup, self.first_order) as services:
             self.assertEqual(services.rows("orders"), {b"1": b"lamp"})
 
+    def test_old_backup_outlasts_a_kill_during_its_conversion(self) -> None:
+        server = self.box.serve_tables(NEW, self.data)
+        converted = Path(shutil.copytree(self.backup, self.box.new_path()))
+        old_names = {file.name for file in converted.iterdir()}
+        run(NEW, "tables", "backup", "--to", converted, "--addr", server.address)
+        added = sorted(file for file in converted.iterdir() if file.name not in old_names)
+        catalogs = [file for file in added if file.name.startswith("catalog-")][:2]
+        first_step = next(file for file in added if file.name.startswith("entries-"))
+        # The writer creates these files and then removes those. It may be killed after each of them.
+        changes = [*reversed(catalogs), first_step, Path("backup-spare.json"), Path("backup.json")]
+        for change in changes:
+            if change.is_absolute():
+                shutil.copy(change, self.backup)
+            else:
+                (self.backup / change).unlink()
+            killed = Path(shutil.copytree(self.backup, self.box.new_path()))
+            with self.subTest(after=change.name):
+                run(NEW, "tables", "restore", killed, "--dry-run")
+                run(NEW, "tables", "backup", "--to", killed, "--addr", server.address)
+                with self.restore(killed, self.first_order) as services:
+                    self.assertEqual(services.rows("orders"), {b"1": b"lamp"})
+
     def test_copy_of_an_old_directory_is_recognised(self) -> None:
         directory = self.box.unpack("logged/embedded", as_copy=True)
         server = self.box.serve_tables(NEW, directory / "data")
