@@ -98,6 +98,9 @@ fn block_without_a_source_is_named_and_costs_only_its_rows() {
     tables.put("t", key_of(250), "again").unwrap();
     wait_until("the range is in the metrics", || server.metrics()["seriatim_tables_damaged_ranges"] == 1.0);
     run(home.path(), &format!("verify --addr {}", server.address)).prints(3, "has cost rows from key");
+    for reader in ["export", "backup --to backup"] {
+        run(home.path(), &format!("{reader} --addr {}", server.address)).fails(1, "has cost rows from key");
+    }
     run(home.path(), &format!("rebuild --addr {}", server.address)).prints(3, "--accept-loss");
     drop(server);
 

@@ -9,7 +9,7 @@ use seriatim_core::text::with_causes;
 use super::encoding::{Decode, Encode, Input, Unreadable, put_variant};
 use crate::BoxError;
 use crate::lock;
-use crate::partitions::{StoreIsDirect, StoreIsLogged, StoreIsUpgrading, Unconfirmable};
+use crate::partitions::{LostRange, StoreIsDirect, StoreIsLogged, StoreIsUpgrading, Unconfirmable};
 use crate::{InStore, StoreError};
 
 impl Encode for StoreError {
@@ -49,6 +49,8 @@ impl Encode for Cause<'_> {
             put_variant(out, 3, &[]);
         } else if let Some(Unconfirmable(why)) = cause.downcast_ref::<Unconfirmable>() {
             put_variant(out, 4, &[why]);
+        } else if let Some(range) = cause.downcast_ref::<LostRange>() {
+            put_variant(out, 5, &[range]);
         } else {
             put_variant(out, 0, &[&with_causes(cause.as_ref())]);
         }
@@ -62,6 +64,7 @@ fn take_cause(input: &mut Input<'_>) -> Result<BoxError, Unreadable> {
         2 => Ok(StoreIsDirect.into()),
         3 => Ok(StoreIsUpgrading.into()),
         4 => Ok(Unconfirmable(input.take()?).into()),
+        5 => Ok(input.take::<LostRange>()?.into()),
         _ => Err(Unreadable),
     }
 }
