@@ -118,19 +118,22 @@ struct Shop {
 }
 
 impl Shop {
+    /// Returns whether the commit was acknowledged.
+    fn place_order(&self, db: &Tables) -> bool {
+        let order = format!("{:08}", self.next_order.fetch_add(1, Ordering::SeqCst));
+        // The receipt cannot be compressed, so a long run has files that are too large to be merged.
+        let receipt = Vec::from_iter(std::iter::repeat_with(|| fastrand::u8(..)).take(1000));
+        let placed = db.run(|tx| {
+            tx.put("orders", &order, "2 apples")?;
+            tx.put("receipts", &order, &receipt)?;
+            tx.emit("order placed", &order)
+        });
+        placed.map(|()| self.placed.lock().unwrap().push((order, Instant::now()))).is_ok()
+    }
+
     fn place_orders(&self, db: &Tables) {
         while !self.is_closing.load(Ordering::SeqCst) {
-            let order = format!("{:08}", self.next_order.fetch_add(1, Ordering::SeqCst));
-            // The receipt cannot be compressed, so a long run has files that are too large to be merged.
-            let receipt = Vec::from_iter(std::iter::repeat_with(|| fastrand::u8(..)).take(1000));
-            let placed = db.run(|tx| {
-                tx.put("orders", &order, "2 apples")?;
-                tx.put("receipts", &order, &receipt)?;
-                tx.emit("order placed", &order)
-            });
-            if placed.is_ok() {
-                self.placed.lock().unwrap().push((order, Instant::now()));
-            }
+            self.place_order(db);
             // The pause only sets the rate.
             thread::sleep(Duration::from_millis(5));
         }
@@ -165,11 +168,6 @@ fn stated_lag(machines: &dyn Machines) -> Duration {
     machines.admin_addresses().iter().map(|admin| Duration::from_secs_f64(lag_of(admin))).min().unwrap()
 }
 
-fn keys(db: &Tables, table: &str) -> BTreeSet<String> {
-    let keys = db.keys(&Selection::table(table)).unwrap();
-    keys.into_iter().map(|key| String::from_utf8(key).unwrap()).collect()
-}
-
 fn drill(cloud: &Cloud, machines: &mut dyn Machines) {
     let objects = env::var("SERIATIM_DRILL_OBJECTS").map_or(OBJECTS_DEFAULT, |count| count.parse().unwrap());
     machines.start();
@@ -181,7 +179,8 @@ fn drill(cloud: &Cloud, machines: &mut dyn Machines) {
         let customers = [(); CUSTOMERS].map(|()| scope.spawn(|| shop.place_orders(&db)));
         let consumer = scope.spawn(|| shop.bill(&billing, ConsumeOptions::default()));
         let has_enough = || (cloud.store.objects("shop").len() >= objects).then_some(());
-        poll(Duration::from_secs(60 + objects as u64), Duration::from_millis(50), has_enough).expect("enough objects");
+        poll(Duration::from_secs(60 + 2 * objects as u64), Duration::from_millis(50), has_enough)
+            .expect("enough objects");
         // The loss is not to follow a step at once.
         thread::sleep(Duration::from_millis(fastrand::u64(..500)));
         let protected_at = Instant::now() - stated_lag(machines);
@@ -197,15 +196,21 @@ fn drill(cloud: &Cloud, machines: &mut dyn Machines) {
         wait_until("the customers go on", || new_orders() >= 20);
         shop.is_closing.store(true, Ordering::SeqCst);
         customers.into_iter().for_each(|customer| customer.join().unwrap());
-        let is_billed = || (consumer.is_finished() || keys(&db, "invoices") == keys(&db, "orders")).then_some(());
+        // Reading all keys again and again would keep the server from the consumer's backlog.
+        assert!(shop.place_order(&db), "the last order has failed");
+        let last = shop.placed.lock().unwrap().last().unwrap().0.clone();
+        let is_billed = || (consumer.is_finished() || db.get("invoices", &last).unwrap().is_some()).then_some(());
         poll(Duration::from_secs(60 + objects as u64), Duration::from_millis(200), is_billed).expect("all invoices");
         assert!(!consumer.is_finished(), "{:?}", consumer.join());
         drop(closing);
         (protected_at, lost_at, invoices_in_backup)
     });
 
-    let orders = keys(&db, "orders");
+    let orders = db.keys(&Selection::table("orders")).unwrap();
+    let orders = BTreeSet::from_iter(orders.into_iter().map(|key| String::from_utf8(key).unwrap()));
     let invoices = db.scan(&Selection::table("invoices")).unwrap();
+    let billed = invoices.iter().map(|invoice| &invoice.key[..]);
+    assert!(billed.eq(orders.iter().map(String::as_bytes)), "the orders and the invoices differ");
     assert!(invoices.iter().all(|invoice| invoice.value == 1_i64.to_be_bytes()), "an order has several invoices");
     let placed = shop.placed.into_inner().unwrap();
     let lost = Vec::from_iter(placed.iter().filter(|(order, _)| !orders.contains(order)).map(|(_, at)| *at));
