@@ -317,6 +317,10 @@ impl Appender {
         if self.must_end.is_some() {
             return Ok(self.must_end);
         }
+        if !is_lead_due && self.lead_measured_at.is_none() {
+            // The clock has jumped. With the lead from before the jump, a restore would make values expire early.
+            return self.catch_up_showing(is_stopping, progress);
+        }
         let date_lead = Lead::over_this_machine(now_ms);
         let goal = self.tap.end()?;
         let mut earlier_holders = self.holders_to_write();
@@ -373,6 +377,9 @@ impl Appender {
         let watched = self.last_time.replace((now_ms, Instant::now()));
         let expected_ms = watched.map_or(end_ms, |(ms, at)| ms + at.elapsed().as_millis() as u64);
         self.writer.catalog.pauses.note(expected_ms, now_ms, self.claimant.stays);
+        if now_ms.abs_diff(expected_ms) > CLOCK_BEHIND_MS_MAX {
+            self.lead_measured_at = None;
+        }
         // When a slow clock is corrected, this stretch passes over times that an earlier stretch really has.
         let skipped = expected_ms + CLOCK_BEHIND_MS_MAX..=now_ms + CLOCK_BEHIND_MS_MAX;
         let mut earlier = self.writer.catalog.stretches.iter().rev().skip(1);
@@ -381,6 +388,11 @@ impl Appender {
         }
         self.is_clock_behind = end_ms > now_ms + CLOCK_BEHIND_MS_MAX;
         Ok(now_ms)
+    }
+
+    #[cfg(test)]
+    pub(super) fn pretend_clock_jump(&mut self, forward_ms: u64) {
+        self.last_time.iter_mut().for_each(|(time_ms, _)| *time_ms -= forward_ms);
     }
 
     /// Ends a round that the feed has not continued. `has_advanced` says whether the round has had a page before.

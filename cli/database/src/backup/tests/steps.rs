@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::time::{Duration, Instant, SystemTime};
 
 use seriatim_core::feed::{FeedId, FeedPosition};
-use seriatim_core::{CommitNumber, StoreName};
+use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_kv::backup::{BackupSource, Tap, database_id};
 use seriatim_net::{Clock, SystemClock};
 
@@ -19,6 +19,7 @@ use crate::backup::retention::{Age, Reason};
 use crate::backup::settings::Settings;
 use crate::backup::writer::STEPS_PER_FILE;
 use crate::backup::{Backup, Location, Moment};
+use crate::lead::Lead;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -352,6 +353,19 @@ fn lag_after_a_start_counts_from_the_last_backup() {
     let health = follower.health();
     follower.run(&|| true).unwrap_err();
     assert!(health.state().lag >= Duration::from_millis(290));
+}
+
+#[test]
+fn lead_is_measured_again_when_the_clock_jumps() {
+    let site = site_with_two_copies();
+    let mut appender = site.appender();
+    appender.catch_up(&|| false).unwrap();
+    let stretch = appender.writer.stretch_mut();
+    let slow_ms = stretch.end.at_ms - DAY_MS;
+    stretch.leads.note(slow_ms, Lead::between(WritePointer::at_ms(stretch.end.at_ms), slow_ms));
+    appender.pretend_clock_jump(DAY_MS);
+    appender.catch_up(&|| false).unwrap();
+    assert_eq!(site.at(Moment::End).unwrap().lead(), Lead::default());
 }
 
 #[test]
