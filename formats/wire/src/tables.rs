@@ -2,6 +2,7 @@
 
 pub mod extended;
 mod failure;
+pub mod jobs;
 pub mod replies;
 mod requests;
 #[doc(hidden)]
@@ -38,20 +39,27 @@ pub enum TableOp {
     ExtendedTransaction = 42,
     /// A follow as an [`ExtendedCall`](extended::ExtendedCall).
     ExtendedFollow = 43,
+    /// A step as an [`ExtendedCall`](extended::ExtendedCall), with a [`JobStep`](jobs::JobStep) or a job that has an ID. It
+    /// has a code of its own so that a server of release `d8ee047b` refuses it as unknown, and not as malformed.
+    JobTransaction = 44,
+    /// A [`WorkerCall`](jobs::WorkerCall). It is no [`Call`].
+    Worker = 45,
 }
 
 impl TableOp {
     /// The operation of a request with this code.
     pub fn from_u8(code: u8) -> Option<TableOp> {
-        use TableOp::{ExtendedFollow, ExtendedTransaction, Follow, Overview, Store, Tables, Transaction};
-        [Transaction, Follow, Tables, Store, Overview, ExtendedTransaction, ExtendedFollow]
+        use TableOp::{
+            ExtendedFollow, ExtendedTransaction, Follow, JobTransaction, Overview, Store, Tables, Transaction, Worker,
+        };
+        [Transaction, Follow, Tables, Store, Overview, ExtendedTransaction, ExtendedFollow, JobTransaction, Worker]
             .into_iter()
             .find(|op| *op as u8 == code)
     }
 
     /// Whether a request with this operation is an [`ExtendedCall`](extended::ExtendedCall).
     pub fn is_extended(self) -> bool {
-        matches!(self, TableOp::ExtendedTransaction | TableOp::ExtendedFollow)
+        matches!(self, TableOp::ExtendedTransaction | TableOp::ExtendedFollow | TableOp::JobTransaction)
     }
 
     /// Opens a request.

@@ -15,6 +15,7 @@ pub use query::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
 pub use replies::{Answer, Effect, ExtendedReply, FollowAnswer};
 
 use super::TableOp;
+use super::jobs::JobStep;
 use super::requests::{Action, Begin, Call, Follow, FollowAction, SpareKeys, Step, Target, check_flags};
 pub use super::writes::Timing;
 use super::writes::{Timings, Writes};
@@ -36,7 +37,8 @@ const LEASE: u8 = 10;
 const CONSUME: u8 = 5;
 const WATCH: u8 = 6;
 
-/// A request with the operation [`TableOp::ExtendedTransaction`] or [`TableOp::ExtendedFollow`].
+/// A request with the operation [`TableOp::ExtendedTransaction`], [`TableOp::JobTransaction`] or
+/// [`TableOp::ExtendedFollow`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExtendedCall<'a> {
     /// A step or a follow. If the extension has an action of its own, a step's action is [`Action::Write`], and a
@@ -67,6 +69,8 @@ pub enum Extension<'a> {
     Consume(Filter<'a>, Consume<'a>),
     /// Waits until a key has another value.
     Watch(Watch<'a>),
+    /// After the step's writes, acts on a job queue.
+    Job(JobStep<'a>),
 }
 
 /// The claim of an idempotency key.
@@ -131,6 +135,7 @@ impl Extension<'_> {
         match self {
             Extension::Query(parts) => parts.iter().any(|part| matches!(part, Part::Delete(_))),
             Extension::Claim(_) | Extension::Manage(_) | Extension::Lease(_) | Extension::Consume(..) => true,
+            Extension::Job(step) => step.writes(),
             Extension::None | Extension::Filter(_) | Extension::Watch(_) => false,
         }
     }
@@ -152,7 +157,7 @@ impl<'a> ExtendedCall<'a> {
     pub fn decode(frame: &Frame<'a>) -> Result<ExtendedCall<'a>, DecodeError> {
         let mut reader = Reader(frame.body);
         let take = match TableOp::from_u8(frame.op) {
-            Some(TableOp::ExtendedTransaction) => take_step,
+            Some(TableOp::ExtendedTransaction | TableOp::JobTransaction) => take_step,
             Some(TableOp::ExtendedFollow) => take_follow,
             _ => return Err(DecodeError::UnknownOp(frame.op)),
         };
@@ -165,6 +170,9 @@ impl<'a> ExtendedCall<'a> {
     /// The request's operation.
     pub fn op(&self) -> TableOp {
         match self.call {
+            Call::Transaction(ref step) if matches!(self.extension, Extension::Job(_)) || step.writes.has_job_id() => {
+                TableOp::JobTransaction
+            }
             Call::Transaction(_) => TableOp::ExtendedTransaction,
             Call::Follow(_) => TableOp::ExtendedFollow,
             Call::Tables => TableOp::Tables,
@@ -188,6 +196,7 @@ fn take_step<'a>(reader: &mut Reader<'a>) -> Result<ExtendedCall<'a>, DecodeErro
         CLAIM => (Action::Write, Extension::Claim(Claim { key: reader.blob()?, result: reader.blob()? })),
         MANAGE => (Action::Write, Extension::Manage(Manage::take(reader)?)),
         LEASE => (Action::Write, Extension::Lease(Lease::take(reader)?)),
+        code if JobStep::has_code(code) => (Action::Write, Extension::Job(JobStep::take(code, reader)?)),
         code => (Action::take(code, target, reader, &mut SpareKeys::default())?, Extension::None),
     };
     if target.is_once() && extension.writes() {
@@ -220,6 +229,7 @@ fn put_step(step: &Step<'_>, extension: &Extension<'_>, body: &mut Vec<u8>) {
             body.push(LEASE);
             lease.put(body);
         }
+        Extension::Job(job_step) => job_step.put(body),
         _ => step.action.put(body),
     }
     body.extend_from_slice(step.writes.0);

@@ -10,6 +10,8 @@ use crate::error::DecodeError;
 const EXPIRING_PUT: u8 = 5;
 /// The tag of a new job, which only an extended request may have.
 const ENQUEUE: u8 = 6;
+/// The tag of a new job whose ID the client has chosen.
+const ENQUEUE_WITH_ID: u8 = 7;
 
 /// Whether a message may have puts with a [`Timing`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,7 +25,8 @@ pub(super) enum Timings {
 pub enum Timing {
     /// The key expires after this many ms.
     ExpiresAfter(NonZeroU64),
-    /// The value is a job, which is due after this many ms. The put has an empty key, and the server chooses the real key.
+    /// The value is a job, which is due after this many ms. The put's key is the text of the job's
+    /// [ID](super::jobs::JobId), or empty if the server is to choose the ID.
     DueAfter(u64),
 }
 
@@ -76,7 +79,8 @@ impl<'a> Write<'a> {
     pub fn put_timed(table: &str, key: &[u8], value: &[u8], timing: Timing, body: &mut Vec<u8>) {
         let (tag, key, time_ms) = match timing {
             Timing::ExpiresAfter(ms) => (EXPIRING_PUT, Some(key), ms.get()),
-            Timing::DueAfter(ms) => (ENQUEUE, None, ms),
+            Timing::DueAfter(ms) if key.is_empty() => (ENQUEUE, None, ms),
+            Timing::DueAfter(ms) => (ENQUEUE_WITH_ID, Some(key), ms),
         };
         body.push(tag);
         put_text(body, table);
@@ -107,6 +111,10 @@ impl<'a> Write<'a> {
             ENQUEUE if timings == Timings::Allowed => {
                 return Ok((Write::Put(name, b"", bytes), Some(Timing::DueAfter(reader.varint()?))));
             }
+            ENQUEUE_WITH_ID if timings == Timings::Allowed => {
+                let put = Write::Put(name, bytes, reader.blob()?);
+                return Ok((put, Some(Timing::DueAfter(reader.varint()?))));
+            }
             _ => return Err(DecodeError::UnknownNumber { what: "write", code: tag.into() }),
         };
         Ok((write, None))
@@ -128,6 +136,11 @@ impl<'a> Writes<'a> {
             Write::take(reader, timings)?;
         }
         if reader.is_empty() { Ok(writes) } else { Err(DecodeError::TooMany { what: "writes", max: ITEMS_MAX as u64 }) }
+    }
+
+    /// Whether one of the writes is a job whose ID the client has chosen.
+    pub(super) fn has_job_id(self) -> bool {
+        self.with_timings().any(|write| matches!(write, (Write::Put(_, [_, ..], _), Some(Timing::DueAfter(_)))))
     }
 
     /// Each write, in order. A put with a timing looks like any other put.

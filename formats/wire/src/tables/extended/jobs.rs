@@ -1,9 +1,10 @@
-//! A worker's request for a job of a queue, and its result.
+//! The request with which a worker of release `d8ee047b` asks for a job, and its result.
 
 use std::num::NonZeroU64;
 
 use crate::bytes::{Reader, put_blob, put_text, put_varint};
 use crate::error::DecodeError;
+use crate::tables::jobs::failed_table;
 
 /// The request for one due job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,7 +44,7 @@ pub struct QueuedJob {
 impl<'a> Lease<'a> {
     /// The table that gets the jobs which are given up. `None` without a limit of attempts.
     pub fn failed_table(&self) -> Option<String> {
-        (self.attempts_max > 0).then(|| format!("{}.failed", self.queue))
+        (self.attempts_max > 0).then(|| failed_table(self.queue))
     }
 
     pub(super) fn take(reader: &mut Reader<'a>) -> Result<Lease<'a>, DecodeError> {

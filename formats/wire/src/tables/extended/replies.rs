@@ -10,6 +10,7 @@ use crate::error::DecodeError;
 use crate::feed::{put_option, take_option};
 use crate::stores::take_bool;
 use crate::tables::failure::Failure;
+use crate::tables::jobs::FailedPage;
 use crate::tables::replies::{Commit, Found, ResultWriter, put_result, take_all, take_result};
 use crate::tables::requests::{Action, Call, FollowAction};
 
@@ -36,6 +37,10 @@ pub enum Answer {
     Managed(bool),
     /// The result of a lease.
     Leased(Leased),
+    /// Whether a finish, a cancel or a retry has found its job.
+    JobFound(bool),
+    /// A page of the jobs that are given up.
+    FailedJobs(FailedPage),
 }
 
 /// The result of an extended follow.
@@ -128,6 +133,8 @@ impl Answer {
             }
             Answer::Managed(has_changed) => body.push((*has_changed).into()),
             Answer::Leased(leased) => leased.put(body),
+            Answer::JobFound(is_found) => body.push((*is_found).into()),
+            Answer::FailedJobs(page) => page.put(body),
         }
     }
 
@@ -136,6 +143,8 @@ impl Answer {
             (Extension::Query(parts), _) => Answer::Parts(take_results(parts, reader)?),
             (Extension::Manage(_), _) => Answer::Managed(take_bool(reader)?),
             (Extension::Lease(_), _) => Answer::Leased(Leased::take(reader)?),
+            (Extension::Job(step), _) if step.writes() => Answer::JobFound(take_bool(reader)?),
+            (Extension::Job(_), _) => Answer::FailedJobs(FailedPage::take(reader)?),
             (_, Action::Commit | Action::Settle) => {
                 Answer::Committed(CommitNumber(reader.varint()?), reader.text("position")?.to_owned())
             }
