@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::common::{Ended, Served, command, run};
 use seriatim_client::{Answer, BulkConnection, Cause, Client, ClientOptions, Error, Tls};
-use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_core::{BeginOptions, ChangeSet, CommitError};
 use seriatim_kit::{Signal, until};
 use seriatim_wire::{ErrorCode, Role};
 
@@ -200,7 +200,10 @@ fn concurrent_large_commits_work_over_tls() {
                 for round in 0..20u64 {
                     let keys: Vec<_> = (0..4_000u64).map(|n| (caller << 40 | round << 20 | n).to_le_bytes()).collect();
                     let changes = ChangeSet::of_writes(keys.iter().map(|key| &key[..]));
-                    client.begin(BeginOptions::default()).unwrap().commit(&changes).unwrap();
+                    // On a busy machine, the other callers can push a waiting caller's snapshot out of the conflict index.
+                    while let Err(error) = client.begin(BeginOptions::default()).unwrap().commit(&changes) {
+                        assert!(matches!(error, Error::Commit(CommitError::TooOld { .. })), "{error}");
+                    }
                 }
             });
         }
