@@ -26,7 +26,7 @@
 //! | `hosted/query/ahead.rs`, `hosted/part_ahead.rs` | reads the parts of a query from the stores together; keeps each part's result |
 //! | `hosted/manage.rs` | creates, empties and drops a table |
 //! | `hosted/idempotency.rs` | idempotency keys |
-//! | `hosted/jobs.rs`, `hosted/jobs/offers.rs` | adds jobs to queues, and leases them to workers; keeps concurrent leases apart |
+//! | `hosted/jobs.rs`, `hosted/jobs/` | runs the rules of job queues, in clients' transactions and for waiting workers |
 //! | `hosted/audience.rs` | the part of the feed that a consumer has selected and may read |
 //! | `hosted/consumer.rs` | consumers whose position commits with their effects, and their first copy |
 //! | `hosted/rebuilt.rs` | refuses the writes of a consumer that its rebuild would repeat |
@@ -73,7 +73,8 @@ use seriatim_wire::tables::Keys;
 pub use self::audience::{Audience, FeedRights};
 pub use self::consumer::{ConsumerWork, HOLDER_SUFFIX, WorkRequest, has_lost_position};
 pub use self::held::{Held, Patience};
-use self::jobs::Offers;
+pub use self::jobs::FailureCounts;
+use self::jobs::Queues;
 use self::kinds::KnownKinds;
 use self::memory::Memory;
 pub use self::memory::{Misses, ReadContext, Recalled};
@@ -110,7 +111,7 @@ pub struct Host {
     db: Db,
     id: SequencerId,
     kinds: KnownKinds,
-    offers: Offers,
+    queues: Queues,
     /// Whether the sequencer runs in this process, so that a snapshot takes no waiting.
     has_local_sequencer: bool,
     /// Set when a request has failed in a way that a full disk at the sequencer may have caused, and cleared when
@@ -202,7 +203,7 @@ impl Host {
             lacks_space: false.into(),
             read_only_ids: ReadOnlyIds::new(),
             timeout_margin: TimeoutMargin::default(),
-            offers: Offers::default(),
+            queues: Queues::new(),
         })
     }
 
@@ -296,6 +297,8 @@ impl Host {
             Mode::Logged(driver) => {
                 driver.keep_up();
                 driver.keep_catalog()?;
+                self.forget_unused_queues();
+                self.sweep_job_records()?;
             }
             Mode::Direct(_) => {
                 self.db.clean_in_background().map_err(|error| Error::Transport(TransportError::new(error, true)))?

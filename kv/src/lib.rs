@@ -82,6 +82,8 @@ mod error;
 pub mod hosted;
 mod identity;
 #[doc(hidden)]
+pub mod jobs;
+#[doc(hidden)]
 pub mod logged;
 mod read;
 mod sequencer;

@@ -21,7 +21,7 @@ use crate::job::{ClientRun, Job, Request, Work};
 use crate::lanes::Lane;
 use crate::rights::RightsCheck;
 use crate::step::{self, Progress, Stepper};
-use crate::{consume, follow, waiting};
+use crate::{consume, follow, waiting, workers};
 
 /// Works on the requests of one batch, which was taken from the work queue `lane`.
 pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mut ReadContext) {
@@ -30,7 +30,10 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
         Lane::Watch => waiting::run_round(host, jobs),
         // This queue has no requests, only transactions to abort, and the worker has already dropped those.
         Lane::Abort => {}
-        Lane::Poll | Lane::Consume | Lane::Other => {
+        Lane::Take => workers::take(host, jobs),
+        Lane::Report => workers::report(host, jobs),
+        Lane::Idle => unreachable!("the dispatcher keeps these requests"),
+        Lane::Poll | Lane::Consume | Lane::WatchedKey | Lane::Other => {
             for job in jobs {
                 answer_other(host, job);
             }

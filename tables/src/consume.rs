@@ -71,7 +71,7 @@ pub(crate) fn answer_watch(host: &Host, request: &Request<'_>, watch: &Watch<'_>
 /// Both kinds of request can safely be repeated, so after a transient failure the client is told to send them again.
 /// That includes every failure of the sequencer, such as a failed log, and an unreachable store, because a consumer has to
 /// outlast the restart.
-fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error, failure: Failure) {
+pub(crate) fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error, failure: Failure) {
     host.note_error(error);
     work.run = None;
     work.store_failure = failure::for_another_server(host, error);

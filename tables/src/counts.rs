@@ -7,6 +7,7 @@ use std::time::Instant;
 use seriatim_kv::hosted::Usage;
 use seriatim_net::{Count, Histogram};
 use seriatim_wire::tables::extended::Extension;
+use seriatim_wire::tables::jobs::{WorkerAction, WorkerCall};
 use seriatim_wire::tables::{Action, Call, Failure, FailureKind};
 
 use crate::lock;
@@ -128,6 +129,11 @@ impl TableCounts {
             Call::Tables => 8,
         };
         &self.request_time[index]
+    }
+
+    /// The latency histogram for a worker's request. A take waits like a follower, and a report commits.
+    pub(crate) fn time_of_worker(&self, call: &WorkerCall<'_>) -> &Histogram {
+        &self.request_time[if matches!(call.action, WorkerAction::Report(..)) { 4 } else { 7 }]
     }
 
     fn failures_of(&self, kind: &FailureKind) -> &Count {

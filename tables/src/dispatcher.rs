@@ -11,7 +11,9 @@ mod overload;
 mod overview;
 mod periodic;
 mod store_calls;
+mod waits;
 mod watch;
+mod workers;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +30,10 @@ use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, 
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
 use self::overload::WaitingBegins;
+pub(crate) use self::waits::Wait;
+use self::waits::Waits;
 use self::watch::Watch;
+use self::workers::IdleWorkers;
 use crate::counts::TableCounts;
 use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, needs_logged_database, unavailable};
@@ -38,8 +43,8 @@ use crate::monitoring::transactions::Origin;
 use crate::rights::{Limited, RightsCheck};
 use crate::step::{Progress, Stepper, UNSENT_BYTES_MAX};
 
-/// The most requests of one connection that may be waiting for their replies. The client is told to send a further
-/// request again later.
+/// The most requests of one connection that may be waiting for their replies, besides those that [wait on purpose](waits). The
+/// client is told to send a further request again later.
 const PENDING_MAX: usize = 8192;
 /// A request that takes more memory than this is worked on alone, so that it does not delay a batch of small requests.
 const SMALL_BYTES: usize = 64 << 10;
@@ -138,6 +143,8 @@ pub(crate) struct Dispatcher<'h> {
     clients: FxHashMap<ConnectionId, Client<'h>>,
     lanes: Lanes<Task<'h>>,
     waiting_begins: WaitingBegins<'h>,
+    idle_workers: IdleWorkers<'h>,
+    waits: Waits,
     /// Requests whose work is postponed because unread replies or large leases take too much memory.
     /// [`Dispatcher::tick`] returns these requests to their work queues once that memory is free.
     deferred: Vec<Job<'h>>,
@@ -155,7 +162,7 @@ pub(crate) struct Dispatcher<'h> {
     last_abort: Option<AnsweredAbort>,
     /// The number of open transactions of all clients.
     open: usize,
-    /// The number of requests of all clients that have no reply yet.
+    /// The number of requests of all clients that have no reply yet, besides those in `waits`.
     pending: usize,
     /// The memory of all open transactions and unanswered requests.
     bytes: usize,
@@ -206,6 +213,8 @@ impl Service for Dispatcher<'_> {
         } else if let Some(extended_op) = TableOp::from_u8(frame.op).filter(|op| op.is_extended()) {
             ExtendedCall { call, extension } = ExtendedCall::decode(frame)?;
             op = extended_op;
+        } else if frame.op == TableOp::Worker as u8 {
+            return self.take_workers_request(connection, role, grant, frame, out);
         } else {
             return self.take_operators_request(connection, role, grant, frame, out);
         }
@@ -251,6 +260,8 @@ impl<'h> Dispatcher<'h> {
             clients: FxHashMap::default(),
             lanes: Lanes::new(host.is_embedded()).within(limits.buffer_bytes_max),
             waiting_begins: WaitingBegins::default(),
+            idle_workers: IdleWorkers::default(),
+            waits: Waits::default(),
             deferred: Vec::new(),
             failed_runs: HashMap::new(),
             ended: Vec::new(),
@@ -322,9 +333,7 @@ impl<'h> Dispatcher<'h> {
         {
             return self.take_back(&request, &mut work);
         }
-        self.client(connection).pending += 1;
-        self.pending += 1;
-        self.add_bytes(connection, request.bytes);
+        self.count_pending(&request, &work);
         let needed_body = if work.lane == Lane::Commit { &[] } else { body };
         let job = self.spare_jobs.job(request, needed_body, work);
         self.push_new(job);
@@ -386,10 +395,9 @@ impl<'h> Dispatcher<'h> {
         extension: &Extension<'_>,
         work: &mut Work<'h>,
     ) -> Result<(), Failure> {
-        if self.client(request.connection).pending >= PENDING_MAX {
-            return Err(again(format!(
-                "the connection has {PENDING_MAX} requests without a reply, which is the limit"
-            )));
+        match extension {
+            Extension::Watch(_) => self.admit_wait(Wait::Key, work)?,
+            _ => self.check_pending(request)?,
         }
         if let Call::Transaction(Step { target: Target::Open(tx), action, .. }) = call
             && self.resume(request, *tx, action, work)?
@@ -423,7 +431,8 @@ impl<'h> Dispatcher<'h> {
                 }
                 work.wants_token_names = self.clients[&request.connection].wants_token_names;
                 work.lane = match (call, extension) {
-                    (_, Extension::Consume(..) | Extension::Watch(_)) => Lane::Consume,
+                    (_, Extension::Consume(..)) => Lane::Consume,
+                    (_, Extension::Watch(_)) => Lane::WatchedKey,
                     (Call::Follow(Follow { action: FollowAction::Poll(_), .. }), _) => Lane::Poll,
                     _ => Lane::Other,
                 };
@@ -604,8 +613,14 @@ impl<'h> Dispatcher<'h> {
     /// postpones it until memory is free.
     fn keep_if_runnable(&mut self, task: Task<'h>, port: &mut Port) -> Option<Task<'h>> {
         match task {
+            // A worker's last report counts even if its process has not waited for the reply.
+            Task::Request(job) if job.work.lane == Lane::Report => Some(Task::Request(job)),
             Task::Request(job) if !self.clients.contains_key(&job.request.connection) => {
                 self.fail(job, "the connection has ended", port);
+                None
+            }
+            Task::Request(job) if job.work.lane == Lane::Take && self.has_left(&job) => {
+                self.answer_without_job(job, port);
                 None
             }
             Task::Request(job) if self.must_wait(&job, port) => {
@@ -620,6 +635,9 @@ impl<'h> Dispatcher<'h> {
     /// goes on in the work queue that its `work.lane` names.
     pub fn finish(&mut self, batch: Running, jobs: impl IntoIterator<Item = Box<Job<'h>>>, port: &mut Port) {
         self.lanes.finish(batch, Instant::now());
+        if matches!(batch.lane, Lane::Take | Lane::Report) {
+            return self.finish_for_workers(jobs, port);
+        }
         for job in jobs {
             if job.work.reply.is_empty() { self.push(job) } else { self.reply(job, port) }
         }
@@ -647,11 +665,7 @@ impl<'h> Dispatcher<'h> {
             }
             _ => port.reply_from(connection, &mut work.reply),
         }
-        self.pending -= 1;
-        if let Some(client) = self.clients.get_mut(&connection) {
-            client.pending -= 1;
-        }
-        self.subtract_bytes(connection, request.bytes);
+        self.count_answered(request, work);
         self.take_back(request, work);
         // Only a request that has failed without any work still has a postponed commit. Its abort waits for nothing.
         work.postponed = None;
@@ -729,12 +743,13 @@ impl<'h> Dispatcher<'h> {
 
     /// Whether every request has its reply.
     pub fn is_idle(&self) -> bool {
-        self.pending == 0
+        self.pending == 0 && self.waits.requests == 0
     }
 
     /// Ends the transactions of all clients, because the server is stopping. Requests that still wait in a work queue
     /// then get a failure as soon as a thread takes them.
     pub fn end_all(&mut self) {
+        self.signal_idle_workers(None);
         let connections: Vec<_> = self.clients.keys().copied().collect();
         for connection in connections {
             self.ended(connection);

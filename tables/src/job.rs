@@ -10,13 +10,16 @@ use std::time::Instant;
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
 use seriatim_kv::hosted::{Held, Misses, Postponed, Run, SingleRead, Start};
+use seriatim_kv::jobs::JobKey;
 use seriatim_net::{ConnectionId, Grant, Histogram};
 use seriatim_wire::tables::extended::{ExtendedCall, ExtendedReply, Extension};
+use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::Reply;
 use seriatim_wire::tables::{Call, Failure, SpareKeys, TableOp};
 use seriatim_wire::{Frame, Role};
 
 use crate::counts::TableCounts;
+use crate::dispatcher::Wait;
 use crate::lanes::{Lane, Queued};
 use crate::rights::{Limited, RightsCheck};
 
@@ -96,6 +99,10 @@ pub(crate) struct Work<'h> {
     pub stays_open: bool,
     /// Set for a request that has found nothing in the change feed, and waits or has waited for a new entry.
     pub awaits: Option<Box<Awaited>>,
+    /// Set for a request that may wait for as long as its client likes, and is counted apart.
+    pub wait: Option<Wait>,
+    /// The receipt of the job of a queue that a worker's take has leased.
+    pub leased: Option<Box<JobKey>>,
     /// The cursor that a waiting poll has reached in the change feed. When the poll reads the feed again, it starts
     /// here instead of at the cursor in the request.
     pub cursor: Option<String>,
@@ -219,6 +226,19 @@ impl Request<'_> {
     /// Like [`Request::call`] for a request that is not extended, with the allocation of an earlier request's keys.
     pub fn plain_call(&self, spare_keys: &mut SpareKeys) -> Call<'_> {
         Call::decode_reusing(&self.frame(), spare_keys).expect("it was checked on arrival")
+    }
+
+    /// Like [`Request::call`], for the request of a job queue's worker.
+    pub fn worker_call(&self) -> WorkerCall<'_> {
+        WorkerCall::decode(&self.frame()).expect("it was checked on arrival")
+    }
+
+    /// Like [`Request::answer`], for such a request. Failures go to [`Request::fail`].
+    pub fn answer_worker(&self, answer: WorkerAnswer, out: &mut Vec<u8>) {
+        self.note_latency();
+        let mut frame = self.op.reply(out, self.id);
+        WorkerAnswer::put_reply(&Ok(answer), frame.body());
+        frame.finish();
     }
 
     fn frame(&self) -> Frame<'_> {

@@ -47,6 +47,10 @@ pub(crate) enum Lane {
     /// A read also waits here if the loop found the cache locked, or its client has not taken its earlier replies.
     #[default]
     Begin,
+    /// The reports of job queues' workers. Those of a batch that name the same queue share a transaction.
+    Report,
+    /// The requests of such workers for a job, which share transactions likewise.
+    Take,
     /// Reads whose rows are not cached. A batch of them shares one call to the store with this number.
     Fetch(usize),
     /// Begins that wait at the sequencer for their turn at a hot key, which is a key with recent conflicts. A batch is one
@@ -67,8 +71,10 @@ pub(crate) enum Lane {
     /// Polls, in which consumers read the change feed. Only a few run at a time, because one entry of the feed may have
     /// 64 MiB.
     Poll,
-    /// Consumers' requests for work, and watches of a key. They read the feed like polls, and also need a store.
+    /// Consumers' requests for work. They read the feed like polls, and also need a store.
     Consume,
+    /// Watches that read their key. There may be thousands, which must not delay the consumers.
+    WatchedKey,
     /// Rare requests: finding the outcome of a commit in doubt, listing the tables, and all requests of the feed's
     /// consumers other than polls.
     Other,
@@ -77,6 +83,8 @@ pub(crate) enum Lane {
     StoreCall,
     /// Polls, consumers and watches that have found nothing, and wait until the feed has a new entry.
     Watch,
+    /// Takes that have found no job. The dispatcher keeps them by their queue, so this lane never has a batch.
+    Idle,
 }
 
 /// The limits of one work queue (lane). Each batch that is under way takes one thread.
@@ -101,7 +109,9 @@ impl Lane {
         let one_by_one =
             |batches, batches_if_slow| Limits { jobs_per_batch: 1, batches, batches_if_slow, slow_after: SLOW_AFTER };
         match self {
-            Lane::Commit | Lane::Begin => Limits { jobs_per_batch: 256, ..one_by_one(1, 8) },
+            Lane::Commit | Lane::Begin | Lane::Report | Lane::Take | Lane::Idle => {
+                Limits { jobs_per_batch: 256, ..one_by_one(1, 8) }
+            }
             Lane::Fetch(0) if is_embedded => {
                 Limits { jobs_per_batch: 32, slow_after: DISK_READ_AFTER, ..one_by_one(2, 16) }
             }
@@ -110,7 +120,7 @@ impl Lane {
             Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease => one_by_one(16, 64),
             Lane::Abort => one_by_one(16, 16),
             Lane::Poll => one_by_one(2, 2),
-            Lane::Consume => one_by_one(2, 8),
+            Lane::Consume | Lane::WatchedKey => one_by_one(2, 8),
             Lane::Other => one_by_one(4, 16),
             Lane::StoreCall => one_by_one(2, 8),
             Lane::Watch => Limits { jobs_per_batch: usize::MAX, ..one_by_one(1, 1) },
@@ -238,9 +248,9 @@ impl<J: Queued> Lanes<J> {
         with_jobs.find_map(|queue| Some((queue.lane, queue.first_startable(now)?)))
     }
 
-    /// The number of waiting jobs in all lanes together.
-    pub fn waiting(&self) -> usize {
-        self.queues.iter().map(|queue| queue.waiting.len()).sum()
+    /// The number of waiting jobs in one lane.
+    pub fn waiting_in(&self, lane: Lane) -> usize {
+        self.queues.iter().find(|queue| queue.lane == lane).map_or(0, |queue| queue.waiting.len())
     }
 
     /// The number of waiting requests of transactions that new transactions would only add to.

@@ -28,6 +28,8 @@
 //! | `dispatcher.rs` | the clients, their open transactions and the limits; turns requests into jobs |
 //! | `dispatcher/periodic.rs`, `dispatcher/watch.rs` | enforce the time limits, and show the open transactions to monitoring |
 //! | `dispatcher/deferral.rs` | decides which queued requests wait for memory |
+//! | `dispatcher/waits.rs` | counts unanswered requests, and limits those that wait on purpose |
+//! | `dispatcher/workers.rs` | takes the requests of job queues' workers, and keeps those that wait for a job |
 //! | `dispatcher/overview.rs` | takes the requests of `seriatim top` |
 //! | `dispatcher/store_calls.rs` | joins the pieces of the calls that an operator's command makes to the stores |
 //! | `job.rs` | a request on its way from arrival to reply |
@@ -37,6 +39,7 @@
 //! | `follow.rs` | the work for consumers of the change feed |
 //! | `consume.rs` | consumers that take their work in transactions, and watches of a key |
 //! | `waiting.rs` | the shared wait of these requests for a new entry of the feed |
+//! | `workers.rs` | the work on the requests of job queues' workers |
 //! | `sequencer.rs` | opens the database's sequencer to admins, on the same port |
 //! | `rights.rs` | what a limited token may ask, and what it is told |
 //! | `failure.rs` | the translation of the database's errors into the protocol's failures |
@@ -66,6 +69,7 @@ mod sequencer;
 mod server;
 mod step;
 mod waiting;
+mod workers;
 
 pub use counts::{FAILURES, REQUESTS, TableCounts};
 pub use dispatcher::TableLimits;

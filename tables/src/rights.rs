@@ -14,6 +14,7 @@ use seriatim_kv::Error;
 use seriatim_kv::hosted::{FeedRights, is_internal_table};
 use seriatim_net::{Grant, NamePattern, Right, Rights};
 use seriatim_wire::tables::extended::{Extension, Part, Selector};
+use seriatim_wire::tables::jobs::{JobAction, JobStep, Report, Take, WorkerAction, WorkerCall, failed_table};
 use seriatim_wire::tables::{Action, Call, Conflict, Failure, FailureKind, Step, Write};
 
 pub use self::injected_bugs::RightsCheck;
@@ -80,10 +81,11 @@ impl<'g> Limited<'g> {
                 Ok(())
             }
             Extension::Manage(manage) => self.require(RightsCheck::Manage, Right::Write, manage.table),
-            Extension::Lease(lease) => {
-                self.require(RightsCheck::Lease, Right::Write, lease.queue)?;
-                lease.failed_table().map_or(Ok(()), |failed| self.require(RightsCheck::Lease, Right::Write, &failed))
+            Extension::Lease(lease) => self.check_queue(lease.queue, lease.attempts_max > 0),
+            Extension::Job(JobStep { queue, action: JobAction::Failed { .. } }) => {
+                self.require(RightsCheck::Lease, Right::Read, &failed_table(queue))
             }
+            Extension::Job(JobStep { queue, action }) => self.check_queue(queue, matches!(action, JobAction::Retry(_))),
             Extension::Watch(watch) => self.require(RightsCheck::Watch, Right::Read, watch.table),
             Extension::Claim(_) => self.check_claim(),
             Extension::Consume(_, consume) => {
@@ -91,6 +93,22 @@ impl<'g> Limited<'g> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Fails if the token lacks a right for the request of a job queue's worker.
+    pub fn check_worker(self, call: &WorkerCall<'_>) -> Result<(), Failure> {
+        let may_give_up = match call.action {
+            WorkerAction::Take(Take { policy, .. }) | WorkerAction::Report(_, Report::Fail(policy, _)) => {
+                policy.attempts_max > 0
+            }
+            _ => false,
+        };
+        self.check_queue(call.queue, may_give_up)
+    }
+
+    fn check_queue(self, queue: &str, moves_failed_jobs: bool) -> Result<(), Failure> {
+        self.require(RightsCheck::Lease, Right::Write, queue)?;
+        if moves_failed_jobs { self.require(RightsCheck::Lease, Right::Write, &failed_table(queue)) } else { Ok(()) }
     }
 
     /// A claim touches only the token's own keys, but stores them. So the token must be one that may store something.

@@ -12,7 +12,7 @@
 //! The loop has no thread of its own, and each hand-over between workers costs a system call.
 //!
 //! The thread that calls [`TableServer::run`] enforces the time limits. Three further threads probe the sequencer,
-//! watch the stores and maintain the database. Another serves the admins who use the sequencer through this server.
+//! watch the stores and maintain the database. One follows the feed for job queues, and another serves the admins who use the sequencer through this server.
 //! Two more collect what `monitoring.rs` shows: the state of the database, and the sizes of its tables.
 //!
 //! **Concurrency.** One mutex guards the port and the dispatcher. Its holder runs the loop, and nothing blocks under it. A transaction is either
@@ -60,6 +60,10 @@ const PROBE_EVERY: Duration = Duration::from_millis(500);
 const WATCH_STORES_EVERY: Duration = Duration::from_secs(1);
 const WATCH_DATABASE_EVERY: Duration = Duration::from_secs(1);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
+/// While no worker of a job queue waits, the queues are updated from the feed only this often, or when a worker needs it.
+const FOLLOW_QUEUES_EVERY: Duration = Duration::from_millis(100);
+/// The same pause while the server has no such queue.
+const LOOK_FOR_QUEUES_EVERY: Duration = Duration::from_millis(500);
 /// The least time between two warnings in the log about failed work on the stores.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
@@ -177,6 +181,7 @@ impl TableServer {
             sequencer_stop.iter().for_each(Stop::stop);
             counts.monitoring.sizes.stop();
             shared.lock().is_over = true;
+            shared.lock().dispatcher.signal_idle_workers(None);
             // The workers have to wake up and see `is_over` even after an error, or the scope would never end.
             let woken = shared.readiness.wake();
             let rearmed = shared.readiness.rearm();
@@ -294,6 +299,9 @@ impl<'h> Shared<'h> {
         let mut last_warning = None;
         let maintain = move || repeat(MAINTAIN_EVERY, &maintaining, || self.maintain(&mut last_warning));
         named("tables-maintain").spawn_scoped(scope, maintain)?;
+        let (signal, workers_wait) = mpsc::sync_channel(1);
+        self.lock().dispatcher.signal_idle_workers(Some(signal));
+        named("tables-queues").spawn_scoped(scope, move || self.follow_queues(&workers_wait))?;
         let monitoring = &self.counts.monitoring;
         if monitoring.setup.get().is_some() {
             let started = Instant::now();
@@ -328,6 +336,27 @@ impl<'h> Shared<'h> {
                 return Ok(());
             }
             thread::sleep(TICK);
+        }
+    }
+
+    /// The life of the thread that updates the job queues from the feed, and wakes their waiting workers. The channel
+    /// `workers_wait` gets a signal when a worker begins to wait, and closes when the server stops.
+    fn follow_queues(&self, workers_wait: &Receiver<()>) {
+        let mut pause = LOOK_FOR_QUEUES_EVERY;
+        while workers_wait.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
+            let has_idle_workers = self.lock().dispatcher.has_idle_workers();
+            let followed = self.host.follow_queues(if has_idle_workers { FOLLOW_QUEUES_EVERY } else { Duration::ZERO });
+            let mut state = self.lock();
+            state.dispatcher.wake_workers();
+            pause = match followed {
+                Ok(true) if state.dispatcher.has_idle_workers() => Duration::ZERO,
+                Ok(false) => LOOK_FOR_QUEUES_EVERY,
+                // `probe` reports a failure of the sequencer.
+                _ => FOLLOW_QUEUES_EVERY,
+            };
+            if let Err(error) = self.leave(state) {
+                return self.fail(error.into());
+            }
         }
     }
 

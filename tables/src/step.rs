@@ -188,6 +188,7 @@ impl<'h> Stepper<'_, 'h> {
             Extension::Lease(lease) => {
                 Answer::Leased(held.lease(lease, run.is_some_and(|run| run.attempts.is_retry()))?)
             }
+            Extension::Job(step) => held.act_on_queue(step)?,
             _ => unreachable!("only a follow has any other extension"),
         };
         self.request.answer_extended(&ExtendedReply::Transaction(Ok((held.tx(), answer))), self.out);

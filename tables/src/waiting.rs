@@ -14,10 +14,13 @@ use crate::job::{Awaited, Job, Request, Work};
 use crate::lanes::Lane;
 
 /// The longest time that a request waits for a new entry, whatever time its client asks for.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The longest time that the waiting requests spend in one request to the sequencer. Requests that arrive meanwhile can
 /// join only the next round, and their time limits may be short.
 const ROUND: Duration = Duration::from_millis(50);
+/// A round takes at least this time for each of its requests. Every round passes them all through the server's mutex, so
+/// with thousands of watches, a round for each commit would delay all other requests.
+const ROUND_PER_REQUEST: Duration = Duration::from_micros(5);
 
 /// Makes a request that has found nothing up to `after` wait. Returns false if its time to wait is over.
 pub(crate) fn wait(
@@ -42,6 +45,10 @@ pub(crate) fn wait(
 /// A request returns to its own work queue if the feed may have something for it, or if its time is over. The others
 /// wait for another round.
 pub(crate) fn run_round(host: &Host, jobs: &mut [Box<Job<'_>>]) {
+    let pause = ROUND_PER_REQUEST * jobs.len() as u32;
+    if pause >= Duration::from_millis(1) {
+        std::thread::sleep(pause);
+    }
     let waits = jobs.iter().filter_map(|job| job.work.awaits.as_deref());
     let Some(furthest_behind) = waits.clone().min_by_key(|wait| wait.after.csn) else { return };
     let time =

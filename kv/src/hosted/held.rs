@@ -30,6 +30,7 @@ use crate::logged::TokenName;
 use crate::logged::blocking::ToCommit;
 use crate::logged::blocking::holds::Hold;
 use crate::logged::reads::catalog::Known;
+use crate::read::internal::JOB_RECORDS;
 use crate::read::key_range::end_of_prefix;
 use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::tx::Tx;
@@ -238,9 +239,11 @@ impl<'h> Held<'h> {
         }
         // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
         let mut has_new_table = false;
-        for &(write, _) in writes {
+        for &(write, timing) in writes {
             if let Write::Add(table, ..) | Write::Set(table, ..) = write {
                 self.note_counted(table);
+            } else if matches!(timing, Some(Timing::DueAfter(_))) && self.job_records(patience)?.is_none() {
+                return Ok(false);
             }
             has_new_table = has_new_table || !self.note_written(write, Patience::None)?;
         }
@@ -292,6 +295,23 @@ impl<'h> Held<'h> {
         let known = if found.is_stored { found } else { Known::assumed(new) };
         self.written.insert(place, Arc::clone(&known));
         Ok(known)
+    }
+
+    /// Prepares the transaction for writes to the table of job records. `None` if that would take more patience than the
+    /// caller has. Unlike [`Held::internal_table`], this accepts layout 1, in which release `d8ee047b` has had queues.
+    #[inline(never)]
+    pub(super) fn job_records(&mut self, patience: Patience) -> Result<Option<Arc<Known>>, Error> {
+        let place = match place_of(&self.written, JOB_RECORDS) {
+            Ok(place) => return Ok(Some(Arc::clone(&self.written[place]))),
+            Err(place) => place,
+        };
+        let known = match self.stored_table(JOB_RECORDS) {
+            Some(known) => known,
+            None if patience == Patience::Full => self.table(JOB_RECORDS)?,
+            None => return Ok(None),
+        };
+        self.written.insert(place, Arc::clone(&known));
+        Ok(Some(known))
     }
 
     /// Fails if a remote client must not write to the table. At
@@ -364,7 +384,7 @@ impl<'h> Held<'h> {
                     Some(Timing::ExpiresAfter(ms)) => {
                         tx.put_expiring(&known.table, key, value, Duration::from_millis(ms.get()))
                     }
-                    Some(Timing::DueAfter(delay_ms)) => self.enqueue(name, value, delay_ms),
+                    Some(Timing::DueAfter(delay_ms)) => self.enqueue(name, key, value, delay_ms),
                 }
             }
             Write::Delete(name, key) => tx.delete(&known(name).table, key),

@@ -1,163 +1,211 @@
-//! Job queues: ordinary tables whose keys the server chooses, so that competing workers complete each job once.
-//!
-//! A job's key starts with the time at which the job is due. A *lease* moves the job to a key that is due when the lease
-//! ends, so the job of a worker that dies becomes due again by itself. A worker completes a job by deleting that key,
-//! in the transaction of the job's effects. A later lease deletes the same key, so at most one of the two commits.
-//!
-//! All times are those of write pointers. A transaction that sees an enqueue has a later pointer, so a job without a
-//! delay is due at once, whatever the clocks of clients and table servers show.
-//!
-//! Because a queue is a table, stores, backups and conflict detection know nothing of jobs. The price is that each job
-//! takes two commits after its enqueue, and that idle workers poll.
+//! Job queues in a table server. `jobs.rs` at the crate's root has their rules. This file runs those rules in a client's
+//! transaction, `jobs/workers.rs` in the server's own transactions, and `jobs/queues.rs` feeds the board.
 
-mod offers;
+mod queues;
+mod workers;
 
 use std::ops::Bound;
 
-use seriatim_core::WritePointer;
-use seriatim_core::text::{quote, quote_key};
-use seriatim_core::tuple;
-use seriatim_wire::tables::extended::{Lease, Leased, QueuedJob};
+use seriatim_core::text::quote;
+use seriatim_wire::tables::extended::{Answer, Lease, Leased};
+use seriatim_wire::tables::jobs::{JobAction, JobStep, NoJobId, failed_table};
 use seriatim_wire::tables::{PAGE_BYTES, Write};
 
-pub(super) use self::offers::Offers;
+pub use self::queues::FailureCounts;
+pub(super) use self::queues::Queues;
+use super::Held;
+use super::held::{KEYS_IN_FIRST_READ, Patience};
 use super::memory::SHARED_BYTES_MAX;
-use super::{Held, ISSUED_POINTER_MIN};
 use crate::error::Error;
-use crate::read::Entry;
+use crate::jobs::{JobId, JobKey, Pass, Place, Queue, RowPage, Rows};
+use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
 
-/// The number of jobs that a lease expects to read. The first jobs are often being leased by other workers.
-const EXPECTED_JOBS: usize = 16;
-/// The number of jobs among which a lease chooses at random, if the workers of several servers compete.
-const CONTENDED_CHOICES: usize = 32;
-/// The most jobs that one lease reads.
-const READ_JOBS_MAX: usize = 1024;
-/// A lease reads no further job after this many bytes of payloads.
-const READ_BYTES_MAX: usize = 8 * PAGE_BYTES;
+/// The most keys in one read of a table whose values are known to be short.
+const KEYS_IN_READ_MAX: usize = 256;
 
-/// The key of a job's row.
-#[derive(Clone, Copy)]
-struct JobKey {
-    due_ms: u64,
-    /// The transaction that has enqueued the job, and the job's number in that transaction. Together they are the ID.
-    enqueued_by: WritePointer,
-    index: u32,
-    /// The number of leases so far. It makes the key of each lease unique.
-    attempts: u64,
+/// A transaction as the rules of job queues use it.
+struct JobRows<'a, 'h> {
+    held: &'a mut Held<'h>,
+    /// Whether each put moves a job that exists. A backlog of jobs may have filled the volume, and only the workers can
+    /// remove that backlog, so moves may use the volume's reserve.
+    is_moving: bool,
 }
 
-impl JobKey {
-    fn pack(self) -> Vec<u8> {
-        tuple::pack((self.due_ms, self.enqueued_by.0, self.index, self.attempts))
+fn table_name((queue, place): (&str, Place)) -> String {
+    match place {
+        Place::Queue => queue.to_owned(),
+        Place::Failed => failed_table(queue),
+        Place::Records => JOB_RECORDS.to_owned(),
+    }
+}
+
+impl Rows for JobRows<'_, '_> {
+    fn now_ms(&self) -> u64 {
+        self.held.tx.time().ms_since_epoch()
     }
 
-    /// Fails for any other key, because the program has probably named a table that is no queue.
-    fn unpack(queue: &str, key: &[u8]) -> Result<JobKey, Error> {
-        match tuple::unpack(key) {
-            // A key with four small numbers is an application's own key.
-            Ok((due_ms, pointer @ ISSUED_POINTER_MIN.., index, attempts)) => {
-                Ok(JobKey { due_ms, enqueued_by: WritePointer(pointer), index, attempts })
+    fn read(
+        &mut self,
+        at: (&str, Place),
+        keys: &[Vec<u8>],
+        found: &mut dyn FnMut(usize, Vec<u8>),
+    ) -> Result<(), Error> {
+        let mut done = 0;
+        while done < keys.len() {
+            let values = self.held.read(&table_name(at), |tx, known| {
+                let fitting = known.longest().map_or(KEYS_IN_FIRST_READ, |bytes| PAGE_BYTES / bytes.max(1));
+                let count = fitting.clamp(1, KEYS_IN_READ_MAX).min(keys.len() - done);
+                let values = tx.get_many(&known.table, &keys[done..done + count])?;
+                known.note_value(values.iter().flatten().map(Vec::len).max().unwrap_or(0));
+                Ok(values)
+            })?;
+            for value in values {
+                if let Some(value) = value {
+                    found(done, value);
+                }
+                done += 1;
             }
-            _ => Err(Error::argument(format!(
-                "key {} of table {} is no job: give the queue a table of its own, or delete that key",
-                quote_key(key),
-                quote(queue)
-            ))),
         }
+        Ok(())
     }
 
-    fn with_payload(self, payload: Vec<u8>) -> QueuedJob {
-        let id = format!("{}-{}", self.enqueued_by.0, self.index);
-        QueuedJob { key: self.pack(), id, attempts: self.attempts, payload }
+    fn scan(
+        &mut self,
+        at: (&str, Place),
+        range: (Bound<&[u8]>, Bound<&[u8]>),
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<RowPage, Error> {
+        self.held.read(&table_name(at), |tx, known| {
+            let mut page = RowPage::default();
+            let mut bytes = 0;
+            for entry in tx.scan(&known.table, range)?.expecting(limit) {
+                let entry = entry?;
+                known.note_value(entry.value.len());
+                bytes += entry.value.len();
+                page.rows.push((entry.key, entry.value));
+                if page.rows.len() >= limit || bytes >= bytes_max {
+                    page.has_more = true;
+                    break;
+                }
+            }
+            Ok(page)
+        })
+    }
+
+    fn write(&mut self, at: (&str, Place), key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
+        if at.1 == Place::Records {
+            let records = self.held.job_records(Patience::Full)?.expect("it may wait");
+            return match value {
+                Some(value) => self.held.tx.put(&records.table, key, value),
+                None => self.held.tx.delete(&records.table, key),
+            };
+        }
+        let table = table_name(at);
+        let Some(value) = value else { return self.held.write_one(Write::Delete(&table, key)) };
+        self.held.tx.moved_rows += u32::from(self.is_moving);
+        self.held.write_one(Write::Put(&table, key, value))
     }
 }
 
-impl Held<'_> {
-    /// Adds a job to the transaction. The transaction must know the kind of the queue's table, so that the call never waits.
-    #[inline(never)]
-    pub(super) fn enqueue(&mut self, queue: &str, payload: &[u8], delay_ms: u64) -> Result<(), Error> {
-        let index = self.enqueued_jobs;
-        self.enqueued_jobs += 1;
-        let due_ms = self.tx.time().ms_since_epoch().saturating_add(delay_ms);
-        let key = JobKey { due_ms, enqueued_by: self.tx(), index, attempts: 0 }.pack();
-        let known = self.table(queue)?;
-        check_lasting(&known.table)?;
-        self.tx.put(&known.table, &key, payload)
+impl<'h> Held<'h> {
+    /// Calls `act` with a queue whose jobs the transaction may move or remove. May wait for the stores.
+    pub fn with_queue<T>(
+        &mut self,
+        name: &str,
+        act: impl FnOnce(&mut Queue<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        Held::check_writable(name)?;
+        act(&mut Queue::new(name, &mut JobRows { held: self, is_moving: true }))
     }
 
-    /// Leases a due job, or gives the job up. `is_retry` says that the worker's last attempt at a lease has failed. May
-    /// wait for the stores. As with a range delete, the server counts the payload's memory only with the reply.
+    /// Adds a job to the transaction. `id` is the text of the job's ID, or empty if the server is to choose the ID. The
+    /// transaction must know the queue's table and that of the records, so that the call never waits.
+    #[inline(never)]
+    pub(super) fn enqueue(&mut self, queue: &str, id: &[u8], payload: &[u8], delay_ms: u64) -> Result<(), Error> {
+        let id = match id {
+            [] => JobId { serial: self.tx().0, index: self.enqueued_jobs },
+            text => parse_id(str::from_utf8(text).unwrap_or_default())?,
+        };
+        self.enqueued_jobs += 1;
+        check_lasting(&self.table(queue)?.table)?;
+        let due_ms = self.tx.time().ms_since_epoch().saturating_add(delay_ms);
+        Queue::new(queue, &mut JobRows { held: self, is_moving: false }).enqueue(id, payload, due_ms)
+    }
+
+    /// Does a client's action on a queue. May wait for the stores.
+    pub fn act_on_queue(&mut self, JobStep { queue, action }: &JobStep<'_>) -> Result<Answer, Error> {
+        if matches!(action, JobAction::Retry(_)) {
+            check_lasting(&self.table(queue)?.table)?;
+        }
+        self.with_queue(queue, |queue| {
+            Ok(match *action {
+                JobAction::Finish(receipt) => Answer::JobFound(queue.finish(JobKey::of_receipt(receipt)?)?),
+                JobAction::Cancel(id) => Answer::JobFound(queue.cancel(parse_id(id)?)?),
+                JobAction::Retry(id) => Answer::JobFound(queue.retry(parse_id(id)?)?),
+                JobAction::Failed { cursor, limit } => {
+                    Answer::FailedJobs(queue.failed(cursor, limit.get().try_into().unwrap_or(usize::MAX))?.1)
+                }
+                _ => unreachable!("the server knows each action that it decodes"),
+            })
+        })
+    }
+
+    /// Leases a due job to a worker of release `d8ee047b`, or gives the job up. `is_retry` says that the worker's last attempt
+    /// at a lease has failed. May wait for the stores. As with a range delete, the server counts the payload's memory only
+    /// with the reply.
     pub fn lease(&mut self, lease: &Lease<'_>, is_retry: bool) -> Result<Leased, Error> {
         // A worker would otherwise read its job once a second for as long as the disk is full.
         self.check_can_commit()?;
-        let failed_table = lease.failed_table();
-        Held::check_writable(lease.queue)?;
-        check_lasting(&self.table(lease.queue)?.table)?;
-        if let Some(failed_table) = &failed_table {
-            self.check_takes_failed_jobs(failed_table)?;
-        }
+        let Held { host, .. } = *self;
+        check_tables(lease.queue, lease.attempts_max > 0, |name| Ok(Some(self.table(name)?.table.clone())))?;
         if is_retry {
-            self.host.offers.note_contention(lease.queue);
+            host.queues.note_contention(lease.queue);
         }
-        let Some(Entry { key, value, .. }) = self.choose_job(lease.queue)? else { return Ok(Leased::Nothing) };
-        let due = JobKey::unpack(lease.queue, &key)?;
-        self.write_one(Write::Delete(lease.queue, &key))?;
-        // A backlog of jobs may have filled the volume, and only the workers can remove that backlog.
-        self.tx.moved_rows += 1;
-        if value.len() > SHARED_BYTES_MAX {
-            self.leased_bytes = value.len();
+        host.queues.note_time(self.tx.time());
+        host.prepare_head(lease.queue, 1, true)?;
+        let mut pass = Pass::new(&host.queues.board, self.csn(), host.queues.jobs_to_skip(lease.queue, 1));
+        let leased = self.with_queue(lease.queue, |queue| pass.lease(queue, lease))?;
+        if let Leased::Job(job) | Leased::GivenUp(job) = &leased
+            && job.payload.len() > SHARED_BYTES_MAX
+        {
+            self.leased_bytes = job.payload.len();
         }
-        if let Some(failed_table) = failed_table.filter(|_| due.attempts >= lease.attempts_max) {
-            self.write_one(Write::Put(&failed_table, &key, &value))?;
-            return Ok(Leased::GivenUp(due.with_payload(value)));
-        }
-        let due_ms = self.tx.time().ms_since_epoch().saturating_add(lease.lease_ms.get());
-        let leased = JobKey { due_ms, attempts: due.attempts.saturating_add(1), ..due }.with_payload(value);
-        self.write_one(Write::Put(lease.queue, &leased.key, &leased.payload))?;
-        Ok(Leased::Job(leased))
+        Ok(leased)
     }
 
     /// The part of [`Held::bytes`] that is the payload of a large job which the transaction has leased.
     pub fn leased_bytes(&self) -> usize {
         self.leased_bytes
     }
+}
 
-    /// A table that cannot take the failed jobs must show at the worker's start, and not with the first job that fails.
-    fn check_takes_failed_jobs(&self, name: &str) -> Result<(), Error> {
+fn parse_id(text: &str) -> Result<JobId, Error> {
+    text.parse().map_err(|error: NoJobId| Error::argument(format!("{} is no ID: {error}", quote(text))))
+}
+
+/// Fails unless the tables of a queue can hold its jobs. A table that cannot take the failed jobs must show at the worker's
+/// start, and not with the first job that fails. `kind_of` returns a table with its kind, if that is known.
+fn check_tables(
+    queue: &str,
+    may_give_up: bool,
+    kind_of: impl Fn(&str) -> Result<Option<Table>, Error>,
+) -> Result<(), Error> {
+    let failed = may_give_up.then(|| failed_table(queue));
+    for name in [queue].into_iter().chain(failed.as_deref()) {
         Held::check_writable(name)?;
-        if self.table(name)?.table.is_counters() {
+        let Some(table) = kind_of(name)? else { continue };
+        if table.is_counters() {
             let remedy = "drop that table, or give the queue another name";
-            return Err(Error::argument(format!("table {} holds counters, and no failed jobs: {remedy}", quote(name))));
+            return Err(Error::argument(format!("table {} holds counters, and no jobs: {remedy}", quote(name))));
         }
-        Ok(())
+        // An operator may give the table of failed jobs a time to live, to keep those jobs only for a while.
+        if name == queue {
+            check_lasting(&table)?;
+        }
     }
-
-    /// The oldest due job that no other worker is about to lease. If there is no such job, any due job, because the
-    /// other worker's lease may fail.
-    fn choose_job(&self, queue: &str) -> Result<Option<Entry>, Error> {
-        let offers = &self.host.offers;
-        let not_due = tuple::pack((self.tx.time().ms_since_epoch() + 1,));
-        let bounds = (Bound::Unbounded, Bound::Excluded(&not_due[..]));
-        self.read(queue, |tx, known| {
-            let skipped = if offers.is_contended(queue) { fastrand::usize(..CONTENDED_CHOICES) } else { 0 };
-            let mut passed = Vec::new();
-            let mut passed_bytes = 0;
-            for entry in tx.scan(&known.table, bounds)?.expecting(skipped + EXPECTED_JOBS) {
-                let entry = entry?;
-                known.note_value(entry.value.len());
-                if passed.len() >= skipped && offers.offer(queue, &entry.key) {
-                    return Ok(Some(entry));
-                }
-                passed_bytes += entry.value.len();
-                passed.push(entry);
-                if passed.len() == READ_JOBS_MAX || passed_bytes >= READ_BYTES_MAX {
-                    break;
-                }
-            }
-            Ok(fastrand::choice(passed))
-        })
-    }
+    Ok(())
 }
 
 /// Fails for a table with a time to live, in which waiting jobs would vanish unnoticed.

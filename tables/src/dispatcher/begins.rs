@@ -33,9 +33,9 @@ impl<'h> Dispatcher<'h> {
         self.check_memory(request, 0)?;
         let client = &self.clients[&request.connection];
         let max = self.limits.open_max;
-        // Both counts are upper bounds. Any unanswered request may be about to open a transaction, and any waiting task
-        // may be the abort of a transaction that is still open at the sequencer.
-        let open_in_server = self.open + self.pending.max(self.lanes.waiting());
+        // Both counts are upper bounds. Any unanswered request may be about to open a transaction, and a
+        // transaction whose abort waits is still open at the sequencer.
+        let open_in_server = self.open + self.pending + self.lanes.waiting_in(Lane::Abort);
         let open_in_connection = client.transactions.len() + client.pending;
         if open_in_server >= max || open_in_connection >= max.div_ceil(2) {
             return Err(again(format!(

@@ -28,7 +28,15 @@ impl Dispatcher<'_> {
 /// Any request waits while its own connection has too many unread replies. A poll of the change feed, a large read and a
 /// call to a store also wait while all connections together have too many, because their replies can be very long.
 fn awaits_readers(job: &Job<'_>, port: &Port) -> bool {
-    let may_be_long =
-        matches!(job.work.lane, Lane::Poll | Lane::Consume | Lane::Store(Some(_)) | Lane::LargeScan | Lane::StoreCall);
+    let may_be_long = matches!(
+        job.work.lane,
+        Lane::Poll
+            | Lane::Consume
+            | Lane::WatchedKey
+            | Lane::Take
+            | Lane::Store(Some(_))
+            | Lane::LargeScan
+            | Lane::StoreCall
+    );
     port.is_full(job.request.connection) || (may_be_long && port.is_over_limit())
 }

@@ -10,8 +10,7 @@ use seriatim_wire::tables::extended::Extension;
 use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
-use super::{Dispatcher, PENDING_MAX};
-use crate::failure::again;
+use super::Dispatcher;
 use crate::job::{Job, Request, Work};
 use crate::lanes::Lane;
 use crate::rights::RightsCheck;
@@ -60,11 +59,11 @@ impl Dispatcher<'_> {
             let why = "only an admin may see the overview of a table server: use a token with that role";
             return request.fail(Failure::new(FailureKind::Forbidden, why), out);
         }
-        if self.client(connection).pending >= PENDING_MAX {
-            return request.fail(again("the connection has too many requests without a reply"), out);
+        if let Err(failure) = self.check_pending(&request) {
+            return request.fail(failure, out);
         }
-        self.client(connection).pending += 1;
-        self.pending += 1;
-        self.push(Box::new(Job { request, work: Work { lane: Lane::Other, ..Work::default() } }));
+        let work = Work { lane: Lane::Other, ..Work::default() };
+        self.count_pending(&request, &work);
+        self.push(Box::new(Job { request, work }));
     }
 }

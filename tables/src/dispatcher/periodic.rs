@@ -26,6 +26,7 @@ impl<'h> Dispatcher<'h> {
         self.fail_overdue(now, port);
         self.refuse_overdue_begins(now, port);
         self.release_begins(now);
+        self.wake_overdue_workers(now);
         if checks_expiry {
             self.watch_transactions(now);
             self.expire(now);
@@ -33,7 +34,7 @@ impl<'h> Dispatcher<'h> {
         self.counts.connections.set(port.connections() as u64);
         self.counts.monitoring.note_connections(port.connections() as u64);
         self.counts.open.set(self.open as u64);
-        self.counts.pending.set(self.pending as u64);
+        self.counts.pending.set((self.pending + self.waits.requests) as u64);
         self.counts.buffered_bytes.set((self.bytes + self.leased_bytes) as u64);
         std::mem::take(&mut self.ended)
     }

@@ -12,7 +12,7 @@ use seriatim_wire::tables::store_calls::{StorePiece, begin_answer};
 use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
-use super::{Client, Dispatcher, PENDING_MAX};
+use super::{Client, Dispatcher};
 use crate::failure::{again, invalid};
 use crate::job::{Job, Request, Work};
 use crate::lanes::Lane;
@@ -59,10 +59,8 @@ impl<'h> Dispatcher<'h> {
         };
         match self.join_piece(&mut request, &piece) {
             Ok(call) if piece.is_last => {
-                self.add_bytes(connection, request.bytes);
-                self.client(connection).pending += 1;
-                self.pending += 1;
                 let work = Work { lane: Lane::StoreCall, ..Work::default() };
+                self.count_pending(&request, &work);
                 self.push(Box::new(Job { request: Request { body: call, ..request }, work }));
             }
             Ok(call) => {
@@ -93,11 +91,7 @@ impl<'h> Dispatcher<'h> {
         if call.len() as u64 != piece.offset {
             return Err(again("the earlier pieces of the call went over another connection"));
         }
-        if self.client(connection).pending >= PENDING_MAX {
-            return Err(again(format!(
-                "the connection has {PENDING_MAX} requests without a reply, which is the limit"
-            )));
-        }
+        self.check_pending(request)?;
         request.bytes = memory_of_call(call.len() + piece.bytes.len());
         match self.check_memory(request, 0) {
             Ok(()) => {}

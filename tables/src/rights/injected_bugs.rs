@@ -33,7 +33,7 @@ pub enum RightsCheck {
     Manage,
     /// So does each table that a consumer rebuilds.
     Rebuild,
-    /// So do the queue of a lease, and its table of failed jobs.
+    /// So do a job queue and its table of failed jobs, in each request about jobs.
     Lease,
     /// A filter names only readable tables and granted topics.
     Selector,

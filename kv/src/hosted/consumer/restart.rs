@@ -122,7 +122,7 @@ impl Host {
         Ok(true)
     }
 
-    pub(super) fn end_of_feed(&self) -> Result<FeedPosition, Error> {
+    pub(in crate::hosted) fn end_of_feed(&self) -> Result<FeedPosition, Error> {
         Ok(self.db.follow(FollowOptions::default())?.position())
     }
 }

@@ -1,0 +1,160 @@
+//! Gives the due jobs of a queue to workers, all in one transaction.
+
+use std::sync::Mutex;
+
+use seriatim_core::CommitNumber;
+use seriatim_wire::tables::PAGE_BYTES;
+use seriatim_wire::tables::extended::{Lease, Leased, QueuedJob};
+use seriatim_wire::tables::jobs::{Policy, TakenJob};
+
+use super::head::Wanted;
+use super::verdict::Verdict;
+use super::{Board, JobKey, Queue};
+use crate::error::Error;
+use crate::lock;
+
+/// The most times that one transaction asks for further jobs, after some have turned out to be gone, busy or given up.
+const ROUNDS_MAX: usize = 8;
+
+/// A worker that wants a job.
+#[derive(Clone, Copy, Debug)]
+pub struct Taker {
+    /// The number of the worker's process.
+    pub process: u64,
+    /// The worker's settings.
+    pub policy: Policy,
+}
+
+/// One transaction's use of the board. The board's lock is never held during a read.
+pub struct Pass<'a> {
+    board: &'a Mutex<Board>,
+    snapshot: CommitNumber,
+    skipped: usize,
+    offered: Vec<JobKey>,
+    /// The receipts of the suspects that the transaction has leased.
+    suspects: Vec<JobKey>,
+}
+
+impl<'a> Pass<'a> {
+    /// `snapshot` is the last commit that the transaction sees. It passes over the first `skipped` jobs if there are enough.
+    pub fn new(board: &'a Mutex<Board>, snapshot: CommitNumber, skipped: usize) -> Pass<'a> {
+        Pass { board, snapshot, skipped, offered: Vec::new(), suspects: Vec::new() }
+    }
+
+    /// Leases a job to each worker, as far as the queue's head has due jobs and the transaction stays small.
+    pub fn take(&mut self, queue: &mut Queue<'_>, takers: &[Taker]) -> Result<Vec<Option<TakenJob>>, Error> {
+        let now_ms = queue.rows.now_ms();
+        let mut taken = Vec::from_iter(takers.iter().map(|_| None));
+        let mut waiting = Vec::from_iter(0..takers.len());
+        for _ in 0..ROUNDS_MAX {
+            let mut board = lock(self.board);
+            let mut free = Vec::from_iter(waiting.iter().map(|index| takers[*index].process));
+            free.sort_unstable();
+            free.dedup();
+            free.retain(|process| board.is_free(*process, now_ms));
+            let keys = board.head(queue.name).offer(self.wanted(queue, waiting.len(), free.len()));
+            drop(board);
+            self.offered.extend(&keys);
+            if keys.is_empty() {
+                break;
+            }
+            for (job, key) in queue.due_jobs(&keys)?.into_iter().zip(keys) {
+                let mut board = lock(self.board);
+                let Some(job) = job else {
+                    board.head(queue.name).note_absent(key, self.snapshot);
+                    continue;
+                };
+                let place = match job.verdict(&takers[waiting[0]].policy, now_ms, board.grace_until_ms) {
+                    Verdict::NotBefore(ready_ms) => {
+                        board.head(queue.name).postpone(key, ready_ms);
+                        continue;
+                    }
+                    Verdict::GiveUp => {
+                        drop(board);
+                        queue.give_up_due(&job)?;
+                        continue;
+                    }
+                    Verdict::Lease { is_suspect: false } => 0,
+                    Verdict::Lease { is_suspect: true } => {
+                        let is_free = |index: &usize| board.is_free(takers[*index].process, now_ms);
+                        let Some(place) = waiting.iter().position(is_free) else {
+                            board.head(queue.name).note_suspect(key, now_ms);
+                            continue;
+                        };
+                        let Taker { process, policy } = takers[waiting[place]];
+                        let receipt = key.leased(now_ms, policy.lease_ms.get());
+                        board.note_suspect(process, receipt, now_ms);
+                        self.suspects.push(receipt);
+                        place
+                    }
+                };
+                drop(board);
+                let index = waiting.remove(place);
+                let leased = queue.lease(&job, takers[index].policy.lease_ms.get(), true)?;
+                let (receipt, id) = (leased.pack(), key.id.to_string());
+                taken[index] = Some(TakenJob { receipt, id, attempt: leased.attempts, payload: job.payload });
+            }
+        }
+        Ok(taken)
+    }
+
+    /// Leases a due job to a worker of release `d8ee047b`, or gives a job up.
+    pub fn lease(&mut self, queue: &mut Queue<'_>, lease: &Lease<'_>) -> Result<Leased, Error> {
+        let now_ms = queue.rows.now_ms();
+        let policy = Policy { lease_ms: lease.lease_ms, attempts_max: lease.attempts_max, first_pause_ms: 0 };
+        let mut newer_jobs = 0;
+        while newer_jobs < ROUNDS_MAX {
+            let mut board = lock(self.board);
+            // The head may have been filled after the worker's transaction began, with jobs that the transaction sees.
+            let wanted = Wanted { snapshot: CommitNumber(u64::MAX), ..self.wanted(queue, 1, 1) };
+            let offered = board.head(queue.name).offer(wanted).pop();
+            // The board does not learn whether the transaction of such a worker has failed.
+            let chosen = offered.or_else(|| fastrand::choice(board.head(queue.name).offered(now_ms, self.snapshot)));
+            let grace_until_ms = board.grace_until_ms;
+            drop(board);
+            let Some(key) = chosen else { break };
+            let Some(job) = queue.due_jobs(&[key])?.pop().flatten() else {
+                if !lock(self.board).head(queue.name).note_absent(key, self.snapshot) {
+                    newer_jobs += 1;
+                    self.offered.push(key);
+                }
+                continue;
+            };
+            let queued = |key: JobKey, payload| QueuedJob {
+                key: key.pack(),
+                id: key.id.to_string(),
+                attempts: key.attempts,
+                payload,
+            };
+            match job.verdict(&policy, now_ms, grace_until_ms) {
+                Verdict::NotBefore(ready_ms) => lock(self.board).head(queue.name).postpone(key, ready_ms),
+                Verdict::GiveUp => {
+                    queue.give_up_due(&job)?;
+                    return Ok(Leased::GivenUp(queued(key, job.payload)));
+                }
+                Verdict::Lease { .. } => {
+                    let leased = queue.lease(&job, lease.lease_ms.get(), false)?;
+                    return Ok(Leased::Job(queued(leased, job.payload)));
+                }
+            }
+        }
+        self.withdraw(queue.name);
+        Ok(Leased::Nothing)
+    }
+
+    /// Tells the board that the transaction has not committed.
+    pub fn withdraw(&mut self, queue: &str) {
+        let mut board = lock(self.board);
+        for key in self.offered.drain(..) {
+            board.head(queue).withdraw(key);
+        }
+        for receipt in self.suspects.drain(..) {
+            board.note_ended(receipt);
+        }
+    }
+
+    fn wanted(&self, queue: &Queue<'_>, jobs: usize, suspects: usize) -> Wanted {
+        let (now_ms, bytes) = (queue.rows.now_ms(), PAGE_BYTES.saturating_sub(queue.payload_bytes));
+        Wanted { now_ms, snapshot: self.snapshot, jobs, suspects, bytes, skipped: self.skipped }
+    }
+}

@@ -1,0 +1,83 @@
+//! Counts the unanswered requests, and keeps those that wait on purpose from using up what other requests need.
+//!
+//! A process may wait for one key for each of its users. Such requests do not count against its connection's limit of
+//! unanswered requests. They have a share of the server's memory instead, and so have the takes of workers.
+
+use seriatim_wire::tables::Failure;
+
+use super::{Dispatcher, PENDING_MAX};
+use crate::failure::again;
+use crate::job::{Request, Work};
+
+/// Each kind of wait may take one in this many bytes of the server's buffer.
+const WAITS_ONE_IN: usize = 4;
+/// The pause of a request that may not wait. Its share is usually full for long, and by thousands of requests.
+const REFUSED_PAUSE_MS: u64 = 1_000;
+
+/// What a request may wait for, for as long as its client likes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Wait {
+    /// The change of a key.
+    Key,
+    /// A job of a queue.
+    Job,
+}
+
+/// The requests that may wait, and have no reply yet.
+#[derive(Default)]
+pub(super) struct Waits {
+    pub requests: usize,
+    /// Their memory, for each kind of [`Wait`].
+    bytes: [usize; 2],
+}
+
+impl Dispatcher<'_> {
+    /// Fails if the request's connection has too many unanswered requests.
+    #[inline]
+    pub(super) fn check_pending(&self, request: &Request<'_>) -> Result<(), Failure> {
+        if self.clients[&request.connection].pending < PENDING_MAX {
+            return Ok(());
+        }
+        Err(again(format!("the connection has {PENDING_MAX} requests without a reply, which is the limit")))
+    }
+
+    /// Lets a request wait, unless the requests of its kind have used up their share of the memory.
+    pub(super) fn admit_wait(&self, wait: Wait, work: &mut Work<'_>) -> Result<(), Failure> {
+        let share = self.limits.buffer_bytes_max / WAITS_ONE_IN;
+        if self.waits.bytes[wait as usize] >= share {
+            let what = if wait == Wait::Key { "watches" } else { "workers" };
+            let why =
+                format!("waiting {what} take all of their {share} bytes: raise the table server's setting buffer-mb");
+            return Err(again(why).retry_after(REFUSED_PAUSE_MS));
+        }
+        work.wait = Some(wait);
+        Ok(())
+    }
+
+    /// Counts a request that is queued, until [`Dispatcher::count_answered`].
+    #[inline]
+    pub(super) fn count_pending(&mut self, request: &Request<'_>, work: &Work<'_>) {
+        self.add_bytes(request.connection, request.bytes);
+        if let Some(wait) = work.wait {
+            self.waits.requests += 1;
+            self.waits.bytes[wait as usize] += request.bytes;
+        } else {
+            self.client(request.connection).pending += 1;
+            self.pending += 1;
+        }
+    }
+
+    #[inline]
+    pub(super) fn count_answered(&mut self, request: &Request<'_>, work: &Work<'_>) {
+        self.subtract_bytes(request.connection, request.bytes);
+        if let Some(wait) = work.wait {
+            self.waits.requests -= 1;
+            self.waits.bytes[wait as usize] -= request.bytes;
+            return;
+        }
+        self.pending -= 1;
+        if let Some(client) = self.clients.get_mut(&request.connection) {
+            client.pending -= 1;
+        }
+    }
+}
