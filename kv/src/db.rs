@@ -732,30 +732,6 @@ impl Db {
         Ok(tables)
     }
 
-    /// Changes the stored kind of a table to the kind of `table`: its time to live, or whether it has adds. Clients
-    /// that still use the old table kind fail from then on. The call waits a second for those clients to notice, and up
-    /// to 40 s for open transactions to end. A longer time to live brings back expired values that were not deleted
-    /// or cleaned yet.
-    ///
-    /// # Errors
-    /// [`Error::UnfoldedAdds`] and [`Error::TableInUse`], which leave the old kind; or as for [`Db::verify`].
-    pub fn alter_table(&self, table: &Table) -> Result<(), Error> {
-        self.verify()?;
-        let mut current = self.in_current_generation(table)?;
-        loop {
-            let mode = self.backend.known_mode();
-            let Err(error) = self.backend.store.alter_kind(mode.kinds(), &current) else {
-                let Mode::Logged(driver) = mode else { return Ok(()) };
-                return driver.remind_of_values(&[current]);
-            };
-            // If the table was emptied or dropped meanwhile, the change starts over with the new generation.
-            match self.in_current_generation(table) {
-                Ok(now) if now.generation() != current.generation() => current = now,
-                _ => return Err(error),
-            }
-        }
-    }
-
     pub(crate) fn backend(&self) -> &Backend {
         &self.backend
     }

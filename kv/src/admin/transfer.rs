@@ -6,10 +6,11 @@ pub use crate::admin::selection::{Bounds, Keys, Selection};
 use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
+use crate::jobs::plain_rows::record_of_imported;
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
 use crate::read::catalog;
-use crate::read::internal::is_internal_table;
+use crate::read::internal::{JOB_RECORDS, is_internal_table};
 use crate::read::row::{GENERATION_BYTES_MAX, Table};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, Reader, envelope, ready};
@@ -76,6 +77,9 @@ pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option
 /// # Errors
 /// As for [`Tx::put_expiring`].
 pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
+    if let Some((record_key, record)) = record_of_imported(table.name(), key).filter(|_| tx.is_logged()) {
+        tx.put(&Table::new(JOB_RECORDS), &record_key, &record)?;
+    }
     match expires_ms {
         Some(ms) => tx.put_until(table, key, value, WritePointer(ms.saturating_mul(POINTERS_PER_MS))),
         None => tx.put(table, key, value),

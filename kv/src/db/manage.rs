@@ -1,8 +1,12 @@
-//! The calls with which a program creates, empties and drops tables.
+//! The calls with which a program creates, alters, empties and drops tables.
+
+use seriatim_core::text::quote;
 
 use super::Db;
+use super::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::jobs::plain_rows::job_of;
 use crate::logged::Clearing;
 use crate::read::row::Table;
 use crate::tx::manage::{CREATE, exists};
@@ -63,6 +67,65 @@ impl Db {
     /// As for [`Db::empty_table`].
     pub fn drop_table(&self, name: &str) -> Result<bool, Error> {
         self.clear_table(name, Clearing::Drop)
+    }
+
+    /// Changes the stored kind of a table to the kind of `table`: its time to live, or whether it has adds. Clients
+    /// that still use the old table kind fail from then on. The call waits a second for those clients to notice, and up
+    /// to 40 s for open transactions to end. A longer time to live brings back expired values that were not deleted
+    /// or cleaned yet.
+    ///
+    /// # Errors
+    /// [`Error::UnfoldedAdds`] and [`Error::TableInUse`], which leave the old kind; an error of the argument
+    /// if the table holds the jobs of a queue, and the new kind has a time to live or adds; or as for [`Db::verify`].
+    pub fn alter_table(&self, table: &Table) -> Result<(), Error> {
+        self.verify()?;
+        self.check_no_jobs(table)?;
+        self.replace_kind(table)?;
+        // A transaction that was open at the first check may have enqueued a job. All such transactions have ended now.
+        if let Err(refusal) = self.check_no_jobs(table) {
+            self.replace_kind(&Table::new(table.name()))?;
+            return Err(refusal);
+        }
+        Ok(())
+    }
+
+    /// Fails if the table that has the name of `new` is a queue with jobs, which would not last in a table of that kind.
+    fn check_no_jobs(&self, new: &Table) -> Result<(), Error> {
+        let name = new.name();
+        // Jobs that are given up may expire, and only plain tables are queues.
+        let is_harmless = !(new.is_counters() || new.expires() && !name.ends_with(".failed"));
+        if is_harmless || !self.backend.known_mode().is_logged() {
+            return Ok(());
+        }
+        let Some(stored) = self.tables()?.into_iter().find(|stored| stored.name() == name) else { return Ok(()) };
+        if stored != Table::new(name) && stored != *new {
+            return Ok(());
+        }
+        let first = self.snapshot()?.scan(&stored, ..)?.next().transpose()?;
+        if first.is_none_or(|entry| job_of(&entry.key).is_none()) {
+            return Ok(());
+        }
+        Err(Error::argument(format!(
+            "table {} is a queue, whose jobs would be lost in a table of another kind: let the workers finish the jobs, or \
+             empty the table",
+            quote(name)
+        )))
+    }
+
+    fn replace_kind(&self, table: &Table) -> Result<(), Error> {
+        let mut current = self.in_current_generation(table)?;
+        loop {
+            let mode = self.backend.known_mode();
+            let Err(error) = self.backend.store.alter_kind(mode.kinds(), &current) else {
+                let Mode::Logged(driver) = mode else { return Ok(()) };
+                return driver.remind_of_values(&[current]);
+            };
+            // If the table was emptied or dropped meanwhile, the change starts over with the new generation.
+            match self.in_current_generation(table) {
+                Ok(now) if now.generation() != current.generation() => current = now,
+                _ => return Err(error),
+            }
+        }
     }
 
     fn clear_table(&self, name: &str, clearing: Clearing) -> Result<bool, Error> {

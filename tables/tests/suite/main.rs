@@ -4,6 +4,7 @@ mod conflicts;
 mod consumers;
 mod failures;
 mod full_log;
+mod jobs;
 mod limits;
 mod reads;
 mod rights;

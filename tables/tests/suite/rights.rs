@@ -73,6 +73,11 @@ const TABLE: &[Row] = &[
     row("drop of a readable", "ac...", Some(RightsCheck::Manage), |c| drops(c, "prices")),
     row("lease", "ac.s.", Some(RightsCheck::Lease), |c| leases(c, "shop.jobs", 3)),
     row("lease of another", "ac...", Some(RightsCheck::Lease), |c| leases(c, "jobs", 0)),
+    row("take", "ac.s.", Some(RightsCheck::Lease), |c| takes(c, "shop.jobs")),
+    row("take of another", "ac...", Some(RightsCheck::Lease), |c| takes(c, "jobs")),
+    row("cancel", "ac.s.", Some(RightsCheck::Lease), |c| cancels(c, "shop.jobs")),
+    row("cancel of another", "ac...", Some(RightsCheck::Lease), |c| cancels(c, "jobs")),
+    row("failed jobs of another", "acr..", Some(RightsCheck::Lease), |c| lists_failed_jobs(c, "jobs")),
     row("watch of a readable", "acrs.", Some(RightsCheck::Watch), |c| watches(c, "prices")),
     row("watch of another", "acr..", Some(RightsCheck::Watch), |c| watches(c, "users")),
     row("scan of an internal", "ac...", Some(RightsCheck::InternalTable), |c| {

@@ -18,7 +18,7 @@ use crate::support::{Served, ascending, keys, new, once, sequencer, whole};
 
 /// Counts a store's calls that read tables whose names start with `t`. Scans wait while `scan_gate` is locked.
 #[derive(Default)]
-struct Meter {
+pub struct Meter {
     reads: AtomicUsize,
     scans: AtomicUsize,
     scan_gate: RwLock<()>,
@@ -26,7 +26,7 @@ struct Meter {
 
 impl Meter {
     /// Returns the result of `work`, and the numbers of reads and of scans that the store has got meanwhile.
-    fn during<T>(&self, work: impl FnOnce() -> T) -> (T, [usize; 2]) {
+    pub fn during<T>(&self, work: impl FnOnce() -> T) -> (T, [usize; 2]) {
         let take = || [&self.reads, &self.scans].map(|calls| calls.swap(0, Ordering::SeqCst));
         take();
         (work(), take())
@@ -65,7 +65,7 @@ impl Interceptor for Metered {
     }
 }
 
-fn metered(has_first_layout: bool) -> (Arc<Meter>, Db) {
+pub fn metered(has_first_layout: bool) -> (Arc<Meter>, Db) {
     let meter = Arc::<Meter>::default();
     let db = Db::new(Intercepted::<_, Metered>::new(MemoryStore::new(), Metered(Arc::clone(&meter))), sequencer());
     if has_first_layout { db.init_logged_in_first_layout(4) } else { db.init_logged_with(4) }.unwrap();

@@ -10,8 +10,9 @@ use seriatim_kv::{AnyStore, Coordinator, Db, MemoryStore};
 use seriatim_net::{Embedded, ServerOptions, Stop, StorageKind};
 use seriatim_tables::{TableCounts, TableLimits, TableServer};
 use seriatim_wire::tables::extended::{self, ExtendedCall, ExtendedReply, Extension, Part, PartResult, Selection};
+use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::{Found, Reply};
-use seriatim_wire::tables::{Action, Begin, Call, Failure, Keys, Range, Step, Target, Write, Writes};
+use seriatim_wire::tables::{Action, Begin, Call, Failure, Keys, Range, Step, TableOp, Target, Write, Writes};
 use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, Frame, FrameBuffer, Hello};
 
 pub fn options() -> ServerOptions {
@@ -195,6 +196,24 @@ impl Peer {
             panic!("no reply to {request:?}")
         };
         answer
+    }
+
+    pub fn send_work(&mut self, request: &WorkerCall<'_>) {
+        let mut out = Vec::new();
+        let mut frame = TableOp::Worker.request(&mut out, 2);
+        request.put(frame.body());
+        frame.finish();
+        self.stream.write_all(&out).unwrap();
+    }
+
+    pub fn work_answer(&mut self, request: &WorkerCall<'_>) -> Result<WorkerAnswer, Failure> {
+        WorkerAnswer::decode_reply(request, &self.receive().unwrap()).unwrap()
+    }
+
+    /// The request of a job queue's worker.
+    pub fn work(&mut self, request: &WorkerCall<'_>) -> Result<WorkerAnswer, Failure> {
+        self.send_work(request);
+        self.work_answer(request)
     }
 
     pub fn query(

@@ -12,9 +12,12 @@ use seriatim_wire::tables::extended::{
     Answer, Claim, Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Lease, Leased,
     Manage, ManageAction, Part, PartResult, QueuedJob, Selection, Selector, Timing, Watch,
 };
+use seriatim_wire::tables::jobs::{
+    FailedPage, Fate, GivenUpJob, JobAction, JobStep, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer, WorkerCall,
+};
 use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
 use seriatim_wire::tables::{
-    Action, Begin, Call, Failure, FailureKind, Follow, FollowAction, Keys, Range, Step, Target, Write, Writes,
+    Action, Begin, Call, Failure, FailureKind, Follow, FollowAction, Keys, Range, Step, TableOp, Target, Write, Writes,
 };
 use seriatim_wire::{Frame, Frames};
 
@@ -26,9 +29,10 @@ fn encode(call: &Call<'_>, id: u64) -> Vec<u8> {
     out
 }
 
-fn encode_extended(request: &ExtendedCall<'_>, id: u64) -> Vec<u8> {
+/// A step may arrive with either of two operations, so `op` need not be the request's own.
+fn encode_extended(op: TableOp, request: &ExtendedCall<'_>, id: u64) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut frame = request.op().request(&mut out, id);
+    let mut frame = op.request(&mut out, id);
     request.put(frame.body());
     frame.finish();
     out
@@ -64,6 +68,8 @@ fn extended_seeds() -> Vec<Vec<u8>> {
     let create = ManageAction::Create { is_counters: false, time_to_live_ms: Some(9) };
     let lease = Lease { queue: "q", lease_ms: NonZeroU64::MIN, attempts_max: 3 };
     let job = QueuedJob { key: vec![1], id: "7-0".into(), attempts: 1, payload: vec![2] };
+    let on_queue = |action| step(Action::Write, Extension::Job(JobStep { queue: "q", action }));
+    let given_up = GivenUpJob { id: "7-0".into(), attempts: 1, failed_at_ms: 2, error: "why".into(), payload: vec![3] };
     let repeated = Failure::new(FailureKind::Repeated(vec![1]), "why");
     let all = [
         (step(Action::Write, Extension::Query(parts)), answer(Answer::Parts(results))),
@@ -73,6 +79,11 @@ fn extended_seeds() -> Vec<Vec<u8>> {
         ),
         (step(Action::Write, Extension::Manage(Manage { table: "t", action: create })), answer(Answer::Managed(true))),
         (step(Action::Write, Extension::Lease(lease)), answer(Answer::Leased(Leased::Job(job)))),
+        (on_queue(JobAction::Cancel("7-0")), answer(Answer::JobFound(true))),
+        (
+            on_queue(JobAction::Failed { cursor: b"c", limit: NonZeroU64::MIN }),
+            answer(Answer::FailedJobs(FailedPage { cursor: vec![1], jobs: vec![given_up] })),
+        ),
         (step(Action::Commit, Extension::None), answer(Answer::Committed(CommitNumber(3), "p".into()))),
         (
             poll(Extension::Filter(filter.clone())),
@@ -88,7 +99,7 @@ fn extended_seeds() -> Vec<Vec<u8>> {
         ),
     ];
     let pairs = all.iter().map(|(request, reply)| {
-        let mut out = encode_extended(request, 1);
+        let mut out = encode_extended(request.op(), request, 1);
         let mut frame = request.op().reply(&mut out, 1);
         reply.put(frame.body());
         frame.finish();
@@ -100,13 +111,52 @@ fn extended_seeds() -> Vec<Vec<u8>> {
 /// Checks an extended request, and the reply in the next frame.
 fn check_extended(frame: &Frame<'_>, frames: &mut Frames<'_>) {
     let Ok(request) = within(128 * frame.body.len(), || ExtendedCall::decode(frame)) else { return };
-    check_written(frame, |frame| encode_extended(&ExtendedCall::decode(frame).expect("it was read"), frame.id));
+    let op = TableOp::from_u8(frame.op).expect("it was read");
+    check_written(frame, |frame| encode_extended(op, &ExtendedCall::decode(frame).expect("it was read"), frame.id));
     if let Ok(Some(next)) = frames.next()
         && let Ok(reply) = within(128 * next.body.len(), || ExtendedReply::decode(&request, next.body))
     {
         let mut body = Vec::new();
         reply.put(&mut body);
         assert_eq!(ExtendedReply::decode(&request, &body), Ok(reply));
+    }
+}
+
+fn encode_worker(request: &WorkerCall<'_>, id: u64) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut frame = TableOp::Worker.request(&mut out, id);
+    request.put(frame.body());
+    frame.finish();
+    out
+}
+
+fn worker_seeds() -> Vec<Vec<u8>> {
+    let policy = Policy { lease_ms: NonZeroU64::MIN, attempts_max: 3, first_pause_ms: 5 };
+    let job = TakenJob { receipt: vec![1], id: "7-0".into(), attempt: 1, payload: vec![2] };
+    let all = [
+        (WorkerAction::Take(Take { worker: 1, process: 2, policy, wait_ms: 9 }), WorkerAnswer::Taken(Some(job))),
+        (WorkerAction::Report(b"r", Report::Fail(policy, "why")), WorkerAnswer::Failed(Fate::RunsAgain(4))),
+    ];
+    let pairs = all.into_iter().map(|(action, answer)| {
+        let mut out = encode_worker(&WorkerCall { queue: "q", action }, 1);
+        let mut frame = TableOp::Worker.reply(&mut out, 1);
+        WorkerAnswer::put_reply(&Ok(answer), frame.body());
+        frame.finish();
+        out
+    });
+    pairs.collect()
+}
+
+/// Checks the request of a job queue's worker, and the reply in the next frame.
+fn check_worker(frame: &Frame<'_>, frames: &mut Frames<'_>) {
+    let Ok(request) = within(0, || WorkerCall::decode(frame)) else { return };
+    check_written(frame, |frame| encode_worker(&WorkerCall::decode(frame).expect("it was read"), frame.id));
+    if let Ok(Some(next)) = frames.next()
+        && let Ok(reply) = within(128 * next.body.len(), || WorkerAnswer::decode_reply(&request, next.body))
+    {
+        let mut body = Vec::new();
+        WorkerAnswer::put_reply(&reply, &mut body);
+        assert_eq!(WorkerAnswer::decode_reply(&request, &body), Ok(reply));
     }
 }
 
@@ -142,10 +192,13 @@ fn seeds() -> Vec<Vec<u8>> {
 }
 
 fuzz_target!(
-    init: begin_with("tables", &[seeds(), extended_seeds()].concat()),
+    init: begin_with("tables", &[seeds(), extended_seeds(), worker_seeds()].concat()),
     |input: &[u8]| {
         let mut frames = Frames::new(input, 1 << 20);
         while let Ok(Some(frame)) = frames.next() {
+            if frame.op == TableOp::Worker as u8 {
+                check_worker(&frame, &mut frames);
+            }
             check_extended(&frame, &mut frames);
             let Ok(call) = within(64 * frame.body.len(), || Call::decode(&frame)) else { continue };
             check_written(&frame, |frame| encode(&Call::decode(frame).expect("it was read"), frame.id));

@@ -11,6 +11,7 @@ use seriatim_wire::tables::extended::{
     Claim, Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Lease, Manage, ManageAction, Part,
     Watch,
 };
+use seriatim_wire::tables::jobs::{JobAction, JobStep, Policy, Take, WorkerAction, WorkerCall};
 use seriatim_wire::tables::replies::{Followed, Reply};
 use seriatim_wire::tables::store_calls::{StorePiece, decode_answer};
 use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, Follow, FollowAction, TableOp, Target, Write};
@@ -65,6 +66,24 @@ pub fn drops(caller: &mut Caller<'_>, table: &str) -> bool {
 pub fn leases(caller: &mut Caller<'_>, queue: &str, attempts_max: u64) -> bool {
     let lease = Extension::Lease(Lease { queue, lease_ms: NonZeroU64::MIN, attempts_max });
     granted(caller.peer.extended(new(), Action::Write, lease)).is_some()
+}
+
+pub fn takes(caller: &mut Caller<'_>, queue: &str) -> bool {
+    let policy = Policy { lease_ms: NonZeroU64::MIN, attempts_max: 3, first_pause_ms: 0 };
+    let action = WorkerAction::Take(Take { worker: 1, process: 1, policy, wait_ms: 0 });
+    granted(caller.peer.work(&WorkerCall { queue, action })).is_some()
+}
+
+fn acts_on_queue(caller: &mut Caller<'_>, queue: &str, action: JobAction<'_>) -> bool {
+    granted(caller.peer.extended(new(), Action::Write, Extension::Job(JobStep { queue, action }))).is_some()
+}
+
+pub fn cancels(caller: &mut Caller<'_>, queue: &str) -> bool {
+    acts_on_queue(caller, queue, JobAction::Cancel("1000000000-0"))
+}
+
+pub fn lists_failed_jobs(caller: &mut Caller<'_>, queue: &str) -> bool {
+    acts_on_queue(caller, queue, JobAction::Failed { cursor: b"", limit: NonZeroU64::MIN })
 }
 
 pub fn meets_anothers_idempotency_key(caller: &mut Caller<'_>) -> bool {

@@ -1,0 +1,241 @@
+//! Job queues: waiting workers, reports, and what they cost. The simulator tests the rules under faults.
+
+use std::io::Write as _;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use seriatim_kit::wait_until;
+use seriatim_kv::{Table, transfer, tuple};
+use seriatim_wire::tables::extended::{Answer, ExtendedCall, Extension, Lease, Leased, Timing, Watch};
+use seriatim_wire::tables::jobs::{
+    Fate, GivenUpJob, JobAction, JobStep, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer, WorkerCall,
+};
+use seriatim_wire::tables::{Action, Call, Failure, FailureKind, Follow, FollowAction, Step, Write, Writes};
+
+use crate::shared_calls::metered;
+use crate::support::{Peer, Served, new};
+
+const QUEUE: &str = "tasks";
+const HOUR_MS: u64 = 3_600_000;
+
+fn id(number: u64) -> String {
+    format!("{}-0", (1 << 62) + number)
+}
+
+fn policy(lease_ms: u64, attempts_max: u64) -> Policy {
+    Policy { lease_ms: NonZeroU64::new(lease_ms).unwrap(), attempts_max, first_pause_ms: 1 }
+}
+
+fn take(policy: Policy, wait_ms: u64) -> WorkerCall<'static> {
+    WorkerCall { queue: QUEUE, action: WorkerAction::Take(Take { worker: 7, process: 8, policy, wait_ms }) }
+}
+
+fn job_of(answer: Result<WorkerAnswer, Failure>) -> Option<TakenJob> {
+    let Ok(WorkerAnswer::Taken(job)) = answer else { panic!("{answer:?}") };
+    job
+}
+
+impl Peer {
+    fn enqueue(&mut self, numbers: std::ops::Range<u64>, delay_ms: u64) {
+        let mut bytes = Vec::new();
+        for number in numbers {
+            Write::put_timed(QUEUE, id(number).as_bytes(), b"payload", Timing::DueAfter(delay_ms), &mut bytes);
+        }
+        let call = Call::Transaction(Step { target: new(), writes: Writes(&bytes), action: Action::Write });
+        self.send_extended(&ExtendedCall { call, extension: Extension::None });
+        let (tx, _) = self.answer(Action::Write).unwrap();
+        self.commit(tx, &[]).unwrap();
+    }
+
+    fn take(&mut self, policy: Policy, wait_ms: u64) -> Option<TakenJob> {
+        job_of(self.work(&take(policy, wait_ms)))
+    }
+
+    fn report(&mut self, job: &TakenJob, report: Report<'_>) -> WorkerAnswer {
+        self.work(&WorkerCall { queue: QUEUE, action: WorkerAction::Report(&job.receipt, report) }).unwrap()
+    }
+
+    /// Does an action in a transaction of its own.
+    fn act(&mut self, action: JobAction<'_>) -> Answer {
+        let step = Extension::Job(JobStep { queue: QUEUE, action });
+        let (tx, answer) = self.extended(new(), Action::Write, step).unwrap();
+        self.commit(tx, &[]).unwrap();
+        answer
+    }
+
+    fn failed_jobs(&mut self) -> Vec<GivenUpJob> {
+        let Answer::FailedJobs(page) = self.act(JobAction::Failed { cursor: b"", limit: NonZeroU64::MAX }) else {
+            panic!("no page")
+        };
+        page.jobs
+    }
+}
+
+fn wait_for_pending(served: &Served, requests: u64) {
+    wait_until("the requests wait", || served.counts.pending.get() == requests);
+}
+
+#[test]
+fn waiting_worker_gets_the_job_of_another_server() {
+    let first = Served::start();
+    let second = Served::of(first.db.clone());
+    let (mut worker, request) = (second.connect(), take(policy(HOUR_MS, 0), HOUR_MS));
+    worker.send_work(&request);
+    wait_for_pending(&second, 1);
+    first.connect().enqueue(0..1, 0);
+    let job = job_of(worker.work_answer(&request)).unwrap();
+    assert_eq!((job.id, job.attempt, &job.payload[..]), (id(0), 1, &b"payload"[..]));
+}
+
+#[test]
+fn leave_ends_waiting_and_later_takes() {
+    let served = Served::start();
+    let (mut worker, request) = (served.connect(), take(policy(HOUR_MS, 0), HOUR_MS));
+    worker.send_work(&request);
+    wait_for_pending(&served, 1);
+    let left = served.connect().work(&WorkerCall { queue: QUEUE, action: WorkerAction::Leave(7) });
+    assert_eq!(left, Ok(WorkerAnswer::Left));
+    assert_eq!(job_of(worker.work_answer(&request)), None);
+    worker.enqueue(0..1, 0);
+    assert_eq!(job_of(worker.work(&request)), None);
+}
+
+#[test]
+fn job_keeps_its_id_through_failure_retry_and_release() {
+    let served = Served::start();
+    let (mut peer, policy) = (served.connect(), policy(HOUR_MS, 2));
+    peer.enqueue(0..1, 0);
+    let first = peer.take(policy, 0).unwrap();
+    assert_eq!(peer.report(&first, Report::Fail(policy, "first")), WorkerAnswer::Failed(Fate::RunsAgain(1)));
+    let second = peer.take(policy, HOUR_MS).unwrap();
+    assert_eq!(peer.report(&first, Report::Fail(policy, "late")), WorkerAnswer::Failed(Fate::Unchanged));
+    assert_eq!(peer.report(&second, Report::Fail(policy, "last")), WorkerAnswer::Failed(Fate::GivenUp));
+    let failed = peer.failed_jobs().pop().unwrap();
+    assert_eq!((failed.id, failed.attempts, &*failed.error), (id(0), 2, "last"));
+
+    assert_eq!([0; 2].map(|_| peer.act(JobAction::Retry(&id(0)))), [true, false].map(Answer::JobFound));
+    let retried = peer.take(policy, 0).unwrap();
+    assert_eq!(peer.report(&retried, Report::Release), WorkerAnswer::Found(true));
+    let released = peer.take(policy, 0).unwrap();
+    assert_eq!((&released.id, released.attempt), (&id(0), 1));
+    assert_eq!(peer.act(JobAction::Cancel(&id(0))), Answer::JobFound(true));
+    assert_eq!(peer.report(&released, Report::Renew(policy.lease_ms)), WorkerAnswer::Found(false));
+    assert_eq!(peer.act(JobAction::Finish(&released.receipt)), Answer::JobFound(false));
+}
+
+#[test]
+fn renewal_does_not_conflict_with_the_save() {
+    let served = Served::start();
+    let (mut peer, policy) = (served.connect(), policy(HOUR_MS, 0));
+    peer.enqueue(0..1, 0);
+    let job = peer.take(policy, 0).unwrap();
+    let finish = Extension::Job(JobStep { queue: QUEUE, action: JobAction::Finish(&job.receipt) });
+    let (tx, _) = peer.extended(new(), Action::Write, finish).unwrap();
+    assert_eq!(peer.report(&job, Report::Renew(policy.lease_ms)), WorkerAnswer::Found(true));
+    peer.commit(tx, &[Write::Put("effects", b"", b"")]).unwrap();
+    assert_eq!(peer.report(&job, Report::Complete), WorkerAnswer::Found(false));
+}
+
+#[test]
+fn backlog_beyond_the_head_comes_in_order_then_costs_nothing() {
+    const JOBS: u64 = 4_500;
+    let (meter, db) = metered(false);
+    let served = Served::of(db);
+    let (mut peer, request) = (served.connect(), take(policy(HOUR_MS, 0), 0));
+    assert_eq!(job_of(peer.work(&request)), None);
+    let _open_snapshot = peer.begin(&[]);
+    peer.enqueue(0..JOBS / 2, 0);
+    peer.enqueue(JOBS / 2..JOBS, 0);
+    for first in (0..JOBS).step_by(100) {
+        (0..100).for_each(|_| peer.send_work(&request));
+        let mut jobs = Vec::from_iter((0..100).map(|_| job_of(peer.work_answer(&request)).unwrap()));
+        jobs.sort_by(|one, other| one.id.cmp(&other.id));
+        assert!(jobs.iter().map(|job| job.id.clone()).eq((first..first + 100).map(id)), "from {first}");
+        for job in &jobs {
+            peer.send_work(&WorkerCall { queue: QUEUE, action: WorkerAction::Report(&job.receipt, Report::Complete) });
+        }
+        (0..100).for_each(|_| assert_eq!(peer.receive().unwrap(), [0, 1]));
+    }
+    assert_eq!(job_of(peer.work(&request)), None);
+    let (job, [_, scans]) = meter.during(|| job_of(peer.work(&request)));
+    assert_eq!((job, scans), (None, 0));
+}
+
+#[test]
+fn earlier_worker_shares_a_queue_and_its_ids() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.enqueue(0..2, 0);
+    let lease = Lease { queue: QUEUE, lease_ms: NonZeroU64::new(HOUR_MS).unwrap(), attempts_max: 1 };
+    let (tx, Answer::Leased(Leased::Job(job))) = peer.extended(new(), Action::Write, Extension::Lease(lease)).unwrap()
+    else {
+        panic!("no job")
+    };
+    peer.commit(tx, &[]).unwrap();
+    assert_eq!([job.id, peer.take(policy(HOUR_MS, 0), 0).unwrap().id], [id(0), id(1)]);
+    peer.write(&[Write::Delete(QUEUE, &job.key)]).unwrap();
+    assert_eq!(peer.act(JobAction::Cancel(&id(0))), Answer::JobFound(false));
+}
+
+#[test]
+fn jobs_without_records_can_be_retried_and_cancelled() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    let (pointer, never_ms) = (1_790_000_000_000_000_000_u64, 9_000_000_000_000_u64);
+    let [failed, delayed] = [0_u32, 1].map(|index| tuple::pack((never_ms, pointer, index, 3)));
+    peer.write(&[Write::Put("tasks.failed", &failed, b"of d8ee047b"), Write::Put(QUEUE, &delayed, b"")]).unwrap();
+    let imported = tuple::pack((never_ms, 1_u64 << 62, 0, 0));
+    served.db.run(|tx| transfer::put(tx, &Table::new(QUEUE), &imported, b"", None)).unwrap();
+
+    let listed = peer.failed_jobs().pop().unwrap();
+    assert_eq!(peer.act(JobAction::Retry(&listed.id)), Answer::JobFound(true));
+    assert_eq!(peer.take(policy(HOUR_MS, 0), 0).unwrap().id, format!("{pointer}-0"));
+    for id in [format!("{pointer}-1"), id(0)] {
+        assert_eq!(peer.act(JobAction::Cancel(&id)), Answer::JobFound(true), "{id}");
+    }
+}
+
+#[test]
+fn queue_gets_no_time_to_live_while_it_has_jobs() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.enqueue(0..1, HOUR_MS);
+    let expiring = Table::new(QUEUE).with_time_to_live(Duration::from_millis(1));
+    let refusal = served.db.alter_table(&expiring).unwrap_err().to_string();
+    assert!(refusal.contains("empty the table"), "{refusal}");
+    served.db.empty_table(QUEUE).unwrap();
+    served.db.alter_table(&expiring).unwrap();
+    assert_eq!(peer.work(&take(policy(1, 0), 0)).unwrap_err().kind, FailureKind::Invalid);
+}
+
+#[test]
+fn waiting_watches_and_takes_leave_room_for_a_write() {
+    const EACH: u64 = 8_200;
+    let served = Served::start();
+    let mut peer = served.connect();
+    let mut out = Vec::new();
+    for _ in 0..EACH {
+        let call = Call::Follow(Follow { holder: "", cursor: b"", action: FollowAction::Poll(HOUR_MS) });
+        let watch = ExtendedCall { call, extension: Extension::Watch(Watch { table: "t", key: b"k", seen: None }) };
+        let mut frame = watch.op().request(&mut out, 3);
+        watch.put(frame.body());
+        frame.finish();
+        peer.send_work(&take(policy(1, 0), HOUR_MS));
+    }
+    peer.stream.write_all(&out).unwrap();
+    peer.write(&[Write::Put("other", b"", b"")]).unwrap();
+}
+
+#[test]
+fn watches_beyond_their_share_are_told_the_way_out() {
+    let served = Served::limited(|limits| limits.buffer_bytes_max = 1 << 20);
+    let mut peer = served.connect();
+    let value = vec![7; 300 << 10];
+    peer.write(&[Write::Put("t", b"k", &value)]).unwrap();
+    let call = Call::Follow(Follow { holder: "", cursor: b"", action: FollowAction::Poll(HOUR_MS) });
+    let watch = ExtendedCall { call, extension: Extension::Watch(Watch { table: "t", key: b"k", seen: Some(&value) }) };
+    (0..2).for_each(|_| peer.send_extended(&watch));
+    assert!(String::from_utf8_lossy(&peer.receive().unwrap()).contains("buffer-mb"));
+    peer.enqueue(0..1, 0);
+    assert!(peer.take(policy(HOUR_MS, 0), 0).is_some());
+}
