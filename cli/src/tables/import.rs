@@ -41,6 +41,7 @@ use super::rows::kind::TableRows;
 pub const EXAMPLES: &str = "Examples:
   seriatim tables import bank.jsonl
   seriatim tables import people.csv --table people --key id --dry-run
+  seriatim tables import posts.csv --table posts --key author --key id --tuple --key-types text,integer
   seriatim tables import redis://old:6379 --data bank --table users --strip-prefix user:
   seriatim tables import postgres://app@old/shop --stores bank.toml --table stock --key sku --query 'SELECT * FROM stock'";
 

@@ -7,6 +7,7 @@
 //! | `csv.rs`, `json.rs`, `workbook.rs` | the records of a file |
 //! | `cells.rs`, `grid.rs`, `footer.rs` | what CSV and sheets share: cells, the header, titles and totals |
 //! | `columns.rs` | which fields of a record are its table, its key and its value |
+//! | `tuple_key.rs` | the elements of tuple keys, and their types |
 //! | `kind.rs`, `counter.rs` | the kinds of tables, and counters, as text |
 
 mod cells;
@@ -18,6 +19,7 @@ mod grid;
 mod json;
 pub mod kind;
 mod text;
+mod tuple_key;
 mod unpack;
 mod workbook;
 

@@ -31,6 +31,10 @@ impl Record for Selected<'_> {
         matches!(self.columns[at].type_name.as_str(), "float4" | "float8" | "numeric")
     }
 
+    fn may_be_text(&self, at: usize) -> bool {
+        !matches!(self.columns[at].type_name.as_str(), "bytea" | "bool")
+    }
+
     /// Numbers keep their digits, and JSON columns their text.
     fn object(&self) -> Result<Vec<u8>, Problem> {
         let mut object = Vec::new();

@@ -83,6 +83,11 @@ impl SourceArgs {
                 "--query needs an address such as postgres://USER@HOST/DATABASE",
             ),
             (is_redis && !self.columns.keys.is_empty(), "Redis has no columns: use --strip-prefix in place of --key"),
+            (is_redis && self.columns.tuple, "Redis has no columns from which to make a tuple: remove --tuple"),
+            (
+                ![0, self.columns.keys.len()].contains(&self.columns.key_types.len()),
+                "--key-types must name one type for each --key, in their order",
+            ),
             (
                 is_file && path.extension().is_some_and(|it| it == "partial"),
                 "a file NAME.partial is an export that was cut off: export again, or rename it to import that part",

@@ -5,7 +5,10 @@ use std::borrow::Cow;
 use clap::Args;
 use seriatim_core::POINTERS_PER_MS;
 use seriatim_core::text::quote;
+use seriatim_core::tuple;
 use seriatim_values::bytes::from_hex;
+
+use super::tuple_key::{self, KeyType};
 
 pub const NULL: &str = "a key or a value cannot be null: fill it in, or remove the row";
 
@@ -19,6 +22,12 @@ pub struct ColumnArgs {
     /// Text between the parts of a key [default: ":"]
     #[arg(long, value_name = "TEXT", requires = "keys")]
     pub key_separator: Option<String>,
+    /// Make each key a tuple of the --key columns. Without --key, the column "key" has tuples such as ("comments", 12345)
+    #[arg(long, conflicts_with = "key_separator")]
+    pub tuple: bool,
+    /// Type of each --key column in the tuple, such as text,integer [default: text, if no cell looks like another type]
+    #[arg(long, value_name = "TYPES", value_enum, value_delimiter = ',', requires_all = ["tuple", "keys"])]
+    pub key_types: Vec<KeyType>,
     /// Column, or field of a Redis hash, with the value [default with --key: the whole row as a JSON object]
     #[arg(long, value_name = "COLUMN")]
     pub value: Option<String>,
@@ -81,6 +90,11 @@ pub trait Record {
     /// As [`Row::is_number`].
     fn is_number(&self, at: usize) -> bool;
 
+    /// False if the source says that the field has another type than text, such as bytes.
+    fn may_be_text(&self, _at: usize) -> bool {
+        true
+    }
+
     /// All fields, as a JSON object.
     fn object(&self) -> Result<Vec<u8>, Problem>;
 
@@ -95,6 +109,17 @@ struct Field {
     hex: Option<usize>,
 }
 
+/// How the fields of a key become its bytes.
+#[derive(Clone, Copy)]
+enum KeyForm<'a> {
+    /// The fields, with this text between them.
+    Joined(&'a str),
+    /// A tuple with one element for each field, of these types. The list is empty if no types are named.
+    Elements(&'a [KeyType]),
+    /// One field with a tuple in its printed form.
+    Printed,
+}
+
 /// The places of a row's parts among the fields.
 pub struct Columns<'a> {
     table: Field,
@@ -103,7 +128,7 @@ pub struct Columns<'a> {
     empty: Field,
     expiry: Field,
     keys: Vec<Field>,
-    separator: &'a str,
+    key_form: KeyForm<'a>,
     value: Option<Field>,
     is_export: bool,
 }
@@ -143,8 +168,12 @@ impl ColumnArgs {
         };
         let value = self.value.as_deref().or(is_export.then_some("value"));
         let value = value.map(|name| of_row(name, "--value")).transpose()?;
-        let separator = self.key_separator.as_deref().unwrap_or(":");
-        let columns = Columns { table, kind, empty, expiry, keys, separator, value, is_export };
+        let key_form = match self.tuple {
+            false => KeyForm::Joined(self.key_separator.as_deref().unwrap_or(":")),
+            true if self.keys.is_empty() => KeyForm::Printed,
+            true => KeyForm::Elements(&self.key_types),
+        };
+        let columns = Columns { table, kind, empty, expiry, keys, key_form, value, is_export };
         let used = [table, kind, empty, expiry, columns.keys[0], value.unwrap_or_default()];
         let is_unused = |at: &usize| !used.iter().any(|field| field.text == Some(*at) || field.hex == Some(*at));
         match (0..names.len()).filter(|at| is_export && !names[*at].is_empty()).find(is_unused) {
@@ -193,12 +222,8 @@ impl Columns<'_> {
         let (table, kind) = (self.read(self.table, record)?.0, self.read(self.kind, record)?.0);
         // An export gives the kind of a table whose name is empty.
         let table = Some(table).filter(|name| self.table.place().is_some() && !(name.is_empty() && kind.is_empty()));
-        let mut key = Cow::default();
-        for (at, field) in self.keys.iter().enumerate() {
-            let part = self.read(*field, record)?.0;
-            key = if at == 0 { part } else { [&key[..], &part].join(self.separator.as_bytes()).into() };
-        }
-        if key.len() == self.separator.len() * (self.keys.len() - 1) && table.is_none() {
+        let (key, is_blank) = self.read_key(record)?;
+        if is_blank && table.is_none() {
             return Err(Problem(self.keys[0].place(), "the key is empty: fill it in, or remove the row".to_owned()));
         }
         let mut refusal_as_text = None;
@@ -236,6 +261,32 @@ impl Columns<'_> {
                 };
                 Problem(field.and_then(Field::place), why)
             })
+    }
+
+    /// The key of a record, and whether all its fields are empty.
+    fn read_key<'r>(&self, record: &'r dyn Record) -> Result<(Cow<'r, [u8]>, bool), Problem> {
+        let (mut key, mut is_blank) = (Cow::default(), true);
+        for (at, field) in self.keys.iter().enumerate() {
+            let (part, is_hex) = self.read(*field, record)?;
+            let locate = |why| Problem(if is_hex { field.hex } else { field.place() }, why);
+            is_blank &= part.is_empty();
+            match self.key_form {
+                KeyForm::Joined(_) if at == 0 => key = part,
+                KeyForm::Joined(separator) => key = [&key[..], &part].join(separator.as_bytes()).into(),
+                KeyForm::Printed if is_hex || is_blank => key = part,
+                KeyForm::Printed => key = tuple_key::printed_key(&part).map_err(locate)?.into(),
+                KeyForm::Elements(types) => {
+                    let is_text = !is_hex && field.text.is_some_and(|at| record.may_be_text(at));
+                    let element = match types.get(at) {
+                        Some(key_type) => tuple_key::element(&part, *key_type),
+                        None => tuple_key::untyped_element(&part, is_text),
+                    };
+                    // A packed tuple is its packed elements, one after the other.
+                    key.to_mut().extend(tuple::pack((element.map_err(locate)?,)));
+                }
+            }
+        }
+        Ok((key, is_blank))
     }
 
     fn read_expiry(&self, record: &dyn Record) -> Result<Option<u64>, Problem> {

@@ -201,6 +201,10 @@ impl Record for Object {
         matches!(self.bytes[self.members[at].1.clone()].trim_ascii(), [b'-' | b'0'..=b'9', ..])
     }
 
+    fn may_be_text(&self, at: usize) -> bool {
+        self.bytes[self.members[at].1.clone()].trim_ascii().starts_with(b"\"")
+    }
+
     fn object(&self) -> Result<Vec<u8>, Problem> {
         Ok(compact(&self.bytes))
     }

@@ -3,6 +3,7 @@
 use std::io::{Cursor, Write};
 
 use clap::Parser;
+use seriatim_core::tuple::{self, Tuple};
 use seriatim_values::bytes::from_hex;
 use zip::write::{SimpleFileOptions, ZipWriter};
 
@@ -50,6 +51,66 @@ fn assert_reads<T: AsRef<[u8]>>(cases: &[(&str, T, &str, &str)]) {
 }
 
 const ID_NAME: &str = "--key id --value name";
+
+#[test]
+fn tuple_keys_have_the_named_types() {
+    let uuid = "00112233-4455-6677-8899-aabbccddeeff";
+    let big = "9".repeat(50);
+    for (types, cells, expected) in [
+        ("", "alice,2026-03-31", r#"("alice", "2026-03-31")"#.to_owned()),
+        ("", "Nan,", r#"("Nan", "")"#.to_owned()),
+        ("text,integer", "007,007", r#"("007", 7)"#.to_owned()),
+        ("int,int", &format!("-7.0,{big}"), format!("(-7, {big})")),
+        ("uuid,uuid", &format!("{},{}", uuid.to_uppercase(), uuid.replace('-', "")), format!("({uuid}, {uuid})")),
+        ("bytes,float", "a,2", r#"(b"a", 2.0)"#.to_owned()),
+        ("boolean,bool", "TRUE,f", "(true, false)".to_owned()),
+    ] {
+        let types = if types.is_empty() { String::new() } else { format!("--key-types {types}") };
+        let found = tuple_keys(&format!("--key a --key b {types}"), &format!("a,b\n{cells}\n"));
+        assert_eq!(found, Ok(vec![expected]), "{cells}");
+    }
+    assert_eq!(tuple_keys("--key id --key-types integer", r#"{"id": 7}"#).unwrap(), ["(7,)"]);
+    assert_eq!(tuple_keys("--key id --key-types bytes", "id_hex\n00ff\n").unwrap(), [r#"(b"\x00\xff",)"#]);
+    assert_eq!(tuple_keys("", r#"{"key": "('a', 1, null)", "value": ""}"#).unwrap(), [r#"("a", 1, null)"#]);
+}
+
+#[test]
+fn cell_that_fits_no_certain_type_is_refused() {
+    let unsure = "name the type of each --key";
+    for (flags, input, expected) in [
+        ("--key a --key b", "a,b\nx,y\nx,7\n", r#"line 3, column 2 ("b"): "7" may be meant as text or"#),
+        ("--key a", "a\n1.5\n", unsure),
+        ("--key a", "a\nTrue\n", unsure),
+        ("--key a", "a\n00112233-4455-6677-8899-aabbccddeeff\n", unsure),
+        ("--key a", "a_hex\n6162\n", unsure),
+        ("--key a", r#"{"a": [1]}"#, unsure),
+        ("--key a", r#"{"a": "('x', 1)"}"#, unsure),
+        ("--key a", r#"{"a": ""}"#, "the key is empty"),
+        ("--key a --key-types integer", "a\n1.000\n", r#"line 2, column 1 ("a"): "1.000" is no integer"#),
+        ("--key a --key-types integer", "a\n1e3\n", "is no integer"),
+        ("--key a --key b --key-types text,integer", "a,b\nx,\n", r#"column 2 ("b"): "" is no integer"#),
+        ("--key a --key-types integer", r#"{"a": null}"#, "cannot be null"),
+        ("--key a --key-types uuid", "a\n0011-2233\n", "is no UUID"),
+        ("--key a --key-types float", "a\nNaN\n", "is no float"),
+        ("--key a --key-types boolean", "a\nyes\n", "is no boolean"),
+        ("--key a --key-types text", "a_hex\nff\n", "is no UTF-8 text"),
+        ("", "key,value\nalice,1\n", r#""alice" is no tuple"#),
+    ] {
+        let error = tuple_keys(flags, input).unwrap_err();
+        assert!(error.contains(expected), "{input}: {error}");
+    }
+}
+
+/// The keys that `--tuple` and these flags give, in their printed form.
+fn tuple_keys(flags: &str, input: &str) -> Result<Vec<String>, String> {
+    let Flags { file, columns } = Flags::parse_from(format!("import --tuple {flags}").split_whitespace());
+    let mut keys = Vec::new();
+    let read = file.read(Path::new("in"), input.as_bytes(), &std::env::temp_dir(), &columns, &mut |row| {
+        keys.push(tuple::unpack::<Tuple>(&row.key).unwrap().to_string());
+        Ok(())
+    });
+    read.map(|_| keys).map_err(|error| error.to_string())
+}
 
 #[test]
 fn dialects_of_csv_give_the_same_rows() {
