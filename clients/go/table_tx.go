@@ -23,8 +23,8 @@ func (tx *TableTx) PutString(table, key, value string) error {
 	return buffer(tx, writePut, table, key, value, 0)
 }
 
-// PutExpiring is [TableTx.Put] of a value that reads as absent once its time to live is over. The time counts from the begin of the
-// transaction, and is rounded up to milliseconds.
+// PutExpiring is [TableTx.Put] of a value that reads as absent once its time to live is over. The time counts from the write's
+// arrival at the server, and is rounded up to milliseconds.
 func (tx *TableTx) PutExpiring(table, key string, value []byte, timeToLive time.Duration) error {
 	if timeToLive <= 0 {
 		return tx.refuse(errorf(ErrInvalidArgument, "the time to live of a key in table %q must be more than 0", table))

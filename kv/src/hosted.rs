@@ -31,6 +31,7 @@
 //! | `hosted/consumer.rs` | consumers whose position commits with their effects, and their first copy |
 //! | `hosted/rebuilt.rs` | refuses the writes of a consumer that its rebuild would repeat |
 //! | `hosted/single.rs` | reads without a transaction |
+//! | `hosted/spare.rs` | refuses the commit of a transaction that was begun in advance, if its age would shorten a time to live |
 //! | `hosted/read_only.rs` | transactions that can only read, while the sequencer's log has no space |
 //! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
@@ -55,6 +56,7 @@ mod rebuilt;
 mod run;
 mod single;
 mod sizes;
+mod spare;
 mod store_calls;
 mod timeout_margin;
 mod watch;

@@ -138,6 +138,9 @@ pub struct Tx<'a> {
     tables: WrittenTables,
     /// The [name ID](Table::name_id) of the table whose generation was looked up last, and that generation.
     last_generation: Cell<Option<(ChangeId, u64)>>,
+    /// The time from the begin to the latest [`Tx::put_expiring`]. The deadlines in `writes` count from the begin, and the
+    /// commit postpones them all by this time.
+    expiry_delay_ms: u64,
     /// See [`Touched::moved_rows`].
     pub(crate) moved_rows: u32,
 }
@@ -180,6 +183,7 @@ impl<'a> Tx<'a> {
             reads: RefCell::default(),
             tables: WrittenTables::new(),
             last_generation: Cell::new(None),
+            expiry_delay_ms: 0,
             moved_rows: 0,
         }
     }
@@ -223,6 +227,12 @@ impl<'a> Tx<'a> {
     /// The time by which values expire and jobs become due for this transaction.
     pub(crate) fn time(&self) -> WritePointer {
         self.source.started().holder.time
+    }
+
+    /// The present by the sequencer's clock, in ms since the Unix epoch: [`Tx::time`] plus the time since the begin was
+    /// answered. It is for times that count from a call, because the transaction may be much older than that call.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.time().ms_since_epoch() + self.source.started().answered.elapsed().as_millis() as u64
     }
 
     /// The transaction's ID, and the version of its writes.
@@ -547,6 +557,9 @@ impl<'a> Tx<'a> {
         // The database may have moved to external stores since the transaction's begin.
         if self.is_serializable() && !self.marks_prefixes && !is_wholly_embedded(self.store, self.mode) {
             mark_rows(&self.writes, &mut self.marks);
+        }
+        if self.expiry_delay_ms > 0 {
+            self.postpone_deadlines();
         }
         let mut reads = self.reads.into_inner();
         if reads.has_any() {

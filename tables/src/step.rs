@@ -108,7 +108,7 @@ impl<'h> Stepper<'_, 'h> {
 
     /// Adds a request's writes to its transaction, unless an earlier call has, and then does its action.
     fn transact(&mut self, step: &Step<'_>, work: &mut Work<'h>) -> Result<Outcome, Error> {
-        let Work { held, has_written, misses, run, .. } = work;
+        let Work { held, has_written, misses, run, is_spare, .. } = work;
         let held: &mut Held<'h> = held.as_mut().expect("the caller has checked");
         let tx = held.tx();
         let lane_for_long_work = Lane::alone(self.host.is_logged());
@@ -116,6 +116,7 @@ impl<'h> Stepper<'_, 'h> {
             return Ok(Outcome::GoesOn(lane_for_long_work));
         }
         *has_written = true;
+        held.check_spare(step, *is_spare)?;
         let found = match &step.action {
             Action::Commit if self.patience() == Patience::Full => return Ok(Outcome::MayCommit),
             Action::Commit if held.can_share_commit() => return Ok(Outcome::GoesOn(Lane::Commit)),

@@ -110,8 +110,8 @@ impl Tx {
         self.write(Write::Put(table, key.as_ref(), value.as_ref()))
     }
 
-    /// Sets the value of a key, which expires `time_to_live` after the transaction's begin. The time is rounded up to
-    /// milliseconds, and must not be zero.
+    /// Sets the value of a key, which expires `time_to_live` after the server has got the write, which is usually with
+    /// the commit. The time is rounded up to milliseconds, and must not be zero.
     pub fn put_expiring(
         &self,
         table: &str,

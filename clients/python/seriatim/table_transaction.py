@@ -222,7 +222,7 @@ class Writes(View):
     """The number of calls that have changed the transaction without buffering a write."""
 
     def put(self, table: str, key: Key, value: Data, *, time_to_live: Optional[float] = None) -> None:
-        """Sets the value of a key. The key expires `time_to_live` seconds after the transaction's begin."""
+        """Sets the value of a key. The key expires `time_to_live` seconds after the write has reached the server."""
         encoded = sized(arguments.key(value, "value"))
         if time_to_live is None:
             self._write(fields.PUT, table, key, encoded)

@@ -82,6 +82,11 @@ pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms:
     }
 }
 
+/// The time from which the times to live of the transaction's calls of [`Tx::put_expiring`] count so far.
+pub fn expiry_start(tx: &Tx<'_>) -> WritePointer {
+    tx.expiry_start()
+}
+
 /// Whether a value that expires at `expires_ms` has expired for a transaction with the ID `now`.
 pub fn is_past(expires_ms: u64, now: WritePointer) -> bool {
     expires_ms.saturating_mul(POINTERS_PER_MS) < now.0

@@ -73,12 +73,14 @@ pub struct Held<'h> {
     pub(super) memory: Option<Memory<'h>>,
     /// The tables that the transaction has written, in the order of their names, each with the table kind that the
     /// first write used. Later reads and writes of the transaction use the same table kind.
-    written: SmallVec<[Arc<Known>; 2]>,
+    pub(super) written: SmallVec<[Arc<Known>; 2]>,
     /// The tables in which the transaction has added to, set or read a counter. If such a table is new, the first write
     /// to it makes it a table of counters.
     counted: BTreeSet<Box<str>>,
     /// The name of the client's token, which the commit records.
     token_name: Option<TokenName>,
+    /// Whether the transaction may be a [spare](super::spare): its only request so far was a begin of that form.
+    pub(super) is_spare: bool,
     /// Whether the transaction creates, empties or drops a table, and so may write nothing else.
     pub(super) is_managing: bool,
     /// Whether the transaction takes the effects of a consumer.
@@ -109,6 +111,7 @@ impl<'h> Held<'h> {
             written: SmallVec::new(),
             counted: BTreeSet::new(),
             token_name: None,
+            is_spare: false,
             is_managing: false,
             is_of_consumer: false,
             rebuilt: None,

@@ -176,6 +176,13 @@ impl Buffer {
         }
     }
 
+    /// Lets `change` alter each written value in its place.
+    pub(crate) fn change_values(&mut self, change: impl Fn(&mut [u8])) {
+        for range in self.leaves.iter().flatten().filter_map(|slot| slot.value_range()) {
+            change(&mut self.bytes[range]);
+        }
+    }
+
     /// Frees the memory of the values, and keeps only the rows. Afterwards every write looks like a deletion.
     pub(crate) fn drop_values(&mut self) {
         self.rewrite(|_| None);

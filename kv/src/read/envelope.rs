@@ -65,6 +65,13 @@ pub(crate) fn seal(value: &[u8], deadline: Option<WritePointer>) -> Cow<'_, [u8]
     Cow::Owned([&MARKER[..], &deadline.to_be_bytes(), value].concat())
 }
 
+/// Moves the deadline of a stored value, if it has one, to a later time.
+pub(crate) fn postpone(stored: &mut [u8], pointers: u64) {
+    if let Some(deadline) = open(stored).deadline {
+        stored[MARKER.len()..HEADER_BYTES].copy_from_slice(&deadline.0.saturating_add(pointers).to_be_bytes());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

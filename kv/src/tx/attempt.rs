@@ -27,6 +27,8 @@ pub(crate) struct Started<'a> {
     pub snapshot: Arc<Snapshot>,
     /// A time before the begin was sent. The age of the snapshot is measured from this time.
     taken: Instant,
+    /// A time after the sequencer has issued the write pointer. A wait in the queue of a hot key is before this time.
+    pub answered: Instant,
     /// The age up to which the snapshot's versions are kept even if the transaction has ended.
     age_max: Duration,
 }
@@ -177,6 +179,7 @@ impl<'a> Beginning<'a, '_> {
     /// because either is an older copy, it ends the transaction and fails. `taken` is a time before the begin was sent,
     /// and `is_queued` says whether the begin waited in the queue of a hot key.
     pub fn start(self, begun: Begun, taken: Instant, is_queued: bool) -> Result<(Started<'a>, Open<'a>), Error> {
+        let answered = Instant::now();
         let coordinator = &*self.backend.coordinator;
         let timeout = Duration::from_millis(self.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
         // From here on, an error or a panic drops this guard, which ends the transaction.
@@ -186,7 +189,7 @@ impl<'a> Beginning<'a, '_> {
         open.may_linger = self.mode.is_logged() && !is_queued;
         self.mode.admit(&begun.snapshot, taken)?;
         let holder = Holder { coordinator, tx: begun.tx, time: begun.tx, timeout, has_doubtful_read: false.into() };
-        Ok((Started { holder, snapshot: begun.snapshot, taken, age_max: open.age_max }, open))
+        Ok((Started { holder, snapshot: begun.snapshot, taken, answered, age_max: open.age_max }, open))
     }
 }
 

@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use seriatim_core::WritePointer;
+use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 use super::{Tx, VALUE_BYTES_MAX};
 use crate::error::Error;
-use crate::logged::expiry::INDEX;
+use crate::logged::expiry::{INDEX, is_index};
 use crate::read::row::{Table, pointers_in};
 use crate::read::{Entry, envelope, ready};
 
 impl Tx<'_> {
-    /// Sets the value of a key, which expires `time_to_live` after the begin of this transaction. No transaction or view
-    /// that begins later reads the value. Soon afterwards a commit with the label `seriatim.expiry` deletes the key.
+    /// Sets the value of a key, which expires `time_to_live` after this call. No transaction or view that begins later
+    /// reads the value. Soon afterwards a commit with the label `seriatim.expiry` deletes the key.
+    ///
+    /// If a transaction makes several such calls, all their times count from the last call. So the values of one commit
+    /// that have the same time to live expire together.
     ///
     /// Each later write of the key replaces the time to live, so a [`Tx::put`] makes the key permanent. If the table has
     /// a [time to live](Table::with_time_to_live) too, the value expires at the earlier of the two ends.
@@ -39,10 +42,25 @@ impl Tx<'_> {
         time_to_live: Duration,
     ) -> Result<(), Error> {
         let deadline = WritePointer(self.time().0.saturating_add(pointers_in(time_to_live)));
-        self.put_until(table, key, value, deadline)
+        self.put_until(table, key, value, deadline)?;
+        self.expiry_delay_ms = self.now_ms() - self.time().ms_since_epoch();
+        Ok(())
     }
 
-    /// As [`Tx::put_expiring`], with the last time at which the value is alive.
+    /// The time from which the times to live of [`Tx::put_expiring`] count, unless a further such call follows.
+    pub(crate) fn expiry_start(&self) -> WritePointer {
+        WritePointer(self.time().0 + self.expiry_delay_ms * POINTERS_PER_MS)
+    }
+
+    /// Makes the buffered deadlines count from [`Tx::expiry_start`] instead of the begin.
+    #[cold]
+    pub(super) fn postpone_deadlines(&mut self) {
+        let pointers = self.expiry_delay_ms * POINTERS_PER_MS;
+        self.writes.change_values(|stored| envelope::postpone(stored, pointers));
+    }
+
+    /// As [`Tx::put_expiring`], with the last time at which the value is alive. A transaction must not use both calls,
+    /// because its commit would postpone this deadline too.
     pub(crate) fn put_until(
         &mut self,
         table: &Table,
@@ -74,6 +92,12 @@ impl Tx<'_> {
         let mut reader = self.reader(self.source.started(), table)?;
         reader.source = reader.source.keeping_envelopes();
         ready(reader.get_many(table, keys, &self.writes))
+    }
+
+    /// Whether the transaction has put a value with a time to live, or has written to a table that has one.
+    #[inline]
+    pub(crate) fn may_write_expiring(&self) -> bool {
+        self.tables.iter().any(|table| table.expires() || is_index(table))
     }
 
     pub(crate) fn is_logged(&self) -> bool {

@@ -76,6 +76,11 @@ def actions(proxy: Proxy[Server]) -> list[str]:
     return [action + " once" * bool(begin and begin.flags & ONCE) for _, begin, action in heads if action != "abort"]
 
 
+def committed_pointers(proxy: Proxy[Server]) -> set[int]:
+    """The transactions for which the client has sent a commit."""
+    return {pointer for pointer, _, action in _heads(proxy) if action == "commit"}
+
+
 def last_actions(proxy: Proxy[Server]) -> list[str]:
     """The latest action of each transaction that has had a request after its begin."""
     return list({pointer: action for pointer, _, action in _heads(proxy) if pointer}.values())

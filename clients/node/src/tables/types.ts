@@ -64,7 +64,7 @@ export interface TableRunOptions extends ManageOptions {
 }
 
 export interface PutOptions {
-  /** The value expires this long after its transaction began. Default: the table's time to live, if it has one. */
+  /** The value expires this long after the write reaches the server. Default: the table's time to live, if it has one. */
   timeToLiveMs?: number | undefined;
 }
 

@@ -10,7 +10,7 @@ use seriatim_core::Isolation;
 use seriatim_kit::wait_until;
 use seriatim_kv::{
     ChangeKind, Coordinator, Db, Error, FollowOptions, Follower, MemoryStore, RetryPolicy, RunOptions, Table, Tx,
-    VALUE_BYTES_MAX, View, logged,
+    VALUE_BYTES_MAX, View, logged, transfer,
 };
 use seriatim_net::Embedded;
 
@@ -240,6 +240,27 @@ fn view_that_reads_late_goes_by_the_time_of_its_begin() {
     };
     wait_until("the value has expired", || !is_alive());
     assert_eq!(keys_in(&view, &plain()), "a");
+}
+
+#[test]
+fn times_of_a_long_transaction_count_from_its_last_put() {
+    let it = Clocked::new();
+    let pause = Duration::from_millis(50);
+    let began = it.db.run(|tx| {
+        tx.put_expiring(&plain(), b"a", b"value", MINUTE)?;
+        tx.put_expiring(&plain(), b"c", b"value", Duration::MAX)?;
+        tx.put(&plain(), b"d", b"value")?;
+        std::thread::sleep(pause);
+        tx.put_expiring(&plain(), b"b", b"value", MINUTE)?;
+        Ok(tx.write_pointer())
+    });
+    let earliest_ms = began.unwrap().ms_since_epoch() + (pause + MINUTE).as_millis() as u64;
+    let found = it.db.run(|tx| transfer::get_many(tx, &plain(), &[b"a", b"b", b"c", b"d"])).unwrap();
+    let ends: Vec<_> = found.into_iter().map(|timed| timed.unwrap().expires_ms).collect();
+    assert!(ends[1] >= Some(earliest_ms), "{ends:?} against {earliest_ms}");
+    assert_eq!(ends, [ends[1], ends[1], None, None]);
+    it.pass(120);
+    assert_eq!(it.keys(&plain()), "cd");
 }
 
 #[test]

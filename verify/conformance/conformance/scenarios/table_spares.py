@@ -6,17 +6,22 @@ has met a spare. Its checks hold either way.
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Awaitable
 from typing import Callable
 
-from proxy import Proxy
+from proxy import REPLY, Proxy, hold
 
-from ..scenario import Stage, equal, scenario
+from seriatim.wire import Reader
+
+from ..scenario import Stage, equal, expect, scenario
 from ..servers import Server, until
-from ..table_frames import Request, requests
+from ..table_frames import TRANSACTION, Request, committed_pointers, requests
 from ..tables import Scope, Tables
 
 Case = Callable[[Proxy[Server], Tables, Tables], Awaitable[bool]]
+_TIME_TO_LIVE_MS = 600
 
 
 async def _repeat(stage: Stage, what: str, case: Case) -> None:
@@ -95,3 +100,55 @@ async def table_close_aborts_spares(stage: Stage) -> None:
         return has_spare and _open_spares(proxy) == 0
 
     await _repeat(stage, "a close aborts the spare", case)
+
+
+async def _expect_alive(db: Tables, called_at: float, what: str) -> None:
+    """A busy machine may take the whole time to live from the call to the read."""
+    is_alive = await db.get("code") == ["4711"]
+    expect(is_alive or time.monotonic() - called_at > 0.9 * _TIME_TO_LIVE_MS / 1000, f"{what} is there after its call")
+
+
+async def _put_after_late_replies(proxy: Proxy[Server], db: Tables, what: str, **fields: object) -> bool:
+    """Whether the put has met a spare that was older than the time to live."""
+    slow, last = await db.run(attempts=1), await db.run(attempts=1)
+    await slow.do("put", keys=["slow"], value="1")
+    await last.do("put", keys=["code"], value="4711", **fields)
+    if not await _get_spare(proxy, db):
+        return False
+    replies = proxy.trap(TRANSACTION + REPLY, hold, times=100)
+    ended = asyncio.create_task(slow.end())
+    await replies.first()
+    await asyncio.sleep(_TIME_TO_LIVE_MS / 1000)
+    replies.release()
+    await ended
+    proxy.frames.clear()
+    called_at = time.monotonic()
+    await last.end()
+    await _expect_alive(db, called_at, what)
+    return any(Reader(reply.body[1:]).u64() in committed_pointers(proxy) for _, reply in replies.caught if reply.body[0] == 0)
+
+
+@scenario()
+async def table_time_to_live_counts_from_call(stage: Stage) -> None:
+    async def own_time(proxy: Proxy[Server], db: Tables, _: Tables) -> bool:
+        return await _put_after_late_replies(proxy, db, "a key with its own time", time_to_live_ms=_TIME_TO_LIVE_MS)
+
+    async def time_of_table(proxy: Proxy[Server], db: Tables, other: Tables) -> bool:
+        db.table = other.table = f"{stage.name}-brief"
+        await other.call("create_table", time_to_live_ms=_TIME_TO_LIVE_MS)
+        return await _put_after_late_replies(proxy, db, "a key with its table's time")
+
+    async def long_function() -> None:
+        db = await stage.tables()
+        db.table = f"{stage.name}-long"
+        await db.put(first="1")
+        tx = await db.run()
+        await tx.get("code")
+        await asyncio.sleep(_TIME_TO_LIVE_MS / 1000)
+        called_at = time.monotonic()
+        await tx.do("put", keys=["code"], value="4711", time_to_live_ms=_TIME_TO_LIVE_MS)
+        await tx.end()
+        await _expect_alive(db, called_at, "the key of a long function")
+
+    what = "a put meets a spare whose reply was late"
+    await asyncio.gather(_repeat(stage, what, own_time), _repeat(stage, what, time_of_table), long_function())

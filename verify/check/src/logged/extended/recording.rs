@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_history::{self as history, Expiry, FullRow, RangeDelete, Read, Row};
-use seriatim_kv::{Entry, Error, Scan, Table, Tx, View};
+use seriatim_kv::{Entry, Error, Scan, Table, Tx, View, transfer};
 
 /// The checker uses only the writer of each version, so all values are the same.
 const VALUE: &[u8] = b"value";
@@ -127,9 +127,16 @@ impl<'t, 'a> Recording<'t, 'a> {
     pub fn put(&mut self, table: &str, key: &[u8], time_to_live: Option<Duration>) -> Result<(), Error> {
         self.full.row.writes.push(key_in_history(table, key));
         let Some(time_to_live) = time_to_live else { return self.tx.put(&Table::new(table), key, VALUE) };
+        let earlier_start = transfer::expiry_start(self.tx);
+        self.tx.put_expiring(&Table::new(table), key, VALUE, time_to_live)?;
+        let start = transfer::expiry_start(self.tx);
+        // All times to live of a transaction count from its last such put.
+        for earlier in &mut self.full.expiries {
+            earlier.deadline += start.0 - earlier_start.0;
+        }
         // A write pointer counts nanoseconds.
-        let deadline = self.tx.write_pointer().0 + time_to_live.as_nanos() as u64;
+        let deadline = start.0 + time_to_live.as_nanos() as u64;
         self.full.expiries.push(Expiry { key: key_in_history(table, key), deadline });
-        self.tx.put_expiring(&Table::new(table), key, VALUE, time_to_live)
+        Ok(())
     }
 }

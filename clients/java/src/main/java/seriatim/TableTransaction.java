@@ -47,7 +47,7 @@ public final class TableTransaction extends TableView {
         return put(table, Arguments.key(key), value);
     }
 
-    /** Sets a value that expires this long after the transaction has begun. */
+    /** Sets a value that expires this long after the write has reached the server. */
     public TableTransaction put(String table, String key, String value, Duration timeToLive) {
         return put(table, key, Arguments.utf8("the value", value), timeToLive);
     }
