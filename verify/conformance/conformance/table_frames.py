@@ -11,7 +11,9 @@ from seriatim.wire import Reader, text, varint
 from .servers import Server, until
 
 TRANSACTION, FOLLOW, EXTENDED_TRANSACTION, EXTENDED_FOLLOW = 36, 37, 42, 43
-EXTENDED = EXTENDED_TRANSACTION, EXTENDED_FOLLOW
+JOB_TRANSACTION, WORKER = 44, 45
+EXTENDED = EXTENDED_TRANSACTION, EXTENDED_FOLLOW, JOB_TRANSACTION, WORKER
+TAKE = 0
 ONCE = 2
 AGAIN, LOST, UNAVAILABLE, STORE, UNKNOWN = 1, 3, 5, 6, 7
 RETRYABLE, AT_ONCE = 1, 2
@@ -91,6 +93,11 @@ async def sent(proxy: Proxy[Server], last: str) -> list[Request]:
     found = requests(proxy)
     proxy.frames.clear()
     return found
+
+
+def takes(proxy: Proxy[Server]) -> int:
+    """The number of times that workers have asked for a job."""
+    return sum(frame.body[0] == TAKE for frame in proxy.seen(WORKER))
 
 
 def failure(kind: int, flags: int = 0, pause_ms: int = 0) -> Action:

@@ -17,7 +17,10 @@ class Scope:
     def __init__(self, db: Tables, op: str, options: Json) -> None:
         self._table, self._id = db.table, db.adapter.number()
         self._calls: asyncio.Queue[Optional[Json]] = asyncio.Queue()
-        self._answers: asyncio.Queue[Answer] = asyncio.Queue()
+        self._answers: dict[int, asyncio.Future[Answer]] = {}
+        """For the calls that wait, by their numbers. Only a worker has several."""
+        self.current = 0
+        """The number of the call that the next answer is for. A scenario sets it to go back to an earlier `perform`."""
         self._step = asyncio.create_task(db.step(op, id=self._id, **options))
         db.adapter.callees[self._id] = self._called
         db.scopes.add(self)
@@ -32,14 +35,17 @@ class Scope:
         self._step.add_done_callback(ended)
 
     async def _called(self, call: Json) -> Answer:
+        answer = self._answers[call["call"]] = asyncio.get_running_loop().create_future()
         self._calls.put_nowait(call)
-        return await self._answers.get()
+        return await answer
 
     async def _next_call(self) -> Optional[Json]:
         """None if the step has succeeded. Raises its error."""
         call = await self._calls.get()
         if call is None:
             self._step.result()
+        else:
+            self.current = call["call"]
         return call
 
     async def entered(self) -> Scope:
@@ -48,7 +54,7 @@ class Scope:
         return self
 
     async def do(self, op: str, **fields: object) -> Json:
-        self._answers.put_nowait({"op": op, "table": self._table, **fields})
+        self.answer({"op": op, "table": self._table, **fields})
         call = await self._next_call()
         if call is None or "last" not in call:
             raise Failure(f"{op} has no result")
@@ -58,7 +64,7 @@ class Scope:
 
     async def is_repeated(self, answer: Answer = None) -> bool:
         """Leaves the function. True if it is called again, and False if the step succeeds."""
-        self._answers.put_nowait(answer)
+        self.answer(answer)
         return await self._next_call() is not None
 
     async def end(self, answer: Answer = None) -> None:
@@ -81,7 +87,7 @@ class Scope:
         commits = []
         while (call := await self._next_call()) is not None:
             commits.append(call["commit"])
-            self._answers.put_nowait(None if effect is None else await effect(self, call["commit"]))
+            self.answer(None if effect is None else await effect(self, call["commit"]))
         return commits
 
     async def next_job(self) -> Optional[Json]:
@@ -100,11 +106,15 @@ class Scope:
         return call["performed"]
 
     def answer(self, answer: Answer = None) -> None:
-        """Leaves a worker's function, and does not wait for the next call."""
-        self._answers.put_nowait(answer)
+        """Answers the current call, and does not wait for the next call."""
+        waiting = self._answers.pop(self.current, None)
+        if waiting is not None and not waiting.cancelled():
+            waiting.set_result(answer)
 
     def abandon(self) -> None:
-        self._answers.put_nowait("the scenario is over")
+        for number in list(self._answers):
+            self.current = number
+            self.answer("the scenario is over")
         self._step.cancel()
 
     async def get(self, key: str, **fields: object) -> Optional[str]:

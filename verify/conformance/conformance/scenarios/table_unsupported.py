@@ -37,6 +37,9 @@ def _extended_calls(db: Tables) -> dict[str, Callable[[], Awaitable[object]]]:
         "wait_for_change": lambda: db.call("wait_for_change", key="a", seen=None, wait_ms=50),
         "consume": lambda: db.consume(idle_ms=0),
         "enqueue": lambda: db.call("enqueue", payload=""),
+        "cancel_job": lambda: db.call("cancel_job", id="1000000000-1"),
+        "retry_job": lambda: db.call("retry_job", id="1000000000-1"),
+        "failed_jobs": lambda: db.call("failed_jobs"),
         "work": lambda: db.work(idle_ms=0).next_job(),
     }
 
