@@ -8,4 +8,5 @@ pub(crate) mod panic;
 pub(crate) mod random;
 pub(crate) mod registrations;
 pub(crate) mod slots;
+pub(crate) mod warning;
 pub(crate) mod withheld;

@@ -214,6 +214,7 @@ func (r *TableReader) finishParts(call *call, parts []queryPart) error {
 	open := make([]*queryPart, len(parts))
 	for i := range parts {
 		open[i] = &parts[i]
+		parts[i].rest.warnOfBoundOutsidePrefix(r.client)
 	}
 	for requests := 0; ; requests++ {
 		if open = slices.DeleteFunc(open, (*queryPart).isFinished); len(open) == 0 {

@@ -5,9 +5,14 @@ import (
 	"context"
 	"encoding/binary"
 	"strings"
+	"sync"
+	"sync/atomic"
 )
 
-const firstPageEntries = 128
+const (
+	firstPageEntries = 128
+	warnedTablesMax  = 1000
+)
 
 // An Entry is a key with its value.
 type Entry struct {
@@ -93,6 +98,26 @@ func newScanRange(table string, options []ScanOption) (*scanRange, error) {
 	return r, nil
 }
 
+// warnedTables has the tables in which a range has had a bound outside its prefix.
+var warnedTables struct {
+	names sync.Map
+	count atomic.Int32
+}
+
+// warnOfBoundOutsidePrefix is called for each read. A read is not refused, because a program may intersect a prefix with a wider
+// range on purpose.
+func (r *scanRange) warnOfBoundOutsidePrefix(client *Client) {
+	if !r.hasBoundOutsidePrefix || warnedTables.count.Load() >= warnedTablesMax {
+		return
+	}
+	if _, wasReported := warnedTables.names.LoadOrStore(r.table, true); !wasReported {
+		warnedTables.count.Add(1)
+		const message = "seriatim: the start or the end of a range lacks its prefix, and so excludes none or all of the prefix's keys: " +
+			"pass whole keys, or no prefix"
+		client.settings.log().Warn(message, "table", r.table)
+	}
+}
+
 // appendBounds appends the fields that the action Scan and a selection share.
 func (r *scanRange) appendBounds(b []byte) []byte {
 	b = appendText(appendText(appendText(b, r.table), r.prefix), r.start)
@@ -144,6 +169,7 @@ func (r *TableReader) Scan(table string, options ...ScanOption) *Scan {
 	if err != nil {
 		return &Scan{err: err}
 	}
+	rest.warnOfBoundOutsidePrefix(r.client)
 	return &Scan{reader: r, rest: rest, err: r.err()}
 }
 

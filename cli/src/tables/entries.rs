@@ -117,10 +117,10 @@ pub struct ScanArgs {
     /// Only keys that start with this
     #[arg(long)]
     prefix: Option<OsString>,
-    /// Start at this key
+    /// Start at this key, which must begin with the prefix
     #[arg(long, value_name = "KEY")]
     start: Option<OsString>,
-    /// Stop before this key
+    /// Stop before this key, which must begin with the prefix
     #[arg(long, value_name = "KEY")]
     end: Option<OsString>,
     /// Print at most this many entries

@@ -43,7 +43,7 @@ impl Part {
             }
             Part::Page(selection, cursor) => {
                 check_size("a cursor", cursor.len(), CURSOR_BYTES_MAX)?;
-                selection.check_sizes()
+                selection.check_for_read()
             }
             Part::Delete(selection) if !selection.has_bounds() => Err(Error::InvalidCall(
                 "delete_range needs a prefix, a start or an end: to delete every key, use Tables::empty_table, or give \
@@ -52,9 +52,8 @@ impl Part {
             Part::Delete(selection) if selection.has_bound_outside_prefix() => Err(Error::InvalidCall(
                 "the start or the end of delete_range lacks its prefix: give whole keys, or leave the prefix out",
             )),
-            Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) | Part::Delete(selection) => {
-                selection.check_sizes()
-            }
+            Part::Delete(selection) => selection.check_sizes(),
+            Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) => selection.check_for_read(),
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::any::type_name_of_val;
 use std::collections::BTreeSet;
 use std::hash::BuildHasher;
-use std::io::{self, Write};
 use std::panic::Location;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,6 +20,7 @@ use crate::tables::database::Tables;
 use crate::tables::trace::{AttemptOutcome, AttemptReport, Tracer};
 use crate::tables::tx::{Tx, View};
 use crate::util::panic::caught;
+use crate::util::warning::warn;
 
 /// Options of [`Tables::run_with`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,17 +224,16 @@ impl Tables {
     }
 }
 
-/// The client has no logger, so the warning goes to standard error, once for each `place`.
+/// Warns once for each `place`.
 #[cold]
 fn warn_of_nested_call(place: &'static Location<'static>) {
     static WARNED: Mutex<BTreeSet<&Location<'static>>> = Mutex::new(BTreeSet::new());
     // In a forked process the lock may be held for ever. A warning that is left out comes with the next such call.
     if WARNED.try_lock().is_ok_and(|mut places| places.insert(place)) {
-        let _ = writeln!(
-            io::stderr(),
-            "seriatim: warning: the call at {place} is inside the function of a transaction, but not part of that \
+        warn(format_args!(
+            "the call at {place} is inside the function of a transaction, but not part of that \
              transaction, so a change of what it reads causes no conflict there, and what it writes commits by itself, \
              again in each attempt: pass the outer transaction on, or use Tables::independent"
-        );
+        ));
     }
 }

@@ -134,7 +134,7 @@ impl<'a> Scan<'a> {
     }
 
     fn fetch_page(&self, state: &mut State) -> Result<Page, Error> {
-        self.ahead.check_sizes()?;
+        self.ahead.check_for_read()?;
         let asked = (4 * self.page.asked).clamp(FIRST_PAGE_ENTRIES, ITEMS_MAX);
         let range = self.ahead.range(asked.min(self.left));
         if !self.ahead.is_reverse {

@@ -1,5 +1,9 @@
 //! A range of a table's keys, as the calls for ranges take it.
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use seriatim_types::text::quote;
 use seriatim_types::tuple::{self, Pack};
 
 use seriatim_wire::tables::Range;
@@ -7,6 +11,9 @@ use seriatim_wire::tables::Range;
 use crate::error::Error;
 use crate::tables::attempt::KEY_BYTES_MAX;
 use crate::tables::attempt::check_keys;
+use crate::util::warning::warn;
+
+const WARNED_TABLES_MAX: usize = 1000;
 
 /// Some keys of a table, and their order: `Selection::table("comments").tuple_prefix(("article", 7)).reverse().limit(20)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,10 +80,29 @@ impl Selection {
         self.prefix.is_some() || self.start.is_some() || self.end.is_some()
     }
 
-    /// Whether the start or the end does not begin with the prefix, as if it were relative to the prefix.
+    /// Whether the start or the end does not begin with the prefix, as if it were relative to the prefix. An empty start is
+    /// the same as no start.
     pub(super) fn has_bound_outside_prefix(&self) -> bool {
         let prefix = self.prefix.as_deref().unwrap_or_default();
-        [&self.start, &self.end].into_iter().flatten().any(|bound| !bound.starts_with(prefix))
+        let start = self.start.iter().filter(|start| !start.is_empty());
+        start.chain(&self.end).any(|bound| !bound.starts_with(prefix))
+    }
+
+    /// Checks the selection of a read. A bound outside the prefix gets only a warning, once for each table, because a program
+    /// may intersect a prefix with a wider range on purpose.
+    pub(super) fn check_for_read(&self) -> Result<(), Error> {
+        static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+        self.check_sizes()?;
+        let is_new = |tables: &mut BTreeSet<_>| tables.len() < WARNED_TABLES_MAX && tables.insert(self.table.clone());
+        // In a forked process the lock may be held for ever. A warning that is left out comes with the next such read.
+        if self.has_bound_outside_prefix() && WARNED.try_lock().is_ok_and(|mut tables| is_new(&mut tables)) {
+            warn(format_args!(
+                "the start or the end of a range in table {} lacks its prefix, and so excludes none or all of the \
+                 prefix's keys: give whole keys, or leave the prefix out",
+                quote(&self.table)
+            ));
+        }
+        Ok(())
     }
 
     /// The range on the wire, where a `limit` of 0 stands for all keys.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"log"
 	"log/slog"
+	"os"
 	"strings"
 	"sync"
 	"time"
@@ -135,8 +136,10 @@ func (a *adapter) doWithClient(ctx context.Context, client *seriatim.Client, s *
 }
 
 func (a *adapter) connect(ctx context.Context, s *step) error {
-	// The driver makes participants fail on purpose.
-	options := []seriatim.Option{seriatim.WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil)))}
+	var options []seriatim.Option
+	if os.Getenv("ADAPTER_WARNINGS") == "" { // The driver makes participants fail on purpose.
+		options = append(options, seriatim.WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil))))
+	}
 	if s.Label != nil {
 		options = append(options, seriatim.WithLabel(*s.Label))
 	}

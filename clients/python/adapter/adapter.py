@@ -726,6 +726,7 @@ class Adapter:
 
 
 if __name__ == "__main__":
-    logging.disable(logging.ERROR)  # The driver makes participants fail on purpose.
+    if "ADAPTER_WARNINGS" not in os.environ:
+        logging.disable(logging.ERROR)  # The driver makes participants fail on purpose.
     warnings.simplefilter("ignore", seriatim.NestedTransactionWarning)  # It also nests a run on purpose.
     Adapter().serve()

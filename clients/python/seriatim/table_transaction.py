@@ -304,9 +304,7 @@ class Writes(View):
             raise InvalidArgument(
                 'delete_range needs a prefix, a start or an end: to delete all keys, call db.empty_table, or pass prefix=""'
             )
-        selection = table_query.select(table, b"" if prefix is None else prefix, start, end, limit)
-        if any(bound is not None and not fields.key(bound).startswith(selection.prefix) for bound in (start, end)):
-            raise InvalidArgument("the start or the end of delete_range lacks its prefix: pass whole keys, or no prefix")
+        selection = table_query.select(table, b"" if prefix is None else prefix, start, end, limit, deletes=True)
         return self._call(self._delete(selection))
 
     def _delete(self, selection: Selection) -> Steps[int]:

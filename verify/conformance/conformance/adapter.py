@@ -59,10 +59,17 @@ class Adapter:
         self._reader = asyncio.create_task(self._read())
 
     @staticmethod
-    async def start(language: str) -> Adapter:
+    async def start(language: str, warnings: Optional[Path] = None) -> Adapter:
+        """`warnings` is a file for the client's warnings, which most adapters otherwise drop."""
         program = ROOT / "target/clients" / language / "adapter"
         pipe, environment = subprocess.PIPE, {**os.environ, **name_service(), "SERIATIM_BIN": BINARY}
-        return Adapter(await asyncio.create_subprocess_exec(program, stdin=pipe, stdout=pipe, limit=1 << 24, env=environment))
+        if warnings is not None:
+            environment["ADAPTER_WARNINGS"] = "1"
+        with contextlib.nullcontext() if warnings is None else warnings.open("wb") as stderr:
+            process = await asyncio.create_subprocess_exec(
+                program, stdin=pipe, stdout=pipe, stderr=stderr, limit=1 << 24, env=environment
+            )
+        return Adapter(process)
 
     def number(self) -> int:
         """A new step ID, or a part of a new name."""

@@ -51,9 +51,9 @@ class Stage:
         self._started.append(impostor)
         return await impostor.start()
 
-    async def other_process(self) -> Stage:
+    async def other_process(self, warnings: Optional[Path] = None) -> Stage:
         """A stage with the same name, whose clients are in an adapter process of their own."""
-        adapter = await Adapter.start(self.language)
+        adapter = await Adapter.start(self.language, warnings)
         self._started.append(adapter)
         other = Stage(self.language, adapter, self._futures, self.directory, self.shared)
         other.name = self.name

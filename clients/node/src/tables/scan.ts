@@ -4,7 +4,7 @@ import { Action, malformed, type Reader, type Writer } from "../wire.js";
 import { type Attempt, ITEMS_MAX } from "./attempt.js";
 import { limitMarkFor, PartKind, RangePart, readQuery, writeQuery } from "./query.js";
 import { type Keyed, Kind, readAll, type Write } from "./records.js";
-import { after, contains, type Selection, writeRange } from "./selection.js";
+import { after, contains, type Selection, warnOfBoundOutsidePrefix, writeRange } from "./selection.js";
 
 const FIRST_PAGE = 128;
 
@@ -32,6 +32,7 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
     this.#kind = kind;
     this.#readItem = readItem;
     this.#left = selection.limit;
+    warnOfBoundOutsidePrefix(selection);
     attempt.checkUsable();
   }
 

@@ -1,6 +1,7 @@
 // The keys of one table that a scan, a count or a range delete covers.
 
 import * as check from "../arguments.js";
+import { warn } from "../warning.js";
 import type { Writer } from "../wire.js";
 import * as arg from "./arguments.js";
 import { ESCAPE } from "./tuple.js";
@@ -8,6 +9,9 @@ import type { TableScanOptions } from "./types.js";
 
 /** An upper bound for the lengths and the flags in the encoding of a selection. */
 const FRAMING_BYTES = 32;
+const WARNED_TABLES_MAX = 1000;
+/** The tables in which a range has had a bound outside its prefix. */
+const warnedTables = new Set<string>();
 
 export interface Selection {
   readonly table: string;
@@ -19,6 +23,8 @@ export interface Selection {
   /** `Infinity` for all keys. */
   readonly limit: number;
   readonly reverse: boolean;
+  /** The caller has probably taken the start or the end for relative to the prefix. */
+  readonly hasBoundOutsidePrefix: boolean;
 }
 
 /** Checks the arguments of a call. */
@@ -27,14 +33,17 @@ export function selectionOf(table: string, options: TableScanOptions): Selection
   const { prefix = "", start = "", end, limit = Infinity, reverse } = options;
   const prefixBytes = Buffer.from(arg.key(prefix, "prefix"));
   const endBytes = end === undefined ? undefined : Buffer.from(arg.key(end, "end"));
+  const startBytes = Buffer.from(arg.key(start, "start"));
+  const lacksPrefix = (bound: Buffer) => !bound.subarray(0, prefixBytes.length).equals(prefixBytes);
   return {
     table: arg.name("table", table),
     prefix: prefixBytes,
-    start: Buffer.from(arg.key(start, "start")),
+    start: startBytes,
     excludesStart: false,
     end: Array.isArray(prefix) ? endWithinTuple(prefixBytes, endBytes) : endBytes,
     limit: arg.count("limit", limit, 0),
     reverse: check.flag("reverse", reverse),
+    hasBoundOutsidePrefix: (startBytes.length > 0 && lacksPrefix(startBytes)) || (endBytes !== undefined && lacksPrefix(endBytes)),
   };
 }
 
@@ -45,11 +54,14 @@ function endWithinTuple(prefix: Buffer, end: Buffer | undefined): Buffer | undef
   return end !== undefined && end.compare(escaped) < 0 ? end : escaped;
 }
 
-/** False if the caller has probably taken the start or the end for relative to the prefix. */
-export function boundsHavePrefix({ prefix = "", start, end }: TableScanOptions): boolean {
-  const prefixBytes = Buffer.from(arg.key(prefix, "prefix"));
-  const hasPrefix = (key: Buffer) => key.subarray(0, prefixBytes.length).equals(prefixBytes);
-  return [start, end].every((bound) => bound === undefined || hasPrefix(Buffer.from(arg.key(bound, "bound"))));
+/** Called for each read. A read is not refused, because a program may intersect a prefix with a wider range on purpose. */
+export function warnOfBoundOutsidePrefix({ table, hasBoundOutsidePrefix }: Selection): void {
+  if (!hasBoundOutsidePrefix || warnedTables.has(table) || warnedTables.size >= WARNED_TABLES_MAX) return;
+  warnedTables.add(table);
+  warn(
+    `the start or the end of a range in table ${JSON.stringify(table)} lacks its prefix, and so excludes none or all of the ` +
+      "prefix's keys: pass whole keys, or no prefix",
+  );
 }
 
 /** The part of a selection that follows this key, in the selection's order. */

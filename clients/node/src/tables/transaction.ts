@@ -8,7 +8,7 @@ import { PartKind, query, RangePart } from "./query.js";
 import { Read, type ReadResults } from "./read.js";
 import { Kind, readKey, readRow, textOf } from "./records.js";
 import { Scan } from "./scan.js";
-import { boundsHavePrefix, selectionOf } from "./selection.js";
+import { selectionOf } from "./selection.js";
 import type {
   EnqueueOptions,
   Page,
@@ -157,7 +157,7 @@ export class TableTransaction extends TableReader {
           'deleteRange needs a prefix, a start or an end: for all keys, call db.emptyTable or pass { prefix: "" }',
         );
       }
-      if (!boundsHavePrefix(range)) {
+      if (part.selection.hasBoundOutsidePrefix) {
         throw new InvalidArgumentError("the start or the end of deleteRange lacks its prefix: pass whole keys, or no prefix");
       }
       return async (written) => {

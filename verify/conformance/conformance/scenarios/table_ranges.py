@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Awaitable, Sequence
 from typing import Callable, Optional
 
 from proxy import REPLY, replace
@@ -12,6 +13,7 @@ from seriatim.wire import text, varint
 from ..adapter import Json
 from ..scenario import Stage, equal, expect, fails, refuses, scenario
 from ..table_frames import EXTENDED_TRANSACTION, actions
+from ..tables import integer
 
 KEYS = [f"k{number:03}" for number in range(300)]
 """More than the first page of a scan has."""
@@ -35,7 +37,7 @@ async def table_reverse_scans_and_counts(stage: Stage) -> None:
         ({}, ["j", *KEYS, "l"]),
         ({"prefix": "k"}, KEYS),
         ({"start": "k100", "end": "k103"}, KEYS[100:103]),
-        ({"prefix": "k1", "start": "a", "end": "k102"}, KEYS[100:102]),
+        ({"prefix": "k1", "start": "", "end": "k102"}, KEYS[100:102]),
         ({"start": "k2", "end": "k1"}, []),
         ({"table": f"{db.table}-absent"}, []),
     ]
@@ -112,13 +114,63 @@ async def table_range_deletes(stage: Stage) -> None:
 
     error = await refuses(await db.run(), "invalid-argument", "delete_range")
     expect(re.search("empty_?table", error["message"], re.IGNORECASE), f"the way out in {error['message']!r}")
-    for relative in ({"prefix": ["k"], "end": [{"int": "2"}]}, {"prefix": "k", "start": "2"}):
-        error = await refuses(await db.run(), "invalid-argument", "delete_range", **relative)
-        expect("whole keys" in error["message"], f"the way out in {error['message']!r}")
     tx = await db.run(attempts=1)
     equal((await tx.do("delete_range", prefix=""))["count"], 5, "an explicitly empty prefix")
     await db.put(j="concurrent")
     await fails(tx.end(), "conflict", key="j")
+
+
+@scenario()
+async def table_bound_outside_its_prefix_is_told(stage: Stage) -> None:
+    log = stage.directory / "warnings"
+    db = await (await stage.other_process(log)).tables()
+    texts, tuples = ["j", "k1", "k2", "l"], [["k", integer(1)], ["k", integer(2)], ["l"]]
+    # Each case has the keys of its table, a range, the number of selected keys, and whether the range is a mistake.
+    cases: list[tuple[Sequence[object], Json, int, bool]] = [
+        (texts, {"prefix": "k", "start": "2"}, 2, True),
+        (texts, {"prefix": "k", "end": "2"}, 0, True),
+        (tuples, {"prefix": ["k"], "end": [integer(2)]}, 2, True),
+        (texts, {"prefix": "k", "start": "", "end": "k2"}, 1, False),
+        (tuples, {"prefix": ["k"], "start": ["k", integer(2)]}, 1, False),
+    ]
+
+    async def lazy_scan(**selection: object) -> int:
+        view = await db.snapshot()
+        entries = await view.scan(**selection)
+        await view.end()
+        return len(entries)
+
+    async def size(result: Awaitable[Json]) -> int:
+        found = await result
+        found = found["results"][0] if "results" in found else found
+        return int(found["count"]) if "count" in found else len(found.get("entries", found.get("keys")))
+
+    reads: dict[str, Callable[[Json], Awaitable[int]]] = {
+        "lazy scan": lambda it: lazy_scan(**it),
+        "reverse scan": lambda it: lazy_scan(reverse=True, **it),
+        "scan": lambda it: size(db.call("scan", **it)),
+        "keys": lambda it: size(db.call("keys", **it)),
+        "count": lambda it: size(db.call("count", **it)),
+        "page": lambda it: size(db.call("page", limit=9, **it)),
+        "read": lambda it: size(db.call("read", parts=[{"op": "keys", **it}])),
+    }
+    expected = {}
+    for number, (keys, bounds, count, is_mistake) in enumerate(cases):
+        for name, read in reads.items():
+            # A client warns once for each table.
+            selection = {"table": f"{db.table}-{name}-{number}", **bounds}
+            await db.fill(keys, table=selection["table"])
+            equal([await read(selection) for _ in range(2)], [count, count], f"the keys of the {name} of {bounds}")
+            expected[selection["table"]] = int(is_mistake)
+        tx = await db.run()
+        if is_mistake:
+            error = await refuses(tx, "invalid-argument", "delete_range", **selection)
+            expect("whole keys" in error["message"], f"the way out in {error['message']!r}")
+        else:
+            equal((await tx.do("delete_range", **selection))["count"], count, f"the deleted keys of {bounds}")
+            await tx.end()
+    warnings = [line for line in log.read_text().splitlines() if "lacks its prefix" in line and "whole keys" in line]
+    equal({table: sum(table in line for line in warnings) for table in expected}, expected, "the warnings for each table")
 
 
 @scenario()

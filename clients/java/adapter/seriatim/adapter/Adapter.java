@@ -27,6 +27,10 @@ public final class Adapter {
 
     /** Serves the driver until the end of the input. */
     public static void main(String[] arguments) throws IOException {
+        if (System.getenv("ADAPTER_WARNINGS") == null) {
+            // The driver makes participants fail on purpose.
+            System.setProperty("java.util.logging.config.file", "/dev/null");
+        }
         Adapter adapter = new Adapter();
         new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8))
                 .lines()

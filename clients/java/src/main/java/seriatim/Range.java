@@ -1,6 +1,8 @@
 package seriatim;
 
 import java.util.Arrays;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 
 /**
  * Keys of one table, in the order of their bytes. Immutable: each method returns a changed copy.
@@ -13,6 +15,10 @@ public final class Range {
     static final long UNLIMITED = Long.MAX_VALUE;
 
     private static final byte[] EMPTY = {};
+    private static final int WARNED_TABLES_MAX = 1000;
+
+    /** The tables in which a range has had a bound outside its prefix. */
+    private static final Set<String> WARNED_TABLES = ConcurrentHashMap.newKeySet();
 
     private final byte[] table;
 
@@ -127,8 +133,27 @@ public final class Range {
         if (prefix == null) {
             return true;
         }
-        boolean startHasPrefix = start == null || startsWith(start, prefix);
+        boolean startHasPrefix = start == null || start.length == 0 || startsWith(start, prefix);
         return startHasPrefix && (end == null || startsWith(end, prefix));
+    }
+
+    /**
+     * Called for each read. A read is not refused, because a program may intersect a prefix with a
+     * wider range on purpose.
+     */
+    void warnOfBoundOutsidePrefix() {
+        if (boundsHavePrefix() || WARNED_TABLES.size() >= WARNED_TABLES_MAX) {
+            return;
+        }
+        String name = Text.show(table);
+        if (WARNED_TABLES.add(name)) {
+            Log.warn(
+                    "the start or the end of a range in table \""
+                            + name
+                            + "\" lacks its prefix, and so excludes none or all of the prefix's"
+                            + " keys: give whole keys, or no prefix",
+                    null);
+        }
     }
 
     /**

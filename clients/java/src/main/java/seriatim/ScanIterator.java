@@ -49,6 +49,7 @@ final class ScanIterator implements Iterator<TableEntry> {
         this.range = range;
         this.kind = kind;
         left = range.mostKeys();
+        range.warnOfBoundOutsidePrefix();
     }
 
     @Override
