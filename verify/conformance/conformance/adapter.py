@@ -10,7 +10,7 @@ import os
 import subprocess
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import Any, Callable, Union
+from typing import Any, Callable, Optional, Union
 
 from .network import name_service
 

@@ -143,7 +143,7 @@ async def table_bound_outside_its_prefix_is_told(stage: Stage) -> None:
     async def size(result: Awaitable[Json]) -> int:
         found = await result
         found = found["results"][0] if "results" in found else found
-        return int(found["count"]) if "count" in found else len(found.get("entries", found.get("keys")))
+        return int(found["count"]) if "count" in found else len(found["entries" if "entries" in found else "keys"])
 
     reads: dict[str, Callable[[Json], Awaitable[int]]] = {
         "lazy scan": lambda it: lazy_scan(**it),
