@@ -36,4 +36,5 @@ pub(crate) mod timestamp_cache;
 pub(crate) mod tls_stream;
 pub(crate) mod waiters;
 pub(crate) mod wake_queues;
+pub(crate) mod worker_stop;
 pub(crate) mod write_buffer;

@@ -8,6 +8,7 @@ use seriatim_types::{
     Submission, WritePointer,
 };
 use seriatim_wire::tables::extended::{Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer};
+use seriatim_wire::tables::jobs::WorkerCall;
 use seriatim_wire::tables::replies::{Followed, Reply};
 use seriatim_wire::tables::store_calls::StorePiece;
 use seriatim_wire::tables::{self, Begin, Follow, FollowAction, TableOp};
@@ -57,6 +58,7 @@ pub(crate) enum Call<'c> {
     Feed(&'c FeedRequest),
     Table(&'c tables::Call<'c>),
     ExtendedTable(&'c ExtendedCall<'c>),
+    Worker(&'c WorkerCall<'c>),
     StorePiece(&'c StorePiece<'c>),
     Overview,
     Ping,
@@ -115,6 +117,7 @@ impl Call<'_> {
             Call::Feed(request) => session.feed(request)?,
             Call::Table(call) => session.table(call),
             Call::ExtendedTable(call) => session.extended_table(call),
+            Call::Worker(call) => session.worker(call),
             Call::StorePiece(piece) => session.store_piece(piece),
             Call::Overview => session.overview(),
             Call::Ping => session.ping(&[]),
@@ -192,7 +195,7 @@ impl Done {
     pub fn orphan(&self) -> Option<WritePointer> {
         match self {
             Done::Begun { pointer, .. } => Some(*pointer),
-            Done::Table(TableOp::Transaction | TableOp::ExtendedTransaction, body) => {
+            Done::Table(TableOp::Transaction | TableOp::ExtendedTransaction | TableOp::JobTransaction, body) => {
                 Some(WritePointer(u64::from_le_bytes(*body.strip_prefix(&[0])?.first_chunk()?)))
             }
             Done::Table(TableOp::Follow, body) => {

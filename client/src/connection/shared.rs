@@ -20,6 +20,7 @@ use crate::connection::link::Link;
 use crate::connection::route::Patience;
 use crate::connection::table_calls;
 use crate::connection::timestamp_cache::{self, TimestampCache};
+use crate::connection::worker_stop::WorkerStop;
 use crate::error::Error;
 use crate::util::clock::Deadline;
 use crate::util::hot_key::HotKey;
@@ -38,6 +39,7 @@ pub(crate) struct SharedConnection {
     hot_keys: Mutex<FxHashMap<&'static str, HotKey>>,
     /// Async callers use the link. Relaxed: read only by a process that was forked later.
     serves_tasks: AtomicBool,
+    worker_stop: WorkerStop,
     /// In a forked process: the connection that replaces this one.
     replacement: OnceBox<Arc<SharedConnection>>,
 }
@@ -65,6 +67,7 @@ impl SharedConnection {
             unremoved: Mutex::default(),
             hot_keys: Mutex::default(),
             serves_tasks: serves_tasks.into(),
+            worker_stop: WorkerStop::default(),
             replacement: OnceBox::new(),
         });
         let started = this.link.start_keeper().and_then(|()| this.link.background().start(Arc::downgrade(&this)));
@@ -94,6 +97,16 @@ impl SharedConnection {
             child
         };
         self.replacement.get_or_init(|| Box::new(start()))
+    }
+
+    /// For a closed connection: a new one with the same settings, which connects on first use as that of a forked process does.
+    pub fn reopened(&self) -> Arc<Self> {
+        // Without threads, its calls fail at their deadlines.
+        Self::start(self.link().for_forked_process(), false).0
+    }
+
+    pub fn worker_stop(&self) -> &WorkerStop {
+        &self.local().worker_stop
     }
 
     pub fn link(&self) -> &Link {

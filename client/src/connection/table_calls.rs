@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use seriatim_types::WritePointer;
 use seriatim_types::feed::FeedPosition;
 use seriatim_wire::tables::extended::{Answer, ExtendedCall, ExtendedReply, Extension};
+use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::{Found, Reply};
 use seriatim_wire::tables::{self, Action, FailureKind, Follow, FollowAction, Step, Target, Writes};
 use seriatim_wire::{DecodeError, ErrorCode};
@@ -58,12 +59,42 @@ pub(crate) fn ask_extended<T>(
         }
         Ok(Round::Reply(reply.map_err(Into::into).and_then(&mut take)))
     });
-    result.map_err(|error| match error {
+    result.map_err(explain_unknown_op)
+}
+
+/// As [`ask`], for the request of a worker. `request` makes each copy of it.
+pub(crate) fn ask_as_worker<'r>(
+    link: &Link,
+    request: impl Fn() -> WorkerCall<'r>,
+    deadline: Deadline,
+) -> Result<WorkerAnswer, Error> {
+    // The request has no cursor and decides no transaction, so it is repeated as the list of tables is.
+    let result = repeat(link, &tables::Call::Tables, deadline, |_, _| {
+        let request = request();
+        let done = link.call(Call::Worker(&request), deadline)?;
+        let Done::Table(_, body) = done else { return Ok(Round::Other(done)) };
+        Ok(Round::Reply(WorkerAnswer::decode_reply(&request, &body).map_err(Into::into)))
+    });
+    result.map_err(explain_unknown_op)
+}
+
+/// Sends several requests of a worker together, and repeats none. A request that fails in any way has no answer.
+pub(crate) fn try_as_worker(link: &Link, requests: &[WorkerCall<'_>], deadline: Deadline) -> Vec<Option<WorkerAnswer>> {
+    let replies = link.call_all(&Vec::from_iter(requests.iter().map(Call::Worker)), deadline);
+    let answer = |(request, reply)| match reply {
+        Ok(Done::Table(_, body)) => WorkerAnswer::decode_reply(request, &body).ok()?.ok(),
+        _ => None,
+    };
+    requests.iter().zip(replies).map(answer).collect()
+}
+
+fn explain_unknown_op(error: Error) -> Error {
+    match error {
         Error::Server(error) if error.code == ErrorCode::UnknownOp => {
             Error::Table(tables::Failure::new(FailureKind::Unsupported, EARLIER_RELEASE))
         }
         error => error,
-    })
+    }
 }
 
 /// What came back for one copy of a request.

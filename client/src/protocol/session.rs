@@ -504,6 +504,10 @@ impl Session {
         self.table_request(call.op(), |body| call.put(body))
     }
 
+    pub(crate) fn worker(&mut self, call: &tables::jobs::WorkerCall<'_>) -> AnswerPlace {
+        self.table_request(TableOp::Worker, |body| call.put(body))
+    }
+
     fn table_request(&mut self, op: TableOp, put: impl FnOnce(&mut Vec<u8>)) -> AnswerPlace {
         self.requests.alone(AnyOp::Table(op), |out, id| {
             let mut frame = op.request(out, id);

@@ -54,7 +54,7 @@ pub(super) struct State {
     timed_end: usize,
     /// The transaction has writes that the server has made, so it needs a commit even if `writes` is empty.
     has_writes_at_server: bool,
-    /// The number of requests that may have deleted a range.
+    /// The number of requests that may have deleted a range, or have removed or moved a job.
     pub range_deletes: u64,
     /// The commit that is under way is that of a spare.
     is_in_spare: bool,
@@ -286,14 +286,14 @@ impl State {
         self.tx.take_if(|_| self.begin.is_once);
     }
 
-    /// Claims the run's idempotency key, with an empty result.
-    pub fn claim(&mut self, key: &Arc<[u8]>) -> Result<(), Error> {
+    /// Claims the run's idempotency key, and stores this result with it.
+    pub fn claim(&mut self, key: &Arc<[u8]>, result: &[u8]) -> Result<(), Error> {
         if key.is_empty() {
             return Err(Error::InvalidCall("an idempotency key cannot be empty: give each request a key of its own"));
         }
         check_size("an idempotency key", key.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
         self.idempotency_key = Some(Arc::clone(key));
-        self.set_result(&[])
+        self.set_result(result)
     }
 
     pub fn set_result(&mut self, result: &[u8]) -> Result<(), Error> {
@@ -414,7 +414,8 @@ impl State {
     /// Makes an extended request, after the writes so far.
     pub fn act_extended(&mut self, extension: &Extension<'_>) -> Result<Answer, Error> {
         self.has_writes_at_server |= extension.writes();
-        self.range_deletes += u64::from(extension.writes() && matches!(extension, Extension::Query(_)));
+        self.range_deletes +=
+            u64::from(extension.writes() && matches!(extension, Extension::Query(_) | Extension::Job(_)));
         let deadline = self.start_call();
         self.act_until(Action::Write, Some(extension), deadline)
     }

@@ -134,7 +134,8 @@ impl Tables {
     }
 
     /// Closes the connection for all clones, snapshots and followers, as dropping the last of them does. Open transactions
-    /// are aborted, and a commit in flight fails with [`Error::Unknown`].
+    /// are aborted, and a commit in flight fails with [`Error::Unknown`]. A [worker](Tables::work) saves its running jobs over a
+    /// connection of its own.
     pub fn close(&self) {
         self.connection.link().close();
     }

@@ -98,7 +98,7 @@ impl Tables {
     }
 
     #[track_caller]
-    fn read_once<T>(&self, read: impl FnMut(&Tx) -> Result<T, Error>) -> Result<T, Error> {
+    pub(super) fn read_once<T>(&self, read: impl FnMut(&Tx) -> Result<T, Error>) -> Result<T, Error> {
         self.warn_if_nested();
         let begin = Begin { is_once: true, ..Begin::default() };
         self.retry(begin, Budget::new(ATTEMPTS_DEFAULT, self.deadline), None, read).map(|(value, _)| value)
@@ -124,18 +124,6 @@ impl Tables {
         time_to_live: Duration,
     ) -> Result<(), Error> {
         self.write_once(|tx| tx.put_expiring(table, &key, &value, time_to_live))
-    }
-
-    /// [`Tx::enqueue`] in a transaction of its own.
-    #[track_caller]
-    pub fn enqueue(&self, queue: &str, payload: impl AsRef<[u8]>) -> Result<(), Error> {
-        self.enqueue_after(queue, payload, Duration::ZERO)
-    }
-
-    /// [`Tx::enqueue_after`] in a transaction of its own.
-    #[track_caller]
-    pub fn enqueue_after(&self, queue: &str, payload: impl AsRef<[u8]>, delay: Duration) -> Result<(), Error> {
-        self.write_once(|tx| tx.enqueue_after(queue, &payload, delay))
     }
 
     /// [`Tx::delete`] in a transaction of its own.
@@ -184,7 +172,7 @@ impl Tables {
     }
 
     #[track_caller]
-    fn write_once<T>(&self, write: impl FnMut(&Tx) -> Result<T, Error>) -> Result<T, Error> {
+    pub(super) fn write_once<T>(&self, write: impl FnMut(&Tx) -> Result<T, Error>) -> Result<T, Error> {
         if self.is_nested() {
             return Err(Error::InvalidCall(
                 "this call would commit by itself inside the function of a transaction: use the transaction's own \

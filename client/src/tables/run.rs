@@ -148,7 +148,7 @@ impl Tables {
         let attempt = |tx: &Tx| -> Result<_, E> {
             attempts += 1;
             if let Some(key) = &self.idempotency_key {
-                tx.attempt().lock()?.claim(key)?;
+                tx.attempt().lock()?.claim(key, &[])?;
             }
             let value = nesting::inside(self.database, || closure(tx))?;
             let commit = tx.attempt().lock()?.commit(CommitPlan { is_retry: attempts > 1, wants_position })?;

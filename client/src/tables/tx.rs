@@ -10,7 +10,7 @@ use seriatim_wire::tables::extended::Timing;
 use smallvec::SmallVec;
 
 use crate::error::Error;
-use crate::tables::attempt::{Attempt, time_to_live_ms, whole_ms};
+use crate::tables::attempt::{Attempt, time_to_live_ms};
 use crate::tables::read::{Page, Read, Reads};
 use crate::tables::scan::{Scan, parse};
 use crate::tables::selection::Selection;
@@ -122,17 +122,6 @@ impl Tx {
         let timing = Timing::ExpiresAfter(time_to_live_ms(time_to_live)?);
         let write = Write::Put(table, key.as_ref(), value.as_ref());
         self.attempt().lock()?.write(write, Some(timing))
-    }
-
-    /// Adds a job to a queue, from which a [worker](crate::tables::Tables::work) takes it if the transaction commits.
-    pub fn enqueue(&self, queue: &str, payload: impl AsRef<[u8]>) -> Result<(), Error> {
-        self.enqueue_after(queue, payload, Duration::ZERO)
-    }
-
-    /// As [`Tx::enqueue`], for a job that is due `delay` after the transaction's begin.
-    pub fn enqueue_after(&self, queue: &str, payload: impl AsRef<[u8]>, delay: Duration) -> Result<(), Error> {
-        let write = Write::Put(queue, b"", payload.as_ref());
-        self.attempt().lock()?.write(write, Some(Timing::DueAfter(whole_ms(delay))))
     }
 
     /// Deletes the selected keys, and returns their number. Each key counts as a write of the transaction.

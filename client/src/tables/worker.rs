@@ -1,26 +1,36 @@
-//! The worker of a job queue. The server chooses and leases the jobs, so the worker keeps no state between two jobs.
+//! The worker of a job queue. The server chooses the jobs and decides what follows a failure. A worker only performs jobs
+//! and reports on them, as "What a worker does" in `formats/wire/JOBS.md` specifies.
+//!
+//! | file | job |
+//! |---|---|
+//! | `worker.rs` | the options, and the public calls |
+//! | `worker/slots.rs` | the loop that takes, performs and saves one job at a time; a worker has one for each concurrent job |
+//! | `worker/leases.rs` | the thread that renews the leases of all running jobs, and tells the server of a stop |
+//! | `worker/performer.rs` | the thread for `perform`, which a worker can abandon |
 
-use std::fmt::{Arguments, Display};
-use std::io::{self, Write as _};
+mod leases;
+mod performer;
+mod slots;
+
+use std::any::type_name;
+use std::fmt::Display;
 use std::num::NonZeroU64;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use seriatim_types::text::quote;
-use seriatim_wire::tables::FailureKind;
-use seriatim_wire::tables::extended::{Answer, Extension, Lease, Leased, QueuedJob};
+use seriatim_wire::tables::jobs::Policy;
 
-use crate::connection::table_calls::other_reply;
+use self::performer::Performer;
+use self::slots::{Setback, Settings, Worker};
 use crate::error::Error;
 use crate::tables::attempt::{check_keys, whole_ms};
 use crate::tables::database::Tables;
 use crate::tables::run::RunOptions;
 use crate::tables::tx::Tx;
-use crate::util::random::random;
+use crate::util::clock::finite;
+use crate::util::panic::caught;
 
-/// The pause of a worker that has got no job is random, so that workers which have started together ask in turn.
-const PAUSE_MS_MIN: u64 = 50;
-const PAUSE_MS_MAX: u64 = 500;
+const TIME_LIMIT_DEFAULT: Duration = Duration::from_secs(3600);
 
 /// A job of a queue, as [`Tables::work`] passes it on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +44,7 @@ pub struct Job {
     pub attempt: u64,
 }
 
-/// Options of [`Tables::work`].
+/// Options of [`Tables::work`] and [`Tables::work_on_threads`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct WorkOptions {
@@ -42,6 +52,9 @@ pub struct WorkOptions {
     attempts_max: u32,
     idle: Duration,
     run: RunOptions,
+    concurrency: usize,
+    time_limit: Option<Duration>,
+    retry_pause: Option<Duration>,
 }
 
 impl Default for WorkOptions {
@@ -51,17 +64,20 @@ impl Default for WorkOptions {
             attempts_max: 20,
             idle: Duration::MAX,
             run: RunOptions::default(),
+            concurrency: 1,
+            time_limit: None,
+            retry_pause: None,
         }
     }
 }
 
 impl WorkOptions {
-    /// The time for which no other worker gets a job that this worker has taken. Default 60 s.
+    /// The time for which a worker that has died keeps its job. A live worker renews the lease. Default 60 s.
     pub fn lease(self, lease: Duration) -> WorkOptions {
         WorkOptions { lease, ..self }
     }
 
-    /// A job that has had this many attempts moves to the table `QUEUE.failed`. Default 20, and 0 means no limit.
+    /// A job that has had this many attempts is [given up](Tables::failed_jobs). Default 20, and 0 means no limit.
     pub fn attempts(self, attempts_max: u32) -> WorkOptions {
         WorkOptions { attempts_max, ..self }
     }
@@ -75,17 +91,37 @@ impl WorkOptions {
     pub fn transactions(self, run: RunOptions) -> WorkOptions {
         WorkOptions { run, ..self }
     }
+
+    /// The number of jobs that [`Tables::work_on_threads`] performs at a time. Default 1, which is all that
+    /// [`Tables::work`] accepts.
+    pub fn concurrency(self, concurrency: usize) -> WorkOptions {
+        WorkOptions { concurrency, ..self }
+    }
+
+    /// An attempt fails if its `perform` takes longer than this. Default one hour, or the lease if that is longer. Only
+    /// [`Tables::work_on_threads`] then goes on without waiting for `perform`.
+    pub fn time_limit(self, time_limit: Duration) -> WorkOptions {
+        WorkOptions { time_limit: Some(time_limit), ..self }
+    }
+
+    /// The pause after a job's first failure, which doubles with each attempt up to an hour. Default 1 s, or the lease if
+    /// that is shorter.
+    pub fn retry_pause(self, retry_pause: Duration) -> WorkOptions {
+        WorkOptions { retry_pause: Some(retry_pause), ..self }
+    }
 }
 
 impl Tables {
-    /// Takes the jobs that [`Tx::enqueue`] has added to a queue, one at a time. Any number of workers may share a queue.
+    /// Takes the jobs that [`Tx::enqueue`] has added to a queue, one at a time and on the caller's thread. Any number of
+    /// workers may share a queue.
     ///
     /// `perform` runs outside any transaction, and may run more than once for a job. `save` gets the result, in the
     /// transaction that removes the job, so **the writes of `save` take effect exactly once for each job**. If either
-    /// function fails, the worker prints the error to standard error, and the job is due again after its lease.
+    /// function fails, the worker prints the error to standard error, and the job is due again after a
+    /// [pause](WorkOptions::retry_pause). A panic fails the job too, and then reaches the caller.
     ///
-    /// The call outlasts the failures of servers. It returns `Ok` when the worker is [idle](WorkOptions::until_idle), or
-    /// when another thread [closes](Tables::close) the client.
+    /// The call outlasts the failures of servers. It returns `Ok` when the worker is [idle](WorkOptions::until_idle), and
+    /// after [`Tables::stop_workers`] or [`Tables::close`]. It first finishes and saves the job that it is performing.
     ///
     /// # Errors
     /// If the worker can never get a job, for example because its token may not write to the queue.
@@ -97,51 +133,66 @@ impl Tables {
         mut perform: impl FnMut(&Job) -> Result<T, E>,
         mut save: impl FnMut(&Tx, &T) -> Result<(), E>,
     ) -> Result<(), Error> {
-        let lease = self.checked_lease(queue, &options)?;
-        let mut last_job = Instant::now();
-        let mut is_cut_off = false;
-        while !self.connection.link().lock().is_closed {
-            let leased = self.run(|tx| ask_for_job(tx, lease));
-            let was_cut_off = std::mem::replace(&mut is_cut_off, leased.is_err());
-            match leased {
-                Ok(Leased::Job(QueuedJob { key, id, attempts, payload })) => {
-                    let job = Job { id, payload, attempt: attempts };
-                    let completed = perform(&job).and_then(|result| {
-                        self.run_with(options.run, |tx| complete(tx, queue, &key, || save(tx, &result)))
-                    });
-                    let id = job.id;
-                    match completed.map(|done| done.value) {
-                        Ok(true) => {}
-                        Ok(false) => {
-                            warn(queue, format_args!("job {id} has outlasted its lease: choose a longer lease"))
-                        }
-                        Err(error) => warn(queue, format_args!("attempt {attempts} at job {id} has failed: {error}")),
-                    }
-                    last_job = Instant::now();
-                }
-                Ok(Leased::GivenUp(QueuedJob { id, attempts, .. })) => {
-                    warn(queue, format_args!("job {id} has moved to table {queue}.failed after {attempts} attempts"));
-                    last_job = Instant::now();
-                }
-                Ok(Leased::Nothing) if last_job.elapsed() >= options.idle => break,
-                Ok(Leased::Nothing) => thread::sleep(pause().min(options.idle.saturating_sub(last_job.elapsed()))),
-                Err(_) if self.connection.link().lock().is_closed => break,
-                Err(error) if !may_pass(&error) => return Err(error),
-                Err(error) => {
-                    if !was_cut_off {
-                        warn(queue, format_args!("the worker cannot get a job, and keeps trying: {error}"));
-                    }
-                    thread::sleep(pause());
-                }
-            }
+        if options.concurrency > 1 {
+            return Err(Error::InvalidCall(
+                "Tables::work performs one job at a time: use Tables::work_on_threads for a higher concurrency",
+            ));
         }
-        Ok(())
+        let settings = self.checked_settings(queue, &options, false)?;
+        Worker::new(self, settings).run(|worker| {
+            worker.run_slot(|job| outcome_of(|| perform(job)), |tx, result| save(tx, result).map_err(error_text))
+        })
     }
 
-    fn checked_lease<'q>(&self, queue: &'q str, options: &WorkOptions) -> Result<Lease<'q>, Error> {
+    /// As [`Tables::work`], but calls the functions on threads of its own. So it can perform
+    /// [several jobs](WorkOptions::concurrency) at a time, and a job that hangs does not hold it up.
+    ///
+    /// At the [time limit](WorkOptions::time_limit) the worker abandons the thread of `perform`, and takes the next job.
+    /// That thread runs on, and its result is dropped. After a panic, the worker finishes its other jobs, and then passes
+    /// the panic on to the caller.
+    ///
+    /// # Errors
+    /// As for [`Tables::work`].
+    #[track_caller]
+    pub fn work_on_threads<T: Send + 'static, E: From<Error> + Display>(
+        &self,
+        queue: &str,
+        options: WorkOptions,
+        perform: impl Fn(&Job) -> Result<T, E> + Send + Sync + 'static,
+        save: impl Fn(&Tx, &T) -> Result<(), E> + Sync,
+    ) -> Result<(), Error> {
+        let settings = self.checked_settings(queue, &options, true)?;
+        let perform = Arc::new(move |job: &Job| outcome_of(|| perform(job)));
+        Worker::new(self, settings).run(|worker| {
+            worker.run_slots(|| {
+                let mut performer = Performer::new(Arc::clone(&perform) as _, settings.time_limit);
+                worker.run_slot(|job| performer.perform(job), |tx, result| save(tx, result).map_err(error_text));
+            })
+        })
+    }
+
+    /// Stops every worker of this client and its clones, also those that start later. Each takes no further job, finishes
+    /// and saves its running jobs, and returns `Ok`. The client stays usable.
+    ///
+    /// The call does not wait, so it may be made in `perform` or in a signal handler.
+    pub fn stop_workers(&self) {
+        self.connection.worker_stop().set();
+    }
+
+    fn checked_settings<'q>(
+        &self,
+        queue: &'q str,
+        options: &WorkOptions,
+        abandons: bool,
+    ) -> Result<Settings<'q>, Error> {
         check_keys(queue, &[""])?;
-        let problem = match NonZeroU64::new(whole_ms(options.lease)) {
-            None => "a lease cannot be zero: choose a time that is longer than the slowest job",
+        let WorkOptions { lease, attempts_max, idle, run, concurrency, time_limit, retry_pause } = *options;
+        let problem = match NonZeroU64::new(whole_ms(lease)) {
+            None => "a lease cannot be zero: choose the time for which a dead worker may keep its job",
+            Some(_) if concurrency == 0 => "the concurrency cannot be zero: choose at least 1",
+            Some(_) if time_limit == Some(Duration::ZERO) => {
+                "a time limit cannot be zero: choose a time that is longer than the slowest job"
+            }
             Some(_) if self.idempotency_key.is_some() || self.deadline.is_some() => {
                 "a worker has neither an idempotency key nor a deadline: use a client without them"
             }
@@ -149,43 +200,24 @@ impl Tables {
                 "a worker would commit by itself inside the function of a transaction: start it outside the function, \
                  or use Tables::independent"
             }
-            Some(lease_ms) => return Ok(Lease { queue, lease_ms, attempts_max: options.attempts_max.into() }),
+            Some(lease_ms) => {
+                // On the wire, 0 stands for the default.
+                let first_pause_ms = retry_pause.map_or(0, |pause| whole_ms(pause).max(1));
+                let policy = Policy { lease_ms, attempts_max: attempts_max.into(), first_pause_ms };
+                let time_limit = finite(time_limit.unwrap_or(TIME_LIMIT_DEFAULT.max(lease)));
+                return Ok(Settings { queue, policy, idle, run, concurrency, time_limit, abandons });
+            }
         };
         Err(Error::InvalidCall(problem))
     }
 }
 
-fn ask_for_job(tx: &Tx, lease: Lease<'_>) -> Result<Leased, Error> {
-    let Answer::Leased(leased) = tx.attempt().lock()?.act_extended(&Extension::Lease(lease))? else { other_reply() };
-    Ok(leased)
+/// Calls the application's `perform`.
+fn outcome_of<T, E: Display>(perform: impl FnOnce() -> Result<T, E>) -> Result<T, Setback> {
+    caught(|| perform().map_err(error_text)).map_err(Setback::Panicked)?.map_err(Setback::Failed)
 }
 
-/// Removes a job and saves its result. Returns false if another worker has taken the job over.
-fn complete<E: From<Error>>(tx: &Tx, queue: &str, key: &[u8], save: impl FnOnce() -> Result<(), E>) -> Result<bool, E> {
-    if tx.get(queue, key)?.is_none() {
-        return Ok(false);
-    }
-    tx.delete(queue, key)?;
-    save()?;
-    Ok(true)
-}
-
-/// Whether a later lease may succeed after this failure.
-fn may_pass(error: &Error) -> bool {
-    match error {
-        Error::Table(failure) => {
-            !matches!(failure.kind, FailureKind::Invalid | FailureKind::Forbidden | FailureKind::Unsupported)
-        }
-        Error::Unknown { .. } => true,
-        _ => error.is_retryable(),
-    }
-}
-
-fn pause() -> Duration {
-    Duration::from_millis(PAUSE_MS_MIN + random() % (PAUSE_MS_MAX - PAUSE_MS_MIN))
-}
-
-/// The client has no logger, so warnings go to standard error.
-fn warn(queue: &str, warning: Arguments<'_>) {
-    let _ = writeln!(io::stderr(), "seriatim: warning: queue {}: {warning}", quote(queue));
+/// The text that the server keeps of an application's error.
+fn error_text<E: Display>(error: E) -> String {
+    format!("{}: {error}", type_name::<E>())
 }

@@ -213,10 +213,10 @@ impl Adapter {
         let executed = executor.execute(|context| {
             attempts += 1;
             let view = context.current().expect("the executor has begun a transaction").clone();
-            let (name, pointer) = (format!("run-{}-{attempts}", step.id), view.write_pointer().to_string());
+            let (name, pointer) = (format!("run-{}-{attempts}", step.number()), view.write_pointer().to_string());
             self.transactions.put(&name, Transaction { form: Form::Attempt(view), keys: Arc::clone(&keys) });
             let answer =
-                self.driver.call(json!({"method": "attempt", "step": step.id, "tx": name, "pointer": pointer}));
+                self.driver.call(json!({"method": "attempt", "step": step.number(), "tx": name, "pointer": pointer}));
             drop(self.transactions.take(&name));
             answer
         });

@@ -32,20 +32,20 @@ impl Driver {
 
     /// Does the driver's operations for a step, until it has no more.
     pub fn operate(&self, step: &Step, act: impl FnMut(&Step) -> Result<Value, Failed>) -> Result<(), Failed> {
-        self.operate_with(step, json!({}), act)
+        self.operate_with(step.number(), json!({}), act)
     }
 
-    /// As [`Driver::operate`], with further `fields` in the first call.
+    /// As [`Driver::operate`], for the step with this number, and with further `fields` in the first call.
     pub fn operate_with(
         &self,
-        step: &Step,
+        step: u64,
         mut fields: Value,
         mut act: impl FnMut(&Step) -> Result<Value, Failed>,
     ) -> Result<(), Failed> {
         let mut failure = None;
         loop {
             fields["method"] = "operate".into();
-            fields["step"] = step.id.into();
+            fields["step"] = step.into();
             let op = self.ask(fields)?["do"].take();
             let Some(op): Option<Step> = serde_json::from_value(op).map_err(Failed::other)? else { return Ok(()) };
             if op.op == "rethrow" {

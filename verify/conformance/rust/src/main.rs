@@ -39,16 +39,16 @@ fn main() -> std::io::Result<()> {
         if step.op == "stop" {
             let was_stoppable = stops.remove(&step.step).is_some();
             let result = was_stoppable.then(|| json!({})).ok_or_else(|| Failed::other("no such stoppable step"));
-            driver::report(step.id, result);
+            driver::report(step.number(), result);
             continue;
         }
         let stop = step.stoppable.then(|| {
             let (sender, receiver) = oneshot::channel();
-            stops.insert(step.id, sender);
+            stops.insert(step.number(), sender);
             receiver
         });
         let adapter = Arc::clone(&adapter);
-        std::thread::spawn(move || driver::report(step.id, adapter.perform(&step, stop)));
+        std::thread::spawn(move || driver::report(step.number(), adapter.perform(&step, stop)));
     }
     // Steps that still wait end with the process.
     Ok(())

@@ -12,7 +12,8 @@ use crate::tuples::{self, from_hex, hex_digits};
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Step {
-    pub id: u64,
+    /// The number of a step, or the ID of the job that an operation is about.
+    pub id: Value,
     pub op: String,
     pub client: String,
     pub tx: String,
@@ -101,10 +102,25 @@ pub struct Step {
 
     pub delay_ms: u64,
     pub lease_ms: Option<u64>,
+    pub concurrency: Option<usize>,
+    pub time_limit_ms: Option<u64>,
+    pub retry_pause_ms: Option<u64>,
     pub saves: Option<bool>,
 }
 
 impl Step {
+    pub fn number(&self) -> u64 {
+        self.id.as_u64().unwrap_or_default()
+    }
+
+    pub fn job_id(&self) -> &str {
+        self.id.as_str().unwrap_or_default()
+    }
+
+    pub fn delay(&self) -> Duration {
+        Duration::from_millis(self.delay_ms)
+    }
+
     pub fn timeout(&self) -> Option<Duration> {
         self.timeout_ms.map(Duration::from_millis)
     }

@@ -141,7 +141,9 @@ pub fn in_transaction<'t>(db: &Tables, tx: &'t Tx, scan: &mut Option<Scan<'t>>, 
         "add" => tx.add(&op.table, &op.key, amount()?),
         "set_counter" => tx.set_counter(&op.table, &op.key, amount()?),
         "emit" => tx.emit(&op.topic, &op.payload),
-        "enqueue" => tx.enqueue_after(&op.table, &op.payload, Duration::from_millis(op.delay_ms)),
+        "enqueue" => return Ok(json!({"id": tx.enqueue_job(&op.table, &op.payload, op.delay())?})),
+        "cancel_job" => return Ok(json!({"found": tx.cancel_job(&op.table, op.job_id())?})),
+        "retry_job" => return Ok(json!({"found": tx.retry_job(&op.table, op.job_id())?})),
         "set_result" => tx.set_result(&op.value),
         "delete_range" => return Ok(json!({"count": tx.delete_range(&selection(op)?)?})),
         "nested" => match (with_options(db, op), op.call.as_str()) {
@@ -162,7 +164,19 @@ pub fn on_client(db: &Tables, op: &Step) -> Result<Value, Failed> {
             db.put_expiring(&op.table, &op.keys[0], op.repeated_value(), time)
         }
         "put" => db.put(&op.table, &op.keys[0], op.repeated_value()),
-        "enqueue" => db.enqueue_after(&op.table, &op.payload, Duration::from_millis(op.delay_ms)),
+        "enqueue" => return Ok(json!({"id": db.enqueue_job(&op.table, &op.payload, op.delay())?})),
+        "cancel_job" => return Ok(json!({"found": db.cancel_job(&op.table, op.job_id())?})),
+        "retry_job" => return Ok(json!({"found": db.retry_job(&op.table, op.job_id())?})),
+        "failed_jobs" => {
+            let jobs = db.failed_jobs(&op.table, op.limit.unwrap_or(usize::MAX))?.into_iter().map(|job| {
+                json!({"id": job.id, "payload": bytes_text(job.payload), "attempts": job.attempts, "error": job.error})
+            });
+            return Ok(json!({"jobs": Value::from_iter(jobs)}));
+        }
+        "stop_workers" => {
+            db.stop_workers();
+            Ok(())
+        }
         "delete" => db.delete(&op.table, &op.key),
         "add" => db.add(&op.table, &op.key, op.amount.parse().map_err(Failed::invalid_argument)?),
         "scan" => return Ok(KeyForm::of(op).entries(db.scan(&selection(op)?)?)?),

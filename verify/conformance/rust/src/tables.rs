@@ -60,7 +60,7 @@ fn attempt(report: &AttemptReport<'_>) -> Value {
     })
 }
 
-pub fn perform(opened: &Opened, step: &Step, driver: &Driver) -> Result<Value, Failed> {
+pub fn perform(opened: &Opened, step: &Step, driver: &Arc<Driver>) -> Result<Value, Failed> {
     let db = with_options(&opened.db, step);
     let timeout = step.lifetime_ms.map(Duration::from_millis);
     let attempts_max = step.attempts.unwrap_or(RunOptions::default().attempts_max);
@@ -68,7 +68,7 @@ pub fn perform(opened: &Opened, step: &Step, driver: &Driver) -> Result<Value, F
     let holder = step.holder.as_deref().map(StoreName::new).transpose().map_err(Failed::invalid_argument)?;
     let operate = |tx: &Tx, first: Value| {
         let mut scan = None;
-        driver.operate_with(step, first, |op| table_operations::in_transaction(&opened.db, tx, &mut scan, op))
+        driver.operate_with(step.number(), first, |op| table_operations::in_transaction(&opened.db, tx, &mut scan, op))
     };
     match step.op.as_str() {
         "close" => {
@@ -106,9 +106,10 @@ pub fn perform(opened: &Opened, step: &Step, driver: &Driver) -> Result<Value, F
             })?;
         }
         "table_work" => {
-            let perform = |job: &Job| {
+            let (driver, number) = (Arc::clone(driver), step.number());
+            let perform = move |job: &Job| {
                 let fields = json!({"id": job.id, "payload": bytes_text(&job.payload), "attempt": job.attempt});
-                driver.operate_with(step, json!({"job": fields}), |op| Err(Failed::unknown(&op.op)))?;
+                driver.operate_with(number, json!({"job": fields}), |op| Err(Failed::unknown(&op.op)))?;
                 Ok(job.id.clone())
             };
             let save = |tx: &Tx, id: &String| match step.saves {
@@ -118,7 +119,12 @@ pub fn perform(opened: &Opened, step: &Step, driver: &Driver) -> Result<Value, F
             // The step's `attempts` are those of a job.
             let run = RunOptions { attempts_max: RunOptions::default().attempts_max, ..options };
             let queue = String::from_utf8_lossy(step.queue.as_ref().map(Key::as_ref).unwrap_or_default());
-            db.work(&queue, work_options(step).transactions(run), perform, save)?;
+            let options = work_options(step).transactions(run);
+            if step.concurrency.is_some() || step.time_limit_ms.is_some() {
+                db.work_on_threads(&queue, options, perform, save)?;
+            } else {
+                db.work(&queue, options, perform, save)?;
+            }
         }
         "table_attempts" => return Ok(json!({"attempts": std::mem::take(&mut *opened.attempts.lock().unwrap())})),
         "table_get" => return Ok(values_fields(&db.get_many(&step.table, &step.keys)?)),
@@ -170,6 +176,11 @@ fn work_options(step: &Step) -> WorkOptions {
     let options = WorkOptions::default();
     let options = if let Some(ms) = step.lease_ms { options.lease(Duration::from_millis(ms)) } else { options };
     let options = if let Some(attempts) = step.attempts { options.attempts(attempts) } else { options };
+    let options = if let Some(concurrency) = step.concurrency { options.concurrency(concurrency) } else { options };
+    let options =
+        if let Some(ms) = step.time_limit_ms { options.time_limit(Duration::from_millis(ms)) } else { options };
+    let options =
+        if let Some(ms) = step.retry_pause_ms { options.retry_pause(Duration::from_millis(ms)) } else { options };
     if let Some(ms) = step.idle_ms { options.until_idle(Duration::from_millis(ms)) } else { options }
 }
 
