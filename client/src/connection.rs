@@ -6,7 +6,7 @@
 //! transactions that are begun there in advance, and [`spare_calls`] the requests for those. A table server passes
 //! requests on to its sequencer over a [`relay`] connection. [`store_calls`] has an admin's calls to the
 //! stores of a table server, and [`overview`] an admin's request for its reports. Async callers add the [`io_threads`],
-//! the [`task_state`] and the [`wake_queues`].
+//! the [`task_state`] and the [`wake_queues`]. [`worker_stop`] stops the workers of job queues.
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;

@@ -7,6 +7,7 @@ mod full_log;
 mod limits;
 mod reads;
 mod rights;
+mod rust_workers;
 mod sequencer;
 mod shared_calls;
 mod store_calls;
