@@ -292,6 +292,14 @@ class Operations:
                 await done(copy.close())
         if op == "delete_range":
             return {"count": await done(it.delete_range(table, **selection_of(asked)))}
+        if op == "enqueue":
+            options = {**present(asked, "idempotency_key"), "delay": seconds(asked, "delay_ms") or 0}
+            return {"id": await done(it.enqueue(table, key_of(asked["payload"]), **options))}
+        if op in ("cancel_job", "retry_job"):
+            return {"found": await done(getattr(it, op)(table, asked["id"]))}
+        if op == "failed_jobs":
+            jobs = await done(it.failed_jobs(table, **present(asked, "limit")))
+            return {"jobs": [{**job._asdict(), "payload": shown(job.payload)} for job in jobs]}
         if op == "create_table":
             options = {**present(asked, "counters"), "time_to_live": seconds(asked, "time_to_live_ms")}
             return {"changed": await done(it.create_table(table, **options))}
@@ -315,8 +323,8 @@ class Operations:
             await done(it.delete(table, key, **options))
         elif op == "emit":
             it.emit(asked["topic"], key_of(asked["payload"]))
-        elif op == "enqueue":
-            await done(it.enqueue(table, key_of(asked["payload"]), delay=seconds(asked, "delay_ms") or 0, **options))
+        elif op == "stop_workers":
+            it.stop_workers()
         elif op == "set_result":
             it.set_result(key_of(asked["value"]))
         elif op == "acknowledge":
@@ -663,9 +671,10 @@ class Adapter:
         def save(tx: Any, performed: str) -> object:
             return self._function(step, tx, performed=performed)
 
-        options: Json = {"idle": seconds(step, "idle_ms")}
-        if "lease_ms" in step:
-            options["lease"] = seconds(step, "lease_ms")
+        options = present(step, "concurrency")
+        for option in ("idle", "lease", "time_limit", "retry_pause"):
+            if f"{option}_ms" in step:
+                options[option] = seconds(step, f"{option}_ms")
         if "attempts" in step:
             options["attempts"] = step["attempts"] or None
         functions = perform_in_a_task if is_async else perform, save if step.get("saves", True) else None

@@ -35,7 +35,8 @@ from .errors import (
 from .messages import Batch, Cause, CleanBound, HotId, ServerState, State, Status
 from .participant import Participant
 from .snapshot import Snapshot
-from .table_messages import Change, Cleared, Committed, Entry, Job, Message, Page, TableInfo
+from .table_jobs import FailedJob, Job
+from .table_messages import Change, Cleared, Committed, Entry, Message, Page, TableInfo
 from .table_run import Attempt, Done
 from .tables import Follower, Scan, Tables, TableSnapshot, TableTransaction, open_tables
 from .tuples import Float32, pack, unpack
@@ -58,6 +59,7 @@ __all__ = [
     "Done",
     "Entry",
     "Expired",
+    "FailedJob",
     "FeedError",
     "Float32",
     "Follower",

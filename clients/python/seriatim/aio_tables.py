@@ -14,6 +14,8 @@ from . import arguments, parts, table_feed, table_nesting, table_requests
 from . import table_messages as fields
 from .aio_driver import Driver
 from .aio_link import Link
+from .aio_worker import TaskWorker
+from .aio_worker import awaitable as _awaitable
 from .errors import SeriatimError, WrongType
 from .hot_keys import bind, transaction_place
 from .interrupts import reraise_interrupt
@@ -22,24 +24,19 @@ from .parts import Part, _typed_async
 from .session import Ask, Steps
 from .table_consumer import BATCH, Consumer
 from .table_feed import Filter, TableFilter, Watch
-from .table_messages import Committed, Data, Entry, Job, Key, Page, TableInfo, as_text, begin
+from .table_jobs import FAILED_JOBS, FailedJob, FailedJobs, Job
+from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_text, begin
 from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished
 from .table_spares import CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, View, Writes
-from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Worker
+from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, stop_workers
 from .tls import Tls
 
 if TYPE_CHECKING:
     from .decorators import AsyncDecorator
 
 T = TypeVar("T")
-
-
-def _awaitable(pending: Awaitable[T]) -> Awaitable[T]:
-    if not inspect.isawaitable(pending):
-        raise WrongType("the asyncio client needs an async function")
-    return pending
 
 
 class _Reads(View):
@@ -148,6 +145,12 @@ class TableTransaction(_Reads, Writes):
         limit: Optional[int] = None,
     ) -> int:
         return await self._read(self._delete_range(table, prefix, start, end, limit))
+
+    async def cancel_job(self, queue: str, id: str) -> bool:
+        return await self._read(self._cancel_job(queue, id))
+
+    async def retry_job(self, queue: str, id: str) -> bool:
+        return await self._read(self._retry_job(queue, id))
 
 
 class TableSnapshot(_Reads):
@@ -507,17 +510,55 @@ class Tables(Driver):
         deadline: Optional[float] = None,
         idempotency_key: Optional[Key] = None,
         independent: bool = False,
-    ) -> None:
+    ) -> str:
         options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        await self._write("enqueue", lambda tx: tx.enqueue(queue, payload, delay=delay), options)
+        return await self._write("enqueue", lambda tx: tx._enqueue_alone(queue, payload, delay), options)
 
-    async def _write(self, call: str, write: Callable[[TableTransaction], None], options: Options) -> None:
-        async def function(tx: TableTransaction) -> None:
-            write(tx)
+    async def cancel_job(
+        self,
+        queue: str,
+        id: str,
+        *,
+        deadline: Optional[float] = None,
+        idempotency_key: Optional[Key] = None,
+        independent: bool = False,
+    ) -> bool:
+        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
+        return await self._change("cancel_job", lambda tx: tx.cancel_job(queue, id), options)
 
+    async def retry_job(
+        self,
+        queue: str,
+        id: str,
+        *,
+        deadline: Optional[float] = None,
+        idempotency_key: Optional[Key] = None,
+        independent: bool = False,
+    ) -> bool:
+        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
+        return await self._change("retry_job", lambda tx: tx.retry_job(queue, id), options)
+
+    async def failed_jobs(
+        self, queue: str, *, limit: Optional[int] = FAILED_JOBS, independent: bool = False
+    ) -> list[FailedJob]:
+        pages = FailedJobs(queue, limit)
+        while not pages.is_complete:
+            await self._read_once(lambda tx: self._run(tx._failed_jobs(pages)), independent)
+        return pages.jobs
+
+    async def _write(self, call: str, write: Callable[[TableTransaction], T], options: Options) -> T:
+        async def function(tx: TableTransaction) -> T:
+            return write(tx)
+
+        return await self._change(call, function, options, site=write)
+
+    async def _change(
+        self, call: str, function: Callable[[TableTransaction], Awaitable[T]], options: Options, site: object = None
+    ) -> T:
+        """`site` is the function by which the server tells this call from others, if that is not `function`."""
         if not options.independent:
             table_nesting.refuse_inside(self, call, f"call tx.{call}")
-        await self._attempts(function, Run(self, write, options))
+        return await self._attempts(function, Run(self, site or function, options))
 
     async def create_table(
         self, name: str, *, counters: bool = False, time_to_live: Optional[float] = None, independent: bool = False
@@ -602,36 +643,23 @@ class Tables(Driver):
         perform: Callable[[Job], Awaitable[T]],
         save: Optional[Callable[[TableTransaction, T], Awaitable[object]]] = None,
         *,
-        lease: float = LEASE_SECONDS,
+        concurrency: int = 1,
+        time_limit: Optional[float] = None,
         attempts: Optional[int] = JOB_ATTEMPTS,
+        retry_pause: Optional[float] = None,
+        lease: float = LEASE_SECONDS,
         idle: Optional[float] = None,
         serializable: bool = False,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         independent: bool = False,
     ) -> None:
+        settings = Settings(concurrency, time_limit, attempts, retry_pause, lease, idle)
         options = Options(serializable, timeout, label, independent=independent)
-        worker = Worker(self, queue, perform, save, lease, attempts, idle, options)
+        await TaskWorker(self, Tables, queue, perform, save, settings, options).run()
 
-        async def finish(key: bytes, result: T, tx: TableTransaction) -> bool:
-            if await tx.get(queue, key) is None:
-                return False
-            tx.delete(queue, key)
-            if save is not None:
-                check_finished(await _awaitable(save(tx, result)), save)
-            return True
-
-        while (pause := worker.next_pause()) is not None:
-            if pause:
-                await self._pause(pause)
-            held = None
-            with worker.leasing() as run:
-                held = worker.leased(await self._attempts(lambda tx: tx._read(worker.lease(tx)), run))
-            if held is not None:
-                with worker.working(held) as run:
-                    result = await _awaitable(perform(held.job))
-                    check_finished(result, perform)
-                    worker.finished(held, await self._attempts(functools.partial(finish, held.key, result), run))
+    def stop_workers(self) -> None:
+        stop_workers(self)
 
     async def wait_for_change(
         self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None

@@ -24,6 +24,7 @@ from .stores import Stores
 from .tls import Tls, context
 
 K = TypeVar("K", bound=Keeper)
+C = TypeVar("C", bound="BaseClient[Any]")
 log = logging.getLogger("seriatim")
 
 _DEFAULT_TIMEOUT = 10.0
@@ -37,6 +38,8 @@ class BaseClient(Generic[K]):
     """Whether its servers are table servers."""
     _on_attempt: Optional[Callable[[Any], object]] = None
     """The callback of a client of tables."""
+    _workers_are_stopped = False
+    _stands_in_for: object = None
 
     def __init__(
         self,
@@ -76,18 +79,25 @@ class BaseClient(Generic[K]):
         """A copy has the same settings, and its own session and connection."""
         if isinstance(self._tls_argument, ssl.SSLContext):
             raise WrongType("cannot pickle a client with an ssl.SSLContext: pass the path of the CA file as tls")
-        session = self._session
-        create = functools.partial(
-            type(self),
-            label=session._label,
-            timeout=self._timeout,
-            reply_timeout=self._reply_timeout,
-            silence_timeout=self._silence_timeout,
-            store=session._store,
-            token=session._token,
-            tls=self._tls_argument,
-        )
+        create = functools.partial(type(self), **self._settings(), tls=self._tls_argument)
         return create, (self._addresses,), {"_stores": copy.deepcopy(self._stores), "_on_attempt": self._on_attempt}
+
+    def _stand_in(self, kind: type[C]) -> C:
+        """A client with the same settings, for a worker's requests that this client cannot make. It connects when it is used."""
+        client = kind(self._addresses, **self._settings(), tls=self._tls)
+        client._on_attempt, client._stands_in_for = self._on_attempt, self
+        return client
+
+    def _settings(self) -> dict[str, Any]:
+        session = self._session
+        return {
+            "label": session._label,
+            "timeout": self._timeout,
+            "reply_timeout": self._reply_timeout,
+            "silence_timeout": self._silence_timeout,
+            "store": session._store,
+            "token": session._token,
+        }
 
     def _new_keeper(self, session: Session, route: Route) -> K:
         return self._KEEPER(session, route, self._tls, weakref.ref(self))

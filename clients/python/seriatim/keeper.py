@@ -98,6 +98,8 @@ class Keeper:
         self._waiters: dict[Callable[[], None], float] = {}
         self.sleepers: set[Callable[[], None]] = set()
         """What wakes each caller whose pause ends with a close. Unlike waiters, these callers need no connection."""
+        self.workers: set[Callable[[], None]] = set()
+        """What stops each running call of `work`."""
         self._alarm = Alarm()
         self._closed = False
         self._caller_works_until = 0.0

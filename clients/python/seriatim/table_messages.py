@@ -16,8 +16,10 @@ Data = Union[str, bytes, bytearray, memoryview]
 Key = Union[Data, tuple[tuples.Element, ...]]
 """A key, or a bound of a range. A tuple is stored as `pack` encodes it."""
 
-WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY, CLAIM, MANAGE, LEASE = (bytes((code,)) for code in range(11))
-PUT, DELETE, ADD, SET, EMIT, PUT_EXPIRING, ENQUEUE = (bytes((code,)) for code in range(7))
+WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY, CLAIM, MANAGE = (bytes((code,)) for code in range(10))
+FINISH, CANCEL, RETRY, FAILED = (bytes((code,)) for code in range(11, 15))
+PUT, DELETE, ADD, SET, EMIT, PUT_EXPIRING = (bytes((code,)) for code in range(6))
+ENQUEUE = bytes((7,))
 OPEN, POLL, ACKNOWLEDGE, FIRST_COPY, REMOVE, CONSUME, WATCH = (bytes((code,)) for code in range(7))
 CREATE, EMPTY, DROP = (bytes((code,)) for code in range(3))
 SNAPSHOT_POINTER = 1
@@ -238,34 +240,6 @@ class TableInfo(NamedTuple):
 
 def read_table(reply: Reader) -> TableInfo:
     return TableInfo(reply.text(), bool(reply.u8()), reply.varint() / 1000 if reply.u8() else None)
-
-
-class Job(NamedTuple):
-    """What a worker's `perform` gets."""
-
-    id: str
-    """The same in all attempts at the job."""
-    payload: bytes
-    attempt: int
-    """From 1."""
-
-
-class Lease(NamedTuple):
-    """The result of a Lease that has found a due job."""
-
-    key: bytes
-    job: Job
-    is_given_up: bool
-
-
-def read_lease(reply: Reader) -> Optional[Lease]:
-    kind = reply.u8()
-    if kind == 0:
-        return None
-    if kind > 2:
-        raise ProtocolError(f"unknown result {kind} of a lease")
-    new_key, job_id, attempt, payload = reply.sized(), reply.text(), reply.varint(), reply.sized()
-    return Lease(new_key, Job(job_id, payload, attempt), is_given_up=kind == 2)
 
 
 class Change(NamedTuple):

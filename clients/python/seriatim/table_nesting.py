@@ -59,11 +59,16 @@ def leave(entered: Token[tuple[_Entered, ...]]) -> None:
         pass
 
 
+def _belongs_to(tx: Writes, db: object) -> bool:
+    """A worker's `save` runs on a stand-in after a close, and may still call the functions that `db` has decorated."""
+    return tx._client is db or tx._client._stands_in_for is db
+
+
 def enclosing(db: object) -> Optional[_Entered]:
     """The innermost transaction of this client in whose function the caller is, or was created."""
     for entered in _running.get():
         tx = entered.tx
-        if tx._client is db and not tx._ended and not tx._session.inherited():
+        if _belongs_to(tx, db) and not tx._ended and not tx._session.inherited():
             return entered
     return None
 
@@ -178,7 +183,7 @@ def to_join(db: object, args: tuple[Any, ...], place: int) -> tuple[Optional[Wri
 
     `place` is the index at which the function takes its transaction.
     """
-    if len(args) > place and isinstance(args[place], Writes) and args[place]._client is db:
+    if len(args) > place and isinstance(args[place], Writes) and _belongs_to(args[place], db):
         return args[place], args[:place] + args[place + 1 :]
     outer = enclosing(db)
     if outer is None or outer.caller != outer.tx._current_caller():

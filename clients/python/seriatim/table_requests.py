@@ -26,7 +26,7 @@ from .table_messages import Failure, TableInfo
 from .wire import Reader, u64
 
 _MAY_HAVE_EFFECT = ("ShuttingDown", "LogFailed", "SlowReader")
-_EXTENDED = (Op.EXTENDED_TRANSACTION, Op.EXTENDED_FOLLOW)
+_EXTENDED = (Op.EXTENDED_TRANSACTION, Op.EXTENDED_FOLLOW, Op.JOB_TRANSACTION, Op.WORKER)
 
 
 def exchange(

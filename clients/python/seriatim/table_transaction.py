@@ -14,14 +14,14 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Any, Callable, NoReturn, Optional, TypeVar
 
-from . import arguments, table_query
+from . import arguments, table_jobs, table_query
 from . import table_messages as fields
 from .base import BaseClient
 from .errors import InvalidArgument, Outcome, ProtocolError, SeriatimError, TransactionLost, UnknownOutcome, WrongType
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Op
 from .session import Ask, Steps, back_off, pauses
-from .table_messages import Data, Entry, Failure, Key, Lease
+from .table_messages import Data, Entry, Failure, Key
 from .table_query import ITEMS_MAX, REQUEST_BYTES, Part, Progress, Query, RangeProgress, Selection, fitting
 from .table_requests import abort, abort_late, exchange
 from .table_spares import Spares
@@ -34,11 +34,12 @@ _HEAD_BYTES_MAX = 128
 """A pointer, a begin, and the code and count of an action."""
 _WRITTEN_BYTES_MAX = 64 << 20
 _FIRST_PAGE = 128
+_OPS_OF_WRITES = {fields.PUT_EXPIRING: Op.EXTENDED_TRANSACTION, fields.ENQUEUE: Op.JOB_TRANSACTION}
 
 
-def _is_extended(write: bytes) -> bool:
-    """Only an extended request can carry such a write."""
-    return write.startswith((fields.PUT_EXPIRING, fields.ENQUEUE))
+def _op_of(write: bytes) -> Op:
+    """The first operation that can carry this write. Each later operation accepts all that the earlier ones accept."""
+    return _OPS_OF_WRITES.get(write[:1], Op.TRANSACTION)
 
 
 class View:
@@ -136,21 +137,24 @@ class View:
         action: bytes,
         read: Callable[[Reader], T],
         beside: Optional[Callable[[], Optional[Ask]]] = None,
-        extended: bool = False,
+        op: Op = Op.TRANSACTION,
     ) -> Steps[T]:
         """Sends the action with the new writes. Those that do not fit go ahead. `beside` makes a request to go with it."""
         commits = action is fields.COMMIT
-        extended = extended or commits and self._wants_position
+        if commits and self._wants_position:
+            op = Op.EXTENDED_TRANSACTION
         while True:
             pointer, written = self._pointer, len(self._writes)
             writes = fitting(self._writes, self._sent, self._room - len(action)) if written else []
             is_last = self._sent + len(writes) >= written and (pointer != 0 or not commits)
             if not is_last and not writes:
                 writes = [self._writes[self._sent]]
-            is_extended = extended and is_last or self._has_extended_write and any(map(_is_extended, writes))
+            needed = op if is_last else Op.TRANSACTION
+            if self._has_extended_write:
+                needed = max([needed, *map(_op_of, writes)])
             self._sent += len(writes)
             body = b"".join((u64(pointer), b"" if pointer else self._begin, action if is_last else fields.WRITE, *writes))
-            ask = Ask(Op.EXTENDED_TRANSACTION if is_extended else Op.TRANSACTION, body, None if pointer else abort_late)
+            ask = Ask(needed, body, None if pointer else abort_late)
             deciding = pointer if commits and is_last else 0
             then = beside() if beside is not None and is_last else None
             if deciding:
@@ -190,10 +194,16 @@ class View:
             once = once and query.is_complete and not self._pointer
             if once:
                 self._begin = fields.once(self._begin)
-            yield from self._request(query.action, query.read, extended=True)
+            yield from self._request(query.action, query.read, op=Op.EXTENDED_TRANSACTION)
             if once and all(part.is_finished for part in unfinished):
                 self._needs_abort = False
         return parts
+
+    def _failed_jobs(self, pages: table_jobs.FailedJobs) -> Steps[None]:
+        """Reads the next page, and ends the transaction."""
+        self._begin = fields.once(self._begin)
+        yield from self._call(self._request(pages.action(), pages.read, op=Op.JOB_TRANSACTION))
+        self._needs_abort = False
 
     def _look_up(self, action: bytes, keys: list[bytes], read: Callable[[Reader], T], once: bool) -> Steps[list[T]]:
         values: list[T] = []
@@ -255,12 +265,24 @@ class Writes(View):
         """Adds a message to the feed, if the transaction commits."""
         self._buffer(fields.EMIT + fields.name(topic, "a topic") + sized(arguments.key(payload, "payload")))
 
-    def enqueue(self, queue: str, payload: Data, *, delay: float = 0) -> None:
-        """Adds a job to a queue, if the transaction commits. The job is due `delay` seconds after the transaction's begin."""
-        name, encoded = fields.queue(queue), sized(arguments.key(payload, "payload"))
-        self._buffer(b"".join((fields.ENQUEUE, name, encoded, varint(arguments.milliseconds("delay", delay)))))
+    def enqueue(self, queue: str, payload: Data, *, delay: float = 0) -> str:
+        """Adds a job to a queue if the transaction commits, and returns the job's ID.
+
+        The job is due `delay` seconds after the transaction's begin.
+        """
+        name, encoded, job_id = fields.queue(queue), sized(arguments.key(payload, "payload")), table_jobs.new_id()
+        delay_ms = varint(arguments.milliseconds("delay", delay))
+        self._buffer(b"".join((fields.ENQUEUE, name, sized(job_id.encode()), encoded, delay_ms)))
         for scan in self._live_scans():
             scan._note_unknown_keys(name)
+        return job_id
+
+    def _enqueue_alone(self, queue: str, payload: Data, delay: float) -> str:
+        """The client's `enqueue`. A repetition with the same idempotency key learns the ID of the first job."""
+        job_id = self.enqueue(queue, payload, delay=delay)
+        if self._idempotency_key is not None:
+            self.set_result(job_id)
+        return job_id
 
     def _changes(self) -> int:
         """A number that is 0 at first, and grows with each change that the function makes."""
@@ -287,15 +309,34 @@ class Writes(View):
         """Records the idempotency key with the result so far, or fails with `AlreadyCommitted`."""
         assert self._idempotency_key is not None
         self._must_commit = True
-        return self._request(fields.CLAIM + self._idempotency_key + (self._result or b"\0"), Reader.end, extended=True)
+        return self._request(
+            fields.CLAIM + self._idempotency_key + (self._result or b"\0"), Reader.end, op=Op.EXTENDED_TRANSACTION
+        )
 
     def _manage(self, change: bytes) -> Steps[bool]:
         self._must_commit = True
-        return self._call(self._request(fields.MANAGE + change, lambda reply: bool(reply.u8()), extended=True))
+        return self._call(self._request(fields.MANAGE + change, lambda reply: bool(reply.u8()), op=Op.EXTENDED_TRANSACTION))
 
-    def _lease(self, request: bytes) -> Steps[Optional[Lease]]:
+    def _cancel_job(self, queue: str, job_id: str) -> Steps[bool]:
+        return self._change_job(queue, fields.CANCEL + fields.queue(queue) + table_jobs.encode_id(job_id))
+
+    def _retry_job(self, queue: str, job_id: str) -> Steps[bool]:
+        return self._change_job(queue, fields.RETRY + fields.queue(queue) + table_jobs.encode_id(job_id))
+
+    def _change_job(self, queue: str, action: bytes) -> Steps[bool]:
+        """Sends a Finish, a Cancel or a Retry, and returns whether it has found its job."""
+
+        def read(reply: Reader) -> bool:
+            if not reply.u8():
+                return False
+            self._other_changes += 1
+            for scan in self._live_scans():
+                for table in (queue, f"{queue}.failed"):
+                    scan._note_unknown_keys(sized(table.encode()))
+            return True
+
         self._must_commit = True
-        return self._call(self._request(fields.LEASE + request, fields.read_lease, extended=True))
+        return self._call(self._request(action, read, op=Op.JOB_TRANSACTION))
 
     def _delete_range(
         self, table: str, prefix: Optional[Key], start: Optional[Key], end: Optional[Key], limit: Optional[int]
@@ -330,7 +371,7 @@ class Writes(View):
             advice = "split it, or give a consumer a smaller batch"
             raise InvalidArgument(f"a transaction writes at most {_WRITTEN_BYTES_MAX >> 20} MiB: {advice}")
         self._written_bytes += size
-        if _is_extended(write):
+        if write[:1] in _OPS_OF_WRITES:
             self._has_extended_write = True  # First, because another thread may send the write at once.
         self._writes.append(write)
         if self._ended:  # In another thread, whose commit may lack this write.
@@ -433,7 +474,7 @@ class Pages:
     def _query_page(self, selection: Selection) -> Steps[None]:
         found = RangeProgress(table_query.KEYS if self._keys_only else table_query.ENTRIES, selection)
         query = Query([found], self._view._room)
-        yield from self._view._request(query.action, query.read, extended=True)
+        yield from self._view._request(query.action, query.read, op=Op.EXTENDED_TRANSACTION)
         self._cursor = found.cursor
         self._set_page([Entry(key, b"") for key in found.items] if self._keys_only else found.items, bool(found.cursor))
 

@@ -24,12 +24,14 @@ from .parts import Part, _typed
 from .session import Ask, Steps
 from .table_consumer import BATCH, Consumer
 from .table_feed import Filter, TableFilter, Watch
-from .table_messages import Committed, Data, Entry, Job, Key, Page, TableInfo, as_text, begin
+from .table_jobs import FAILED_JOBS, FailedJob, FailedJobs, Job
+from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_text, begin
 from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished
 from .table_spares import AGE_SECONDS, CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, View, Writes
-from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Worker
+from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, stop_workers
+from .thread_worker import ThreadWorker
 from .tls import Tls
 
 if TYPE_CHECKING:
@@ -154,6 +156,14 @@ class TableTransaction(_Reads, Writes):
     ) -> int:
         """Deletes the keys of a range, or its first `limit` keys, and returns their number. Unlike other writes, it is a request."""
         return self._read(self._delete_range(table, prefix, start, end, limit))
+
+    def cancel_job(self, queue: str, id: str) -> bool:
+        """Removes a job that is waiting, running or given up, so that nothing is saved for it. False if there is no such job."""
+        return self._read(self._cancel_job(queue, id))
+
+    def retry_job(self, queue: str, id: str) -> bool:
+        """Lets a job that is given up start again with attempt 1. False if no such job is given up."""
+        return self._read(self._retry_job(queue, id))
 
 
 class TableSnapshot(_Reads):
@@ -527,15 +537,48 @@ class Tables(Driver):
         deadline: Optional[float] = None,
         idempotency_key: Optional[Key] = None,
         independent: bool = False,
-    ) -> None:
-        """Adds a job to a queue, in a transaction of its own. The job is due after `delay` seconds."""
+    ) -> str:
+        """Adds a job in a transaction of its own, and returns its ID, which is also the result of the `idempotency_key`."""
         options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        self._write("enqueue", lambda tx: tx.enqueue(queue, payload, delay=delay), options)
+        return self._write("enqueue", lambda tx: tx._enqueue_alone(queue, payload, delay), options)
 
-    def _write(self, call: str, write: Callable[[TableTransaction], None], options: Options) -> None:
+    def cancel_job(
+        self,
+        queue: str,
+        id: str,
+        *,
+        deadline: Optional[float] = None,
+        idempotency_key: Optional[Key] = None,
+        independent: bool = False,
+    ) -> bool:
+        """As `TableTransaction.cancel_job`, in a transaction of its own."""
+        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
+        return self._write("cancel_job", lambda tx: tx.cancel_job(queue, id), options)
+
+    def retry_job(
+        self,
+        queue: str,
+        id: str,
+        *,
+        deadline: Optional[float] = None,
+        idempotency_key: Optional[Key] = None,
+        independent: bool = False,
+    ) -> bool:
+        """As `TableTransaction.retry_job`, in a transaction of its own."""
+        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
+        return self._write("retry_job", lambda tx: tx.retry_job(queue, id), options)
+
+    def failed_jobs(self, queue: str, *, limit: Optional[int] = FAILED_JOBS, independent: bool = False) -> list[FailedJob]:
+        """The first `limit` jobs that are given up, or all with None, in the order of their last attempts."""
+        pages = FailedJobs(queue, limit)
+        while not pages.is_complete:
+            self._read_once(lambda tx: self._run(tx._failed_jobs(pages)), independent)
+        return pages.jobs
+
+    def _write(self, call: str, write: Callable[[TableTransaction], T], options: Options) -> T:
         if not options.independent:
             table_nesting.refuse_inside(self, call, f"call tx.{call}")
-        self._attempts(write, Run(self, write, options))
+        return self._attempts(write, Run(self, write, options))
 
     def create_table(
         self, name: str, *, counters: bool = False, time_to_live: Optional[float] = None, independent: bool = False
@@ -639,45 +682,36 @@ class Tables(Driver):
         perform: Callable[[Job], T],
         save: Optional[Callable[[TableTransaction, T], object]] = None,
         *,
-        lease: float = LEASE_SECONDS,
+        concurrency: int = 1,
+        time_limit: Optional[float] = None,
         attempts: Optional[int] = JOB_ATTEMPTS,
+        retry_pause: Optional[float] = None,
+        lease: float = LEASE_SECONDS,
         idle: Optional[float] = None,
         serializable: bool = False,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         independent: bool = False,
     ) -> None:
-        """Calls `perform(job)` for each due job of a queue, one at a time and outside any transaction.
+        """Calls `perform(job)` outside any transaction for each due job of a queue, for `concurrency` jobs at a time.
 
         Then one transaction removes the job, and calls `save(tx, result)` with what `perform` has returned. If either function
-        raises, the worker logs the exception and goes on. The job is due again `lease` seconds after the worker has taken it,
-        and moves to the table `QUEUE.failed` after `attempts` attempts, or never with None. The call returns when no job has
-        been due for `idle` seconds, or when the client is closed. The other arguments are those of `run`, for `save`.
+        raises, or `perform` exceeds `time_limit` seconds (by default an hour, or `lease` if longer), the job runs again after a
+        pause that doubles from `retry_pause` seconds. It is given up after `attempts` attempts, or never with None. `lease` is
+        how long a dead worker keeps a job. With a `time_limit` or a higher `concurrency`, both functions run on daemon threads.
+
+        The call returns when no job has run or been due for `idle` seconds, or after `stop_workers` or `close`. The other
+        arguments are those of `run`, for `save`.
         """
         if inspect.iscoroutinefunction(perform) or inspect.iscoroutinefunction(save):
             raise WrongType("perform and save must not be async functions: use seriatim.aio for those")
+        settings = Settings(concurrency, time_limit, attempts, retry_pause, lease, idle)
         options = Options(serializable, timeout, label, independent=independent)
-        worker = Worker(self, queue, perform, save, lease, attempts, idle, options)
+        ThreadWorker(self, Tables, queue, perform, save, settings, options).run()
 
-        def finish(key: bytes, result: T, tx: TableTransaction) -> bool:
-            if tx.get(queue, key) is None:
-                return False
-            tx.delete(queue, key)
-            if save is not None:
-                check_finished(save(tx, result), save)
-            return True
-
-        while (pause := worker.next_pause()) is not None:
-            if pause:
-                self._pause(pause)
-            held = None
-            with worker.leasing() as run:
-                held = worker.leased(self._attempts(lambda tx: tx._read(worker.lease(tx)), run))
-            if held is not None:
-                with worker.working(held) as run:
-                    result = perform(held.job)
-                    check_finished(result, perform)
-                    worker.finished(held, self._attempts(functools.partial(finish, held.key, result), run))
+    def stop_workers(self) -> None:
+        """Lets every call of `work`, now or later, save its running jobs and return. It does not wait, so a signal handler may call it."""
+        stop_workers(self)
 
     def wait_for_change(
         self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None

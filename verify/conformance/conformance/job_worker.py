@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
 import functools
 import os
 import random
 import sys
 import threading
-import time
 import uuid
 
 import seriatim
@@ -20,13 +20,18 @@ OUTLIVED = "the worker has tried to complete a job that another worker had compl
 
 QUICK = "quick"
 SLOW = "slow"
-"""Takes about as long as the lease, so that its completions race with other workers' leases, and a kill finds it with a lease."""
+"""Freezes for about as long as the lease, so that its completions race with other workers' leases, and a kill finds it with a lease."""
 STALLED = "stalled"
 """Keeps each job until another worker has completed that job."""
 
 
 def save(tx: seriatim.TableTransaction, number: int) -> None:
     tx.put(EFFECTS, (number, uuid.uuid4()), "")
+
+
+def freeze(seconds: float) -> None:
+    """Sleeps with the interpreter's lock, so that no thread renews the lease."""
+    ctypes.PyDLL(None).usleep(int(seconds * 1e6))
 
 
 def exit_with_driver() -> None:
@@ -45,10 +50,10 @@ def main(pace: str, lease_seconds: float, address: str, injected_bug: str) -> No
         if has_outlived_lease:  # Reported only now, because the previous job's completion has ended by now.
             print(OUTLIVED, flush=True)
         if pace == SLOW:
-            time.sleep(random.uniform(0.5, 2) * lease_seconds)
+            freeze(random.uniform(0.5, 2) * lease_seconds)
         if pace == STALLED:
             while not db.count(EFFECTS, prefix=(number,)):
-                time.sleep(0.1)
+                freeze(2 * lease_seconds)
             has_outlived_lease = True
         return number
 

@@ -35,7 +35,8 @@ class Scope:
         self._step.add_done_callback(ended)
 
     async def _called(self, call: Json) -> Answer:
-        answer = self._answers[call["call"]] = asyncio.get_running_loop().create_future()
+        answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        self._answers[call["call"]] = answer
         self._calls.put_nowait(call)
         return await answer
 
