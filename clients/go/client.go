@@ -61,6 +61,10 @@ func newClient(ctx context.Context, address string, options []Option, tables boo
 	if err != nil {
 		return nil, err
 	}
+	return startClient(ctx, given, settings, tables)
+}
+
+func startClient(ctx context.Context, given []address, settings settings, tables bool) (*Client, error) {
 	var id [8]byte
 	if _, err := rand.Read(id[:]); err != nil {
 		return nil, fmt.Errorf("seriatim: cannot choose a session ID: %w", err)

@@ -13,10 +13,11 @@ import (
 // wrapper completes a block that is not a whole program.
 const wrapper = `package main
 
-import ("context"; "errors"; "fmt"; "log"; "os"; "strconv"; "testing"; "time")
+import ("context"; "errors"; "fmt"; "log"; "os"; "os/signal"; "strconv"; "syscall"; "testing"; "time")
 import ("seriatim.example/seriatim"; "seriatim.example/seriatim/seriatimtest")
 
 var _, _, _, _, _, _, _ = errors.Is, fmt.Print, os.Getenv, strconv.Itoa, time.Now, testing.Short, seriatimtest.Open
+var _, _ = signal.Notify, syscall.SIGTERM
 
 func main() {
 	ctx := context.Background()

@@ -162,6 +162,8 @@ func (t ticket) abortUnused() {
 		t.conn.client.cleanUp(cleanup{ending{opAbort, t.pointer()}, t.origin.life})
 	} else if t.begins && t.err == nil {
 		t.conn.abortTableTx(begunBy(t.request))
+	} else if t.op == opWorker && t.err == nil {
+		releaseUnused(t.request)
 	}
 }
 

@@ -13,6 +13,9 @@ type DB struct {
 	client  *Client
 	runs    atomic.Uint64
 	nesting nesting
+
+	working     context.Context // ends at StopWorkers
+	stopWorkers context.CancelFunc
 }
 
 // OpenTables returns a database once a table server has answered. The address, the options and the context are as for [Connect].
@@ -22,9 +25,14 @@ func OpenTables(ctx context.Context, address string, options ...Option) (*DB, er
 	if err != nil {
 		return nil, err
 	}
+	return newDB(client), nil
+}
+
+func newDB(client *Client) *DB {
 	db := &DB{client: client}
 	db.nesting.init()
-	return db, nil
+	db.working, db.stopWorkers = context.WithCancel(context.Background())
+	return db
 }
 
 // Close closes the connection, which aborts the open transactions and snapshots. Calls in progress fail with [ErrClosed], or with

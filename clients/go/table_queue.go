@@ -1,23 +1,19 @@
 package seriatim
 
-// A worker keeps nothing between two jobs. A lease moves a job to a new key, so the key shows whether the worker still has the job.
-// Whatever fails after a lease, the job stays in its queue and is due again when the lease ends.
+// The calls that add, cancel, retry and list jobs: see formats/wire/JOBS.md.
 
 import (
 	"context"
-	"errors"
+	"hash/maphash"
 	"math"
-	"math/rand"
+	"strconv"
+	"sync/atomic"
 	"time"
 )
 
-// The numbers of "Job queues" in formats/wire/TABLES.md, and the defaults that all clients share.
 const (
-	leaseDefault       = time.Minute
-	jobAttemptsDefault = 20
-	workerPauseMin     = 50 * time.Millisecond
-	workerPauseMax     = 500 * time.Millisecond
-	failedJobsSuffix   = ".failed"
+	failedJobsSuffix = ".failed"
+	failedJobsPage   = 1000
 )
 
 // An EnqueueOption configures [TableTx.Enqueue] or [DB.Enqueue]. For the latter, the options of [DB.Run] are such options too.
@@ -49,248 +45,161 @@ func newEnqueueOptions(options []EnqueueOption) (e enqueueOptions, _ error) {
 	return e, nil
 }
 
-// Enqueue adds a job to a queue, which is a table. A worker of [DB.Work] gets the job if the transaction commits. The only option
-// is [Delay].
-func (tx *TableTx) Enqueue(queue string, payload []byte, options ...EnqueueOption) error {
+// unseededRandom uses the runtime's generator. A program that seeds math/rand would give all its processes the same numbers.
+func unseededRandom() uint64 { return new(maphash.Hash).Sum64() }
+
+// lastJobNumber is the first number of the latest ID. It grows, so that the jobs of a process run in the order of their enqueues.
+var lastJobNumber atomic.Uint64
+
+func newJobID() string {
+	random := unseededRandom()
+	fromClock := uint64(time.Now().UnixMilli())<<22 + random>>(64-21)
+	for {
+		last := lastJobNumber.Load()
+		if number := max(fromClock, last+1); lastJobNumber.CompareAndSwap(last, number) {
+			return strconv.FormatUint(number, 10) + "-" + strconv.FormatUint(random&math.MaxUint32, 10)
+		}
+	}
+}
+
+// EnqueueJob adds a job to a queue, which is a table, and returns the job's ID. A worker of [DB.Work] gets the job if the transaction
+// commits. The only option is [Delay].
+func (tx *TableTx) EnqueueJob(queue string, payload []byte, options ...EnqueueOption) (id string, _ error) {
 	e, err := newEnqueueOptions(options)
 	if err != nil {
-		return tx.refuse(err)
+		return "", tx.refuse(err)
 	} else if len(e.txOptions) > 0 {
-		return tx.refuse(errorf(ErrInvalidArgument, "TableTx.Enqueue takes only the option Delay: pass the transaction's options to Run"))
+		return "", tx.refuse(errorf(ErrInvalidArgument, "TableTx.Enqueue takes only the option Delay: pass the transaction's options to Run"))
 	}
-	return buffer(tx, writeEnqueue, queue, "", payload, e.delay)
-}
-
-// Enqueue is [TableTx.Enqueue] in a transaction of its own, like [DB.Put]. The options are [Delay] and those of [DB.Run].
-func (db *DB) Enqueue(ctx context.Context, queue string, payload []byte, options ...EnqueueOption) error {
-	e, err := newEnqueueOptions(options)
-	if err != nil {
-		return err
-	} else if err := checkKeys(queue); err != nil { // With an idempotency key, a request would precede the write's own check.
-		return err
+	id = newJobID()
+	if err := buffer(tx, writeEnqueue, queue, id, payload, e.delay); err != nil {
+		return "", err
 	}
-	return db.writeOnce(ctx, "Enqueue", e.txOptions, func(tx *TableTx) error { return tx.Enqueue(queue, payload, Delay(e.delay)) })
+	return id, nil
 }
 
-// A Job is what [DB.Work] passes to its function.
-type Job struct {
-	ID      string // the same in all attempts, so it can serve as an idempotency key for another service
-	Payload []byte
-	Attempt int // from 1
-	_       struct{}
-}
-
-// A WorkOption configures [DB.Work]: [LeaseFor], [MaxAttempts] and [UntilIdle], and for the transaction that finishes a job
-// [Serializable], [Lifetime], [Label], [Retries] and [Independent].
-type WorkOption interface{ configureWorker(*worker) error }
-
-type workerOption func(*worker) error
-
-func (o workerOption) configureWorker(w *worker) error { return o(w) }
-
-func (o TxOption) configureWorker(w *worker) error {
-	w.txOptions = append(w.txOptions, o)
-	return nil
-}
-
-func (o idleOption) configureWorker(w *worker) error { return o.storeIn(&w.idle) }
-
-// Existing programs fix the result type of UntilIdle as ConsumeOption. Every ConsumeOption therefore has to compile as a WorkOption,
-// and the worker refuses the others when it starts.
-func (consumerOption) configureWorker(*worker) error { return errOnlyForConsume }
-func (FeedOption) configureWorker(*worker) error     { return errOnlyForConsume }
-
-var errOnlyForConsume error = errorf(ErrInvalidArgument, "filters, Drops, NoCopy, Rebuilds and BatchSize do not apply to Work: leave them out")
-
-// LeaseFor sets how long a worker has a job to itself. After that time, another worker may take the job over. The default is 60 s.
-func LeaseFor(d time.Duration) WorkOption {
-	return workerOption(func(w *worker) error {
-		w.lease = d
-		return checkPositive("the lease", d)
-	})
-}
-
-// MaxAttempts sets after how many attempts a job is given up, and moved to the table QUEUE.failed. The default is 20, and 0 means
-// no limit.
-func MaxAttempts(n int) WorkOption {
-	return workerOption(func(w *worker) error {
-		if w.attempts = n; n < 0 {
-			return errorf(ErrInvalidArgument, "the number of attempts is negative: pass 0 for no limit")
-		}
-		return nil
-	})
-}
-
-type worker struct {
-	lease     time.Duration
-	attempts  int
-	idle      time.Duration
-	txOptions []TxOption
-
-	db        *DB
-	queue     string
-	perform   func(context.Context, Job) (func(*TableTx) error, error)
-	options   txOptions // of the transaction that finishes a job
-	nextPause func() time.Duration
-}
-
-// A leaseResult is the result of the action Lease.
-type leaseResult struct {
-	state byte
-	key   string
-	job   Job
-}
-
-// Work calls perform for each due job of a queue, one job at a time and outside any transaction. If perform succeeds, one transaction
-// removes the job and calls save, unless save is nil. So perform may run several times for a job, and the writes of save commit at most
-// once. As in [DB.Run], save may be called again. If perform or that transaction fails, Work logs the error, and the job is due again
-// when its lease ends. A panic reaches the caller. The context of perform also ends when the DB is closed.
-//
-// Work outlasts outages of the server. It returns when the context ends, with an error that matches the context's; with [ErrClosed];
-// with nil after [UntilIdle]; or when the server refuses the client or the queue. Inside the function of a transaction it fails with
-// [ErrInvalidArgument], unless it is [Independent].
-func (db *DB) Work(
-	ctx context.Context, queue string, perform func(ctx context.Context, job Job) (save func(tx *TableTx) error, err error),
-	options ...WorkOption,
-) error {
-	w := &worker{db: db, queue: queue, perform: perform}
-	if err := w.prepare(options); err != nil {
-		return err
-	} else if !w.options.independent && db.nesting.isInside(ctx) {
-		return nestedCallError("Work", "call it before or after the transaction")
-	}
-	return w.run(ctx)
-}
-
-func (w *worker) prepare(options []WorkOption) (err error) {
-	w.lease, w.attempts, w.idle, w.nextPause = leaseDefault, jobAttemptsDefault, Forever, randomWorkerPause
-	if w.perform == nil {
-		return errorf(ErrInvalidArgument, "the function is nil")
-	} else if err := checkKeys(w.queue); err != nil {
-		return err
-	}
-	for _, option := range options {
-		if option == nil {
-			return errorf(ErrInvalidArgument, "an option is nil")
-		} else if err := option.configureWorker(w); err != nil {
-			return err
-		}
-	}
-	if limit := tableBytesMax - len(failedJobsSuffix); w.attempts > 0 && len(w.queue) > limit {
-		return errorf(ErrInvalidArgument, "the name of a queue must be at most %d bytes, to leave room for %q", limit, failedJobsSuffix)
-	}
-	w.options, err = newOptionsWithoutKey("Work", w.txOptions)
+// Enqueue is [TableTx.EnqueueJob] for a caller that does not need the ID.
+func (tx *TableTx) Enqueue(queue string, payload []byte, options ...EnqueueOption) error {
+	_, err := tx.EnqueueJob(queue, payload, options...)
 	return err
 }
 
-// randomWorkerPause keeps workers that have started together from asking for jobs in step.
-func randomWorkerPause() time.Duration {
-	return workerPauseMin + time.Duration(rand.Int63n(int64(workerPauseMax-workerPauseMin)))
+// EnqueueJob is [TableTx.EnqueueJob] in a transaction of its own, like [DB.Put]. The options are [Delay] and those of [DB.Run]. With
+// an [IdempotencyKey], the [AlreadyCommittedError] of a repetition has the first job's ID as its result.
+func (db *DB) EnqueueJob(ctx context.Context, queue string, payload []byte, options ...EnqueueOption) (id string, _ error) {
+	return db.enqueue(ctx, "EnqueueJob", queue, payload, options)
 }
 
-func (w *worker) run(ctx context.Context) error {
-	client := w.db.client
-	// Work cannot return while perform is running, so perform has to learn of a Close too.
-	performing, stopPerforming := context.WithCancel(ctx)
-	defer stopPerforming()
-	stopWatching := context.AfterFunc(client.life, stopPerforming)
-	defer stopWatching()
-
-	isFailing := false
-	for lastWork := time.Now(); ; {
-		leased, err := w.leaseNext(ctx)
-		var pause time.Duration
-		switch {
-		case client.life.Err() != nil:
-			return errClientClosed
-		case ctx.Err() != nil:
-			return client.stopped(ctx, nil)
-		case endsWorker(err):
-			return err
-		case err != nil:
-			if pause = w.nextPause(); !isFailing {
-				w.warn(ctx, "a worker cannot lease a job, and keeps trying", "error", err)
-			}
-		case leased.state == leaseNoJob:
-			idleLeft := w.idle - time.Since(lastWork)
-			if idleLeft <= 0 {
-				return nil
-			}
-			pause = min(w.nextPause(), idleLeft)
-		case leased.state == leaseGivenUp:
-			w.warn(ctx, "a job has had all its attempts, and is given up",
-				"job", leased.job.ID, "attempts", leased.job.Attempt, "moved_to", w.queue+failedJobsSuffix)
-			lastWork = time.Now()
-		default:
-			w.process(ctx, performing, leased)
-			lastWork = time.Now()
-		}
-		if isFailing = err != nil; pause > 0 {
-			client.wait(ctx, client.life.Done(), time.Now().Add(pause))
-		}
-	}
+// Enqueue is [DB.EnqueueJob] for a caller that does not need the ID.
+func (db *DB) Enqueue(ctx context.Context, queue string, payload []byte, options ...EnqueueOption) error {
+	_, err := db.enqueue(ctx, "Enqueue", queue, payload, options)
+	return err
 }
 
-// leaseNext runs a transaction with only a Lease. The result counts only if the error is nil.
-func (w *worker) leaseNext(ctx context.Context) (leased leaseResult, err error) {
-	fields := appendVarint(appendVarint(appendText(nil, w.queue), milliseconds(w.lease)), uint64(w.attempts))
-	send := func(tx *TableTx) error {
-		return tx.writeNow(ctx, actionLease, fields, func(d *decoder) { leased = d.leaseResult() })
-	}
-	_, err = w.db.run(ctx, siteOf(send), send, txOptions{retries: tableRetries, independent: w.options.independent})
-	return leased, err
-}
-
-func (d *decoder) leaseResult() leaseResult {
-	leased := leaseResult{state: d.u8()}
-	if leased.state > leaseGivenUp {
-		d.fail("it has the unknown result %d of a lease", leased.state)
-	} else if leased.state != leaseNoJob {
-		leased.key = d.text()
-		leased.job = Job{ID: d.text(), Attempt: d.countUpTo(math.MaxInt), Payload: d.bytes()}
-	}
-	return leased
-}
-
-// endsWorker reports whether a lease has failed in a way that neither time nor a new connection can mend.
-func endsWorker(err error) bool {
-	return errors.Is(err, ErrInvalidArgument) || errors.Is(err, ErrForbidden) || errors.Is(err, ErrUnsupported) || isRefusal(err)
-}
-
-// process performs a leased job and finishes it. Failures are only logged, because one bad job must not stop the others.
-func (w *worker) process(ctx, performing context.Context, leased leaseResult) {
-	warn := func(message string, details ...any) {
-		w.warn(ctx, message, append([]any{"job", leased.job.ID, "attempt", leased.job.Attempt}, details...)...)
-	}
-	save, err := w.perform(performing, leased.job)
+func (db *DB) enqueue(ctx context.Context, method, queue string, payload []byte, options []EnqueueOption) (id string, _ error) {
+	e, err := newEnqueueOptions(options)
 	if err != nil {
-		warn("a job has failed, and is due again after its lease", "error", err)
-	} else if isTakenOver, err := w.finish(ctx, leased.key, save); err != nil {
-		warn("finishing a job has failed; unless that has committed, the job is due again after its lease", "error", err)
-	} else if isTakenOver {
-		warn("a job has outlasted its lease, and another worker has taken it over: raise LeaseFor")
+		return "", err
+	} else if err := checkKeys(queue); err != nil { // With an idempotency key, a request would precede the write's own check.
+		return "", err
 	}
-}
-
-// finish removes a job and calls save in one transaction, unless the job no longer has the key of this worker's lease.
-func (w *worker) finish(ctx context.Context, key string, save func(*TableTx) error) (isTakenOver bool, err error) {
-	remove := func(tx *TableTx) error {
-		payload, err := tx.Get(ctx, w.queue, key)
-		if isTakenOver = payload == nil; err != nil || isTakenOver {
-			return err
-		} else if err := tx.Delete(w.queue, key); err != nil || save == nil {
+	err = db.writeOnce(ctx, method, e.txOptions, func(tx *TableTx) (err error) {
+		if id, err = tx.EnqueueJob(queue, payload, Delay(e.delay)); err != nil || tx.run.idempotencyKey == "" {
 			return err
 		}
-		return save(tx)
+		return tx.SetResult(ctx, []byte(id))
+	})
+	if err != nil {
+		return "", err
 	}
-	site := siteOf(remove)
-	if save != nil { // The hot keys that the server remembers for a site are those of the application's function.
-		site = siteOf(save)
-	}
-	_, err = w.db.run(ctx, site, remove, w.options)
-	return isTakenOver, err
+	return id, nil
 }
 
-func (w *worker) warn(ctx context.Context, message string, details ...any) {
-	w.db.client.settings.log().With("queue", w.queue).WarnContext(ctx, "seriatim: "+message, details...)
+// CancelJob removes a job that is waiting, running or given up, so that nothing is saved for it. It returns false if there is no such
+// job, and takes a round trip.
+func (tx *TableTx) CancelJob(ctx context.Context, queue, id string) (found bool, _ error) {
+	return tx.changeJob(ctx, actionCancel, queue, id)
+}
+
+// RetryJob lets a job that is given up start again with attempt 1, under the same ID. It returns false if no such job is given up,
+// and takes a round trip.
+func (tx *TableTx) RetryJob(ctx context.Context, queue, id string) (found bool, _ error) {
+	return tx.changeJob(ctx, actionRetry, queue, id)
+}
+
+// changeJob sends a Cancel or a Retry with a job's ID, or a Finish with a receipt.
+func (tx *TableTx) changeJob(ctx context.Context, action byte, queue, job string) (found bool, _ error) {
+	if err := checkKeys(queue); err != nil {
+		return false, tx.refuse(err)
+	} else if action != actionFinish && checkKeys(job) != nil {
+		return false, tx.refuse(errorf(ErrInvalidArgument, "the ID of a job is malformed: pass what EnqueueJob has returned"))
+	}
+	err := tx.writeNow(ctx, action, appendText(appendText(nil, queue), job), func(d *decoder) {
+		if found = d.flag(); found && len(tx.scans) > 0 {
+			tx.noteRangeWrite(queue)
+			tx.noteRangeWrite(queue + failedJobsSuffix)
+		}
+	})
+	return found && err == nil, err
+}
+
+// CancelJob is [TableTx.CancelJob] in a transaction of its own, like [DB.Put].
+func (db *DB) CancelJob(ctx context.Context, queue, id string, options ...TxOption) (found bool, _ error) {
+	err := db.writeOnce(ctx, "CancelJob", options, func(tx *TableTx) (err error) { found, err = tx.CancelJob(ctx, queue, id); return err })
+	return found && err == nil, err
+}
+
+// RetryJob is [TableTx.RetryJob] in a transaction of its own, like [DB.Put].
+func (db *DB) RetryJob(ctx context.Context, queue, id string, options ...TxOption) (found bool, _ error) {
+	err := db.writeOnce(ctx, "RetryJob", options, func(tx *TableTx) (err error) { found, err = tx.RetryJob(ctx, queue, id); return err })
+	return found && err == nil, err
+}
+
+// A FailedJob is a job that is given up.
+type FailedJob struct {
+	ID       string
+	Payload  []byte
+	Attempts int
+	Error    string // that of the last attempt
+	FailedAt time.Time
+	_        struct{}
+}
+
+// FailedJobs returns the jobs of a queue that are given up, in the order of their last attempts. It returns at most limit jobs, or all
+// if limit is 0.
+func (db *DB) FailedJobs(ctx context.Context, queue string, limit int) (jobs []FailedJob, _ error) {
+	if err := checkKeys(queue); err != nil {
+		return nil, err
+	} else if limit < 0 {
+		return nil, errorf(ErrInvalidArgument, "the limit is negative: pass 0 for no limit")
+	} else if limit == 0 {
+		limit = math.MaxInt
+	}
+	for cursor := ""; ; {
+		var page []FailedJob
+		fields := appendVarint(appendText(appendText(nil, queue), cursor), uint64(min(limit-len(jobs), failedJobsPage)))
+		err := db.readOnce(ctx, func(tx *TableTx) (err error) { page, cursor, err = tx.readFailedJobs(ctx, fields); return err })
+		if err != nil {
+			return nil, err
+		}
+		if jobs = append(jobs, page...); cursor == "" || len(jobs) >= limit {
+			return jobs, nil
+		}
+	}
+}
+
+// readFailedJobs is the only request of a transaction that the server ends with its reply.
+func (tx *TableTx) readFailedJobs(ctx context.Context, fields []byte) (page []FailedJob, cursor string, _ error) {
+	call := tx.newCall(ctx)
+	d, err := tx.read(&call, actionFailed, fields)
+	if err != nil {
+		return nil, "", tx.fail(&call, err)
+	}
+	tx.pointer = 0
+	for cursor = d.text(); len(d.rest) > 0 && d.err == nil; {
+		job := FailedJob{ID: d.text(), Attempts: d.countUpTo(math.MaxInt), FailedAt: time.UnixMilli(int64(d.varint()))}
+		job.Error, job.Payload = d.text(), d.bytes()
+		page = append(page, job)
+	}
+	return page, cursor, tx.fail(&call, d.end())
 }

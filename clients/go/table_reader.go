@@ -49,6 +49,7 @@ type runState struct {
 	isLoneRead     bool        // a read without a function of the program, which the observer of attempts does not see
 	hasReturned    atomic.Bool // the function has
 	functionEnd    time.Time
+	interrupted    context.Context // of the worker whose save this is, or nil: see contextOfCall
 }
 
 type tableBegin struct {
@@ -131,11 +132,19 @@ func appendKeys(b []byte, table string, keys []string) []byte {
 
 // newCall returns a call that ends with the deadline of the run, even if the function has passed another context.
 func (r *TableReader) newCall(ctx context.Context) call {
-	call := r.client.newCall(ctx)
+	call := r.client.newCall(r.contextOfCall(ctx))
 	if !r.deadline.IsZero() {
 		call.endBy(r.deadline)
 	}
 	return call
+}
+
+// contextOfCall lets the save of an interrupted worker succeed. A save usually reads with the context of its perform, which has ended then.
+func (r *TableReader) contextOfCall(ctx context.Context) context.Context {
+	if r.run.interrupted != nil && r.run.interrupted.Err() != nil {
+		return context.WithoutCancel(ctx)
+	}
+	return ctx
 }
 
 // firstKeys returns those that fit one request, and at least one.
@@ -156,7 +165,7 @@ func (r *TableReader) capacity() int {
 // enter takes the turn, unless it returns an error.
 func (r *TableReader) enter(ctx context.Context) error {
 	r.calls.Add(1)
-	if !r.turn.lockWithin(ctx) {
+	if !r.turn.lockWithin(r.contextOfCall(ctx)) {
 		r.setFailure(r.client.stopped(ctx, nil))
 		r.calls.Add(-1)
 		return r.err()
@@ -236,7 +245,7 @@ func (r *TableReader) sendWrites(call *call, writes writePage) error {
 }
 
 func (r *TableReader) step(call *call, action byte, fields []byte, writes writePage) (decoder, error) {
-	op := transactionOp(action >= actionQuery || writes.isExtended)
+	op := max(opOfAction(action), writes.op)
 	d, _, err := call.askTables(question{op: op, body: r.body(action, fields, writes.encoded), begins: r.pointer == 0}, r.pointer)
 	if err != nil {
 		return decoder{}, err

@@ -86,8 +86,8 @@ func (tx *TableTx) refuse(err error) error {
 
 // A writePage is the writes of one request.
 type writePage struct {
-	encoded    []byte
-	isExtended bool // a write needs the extended operation
+	encoded []byte
+	op      opcode // that the writes need, or 0 if any will do
 }
 
 // A writeBuffer holds the writes that have not been sent.
@@ -101,7 +101,7 @@ type writeBuffer struct {
 
 func (w *writeBuffer) turnPage() { w.full, w.last, w.count = append(w.full, w.last), writePage{}, 0 }
 
-// buffer adds a write. The duration is the time to live of a put that expires, or the delay of a job.
+// buffer adds a write. The duration is the time to live of a put that expires, or the delay of a job. A job's key is its ID.
 func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T, duration time.Duration) (err error) {
 	defer func() {
 		if err != nil {
@@ -137,6 +137,7 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	}
 	b := appendText(append(w.last.encoded, kind), table)
 	if kind == writeEnqueue { // The server chooses the key, so the job may lie anywhere in a scan of the queue.
+		b, w.last.op = appendText(b, key), opJobTransaction
 		tx.noteRangeWrite(table)
 	} else if kind != writeEmit {
 		b = appendText(b, key)
@@ -148,7 +149,7 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 		b = appendVarint(b, uint64(len(value)))
 	}
 	if b = append(b, value...); hasDuration {
-		b, w.last.isExtended = appendVarint(b, milliseconds(duration)), true
+		b, w.last.op = appendVarint(b, milliseconds(duration)), max(w.last.op, opTransactionExtended)
 	}
 	w.last.encoded, w.count, w.bytes, w.used = b, w.count+1, w.bytes+size, true
 	return nil
@@ -247,7 +248,10 @@ func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
 		options, _ := tx.begin.spareOptions()
 		tx.conn.spares.begin(options)
 	}
-	op := transactionOp(writes.isExtended || tx.run.wantsPosition)
+	op := max(opTransaction, writes.op)
+	if tx.run.wantsPosition {
+		op = max(op, opTransactionExtended)
+	}
 	if tx.receipt, err = call.decideTables(op, body, tx.pointer); err == nil {
 		tx.pointer = 0
 	}

@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-// The numbers of formats/wire/TABLES.md.
+// The numbers of formats/wire/TABLES.md and JOBS.md.
 const (
 	actionWrite = iota
 	actionGet
@@ -18,14 +18,23 @@ const (
 	actionQuery // This action and those after it need the extended operation.
 	actionClaim
 	actionManage
-	actionLease
+	_
+	actionFinish // This action and those after it need the operation for jobs.
+	actionCancel
+	actionRetry
+	actionFailed
 )
 
 const (
-	leaseNoJob = iota
-	leaseGranted
-	leaseGivenUp
+	workerTake = iota
+	workerRenew
+	workerFail
+	workerRelease
+	workerComplete
+	workerLeave
 )
+
+const jobIsGivenUp = 2 // a result of workerFail
 
 const (
 	partValues = iota
@@ -56,6 +65,7 @@ const (
 	writeSet
 	writeEmit
 	writePutExpiring
+	_
 	writeEnqueue
 )
 
@@ -151,7 +161,15 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 
 // askTables repeats a request until it has a result or has failed. inDoubt says whether one that failed may have had its effect.
 func (c *call) askTables(q question, pointer uint64) (d decoder, inDoubt bool, err error) {
+	return c.askTablesAnew(q, pointer, nil)
+}
+
+// askTablesAnew is askTables, and takes the body of each copy from newBody unless that is nil.
+func (c *call) askTablesAnew(q question, pointer uint64, newBody func() []byte) (d decoder, inDoubt bool, err error) {
 	for {
+		if newBody != nil {
+			q.body = newBody()
+		}
 		req, err := c.attempt(&q)
 		if refusal, ok := err.(*ServerError); req.wasSent() && !(ok && refusal.hadNoEffect()) {
 			inDoubt = true
@@ -170,14 +188,17 @@ func (c *call) askTables(q question, pointer uint64) (d decoder, inDoubt bool, e
 
 // explainUnknownOp replaces the error with which a table server answers an extended operation that it does not know.
 func explainUnknownOp(op opcode, err error) error {
-	if refusal, ok := err.(*ServerError); ok && refusal.Code == codeUnknownOp && (op == opTransactionExtended || op == opFollowExtended) {
+	if refusal, ok := err.(*ServerError); ok && refusal.Code == codeUnknownOp && op >= opTransactionExtended {
 		return errorf(ErrUnsupported, "this table server is of an earlier release, which lacks the call: upgrade it")
 	}
 	return err
 }
 
-func transactionOp(isExtended bool) opcode {
-	if isExtended {
+// opOfAction returns the first operation that has an action. Each later operation accepts all that the earlier ones accept.
+func opOfAction(action byte) opcode {
+	if action >= actionFinish {
+		return opJobTransaction
+	} else if action >= actionQuery {
 		return opTransactionExtended
 	}
 	return opTransaction
@@ -195,7 +216,7 @@ func (c *call) decideTables(op opcode, body []byte, pointer uint64) (receipt, er
 	if err == nil {
 		d.tablePointer(pointer)
 		committed := receipt{hasWrites: d.varint() != 0}
-		if op == opTransactionExtended {
+		if op != opTransaction {
 			committed.position = d.text()
 		}
 		if err, inDoubt = d.end(), true; err == nil {

@@ -36,6 +36,8 @@ const (
 	opTables              opcode = 38
 	opTransactionExtended opcode = 42
 	opFollowExtended      opcode = 43
+	opJobTransaction      opcode = 44
+	opWorker              opcode = 45
 	opReply               opcode = 0x80 // added to the request's
 	opError               opcode = 0xff
 )

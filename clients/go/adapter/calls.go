@@ -127,7 +127,24 @@ func callHandle(ctx context.Context, db *seriatim.DB, s *step, format *keyFormat
 	case "add":
 		return nil, db.Add(ctx, s.Table, key, s.Amount, options...)
 	case "enqueue":
-		return nil, db.Enqueue(ctx, s.Table, []byte(keyOf(s.Payload)), enqueueOptions(s, options)...)
+		id, err := db.EnqueueJob(ctx, s.Table, []byte(keyOf(s.Payload)), enqueueOptions(s, options)...)
+		return object{"id": id}, err
+	case "cancel_job":
+		return foundJob(db.CancelJob(ctx, s.Table, s.ID.job, options...))
+	case "retry_job":
+		return foundJob(db.RetryJob(ctx, s.Table, s.ID.job, options...))
+	case "failed_jobs":
+		limit := 0
+		if s.Limit != nil {
+			limit = *s.Limit
+		}
+		jobs, err := db.FailedJobs(ctx, s.Table, limit)
+		return object{"jobs": each(jobs, func(job seriatim.FailedJob) object {
+			return object{"id": job.ID, "payload": textOf(job.Payload), "attempts": job.Attempts, "error": job.Error}
+		})}, err
+	case "stop_workers":
+		db.StopWorkers()
+		return nil, nil
 	case "scan":
 		entries, err := db.Scan(ctx, s.Table, selection(s)...)
 		return object{"entries": format.entries(entries)}, err
@@ -155,6 +172,8 @@ func callHandle(ctx context.Context, db *seriatim.DB, s *step, format *keyFormat
 	}
 	return read(ctx, db, s, format)
 }
+
+func foundJob(found bool, err error) (object, error) { return object{"found": found}, err }
 
 // callNested uses the database handle inside the function of a transaction, with the context that the run itself has got.
 func callNested(ctx context.Context, db *seriatim.DB, s *step) error {
@@ -229,6 +248,15 @@ func enqueueOptions(s *step, ofTransaction []seriatim.TxOption) (options []seria
 func workOptions(s *step) (options []seriatim.WorkOption) {
 	if s.LeaseMS != nil {
 		options = append(options, seriatim.LeaseFor(duration(*s.LeaseMS)))
+	}
+	if s.TimeLimitMS != nil {
+		options = append(options, seriatim.TimeLimit(duration(*s.TimeLimitMS)))
+	}
+	if s.RetryPauseMS != nil {
+		options = append(options, seriatim.RetryPause(duration(*s.RetryPauseMS)))
+	}
+	if s.Concurrency != nil {
+		options = append(options, seriatim.Concurrency(*s.Concurrency))
 	}
 	if s.Attempts != nil {
 		options = append(options, seriatim.MaxAttempts(*s.Attempts))

@@ -30,9 +30,25 @@ func (n *number) UnmarshalText(text []byte) error {
 	return err
 }
 
+// An identifier is the number of a step, or in an operation the ID of a job.
+type identifier struct {
+	step int
+	job  string
+}
+
+func (id identifier) MarshalJSON() ([]byte, error) { return json.Marshal(id.step) }
+
+func (id *identifier) UnmarshalJSON(text []byte) error {
+	if text[0] == '"' {
+		return json.Unmarshal(text, &id.job)
+	}
+	return json.Unmarshal(text, &id.step)
+}
+
 // A step is one line of input: a step, or the answer to a call.
 type step struct {
-	ID, Step, Count                                       int
+	ID, Step                                              identifier
+	Count                                                 int
 	Answer, Retries                                       *int
 	Op, Client, Tx, Chain, Store                          string
 	Label, Token, Queue, Fail                             *string

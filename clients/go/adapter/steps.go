@@ -89,7 +89,7 @@ func (a *adapter) do(ctx context.Context, s *step) (object, error) {
 		if stop, ok := a.stops.Load(s.Step); ok {
 			return nil, stop.(func() error)()
 		}
-		return nil, fmt.Errorf("step %d cannot be stopped", s.Step)
+		return nil, fmt.Errorf("step %d cannot be stopped", s.Step.step)
 	}
 	if db := lookUp[*seriatim.DB](a, s.Client); db != nil {
 		return a.doWithTables(ctx, db, s)
@@ -245,7 +245,7 @@ func (a *adapter) run(ctx context.Context, client *seriatim.Client, s *step) (ob
 	attempts, wrapped := 0, 0
 	err := client.Run(ctx, func(tx *seriatim.Tx) error {
 		attempts++
-		name := fmt.Sprintf("run-%d-%d", s.ID, attempts)
+		name := fmt.Sprintf("run-%d-%d", s.ID.step, attempts)
 		a.named.Store(name, tx)
 		defer a.named.Delete(name)
 		if err := a.enlist(tx, s); err != nil {

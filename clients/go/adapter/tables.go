@@ -36,9 +36,12 @@ type tableFields struct {
 	WaitMS                          *float64        `json:"wait_ms"`
 	IdleMS                          *float64        `json:"idle_ms"`
 	LeaseMS                         *float64        `json:"lease_ms"`
-	DelayMS                         *float64        `json:"delay_ms"`
-	DeadlineMS                      *float64        `json:"deadline_ms"`
-	TimeToLiveMS                    *float64        `json:"time_to_live_ms"`
+	TimeLimitMS                     *float64        `json:"time_limit_ms"`
+	RetryPauseMS                    *float64        `json:"retry_pause_ms"`
+	Concurrency                     *int
+	DelayMS                         *float64 `json:"delay_ms"`
+	DeadlineMS                      *float64 `json:"deadline_ms"`
+	TimeToLiveMS                    *float64 `json:"time_to_live_ms"`
 }
 
 func (s *step) value() []byte {
@@ -205,7 +208,12 @@ func (o *operator) do(ctx context.Context, s *step, format *keyFormat) (object, 
 	case "emit":
 		return nil, o.tx.Emit(s.Topic, []byte(keyOf(s.Payload)))
 	case "enqueue":
-		return nil, o.tx.Enqueue(s.Table, []byte(keyOf(s.Payload)), enqueueOptions(s, nil)...)
+		id, err := o.tx.EnqueueJob(s.Table, []byte(keyOf(s.Payload)), enqueueOptions(s, nil)...)
+		return object{"id": id}, err
+	case "cancel_job":
+		return foundJob(o.tx.CancelJob(ctx, s.Table, s.ID.job))
+	case "retry_job":
+		return foundJob(o.tx.RetryJob(ctx, s.Table, s.ID.job))
 	case "set_result":
 		return nil, o.tx.SetResult(ctx, s.value())
 	case "nested":
