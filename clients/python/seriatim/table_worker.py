@@ -228,7 +228,10 @@ class Worker:
             try:
                 taken = await self._take()
             except SeriatimError as error:
-                if from_handler(error) or _is_permanent(error):
+                if from_handler(error):
+                    raise
+                self._taking.discard(lane)
+                if _is_permanent(error):
                     raise
                 if not self._is_stopping():
                     if not self._is_failing:
