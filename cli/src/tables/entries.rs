@@ -343,13 +343,14 @@ fn delete(KeyArgs { table, key }: &KeyArgs) -> Outcome {
 
 fn scan(ScanArgs { table, prefix, start, end, limit }: &ScanArgs) -> Outcome {
     let tuple_prefix = prefix.as_deref().filter(|_| table.tuple).map(TableArgs::elements);
-    let [prefix, start, mut end] = [prefix, start, end].map(|key| key.as_deref().map(|key| table.key(key)));
-    if let Some(tuple_prefix) = tuple_prefix {
-        end = end.into_iter().chain([tuple::range(tuple_prefix).end]).min();
-    }
+    let [prefix, start, end] = [prefix, start, end].map(|key| key.as_deref().map(|key| table.key(key)));
     let db = table.open()?;
     let (view, has_counters) = (db.snapshot_for(SCAN_WITHIN)?, table.has_counters(&db)?);
-    let scan = view.scan(&table.name).prefix(prefix.unwrap_or_default()).start(start.unwrap_or_default());
+    let scan = view.scan(&table.name).start(start.unwrap_or_default());
+    let scan = match tuple_prefix {
+        Some(elements) => scan.tuple_prefix(elements),
+        None => scan.prefix(prefix.unwrap_or_default()),
+    };
     let mut scan = end.iter().fold(scan, |scan, end| scan.end(end)).limit(limit.unwrap_or(usize::MAX)).peekable();
     if has_counters.is_none() && scan.peek().is_none() {
         table.note_unknown();
