@@ -8,6 +8,7 @@ import (
 	"io"
 	"log"
 	"log/slog"
+	"os"
 	"strings"
 	"sync"
 	"time"
@@ -89,7 +90,7 @@ func (a *adapter) do(ctx context.Context, s *step) (object, error) {
 		if stop, ok := a.stops.Load(s.Step); ok {
 			return nil, stop.(func() error)()
 		}
-		return nil, fmt.Errorf("step %d cannot be stopped", s.Step)
+		return nil, fmt.Errorf("step %d cannot be stopped", s.Step.step)
 	}
 	if db := lookUp[*seriatim.DB](a, s.Client); db != nil {
 		return a.doWithTables(ctx, db, s)
@@ -135,8 +136,10 @@ func (a *adapter) doWithClient(ctx context.Context, client *seriatim.Client, s *
 }
 
 func (a *adapter) connect(ctx context.Context, s *step) error {
-	// The driver makes participants fail on purpose.
-	options := []seriatim.Option{seriatim.WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil)))}
+	var options []seriatim.Option
+	if os.Getenv("ADAPTER_WARNINGS") == "" { // The driver makes participants fail on purpose.
+		options = append(options, seriatim.WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil))))
+	}
 	if s.Label != nil {
 		options = append(options, seriatim.WithLabel(*s.Label))
 	}
@@ -245,7 +248,7 @@ func (a *adapter) run(ctx context.Context, client *seriatim.Client, s *step) (ob
 	attempts, wrapped := 0, 0
 	err := client.Run(ctx, func(tx *seriatim.Tx) error {
 		attempts++
-		name := fmt.Sprintf("run-%d-%d", s.ID, attempts)
+		name := fmt.Sprintf("run-%d-%d", s.ID.step, attempts)
 		a.named.Store(name, tx)
 		defer a.named.Delete(name)
 		if err := a.enlist(tx, s); err != nil {

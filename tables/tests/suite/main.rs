@@ -8,6 +8,7 @@ mod jobs;
 mod limits;
 mod reads;
 mod rights;
+mod rust_workers;
 mod sequencer;
 mod shared_calls;
 mod store_calls;
