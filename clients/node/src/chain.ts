@@ -2,6 +2,7 @@ import * as check from "./arguments.js";
 import { BeginCall, type Terms } from "./begin.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { InvalidStateError } from "./errors.js";
+import { CALL, checkNames, RETRY } from "./option-names.js";
 import { endQuietly } from "./requests.js";
 import type { Runner } from "./run.js";
 import { type Link, Spare } from "./spare.js";
@@ -34,12 +35,14 @@ export class Chain {
 
   /** The next transaction. It sees the chain's earlier commits, and may miss other commits made since the last of them. */
   async begin(options: CallOptions = check.NO_OPTIONS): Promise<Transaction> {
+    checkNames("chain.begin", options, CALL);
     check.options(options);
     return this.#begin(this.#terms, options);
   }
 
   /** As `client.run`, in the chain's next transaction. */
   async run<T>(work: (tx: Transaction) => T | PromiseLike<T>, options: RetryOptions = check.NO_OPTIONS): Promise<T> {
+    checkNames("chain.run", options, RETRY);
     check.options(options);
     return await this.#runner.run(this.#begin, this.#terms, work, options);
   }

@@ -4,6 +4,7 @@ import { Chain } from "./chain.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { BeginRefusedError, InvalidArgumentError, ServerError, UnavailableError, UnknownOutcomeError } from "./errors.js";
 import { open } from "./open.js";
+import { BATCH_APPLIED, BATCH_FAILED, BEGIN, CALL, CHAIN, CONNECT, checkNames, LEASE, RUN } from "./option-names.js";
 import { readBatches, readBeginRefusal, readState, readStatus, readStoreResult } from "./replies.js";
 import { abort, ask, askStatus, invalidate, nothing } from "./requests.js";
 import { Runner } from "./run.js";
@@ -34,6 +35,7 @@ const LEASE_STORES_MAX = 1024;
  * @param address `host:port`, `unix:PATH`, or a path with a slash. Several are an array, or are separated by commas.
  */
 export async function connect(address: string | readonly string[], options: ConnectOptions = check.NO_OPTIONS): Promise<Client> {
+  checkNames("connect", options, CONNECT);
   return new Client(await open("sequencer", address, options));
 }
 
@@ -52,6 +54,7 @@ export class Client {
 
   /** Begins a transaction. `timeoutMs` and `signal` apply to the begin only. */
   async begin(options: BeginOptions = check.NO_OPTIONS): Promise<Transaction> {
+    checkNames("client.begin", options, BEGIN);
     return await this.#begin(termsOf(options), options);
   }
 
@@ -61,11 +64,13 @@ export class Client {
    * back unchanged, after the rollback, unless `work` may have read from an expired snapshot: that is a `SnapshotTooOldError`.
    */
   async run<T>(work: (tx: Transaction) => T | PromiseLike<T>, options: RunOptions = check.NO_OPTIONS): Promise<T> {
+    checkNames("client.run", options, RUN);
     return await this.#runner.run(this.#begin, termsOf(options), work, options);
   }
 
   /** A chain of back-to-back transactions with these options. Each takes one round trip instead of two. */
   chain(options: ChainOptions = check.NO_OPTIONS): Chain {
+    checkNames("client.chain", options, CHAIN);
     check.options(options as CallOptions);
     const { label, lifetimeMs, deferred } = options;
     return new Chain(this.#dispatcher, this.#runner, this.#stores, termsOf({ label, lifetimeMs, deferred }));
@@ -73,12 +78,14 @@ export class Client {
 
   /** A current snapshot, for reads outside a transaction. */
   async snapshot(options: CallOptions = check.NO_OPTIONS): Promise<Snapshot> {
+    checkNames("client.snapshot", options, CALL);
     check.options(options);
     return this.#dispatcher.submit(new SnapshotCall(this.#dispatcher), options);
   }
 
   /** Allocates `count` unique, consecutive timestamps and returns the first. They must not be used as versions. */
   async timestamps(count: number, options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
+    checkNames("client.timestamps", options, CALL);
     if (check.integer("count", count, Number.MAX_SAFE_INTEGER) > U32_MAX)
       throw new BeginRefusedError("count is 2^32 or more: ask for fewer");
     const { session } = this.#dispatcher;
@@ -93,11 +100,13 @@ export class Client {
 
   /** The status of a transaction. Here and below, `pointer` is its `id`. */
   status(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("client.status", options, CALL);
     return this.#askStatus(Op.status, pointer, options);
   }
 
   /** Makes an unknown outcome final, and returns the status. An open transaction becomes invalid, so it cannot commit. */
   async settle(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("client.settle", options, CALL);
     try {
       return await this.#askStatus(Op.settle, pointer, options);
     } catch (cause) {
@@ -108,28 +117,33 @@ export class Client {
 
   /** Aborts a transaction and returns its final status. None of its writes may remain in any store. */
   async abort(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("client.abort", options, CALL);
     check.options(options);
     return abort(this.#dispatcher, check.u64("pointer", pointer), Infinity, options);
   }
 
   /** Ends a transaction and keeps its writes invisible. Returns false if it had already ended. */
   async invalidate(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("client.invalidate", options, CALL);
     check.options(options);
     return invalidate(this.#dispatcher, check.u64("pointer", pointer), Infinity, options);
   }
 
   /** Resolves once the server has answered. */
   async ping(options: CallOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("client.ping", options, CALL);
     return this.#ask(Op.ping, options, nothing, nothing);
   }
 
   /** The server's identity and counters. */
   async state(options: CallOptions = check.NO_OPTIONS): Promise<ServerState> {
+    checkNames("client.state", options, CALL);
     return this.#ask(Op.state, options, nothing, readState);
   }
 
   /** Makes the server keep invalid transactions until this store has cleaned them. Returns false if it was registered already. */
   async registerStore(store: string, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("client.registerStore", options, CALL);
     check.storeName(store);
     check.options(options);
     return this.#stores.register(store, options);
@@ -137,11 +151,13 @@ export class Client {
 
   /** The bounds up to which a store may clean, using a snapshot taken after this call. */
   async cleanBound(options: CallOptions = check.NO_OPTIONS): Promise<CleanBound> {
+    checkNames("client.cleanBound", options, CALL);
     return this.#ask(Op.cleanBound, options, nothing, (reader) => ({ clean: reader.u64(), visibility: reader.u64() }));
   }
 
   /** Reports that the store has durably removed all writes of invalid transactions up to `bound`. */
   async storeCleaned(store: string, bound: bigint, options: CallOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("client.storeCleaned", options, CALL);
     check.storeName(store);
     check.u64("bound", bound);
     return this.#ask(Op.storeCleaned, options, (out) => out.text(store).u64(bound), readStoreResult);
@@ -149,6 +165,7 @@ export class Client {
 
   /** Leases pending batches for these stores that no other applier holds. Stop writing `leaseMs` after this call. */
   async leaseBatches(stores: readonly string[], options: LeaseOptions = check.NO_OPTIONS): Promise<Batch[]> {
+    checkNames("client.leaseBatches", options, LEASE);
     check.options(options);
     const names = check.array("stores", stores).map(check.storeName);
     if (names.length > LEASE_STORES_MAX)
@@ -164,6 +181,7 @@ export class Client {
 
   /** Reports parts of a batch as durably applied. The last part commits the batch. */
   async batchApplied(pointer: bigint, options: BatchAppliedOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("client.batchApplied", options, BATCH_APPLIED);
     check.u64("pointer", pointer);
     check.options(options);
     let mask = options.parts === undefined ? 2n ** 64n - 1n : 0n;
@@ -177,6 +195,7 @@ export class Client {
 
   /** Reports a failure to apply a batch. The server offers it again later, or quarantines it. */
   async batchFailed(pointer: bigint, options: BatchFailedOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("client.batchFailed", options, BATCH_FAILED);
     check.u64("pointer", pointer);
     check.options(options);
     const unreadable = check.flag("unreadable", options.unreadable);

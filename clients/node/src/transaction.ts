@@ -14,6 +14,7 @@ import {
   withOutcome,
 } from "./errors.js";
 import { Lifetime } from "./lifetime.js";
+import { CALL, checkNames } from "./option-names.js";
 import { type ParticipantOf, Participants } from "./participant.js";
 import { Pending } from "./pending.js";
 import { abort, askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
@@ -212,6 +213,7 @@ export class Transaction {
 
   /** Flushes the participants and returns a new `writePointer`. The earlier ones stay visible to this transaction. */
   async checkpoint(options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
+    checkNames("tx.checkpoint", options, CALL);
     this.#enter(options, this.#state === "open");
     try {
       await this.#flush(options);
@@ -226,6 +228,7 @@ export class Transaction {
 
   /** Flushes the participants, commits durably, and returns the commit number. After an error, `close` rolls back. */
   commit(options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
+    checkNames("tx.commit", options, CALL);
     return this.#decide(undefined, options) as Promise<bigint>;
   }
 
@@ -239,6 +242,7 @@ export class Transaction {
     writes: Readonly<Record<string, Uint8Array>> | ReadonlyMap<string, Uint8Array>,
     options: CallOptions = check.NO_OPTIONS,
   ): Promise<void> {
+    checkNames("tx.record", options, CALL);
     if (this.#state !== "open") throw this.#misuse();
     try {
       if (this.#checkpoints !== undefined) {
@@ -258,6 +262,7 @@ export class Transaction {
    * failed, it invalidates the transaction instead. Returns the final status.
    */
   async abort(options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("tx.abort", options, CALL);
     this.#enter(options, this.outcome === "not-committed");
     try {
       this.#giveUp();
@@ -279,6 +284,7 @@ export class Transaction {
 
   /** Ends the transaction and keeps its writes invisible. Returns false if it had already ended. */
   async invalidate(options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("tx.invalidate", options, CALL);
     this.#enter(options, this.outcome === "not-committed");
     try {
       this.#giveUp();

@@ -4,6 +4,7 @@ import * as check from "../arguments.js";
 import type { Dispatcher } from "../dispatcher.js";
 import { InvalidArgumentError, inDoubt, LostError, SeriatimError } from "../errors.js";
 import { open } from "../open.js";
+import { CALL, checkNames } from "../option-names.js";
 import { nothing } from "../requests.js";
 import type { CallOptions } from "../types.js";
 import { Action, Op, type Reader, type Writer } from "../wire.js";
@@ -13,6 +14,7 @@ import { OutcomeCall, TableCall } from "./calls.js";
 import { Consumer } from "./consumer.js";
 import { filterOf } from "./filter.js";
 import { Follower } from "./follower.js";
+import * as names from "./option-names.js";
 import { Read, type ReadResults } from "./read.js";
 import { type Begin, decode, readAll, textOf } from "./records.js";
 import { type Method, Runner } from "./runner.js";
@@ -53,6 +55,7 @@ const Manage = { create: 0, empty: 1, drop: 2 } as const;
  * @param address As for `connect`. Several addresses must serve the same database.
  */
 export async function openTables(address: string | readonly string[], options: TableConnectOptions = check.NO_OPTIONS): Promise<Database> {
+  checkNames("openTables", options, names.OPEN);
   checkConnectOptions(options);
   return new Database(await open("tables", address, options), options);
 }
@@ -80,16 +83,19 @@ export class Database {
    * again, so side effects may happen several times. If `work` fails or leaves a read pending, nothing is committed.
    */
   async run<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<T> {
+    checkNames("db.run", options, names.RUN);
     return (await this.#runner.run(work, options, false, this.run)).result;
   }
 
   /** Like `run`, and also returns the commit's position in the feed. */
   async commit<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<Done<T>> {
+    checkNames("db.commit", options, names.RUN);
     return await this.#runner.run(work, options, true, this.commit);
   }
 
   /** A read-only view with all commits so far. Its reads are not retried after a `LostError`. */
   async snapshot(options: TableSnapshotOptions = check.NO_OPTIONS): Promise<TableSnapshot> {
+    checkNames("db.snapshot", options, names.SNAPSHOT);
     return await this.#runner.read(this.snapshot, { ...PLAIN, lifetimeMs: arg.lifetimeOf(options) }, options, async (attempt) => {
       await attempt.begin();
       return new TableSnapshot(attempt);
@@ -101,16 +107,19 @@ export class Database {
    * read and the handle's other reads are not part of that transaction, and warn unless they are `independent`.
    */
   async get(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<string | undefined> {
+    checkNames("db.get", options, names.READ);
     return textOf((await this.#get(this.get, VALUES, table, [key], options))[0]);
   }
 
   /** Like `get`, from one snapshot and in the order of the keys. */
   async getMany(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<(string | undefined)[]> {
+    checkNames("db.getMany", options, names.READ);
     return (await this.#get(this.getMany, VALUES, table, keys, options)).map(textOf);
   }
 
   /** Like `get`, as bytes. */
   async getBytes(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<Uint8Array | undefined> {
+    checkNames("db.getBytes", options, names.READ);
     return (await this.#get(this.getBytes, VALUES, table, [key], options))[0];
   }
 
@@ -120,37 +129,44 @@ export class Database {
     keys: readonly TableKey[],
     options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<(Uint8Array | undefined)[]> {
+    checkNames("db.getManyBytes", options, names.READ);
     return await this.#get(this.getManyBytes, VALUES, table, keys, options);
   }
 
   /** The current value of a counter, or 0 if it is absent. */
   async counter(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<bigint> {
+    checkNames("db.counter", options, names.READ);
     return (await this.#get(this.counter, COUNTERS, table, [key], options))[0] as bigint;
   }
 
   /** Like `counter`, from one snapshot and in the order of the keys. */
   async counters(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<bigint[]> {
+    checkNames("db.counters", options, names.READ);
     return await this.#get(this.counters, COUNTERS, table, keys, options);
   }
 
   /** All entries in the range, from one snapshot. For more entries than fit into memory, use the `scan` of a snapshot. */
   async scan(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<TableEntry[]> {
-    return (await this.#read(this.scan, [Read.scan(table, options)], options))[0];
+    checkNames("db.scan", options, names.SINGLE_SCAN);
+    return (await this.#read(this.scan, [Read.scanOf(table, options)], options))[0];
   }
 
   /** Like `scan`, without the values. */
   async keys(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<StoredKey[]> {
-    return (await this.#read(this.keys, [Read.keys(table, options)], options))[0];
+    checkNames("db.keys", options, names.SINGLE_SCAN);
+    return (await this.#read(this.keys, [Read.keysOf(table, options)], options))[0];
   }
 
   /** Up to `limit` entries, and a cursor for those that follow. */
   async page(table: string, options: PageOptions & TableReadOptions = check.NO_OPTIONS): Promise<Page> {
-    return (await this.#read(this.page, [Read.page(table, options)], options))[0];
+    checkNames("db.page", options, names.SINGLE_PAGE);
+    return (await this.#read(this.page, [Read.pageOf(table, options)], options))[0];
   }
 
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
   async count(table: string, options: RangeOptions & TableReadOptions = check.NO_OPTIONS): Promise<number> {
-    return (await this.#read(this.count, [Read.count(table, options)], options))[0];
+    checkNames("db.count", options as TableScanOptions & TableReadOptions, names.SINGLE_SCAN);
+    return (await this.#read(this.count, [Read.countOf(table, options)], options))[0];
   }
 
   /** The results of several reads, also of different tables, from one snapshot and one request. */
@@ -158,11 +174,13 @@ export class Database {
     reads: Reads,
     options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<ReadResults<Reads>> {
+    checkNames("db.read", options, names.READ);
     return await this.#read(this.read, reads, options);
   }
 
   /** Sets a value, in a transaction of its own. */
   async put(table: string, key: TableKey, value: Value, options: PutOptions & TableRunOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.put", options, names.SINGLE_PUT);
     check.options(options);
     arg.name("table", table);
     const keyCopy = arg.key(key);
@@ -173,6 +191,7 @@ export class Database {
 
   /** Removes a key if it exists, in a transaction of its own. */
   async delete(table: string, key: TableKey, options: TableRunOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.delete", options, names.RUN);
     arg.name("table", table);
     const keyCopy = arg.key(key);
     await this.#write("delete", options, (tx) => tx.delete(table, keyCopy));
@@ -180,6 +199,7 @@ export class Database {
 
   /** Adds to a counter, in a transaction of its own. */
   async add(table: string, key: TableKey, amount: number | bigint, options: TableRunOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.add", options, names.RUN);
     arg.name("table", table);
     const keyCopy = arg.key(key);
     arg.i64("amount", amount);
@@ -188,6 +208,7 @@ export class Database {
 
   /** Adds a job to a queue, in a transaction of its own. */
   async enqueue(queue: string, payload: Value, options: EnqueueOptions & TableRunOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.enqueue", options, names.SINGLE_ENQUEUE);
     check.options(options);
     arg.name("queue", queue);
     const payloadCopy = arg.data("payload", payload);
@@ -197,6 +218,7 @@ export class Database {
 
   /** Returns false if the table exists already with this kind, and fails if it has another kind. */
   async createTable(name: string, options: CreateTableOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.createTable", options as CreateTableOptions & TableRunOptions, names.CREATE_TABLE);
     check.options(options);
     const counters = check.flag("counters", options.counters);
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
@@ -209,16 +231,19 @@ export class Database {
 
   /** Removes all rows at once, however many there are, and keeps the table's kind. Returns whether the table exists. */
   async emptyTable(name: string, options: ManageOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.emptyTable", options as TableRunOptions, names.RUN, names.mayNarrowTable);
     return await this.#manage("emptyTable", Manage.empty, name, options, nothing);
   }
 
   /** Removes a table with all its rows at once. Returns whether the table existed. */
   async dropTable(name: string, options: ManageOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.dropTable", options as TableRunOptions, names.RUN, names.mayNarrowTable);
     return await this.#manage("dropTable", Manage.drop, name, options, nothing);
   }
 
   /** Starts to follow the feed. `timeoutMs` and `signal` apply to this call only. */
   async follow(options: FollowOptions = check.NO_OPTIONS): Promise<Follower> {
+    checkNames("db.follow", options, names.FOLLOW);
     check.options(options);
     const { holder, after } = options;
     // The server would take it for no position, and skip to the end of the feed.
@@ -238,6 +263,7 @@ export class Database {
     work: (tx: TableTransaction, commit: TableCommit) => unknown,
     options: ConsumeOptions = check.NO_OPTIONS,
   ): Promise<void> {
+    checkNames("db.consume", options, names.CONSUME);
     await this.#untilClosed(new Consumer(this.#dispatcher, this.#runner, name, work, options));
   }
 
@@ -247,6 +273,7 @@ export class Database {
    * `close`, and rejects when `signal` is aborted or the server refuses the worker.
    */
   async work<R>(queue: string, perform: (job: Job) => R | PromiseLike<R>, options: WorkOptions<R> = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.work", options, names.WORK);
     await this.#untilClosed(new Worker(this.#dispatcher, this.#runner, queue, perform, options));
   }
 
@@ -257,6 +284,7 @@ export class Database {
     seen: Value | undefined,
     options: WaitOptions = check.NO_OPTIONS,
   ): Promise<string | undefined> {
+    checkNames("db.waitForChange", options, names.WAIT);
     const value = await waitForChange(this.#dispatcher, table, key, seen, options);
     return value && decode(value, "waitForChangeBytes()");
   }
@@ -268,17 +296,20 @@ export class Database {
     seen: Value | undefined,
     options: WaitOptions = check.NO_OPTIONS,
   ): Promise<Uint8Array | undefined> {
+    checkNames("db.waitForChangeBytes", options, names.WAIT);
     return await waitForChange(this.#dispatcher, table, key, seen, options);
   }
 
   /** Removes a holder, and releases the commits that were kept for it. A consumer of that name starts over. */
   async removeHolder(holder: string, options: CallOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.removeHolder", options, CALL);
     check.options(options);
     await new Follower(this.#dispatcher, check.shortName("holder", holder)).removeHolder(options);
   }
 
   /** The tables of the database. */
   async tables(options: CallOptions = check.NO_OPTIONS): Promise<TableInfo[]> {
+    checkNames("db.tables", options, CALL);
     check.options(options);
     const call = new TableCall(this.#dispatcher, Op.tables, nothing, (reader) => readAll(reader, readTable));
     return await this.#dispatcher.submit(call, options);
@@ -286,6 +317,7 @@ export class Database {
 
   /** Makes an unknown outcome final, and returns whether the transaction has committed. */
   async settle(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.settle", options, CALL);
     if (check.u64("pointer", pointer) === 0n) throw new InvalidArgumentError("pointer must not be 0: pass error.pointer");
     check.options(options);
     const call = new OutcomeCall(this.#dispatcher, pointer, true, (out) => out.u64(pointer).u8(Action.settle));

@@ -2,9 +2,11 @@
 
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
+import { checkNames } from "../option-names.js";
 import type { Key } from "../types.js";
 import type { Writer } from "../wire.js";
 import * as arg from "./arguments.js";
+import * as names from "./option-names.js";
 import type { FeedFilter, TablePrefix } from "./types.js";
 
 export const FollowFlag = { drops: 1, noCopy: 2 } as const;
@@ -44,6 +46,7 @@ export function filterOf({ tables, topics, drops }: FeedFilter): Filter | undefi
 function tableSelector(item: unknown): Selector {
   if (typeof item === "string") return { kind: SelectorKind.bytes, name: arg.name("table", item), prefix: "" };
   arg.fields(item, "{ table, prefix }", "an item of tables that is no name");
+  checkNames("an item of tables", item as TablePrefix, names.TABLE_PREFIX);
   const { table, prefix = "" } = item as TablePrefix;
   const kind = Array.isArray(prefix) ? SelectorKind.tuple : SelectorKind.bytes;
   return { kind, name: arg.name("table", table), prefix: arg.key(prefix, "prefix") };

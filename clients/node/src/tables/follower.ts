@@ -4,6 +4,7 @@ import { performance } from "node:perf_hooks";
 import * as check from "../arguments.js";
 import type { Dispatcher } from "../dispatcher.js";
 import { AbortError, InvalidStateError } from "../errors.js";
+import { CALL, checkNames } from "../option-names.js";
 import { nothing } from "../requests.js";
 import type { CallOptions } from "../types.js";
 import type { Reader, Writer } from "../wire.js";
@@ -11,6 +12,7 @@ import * as arg from "./arguments.js";
 import { Attempt, PLAIN } from "./attempt.js";
 import { abort, Follow, FollowCall, readPointer, WAIT_MS_MAX } from "./calls.js";
 import type { Filter } from "./filter.js";
+import * as names from "./option-names.js";
 import { readAll, readCommit, readExtendedCommit } from "./records.js";
 import { TableSnapshot } from "./transaction.js";
 import type { TableCommit, TableSnapshotOptions } from "./types.js";
@@ -42,12 +44,14 @@ export class Follower {
 
   /** The next commits, as soon as there is one, or none after `waitMs`. The call's `timeoutMs` comes on top of the wait. */
   async poll(waitMs = 0, options: CallOptions = check.NO_OPTIONS): Promise<TableCommit[]> {
+    checkNames("follower.poll", options, CALL);
     await this.#fetch(check.wait("waitMs", waitMs), options);
     return this.#unread.splice(0).reverse();
   }
 
   /** The commits one by one, without end. After a `break`, the next loop or `poll` goes on with the next commit. */
   async *commits(options: CallOptions = check.NO_OPTIONS): AsyncIterableIterator<TableCommit> {
+    checkNames("follower.commits", options, CALL);
     for (;;) {
       await this.#fetch(Infinity, options);
       const commit = this.#unread.pop();
@@ -63,6 +67,7 @@ export class Follower {
 
   /** Durably releases the holder's commits up to this position. Only this call may run beside another. */
   async acknowledge(position: string, options: CallOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("follower.acknowledge", options, CALL);
     arg.name("position", position);
     check.options(options);
     await this.#dispatcher.submit(
@@ -73,6 +78,7 @@ export class Follower {
 
   /** A current snapshot. The follower and its holder move on to the first commit that the snapshot lacks. */
   async firstCopy(options: TableSnapshotOptions = check.NO_OPTIONS): Promise<TableSnapshot> {
+    checkNames("follower.firstCopy", options, names.SNAPSHOT);
     const lifetimeMs = arg.lifetimeOf(options);
     const read = (reader: Reader, late: boolean): bigint => {
       const pointer = readPointer(reader, 0n);

@@ -2,8 +2,10 @@
 
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
+import { checkNames } from "../option-names.js";
 import * as arg from "./arguments.js";
 import { type Attempt, COUNTERS, type Lookup, VALUES } from "./attempt.js";
+import * as names from "./option-names.js";
 import { KeysPart, type Part, PartKind, query, RangePart } from "./query.js";
 import { readKey, readRow, textOf } from "./records.js";
 import { selectionOf } from "./selection.js";
@@ -63,6 +65,31 @@ export class Read<T> {
 
   /** The result is an array with all the entries. */
   static scan(table: string, options: TableScanOptions = check.NO_OPTIONS): Read<TableEntry[]> {
+    checkNames("Read.scan", options, names.SCAN);
+    return Read.scanOf(table, options);
+  }
+
+  /** The result is an array with all the keys. */
+  static keys(table: string, options: TableScanOptions = check.NO_OPTIONS): Read<StoredKey[]> {
+    checkNames("Read.keys", options, names.SCAN);
+    return Read.keysOf(table, options);
+  }
+
+  static page(table: string, options: PageOptions = check.NO_OPTIONS): Read<Page> {
+    checkNames("Read.page", options, names.PAGE);
+    return Read.pageOf(table, options);
+  }
+
+  static count(table: string, options: RangeOptions = check.NO_OPTIONS): Read<number> {
+    checkNames("Read.count", options as TableScanOptions, names.SCAN);
+    return Read.countOf(table, options);
+  }
+
+  /**
+   * This method and the next three serve the calls that have checked the names of their options themselves.
+   * @internal
+   */
+  static scanOf(table: string, options: TableScanOptions): Read<TableEntry[]> {
     const selection = selectionOf(table, options);
     return new Read(() => {
       const part = new RangePart(PartKind.entries, selection, readRow);
@@ -70,8 +97,8 @@ export class Read<T> {
     });
   }
 
-  /** The result is an array with all the keys. */
-  static keys(table: string, options: TableScanOptions = check.NO_OPTIONS): Read<StoredKey[]> {
+  /** @internal */
+  static keysOf(table: string, options: TableScanOptions): Read<StoredKey[]> {
     const selection = selectionOf(table, options);
     return new Read(() => {
       const part = new RangePart(PartKind.keys, selection, readKey);
@@ -79,7 +106,8 @@ export class Read<T> {
     });
   }
 
-  static page(table: string, options: PageOptions = check.NO_OPTIONS): Read<Page> {
+  /** @internal */
+  static pageOf(table: string, options: PageOptions): Read<Page> {
     const range = selectionOf(table, options);
     const selection = { ...range, limit: arg.count("limit", options.limit ?? DEFAULT_PAGE_LIMIT, 1) };
     const cursor = check.text("cursor", options.cursor ?? "");
@@ -90,7 +118,8 @@ export class Read<T> {
     });
   }
 
-  static count(table: string, options: RangeOptions = check.NO_OPTIONS): Read<number> {
+  /** @internal */
+  static countOf(table: string, options: RangeOptions): Read<number> {
     const selection = selectionOf(table, options);
     return new Read(() => {
       const part = new RangePart(PartKind.size, selection);

@@ -9,8 +9,10 @@ import * as check from "../arguments.js";
 import type { Dispatcher } from "../dispatcher.js";
 import { AbortError, type SeriatimError, UnavailableError } from "../errors.js";
 import { open } from "../open.js";
+import { checkNames } from "../option-names.js";
 import { nothing } from "../requests.js";
 import { checkConnectOptions, Database } from "./database.js";
+import * as names from "./option-names.js";
 import type { TableConnectOptions } from "./types.js";
 
 const START_MS_MAX = 60_000;
@@ -23,6 +25,7 @@ const INSTALL = "install Seriatim as docs/start.md describes, and put `seriatim`
  * The program is `$SERIATIM_BIN`, or else `seriatim` from the PATH.
  */
 export async function temporaryTables(options: TableConnectOptions = check.NO_OPTIONS): Promise<TemporaryDatabase> {
+  checkNames("temporaryTables", options, names.OPEN);
   checkConnectOptions(options);
   if (options.signal?.aborted) throw new AbortError(options.signal.reason);
   const server = new Server(process.env.SERIATIM_BIN || "seriatim");

@@ -1,9 +1,12 @@
 // The reads and writes that a program calls.
+// biome-ignore-all lint/complexity/noArguments: a declared parameter would invite the options that `checkNoOptions` warns of.
 
 import { NO_OPTIONS } from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
+import { checkNames, checkNoOptions } from "../option-names.js";
 import * as arg from "./arguments.js";
 import { type Attempt, COUNTERS, type Lookup, VALUES } from "./attempt.js";
+import * as names from "./option-names.js";
 import { PartKind, query, RangePart } from "./query.js";
 import { Read, type ReadResults } from "./read.js";
 import { Kind, readKey, readRow, textOf } from "./records.js";
@@ -33,56 +36,71 @@ export class TableReader {
 
   /** The value as text, or `undefined` if the key is absent. A value that is not UTF-8 gives a `DecodeError`. */
   get(table: string, key: TableKey): Promise<string | undefined> {
+    checkNoOptions("tx.get", arguments[2]);
     return this.#get(VALUES, table, [key], (values) => textOf(values[0]));
   }
 
   /** Like `get`, in the order of the keys. */
   getMany(table: string, keys: readonly TableKey[]): Promise<(string | undefined)[]> {
+    checkNoOptions("tx.getMany", arguments[2]);
     return this.#get(VALUES, table, keys, (values) => values.map(textOf));
   }
 
   /** The value as bytes, or `undefined` if the key is absent. */
   getBytes(table: string, key: TableKey): Promise<Uint8Array | undefined> {
+    checkNoOptions("tx.getBytes", arguments[2]);
     return this.#get(VALUES, table, [key], (values) => values[0]);
   }
 
   /** Like `getBytes`, in the order of the keys. */
   getManyBytes(table: string, keys: readonly TableKey[]): Promise<(Uint8Array | undefined)[]> {
+    checkNoOptions("tx.getManyBytes", arguments[2]);
     return this.#get(VALUES, table, keys, (values) => values);
   }
 
   /** The value of a counter, or 0 if it is absent. */
   counter(table: string, key: TableKey): Promise<bigint> {
+    checkNoOptions("tx.counter", arguments[2]);
     return this.#get(COUNTERS, table, [key], (values) => values[0] as bigint);
   }
 
   /** Like `counter`, in the order of the keys. */
   counters(table: string, keys: readonly TableKey[]): Promise<bigint[]> {
+    checkNoOptions("tx.counters", arguments[2]);
     return this.#get(COUNTERS, table, keys, (values) => values);
   }
 
   /** The entries in the order of their keys' bytes, for `for await`. They are read as the loop needs them. */
   scan(table: string, options: TableScanOptions = NO_OPTIONS): AsyncIterableIterator<TableEntry> {
+    checkNames("tx.scan", options, names.SCAN);
     return new Scan(this.#attempt, selectionOf(table, options), PartKind.entries, readRow);
   }
 
   /** Like `scan`, without the values. */
   keys(table: string, options: TableScanOptions = NO_OPTIONS): AsyncIterableIterator<StoredKey> {
+    checkNames("tx.keys", options, names.SCAN);
     return new Scan(this.#attempt, selectionOf(table, options), PartKind.keys, readKey);
   }
 
   /** Up to `limit` entries, and a cursor for those that follow. */
   page(table: string, options: PageOptions = NO_OPTIONS): Promise<Page> {
-    return this.#readOne(() => Read.page(table, options));
+    return this.#readOne(() => {
+      checkNames("tx.page", options, names.PAGE);
+      return Read.pageOf(table, options);
+    });
   }
 
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
   count(table: string, options: RangeOptions = NO_OPTIONS): Promise<number> {
-    return this.#readOne(() => Read.count(table, options));
+    return this.#readOne(() => {
+      checkNames("tx.count", options as TableScanOptions, names.SCAN);
+      return Read.countOf(table, options);
+    });
   }
 
   /** The results of several reads, also of different tables, from one request. */
   read<const Reads extends readonly Read<unknown>[]>(reads: Reads): Promise<ReadResults<Reads>> {
+    checkNoOptions("tx.read", arguments[1]);
     return inTurn(this.#attempt, () => {
       const checked = Read.checkAll(reads);
       return (written) => Read.all(this.#attempt, written, checked) as Promise<ReadResults<Reads>>;
@@ -137,6 +155,7 @@ export class TableTransaction extends TableReader {
   }
 
   put(table: string, key: TableKey, value: Value, options: PutOptions = NO_OPTIONS): void {
+    checkNames("tx.put", options, names.PUT);
     if (options !== NO_OPTIONS) arg.fields(options, "{ timeToLiveMs }");
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
     const kind = timeToLiveMs === undefined ? Kind.put : Kind.expiringPut;
@@ -144,6 +163,7 @@ export class TableTransaction extends TableReader {
   }
 
   delete(table: string, key: TableKey): void {
+    checkNoOptions("tx.delete", arguments[2]);
     this.#attempt.write(Kind.delete, arg.name("table", table), arg.key(key), undefined);
   }
 
@@ -151,6 +171,7 @@ export class TableTransaction extends TableReader {
   deleteRange(table: string, range: RangeOptions): Promise<number> {
     const attempt = this.#attempt;
     return inTurn(attempt, () => {
+      checkNames("tx.deleteRange", range as TableScanOptions, names.SCAN, names.mayNarrowRange);
       const part = new RangePart(PartKind.delete, selectionOf(table, range ?? NO_OPTIONS));
       if (range?.prefix === undefined && range?.start === undefined && range?.end === undefined) {
         throw new InvalidArgumentError(
@@ -171,21 +192,25 @@ export class TableTransaction extends TableReader {
 
   /** Adds to a counter. Concurrent adds do not conflict. */
   add(table: string, key: TableKey, amount: number | bigint): void {
+    checkNoOptions("tx.add", arguments[3]);
     this.#attempt.write(Kind.add, arg.name("table", table), arg.key(key), arg.i64("amount", amount));
   }
 
   /** Replaces a counter. */
   setCounter(table: string, key: TableKey, value: number | bigint): void {
+    checkNoOptions("tx.setCounter", arguments[3]);
     this.#attempt.write(Kind.set, arg.name("table", table), arg.key(key), arg.i64("value", value));
   }
 
   /** Adds a message, which followers get if the transaction commits. */
   emit(topic: string, payload: Value): void {
+    checkNoOptions("tx.emit", arguments[2]);
     this.#attempt.write(Kind.emit, arg.name("topic", topic), undefined, arg.data("payload", payload));
   }
 
   /** Adds a job to a queue, where a worker finds it if the transaction commits. */
   enqueue(queue: string, payload: Value, options: EnqueueOptions = NO_OPTIONS): void {
+    checkNames("tx.enqueue", options, names.ENQUEUE);
     if (options !== NO_OPTIONS) arg.fields(options, "{ delayMs }");
     this.#attempt.write(Kind.enqueue, arg.name("queue", queue), undefined, arg.data("payload", payload), arg.delay(options.delayMs));
   }

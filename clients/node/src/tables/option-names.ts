@@ -1,0 +1,34 @@
+// The options of each call on tables. `checkNames` makes the compiler compare each list with the type of its call's options.
+
+import { CALL, CONNECT, type MayNarrow, nearMissOf } from "../option-names.js";
+
+export const OPEN = { ...CONNECT, onAttempt: true, detectNesting: true } as const;
+export const READ = { ...CALL, independent: true } as const;
+export const SNAPSHOT = { ...READ, lifetimeMs: true } as const;
+const ATTEMPT = { ...SNAPSHOT, serializable: true, label: true, attempts: true } as const;
+export const RUN = { ...ATTEMPT, deadlineMs: true, idempotencyKey: true } as const;
+
+export const PUT = { timeToLiveMs: true } as const;
+export const SINGLE_PUT = { ...PUT, ...RUN } as const;
+export const CREATE_TABLE = { counters: true, timeToLiveMs: true, ...RUN } as const;
+
+export const SCAN = { prefix: true, start: true, end: true, limit: true, reverse: true } as const;
+export const SINGLE_SCAN = { ...SCAN, ...READ } as const;
+export const PAGE = { ...SCAN, cursor: true } as const;
+export const SINGLE_PAGE = { ...PAGE, ...READ } as const;
+
+export const TABLE_PREFIX = { table: true, prefix: true } as const;
+const FILTER = { tables: true, topics: true, drops: true } as const;
+export const FOLLOW = { ...FILTER, holder: true, after: true, ...CALL } as const;
+export const CONSUME = { ...FILTER, copy: true, idleMs: true, batch: true, rebuilds: true, ...ATTEMPT } as const;
+export const WAIT = { waitMs: true, ...CALL } as const;
+
+export const ENQUEUE = { delayMs: true } as const;
+export const SINGLE_ENQUEUE = { ...ENQUEUE, ...RUN } as const;
+export const WORK = { save: true, leaseMs: true, idleMs: true, ...ATTEMPT } as const;
+
+/** Any word may be meant as a condition of a range. Only the options of the enclosing run certainly are not. */
+export const mayNarrowRange: MayNarrow = (key) => !(key in RUN);
+
+/** A call that removes all rows of a table must not take a range for granted. */
+export const mayNarrowTable: MayNarrow = (key) => ["where", "filter", "key", "keys", "dryRun"].includes(key) || !!nearMissOf(key, PAGE);
