@@ -62,6 +62,9 @@ export interface Step extends Partial<Record<"writes" | "reads" | "marks" | "add
   batch?: number;
   rebuilds?: string[];
   lease_ms?: number;
+  concurrency?: number;
+  time_limit_ms?: number;
+  retry_pause_ms?: number;
   saves?: boolean;
 }
 

@@ -5,7 +5,7 @@ import { type JsonKey, keyOf, shown } from "./driver.js";
 import { showTuple, tableKeyOf } from "./tuples.js";
 
 /** The fields of all operations. */
-export interface Operation extends Record<"op" | "table" | "value" | "amount" | "topic" | "payload" | "position" | "call", string> {
+export interface Operation extends Record<"op" | "table" | "value" | "amount" | "topic" | "payload" | "position" | "call" | "id", string> {
   key: JsonKey;
   keys?: JsonKey[];
   times?: number;
@@ -128,6 +128,13 @@ export function reads(reader: seriatim.TableReader): Operations {
   };
 }
 
+function jobChanges(owner: seriatim.TableTransaction | seriatim.Database): Operations {
+  return {
+    cancel_job: async ({ table, id }) => ({ found: await owner.cancelJob(table, id) }),
+    retry_job: async ({ table, id }) => ({ found: await owner.retryJob(table, id) }),
+  };
+}
+
 export function readsAndWrites(db: seriatim.Database, tx: seriatim.TableTransaction): Operations {
   return {
     ...reads(tx),
@@ -139,7 +146,8 @@ export function readsAndWrites(db: seriatim.Database, tx: seriatim.TableTransact
     add: ({ table, key, amount }) => tx.add(table, tableKeyOf(key), BigInt(amount)),
     set_counter: ({ table, key, amount }) => tx.setCounter(table, tableKeyOf(key), BigInt(amount)),
     emit: ({ topic, payload }) => tx.emit(topic, keyOf(payload)),
-    enqueue: (op) => tx.enqueue(op.table, keyOf(op.payload), { delayMs: op.delay_ms }),
+    enqueue: (op) => ({ id: tx.enqueue(op.table, keyOf(op.payload), { delayMs: op.delay_ms }) }),
+    ...jobChanges(tx),
     delete_range: async (op) => ({ count: await tx.deleteRange(op.table, rangeOf(op)) }),
     set_result: (op) => tx.setResult(valueToPut(op)),
     async nested({ call, table, key, value, independent }) {
@@ -159,7 +167,13 @@ export function handleCalls(db: seriatim.Database): Operations {
     put: (op) => db.put(op.table, keysOf(op)[0] as seriatim.TableKey, valueToPut(op), { ...once(op), timeToLiveMs: op.time_to_live_ms }),
     delete: (op) => db.delete(op.table, tableKeyOf(op.key), once(op)),
     add: (op) => db.add(op.table, tableKeyOf(op.key), BigInt(op.amount), once(op)),
-    enqueue: (op) => db.enqueue(op.table, keyOf(op.payload), { ...once(op), delayMs: op.delay_ms }),
+    enqueue: async (op) => ({ id: await db.enqueue(op.table, keyOf(op.payload), { ...once(op), delayMs: op.delay_ms }) }),
+    ...jobChanges(db),
+    async failed_jobs({ table, limit }) {
+      const jobs = await db.failedJobs(table, { limit });
+      return { jobs: jobs.map(({ id, payloadBytes, attempts, error }) => ({ id, payload: shown(payloadBytes), attempts, error })) };
+    },
+    stop_workers: () => db.stopWorkers(),
     create_table: async (op) => ({ changed: await db.createTable(op.table, { counters: op.counters, timeToLiveMs: op.time_to_live_ms }) }),
     empty_table: async ({ table }) => ({ changed: await db.emptyTable(table) }),
     drop_table: async ({ table }) => ({ changed: await db.dropTable(table) }),

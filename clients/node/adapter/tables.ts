@@ -142,23 +142,24 @@ export const TABLE_OPS: Record<string, (step: Step) => unknown> = {
     const options = { ...attemptOptions(step), ...filterOf(step), copy, idleMs, batch, rebuilds };
     return db.consume(step.name, (tx, commit) => operate(step, readsAndWrites(db, tx), { commit: showCommit(commit) }), options);
   },
-  async table_work(step) {
+  table_work(step) {
     const db = databases.need(step.client);
-    const { lease_ms: leaseMs, idle_ms: idleMs, saves = true } = step;
-    let running: Promise<unknown> | undefined;
+    const {
+      lease_ms: leaseMs,
+      idle_ms: idleMs,
+      time_limit_ms: timeLimitMs,
+      retry_pause_ms: retryPauseMs,
+      concurrency,
+      saves = true,
+    } = step;
     const performJob = async ({ id, payloadBytes, attempt }: seriatim.Job) => {
-      running = ask({ method: "operate", step: step.id, job: { id, payload: shown(payloadBytes), attempt } });
-      await running;
+      await ask({ method: "operate", step: step.id, job: { id, payload: shown(payloadBytes), attempt } });
       return id;
     };
-    const save = (tx: seriatim.TableTransaction, performed: string) => {
-      running = operate(step, readsAndWrites(db, tx), { performed });
-      return running;
-    };
+    const save = (tx: seriatim.TableTransaction, performed: string) => operate(step, readsAndWrites(db, tx), { performed });
     const attempts = step.attempts === 0 ? Infinity : step.attempts;
-    await db.work(step.queue as string, performJob, { save: saves ? save : undefined, leaseMs, attempts, idleMs });
-    // A close leaves a running function behind, and the driver expects no call of a step that has ended.
-    await Promise.allSettled([running]);
+    const options = { save: saves ? save : undefined, leaseMs, attempts, idleMs, concurrency, timeLimitMs, retryPauseMs };
+    return db.work(step.queue as string, performJob, options);
   },
   table_get: async ({ client, table, keys = [] }) => ({
     values: (await databases.need(client).getManyBytes(table, keys.map(tableKeyOf))).map(shown),

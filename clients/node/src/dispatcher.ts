@@ -76,7 +76,7 @@ export class Dispatcher implements ConnectionOwner {
 
   constructor(
     readonly session: Session,
-    places: readonly Place[],
+    private readonly places: readonly Place[],
     readonly settings: Settings,
   ) {
     this.timeoutMs = settings.timeoutMs ?? DEFAULT_TIMEOUT_MS;
@@ -95,6 +95,11 @@ export class Dispatcher implements ConnectionOwner {
 
   get closed(): boolean {
     return this.#closing !== undefined;
+  }
+
+  /** A dispatcher with the same settings, which connects at its first call. It does not depend on this one, which may be closed. */
+  sibling(): Dispatcher {
+    return Object.assign(new Dispatcher(this.session.sibling(), this.places, this.settings), { context: this.context });
   }
 
   /** Starts a call. The options have been checked. */
@@ -161,9 +166,9 @@ export class Dispatcher implements ConnectionOwner {
     this.#held--;
   }
 
-  /** @param hasSpares A table server's spares are still to be aborted, so the close waits briefly for all replies. */
-  close(hasSpares = false): Promise<void> {
-    this.#closing ??= this.#close(hasSpares);
+  /** @param lingers A table server's spares or Takes are still to be ended, so the close waits briefly for all replies. */
+  close(lingers = false): Promise<void> {
+    this.#closing ??= this.#close(lingers);
     return this.#closing;
   }
 
@@ -353,14 +358,14 @@ export class Dispatcher implements ConnectionOwner {
     }
   }
 
-  async #close(hasSpares: boolean): Promise<void> {
+  async #close(lingers: boolean): Promise<void> {
     const error = closedError();
     for (const task of this.#tasks.toArray()) task.fail(error);
     this.#unsent = [];
     this.#route.close();
     // A table server ends the transactions of a closed connection at once.
     const server = this.#connection?.server;
-    if (server !== undefined && (!server.tables || hasSpares) && !this.#isDrained()) {
+    if (server !== undefined && (!server.tables || lingers) && !this.#isDrained()) {
       let timer: NodeJS.Timeout | undefined;
       await new Promise<void>((resolve) => {
         this.#drained = resolve;

@@ -44,6 +44,6 @@ export { type TemporaryDatabase, temporaryTables } from "./tables/temporary.js";
 export type { TableReader, TableSnapshot, TableTransaction } from "./tables/transaction.js";
 export { Float32, Float64, pack, type Tuple, type TupleElement, Uuid, unpack } from "./tables/tuple.js";
 export type * from "./tables/types.js";
-export type { WorkOptions } from "./tables/worker.js";
+export type { WorkOptions } from "./tables/worker-options.js";
 export type { Participant, Transaction } from "./transaction.js";
 export type * from "./types.js";

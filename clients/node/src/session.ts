@@ -49,6 +49,12 @@ export class Session {
     this.#sequencerId = sequencerId;
   }
 
+  /** A new session with the same settings and the same database. */
+  sibling(): Session {
+    const { server, tables, givesUpWithinMs } = this;
+    return Object.assign(new Session(this.#label, this.#token, this.#sequencerId), { server, tables, givesUpWithinMs });
+  }
+
   writeHello(out: Writer): void {
     out.bytes(MAGIC_AND_VERSIONS).u64(this.#id);
     if (this.#sequencerId === undefined) out.u8(0);

@@ -27,9 +27,11 @@ export const Op = {
   tables: 38,
   extendedTransaction: 42,
   extendedFollow: 43,
+  jobTransaction: 44,
+  worker: 45,
 } as const;
 
-/** The actions of `Op.transaction`. The last four need `Op.extendedTransaction`. */
+/** The actions of `Op.transaction`. Those from `query` need `Op.extendedTransaction`, and those from `finish` need `Op.jobTransaction`. */
 export const Action = {
   write: 0,
   get: 1,
@@ -41,7 +43,10 @@ export const Action = {
   query: 7,
   claim: 8,
   manage: 9,
-  lease: 10,
+  finish: 11,
+  cancel: 12,
+  retry: 13,
+  failed: 14,
 } as const;
 
 /** Added to the op of a request. */

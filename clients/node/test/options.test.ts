@@ -8,6 +8,7 @@ import { captureWarnings, testWithServer } from "./support.js";
 
 /** The options of a program without types. */
 const untyped = (options: object) => options as never;
+const NO_JOB = "1000000000-0";
 const EXTRA = untyped({ colour: "red" });
 
 /** The calls that the warnings name. */
@@ -83,12 +84,19 @@ test("every call on tables warns of an unknown option", async (t) => {
     ["t", ["k"]],
   ];
   const gets = { get: one, getBytes: one, counter: ["c", "k"], getMany: many, getManyBytes: many, counters: ["c", ["k"]], read: [[]] };
-  const writes = { put: [...one, ""], delete: one, add: ["c", "k", 1], enqueue: ["q", ""] };
+  const writes = {
+    put: [...one, ""],
+    delete: one,
+    add: ["c", "k", 1],
+    enqueue: ["q", ""],
+    cancelJob: ["q", NO_JOB],
+    retryJob: ["q", NO_JOB],
+  };
   const shared = { ...ranges, ...gets, ...writes };
   const inTransaction = (tx: TableTransaction) => callAll("tx", tx, { ...shared, setCounter: ["c", "k", 1], emit: ["topic", ""] });
   const cancelled = { colour: "red", signal: AbortSignal.abort() };
   const functions = { run: [() => {}], commit: [() => {}], consume: ["c", () => {}], work: ["q", () => {}] };
-  const tables = { createTable: ["t"], emptyTable: ["t"], dropTable: ["t"], tables: [] };
+  const tables = { createTable: ["t"], emptyTable: ["t"], dropTable: ["t"], tables: [], failedJobs: ["q"] };
   const others = {
     snapshot: [],
     follow: [],

@@ -8,9 +8,9 @@ import type { Dispatcher } from "../dispatcher.js";
 import { InvalidArgumentError, InvalidStateError, type SeriatimError } from "../errors.js";
 import { nothing } from "../requests.js";
 import type { CallOptions, Key } from "../types.js";
-import { Action, malformed, type Reader, type Writer } from "../wire.js";
-import { abort, type Failure, OutcomeCall, readPointer, TableCall, transactionOp } from "./calls.js";
-import { type Begin, isExtended, type Write, writeBegin, writeWrite } from "./records.js";
+import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
+import { abort, type Failure, OutcomeCall, readPointer, TableCall } from "./calls.js";
+import { type Begin, opOfWrite, type Write, writeBegin, writeWrite } from "./records.js";
 import { allowsSpare, type Spares } from "./spares.js";
 import type { Value } from "./types.js";
 
@@ -47,8 +47,8 @@ interface Batch {
 export class Attempt {
   /** All writes, also those that were sent, because scans look for the ones that they have missed. */
   readonly writes: Write[] = [];
-  /** The table of each range delete so far, because scans look for those too. */
-  readonly rangeDeletes: string[] = [];
+  /** The table of each call so far whose keys the server chooses, such as a range delete, because scans look for those too. */
+  readonly changedByServer: string[] = [];
   /** The server has added writes of its own, so the transaction needs a Commit even without buffered writes. */
   hasServerWrites = false;
   /** Whether it is known to have committed writes. */
@@ -120,14 +120,14 @@ export class Attempt {
     this.#writtenBytes += bytes;
     this.#batch = undefined;
     this.writes.push({ kind, name, key, value, durationMs, size: bytes + framing });
-    if (isExtended(kind)) this.#extendedWrites = this.writes.length;
+    if (opOfWrite(kind) !== Op.transaction) this.#extendedWrites = this.writes.length;
   }
 
   /** Fails if a transaction with this idempotency key has committed, and otherwise makes the key part of this transaction. */
-  claim(key: Key): Promise<void> {
+  claim(key: Key, result: Value = ""): Promise<void> {
     this.#idempotencyKey = key;
     this.hasServerWrites = true;
-    return this.#sendClaim(key, "");
+    return this.#sendClaim(key, result);
   }
 
   /** Only the last result counts, so it waits for the commit. */
@@ -140,7 +140,7 @@ export class Attempt {
   }
 
   #sendClaim(key: Key, result: Value): Promise<void> {
-    return this.request(this.writes.length, (out) => out.u8(Action.claim).blob(key).blob(result), nothing, true);
+    return this.request(this.writes.length, (out) => out.u8(Action.claim).blob(key).blob(result), nothing, Op.extendedTransaction);
   }
 
   /** Reads the keys, and takes over their array. */
@@ -177,10 +177,10 @@ export class Attempt {
     return result;
   }
 
-  /** Sends an action, after the first `written` writes. */
-  async request<T>(written: number, action: (out: Writer) => void, read: (reader: Reader) => T, extended = false): Promise<T> {
+  /** Sends an action, after the first `written` writes. `op` is the earliest form of a request that has the action. */
+  async request<T>(written: number, action: (out: Writer) => void, read: (reader: Reader) => T, op: number = Op.transaction): Promise<T> {
     while (this.#pageEnd(written) < written) await this.#writeAhead(written);
-    return await this.#step(written, action, read, extended);
+    return await this.#step(written, action, read, op);
   }
 
   /** Whether the transaction is only for one read, and has not begun. */
@@ -189,13 +189,8 @@ export class Attempt {
   }
 
   /** Sends all of the transaction's only read. The server ends the transaction with its reply, if that reply is complete. */
-  async requestOnce(
-    action: (out: Writer) => void,
-    read: (reader: Reader) => void,
-    extended: boolean,
-    isComplete: () => boolean,
-  ): Promise<void> {
-    await this.#step(0, action, read, extended, true);
+  async requestOnce(action: (out: Writer) => void, read: (reader: Reader) => void, op: number, isComplete: () => boolean): Promise<void> {
+    await this.#step(0, action, read, op, true);
     this.#open = !isComplete();
   }
 
@@ -246,7 +241,8 @@ export class Attempt {
     const written = this.writes.length;
     while (this.pointer === 0n || this.#pageEnd(written) < written) await this.#writeAhead(written);
     const write = (out: Writer) => this.#putWrites(out.u64(this.pointer).u8(Action.commit), written);
-    const call = new OutcomeCall(this.#dispatcher, this.pointer, false, write, withPosition || this.#hasExtendedWrite(written));
+    const op = this.#opFor(written, withPosition ? Op.extendedTransaction : Op.transaction);
+    const call = new OutcomeCall(this.#dispatcher, this.pointer, false, write, op);
     if (spares !== undefined) call.sendBeside = (connection) => spares.begin(connection, this.#begin);
     const { hasWrites, position } = await this.#submit(call);
     this.#open = false;
@@ -283,7 +279,7 @@ export class Attempt {
     if (this.#pending === 0) return;
     // The code that waits for the read may have more to write, so a commit could be half a transaction.
     throw new InvalidStateError(
-      "the function returned while a call was pending, so nothing was committed: await every read and deleteRange",
+      "the function returned while a call was pending, so nothing was committed: await every read, deleteRange, cancelJob and retryJob",
     );
   }
 
@@ -316,7 +312,8 @@ export class Attempt {
       while (reader.remaining > 0);
       if (values.length > end) throw malformed("more values than keys");
     };
-    if (this.mayEndWithRead && keysEnd() === keys.length) await this.requestOnce(action, read, false, () => values.length === keys.length);
+    if (this.mayEndWithRead && keysEnd() === keys.length)
+      await this.requestOnce(action, read, Op.transaction, () => values.length === keys.length);
     while (values.length < keys.length) await this.request(written, action, read);
     if (this.#batch?.keys === keys) this.#batch = undefined;
     return values;
@@ -332,23 +329,24 @@ export class Attempt {
     return this.#step(end, (out) => out.u8(Action.write), nothing);
   }
 
-  /** Whether a request with the unsent writes up to `end` must be extended. */
-  #hasExtendedWrite(end: number): boolean {
-    return this.#sent < this.#extendedWrites && this.writes.slice(this.#sent, end).some((write) => isExtended(write.kind));
+  /** The earliest form of a request that has an action of the form `op`, and the unsent writes up to `end`. */
+  #opFor(end: number, op: number): number {
+    if (this.#sent >= this.#extendedWrites) return op;
+    return this.writes.slice(this.#sent, end).reduce((latest, write) => Math.max(latest, opOfWrite(write.kind)), op);
   }
 
   #putWrites(out: Writer, end: number): void {
     for (let at = this.#sent; at < end; at++) writeWrite(out, this.writes[at] as Write);
   }
 
-  #step<T>(end: number, action: (out: Writer) => void, read: (reader: Reader) => T, extended = false, once = false): Promise<T> {
+  #step<T>(end: number, action: (out: Writer) => void, read: (reader: Reader) => T, op: number = Op.transaction, once = false): Promise<T> {
     const write = (out: Writer): void => {
       out.u64(this.pointer);
       if (this.pointer === 0n) writeBegin(out, once ? this.#begin : { ...this.#begin, flags: this.#begin.flags & ~ONCE });
       action(out);
       this.#putWrites(out, end);
     };
-    const call: TableCall<T> = new TableCall(this.#dispatcher, transactionOp(extended || this.#hasExtendedWrite(end)), write, (reader) => {
+    const call: TableCall<T> = new TableCall(this.#dispatcher, this.#opFor(end, op), write, (reader) => {
       const begins = this.pointer === 0n;
       this.pointer = readPointer(reader, this.pointer);
       this.#open ||= begins;

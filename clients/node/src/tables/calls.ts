@@ -104,10 +104,6 @@ export function readPointer(reader: Reader, expected: bigint): bigint {
   return pointer;
 }
 
-export function transactionOp(extended: boolean): number {
-  return extended ? Op.extendedTransaction : Op.transaction;
-}
-
 /** Aborts in the background, and without a retry: a lost connection has the same effect. */
 export function abort(dispatcher: Dispatcher, pointer: bigint): void {
   dispatcher.cleanUp(Op.transaction, pointer, 0);
@@ -134,7 +130,7 @@ export class TableCall<T> extends SimpleCall<T> {
   }
 
   override refused(refusal: Refusal): void {
-    const isExtended = this.op === Op.extendedTransaction || this.op === Op.extendedFollow;
+    const isExtended = this.op >= Op.extendedTransaction;
     const isUnknown = refusal.error instanceof ServerError && refusal.error.code === UNKNOWN_OP;
     if (!isExtended || !isUnknown) super.refused(refusal);
     else this.fail(new UnsupportedError("this table server is of an earlier release, which lacks this call: upgrade the server"));
@@ -145,7 +141,7 @@ export class TableCall<T> extends SimpleCall<T> {
 interface Committed {
   /** False if the server has found nothing to write, as after the delete of an empty range. */
   readonly hasWrites: boolean;
-  /** Only the extended form has it. */
+  /** The plain form lacks it. */
   readonly position: string | undefined;
 }
 
@@ -157,11 +153,11 @@ export class OutcomeCall extends TableCall<Committed> {
   /** Adds a request to the write of the first copy. */
   sendBeside: ((connection: Connection) => void) | undefined;
 
-  constructor(dispatcher: Dispatcher, pointer: bigint, sentBefore: boolean, write: (out: Writer) => void, extended = false) {
-    super(dispatcher, transactionOp(extended), write, (reader) => {
+  constructor(dispatcher: Dispatcher, pointer: bigint, sentBefore: boolean, write: (out: Writer) => void, op: number = Op.transaction) {
+    super(dispatcher, op, write, (reader) => {
       readPointer(reader, pointer);
       const csn = reader.anyVarint();
-      return { hasWrites: csn !== 0, position: extended ? reader.text() || undefined : undefined };
+      return { hasWrites: csn !== 0, position: op === Op.transaction ? undefined : reader.text() || undefined };
     });
     this.#pointer = pointer;
     this.#copies = sentBefore ? 1 : 0;

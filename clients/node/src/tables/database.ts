@@ -9,28 +9,32 @@ import { nothing } from "../requests.js";
 import type { CallOptions } from "../types.js";
 import { Action, Op, type Reader, type Writer } from "../wire.js";
 import * as arg from "./arguments.js";
-import { COUNTERS, type Lookup, ONCE, PLAIN, VALUES } from "./attempt.js";
+import { type Attempt, COUNTERS, type Lookup, ONCE, PLAIN, VALUES } from "./attempt.js";
 import { OutcomeCall, TableCall } from "./calls.js";
 import { Consumer } from "./consumer.js";
 import { filterOf } from "./filter.js";
 import { Follower } from "./follower.js";
+import type { Link } from "./held-job.js";
+import { changeJob, newJobId, readFailed } from "./jobs.js";
 import * as names from "./option-names.js";
 import { Read, type ReadResults } from "./read.js";
-import { type Begin, decode, readAll, textOf } from "./records.js";
+import { type Begin, decode, Kind, readAll, textOf } from "./records.js";
 import { type Method, Runner } from "./runner.js";
-import { TableSnapshot, TableTransaction } from "./transaction.js";
+import { type JobId, TableSnapshot, TableTransaction } from "./transaction.js";
 import type {
   ConsumeOptions,
   CreateTableOptions,
   Done,
   EnqueueOptions,
+  FailedJob,
+  FailedJobsOptions,
   FollowOptions,
-  Job,
   ManageOptions,
   Page,
   PageOptions,
   PutOptions,
   RangeOptions,
+  RunningJob,
   StoredKey,
   TableCommit,
   TableConnectOptions,
@@ -45,9 +49,11 @@ import type {
   WaitOptions,
 } from "./types.js";
 import { waitForChange } from "./watch.js";
-import { Worker, type WorkOptions } from "./worker.js";
+import { Worker } from "./worker.js";
+import { planOf, type WorkOptions } from "./worker-options.js";
 
 const SINGLE_READ: Begin = { ...PLAIN, flags: ONCE };
+const DEFAULT_FAILED_JOBS = 1000;
 const Manage = { create: 0, empty: 1, drop: 2 } as const;
 
 /**
@@ -71,11 +77,21 @@ export function checkConnectOptions(options: TableConnectOptions): void {
 export class Database {
   readonly #dispatcher: Dispatcher;
   readonly #runner: Runner;
+  readonly #workers = new Set<Pick<Worker<unknown>, "stop" | "close">>();
+  #areWorkersStopped = false;
+  /** Makes a connection over which a worker saves its jobs after the close. */
+  readonly #reopen: (() => Link) | undefined;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher, options: TableConnectOptions) {
+  constructor(dispatcher: Dispatcher, options: TableConnectOptions, endsWithClient = false) {
     this.#dispatcher = dispatcher;
     this.#runner = new Runner(dispatcher, options);
+    const { label, onAttempt } = options;
+    const reopen = (): Link => {
+      const sibling = dispatcher.sibling();
+      return { dispatcher: sibling, runner: new Runner(sibling, { label, onAttempt, detectNesting: false }) };
+    };
+    this.#reopen = endsWithClient ? undefined : reopen;
   }
 
   /**
@@ -206,14 +222,51 @@ export class Database {
     await this.#write("add", options, (tx) => tx.add(table, keyCopy, amount));
   }
 
-  /** Adds a job to a queue, in a transaction of its own. */
-  async enqueue(queue: string, payload: Value, options: EnqueueOptions & TableRunOptions = check.NO_OPTIONS): Promise<void> {
+  /** Adds a job to a queue, in a transaction of its own, and returns its ID. An `AlreadyCommittedError` has the first ID as `result`. */
+  async enqueue<Id extends JobId = string>(
+    queue: string,
+    payload: Value,
+    options: EnqueueOptions & TableRunOptions = check.NO_OPTIONS,
+  ): Promise<Id> {
     checkNames("db.enqueue", options, names.SINGLE_ENQUEUE);
     check.options(options);
     arg.name("queue", queue);
     const payloadCopy = arg.data("payload", payload);
-    const delay = { delayMs: arg.delay(options.delayMs) };
-    await this.#write("enqueue", options, (tx) => tx.enqueue(queue, payloadCopy, delay));
+    const delayMs = arg.delay(options.delayMs);
+    const id = newJobId();
+    const write = (attempt: Attempt) => attempt.write(Kind.enqueue, queue, id, payloadCopy, delayMs);
+    await this.#runner.write("enqueue", "call tx.enqueue", options, write, id);
+    return id as Id;
+  }
+
+  /** Removes a job in any state, in a transaction of its own. Returns whether the job existed. A running job is then not saved. */
+  async cancelJob(queue: string, id: string, options: TableRunOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.cancelJob", options, names.RUN);
+    return await this.#changeJob("cancelJob", Action.cancel, queue, id, options);
+  }
+
+  /** Moves a job that is given up back to its queue, in a transaction of its own. Returns whether there was such a job. */
+  async retryJob(queue: string, id: string, options: TableRunOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.retryJob", options, names.RUN);
+    return await this.#changeJob("retryJob", Action.retry, queue, id, options);
+  }
+
+  /** The jobs of a queue that are given up, in the order of their last attempts. A long list comes from several snapshots. */
+  async failedJobs(queue: string, options: FailedJobsOptions = check.NO_OPTIONS): Promise<FailedJob[]> {
+    checkNames("db.failedJobs", options, names.FAILED_JOBS);
+    check.options(options);
+    arg.name("queue", queue);
+    const limit = arg.count("limit", options.limit ?? DEFAULT_FAILED_JOBS, 0);
+    const jobs: FailedJob[] = [];
+    let cursor: Uint8Array = new Uint8Array();
+    while (jobs.length < limit) {
+      const read = (attempt: Attempt) => readFailed(attempt, queue, cursor, limit - jobs.length);
+      const page = await this.#runner.read(this.failedJobs, SINGLE_READ, options, read);
+      jobs.push(...page.jobs);
+      cursor = page.cursor;
+      if (cursor.length === 0) break;
+    }
+    return jobs;
   }
 
   /** Returns false if the table exists already with this kind, and fails if it has another kind. */
@@ -268,13 +321,31 @@ export class Database {
   }
 
   /**
-   * Calls `perform` for the due jobs of a queue, one at a time and outside any transaction, and then `save` in the transaction that
-   * removes the job. A job that fails is reported in a warning, and is due again after its lease. The call resolves after `idleMs` or
-   * `close`, and rejects when `signal` is aborted or the server refuses the worker.
+   * Calls `perform` for the due jobs of a queue, outside any transaction, and then `save` in the transaction that removes the job. A job
+   * that fails is reported in a warning, and runs again after a pause. The call resolves after `idleMs`, `stopWorkers` or `close`, and
+   * rejects when `signal` is aborted or the server refuses the worker. It first waits for its running jobs, and saves them.
    */
-  async work<R>(queue: string, perform: (job: Job) => R | PromiseLike<R>, options: WorkOptions<R> = check.NO_OPTIONS): Promise<void> {
+  async work<R>(
+    queue: string,
+    perform: (job: RunningJob) => R | PromiseLike<R>,
+    options: WorkOptions<R> = check.NO_OPTIONS,
+  ): Promise<void> {
     checkNames("db.work", options, names.WORK);
-    await this.#untilClosed(new Worker(this.#dispatcher, this.#runner, queue, perform, options));
+    const [dispatcher, runner] = [this.#dispatcher, this.#runner];
+    const plan = planOf(queue, perform, options, dispatcher.timeoutMs);
+    // Without this check, a wrong option would show only after a job was performed, and would use up the attempts of every job.
+    runner.beginOf(plan.saveSource, plan.saveOptions);
+    runner.refuseNesting("work", "start the worker outside the function", options);
+    const worker = new Worker({ dispatcher, runner }, plan);
+    if (this.#areWorkersStopped) worker.stop();
+    this.#workers.add(worker);
+    await this.#untilClosed(worker).finally(() => this.#workers.delete(worker));
+  }
+
+  /** Makes every `work` call of this client, now or later, take no further job, finish and save its running jobs, and resolve. */
+  stopWorkers(): void {
+    this.#areWorkersStopped = true;
+    for (const worker of this.#workers) worker.stop();
   }
 
   /** The key's value as soon as it differs from `seen`, or the unchanged value after `waitMs`. `undefined` stands for an absent key. */
@@ -332,7 +403,10 @@ export class Database {
 
   /** Rejects the pending calls and closes the connection, which aborts the open transactions. */
   close(): Promise<void> {
-    return this.#dispatcher.close(this.#runner.spares.close());
+    const workers = [...this.#workers];
+    this.#workers.clear();
+    const awaitsTakes = workers.filter((worker) => worker.close(this.#reopen)).length > 0;
+    return this.#dispatcher.close(this.#runner.spares.close() || awaitsTakes);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -379,12 +453,18 @@ export class Database {
     return this.#runner.write(call, `call tx.${call}`, options, (attempt) => write(new TableTransaction(attempt)));
   }
 
+  #changeJob(call: string, action: number, queue: string, id: string, options: TableRunOptions): Promise<boolean> {
+    arg.name("queue", queue);
+    arg.name("id", id);
+    return this.#runner.write(call, `call tx.${call}`, options, (attempt) => changeJob(attempt, 0, action, queue, id));
+  }
+
   #manage(call: string, action: number, table: string, options: ManageOptions, writeKind: (out: Writer) => void): Promise<boolean> {
     arg.name("table", table);
     const write = (out: Writer) => writeKind(out.u8(Action.manage).u8(action).text(table));
     return this.#runner.write(call, "call it before or after the transaction", options, (attempt) => {
       attempt.hasServerWrites = true;
-      return attempt.request(0, write, (reader) => reader.flag(), true);
+      return attempt.request(0, write, (reader) => reader.flag(), Op.extendedTransaction);
     });
   }
 }

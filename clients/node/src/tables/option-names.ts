@@ -25,7 +25,16 @@ export const WAIT = { waitMs: true, ...CALL } as const;
 
 export const ENQUEUE = { delayMs: true } as const;
 export const SINGLE_ENQUEUE = { ...ENQUEUE, ...RUN } as const;
-export const WORK = { save: true, leaseMs: true, idleMs: true, ...ATTEMPT } as const;
+export const FAILED_JOBS = { limit: true, ...READ } as const;
+export const WORK = {
+  save: true,
+  concurrency: true,
+  timeLimitMs: true,
+  retryPauseMs: true,
+  leaseMs: true,
+  idleMs: true,
+  ...ATTEMPT,
+} as const;
 
 /** Any word may be meant as a condition of a range. Only the options of the enclosing run certainly are not. */
 export const mayNarrowRange: MayNarrow = (key) => !(key in RUN);

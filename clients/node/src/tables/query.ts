@@ -1,7 +1,7 @@
 // The action Query: several parts in one request, and further requests for the parts that a reply leaves unfinished.
 
 import type { Key } from "../types.js";
-import { Action, malformed, type Reader, type Writer } from "../wire.js";
+import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
 import { type Attempt, ITEMS_MAX, type Lookup, pageEnd, sizeOfKey, VALUES } from "./attempt.js";
 import { type Selection, sizeOfSelection, writeSelection } from "./selection.js";
 
@@ -119,8 +119,8 @@ export async function query(attempt: Attempt, written: number, parts: readonly P
     const { asked, isAll } = planRequest(left, attempt.pageBytes);
     const write = (out: Writer) => writeQuery(out, asked);
     const read = (reader: Reader) => readQuery(reader, asked);
-    if (isAll && attempt.mayEndWithRead) await attempt.requestOnce(write, read, true, () => !asked.some(isUnfinished));
-    else await attempt.request(written, write, read, true);
+    if (isAll && attempt.mayEndWithRead) await attempt.requestOnce(write, read, Op.extendedTransaction, () => !asked.some(isUnfinished));
+    else await attempt.request(written, write, read, Op.extendedTransaction);
   }
 }
 

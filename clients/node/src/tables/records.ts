@@ -3,19 +3,19 @@
 import { isUtf8 } from "node:buffer";
 import { DecodeError } from "../errors.js";
 import type { Key } from "../types.js";
-import { malformed, type Reader, type Writer } from "../wire.js";
+import { malformed, Op, type Reader, type Writer } from "../wire.js";
 import { type TupleElement, unpack } from "./tuple.js";
-import type { Job, Message, StoredKey, TableChange, TableCommit, TableEntry, Value } from "./types.js";
+import type { FailedJob, Message, RunningJob, StoredKey, TableChange, TableCommit, TableEntry, Value } from "./types.js";
 
-export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4, expiringPut: 5, enqueue: 6 } as const;
+export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4, expiringPut: 5, enqueue: 7 } as const;
 /** What an extended Follow says about each commit. */
 const CommitKind = { ordinary: 0, emptied: 1, dropped: 2, copy: 3 } as const;
-const LeaseKind = { none: 0, leased: 1, givenUp: 2 } as const;
 
 export interface Write {
   readonly kind: number;
   /** The table or queue, or the topic of a message. */
   readonly name: string;
+  /** For `Kind.enqueue`, the ID of the job. */
   readonly key: Key | undefined;
   readonly value: Value | bigint | undefined;
   /** The time to live of `Kind.expiringPut`, or the delay of `Kind.enqueue`. */
@@ -24,9 +24,10 @@ export interface Write {
   readonly size: number;
 }
 
-/** Whether a write of this kind needs an extended request. */
-export function isExtended(kind: number): boolean {
-  return kind === Kind.expiringPut || kind === Kind.enqueue;
+/** The earliest form of a request that can carry a write of this kind. Each form has a higher op than those that it includes. */
+export function opOfWrite(kind: number): number {
+  if (kind === Kind.enqueue) return Op.jobTransaction;
+  return kind === Kind.expiringPut ? Op.extendedTransaction : Op.transaction;
 }
 
 export function writeWrite(out: Writer, { kind, name, key, value, durationMs }: Write): void {
@@ -148,7 +149,10 @@ export function readExtendedCommit(reader: Reader): TableCommit {
   return { ...commit, cleared: { table: reader.text(), dropped: kind === CommitKind.dropped } };
 }
 
-class LeasedJob extends Shown implements Job {
+export class TakenJob extends Shown implements RunningJob {
+  /** Most jobs never look at their signal, which is costly to make. */
+  #controller: AbortController | undefined;
+
   constructor(
     readonly id: string,
     readonly attempt: number,
@@ -160,23 +164,32 @@ class LeasedJob extends Shown implements Job {
   get payload(): string {
     return decode(this.payloadBytes, "payloadBytes");
   }
+
+  get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    return this.#controller.signal;
+  }
+
+  abort(reason: unknown): void {
+    this.#controller ??= new AbortController();
+    this.#controller.abort(reason);
+  }
 }
 
-export interface Lease {
-  /** The job's key until another worker takes the job over. */
-  readonly key: Buffer;
-  readonly job: Job;
-  /** The job has had all its attempts, and the server has moved it to the table of failed jobs. */
-  readonly isGivenUp: boolean;
-}
+export class GivenUpJob extends Shown implements FailedJob {
+  constructor(
+    readonly id: string,
+    readonly attempts: number,
+    readonly failedAt: Date,
+    readonly error: string,
+    readonly payloadBytes: Buffer,
+  ) {
+    super();
+  }
 
-/** Returns nothing if no job is due. */
-export function readLease(reader: Reader): Lease | undefined {
-  const kind = reader.u8();
-  if (kind === LeaseKind.none) return undefined;
-  if (kind !== LeaseKind.leased && kind !== LeaseKind.givenUp) throw malformed(`the unknown result of a lease ${kind}`);
-  const key = reader.blob();
-  return { key, job: new LeasedJob(reader.text(), reader.varint(), reader.blob()), isGivenUp: kind === LeaseKind.givenUp };
+  get payload(): string {
+    return decode(this.payloadBytes, "payloadBytes");
+  }
 }
 
 /** The items up to the end of a reply. */

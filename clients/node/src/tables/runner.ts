@@ -94,13 +94,14 @@ export class Runner {
   /**
    * Runs a write of the database handle, which has no function of the program.
    * @param instead What to do inside a transaction, where the write is refused.
+   * @param stored The result to store with the idempotency key.
    */
-  write<T>(call: string, instead: string, options: TableRunOptions, write: (attempt: Attempt) => T | Promise<T>): Promise<T> {
+  write<T>(call: string, instead: string, options: TableRunOptions, write: (attempt: Attempt) => T | Promise<T>, stored = ""): Promise<T> {
     const begin = this.beginOf(call, options);
     this.refuseNesting(call, instead, options);
     const key = arg.idempotencyKey(options.idempotencyKey);
     return this.#retry(begin, this.boundsOf(begin, options), options, true, async (attempt, number) => {
-      if (key !== undefined) await attempt.claim(key);
+      if (key !== undefined) await attempt.claim(key, stored);
       const result = await write(attempt);
       await attempt.commit(number === 1 ? this.spares : undefined, false);
       attempt.close();

@@ -1,6 +1,6 @@
 // A lazy scan, which reads pages and shows the writes that its transaction makes meanwhile.
 
-import { Action, malformed, type Reader, type Writer } from "../wire.js";
+import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
 import { type Attempt, ITEMS_MAX } from "./attempt.js";
 import { limitMarkFor, PartKind, RangePart, readQuery, writeQuery } from "./query.js";
 import { type Keyed, Kind, readAll, type Write } from "./records.js";
@@ -21,9 +21,9 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
   #page: Item[] = [];
   #more = true;
   #pageSize = FIRST_PAGE;
-  /** The numbers of writes and of range deletes that the page is known to show. */
+  /** The numbers of writes and of changes by the server that the page is known to show. */
   #seenWrites = 0;
-  #seenRangeDeletes = 0;
+  #seenServerChanges = 0;
 
   /** @param kind The part of a Query whose items `readItem` decodes. */
   constructor(attempt: Attempt, selection: Selection, kind: number, readItem: (reader: Reader) => Item) {
@@ -45,13 +45,13 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
 
   readonly #advance = async (written: number): Promise<IteratorResult<Item>> => {
     if (this.#left === 0) return { done: true, value: undefined };
-    if (this.#last !== undefined && (this.#missesWrite(written) || this.#missesRangeDelete())) {
+    if (this.#last !== undefined && (this.#missesWrite(written) || this.#missesServerChange())) {
       this.#page = [];
       this.#more = true;
       this.#pageSize = FIRST_PAGE;
     }
     this.#seenWrites = written;
-    this.#seenRangeDeletes = this.#attempt.rangeDeletes.length;
+    this.#seenServerChanges = this.#attempt.changedByServer.length;
     if (this.#page.length === 0 && this.#more) await this.#fetch(written);
     const item = this.#page.pop();
     this.#left = item === undefined ? 0 : this.#left - 1;
@@ -69,14 +69,15 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
     return this.#seenWrites < written && this.#attempt.writes.slice(this.#seenWrites, written).some(this.#outdatesPage);
   }
 
-  #missesRangeDelete(): boolean {
-    return this.#attempt.rangeDeletes.includes(this.#selection.table, this.#seenRangeDeletes);
+  #missesServerChange(): boolean {
+    return this.#attempt.changedByServer.includes(this.#selection.table, this.#seenServerChanges);
   }
 
   readonly #outdatesPage = (write: Write): boolean => {
     if (write.name !== this.#selection.table) return false;
     // The server chooses the key of a job, so that key may lie anywhere.
-    if (write.key === undefined) return write.kind === Kind.enqueue;
+    if (write.kind === Kind.enqueue) return true;
+    if (write.key === undefined) return false;
     const key = Buffer.from(write.key);
     const pageEnd = this.#page[0]?.keyBytes ?? (this.#last as Buffer);
     const isInLaterPage = this.#more && contains(after(this.#selection, pageEnd), key);
@@ -107,7 +108,8 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
     const part = new RangePart(this.#kind, selection, this.#readItem);
     const parts = [...limitMarkFor([part]), part];
     const write = (out: Writer) => writeQuery(out, parts);
-    while (part.count === 0 && !part.finished) await this.#attempt.request(written, write, (reader) => readQuery(reader, parts), true);
+    while (part.count === 0 && !part.finished)
+      await this.#attempt.request(written, write, (reader) => readQuery(reader, parts), Op.extendedTransaction);
     this.#more = part.cursor !== "";
     return part.items;
   }

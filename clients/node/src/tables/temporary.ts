@@ -48,7 +48,7 @@ export class TemporaryDatabase extends Database {
 
   /** @internal */
   constructor(dispatcher: Dispatcher, options: TableConnectOptions, address: string, stop: () => Promise<void>) {
-    super(dispatcher, options);
+    super(dispatcher, options, true);
     this.address = address;
     this.#stop = stop;
   }

@@ -4,8 +4,10 @@
 import { NO_OPTIONS } from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
 import { checkNames, checkNoOptions } from "../option-names.js";
+import { Action } from "../wire.js";
 import * as arg from "./arguments.js";
 import { type Attempt, COUNTERS, type Lookup, VALUES } from "./attempt.js";
+import { changeJob, newJobId } from "./jobs.js";
 import * as names from "./option-names.js";
 import { PartKind, query, RangePart } from "./query.js";
 import { Read, type ReadResults } from "./read.js";
@@ -24,6 +26,10 @@ import type {
   TableScanOptions,
   Value,
 } from "./types.js";
+
+/** The result of `enqueue` is a string. It counts as `void` where a program expects that, as in `const done: Promise<void> = …`. */
+// biome-ignore lint/suspicious/noConfusingVoidType: programs were written when `enqueue` had no result.
+export type JobId = string | void;
 
 /** The reads of a transaction or a snapshot. Each sees the writes that were made before its call. */
 export class TableReader {
@@ -154,6 +160,11 @@ export class TableTransaction extends TableReader {
     this.#attempt = attempt;
   }
 
+  /** @internal */
+  static attemptOf(tx: TableTransaction): Attempt {
+    return tx.#attempt;
+  }
+
   put(table: string, key: TableKey, value: Value, options: PutOptions = NO_OPTIONS): void {
     checkNames("tx.put", options, names.PUT);
     if (options !== NO_OPTIONS) arg.fields(options, "{ timeToLiveMs }");
@@ -183,7 +194,7 @@ export class TableTransaction extends TableReader {
       }
       return async (written) => {
         attempt.hasServerWrites ||= !part.finished;
-        attempt.rangeDeletes.push(table);
+        attempt.changedByServer.push(table);
         await query(attempt, written, [part]);
         return part.count;
       };
@@ -208,11 +219,33 @@ export class TableTransaction extends TableReader {
     this.#attempt.write(Kind.emit, arg.name("topic", topic), undefined, arg.data("payload", payload));
   }
 
-  /** Adds a job to a queue, where a worker finds it if the transaction commits. */
-  enqueue(queue: string, payload: Value, options: EnqueueOptions = NO_OPTIONS): void {
+  /** Adds a job to a queue, where a worker finds it if the transaction commits. Returns the job's ID. */
+  enqueue<Id extends JobId = string>(queue: string, payload: Value, options: EnqueueOptions = NO_OPTIONS): Id {
     checkNames("tx.enqueue", options, names.ENQUEUE);
     if (options !== NO_OPTIONS) arg.fields(options, "{ delayMs }");
-    this.#attempt.write(Kind.enqueue, arg.name("queue", queue), undefined, arg.data("payload", payload), arg.delay(options.delayMs));
+    const id = newJobId();
+    this.#attempt.write(Kind.enqueue, arg.name("queue", queue), id, arg.data("payload", payload), arg.delay(options.delayMs));
+    return id as Id;
+  }
+
+  /** Removes a job in any state, and returns whether it existed. A running job is then not saved. It needs `await`. */
+  cancelJob(queue: string, id: string): Promise<boolean> {
+    checkNoOptions("tx.cancelJob", arguments[2]);
+    return this.#changeJob(Action.cancel, queue, id);
+  }
+
+  /** Moves a job that is given up back to its queue, where it starts with attempt 1. Returns whether there was one. It needs `await`. */
+  retryJob(queue: string, id: string): Promise<boolean> {
+    checkNoOptions("tx.retryJob", arguments[2]);
+    return this.#changeJob(Action.retry, queue, id);
+  }
+
+  #changeJob(action: number, queue: string, id: string): Promise<boolean> {
+    return inTurn(this.#attempt, () => {
+      arg.name("queue", queue);
+      arg.name("id", id);
+      return (written) => changeJob(this.#attempt, written, action, queue, id);
+    });
   }
 
   /** Stores up to 64 KiB with the run's idempotency key. A repeated run finds them in its `AlreadyCommittedError`. */

@@ -172,6 +172,28 @@ export interface Job {
   readonly attempt: number;
 }
 
+/** A `Job` as `perform` gets it. */
+export interface RunningJob extends Job {
+  /** Aborted at the time limit, when the job no longer exists, and by the worker's `signal` or the client's close. Pass it on. */
+  readonly signal: AbortSignal;
+}
+
+/** A job that is given up. `payload` is a getter, like those of an `Entry`. */
+export interface FailedJob {
+  readonly id: string;
+  readonly payload: string;
+  readonly payloadBytes: Uint8Array;
+  readonly attempts: number;
+  /** The error of the last attempt, with its stack. */
+  readonly error: string;
+  readonly failedAt: Date;
+}
+
+export interface FailedJobsOptions extends TableReadOptions {
+  /** The maximum number of jobs, or `Infinity`. Default: 1000. */
+  limit?: number | undefined;
+}
+
 export interface FollowOptions extends FeedFilter, CallOptions {
   /** A name under which the sequencer keeps the commits that are not acknowledged. */
   holder?: string | undefined;

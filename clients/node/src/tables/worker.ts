@@ -1,185 +1,226 @@
-// A worker of a job queue: it leases a job, performs it outside any transaction, and removes it together with the writes of `save`.
-//
-// The server moves a job to a new key with each lease. So the key of a lease exists only while no other worker has taken the job over,
-// and the worker never has to undo anything: a job that it leaves behind is due again after its lease.
+// One call of `db.work`: it takes jobs for its free places, and ends when it is idle or told to stop. `HeldJob` handles each job.
 
 import { performance } from "node:perf_hooks";
-import { inspect } from "node:util";
-import * as check from "../arguments.js";
-import { Pause, pause } from "../call.js";
-import type { Dispatcher } from "../dispatcher.js";
+import { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
 import {
   AbortError,
   ForbiddenError,
   InvalidArgumentError,
   ProtocolError,
-  SeriatimError,
   ServerError,
   UnsupportedError,
   UntrustedError,
   WentBackError,
 } from "../errors.js";
-import { identify } from "../run.js";
 import { warn } from "../warning.js";
-import { Action, type Writer } from "../wire.js";
-import * as arg from "./arguments.js";
-import { type Lease, readLease } from "./records.js";
-import { type Runner, refuseGenerator } from "./runner.js";
-import type { TableTransaction } from "./transaction.js";
-import type { AttemptOptions, Job } from "./types.js";
+import { WAIT_MS_MAX } from "./calls.js";
+import { HeldJob, type Holder, type Link, TIMER_MS_MAX } from "./held-job.js";
+import { type Lease, leaveCall, randomNumber, TakeCall, type Taker } from "./worker-calls.js";
+import type { Plan } from "./worker-options.js";
 
-const DEFAULT_LEASE_MS = 60_000;
-const DEFAULT_JOB_ATTEMPTS = 20;
 const PAUSE_MS_MIN = 50;
 const PAUSE_MS_MAX = 500;
-/** The errors of a lease that neither waiting nor a new connection can mend. */
-const FINAL_ERRORS = [AbortError, ForbiddenError, InvalidArgumentError, ProtocolError, UnsupportedError, UntrustedError, WentBackError];
+/** The errors of a Take that neither waiting nor a new connection can mend. */
+const FINAL_ERRORS = [ForbiddenError, InvalidArgumentError, ProtocolError, UnsupportedError, UntrustedError, WentBackError];
 
-/** `serializable`, `lifetimeMs` and `label` apply to the transaction of `save`, and `signal` stops the worker. */
-export interface WorkOptions<R = unknown> extends AttemptOptions {
-  /** Gets the result of `perform`, in the transaction that removes the job. Its writes take effect once, although it may run again. */
-  save?: ((tx: TableTransaction, result: R) => unknown) | undefined;
-  /** The time for which no other worker gets a job that this worker has taken. Default: 60 s. */
-  leaseMs?: number | undefined;
-  /** How often a job is leased before it moves to the table `QUEUE.failed`, or `Infinity`. Default: 20. */
-  attempts?: number | undefined;
-  /** The worker returns once no job has been due for this long, and with 0 as soon as none is due. Default: never. */
-  idleMs?: number | undefined;
-}
-
-type Perform<R> = (job: Job) => R | PromiseLike<R>;
-
-/** @internal */
-export class Worker<R> {
-  readonly #dispatcher: Dispatcher;
-  readonly #runner: Runner;
-  readonly #queue: string;
-  readonly #perform: Perform<R>;
-  readonly #save: WorkOptions<R>["save"];
-  readonly #leaseMs: number;
-  readonly #jobAttempts: number;
-  readonly #idleMs: number;
-  readonly #leaseOptions: AttemptOptions;
-  readonly #saveOptions: AttemptOptions;
-  /** What all transactions that finish a job of this worker share. */
-  readonly #saveSource: string;
+export class Worker<R> implements Holder {
+  readonly #client: Link;
+  readonly #plan: Plan<R>;
+  #taker: Taker;
+  readonly #takes = new Set<TakeCall>();
+  readonly #jobs = new Set<HeldJob<R>>();
+  /** The loops that each take and run one job at a time. */
+  #places = 0;
+  /** Those loops, and whatever else has to end before the worker does. */
+  #tasks = 0;
+  /** The ends of the pauses in progress. */
+  readonly #wakers = new Set<() => void>();
   #idleSince = performance.now();
-  /** No lease has succeeded since the last warning of a failed one. */
+  /** No Take has succeeded since the last warning of a failed one. */
   #isFailing = false;
+  #isStopping = false;
+  /** What `run` rejects with. */
+  #error: unknown;
+  /** Makes a link for the jobs that outlast the client's close. */
+  #reopen: (() => Link) | undefined;
+  #reopened: Link | undefined;
+  #graceTimer: NodeJS.Timeout | undefined;
+  #endRun = (): void => {};
 
-  constructor(dispatcher: Dispatcher, runner: Runner, queue: string, perform: Perform<R>, options: WorkOptions<R>) {
-    check.options(options);
-    const { save, leaseMs = DEFAULT_LEASE_MS, attempts = DEFAULT_JOB_ATTEMPTS, idleMs = Infinity } = options;
-    const { serializable, lifetimeMs, label, timeoutMs, signal } = options;
-    check.callable("perform", perform);
-    if (save !== undefined) check.callable("save", save);
-    if (timeoutMs !== undefined) check.positiveWait("timeoutMs", timeoutMs);
-    this.#dispatcher = dispatcher;
-    this.#runner = runner;
-    this.#queue = arg.name("queue", queue);
-    this.#perform = perform;
-    this.#save = save;
-    this.#leaseMs = arg.positiveDuration("leaseMs", leaseMs);
-    this.#jobAttempts = arg.count("attempts", attempts, 1);
-    this.#idleMs = idleMs === Infinity ? idleMs : check.duration("idleMs", idleMs);
-    // The worker as a whole is checked for nesting, so its transactions need no check of their own.
-    this.#leaseOptions = { timeoutMs, signal, independent: true };
-    this.#saveOptions = { ...this.#leaseOptions, serializable, lifetimeMs, label };
-    this.#saveSource = save === undefined ? `finish ${queue}` : identify(save);
-    // Without this check, a wrong option would show only after a job was performed, and would use up the attempts of every job.
-    runner.beginOf(this.#saveSource, this.#saveOptions);
-    runner.refuseNesting("work", "start the worker outside the function", options);
+  constructor(client: Link, plan: Plan<R>) {
+    this.#client = client;
+    this.#plan = plan;
+    this.#taker = this.#newTaker();
   }
 
-  /** Resolves once the worker has been idle for long enough. A close rejects it at once, because no running job can be saved then. */
+  get link(): Link {
+    this.#reopened ??= this.#reopen?.();
+    return this.#reopened ?? this.#client;
+  }
+
+  get isStopping(): boolean {
+    return this.#isStopping;
+  }
+
+  /** Settles once the worker has ended. */
   async run(): Promise<void> {
-    const untilClose = new Pause(this.#dispatcher);
-    this.#dispatcher.watch(untilClose, Infinity, undefined);
-    try {
-      await Promise.race([this.#loop(), untilClose.promise]);
-    } finally {
-      untilClose.succeed(undefined);
-    }
+    const { signal } = this.#plan;
+    // A pending call keeps the process alive, even if its jobs wait for nothing that does.
+    const keepAlive = setInterval(() => {}, TIMER_MS_MAX);
+    const stopListening = signal && onAbort(signal, () => this.#cancel(new AbortError(signal.reason)));
+    await new Promise<void>((resolve) => {
+      this.#endRun = resolve;
+      this.#addPlace();
+    });
+    clearInterval(keepAlive);
+    clearTimeout(this.#graceTimer);
+    stopListening?.();
+    if (this.#error !== undefined) throw this.#error;
   }
 
-  async #loop(): Promise<void> {
-    for (let pauseMs = await this.#round(); pauseMs !== undefined; pauseMs = await this.#round()) {
-      if (pauseMs > 0) await pause(this.#dispatcher, pauseMs, this.#leaseOptions.signal);
-    }
+  /** Takes no further job. */
+  stop(): void {
+    this.#isStopping = true;
+    this.#leave();
+    for (const wake of this.#wakers) wake();
   }
 
-  /** One lease and its job. Returns the pause before the next round, or nothing at the end. */
-  async #round(): Promise<number | undefined> {
-    let lease: Lease | undefined;
-    try {
-      lease = await this.#lease();
-    } catch (error) {
-      if (this.#dispatcher.closed || isFinal(error)) throw error;
-      if (!this.#isFailing) warn(`the worker of the queue ${JSON.stringify(this.#queue)} cannot lease a job, and keeps trying`, error);
-      this.#isFailing = true;
-      return randomPauseMs();
-    }
-    this.#isFailing = false;
-    if (lease === undefined) {
-      const leftMs = this.#idleSince + this.#idleMs - performance.now();
-      return leftMs > 0 ? Math.min(leftMs, randomPauseMs()) : undefined;
-    }
-    if (lease.isGivenUp) {
-      const table = JSON.stringify(`${this.#queue}.failed`);
-      warn(`${this.#describe(lease)} is given up after attempt ${lease.job.attempt}, and is now in the table ${table}`);
-    } else await this.#process(lease);
-    this.#idleSince = performance.now();
-    return 0;
+  /**
+   * Stops the worker, just before its client closes. Returns whether a reply with a job may still arrive.
+   * @param reopen Absent if the database ends with the client, so that nothing is worth saving.
+   */
+  close(reopen: (() => Link) | undefined): boolean {
+    const waiting = [...this.#takes].find((take) => take.connection !== undefined);
+    // A closing client drops the calls that it has not sent yet.
+    if (waiting?.connection !== undefined) leaveCall(this.#client.dispatcher, waiting.taker).send(waiting.connection);
+    this.#reopen = reopen;
+    this.#cancel(new AbortError(new Error("the client is closed")));
+    // A program may end its `perform` only after `work` has resolved. That result is then saved in the background.
+    this.#graceTimer = setTimeout(this.#endRun, reopen === undefined ? 0 : Math.min(this.#plan.timeoutMs, TIMER_MS_MAX));
+    return waiting !== undefined;
   }
 
-  #lease(): Promise<Lease | undefined> {
-    const attemptsMax = this.#jobAttempts === Infinity ? 0 : this.#jobAttempts;
-    const write = (out: Writer) => out.u8(Action.lease).text(this.#queue).varint(this.#leaseMs).varint(attemptsMax);
-    return this.#runner.write(`lease ${this.#queue}`, "", this.#leaseOptions, (attempt) => {
-      attempt.hasServerWrites = true;
-      return attempt.request(0, write, readLease, true);
+  pause(): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        clearTimeout(timer);
+        this.#wakers.delete(wake);
+        resolve();
+      };
+      // The time is random, so that the workers of a queue do not all return to a server at the same moment.
+      const timer = setTimeout(wake, PAUSE_MS_MIN + Math.random() * (PAUSE_MS_MAX - PAUSE_MS_MIN));
+      this.#wakers.add(wake);
     });
   }
 
-  async #process(lease: Lease): Promise<void> {
-    const perform = this.#perform;
-    let result: R;
+  #cancel(error: AbortError): void {
+    this.#error ??= error;
+    this.stop();
+    for (const job of this.#jobs) job.cancel(error);
+  }
+
+  #newTaker(): Taker {
+    const { queue, policy } = this.#plan;
+    return { queue, policy, number: randomNumber(), release: (lease) => void this.#track(this.#release(lease)) };
+  }
+
+  /** Ends the waiting Takes. The server then refuses their number for a while, so later Takes get another. */
+  #leave(): void {
+    const { dispatcher } = this.#client;
+    const { timeoutMs } = this.#plan;
+    const waiting = [...this.#takes].filter((take) => !take.isWithdrawn);
+    for (const take of waiting) take.withdraw(timeoutMs);
+    if (waiting.every((take) => take.done)) return;
+    const leave = leaveCall(dispatcher, this.#taker);
+    void dispatcher.submit(leave, { timeoutMs });
+    // Once the Takes have ended, the Leave must not keep the process alive.
+    void Promise.allSettled(waiting.map((take) => take.promise)).then(() => leave.succeed());
+    this.#taker = this.#newTaker();
+  }
+
+  #addPlace(): void {
+    this.#places++;
+    void this.#track(this.#fillPlace());
+  }
+
+  async #track(task: Promise<void>): Promise<void> {
+    this.#tasks++;
     try {
-      result = refuseGenerator(await perform(lease.job));
+      await task;
     } catch (error) {
-      return this.#reportFailure(lease, "perform", error);
+      this.#error ??= error;
+      this.stop();
     }
+    if (--this.#tasks > 0) return;
+    void this.#reopened?.dispatcher.close();
+    this.#reopened = undefined;
+    this.#endRun();
+  }
+
+  /** Takes and runs one job after another. The worker starts with one place, and adds the others when it gets a job. */
+  async #fillPlace(): Promise<void> {
+    while (!this.#isStopping) {
+      const wasAlone = this.#places === 1;
+      let lease: Lease | undefined;
+      try {
+        lease = await this.#take();
+      } catch (error) {
+        await this.#takeFailed(error);
+        continue;
+      }
+      if (lease !== undefined) await (this.#isStopping ? this.#release(lease) : this.#runJob(lease));
+      else if (this.#isIdle() && (wasAlone || this.#places > 1)) break;
+    }
+    // Only a Take without others beside it proves that no job is due. So an idle worker gives up its places, and the last asks again.
+    this.#places--;
+    this.#leave();
+  }
+
+  async #take(): Promise<Lease | undefined> {
+    const { dispatcher } = this.#client;
+    const now = performance.now();
+    const waitMs = Math.max(0, Math.min(WAIT_MS_MAX, this.#idleAt - now));
+    const take = new TakeCall(dispatcher, this.#taker, now + waitMs);
+    this.#takes.add(take);
     try {
-      if (await this.#finish(lease, result)) return;
-      warn(`${this.#describe(lease)} was taken over by another worker after its lease, so this result is dropped: raise leaseMs`);
-    } catch (error) {
-      const isClosed = this.#dispatcher.closed && error instanceof SeriatimError;
-      const isCancelled = this.#saveOptions.signal?.aborted && error instanceof AbortError;
-      if (isClosed || isCancelled) throw error;
-      this.#reportFailure(lease, "the transaction that removes it", error);
+      const lease = await dispatcher.submit(take, { timeoutMs: waitMs + this.#plan.timeoutMs });
+      this.#isFailing = false;
+      return lease;
+    } finally {
+      this.#takes.delete(take);
     }
   }
 
-  /** Removes the job, and saves its result. Returns false if another worker has taken the job over. */
-  async #finish({ key }: Lease, result: R): Promise<boolean> {
-    const save = this.#save;
-    const work = async (tx: TableTransaction): Promise<boolean> => {
-      if ((await tx.getBytes(this.#queue, key)) === undefined) return false;
-      tx.delete(this.#queue, key);
-      refuseGenerator(await save?.(tx, result));
-      return true;
-    };
-    return (await this.#runner.run(work, this.#saveOptions, false, this.run, this.#saveSource)).result;
+  async #takeFailed(error: unknown): Promise<void> {
+    const { dispatcher } = this.#client;
+    // A closing connection waits briefly for its replies, and their jobs have to be released.
+    if (dispatcher.closed) await dispatcher.close();
+    if (this.#isStopping) return;
+    if (dispatcher.closed || isFinal(error)) throw error;
+    if (!this.#isFailing) warn(`the worker of the queue ${JSON.stringify(this.#plan.queue)} cannot take a job, and keeps trying`, error);
+    this.#isFailing = true;
+    await this.pause();
   }
 
-  #reportFailure(lease: Lease, where: string, error: unknown): void {
-    const problem = `attempt ${lease.job.attempt} of ${this.#describe(lease)} has failed in ${where}`;
-    // A program may throw any value, and `warn` shows only the message of an `Error`.
-    warn(error instanceof Error ? problem : `${problem}: ${inspect(error)}`, error);
+  get #idleAt(): number {
+    return this.#jobs.size > 0 ? Infinity : this.#idleSince + this.#plan.idleMs;
   }
 
-  #describe({ job }: Lease): string {
-    return `the job ${job.id} of the queue ${JSON.stringify(this.#queue)}`;
+  #isIdle(): boolean {
+    return performance.now() >= this.#idleAt;
+  }
+
+  async #runJob(lease: Lease): Promise<void> {
+    const job = new HeldJob(this, this.#plan, lease);
+    this.#jobs.add(job);
+    while (this.#places < this.#plan.concurrency) this.#addPlace();
+    await job.run();
+    this.#jobs.delete(job);
+    this.#idleSince = performance.now();
+  }
+
+  #release(lease: Lease): Promise<void> {
+    return new HeldJob(this, this.#plan, lease).release();
   }
 }
 
@@ -187,7 +228,19 @@ function isFinal(error: unknown): boolean {
   return error instanceof ServerError ? !error.retryable : FINAL_ERRORS.some((type) => error instanceof type);
 }
 
-/** The pause is random, so that idle workers do not all ask at the same moment. */
-function randomPauseMs(): number {
-  return PAUSE_MS_MIN + Math.random() * (PAUSE_MS_MAX - PAUSE_MS_MIN);
+/** The workers that each signal stops. They share one listener, because Node warns of a leak when a signal has more than ten. */
+const listeners = new WeakMap<AbortSignal, Set<() => void>>();
+
+/** Calls the listener when the signal is aborted, or at once if it is. Returns a function that removes the listener. */
+function onAbort(signal: AbortSignal, listener: () => void): () => void {
+  if (signal.aborted) listener();
+  const shared = listeners.get(signal) ?? new Set();
+  if (!listeners.has(signal)) {
+    listeners.set(signal, shared);
+    signal.addEventListener("abort", () => {
+      for (const each of shared) each();
+    });
+  }
+  shared.add(listener);
+  return () => shared.delete(listener);
 }
