@@ -3,6 +3,7 @@ package seriatim.adapter;
 import seriatim.Commit;
 import seriatim.ConsumerOptions;
 import seriatim.Done;
+import seriatim.FailedJob;
 import seriatim.Follower;
 import seriatim.Job;
 import seriatim.Outcome;
@@ -25,6 +26,7 @@ import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.ExecutionException;
 import java.util.function.Function;
 import java.util.stream.Collectors;
 
@@ -158,6 +160,15 @@ final class TableSteps {
         WorkerOptions options = WorkerOptions.defaults();
         options = step.has("lease_ms") ? options.withLease(step.millis("lease_ms")) : options;
         options = step.has("idle_ms") ? options.withIdle(step.millis("idle_ms")) : options;
+        if (step.has("concurrency")) {
+            options = options.withConcurrency(step.number("concurrency"));
+        }
+        if (step.has("time_limit_ms")) {
+            options = options.withTimeLimit(step.millis("time_limit_ms"));
+        }
+        if (step.has("retry_pause_ms")) {
+            options = options.withRetryPause(step.millis("retry_pause_ms"));
+        }
         if (step.has("attempts")) {
             int attempts = step.number("attempts");
             options =
@@ -177,12 +188,12 @@ final class TableSteps {
         return Map.of();
     }
 
-    private String perform(Job job) {
+    private String perform(Job job) throws InterruptedException, ExecutionException {
         Map<String, Object> fields = new HashMap<>();
         fields.put("step", step.number("id"));
         String payload = Results.text(job.payloadBytes());
         fields.put("job", Map.of("id", job.id(), "payload", payload, "attempt", job.attempt()));
-        Steps.await(adapter.call("operate", fields));
+        adapter.call("operate", fields).get();
         return job.id();
     }
 
@@ -208,6 +219,27 @@ final class TableSteps {
                 fields.put("last", Map.of("error", Results.of(e, null)));
             }
         }
+    }
+
+    private static byte[] payload(Step op) {
+        return Step.decode(op.text("payload"));
+    }
+
+    private static Duration delay(Step op) {
+        return op.has("delay_ms") ? op.millis("delay_ms") : Duration.ZERO;
+    }
+
+    private static Map<String, Object> failedJob(FailedJob job) {
+        String payload = Results.text(job.payloadBytes());
+        return Map.of(
+                "id",
+                job.id(),
+                "payload",
+                payload,
+                "attempts",
+                job.attempts(),
+                "error",
+                job.error());
     }
 
     private static byte[] value(Step op) {
@@ -248,15 +280,14 @@ final class TableSteps {
                                 k -> tx.setCounter(table, k, amount));
                 break;
             case "emit":
-                tx.emit(op.text("topic"), Step.decode(op.text("payload")));
+                tx.emit(op.text("topic"), payload(op));
                 break;
             case "enqueue":
-                if (op.has("delay_ms")) {
-                    tx.enqueue(table, Step.decode(op.text("payload")), op.millis("delay_ms"));
-                } else {
-                    tx.enqueue(table, Step.decode(op.text("payload")));
-                }
-                break;
+                return Map.of("id", tx.enqueueJob(table, payload(op), delay(op)));
+            case "cancel_job":
+                return Map.of("found", tx.cancelJob(table, op.text("id")));
+            case "retry_job":
+                return Map.of("found", tx.retryJob(table, op.text("id")));
             case "delete_range":
                 return Map.of("count", tx.deleteRange(TableReads.range(op)));
             case "set_result":
@@ -331,11 +362,19 @@ final class TableSteps {
                                 k -> view.add(table, k, amount));
                 return Map.of();
             case "enqueue":
-                if (op.has("delay_ms")) {
-                    view.enqueue(table, Step.decode(op.text("payload")), op.millis("delay_ms"));
-                } else {
-                    view.enqueue(table, Step.decode(op.text("payload")));
-                }
+                return Map.of("id", view.enqueueJob(table, payload(op), delay(op)));
+            case "cancel_job":
+                return Map.of("found", view.cancelJob(table, op.text("id")));
+            case "retry_job":
+                return Map.of("found", view.retryJob(table, op.text("id")));
+            case "failed_jobs":
+                List<FailedJob> jobs =
+                        op.has("limit")
+                                ? view.failedJobs(table, op.number("limit"))
+                                : view.failedJobs(table);
+                return Map.of("jobs", Results.map(jobs, TableSteps::failedJob));
+            case "stop_workers":
+                view.stopWorkers();
                 return Map.of();
             case "scan":
                 return TableReads.entries(op, view.scan(TableReads.range(op)));

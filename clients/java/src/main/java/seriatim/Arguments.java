@@ -81,6 +81,13 @@ final class Arguments {
         return bytes;
     }
 
+    /** The server checks the form of the ID. */
+    static byte[] jobId(String id) {
+        byte[] bytes = utf8("the ID of a job", id);
+        require(bytes.length <= TABLE_BYTES_MAX, "the ID is too long: pass one from enqueueJob");
+        return bytes;
+    }
+
     static byte[] key(String key) {
         return key(utf8("the key", key));
     }

@@ -12,9 +12,7 @@ import java.util.Objects;
 import java.util.PriorityQueue;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
-import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
@@ -73,9 +71,6 @@ final class Engine {
 
     private volatile boolean closed;
 
-    /** Wakes the threads that pause without a call, which the close would otherwise not reach. */
-    private final CountDownLatch closing = new CountDownLatch(1);
-
     /** The error that has interrupted a change of the state, or null. */
     private volatile Throwable damage;
 
@@ -124,8 +119,19 @@ final class Engine {
         }
     }
 
+    /** A new engine for the same database and settings, also after this one is closed. */
+    Engine sibling() {
+        Engine sibling = start(route.toString(), options);
+        sibling.locked(() -> sibling.session.welcome(session.server()));
+        return sibling;
+    }
+
     private static Queue<Call<?>> newPaused() {
         return new PriorityQueue<>(Comparator.comparingLong(Call::notBefore));
+    }
+
+    Threads threads() {
+        return threads;
     }
 
     Executor executor() {
@@ -134,15 +140,6 @@ final class Engine {
 
     boolean isClosed() {
         return closed;
-    }
-
-    /** Pauses the caller for a time, or until the client is closed. */
-    void awaitClose(long nanos) {
-        try {
-            closing.await(nanos, TimeUnit.NANOSECONDS);
-        } catch (InterruptedException e) {
-            throw CancelledException.afterInterrupt();
-        }
     }
 
     boolean isDamaged() {
@@ -347,7 +344,6 @@ final class Engine {
                         dueAt(0);
                     }
                 });
-        closing.countDown();
         try {
             thread.join(CLOSE_WAIT_MILLIS);
         } catch (InterruptedException e) {

@@ -146,8 +146,8 @@ final class HostedTransaction {
     }
 
     /**
-     * Buffers a write. An emit and an enqueue have no key. The number is that of a counter, or in
-     * milliseconds a value's time to live or a job's delay.
+     * Buffers a write. An emit has no key, and an enqueue has the ID of its job. The number is that
+     * of a counter, or in milliseconds a value's time to live or a job's delay.
      */
     void write(int kind, String table, byte[] key, byte[] value, Long number) {
         byte[] name = Arguments.table(table);
@@ -182,11 +182,11 @@ final class HostedTransaction {
                             writtenBytes + write.size() <= WRITTEN_BYTES_MAX,
                             "a transaction may write at most 64 MiB: split it, or give a consumer"
                                     + " a smaller batch");
-                    if (lastWritten != null && key != null) {
-                        lastWritten = lastWritten.append(name, key.clone());
-                    } else if (lastWritten != null && kind == TableTransaction.ENQUEUE) {
+                    if (lastWritten != null && kind == TableTransaction.ENQUEUE) {
                         // The server chooses the key, so it may lie in any scan of the queue.
                         lastWritten = lastWritten.append(name, null);
+                    } else if (lastWritten != null && key != null) {
+                        lastWritten = lastWritten.append(name, key.clone());
                     }
                     hasExtendedWrites |= isExtended(kind);
                     unsent.add(write);
@@ -275,10 +275,35 @@ final class HostedTransaction {
                 });
     }
 
+    /** Sends a Finish with a receipt, or a Cancel or Retry with an ID. True if it finds the job. */
+    boolean changeJob(int change, String queue, byte[] job) {
+        byte[] name = Arguments.table(queue);
+        return use(
+                () -> {
+                    hasServerWrites = true;
+                    if (lastWritten != null) {
+                        byte[] failedTable = Arguments.utf8("the queue", queue + ".failed");
+                        lastWritten = lastWritten.append(name, null).append(failedTable, null);
+                    }
+                    Encoder action = new Encoder().u8(change).sized(name).sized(job);
+                    return request(action, false, Decoder::flag);
+                });
+    }
+
+    /** Sends the transaction's only action, whose reply always ends the transaction. */
+    <T> T readOnce(Encoder action, Function<Decoder, T> reader) {
+        return use(
+                () -> {
+                    T result = request(action, true, reader);
+                    needsNoAbort = true;
+                    return result;
+                });
+    }
+
     /** Claims the idempotency key, if there is one, so that a repeated run fails at once. */
     void claimIfKeyed() {
         if (options.idempotencyKey() != null) {
-            claim(new byte[0]);
+            claim(options.firstResult());
         }
     }
 
@@ -321,13 +346,19 @@ final class HostedTransaction {
         return perform(call(opFor(action), action, false, in -> null));
     }
 
-    /** The plain request where that is enough, because every server has it. */
+    /** The earliest form of a request that is enough, because more servers have it. */
     private Op opFor(Encoder action) {
+        if (action.firstByte() >= StepCall.FINISH || hasUnsent(TableTransaction.ENQUEUE)) {
+            return Op.TRANSACTION_JOBS;
+        }
         boolean extended =
-                action.firstByte() >= StepCall.QUERY
-                        || hasExtendedWrites
-                                && unsent.stream().anyMatch(write -> isExtended(write.firstByte()));
+                action.firstByte() >= StepCall.QUERY || hasUnsent(TableTransaction.PUT_EXPIRING);
         return extended ? Op.TRANSACTION_EXTENDED : Op.TRANSACTION;
+    }
+
+    private boolean hasUnsent(int extendedKind) {
+        return hasExtendedWrites
+                && unsent.stream().anyMatch(write -> write.firstByte() == extendedKind);
     }
 
     private static boolean isExtended(int kind) {
@@ -442,7 +473,8 @@ final class HostedTransaction {
         }
         Encoder action = new Encoder(1).u8(StepCall.COMMIT);
         sendAhead(action);
-        Op op = wantsPosition ? Op.TRANSACTION_EXTENDED : opFor(action);
+        Op least = opFor(action);
+        Op op = wantsPosition && least == Op.TRANSACTION ? Op.TRANSACTION_EXTENDED : least;
         StepCall<Receipt> call = call(op, action, false, in -> new Receipt(in, op));
         call.commits(pointer);
         if (wantsSpare) {
@@ -494,6 +526,11 @@ final class HostedTransaction {
         } finally {
             lock.unlock();
         }
+    }
+
+    /** After {@link #close}: the error of its request that has failed, or null. */
+    SeriatimException failure() {
+        return failed == null ? null : failed.error();
     }
 
     /** After the function: its request whose failure is this error or a cause of it, or null. */

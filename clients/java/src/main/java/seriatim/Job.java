@@ -1,18 +1,22 @@
 package seriatim;
 
-/** A job that {@link Tables#work} has leased from a queue. */
+/** A job that {@link Tables#work} has taken from a queue. */
 public final class Job {
-    private final byte[] key;
+    private final byte[] receipt;
     private final String id;
     private final int attempt;
     private final byte[] payload;
 
     Job(Decoder in) {
-        key = in.sized();
+        receipt = in.sized();
         id = in.text();
-        long attempts = in.varint();
-        attempt = attempts < 0 || attempts > Integer.MAX_VALUE ? Integer.MAX_VALUE : (int) attempts;
+        attempt = readAttempts(in);
         payload = in.sized();
+    }
+
+    static int readAttempts(Decoder in) {
+        long attempts = in.varint();
+        return attempts < 0 || attempts > Integer.MAX_VALUE ? Integer.MAX_VALUE : (int) attempts;
     }
 
     /** The same in every attempt, so another system can use it to recognise a repetition. */
@@ -35,9 +39,9 @@ public final class Job {
         return attempt;
     }
 
-    /** The job's key in its queue, until another worker takes the job over. */
-    byte[] key() {
-        return key;
+    /** Names this attempt in the worker's requests. */
+    byte[] receipt() {
+        return receipt;
     }
 
     @Override

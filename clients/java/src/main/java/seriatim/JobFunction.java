@@ -8,6 +8,6 @@ package seriatim;
  */
 @FunctionalInterface
 public interface JobFunction<T> {
-    /** Performs a job. If it throws, the job is due again after its lease. */
+    /** Performs a job. If it throws, the job runs again after a pause. */
     T perform(Job job) throws Exception;
 }

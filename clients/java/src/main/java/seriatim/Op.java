@@ -25,7 +25,9 @@ enum Op {
     FOLLOW(37),
     TABLES(38),
     TRANSACTION_EXTENDED(42),
-    FOLLOW_EXTENDED(43);
+    FOLLOW_EXTENDED(43),
+    TRANSACTION_JOBS(44),
+    WORKER(45);
 
     private final int code;
 
@@ -39,7 +41,7 @@ enum Op {
 
     /** Whether a table server of an earlier release lacks it. */
     boolean isExtended() {
-        return this == TRANSACTION_EXTENDED || this == FOLLOW_EXTENDED;
+        return code >= TRANSACTION_EXTENDED.code;
     }
 
     int replyCode() {

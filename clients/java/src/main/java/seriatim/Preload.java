@@ -26,6 +26,7 @@ final class Preload {
                         TableOptions.class,
                         RunLimit.class,
                         Nesting.class,
+                        JobIds.class,
                         FeedFilter.class,
                         FeedException.Reason.class,
                         Commit.Kind.class,

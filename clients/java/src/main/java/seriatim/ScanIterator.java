@@ -30,7 +30,9 @@ final class ScanIterator implements Iterator<TableEntry> {
     static final class Written {
         private byte[] table;
 
-        /** Null for an enqueue or the deletion of a range, whose keys only the server knows. */
+        /**
+         * Null for a change of a job or the deletion of a range, whose keys only the server knows.
+         */
         private byte[] key;
 
         private Written next;

@@ -17,7 +17,13 @@ final class StepCall<T> extends TableCall<T> {
 
     static final int CLAIM = 8;
     static final int MANAGE = 9;
-    static final int LEASE = 10;
+
+    /** This action and the following ones need a job transaction. */
+    static final int FINISH = 11;
+
+    static final int CANCEL = 12;
+    static final int RETRY = 13;
+    static final int FAILED = 14;
 
     private long pointer;
     private boolean isAbort;

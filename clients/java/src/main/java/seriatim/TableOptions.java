@@ -22,6 +22,7 @@ public final class TableOptions {
         private int attempts = 32;
         private long deadlineNanos;
         private byte[] idempotencyKey;
+        private byte[] firstResult = new byte[0];
         private boolean independent;
     }
 
@@ -44,6 +45,7 @@ public final class TableOptions {
         copy.attempts = values.attempts;
         copy.deadlineNanos = values.deadlineNanos;
         copy.idempotencyKey = values.idempotencyKey;
+        copy.firstResult = values.firstResult;
         copy.independent = values.independent;
         change.accept(copy);
         return new TableOptions(copy);
@@ -143,6 +145,16 @@ public final class TableOptions {
     /** Null without a key. */
     byte[] idempotencyKey() {
         return values.idempotencyKey;
+    }
+
+    /** For a result that is known before the run, which then needs no request of its own. */
+    TableOptions withFirstResult(byte[] result) {
+        return with(copy -> copy.firstResult = result);
+    }
+
+    /** The result to store when the idempotency key is claimed. */
+    byte[] firstResult() {
+        return values.firstResult;
     }
 
     boolean isIndependent() {

@@ -16,6 +16,10 @@ final class TableRunner {
         this.engine = engine;
     }
 
+    Engine engine() {
+        return engine;
+    }
+
     Nesting nesting() {
         return nesting;
     }

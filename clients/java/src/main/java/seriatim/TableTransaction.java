@@ -14,7 +14,7 @@ public final class TableTransaction extends TableView {
     static final int SET = 3;
     static final int EMIT = 4;
     static final int PUT_EXPIRING = 5;
-    static final int ENQUEUE = 6;
+    static final int ENQUEUE = 7;
 
     private static final int RESULT_BYTES_MAX = 64 << 10;
 
@@ -164,14 +164,51 @@ public final class TableTransaction extends TableView {
 
     /** As {@link #enqueue(String, String, Duration)}. */
     public TableTransaction enqueue(String queue, byte[] payload, Duration delay) {
-        long millis = Arguments.millis("the delay", delay);
-        hosted().write(
-                        ENQUEUE,
-                        queue,
-                        null,
-                        Objects.requireNonNull(payload, "the payload"),
-                        millis);
+        enqueueJob(queue, payload, delay);
         return this;
+    }
+
+    /** As {@link #enqueue(String, String)}, and returns the job's ID. */
+    public String enqueueJob(String queue, String payload) {
+        return enqueueJob(queue, payload, Duration.ZERO);
+    }
+
+    /** As {@link #enqueueJob(String, String)}. */
+    public String enqueueJob(String queue, byte[] payload) {
+        return enqueueJob(queue, payload, Duration.ZERO);
+    }
+
+    /** As {@link #enqueue(String, String, Duration)}, and returns the job's ID. */
+    public String enqueueJob(String queue, String payload, Duration delay) {
+        return enqueueJob(queue, Arguments.utf8("the payload", payload), delay);
+    }
+
+    /** As {@link #enqueueJob(String, String, Duration)}. */
+    public String enqueueJob(String queue, byte[] payload, Duration delay) {
+        return enqueueAs(JobIds.next(), queue, payload, delay);
+    }
+
+    String enqueueAs(String id, String queue, byte[] payload, Duration delay) {
+        long millis = Arguments.millis("the delay", delay);
+        Objects.requireNonNull(payload, "the payload");
+        hosted().write(ENQUEUE, queue, Arguments.jobId(id), payload, millis);
+        return id;
+    }
+
+    /**
+     * Removes a job in any state, and returns whether it existed. The result of a running job is
+     * then not saved. This call is a round trip.
+     */
+    public boolean cancelJob(String queue, String id) {
+        return hosted().changeJob(StepCall.CANCEL, queue, Arguments.jobId(id));
+    }
+
+    /**
+     * Moves a job that is given up back to its queue, where it starts with attempt 1. Returns
+     * whether there was such a job. This call is a round trip.
+     */
+    public boolean retryJob(String queue, String id) {
+        return hosted().changeJob(StepCall.RETRY, queue, Arguments.jobId(id));
     }
 
     /**

@@ -1,6 +1,7 @@
 package seriatim;
 
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
@@ -22,9 +23,11 @@ public final class Tables extends TableReader implements AutoCloseable {
     private static final int CREATE = 0;
     private static final int EMPTY = 1;
     private static final int DROP = 2;
+    private static final int DEFAULT_FAILED_JOBS = 1000;
 
     private final Engine engine;
     private final TableRunner runner;
+    private final Workers workers;
 
     /** The server that ends with this client, or null. */
     private final TemporaryServer temporary;
@@ -36,6 +39,7 @@ public final class Tables extends TableReader implements AutoCloseable {
         this.engine = engine;
         this.temporary = temporary;
         runner = new TableRunner(engine);
+        workers = new Workers(engine.threads());
         timeout = engine.options().timeout();
         defaults = TableOptions.defaults();
     }
@@ -44,6 +48,7 @@ public final class Tables extends TableReader implements AutoCloseable {
         engine = original.engine;
         temporary = original.temporary;
         runner = original.runner;
+        workers = original.workers;
         this.timeout = timeout;
         this.defaults = defaults;
     }
@@ -257,16 +262,81 @@ public final class Tables extends TableReader implements AutoCloseable {
 
     /** As {@link #enqueue(String, String, Duration)}. */
     public void enqueue(String queue, byte[] payload, Duration delay) {
+        enqueueJob(queue, payload, delay);
+    }
+
+    /**
+     * As {@link #enqueue(String, String)}, and returns the job's ID. With an idempotency key, a
+     * repeated call finds the first job's ID as the result of its {@link
+     * AlreadyCommittedException}.
+     */
+    public String enqueueJob(String queue, String payload) {
+        return enqueueJob(queue, payload, Duration.ZERO);
+    }
+
+    /** As {@link #enqueueJob(String, String)}. */
+    public String enqueueJob(String queue, byte[] payload) {
+        return enqueueJob(queue, payload, Duration.ZERO);
+    }
+
+    /** As {@link #enqueueJob(String, String)}, for a job that is due after a delay. */
+    public String enqueueJob(String queue, String payload, Duration delay) {
+        return enqueueJob(queue, Arguments.utf8("the payload", payload), delay);
+    }
+
+    /** As {@link #enqueueJob(String, String, Duration)}. */
+    public String enqueueJob(String queue, byte[] payload, Duration delay) {
         // An idempotency key is claimed before the function runs and checks its arguments.
         Arguments.table(queue);
         Objects.requireNonNull(payload, "the payload");
         Arguments.millis("the delay", delay);
-        write("enqueue", tx -> tx.enqueue(queue, payload, delay));
+        String id = JobIds.next();
+        return withOptions(defaults.withFirstResult(Arguments.jobId(id)))
+                .write("enqueue", tx -> tx.enqueueAs(id, queue, payload, delay));
     }
 
-    private void write(String call, TableFunction<?, RuntimeException> function) {
+    /** As {@link TableTransaction#cancelJob}, in a transaction of its own. */
+    public boolean cancelJob(String queue, String id) {
+        return write("cancelJob", tx -> tx.cancelJob(queue, id));
+    }
+
+    /** As {@link TableTransaction#retryJob}, in a transaction of its own. */
+    public boolean retryJob(String queue, String id) {
+        return write("retryJob", tx -> tx.retryJob(queue, id));
+    }
+
+    /** As {@link #failedJobs(String, int)}, for the first 1 000 jobs. */
+    public List<FailedJob> failedJobs(String queue) {
+        return failedJobs(queue, DEFAULT_FAILED_JOBS);
+    }
+
+    /**
+     * The jobs of a queue that are given up, in the order of their last attempts. A long list comes
+     * from several snapshots.
+     *
+     * @param limit the most jobs, or {@link Integer#MAX_VALUE} for all
+     */
+    public List<FailedJob> failedJobs(String queue, int limit) {
+        byte[] name = Arguments.table(queue);
+        Arguments.require(limit >= 0, "the limit must not be negative");
+        List<FailedJob> jobs = new ArrayList<>();
+        byte[] cursor = new byte[0];
+        while (jobs.size() < limit) {
+            Encoder action = new Encoder().u8(StepCall.FAILED).sized(name).sized(cursor);
+            action.varint(Math.min(limit - jobs.size(), HostedTransaction.ITEMS_MAX));
+            FailedJob.Part part = perform((tx, only) -> tx.readOnce(action, FailedJob.Part::new));
+            jobs.addAll(part.jobs());
+            cursor = part.cursor();
+            if (cursor.length == 0) {
+                break;
+            }
+        }
+        return jobs;
+    }
+
+    private <T> T write(String call, TableFunction<T, RuntimeException> function) {
         runner.nesting().refuse(defaults, call, "use the transaction's own " + call);
-        run(function);
+        return run(function);
     }
 
     /** Creates a table of ordinary values. Returns false if it exists already. */
@@ -424,7 +494,7 @@ public final class Tables extends TableReader implements AutoCloseable {
                     perform.perform(job);
                     return null;
                 };
-        work(queue, function, (tx, result) -> {}, options);
+        work(new WorkPlan<>(queue, function, null, options, timeout));
     }
 
     /**
@@ -435,26 +505,52 @@ public final class Tables extends TableReader implements AutoCloseable {
     }
 
     /**
-     * Leases the due jobs of a queue, one at a time. It calls {@code perform} outside any
-     * transaction, and then {@code save} in the transaction that removes the job. If either throws
-     * an exception, the worker logs it and goes on, and the job is due again after its lease.
+     * Takes the due jobs of a queue. It calls {@code perform} outside any transaction, and then
+     * {@code save} in the transaction that removes the job. If either throws an exception, the
+     * worker logs it and goes on, and the job runs again after a pause. Both run on this thread,
+     * unless the options have a time limit or a concurrency above 1.
      *
-     * <p>It returns when this client is closed, or {@linkplain WorkerOptions#withIdle the queue is
-     * idle}. It waits for a server that is unreachable.
+     * <p>It returns after {@link #stopWorkers} or {@link #close}, or when {@linkplain
+     * WorkerOptions#withIdle the queue is idle}. However it ends, it first waits for its running
+     * jobs, and saves those that succeed. It waits for a server that is unreachable.
      *
-     * @throws CancelledException if the thread is interrupted
-     * @throws SeriatimException if the server refuses to lease jobs, such as for a missing right
+     * @throws CancelledException if the thread is interrupted, which also interrupts {@code
+     *     perform}
+     * @throws SeriatimException if the server refuses to give jobs, such as for a missing right
      */
     public <T> void work(
             String queue,
             JobFunction<T> perform,
             SaveFunction<? super T> save,
             WorkerOptions options) {
-        Objects.requireNonNull(perform, "perform");
-        Objects.requireNonNull(save, "save");
-        Objects.requireNonNull(options, "options");
-        runner.nesting().refuse(options.transaction(), "work", "call it outside the transaction");
-        new WorkerLoop<>(engine, runner, timeout, queue, perform, save, options).run();
+        work(
+                new WorkPlan<>(
+                        queue, perform, Objects.requireNonNull(save, "save"), options, timeout));
+    }
+
+    private void work(WorkPlan<?> plan) {
+        runner.nesting()
+                .refuse(plan.options().transaction(), "work", "call it outside the transaction");
+        if (engine.isClosed()) {
+            throw UnavailableException.closed();
+        }
+        workers.run(new WorkerLoop<>(workers, runner, temporary == null, plan));
+    }
+
+    /**
+     * Makes every {@code work} call of this client, now or later, take no further job, finish and
+     * save its running jobs, and return. It does not wait, so {@code perform} may call it too.
+     */
+    public void stopWorkers() {
+        workers.stop();
+    }
+
+    /**
+     * Waits for the running {@code work} calls of this client, and returns whether all have ended
+     * within the wait. A shutdown hook calls it after {@link #stopWorkers}.
+     */
+    public boolean awaitWorkers(Duration wait) {
+        return workers.await(Time.now() + Arguments.nanos("the wait", wait));
     }
 
     /**
@@ -526,10 +622,11 @@ public final class Tables extends TableReader implements AutoCloseable {
     /**
      * Closes the connection, which aborts its transactions, and fails the calls in progress. A
      * commit that was sent has an unknown outcome. Consumers and workers return, and the server of
-     * {@link #openTemporary()} stops.
+     * {@link #openTemporary()} stops. A worker first saves its running jobs over a new connection.
      */
     @Override
     public void close() {
+        workers.stop();
         engine.close();
         if (temporary != null) {
             temporary.stop();

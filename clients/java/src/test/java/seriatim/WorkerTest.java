@@ -3,6 +3,8 @@ package seriatim;
 import static org.junit.Assert.assertArrayEquals;
 import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertFalse;
+import static org.junit.Assert.assertNotEquals;
+import static org.junit.Assert.assertSame;
 import static org.junit.Assert.assertThrows;
 import static org.junit.Assert.assertTrue;
 
@@ -14,11 +16,15 @@ import org.junit.function.ThrowingRunnable;
 import org.junit.rules.Timeout;
 
 import java.io.IOException;
+import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.CountDownLatch;
 import java.util.logging.Logger;
 
 /** What the conformance scenarios cannot show of job queues, on a scripted server. */
@@ -29,10 +35,12 @@ public final class WorkerTest {
     private static final WorkerOptions UNTIL_IDLE =
             WorkerOptions.defaults().withIdle(Duration.ZERO);
 
+    private static final SaveFunction<Object> SAVE = (tx, result) -> tx.put("t", "k", "saved");
+
     @Rule public final Timeout timeout = Timeout.seconds(60);
 
     private final Logger logger = Logger.getLogger("seriatim");
-    private final List<String> warnings = new ArrayList<>();
+    private final List<String> warnings = new CopyOnWriteArrayList<>();
     private Peer peer;
     private Tables db;
     private Thread caller;
@@ -69,8 +77,19 @@ public final class WorkerTest {
         return new Encoder().u8(kind).u8(0).varint(0).text("the peer's reason");
     }
 
-    private static Encoder job(int state) {
-        return ok().u8(state).text("key").text("5-0").varint(3).text("mail");
+    private static Encoder result(int number) {
+        return new Encoder().u8(0).u8(number);
+    }
+
+    private static Encoder job() {
+        return result(1).text("receipt").text("5-0").varint(3).text("mail");
+    }
+
+    /** Waits until the thread is interrupted. */
+    private static String hang(CountDownLatch started) throws InterruptedException {
+        started.countDown();
+        new CountDownLatch(1).await();
+        return "";
     }
 
     private Peer.Request expectEnding(Op op, Encoder end) throws IOException {
@@ -85,14 +104,31 @@ public final class WorkerTest {
         return expectEnding(Op.TRANSACTION, new Encoder().u64(7).u8(action));
     }
 
-    private Peer.Request expectDefaultLease() throws IOException {
-        Encoder lease = new Encoder().u8(10).text("q").varint(60_000).varint(20);
-        return expectEnding(Op.TRANSACTION_EXTENDED, lease);
+    private Peer.Request expectOfWorker(int action) throws IOException {
+        Peer.Request request = peer.expect(Op.WORKER);
+        assertEquals(action, request.body()[0]);
+        return request;
     }
 
-    private void answerLease(Encoder reply) throws IOException {
-        peer.reply(expectDefaultLease(), reply);
-        peer.reply(expectAction(StepCall.COMMIT), ok().varint(1));
+    /** Answers a request of the worker, and returns its body as text. */
+    private String serve(int action, Encoder reply) throws IOException {
+        Peer.Request request = expectOfWorker(action);
+        peer.reply(request, reply);
+        return new String(request.body(), StandardCharsets.ISO_8859_1);
+    }
+
+    private Peer.Request expectFinish() throws IOException {
+        return expectEnding(Op.TRANSACTION_JOBS, new Encoder().u8(11).text("q").text("receipt"));
+    }
+
+    private void serveSave() throws IOException {
+        peer.reply(expectFinish(), ok().u8(1));
+        peer.reply(expectEnding(Op.TRANSACTION, new Encoder().text("saved")), ok().varint(1));
+    }
+
+    /** The number of the worker in a Take or a Leave of the queue "q". */
+    private static long workerOf(Peer.Request request) {
+        return new Decoder(request.body(), 3, 8).u64();
     }
 
     private static String refused(ThrowingRunnable call) {
@@ -105,6 +141,11 @@ public final class WorkerTest {
         TableOptions plain = TableOptions.defaults();
         refused(() -> UNTIL_IDLE.withLease(Duration.ZERO));
         refused(() -> UNTIL_IDLE.withAttempts(0));
+        refused(() -> UNTIL_IDLE.withConcurrency(0));
+        refused(() -> UNTIL_IDLE.withTimeLimit(Duration.ZERO));
+        refused(() -> UNTIL_IDLE.withRetryPause(Duration.ZERO));
+        refused(() -> db.failedJobs("q", -1));
+        refused(() -> db.cancelJob("q", "1".repeat(256)));
         refused(() -> UNTIL_IDLE.withIdle(Duration.ofMillis(-1)));
         refused(() -> UNTIL_IDLE.withTransaction(plain.withIdempotencyKey("k")));
         refused(() -> UNTIL_IDLE.withTransaction(plain.withDeadline(Duration.ofSeconds(1))));
@@ -118,138 +159,277 @@ public final class WorkerTest {
         assertThrows(NullPointerException.class, () -> keyed.enqueue("q", (byte[]) null));
     }
 
-    /** Either call would commit by itself. */
+    /** Each call would commit by itself. */
     @Test
     public void workAndEnqueueAreRefusedInsideAFunction() {
         String work = db.run(tx -> refused(() -> db.work("q", job -> {})));
         assertTrue(work, work.startsWith("Tables.work inside"));
         String enqueue = db.run(tx -> refused(() -> db.enqueue("q", "mail")));
         assertTrue(enqueue, enqueue.startsWith("Tables.enqueue inside"));
+        String retry = db.run(tx -> refused(() -> db.retryJob("q", "5-0")));
+        assertTrue(retry, retry.startsWith("Tables.retryJob inside"));
     }
 
     /** The delay is rounded up, so that no job is due too early. */
     @Test
-    public void enqueueIsAWriteOfAnExtendedRequest() throws IOException {
+    public void enqueueSendsTheIdThatItReturns() throws IOException {
         Duration delay = Duration.ofMillis(299).plusNanos(1);
+        CompletableFuture<String> id = new CompletableFuture<>();
         CompletableFuture<?> run =
-                start(() -> db.run(tx -> tx.enqueue("q", "a").enqueue("q", "b", delay)));
-        Encoder writes = new Encoder().u8(StepCall.WRITE);
-        writes.u8(6).text("q").text("a").varint(0).u8(6).text("q").text("b").varint(300);
-        peer.reply(expectEnding(Op.TRANSACTION_EXTENDED, writes), ok());
+                start(() -> db.run(tx -> id.complete(tx.enqueueJob("q", "a", delay))));
+        Encoder write = new Encoder().u8(7).text("q").text(id.join()).text("a").varint(300);
+        peer.reply(expectEnding(Op.TRANSACTION_JOBS, write), ok());
         peer.reply(expectAction(StepCall.COMMIT), ok().varint(1));
         run.join();
     }
 
+    /** Jobs of one millisecond run in the order of their IDs. */
+    @Test
+    public void idsAscend() {
+        long last = 1_000_000_000;
+        for (int count = 0; count < 100; count++) {
+            long number = Long.parseUnsignedLong(JobIds.next().replaceFirst("-\\d+$", ""));
+            assertTrue(Long.compareUnsigned(number, last) > 0);
+            last = number;
+        }
+    }
+
+    /** A reply may have fewer jobs than were asked for. */
+    @Test
+    public void failedJobsFollowsTheCursorUpToItsLimit() throws IOException {
+        List<FailedJob> jobs = new ArrayList<>();
+        CompletableFuture<?> call = start(() -> jobs.addAll(db.failedJobs("q", 2)));
+        Encoder part = ok().text("next").text("5-0").varint(3).varint(5000).text("no").text("mail");
+        peer.reply(expectEnding(Op.TRANSACTION_JOBS, new Encoder().text("").varint(2)), part);
+        peer.reply(expectEnding(Op.TRANSACTION_JOBS, new Encoder().text("next").varint(1)), part);
+        call.join();
+        FailedJob job = jobs.get(1);
+        assertEquals(
+                List.of("5-0", 3, Instant.ofEpochSecond(5), "no", "mail"),
+                List.of(job.id(), job.attempts(), job.failedAt(), job.error(), job.payload()));
+    }
+
     /** The worker takes no idempotency key from its view, or it could commit only once. */
     @Test
-    public void workerDeletesTheJobAndSavesInOneCommit() throws IOException {
+    public void plainWorkerSavesOnTheThreadOfItsCaller() throws IOException {
         Tables keyed = db.withOptions(TableOptions.defaults().withIdempotencyKey("k"));
-        JobFunction<String> perform = job -> job.id() + job.payload() + job.attempt();
+        JobFunction<String> perform =
+                job -> {
+                    assertSame(caller, Thread.currentThread());
+                    return job.id() + job.payload() + job.attempt();
+                };
         CompletableFuture<?> worker =
                 start(() -> keyed.work("q", perform, (tx, it) -> tx.put("t", "k", it), UNTIL_IDLE));
-        answerLease(job(1));
-        Encoder get = new Encoder().u8(StepCall.GET).text("q").varint(1).text("key");
-        peer.reply(expectEnding(Op.TRANSACTION, get), ok().u8(1).text("mail"));
-        Encoder commit = new Encoder().u64(7).u8(StepCall.COMMIT).u8(1).text("q").text("key");
+        Encoder policyAndWait = new Encoder().varint(60_000).varint(20).varint(0).varint(0);
+        peer.reply(expectEnding(Op.WORKER, policyAndWait), job());
+        peer.reply(expectFinish(), ok().u8(1));
+        Encoder commit = new Encoder().u64(7).u8(StepCall.COMMIT);
         commit.u8(0).text("t").text("k").text("5-0mail3");
         peer.reply(expectEnding(Op.TRANSACTION, commit), ok().varint(2));
-        answerLease(ok().u8(0));
+        serve(WorkerCall.TAKE, result(0));
         worker.join();
         assertEquals(List.of(), warnings);
     }
 
-    /** The first job is given up, the second fails, and the third is taken over. */
+    /** The first job fails and is given up, and the second no longer exists when it is saved. */
     @Test
     public void workerLogsEachUnfinishedJobAndGoesOn() throws IOException {
         List<Job> seen = new ArrayList<>();
-        JobAction failsOnce =
+        JobFunction<String> failsOnce =
                 job -> {
                     seen.add(job);
                     if (seen.size() == 1) {
                         throw new IOException("no mail server");
                     }
+                    return "";
                 };
-        CompletableFuture<?> worker = start(() -> db.work("q", failsOnce, UNTIL_IDLE));
-        answerLease(job(2));
-        answerLease(job(1));
-        answerLease(job(1));
-        peer.reply(peer.expect(Op.TRANSACTION), ok().u8(0));
-        expectAction(StepCall.ABORT);
-        answerLease(ok().u8(0));
+        CompletableFuture<?> worker = start(() -> db.work("q", failsOnce, SAVE, UNTIL_IDLE));
+        serve(WorkerCall.TAKE, job());
+        String fail = serve(WorkerCall.FAIL, result(2));
+        assertTrue(fail, fail.matches("(?s).*IOException: no mail server\\s+at .*"));
+        serve(WorkerCall.TAKE, job());
+        peer.reply(expectFinish(), ok().u8(0));
+        peer.reply(expectAction(StepCall.COMMIT), ok().varint(0));
+        serve(WorkerCall.TAKE, result(0));
         worker.join();
-        assertEquals(2, seen.size());
-        assertTrue(warnings.toString().matches(".*given up.*has failed.*taken over.*"));
+        assertTrue(warnings.toString().matches(".*has failed.*given up.*dropped.*"));
     }
 
     /** A commit in doubt and a failed store are setbacks, even with an idle time of zero. */
     @Test
-    public void workerLogsSetbacksOnceAndEndsAtInvalid() throws IOException {
-        WorkerOptions options = UNTIL_IDLE.withLease(Duration.ofNanos(1)).withUnlimitedAttempts();
-        CompletableFuture<?> worker = start(() -> db.work("q", job -> {}, options));
-        Encoder lease = new Encoder().u8(10).text("q").varint(1).varint(0);
-        peer.reply(expectEnding(Op.TRANSACTION_EXTENDED, lease), job(1));
-        peer.reply(expectAction(StepCall.COMMIT), failure(UNKNOWN));
-        peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), failure(STORE));
-        peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), failure(INVALID));
+    public void workerKeepsItsResultThroughAnOutage() throws IOException {
+        CompletableFuture<?> worker = start(() -> db.work("q", Job::id, SAVE, UNTIL_IDLE));
+        serve(WorkerCall.TAKE, failure(STORE));
+        serve(WorkerCall.TAKE, failure(STORE));
+        serve(WorkerCall.TAKE, job());
+        peer.reply(expectFinish(), ok().u8(1));
+        peer.reply(peer.expect(Op.TRANSACTION), failure(UNKNOWN));
+        serveSave();
+        serve(WorkerCall.TAKE, failure(INVALID));
         Peer.failure(InvalidRequestException.class, worker);
         assertEquals(1, warnings.size());
     }
 
     /** A new connection would get the same answer. */
     @Test
-    public void refusedTokenEndsTheWorker() throws IOException {
+    public void refusedTakeEndsTheWorker() throws IOException {
         CompletableFuture<?> worker = start(() -> db.work("q", job -> {}));
-        peer.refuse(expectDefaultLease(), ServerException.UNAUTHORIZED);
+        peer.refuse(expectOfWorker(WorkerCall.TAKE), ServerException.UNKNOWN_OP);
+        Peer.failure(UnsupportedException.class, worker);
+        worker = start(() -> db.work("q", job -> {}));
+        peer.refuse(expectOfWorker(WorkerCall.TAKE), ServerException.UNAUTHORIZED);
         Peer.failure(UnauthorizedException.class, worker);
     }
 
-    /** The pause is the worker's only timed wait. If it is missed, the next Lease is waiting. */
-    private CompletableFuture<?> startPausingWorker() throws IOException {
-        CompletableFuture<?> worker = start(() -> db.work("q", job -> {}));
-        answerLease(ok().u8(0));
-        long missedAt = Time.now() + Time.SECOND;
-        while (caller.getState() != Thread.State.TIMED_WAITING && Time.now() < missedAt) {
-            Thread.yield();
-        }
-        assertFalse(worker.isDone());
-        return worker;
+    /** The job keeps the error, so that an operator can see what has ended the worker. */
+    @Test
+    public void errorFailsTheJobAndEndsTheWorker() throws IOException {
+        JobAction overflows =
+                job -> {
+                    throw new StackOverflowError();
+                };
+        CompletableFuture<?> worker =
+                start(() -> db.work("q", overflows, UNTIL_IDLE.withTimeLimit(Duration.ofDays(1))));
+        serve(WorkerCall.TAKE, job());
+        assertTrue(serve(WorkerCall.FAIL, result(1).varint(1000)).contains("StackOverflowError"));
+        Peer.failure(StackOverflowError.class, worker);
     }
 
-    /** Closing the client is the way to stop a worker from another thread. */
+    /** The job was cancelled, so the failure of its perform is nothing to report. */
     @Test
-    public void closeDuringThePauseMakesTheWorkerReturn() throws IOException {
-        CompletableFuture<?> worker = startPausingWorker();
+    public void workerRenewsUntilItsJobIsGone() throws IOException {
+        WorkerOptions options =
+                UNTIL_IDLE.withLease(Duration.ofMillis(30)).withTimeLimit(Duration.ofDays(1));
+        CompletableFuture<?> worker =
+                start(() -> db.work("q", job -> hang(new CountDownLatch(1)), options));
+        serve(WorkerCall.TAKE, job());
+        serve(WorkerCall.RENEW, result(1));
+        serve(WorkerCall.RENEW, failure(STORE));
+        serve(WorkerCall.RENEW, result(0));
+        serve(WorkerCall.TAKE, result(0));
+        worker.join();
+        assertEquals(List.of(), warnings);
+    }
+
+    /** This perform ignores its interrupt, as a read from a socket does. */
+    @Test
+    public void performIsLeftBehindAtItsTimeLimit() throws IOException {
+        CompletableFuture<Void> end = new CompletableFuture<>();
+        CompletableFuture<Boolean> isInterruptedDaemon = new CompletableFuture<>();
+        JobAction stuck =
+                job -> {
+                    end.join();
+                    isInterruptedDaemon.complete(
+                            Thread.interrupted() && Thread.currentThread().isDaemon());
+                };
+        CompletableFuture<?> worker =
+                start(() -> db.work("q", stuck, UNTIL_IDLE.withTimeLimit(Duration.ofMillis(1))));
+        serve(WorkerCall.TAKE, job());
+        assertTrue(serve(WorkerCall.FAIL, result(1).varint(1000)).contains("time limit of 1 ms"));
+        serve(WorkerCall.TAKE, result(0));
+        worker.join();
+        end.complete(null);
+        assertTrue(isInterruptedDaemon.join());
+    }
+
+    /** The waiting Take may have been about to get a job. */
+    @Test
+    public void workerIsIdleOnlyIfALoneTakeFindsNoJob() throws IOException {
+        CompletableFuture<Void> end = new CompletableFuture<>();
+        CompletableFuture<?> worker =
+                start(() -> db.work("q", job -> end.join(), UNTIL_IDLE.withConcurrency(2)));
+        serve(WorkerCall.TAKE, job());
+        Peer.Request waiting = expectOfWorker(WorkerCall.TAKE);
+        end.complete(null);
+        serve(WorkerCall.COMPLETE, result(1));
+        serve(WorkerCall.TAKE, result(0));
+        assertEquals(workerOf(waiting), workerOf(expectOfWorker(WorkerCall.LEAVE)));
+        peer.reply(waiting, result(0));
+        Peer.Request last = expectOfWorker(WorkerCall.TAKE);
+        assertNotEquals(workerOf(waiting), workerOf(last));
+        peer.reply(last, result(0));
+        worker.join();
+    }
+
+    private void serveJobThatComesTooLate(Runnable stop) throws IOException {
+        Peer.Request take = expectOfWorker(WorkerCall.TAKE);
+        stop.run();
+        serve(WorkerCall.LEAVE, new Encoder().u8(0));
+        assertFalse(db.awaitWorkers(Duration.ZERO));
+        peer.reply(take, job());
+        serve(WorkerCall.RELEASE, result(1));
+    }
+
+    /** Otherwise the job would wait for its lease, and lose an attempt. */
+    @Test
+    public void stoppedWorkerReleasesAJobThatComesTooLate() throws IOException {
+        CompletableFuture<?> interrupted = start(() -> db.work("q", job -> {}));
+        serveJobThatComesTooLate(caller::interrupt);
+        Peer.failure(CancelledException.class, interrupted);
+
+        CompletableFuture<?> stopped = start(() -> db.work("q", job -> {}));
+        serveJobThatComesTooLate(db::stopWorkers);
+        assertTrue(db.awaitWorkers(Duration.ofDays(1)));
+        stopped.join();
+    }
+
+    /** Closing the client is a way to stop a worker from another thread. */
+    @Test
+    public void closeMakesAWaitingWorkerReturn() throws IOException {
+        CompletableFuture<?> worker = start(() -> db.work("q", job -> {}));
+        expectOfWorker(WorkerCall.TAKE);
         db.close();
         worker.join();
         assertEquals(List.of(), warnings);
     }
 
-    /** A worker's own pause is too short to show that the close has ended it. */
+    /** The closed client has no connection left. */
     @Test
-    public void closeEndsAPauseOfAnyLength() {
-        Engine engine = Engine.start("127.0.0.1:" + peer.port(), Peer.PATIENT.forTables());
-        CompletableFuture<?> pause = start(() -> engine.awaitClose(Time.FOREVER));
-        engine.close();
-        pause.join();
-    }
-
-    /** As it ends a consumer. */
-    @Test
-    public void interruptDuringThePauseCancelsTheWorker() throws IOException {
-        CompletableFuture<?> worker = startPausingWorker();
-        caller.interrupt();
-        Peer.failure(CancelledException.class, worker);
-    }
-
-    /** The exception has cleared the interrupt flag, so the next Lease would not notice it. */
-    @Test
-    public void interruptDuringPerformCancelsTheWorker() throws IOException {
-        JobAction interrupted =
+    public void closeDuringPerformSavesOverANewConnection() throws IOException {
+        JobFunction<String> closes =
                 job -> {
-                    throw new InterruptedException();
+                    db.close();
+                    return "";
                 };
-        CompletableFuture<?> worker = start(() -> db.work("q", interrupted));
-        answerLease(job(1));
-        Peer.failure(CancelledException.class, worker);
+        CompletableFuture<?> worker = start(() -> db.work("q", closes, SAVE));
+        serve(WorkerCall.TAKE, job());
+        peer.accept();
+        serveSave();
+        worker.join();
+        assertThrows(UnavailableException.class, () -> db.work("q", job -> {}));
+    }
+
+    /** The flag would fail the save's requests, so the worker clears it for that time. */
+    @Test
+    public void interruptedWorkerSavesAPerformThatSucceeds() throws IOException {
+        JobFunction<String> interrupted =
+                job -> {
+                    Thread.currentThread().interrupt();
+                    return "";
+                };
+        Runnable work =
+                () -> {
+                    assertThrows(CancelledException.class, () -> db.work("q", interrupted, SAVE));
+                    assertTrue(Thread.interrupted());
+                };
+        CompletableFuture<?> worker = start(work);
+        serve(WorkerCall.TAKE, job());
+        serveSave();
+        worker.join();
+    }
+
+    /** On the caller's thread, and on one of the client's. */
+    @Test
+    public void performThatAnInterruptEndsIsReleased() throws IOException, InterruptedException {
+        for (WorkerOptions options :
+                List.of(UNTIL_IDLE, UNTIL_IDLE.withTimeLimit(Duration.ofDays(1)))) {
+            CountDownLatch started = new CountDownLatch(1);
+            CompletableFuture<?> worker = start(() -> db.work("q", job -> hang(started), options));
+            serve(WorkerCall.TAKE, job());
+            started.await();
+            caller.interrupt();
+            serve(WorkerCall.RELEASE, result(1));
+            Peer.failure(CancelledException.class, worker);
+        }
     }
 }
