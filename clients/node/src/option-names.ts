@@ -77,7 +77,8 @@ export function checkNames<Options, List extends Names>(
   if (options === NO_OPTIONS || typeof options !== "object") return;
   for (const key in options) {
     if ((names as Names)[key] === true || options[key] === undefined || key in Object.prototype) continue;
-    if (Symbol.iterator in (options as object)) return; // The indices of a tuple or of bytes are no options.
+    // The members of a misplaced tuple or signal are no options.
+    if (Symbol.iterator in (options as object) || options instanceof AbortSignal) return;
     judge(call, key.slice(0, KEY_CHARS_MAX), options as Record<string, unknown>, names, mayNarrow);
   }
 }

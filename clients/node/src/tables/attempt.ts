@@ -279,7 +279,7 @@ export class Attempt {
     if (this.#pending === 0) return;
     // The code that waits for the read may have more to write, so a commit could be half a transaction.
     throw new InvalidStateError(
-      "the function returned while a call was pending, so nothing was committed: await every read, deleteRange, cancelJob and retryJob",
+      "the function returned while a call was pending, so nothing was committed: await every read and deleteRange, also cancelJob and retryJob",
     );
   }
 
