@@ -4,31 +4,37 @@ import * as check from "../arguments.js";
 import type { Dispatcher } from "../dispatcher.js";
 import { InvalidArgumentError, inDoubt, LostError, SeriatimError } from "../errors.js";
 import { open } from "../open.js";
+import { CALL, checkNames } from "../option-names.js";
 import { nothing } from "../requests.js";
 import type { CallOptions } from "../types.js";
 import { Action, Op, type Reader, type Writer } from "../wire.js";
 import * as arg from "./arguments.js";
-import { COUNTERS, type Lookup, ONCE, PLAIN, VALUES } from "./attempt.js";
+import { type Attempt, COUNTERS, type Lookup, ONCE, PLAIN, VALUES } from "./attempt.js";
 import { OutcomeCall, TableCall } from "./calls.js";
 import { Consumer } from "./consumer.js";
 import { filterOf } from "./filter.js";
 import { Follower } from "./follower.js";
+import type { Link } from "./held-job.js";
+import { changeJob, newJobId, readFailed } from "./jobs.js";
+import * as names from "./option-names.js";
 import { Read, type ReadResults } from "./read.js";
-import { type Begin, decode, readAll, textOf } from "./records.js";
+import { type Begin, decode, Kind, readAll, textOf } from "./records.js";
 import { type Method, Runner } from "./runner.js";
-import { TableSnapshot, TableTransaction } from "./transaction.js";
+import { type JobId, TableSnapshot, TableTransaction } from "./transaction.js";
 import type {
   ConsumeOptions,
   CreateTableOptions,
   Done,
   EnqueueOptions,
+  FailedJob,
+  FailedJobsOptions,
   FollowOptions,
-  Job,
   ManageOptions,
   Page,
   PageOptions,
   PutOptions,
   RangeOptions,
+  RunningJob,
   StoredKey,
   TableCommit,
   TableConnectOptions,
@@ -43,9 +49,11 @@ import type {
   WaitOptions,
 } from "./types.js";
 import { waitForChange } from "./watch.js";
-import { Worker, type WorkOptions } from "./worker.js";
+import { Worker } from "./worker.js";
+import { planOf, type WorkOptions } from "./worker-options.js";
 
 const SINGLE_READ: Begin = { ...PLAIN, flags: ONCE };
+const DEFAULT_FAILED_JOBS = 1000;
 const Manage = { create: 0, empty: 1, drop: 2 } as const;
 
 /**
@@ -53,6 +61,7 @@ const Manage = { create: 0, empty: 1, drop: 2 } as const;
  * @param address As for `connect`. Several addresses must serve the same database.
  */
 export async function openTables(address: string | readonly string[], options: TableConnectOptions = check.NO_OPTIONS): Promise<Database> {
+  checkNames("openTables", options, names.OPEN);
   checkConnectOptions(options);
   return new Database(await open("tables", address, options), options);
 }
@@ -68,11 +77,21 @@ export function checkConnectOptions(options: TableConnectOptions): void {
 export class Database {
   readonly #dispatcher: Dispatcher;
   readonly #runner: Runner;
+  readonly #workers = new Set<Pick<Worker<unknown>, "stop" | "close">>();
+  #areWorkersStopped = false;
+  /** Makes a connection over which a worker saves its jobs after the close. */
+  readonly #reopen: (() => Link) | undefined;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher, options: TableConnectOptions) {
+  constructor(dispatcher: Dispatcher, options: TableConnectOptions, endsWithClient = false) {
     this.#dispatcher = dispatcher;
     this.#runner = new Runner(dispatcher, options);
+    const { label, onAttempt } = options;
+    const reopen = (): Link => {
+      const sibling = dispatcher.sibling();
+      return { dispatcher: sibling, runner: new Runner(sibling, { label, onAttempt, detectNesting: false }) };
+    };
+    this.#reopen = endsWithClient ? undefined : reopen;
   }
 
   /**
@@ -80,16 +99,19 @@ export class Database {
    * again, so side effects may happen several times. If `work` fails or leaves a read pending, nothing is committed.
    */
   async run<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<T> {
+    checkNames("db.run", options, names.RUN);
     return (await this.#runner.run(work, options, false, this.run)).result;
   }
 
   /** Like `run`, and also returns the commit's position in the feed. */
   async commit<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<Done<T>> {
+    checkNames("db.commit", options, names.RUN);
     return await this.#runner.run(work, options, true, this.commit);
   }
 
   /** A read-only view with all commits so far. Its reads are not retried after a `LostError`. */
   async snapshot(options: TableSnapshotOptions = check.NO_OPTIONS): Promise<TableSnapshot> {
+    checkNames("db.snapshot", options, names.SNAPSHOT);
     return await this.#runner.read(this.snapshot, { ...PLAIN, lifetimeMs: arg.lifetimeOf(options) }, options, async (attempt) => {
       await attempt.begin();
       return new TableSnapshot(attempt);
@@ -101,16 +123,19 @@ export class Database {
    * read and the handle's other reads are not part of that transaction, and warn unless they are `independent`.
    */
   async get(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<string | undefined> {
+    checkNames("db.get", options, names.READ);
     return textOf((await this.#get(this.get, VALUES, table, [key], options))[0]);
   }
 
   /** Like `get`, from one snapshot and in the order of the keys. */
   async getMany(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<(string | undefined)[]> {
+    checkNames("db.getMany", options, names.READ);
     return (await this.#get(this.getMany, VALUES, table, keys, options)).map(textOf);
   }
 
   /** Like `get`, as bytes. */
   async getBytes(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<Uint8Array | undefined> {
+    checkNames("db.getBytes", options, names.READ);
     return (await this.#get(this.getBytes, VALUES, table, [key], options))[0];
   }
 
@@ -120,37 +145,44 @@ export class Database {
     keys: readonly TableKey[],
     options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<(Uint8Array | undefined)[]> {
+    checkNames("db.getManyBytes", options, names.READ);
     return await this.#get(this.getManyBytes, VALUES, table, keys, options);
   }
 
   /** The current value of a counter, or 0 if it is absent. */
   async counter(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<bigint> {
+    checkNames("db.counter", options, names.READ);
     return (await this.#get(this.counter, COUNTERS, table, [key], options))[0] as bigint;
   }
 
   /** Like `counter`, from one snapshot and in the order of the keys. */
   async counters(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<bigint[]> {
+    checkNames("db.counters", options, names.READ);
     return await this.#get(this.counters, COUNTERS, table, keys, options);
   }
 
   /** All entries in the range, from one snapshot. For more entries than fit into memory, use the `scan` of a snapshot. */
   async scan(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<TableEntry[]> {
-    return (await this.#read(this.scan, [Read.scan(table, options)], options))[0];
+    checkNames("db.scan", options, names.SINGLE_SCAN);
+    return (await this.#read(this.scan, [Read.scanOf(table, options)], options))[0];
   }
 
   /** Like `scan`, without the values. */
   async keys(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<StoredKey[]> {
-    return (await this.#read(this.keys, [Read.keys(table, options)], options))[0];
+    checkNames("db.keys", options, names.SINGLE_SCAN);
+    return (await this.#read(this.keys, [Read.keysOf(table, options)], options))[0];
   }
 
   /** Up to `limit` entries, and a cursor for those that follow. */
   async page(table: string, options: PageOptions & TableReadOptions = check.NO_OPTIONS): Promise<Page> {
-    return (await this.#read(this.page, [Read.page(table, options)], options))[0];
+    checkNames("db.page", options, names.SINGLE_PAGE);
+    return (await this.#read(this.page, [Read.pageOf(table, options)], options))[0];
   }
 
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
   async count(table: string, options: RangeOptions & TableReadOptions = check.NO_OPTIONS): Promise<number> {
-    return (await this.#read(this.count, [Read.count(table, options)], options))[0];
+    checkNames("db.count", options as TableScanOptions & TableReadOptions, names.SINGLE_SCAN);
+    return (await this.#read(this.count, [Read.countOf(table, options)], options))[0];
   }
 
   /** The results of several reads, also of different tables, from one snapshot and one request. */
@@ -158,11 +190,13 @@ export class Database {
     reads: Reads,
     options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<ReadResults<Reads>> {
+    checkNames("db.read", options, names.READ);
     return await this.#read(this.read, reads, options);
   }
 
   /** Sets a value, in a transaction of its own. */
   async put(table: string, key: TableKey, value: Value, options: PutOptions & TableRunOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.put", options, names.SINGLE_PUT);
     check.options(options);
     arg.name("table", table);
     const keyCopy = arg.key(key);
@@ -173,6 +207,7 @@ export class Database {
 
   /** Removes a key if it exists, in a transaction of its own. */
   async delete(table: string, key: TableKey, options: TableRunOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.delete", options, names.RUN);
     arg.name("table", table);
     const keyCopy = arg.key(key);
     await this.#write("delete", options, (tx) => tx.delete(table, keyCopy));
@@ -180,23 +215,63 @@ export class Database {
 
   /** Adds to a counter, in a transaction of its own. */
   async add(table: string, key: TableKey, amount: number | bigint, options: TableRunOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.add", options, names.RUN);
     arg.name("table", table);
     const keyCopy = arg.key(key);
     arg.i64("amount", amount);
     await this.#write("add", options, (tx) => tx.add(table, keyCopy, amount));
   }
 
-  /** Adds a job to a queue, in a transaction of its own. */
-  async enqueue(queue: string, payload: Value, options: EnqueueOptions & TableRunOptions = check.NO_OPTIONS): Promise<void> {
+  /** Adds a job to a queue, in a transaction of its own, and returns its ID. An `AlreadyCommittedError` has the first ID as `result`. */
+  async enqueue<Id extends JobId = string>(
+    queue: string,
+    payload: Value,
+    options: EnqueueOptions & TableRunOptions = check.NO_OPTIONS,
+  ): Promise<Id> {
+    checkNames("db.enqueue", options, names.SINGLE_ENQUEUE);
     check.options(options);
     arg.name("queue", queue);
     const payloadCopy = arg.data("payload", payload);
-    const delay = { delayMs: arg.delay(options.delayMs) };
-    await this.#write("enqueue", options, (tx) => tx.enqueue(queue, payloadCopy, delay));
+    const delayMs = arg.delay(options.delayMs);
+    const id = newJobId();
+    const write = (attempt: Attempt) => attempt.write(Kind.enqueue, queue, id, payloadCopy, delayMs);
+    await this.#runner.write("enqueue", "call tx.enqueue", options, write, id);
+    return id as Id;
+  }
+
+  /** Removes a job in any state, in a transaction of its own. Returns whether the job existed. A running job is then not saved. */
+  async cancelJob(queue: string, id: string, options: TableRunOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.cancelJob", options, names.RUN);
+    return await this.#changeJob("cancelJob", Action.cancel, queue, id, options);
+  }
+
+  /** Moves a job that is given up back to its queue, in a transaction of its own. Returns whether there was such a job. */
+  async retryJob(queue: string, id: string, options: TableRunOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.retryJob", options, names.RUN);
+    return await this.#changeJob("retryJob", Action.retry, queue, id, options);
+  }
+
+  /** The jobs of a queue that are given up, in the order of their last attempts. A long list comes from several snapshots. */
+  async failedJobs(queue: string, options: FailedJobsOptions = check.NO_OPTIONS): Promise<FailedJob[]> {
+    checkNames("db.failedJobs", options, names.FAILED_JOBS);
+    check.options(options);
+    arg.name("queue", queue);
+    const limit = arg.count("limit", options.limit ?? DEFAULT_FAILED_JOBS, 0);
+    const jobs: FailedJob[] = [];
+    let cursor: Uint8Array = new Uint8Array();
+    while (jobs.length < limit) {
+      const read = (attempt: Attempt) => readFailed(attempt, queue, cursor, limit - jobs.length);
+      const page = await this.#runner.read(this.failedJobs, SINGLE_READ, options, read);
+      jobs.push(...page.jobs);
+      cursor = page.cursor;
+      if (cursor.length === 0) break;
+    }
+    return jobs;
   }
 
   /** Returns false if the table exists already with this kind, and fails if it has another kind. */
   async createTable(name: string, options: CreateTableOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.createTable", options as CreateTableOptions & TableRunOptions, names.CREATE_TABLE);
     check.options(options);
     const counters = check.flag("counters", options.counters);
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
@@ -209,16 +284,19 @@ export class Database {
 
   /** Removes all rows at once, however many there are, and keeps the table's kind. Returns whether the table exists. */
   async emptyTable(name: string, options: ManageOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.emptyTable", options as TableRunOptions, names.RUN, names.mayNarrowTable);
     return await this.#manage("emptyTable", Manage.empty, name, options, nothing);
   }
 
   /** Removes a table with all its rows at once. Returns whether the table existed. */
   async dropTable(name: string, options: ManageOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.dropTable", options as TableRunOptions, names.RUN, names.mayNarrowTable);
     return await this.#manage("dropTable", Manage.drop, name, options, nothing);
   }
 
   /** Starts to follow the feed. `timeoutMs` and `signal` apply to this call only. */
   async follow(options: FollowOptions = check.NO_OPTIONS): Promise<Follower> {
+    checkNames("db.follow", options, names.FOLLOW);
     check.options(options);
     const { holder, after } = options;
     // The server would take it for no position, and skip to the end of the feed.
@@ -238,16 +316,36 @@ export class Database {
     work: (tx: TableTransaction, commit: TableCommit) => unknown,
     options: ConsumeOptions = check.NO_OPTIONS,
   ): Promise<void> {
+    checkNames("db.consume", options, names.CONSUME);
     await this.#untilClosed(new Consumer(this.#dispatcher, this.#runner, name, work, options));
   }
 
   /**
-   * Calls `perform` for the due jobs of a queue, one at a time and outside any transaction, and then `save` in the transaction that
-   * removes the job. A job that fails is reported in a warning, and is due again after its lease. The call resolves after `idleMs` or
-   * `close`, and rejects when `signal` is aborted or the server refuses the worker.
+   * Calls `perform` for the due jobs of a queue, outside any transaction, and then `save` in the transaction that removes the job. A job
+   * that fails is reported in a warning, and runs again after a pause. The call resolves after `idleMs`, `stopWorkers` or `close`, and
+   * rejects when `signal` is aborted or the server refuses the worker. It first waits for its running jobs, and saves them.
    */
-  async work<R>(queue: string, perform: (job: Job) => R | PromiseLike<R>, options: WorkOptions<R> = check.NO_OPTIONS): Promise<void> {
-    await this.#untilClosed(new Worker(this.#dispatcher, this.#runner, queue, perform, options));
+  async work<R>(
+    queue: string,
+    perform: (job: RunningJob) => R | PromiseLike<R>,
+    options: WorkOptions<R> = check.NO_OPTIONS,
+  ): Promise<void> {
+    checkNames("db.work", options, names.WORK);
+    const [dispatcher, runner] = [this.#dispatcher, this.#runner];
+    const plan = planOf(queue, perform, options, dispatcher.timeoutMs);
+    // Without this check, a wrong option would show only after a job was performed, and would use up the attempts of every job.
+    runner.beginOf(plan.saveSource, plan.saveOptions);
+    runner.refuseNesting("work", "start the worker outside the function", options);
+    const worker = new Worker({ dispatcher, runner }, plan);
+    if (this.#areWorkersStopped) worker.stop();
+    this.#workers.add(worker);
+    await this.#untilClosed(worker).finally(() => this.#workers.delete(worker));
+  }
+
+  /** Makes every `work` call of this client, now or later, take no further job, finish and save its running jobs, and resolve. */
+  stopWorkers(): void {
+    this.#areWorkersStopped = true;
+    for (const worker of this.#workers) worker.stop();
   }
 
   /** The key's value as soon as it differs from `seen`, or the unchanged value after `waitMs`. `undefined` stands for an absent key. */
@@ -257,6 +355,7 @@ export class Database {
     seen: Value | undefined,
     options: WaitOptions = check.NO_OPTIONS,
   ): Promise<string | undefined> {
+    checkNames("db.waitForChange", options, names.WAIT);
     const value = await waitForChange(this.#dispatcher, table, key, seen, options);
     return value && decode(value, "waitForChangeBytes()");
   }
@@ -268,17 +367,20 @@ export class Database {
     seen: Value | undefined,
     options: WaitOptions = check.NO_OPTIONS,
   ): Promise<Uint8Array | undefined> {
+    checkNames("db.waitForChangeBytes", options, names.WAIT);
     return await waitForChange(this.#dispatcher, table, key, seen, options);
   }
 
   /** Removes a holder, and releases the commits that were kept for it. A consumer of that name starts over. */
   async removeHolder(holder: string, options: CallOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.removeHolder", options, CALL);
     check.options(options);
     await new Follower(this.#dispatcher, check.shortName("holder", holder)).removeHolder(options);
   }
 
   /** The tables of the database. */
   async tables(options: CallOptions = check.NO_OPTIONS): Promise<TableInfo[]> {
+    checkNames("db.tables", options, CALL);
     check.options(options);
     const call = new TableCall(this.#dispatcher, Op.tables, nothing, (reader) => readAll(reader, readTable));
     return await this.#dispatcher.submit(call, options);
@@ -286,6 +388,7 @@ export class Database {
 
   /** Makes an unknown outcome final, and returns whether the transaction has committed. */
   async settle(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.settle", options, CALL);
     if (check.u64("pointer", pointer) === 0n) throw new InvalidArgumentError("pointer must not be 0: pass error.pointer");
     check.options(options);
     const call = new OutcomeCall(this.#dispatcher, pointer, true, (out) => out.u64(pointer).u8(Action.settle));
@@ -300,7 +403,10 @@ export class Database {
 
   /** Rejects the pending calls and closes the connection, which aborts the open transactions. */
   close(): Promise<void> {
-    return this.#dispatcher.close(this.#runner.spares.close());
+    const workers = [...this.#workers];
+    this.#workers.clear();
+    const awaitsTakes = workers.filter((worker) => worker.close(this.#reopen)).length > 0;
+    return this.#dispatcher.close(this.#runner.spares.close() || awaitsTakes);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -347,12 +453,18 @@ export class Database {
     return this.#runner.write(call, `call tx.${call}`, options, (attempt) => write(new TableTransaction(attempt)));
   }
 
+  #changeJob(call: string, action: number, queue: string, id: string, options: TableRunOptions): Promise<boolean> {
+    arg.name("queue", queue);
+    arg.name("id", id);
+    return this.#runner.write(call, `call tx.${call}`, options, (attempt) => changeJob(attempt, 0, action, queue, id));
+  }
+
   #manage(call: string, action: number, table: string, options: ManageOptions, writeKind: (out: Writer) => void): Promise<boolean> {
     arg.name("table", table);
     const write = (out: Writer) => writeKind(out.u8(Action.manage).u8(action).text(table));
     return this.#runner.write(call, "call it before or after the transaction", options, (attempt) => {
       attempt.hasServerWrites = true;
-      return attempt.request(0, write, (reader) => reader.flag(), true);
+      return attempt.request(0, write, (reader) => reader.flag(), Op.extendedTransaction);
     });
   }
 }

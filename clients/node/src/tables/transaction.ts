@@ -1,9 +1,14 @@
 // The reads and writes that a program calls.
+// biome-ignore-all lint/complexity/noArguments: a declared parameter would invite the options that `checkNoOptions` warns of.
 
 import { NO_OPTIONS } from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
+import { checkNames, checkNoOptions } from "../option-names.js";
+import { Action } from "../wire.js";
 import * as arg from "./arguments.js";
 import { type Attempt, COUNTERS, type Lookup, VALUES } from "./attempt.js";
+import { changeJob, newJobId } from "./jobs.js";
+import * as names from "./option-names.js";
 import { PartKind, query, RangePart } from "./query.js";
 import { Read, type ReadResults } from "./read.js";
 import { Kind, readKey, readRow, textOf } from "./records.js";
@@ -22,6 +27,10 @@ import type {
   Value,
 } from "./types.js";
 
+/** The result of `enqueue` is a string. It counts as `void` where a program expects that, as in `const done: Promise<void> = …`. */
+// biome-ignore lint/suspicious/noConfusingVoidType: programs were written when `enqueue` had no result.
+export type JobId = string | void;
+
 /** The reads of a transaction or a snapshot. Each sees the writes that were made before its call. */
 export class TableReader {
   readonly #attempt: Attempt;
@@ -33,56 +42,71 @@ export class TableReader {
 
   /** The value as text, or `undefined` if the key is absent. A value that is not UTF-8 gives a `DecodeError`. */
   get(table: string, key: TableKey): Promise<string | undefined> {
+    checkNoOptions("tx.get", arguments[2]);
     return this.#get(VALUES, table, [key], (values) => textOf(values[0]));
   }
 
   /** Like `get`, in the order of the keys. */
   getMany(table: string, keys: readonly TableKey[]): Promise<(string | undefined)[]> {
+    checkNoOptions("tx.getMany", arguments[2]);
     return this.#get(VALUES, table, keys, (values) => values.map(textOf));
   }
 
   /** The value as bytes, or `undefined` if the key is absent. */
   getBytes(table: string, key: TableKey): Promise<Uint8Array | undefined> {
+    checkNoOptions("tx.getBytes", arguments[2]);
     return this.#get(VALUES, table, [key], (values) => values[0]);
   }
 
   /** Like `getBytes`, in the order of the keys. */
   getManyBytes(table: string, keys: readonly TableKey[]): Promise<(Uint8Array | undefined)[]> {
+    checkNoOptions("tx.getManyBytes", arguments[2]);
     return this.#get(VALUES, table, keys, (values) => values);
   }
 
   /** The value of a counter, or 0 if it is absent. */
   counter(table: string, key: TableKey): Promise<bigint> {
+    checkNoOptions("tx.counter", arguments[2]);
     return this.#get(COUNTERS, table, [key], (values) => values[0] as bigint);
   }
 
   /** Like `counter`, in the order of the keys. */
   counters(table: string, keys: readonly TableKey[]): Promise<bigint[]> {
+    checkNoOptions("tx.counters", arguments[2]);
     return this.#get(COUNTERS, table, keys, (values) => values);
   }
 
   /** The entries in the order of their keys' bytes, for `for await`. They are read as the loop needs them. */
   scan(table: string, options: TableScanOptions = NO_OPTIONS): AsyncIterableIterator<TableEntry> {
+    checkNames("tx.scan", options, names.SCAN);
     return new Scan(this.#attempt, selectionOf(table, options), PartKind.entries, readRow);
   }
 
   /** Like `scan`, without the values. */
   keys(table: string, options: TableScanOptions = NO_OPTIONS): AsyncIterableIterator<StoredKey> {
+    checkNames("tx.keys", options, names.SCAN);
     return new Scan(this.#attempt, selectionOf(table, options), PartKind.keys, readKey);
   }
 
   /** Up to `limit` entries, and a cursor for those that follow. */
   page(table: string, options: PageOptions = NO_OPTIONS): Promise<Page> {
-    return this.#readOne(() => Read.page(table, options));
+    return this.#readOne(() => {
+      checkNames("tx.page", options, names.PAGE);
+      return Read.pageOf(table, options);
+    });
   }
 
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
   count(table: string, options: RangeOptions = NO_OPTIONS): Promise<number> {
-    return this.#readOne(() => Read.count(table, options));
+    return this.#readOne(() => {
+      checkNames("tx.count", options as TableScanOptions, names.SCAN);
+      return Read.countOf(table, options);
+    });
   }
 
   /** The results of several reads, also of different tables, from one request. */
   read<const Reads extends readonly Read<unknown>[]>(reads: Reads): Promise<ReadResults<Reads>> {
+    checkNoOptions("tx.read", arguments[1]);
     return inTurn(this.#attempt, () => {
       const checked = Read.checkAll(reads);
       return (written) => Read.all(this.#attempt, written, checked) as Promise<ReadResults<Reads>>;
@@ -136,7 +160,13 @@ export class TableTransaction extends TableReader {
     this.#attempt = attempt;
   }
 
+  /** @internal */
+  static attemptOf(tx: TableTransaction): Attempt {
+    return tx.#attempt;
+  }
+
   put(table: string, key: TableKey, value: Value, options: PutOptions = NO_OPTIONS): void {
+    checkNames("tx.put", options, names.PUT);
     if (options !== NO_OPTIONS) arg.fields(options, "{ timeToLiveMs }");
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
     const kind = timeToLiveMs === undefined ? Kind.put : Kind.expiringPut;
@@ -144,6 +174,7 @@ export class TableTransaction extends TableReader {
   }
 
   delete(table: string, key: TableKey): void {
+    checkNoOptions("tx.delete", arguments[2]);
     this.#attempt.write(Kind.delete, arg.name("table", table), arg.key(key), undefined);
   }
 
@@ -151,6 +182,7 @@ export class TableTransaction extends TableReader {
   deleteRange(table: string, range: RangeOptions): Promise<number> {
     const attempt = this.#attempt;
     return inTurn(attempt, () => {
+      checkNames("tx.deleteRange", range as TableScanOptions, names.SCAN, names.mayNarrowRange);
       const part = new RangePart(PartKind.delete, selectionOf(table, range ?? NO_OPTIONS));
       if (range?.prefix === undefined && range?.start === undefined && range?.end === undefined) {
         throw new InvalidArgumentError(
@@ -162,7 +194,7 @@ export class TableTransaction extends TableReader {
       }
       return async (written) => {
         attempt.hasServerWrites ||= !part.finished;
-        attempt.rangeDeletes.push(table);
+        attempt.changedByServer.push(table);
         await query(attempt, written, [part]);
         return part.count;
       };
@@ -171,23 +203,49 @@ export class TableTransaction extends TableReader {
 
   /** Adds to a counter. Concurrent adds do not conflict. */
   add(table: string, key: TableKey, amount: number | bigint): void {
+    checkNoOptions("tx.add", arguments[3]);
     this.#attempt.write(Kind.add, arg.name("table", table), arg.key(key), arg.i64("amount", amount));
   }
 
   /** Replaces a counter. */
   setCounter(table: string, key: TableKey, value: number | bigint): void {
+    checkNoOptions("tx.setCounter", arguments[3]);
     this.#attempt.write(Kind.set, arg.name("table", table), arg.key(key), arg.i64("value", value));
   }
 
   /** Adds a message, which followers get if the transaction commits. */
   emit(topic: string, payload: Value): void {
+    checkNoOptions("tx.emit", arguments[2]);
     this.#attempt.write(Kind.emit, arg.name("topic", topic), undefined, arg.data("payload", payload));
   }
 
-  /** Adds a job to a queue, where a worker finds it if the transaction commits. */
-  enqueue(queue: string, payload: Value, options: EnqueueOptions = NO_OPTIONS): void {
+  /** Adds a job to a queue, where a worker finds it if the transaction commits. Returns the job's ID. */
+  enqueue<Id extends JobId = string>(queue: string, payload: Value, options: EnqueueOptions = NO_OPTIONS): Id {
+    checkNames("tx.enqueue", options, names.ENQUEUE);
     if (options !== NO_OPTIONS) arg.fields(options, "{ delayMs }");
-    this.#attempt.write(Kind.enqueue, arg.name("queue", queue), undefined, arg.data("payload", payload), arg.delay(options.delayMs));
+    const id = newJobId();
+    this.#attempt.write(Kind.enqueue, arg.name("queue", queue), id, arg.data("payload", payload), arg.delay(options.delayMs));
+    return id as Id;
+  }
+
+  /** Removes a job in any state, and returns whether it existed. A running job is then not saved. It needs `await`. */
+  cancelJob(queue: string, id: string): Promise<boolean> {
+    checkNoOptions("tx.cancelJob", arguments[2]);
+    return this.#changeJob(Action.cancel, queue, id);
+  }
+
+  /** Moves a job that is given up back to its queue, where it starts with attempt 1. Returns whether there was one. It needs `await`. */
+  retryJob(queue: string, id: string): Promise<boolean> {
+    checkNoOptions("tx.retryJob", arguments[2]);
+    return this.#changeJob(Action.retry, queue, id);
+  }
+
+  #changeJob(action: number, queue: string, id: string): Promise<boolean> {
+    return inTurn(this.#attempt, () => {
+      arg.name("queue", queue);
+      arg.name("id", id);
+      return (written) => changeJob(this.#attempt, written, action, queue, id);
+    });
   }
 
   /** Stores up to 64 KiB with the run's idempotency key. A repeated run finds them in its `AlreadyCommittedError`. */
