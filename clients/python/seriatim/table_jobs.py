@@ -6,7 +6,7 @@ import math
 import secrets
 import threading
 import time
-from typing import Callable, NamedTuple, Optional
+from typing import NamedTuple, Optional
 
 from . import arguments
 from . import table_messages as fields
@@ -51,6 +51,10 @@ class Taken(NamedTuple):
 
     receipt: bytes
     job: Job
+
+
+class WaitEnded(Exception):
+    """A waiting Take has lost its connection, or the server is too busy for it."""
 
 
 class _Process:
@@ -119,14 +123,19 @@ class Requests:
     def _ask(self, action: bytes, rest: bytes) -> Ask:
         return Ask(Op.WORKER, action + self._queue + rest)
 
-    def take(self, wait: Callable[[], float]) -> Steps[Optional[Taken]]:
-        """`wait` gives the seconds for each copy of the request."""
-        head = self._worker + u64(_this_process().number) + self._policy
+    def take(self, seconds: float) -> Steps[Optional[Taken]]:
+        """Raises `WaitEnded` instead of repeating a Take that waits."""
+        body = self._worker + u64(_this_process().number) + self._policy + varint(math.ceil(seconds * 1000))
+        ask, is_sent = self._ask(_TAKE, body)._replace(late=self._release_late), False
 
-        def ask() -> Ask:
-            return self._ask(_TAKE, head + varint(math.ceil(wait() * 1000)))._replace(late=self._release_late)
+        def next_copy() -> Ask:
+            nonlocal is_sent
+            if is_sent and seconds:
+                raise WaitEnded
+            is_sent = True
+            return ask
 
-        return _read_taken(result((yield from exchange(ask))))
+        return _read_taken(result((yield from exchange(next_copy))))
 
     def _release_late(self, reply: Reader) -> Optional[Ask]:
         """Gives back the job of an abandoned Take, which would otherwise wait for the end of its lease."""

@@ -36,7 +36,7 @@ from .hot_keys import stems_from
 from .interrupts import from_handler
 from .session import Steps, jitter
 from .table_feed import WAIT_SECONDS_MAX
-from .table_jobs import Job, Requests, Taken
+from .table_jobs import Job, Requests, Taken, WaitEnded
 from .table_leases import Lease, leases_of
 from .table_run import Options, Run, check_finished
 
@@ -247,10 +247,12 @@ class Worker:
     async def _take(self) -> Optional[Taken]:
         # While a job runs, the worker cannot become idle in less than its whole idle time.
         seconds = max(self._idle, _BUSY_WAIT_SECONDS_MIN) if self._busy else self._idle_at - time.monotonic()
-        seconds = min(max(seconds, 0), WAIT_SECONDS_MAX)
-        until, client = time.monotonic() + seconds, self.client
-        steps = self.requests.take(lambda: 0 if self._is_stopping() else max(until - time.monotonic(), 0))
-        return await self._ask(client, steps, client._deadline(seconds, None))
+        seconds = min(seconds, WAIT_SECONDS_MAX)
+        if seconds > 0 and not self._is_failing:
+            with contextlib.suppress(WaitEnded):
+                return await self._ask(self.client, self.requests.take(seconds), self.client._deadline(seconds, None))
+        # Only a Take that does not wait looks for a connection, so that an outage delays a stop by at most the client's timeout.
+        return await self._ask(self.client, self.requests.take(0))
 
     async def _ask(self, client: Any, steps: Steps[T], timeout: Optional[float] = None) -> T:
         answer: T = await self._result(client._run(steps, timeout))

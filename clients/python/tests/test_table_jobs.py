@@ -156,6 +156,13 @@ class Jobs(WithTables):
         db.work(self.table, perform)
         self.assertEqual((perform.call_count, self.attempts_at_due_jobs()), (0, [1]))
 
+    def test_outage_delays_a_stop_only_by_the_clients_timeout(self) -> None:
+        between, start = self.server.proxy(self), time.monotonic()
+        with seriatim.open_tables(between.address, timeout=0.5) as db:
+            between.trap(Op.WORKER, lambda connection, frame: (between.go_down(connection, frame), db.stop_workers()))
+            db.work(self.table, print)
+        self.assertLess(time.monotonic() - start, table_worker.WAIT_SECONDS_MAX)
+
     def test_exception_of_a_signal_handler_ends_the_worker(self) -> None:
         def handler(number: int, frame: Any) -> None:
             raise LookupError
