@@ -51,6 +51,7 @@ pub use run::{Done, Receipt, RunOptions};
 pub use scan::{Entry, Scan};
 pub use selection::Selection;
 pub use seriatim_types::feed::FeedPosition;
+pub use seriatim_wire::tables::extended::Piece;
 pub use seriatim_wire::tables::replies::TableInfo;
 pub use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
 pub use trace::{AttemptOutcome, AttemptReport};

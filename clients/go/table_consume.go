@@ -8,7 +8,9 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -16,7 +18,10 @@ const (
 	batchDefault        = 128
 	rebuiltTablesMax    = 256
 	reservedTablePrefix = "seriatim."
+	noTicket            = "-" // the cursor of a client that knows pieces and tickets, and has no ticket to return
 )
+
+var errTooMuchWork error = errorf(ErrLost, "the consumer's work is too much for one transaction: its next attempt gets less")
 
 // A ConsumeOption configures [DB.Consume]. Every [FeedOption] is one, and so are [Serializable], [Lifetime], [Label], [Retries]
 // and [Independent].
@@ -74,7 +79,8 @@ func (o idleOption) storeIn(idle *time.Duration) error {
 	return nil
 }
 
-// BatchSize sets how many commits, or rows of the first copy, share one transaction at most. The default is 128.
+// BatchSize sets how many commits, or rows of the first copy, share one transaction at most. The default is 128. The server
+// hands out fewer while the function is slow or its effects are large.
 func BatchSize(n int) ConsumeOption {
 	return consumerOption(func(c *consumer) error {
 		if c.batch = n; n < 1 {
@@ -96,29 +102,81 @@ type consumer struct {
 	options  txOptions
 	site     uintptr
 	handle   func(*TableTx, Commit) error
+	cursor   string // for the next request
+}
+
+type piece struct {
+	number uint64 // 0 for a whole commit
+	isLast bool
+}
+
+// An assignment describes the work in one transaction of a consumer.
+type assignment struct {
+	piece  piece
+	ticket string    // empty unless the server can make the work smaller
+	ends   time.Time // the end of the lifetime, with which a ticket starts
+
+	isTooSlow, isTooLarge atomic.Bool // Any goroutine of the function may set them.
+}
+
+func newAssignment(p piece, cursor string) *assignment {
+	left, _, _ := strings.Cut(cursor, " ")
+	ms, err := strconv.ParseUint(left, 10, 32)
+	if err != nil {
+		return &assignment{piece: p}
+	}
+	return &assignment{piece: p, ticket: cursor, ends: time.Now().Add(time.Duration(ms) * time.Millisecond)}
+}
+
+// needsLess reports whether the transaction cannot commit any more, and the next attempt can get less work.
+func (a *assignment) needsLess(isTooLarge bool) bool {
+	switch {
+	case a == nil || a.ticket == "":
+		return false
+	case isTooLarge:
+		a.isTooLarge.Store(true)
+	case time.Until(a.ends) <= 0:
+		a.isTooSlow.Store(true)
+	}
+	return a.wasTooMuch()
+}
+
+func (a *assignment) wasTooMuch() bool { return a.isTooLarge.Load() || a.isTooSlow.Load() }
+
+// Piece tells the function of [DB.Consume] whether it has got only some of the changes and messages of a commit, because the commit was
+// too much for one transaction. The pieces of a commit have the same position, and are numbered from 1. Otherwise the number is 0.
+func (tx *TableTx) Piece() (number int, isLast bool) {
+	if tx.run.work == nil {
+		return 0, false
+	}
+	return int(tx.run.work.piece.number), tx.run.work.piece.isLast
 }
 
 // A batchStart identifies the stored position at which a batch starts. The rows of a first copy may have any position, so the first
 // row stands for the start of such a batch.
-type batchStart struct{ position, table, key string }
+type batchStart struct {
+	position, table, key string
+	piece                uint64
+}
 
-func startOf(first Commit) batchStart {
+func startOf(first Commit, p piece) batchStart {
 	if first.IsCopy() && len(first.Changes) > 0 {
 		return batchStart{table: first.Changes[0].Table, key: first.Changes[0].Key}
 	}
-	return batchStart{position: first.Position}
+	return batchStart{position: first.Position, piece: p.number}
 }
 
 // Consume calls fn for each commit of the feed, in order. What fn writes commits together with the position of the consumer that has
 // this name, so each commit takes effect exactly once, also across crashes and with several processes. As in [DB.Run], fn may be called
 // again for a commit. A new consumer first gets the existing rows, as commits for which [Commit.IsCopy] is true. A consumer never gets
-// its own commits. It must keep its filter, and starts over after [DB.RemoveHolder] of its name.
+// its own commits. It must keep its filter, and starts over after [DB.RemoveHolder] of its name. A commit that has proved too much
+// for one transaction comes in pieces, as [TableTx.Piece] tells.
 //
 // Consume outlasts outages of the server. It returns when the context ends, with an error that matches the context's; after [UntilIdle];
 // with an error of fn; with a [*FeedError] if the feed cannot go on and the consumer lacks [Rebuilds]; or when one transaction has failed
 // more often than [Retries] allows. Inside the function of a transaction it fails with [ErrInvalidArgument], unless it is [Independent].
 func (db *DB) Consume(ctx context.Context, name string, fn func(tx *TableTx, commit Commit) error, options ...ConsumeOption) error {
-	c := &consumer{idle: Forever, batch: batchDefault, db: db, site: siteOf(fn), handle: fn}
+	c := &consumer{idle: Forever, batch: batchDefault, db: db, site: siteOf(fn), handle: fn, cursor: noTicket}
 	if err := c.prepare(name, options); err != nil {
 		return err
 	} else if !c.options.independent && db.nesting.isInside(ctx) {
@@ -147,9 +205,9 @@ func (db *DB) Consume(ctx context.Context, name string, fn func(tx *TableTx, com
 		} else if err != nil && !tx.advice.retry {
 			return err
 		}
-		if len(commits) > 0 && startOf(commits[0]) != lastStart {
+		if len(commits) > 0 && startOf(commits[0], tx.run.work.piece) != lastStart {
 			// The position has moved, so any failures were lost races with another process of this consumer.
-			lastStart = startOf(commits[0])
+			lastStart = startOf(commits[0], tx.run.work.piece)
 			tries.forgive()
 		}
 		hasCommitted, err := c.attempt(tx, commits, err, &tries)
@@ -196,13 +254,21 @@ func (c *consumer) receive(tx *TableTx, wait time.Duration) (commits []Commit, _
 		}
 		return b
 	}
-	err := c.follower.ask(&call, &place{}, followConsume, fields, func(d *decoder) {
+	var p piece
+	at := place{cursor: c.cursor}
+	err := c.follower.ask(&call, &at, followConsume, fields, func(d *decoder) {
 		tx.conn, tx.pointer = call.conn, d.u64()
-		if commits = d.commits(true); tx.pointer == 0 && len(commits) > 0 {
+		if commits, p = d.commits(true); tx.pointer == 0 && len(commits) > 0 {
 			d.fail("it has commits for a consumer, but no transaction")
 		}
 	})
-	tx.id, tx.writes.used = tx.pointer, true
+	if at.cursor == c.cursor { // The reply had none.
+		at.cursor = ""
+	}
+	if err == nil {
+		c.cursor = noTicket
+	}
+	tx.id, tx.writes.used, tx.run.work = tx.pointer, true, newAssignment(p, at.cursor)
 	// A commit without content only moves the position past what the filter has left out.
 	return slices.DeleteFunc(commits, func(c Commit) bool { return len(c.Changes)+len(c.Messages) == 0 }), tx.fail(&call, err)
 }
@@ -215,16 +281,23 @@ func (c *consumer) attempt(tx *TableTx, commits []Commit, err error, tries *atte
 	if err == nil {
 		own, err = c.db.runAttempt(tx, func(tx *TableTx) error {
 			for _, commit := range commits {
-				if err := c.handle(tx, commit); err != nil || tx.err() != nil {
+				if tx.run.work.needsLess(false) {
+					return tx.refuse(errTooMuchWork)
+				} else if err := c.handle(tx, commit); err != nil || tx.err() != nil {
 					return err
 				}
 			}
 			return nil
 		}, tries)
 	}
-	goesOn, isCounted := false, true
+	goesOn, isCounted, work := false, true, tx.run.work
 	switch {
-	case err == nil || !own:
+	case err == nil:
+	case work.wasTooMuch() || work.ticket != "" && own && tx.advice.retry && errors.Is(err, ErrLost):
+		if goesOn, isCounted = true, false; work.isTooLarge.Load() {
+			c.cursor = work.ticket
+		}
+	case !own:
 	case isUnanswered(tx, err) || OutcomeOf(err) == Unknown || isRivalConflict(err):
 		goesOn, isCounted = true, false
 	case tx.advice.retry:

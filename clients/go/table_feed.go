@@ -224,7 +224,7 @@ func (c *Client) newWaitingCall(ctx context.Context, wait time.Duration) (_ call
 
 func (f *Follower) receive(ctx context.Context, at *place, wait time.Duration) (commits []Commit, err error) {
 	call, timeLeft := f.client.newWaitingCall(ctx, wait)
-	if err := f.ask(&call, at, followPoll, timeLeft, func(d *decoder) { commits = d.commits(f.filter != nil) }); err != nil {
+	if err := f.ask(&call, at, followPoll, timeLeft, func(d *decoder) { commits, _ = d.commits(f.filter != nil) }); err != nil {
 		return nil, err
 	}
 	return commits, nil
@@ -271,7 +271,8 @@ func (f *Follower) ask(call *call, at *place, action byte, fields func() []byte,
 	}
 }
 
-func (d *decoder) commits(isExtended bool) (all []Commit) {
+// commits reads the rest of a reply. A piece is the only commit of its reply.
+func (d *decoder) commits(isExtended bool) (all []Commit, p piece) {
 	for len(d.rest) > 0 {
 		c := Commit{Position: d.text(), ID: d.u64(), Time: time.UnixMilli(int64(d.varint())), Label: d.text()}
 		c.Position, c.TokenName, _ = strings.Cut(c.Position, " ")
@@ -290,15 +291,15 @@ func (d *decoder) commits(isExtended bool) (all []Commit) {
 			}
 		}
 		if isExtended {
-			d.commitKind(&c)
+			p = d.commitKind(&c)
 		}
 		all = append(all, c)
 	}
-	return all
+	return all, p
 }
 
 // commitKind reads the fields with which a commit of the extended operation ends.
-func (d *decoder) commitKind(c *Commit) {
+func (d *decoder) commitKind(c *Commit) (p piece) {
 	switch kind := d.u8(); kind {
 	case commitOrdinary:
 	case commitEmptied:
@@ -307,7 +308,10 @@ func (d *decoder) commitKind(c *Commit) {
 		c.Changes = append(c.Changes, Change{Kind: ChangeDrop, Table: d.text()})
 	case commitCopy:
 		c.ID = 0 // for IsCopy
+	case commitPiece:
+		p = piece{number: d.varint(), isLast: d.flag()}
 	default:
 		d.fail("unknown kind of commit %d", kind)
 	}
+	return p
 }

@@ -49,6 +49,7 @@ type runState struct {
 	isLoneRead     bool        // a read without a function of the program, which the observer of attempts does not see
 	hasReturned    atomic.Bool // the function has
 	functionEnd    time.Time
+	work           *assignment // nil unless the transaction is a consumer's
 }
 
 type tableBegin struct {

@@ -126,9 +126,10 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	switch {
 	case size > limit:
 		return errorf(ErrInvalidArgument, "a write to %q has %d bytes; the limit is %d", table, size, limit)
+	case tx.run.work.needsLess(w.bytes+size > txBytesMax):
+		return errTooMuchWork
 	case w.bytes+size > txBytesMax:
-		return errorf(ErrInvalidArgument,
-			"the transaction's writes would exceed %d bytes: split it, or give a consumer a smaller batch", txBytesMax)
+		return errorf(ErrInvalidArgument, "the transaction's writes would exceed %d bytes: split it", txBytesMax)
 	case w.count == itemsMax || w.count > 0 && len(w.last.encoded)+size > min(pageBytes-framing, limit):
 		w.turnPage()
 	}

@@ -47,6 +47,7 @@ const (
 	commitEmptied
 	commitDropped
 	commitCopy
+	commitPiece
 )
 
 const (

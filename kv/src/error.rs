@@ -393,10 +393,7 @@ pub enum Error {
     },
     /// A transaction's buffered writes, or the reads that it has to remember, exceed
     /// [`TX_BYTES_MAX`](crate::TX_BYTES_MAX).
-    #[error(
-        "the transaction's writes or recorded reads take {bytes} bytes, over the limit of {max}: split it, or give a \
-         consumer a smaller batch"
-    )]
+    #[error("the transaction's writes or recorded reads take {bytes} bytes, over the limit of {max}: split it")]
     TransactionTooLarge {
         /// The bytes that the transaction would hold, including the write or read that was refused.
         bytes: usize,

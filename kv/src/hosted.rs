@@ -71,6 +71,7 @@ use seriatim_wire::SequencerId;
 use seriatim_wire::tables::Keys;
 
 pub use self::audience::{Audience, FeedRights};
+use self::consumer::Consumers;
 pub use self::consumer::{ConsumerWork, HOLDER_SUFFIX, WorkRequest, has_lost_position};
 pub use self::held::{Held, Patience};
 use self::jobs::Offers;
@@ -109,6 +110,7 @@ const ISSUED_POINTER_MIN: u64 = 1_000_000_000;
 pub struct Host {
     db: Db,
     id: SequencerId,
+    consumers: Consumers,
     kinds: KnownKinds,
     offers: Offers,
     /// Whether the sequencer runs in this process, so that a snapshot takes no waiting.
@@ -197,6 +199,7 @@ impl Host {
         Ok(Host {
             db,
             id,
+            consumers: Consumers::default(),
             kinds: KnownKinds::default(),
             has_local_sequencer,
             lacks_space: false.into(),
@@ -292,6 +295,7 @@ impl Host {
     /// removes old versions, and replays their atomic batches. The table server calls this every few seconds.
     pub fn maintain(&self) -> Result<(), Error> {
         self.kinds.age();
+        self.consumers.forget_unused();
         match self.db.backend().mode()? {
             Mode::Logged(driver) => {
                 driver.keep_up();

@@ -277,10 +277,10 @@ fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
     let ExtendedCall { call, extension } = request.call();
     let reply = match (call, &extension) {
         (
-            Call::Follow(Follow { holder, action: FollowAction::Poll(wait_ms), .. }),
+            Call::Follow(Follow { holder, cursor, action: FollowAction::Poll(wait_ms) }),
             Extension::Consume(filter, options),
         ) => {
-            return consume::answer_consume(host, request, holder, (filter, options), wait_ms, work);
+            return consume::answer_consume(host, request, (holder, cursor), (filter, options), wait_ms, work);
         }
         (Call::Follow(Follow { action: FollowAction::Poll(wait_ms), .. }), Extension::Watch(watch)) => {
             return consume::answer_watch(host, request, watch, wait_ms, work);

@@ -7,14 +7,14 @@ use seriatim_wire::tables::extended::{Consume, Effect, ExtendedReply, Filter, Fo
 use seriatim_wire::tables::{Failure, FailureKind, FeedReason};
 
 use crate::follow::{audience, commit_for_reply, effect_of};
-use crate::job::{Request, Work};
+use crate::job::{ClientRun, Request, Work};
 use crate::{failure, waiting};
 
 /// Puts a consumer's next work into the reply, or makes the request wait for a new entry of the feed.
 pub(crate) fn answer_consume<'h>(
     host: &'h Host,
     request: &Request<'_>,
-    name: &str,
+    (name, cursor): (&str, &[u8]),
     (filter, consume): (&Filter<'_>, &Consume<'_>),
     wait_ms: u64,
     work: &mut Work<'h>,
@@ -24,8 +24,10 @@ pub(crate) fn answer_consume<'h>(
     let idle_at = work.awaits.take().map(|awaited| awaited.after);
     let audience = audience(filter, limited.as_ref());
     let Consume { batch, ref rebuilt, .. } = *consume;
-    let found = host.consume(&WorkRequest { name, audience, start, batch, rebuilt, idle_at });
-    let ConsumerWork { held, commits, copied, position } = match found {
+    let run = work.run.as_mut().expect("a consumer's request has a begin");
+    let found =
+        host.consume(&WorkRequest { name, audience, start, batch, rebuilt, idle_at, cursor }, &mut run.attempts);
+    let ConsumerWork { held, commits, piece, copied, position, ticket } = match found {
         Ok(found) => found,
         Err(error) => {
             let failure = failure_of_consumer(host, &error);
@@ -37,13 +39,18 @@ pub(crate) fn answer_consume<'h>(
     }
     let mut delivered = Vec::with_capacity(commits.len() + 1);
     for commit in &commits {
-        delivered.push((commit_for_reply(commit, work.wants_token_names), effect_of(commit)));
+        let effect = piece.map_or_else(|| effect_of(commit), Effect::Piece);
+        delivered.push((commit_for_reply(commit, work.wants_token_names), effect));
     }
     if let Some(rows) = &copied {
         delivered.push((commit_for_reply(rows, false), Effect::Copy));
     }
     let answer = FollowAnswer::Work(held.as_ref().map(|held| held.tx()), delivered);
-    request.answer_extended(&ExtendedReply::Follow(&[], Ok((&position.to_string(), answer))), &mut work.reply);
+    let ticket = ticket.unwrap_or_default();
+    request.answer_extended(
+        &ExtendedReply::Follow(ticket.as_bytes(), Ok((&position.to_string(), answer))),
+        &mut work.reply,
+    );
     match held {
         Some(held) => {
             request.counts.begun.add(1);
@@ -52,6 +59,21 @@ pub(crate) fn answer_consume<'h>(
         }
         None => work.run = None,
     }
+}
+
+/// The failure of a transaction that `error` has ended. A consumer goes on if its work was only too large.
+pub(crate) fn failure_after_error(host: &Host, run: Option<&ClientRun>, error: &Error) -> Failure {
+    if run.is_some_and(|run| run.attempts.shrinks_after(error)) { too_large() } else { failure::of_error(host, error) }
+}
+
+/// The same for a transaction to which the server has refused more memory.
+pub(crate) fn failure_without_memory(run: Option<&ClientRun>, refusal: Failure) -> Failure {
+    let is_final = !refusal.is_retryable;
+    if is_final && run.is_some_and(|run| run.attempts.shrinks_as_too_large()) { too_large() } else { refusal }
+}
+
+fn too_large() -> Failure {
+    failure::lost("the consumer's effects are too large for one transaction: its next attempt gets less work")
 }
 
 /// Puts a key's value into the reply if the client has not seen that value, or else makes the request wait.

@@ -29,6 +29,7 @@ use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
 use self::overload::WaitingBegins;
 use self::watch::Watch;
+use crate::consume::failure_without_memory;
 use crate::counts::TableCounts;
 use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, needs_logged_database, unavailable};
@@ -505,7 +506,9 @@ impl<'h> Dispatcher<'h> {
             (Some(slot), _) if slot.is_taken() => {
                 Err(invalid(format!("transaction {tx} got a request before the reply to its last one")))
             }
-            (Some(slot), _) => self.check_memory(request, slot.bytes),
+            (Some(slot), _) => self
+                .check_memory(request, slot.bytes)
+                .map_err(|refusal| failure_without_memory(slot.run.as_deref(), refusal)),
         };
         if let Err(failure) = checked {
             self.remove(connection, tx);

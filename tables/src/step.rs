@@ -11,10 +11,10 @@ use seriatim_wire::tables::extended::{Answer, ExtendedReply, Extension, Part};
 use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
 use seriatim_wire::tables::{Action, Step};
 
-use crate::failure;
 use crate::job::{ClientRun, Request, Work};
 use crate::lanes::Lane;
 use crate::rights::Limited;
+use crate::{consume, failure};
 
 /// A read is not answered at once while its connection has this many bytes of replies to send. The read is queued, and
 /// then waits until its client has taken enough replies.
@@ -259,7 +259,7 @@ impl<'h> Stepper<'_, 'h> {
 /// the transaction's history of conflicts, for the next attempt, and the reply says whether that attempt should start
 /// without a pause.
 pub(crate) fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error, out: &mut Vec<u8>) {
-    let mut failure = failure::of_error(host, error);
+    let mut failure = consume::failure_after_error(host, work.run.as_deref(), error);
     let limited = request.limited();
     // The attempt after a forgotten run starts like a first attempt, outside every queue.
     if !failure.is_retryable || limited.is_some_and(|limited| !limited.may_queue_after(error)) {

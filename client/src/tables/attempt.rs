@@ -12,13 +12,15 @@ use seriatim_wire::tables::extended::{
     self, Answer, Claim, Extension, IDEMPOTENCY_KEY_BYTES_MAX, Manage, RESULT_BYTES_MAX,
 };
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Action, Begin, FailureKind, ITEMS_MAX, Keys, PAGE_BYTES, Step, Target, Write, Writes};
+use seriatim_wire::tables::{
+    Action, Begin, Failure, FailureKind, ITEMS_MAX, Keys, PAGE_BYTES, Step, Target, Write, Writes,
+};
 
 use crate::connection::handle::Handle;
 use crate::connection::spares::{Plan, SpareOptions};
 use crate::connection::table_calls::{self, other_reply};
 use crate::error::Error;
-use crate::tables::budget::{BatchStart, Budget, Timing};
+use crate::tables::budget::{Budget, Timing};
 use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
 use crate::util::mutex::lock;
@@ -185,11 +187,20 @@ impl Drop for Attempt {
 }
 
 impl State {
-    /// See [`Budget::note_batch_start`].
-    pub fn note_batch_start(&mut self, start: BatchStart) {
-        if let Some(budget) = &mut self.budget {
-            budget.note_batch_start(start);
+    pub fn budget(&mut self) -> &mut Budget {
+        self.budget.as_mut().expect("an attempt of a run has a budget")
+    }
+
+    /// Fails the transaction if it is a consumer's, has outlasted its lifetime or `is_too_large`, and can get less work.
+    #[inline]
+    pub fn check_work(&mut self, is_too_large: bool) -> Result<(), Error> {
+        if !self.budget.as_mut().is_some_and(|budget| budget.needs_less_work(is_too_large)) {
+            return Ok(());
         }
+        let why = "the consumer's work is too much for one transaction: its next attempt gets less work";
+        // A failure from the server would have ended the transaction there.
+        self.abort();
+        Err(self.fail(Error::Table(Failure::new(FailureKind::Lost, why).retry_after(0))))
     }
 
     /// Buffers a write. Only a put can have a timing.
@@ -202,6 +213,7 @@ impl State {
         check_keys(name, &[key])?;
         let (start, bytes) = (self.writes.len(), name.len() + key.len() + value.len());
         check_size("a write", bytes, self.capacity)?;
+        self.check_work(start + bytes > WRITES_BYTES_MAX)?;
         check_size("a transaction", start + bytes, WRITES_BYTES_MAX)?;
         self.writes.reserve(bytes + OVERHEAD_BYTES);
         if let Some(timing) = timing {

@@ -26,9 +26,27 @@ const RESERVED_TABLES: &str = "seriatim.";
 /// Identifies the stored position at which a consumer's batch starts.
 #[derive(PartialEq, Eq)]
 pub(super) enum BatchStart {
-    Commit(FeedPosition),
+    /// The position of a commit, and the number of its piece, if any.
+    Commit(FeedPosition, Option<u64>),
     /// The table and the key of a copied row, whose commit may have any position.
     Row(String, Vec<u8>),
+}
+
+/// Comes with a consumer's work if the server can make that work smaller.
+pub(super) struct Ticket {
+    text: Vec<u8>,
+    /// The end of the transaction's lifetime.
+    ends: Deadline,
+    is_too_large: bool,
+}
+
+impl Ticket {
+    /// `None` if the cursor of the server's reply is no ticket.
+    pub fn of(cursor: &[u8]) -> Option<Box<Ticket>> {
+        let (left_ms, _) = str::from_utf8(cursor).ok()?.split_once(' ')?;
+        let ends = Deadline::after(Duration::from_millis(left_ms.parse().ok()?));
+        Some(Box::new(Ticket { text: cursor.to_vec(), ends, is_too_large: false }))
+    }
 }
 
 /// What a run has left. Each attempt hands it on to the next.
@@ -39,6 +57,8 @@ pub(super) struct Budget {
     is_consumer: bool,
     /// Where the batch of a consumer's latest attempt has started.
     batch_start: Option<Box<BatchStart>>,
+    /// The ticket of a consumer's current work.
+    ticket: Option<Box<Ticket>>,
     /// The failures that count towards `attempts_max`, and those of a consumer that do not.
     failures: u32,
     interruptions: u32,
@@ -70,6 +90,7 @@ impl Budget {
             deadline: time.map(Deadline::after),
             is_consumer: false,
             batch_start: None,
+            ticket: None,
             failures: 0,
             interruptions: 0,
             unavailable_since: None,
@@ -90,6 +111,22 @@ impl Budget {
             self.batch_start = Some(Box::new(start));
             self.interruptions = self.interruptions.saturating_add(std::mem::take(&mut self.failures));
         }
+    }
+
+    pub fn note_ticket(&mut self, ticket: Option<Box<Ticket>>) {
+        self.ticket = ticket;
+    }
+
+    /// Takes the ticket of the last attempt, and returns its text if the effects of that attempt were too large.
+    pub fn take_ticket_to_return(&mut self) -> Option<Vec<u8>> {
+        self.ticket.take().filter(|ticket| ticket.is_too_large).map(|ticket| ticket.text)
+    }
+
+    /// Whether a consumer should give up its current work, which cannot commit any more, and ask for less.
+    pub fn needs_less_work(&mut self, is_too_large: bool) -> bool {
+        let Some(ticket) = &mut self.ticket else { return false };
+        ticket.is_too_large = is_too_large;
+        is_too_large || Instant::now() >= ticket.ends.at
     }
 
     /// The number of the current attempt, from 1.
@@ -138,7 +175,9 @@ impl Budget {
 
     /// Decides what follows the failure of the current attempt, and returns the error for the function.
     pub fn judge(&mut self, error: Error, timing: &Timing) -> Error {
-        if self.is_consumer && is_interruption(&error) {
+        let gets_less_work =
+            self.ticket.is_some() && matches!(error, Error::Table(Failure { kind: FailureKind::Lost, .. }));
+        if gets_less_work || (self.is_consumer && is_interruption(&error)) {
             self.interruptions = self.interruptions.saturating_add(1);
             self.pause = Some(BACKOFF.pause(self.interruptions, random()).max(error.retry_after().unwrap_or_default()));
             return error;

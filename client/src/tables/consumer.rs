@@ -13,7 +13,7 @@ use seriatim_wire::tables::{Call, Follow, FollowAction};
 use crate::connection::table_calls::{self, other_reply};
 use crate::error::Error;
 use crate::tables::attempt::{CommitPlan, State, check_keys};
-use crate::tables::budget::{BatchStart, Budget};
+use crate::tables::budget::{BatchStart, Budget, Ticket};
 use crate::tables::database::Tables;
 use crate::tables::filter::FeedFilter;
 use crate::tables::follower::{Committed, committed, name_opt_in, next_wait_ms};
@@ -22,6 +22,8 @@ use crate::tables::tx::Tx;
 use crate::util::clock::Deadline;
 
 const BATCH_DEFAULT: u32 = 128;
+/// The cursor with which a client says that it knows pieces and tickets, and has no ticket to return.
+const NO_TICKET: &[u8] = b"-";
 
 /// Options of [`Tables::consume`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +59,8 @@ impl ConsumeOptions {
         ConsumeOptions { idle: Some(idle), ..self }
     }
 
-    /// The most commits, or rows of the first copy, in one transaction. Default 128.
+    /// The most commits, or rows of the first copy, in one transaction. Default 128. The server hands out fewer while
+    /// the function is slow or its effects are large.
     pub fn batch(self, batch: u32) -> ConsumeOptions {
         ConsumeOptions { batch, ..self }
     }
@@ -81,7 +84,8 @@ impl Tables {
     /// The position of the consumer `name` commits together with those writes. A new consumer first gets the existing
     /// rows, in commits with [`is_copy`](Committed::is_copy), and no consumer gets its own commits. As in
     /// [`Tables::run`], the function may run again, so it should have no effects outside `tx`. Several processes may
-    /// consume under one name. [`Tables::remove_holder`] makes a consumer start over.
+    /// consume under one name. [`Tables::remove_holder`] makes a consumer start over. A commit that has proved too much
+    /// for one transaction comes in [pieces](Committed::piece).
     ///
     /// The call outlasts the failures of servers. It returns `Ok` when the consumer is
     /// [idle](ConsumeOptions::until_idle), or when another thread [closes](Tables::close) the client.
@@ -108,7 +112,13 @@ impl Tables {
                 let work = tx.attempt().lock()?.consume(name, &filter, &options, wait_ms);
                 let result = work.map_err(E::from).and_then(|work| {
                     let Some(commits) = work else { return Ok(false) };
-                    nesting::inside(self.database, || commits.iter().try_for_each(|commit| function(tx, commit)))?;
+                    nesting::inside(self.database, || -> Result<(), E> {
+                        for commit in &commits {
+                            tx.attempt().lock()?.check_work(false)?;
+                            function(tx, commit)?;
+                        }
+                        Ok(())
+                    })?;
                     tx.attempt().lock()?.commit(CommitPlan::default())?;
                     if !commits.is_empty() {
                         last_commit = Instant::now();
@@ -184,13 +194,17 @@ impl State {
         options: &ConsumeOptions,
         wait_ms: u64,
     ) -> Result<Option<Vec<Committed>>, Error> {
-        let call = Call::Follow(Follow { holder: name.as_str(), cursor: &[], action: FollowAction::Poll(wait_ms) });
+        let returned = self.budget().take_ticket_to_return();
+        let cursor = returned.as_deref().unwrap_or(NO_TICKET);
+        let mut ticket = None;
+        let call = Call::Follow(Follow { holder: name.as_str(), cursor, action: FollowAction::Poll(wait_ms) });
         let work = self.begin_elsewhere(|connection, begin| {
             let rebuilt = options.rebuilt.iter().map(String::as_str).collect();
             let consume = Extension::Consume(filter.clone(), Consume { begin, batch: options.batch.into(), rebuilt });
             let deadline = Deadline::after(connection.timeout() + Duration::from_millis(wait_ms));
             let work = table_calls::ask_extended(connection.link(), &call, &consume, deadline, |reply| match reply {
-                ExtendedReply::Follow(_, Ok((_, FollowAnswer::Work(tx, commits)))) => {
+                ExtendedReply::Follow(cursor, Ok((_, FollowAnswer::Work(tx, commits)))) => {
+                    ticket = Ticket::of(cursor);
                     let commits = commits.iter().map(|(commit, effect)| committed(commit, *effect));
                     let mut commits = commits.collect::<Result<Vec<_>, _>>()?;
                     // An empty commit only moves the position past commits that the filter has left out.
@@ -202,8 +216,9 @@ impl State {
             });
             work.map_err(name_opt_in)
         })?;
+        self.budget().note_ticket(ticket);
         if let Some(first) = work.iter().flatten().next() {
-            self.note_batch_start(start_of(first));
+            self.budget().note_batch_start(start_of(first));
         }
         Ok(work)
     }
@@ -213,6 +228,6 @@ impl State {
 fn start_of(first: &Committed) -> BatchStart {
     match first.changes.first().filter(|_| first.is_copy) {
         Some(row) => BatchStart::Row(row.table.clone(), row.key.clone()),
-        None => BatchStart::Commit(first.position),
+        None => BatchStart::Commit(first.position, first.piece.map(|piece| piece.number)),
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use seriatim_types::feed::{FeedPosition, FeedPositionError, Timeline};
 use seriatim_types::tuple::{self, Unpack};
 use seriatim_types::{CommitNumber, StoreName, WritePointer};
-use seriatim_wire::tables::extended::{Effect, ExtendedReply, Extension, FollowAnswer};
+use seriatim_wire::tables::extended::{Effect, ExtendedReply, Extension, FollowAnswer, Piece};
 use seriatim_wire::tables::replies::{Commit, Followed, Reply};
 use seriatim_wire::tables::{Begin, Call, Failure, FailureKind, FeedReason, Follow, FollowAction, Write};
 
@@ -54,6 +54,9 @@ pub struct Committed {
     pub cleared: Option<Cleared>,
     /// It is no real commit: its changes are rows of the first copy of a [consumer](crate::tables::Tables::consume).
     pub is_copy: bool,
+    /// Set if the commit was too much for one transaction of a consumer, so that this is only some of its changes and
+    /// messages. The other pieces have the same position.
+    pub piece: Option<Piece>,
 }
 
 impl Committed {
@@ -284,5 +287,6 @@ pub(super) fn committed(commit: &Commit<'_>, effect: Effect<'_>) -> Result<Commi
             _ => None,
         },
         is_copy: effect == Effect::Copy,
+        piece: if let Effect::Piece(piece) = effect { Some(piece) } else { None },
     })
 }

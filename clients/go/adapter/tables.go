@@ -99,7 +99,11 @@ func (a *adapter) doWithTables(ctx context.Context, db *seriatim.DB, s *step) (o
 		return object{"position": orNull(done.Position), "pointer": orNull(number(done.ID)), "attempts": done.Attempts}, err
 	case "table_consume":
 		return nil, db.Consume(ctx, s.Name, func(tx *seriatim.TableTx, commit seriatim.Commit) error {
-			return a.operate(ctx, s, &operator{db: db, reader: &tx.TableReader, tx: tx, commit: formatOf(s).commit(commit)})
+			described := formatOf(s).commit(commit)
+			if number, isLast := tx.Piece(); number > 0 {
+				described["piece"] = object{"number": number, "is_last": isLast}
+			}
+			return a.operate(ctx, s, &operator{db: db, reader: &tx.TableReader, tx: tx, commit: described})
 		}, consumeOptions(s)...)
 	case "table_work":
 		return nil, a.work(ctx, db, s)
@@ -278,7 +282,7 @@ func (f *keyFormat) commit(c seriatim.Commit) object {
 	}
 	return object{
 		"position": c.Position, "pointer": number(c.ID), "label": c.Label, "token_name": c.TokenName,
-		"changes": changes, "messages": messages, "is_copy": c.IsCopy(), "cleared": cleared,
+		"changes": changes, "messages": messages, "is_copy": c.IsCopy(), "cleared": cleared, "piece": nil,
 	}
 }
 

@@ -38,7 +38,7 @@ async function operate(step: Step, operations: Operations, first: object = {}): 
 }
 
 function showCommit(commit: seriatim.TableCommit, tuples?: boolean): object {
-  const { position, pointer, label, tokenName, changes, messages, isCopy, cleared } = commit;
+  const { position, pointer, label, tokenName, changes, messages, isCopy, cleared, piece } = commit;
   return {
     position,
     pointer,
@@ -54,6 +54,7 @@ function showCommit(commit: seriatim.TableCommit, tuples?: boolean): object {
     messages: messages.map(({ topic, payloadBytes }) => ({ topic, payload: shown(payloadBytes) })),
     is_copy: isCopy ?? false,
     cleared: cleared ?? null,
+    piece: piece === undefined ? null : { number: piece.number, is_last: piece.isLast },
   };
 }
 

@@ -212,6 +212,7 @@ def commit_of(commit: seriatim.Committed, asked: Json) -> Json:
         "label": commit.label,
         "token_name": commit.token_name,
         "is_copy": commit.is_copy,
+        "piece": commit.piece and commit.piece._asdict(),
         "cleared": commit.cleared and commit.cleared._asdict(),
     }
     return {**head, "changes": list(map(change, commit.changes)), "messages": messages}

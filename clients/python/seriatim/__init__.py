@@ -35,7 +35,7 @@ from .errors import (
 from .messages import Batch, Cause, CleanBound, HotId, ServerState, State, Status
 from .participant import Participant
 from .snapshot import Snapshot
-from .table_messages import Change, Cleared, Committed, Entry, Job, Message, Page, TableInfo
+from .table_messages import Change, Cleared, Committed, Entry, Job, Message, Page, Piece, TableInfo
 from .table_run import Attempt, Done
 from .tables import Follower, Scan, Tables, TableSnapshot, TableTransaction, open_tables
 from .tuples import Float32, pack, unpack
@@ -73,6 +73,7 @@ __all__ = [
     "Outcome",
     "Overloaded",
     "Page",
+    "Piece",
     "Participant",
     "ProtocolError",
     "Scan",

@@ -585,6 +585,7 @@ class Tables(Driver):
                 commits = await self._run(*consumer.fetch(tx))
                 with run:
                     for commit in commits:
+                        tx._check_work()
                         check_finished(await _awaitable(function(tx, commit)), function)
                 await self._run(self._commit(tx, run))
                 if not consumer.goes_on(tx, commits):

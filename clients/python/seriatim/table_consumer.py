@@ -15,21 +15,24 @@ from typing import Any, Optional
 from . import arguments, table_nesting
 from . import table_messages as fields
 from .base import BaseClient, log
-from .errors import Conflict, InvalidArgument, Outcome, SeriatimError, UnknownOutcome
+from .errors import Conflict, InvalidArgument, Outcome, SeriatimError, TransactionLost, UnknownOutcome
 from .hot_keys import stems_from
+from .interrupts import from_handler
 from .messages import Op
 from .session import Ask, Steps
-from .table_feed import WAIT_SECONDS_MAX, Filter, abort_late, nonempty, read_failure, wait_until
+from .table_feed import WAIT_SECONDS_MAX, Filter, abort_late, nonempty, wait_until
 from .table_messages import Committed, Failure
 from .table_requests import exchange
 from .table_run import Options, Run, retryable_failure, unanswered
 from .table_transaction import Writes
-from .wire import varint
+from .wire import Reader, sized, varint
 
 BATCH = 128
 _REBUILT_TABLES_MAX = 256
 _RESERVED_TABLES = "seriatim."
 """The start of the names of the server's own tables, one of which has the positions of consumers."""
+_NO_TICKET = b"-"
+"""The cursor with which a client says that it knows pieces and tickets, and has no ticket to return."""
 
 
 class Consumer:
@@ -45,7 +48,11 @@ class Consumer:
         options: Options,
     ) -> None:
         self._client, self._name, self._function, self._options = client, name, function, options
-        self._head = fields.CONSUME + nonempty("name", name) + b"\0" + selected.encode()
+        self._head = fields.CONSUME + nonempty("name", name)
+        self._filter = selected.encode()
+        self._cursor = _NO_TICKET
+        self._ticket = b""
+        """That of the current work, or empty if the server cannot make the work smaller."""
         self._idle = math.inf if idle is None else arguments.seconds("idle", idle)
         if arguments.unsigned("batch", batch, 32) < 1:
             raise InvalidArgument("batch must be at least 1")
@@ -67,7 +74,12 @@ class Consumer:
 
     def _fetch(self, tx: Writes, until: float) -> Steps[list[Committed]]:
         def ask() -> Ask:
-            return Ask(Op.EXTENDED_FOLLOW, self._head + tx._begin + wait_until(until) + self._tail, abort_late)
+            head = self._head + sized(self._cursor) + self._filter
+            return Ask(Op.EXTENDED_FOLLOW, head + tx._begin + wait_until(until) + self._tail, abort_late)
+
+        def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
+            self._ticket = reply.sized()
+            return fields.read_failure(reply, pointer)
 
         reply = yield from exchange(ask, read_failure)
         self._is_cut_off = False
@@ -75,6 +87,9 @@ class Consumer:
         if isinstance(reply, Failure):
             tx._failure = reply
             raise reply.error
+        self._cursor = _NO_TICKET
+        if (left_ms := self._ticket.partition(b" ")[0]).isdigit():
+            tx._work_ends = time.monotonic() + int(left_ms) / 1000
         reply.text()
         if pointer := reply.u64():
             tx._begun(pointer)
@@ -108,7 +123,12 @@ class Consumer:
         """As `Run.failed`, but some errors count against no limit."""
         late, failure = unanswered(tx, error), retryable_failure(tx, error)
         is_in_doubt = tx._outcome is Outcome.UNKNOWN and error is tx._error and isinstance(error, UnknownOutcome)
-        if late is None and not is_in_doubt and not (failure is not None and _is_race(failure.error)):
+        is_lost = failure is not None and isinstance(failure.error, TransactionLost)
+        is_interrupt = not isinstance(error, Exception) or from_handler(error)
+        if tx._work_ends is not None and (is_lost or tx._needs_less_work) and not is_interrupt:
+            self._cursor = self._ticket if tx._is_too_large else _NO_TICKET
+            self.run.forgive()
+        elif late is None and not is_in_doubt and not (failure is not None and _is_race(failure.error)):
             return self.run.failed(error)
         if late is not None and not self._is_cut_off:
             self._is_cut_off = True
@@ -127,7 +147,9 @@ def _rebuilt_tables(names: Iterable[str]) -> bytes:
 
 def _start_of(first: Committed) -> object:
     """What identifies the stored position at which a batch starts. The rows of a copy may have any position."""
-    return [change[:2] for change in first.changes[:1]] if first.is_copy else first.position
+    return (
+        [change[:2] for change in first.changes[:1]] if first.is_copy else (first.position, first.piece and first.piece.number)
+    )
 
 
 def _is_race(error: SeriatimError) -> bool:

@@ -296,6 +296,14 @@ class Cleared(NamedTuple):
     """Whether the table itself is gone too."""
 
 
+class Piece(NamedTuple):
+    """The place of a piece in a commit that was too much for one transaction of a consumer."""
+
+    number: int
+    """From 1."""
+    is_last: bool
+
+
 class Message(NamedTuple):
     topic: str
     payload: bytes
@@ -323,6 +331,8 @@ class Committed(_CommittedFields):
     """The table that the commit has emptied or dropped. Such a commit has no changes."""
     is_copy = False
     """Whether the changes are rows of a consumer's first copy, and not the writes of one transaction."""
+    piece: Optional[Piece] = None
+    """Set if a consumer gets only some of the commit's changes and messages now. All pieces have the same position."""
 
 
 def read_committed(reply: Reader) -> Committed:
@@ -350,6 +360,8 @@ def read_extended_committed(reply: Reader) -> Committed:
         committed.cleared = Cleared(reply.text(), dropped=kind == 2)
     elif kind == 3:
         committed.is_copy = True
+    elif kind == 4:
+        committed.piece = Piece(reply.varint(), bool(reply.u8()))
     elif kind != 0:
         raise ProtocolError(f"unknown kind of commit {kind} in the feed")
     return committed

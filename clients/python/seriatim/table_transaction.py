@@ -220,6 +220,9 @@ class Writes(View):
     """Whether the server may have added writes of its own to the transaction."""
     _other_changes = 0
     """The number of calls that have changed the transaction without buffering a write."""
+    _work_ends: Optional[float] = None
+    """The end of its lifetime, if it has a consumer's work that the server can make smaller."""
+    _needs_less_work = _is_too_large = False
 
     def put(self, table: str, key: Key, value: Data, *, time_to_live: Optional[float] = None) -> None:
         """Sets the value of a key. The key expires `time_to_live` seconds after the transaction's begin."""
@@ -321,14 +324,24 @@ class Writes(View):
                 scan._note_unknown_keys(selection.table)
         return deleted.count
 
+    def _check_work(self, is_too_large: bool = False) -> None:
+        """Fails a consumer's transaction that cannot commit any more, if the next attempt can get less work."""
+        self._check()
+        if self._work_ends is not None and (is_too_large or time.monotonic() >= self._work_ends):
+            self._needs_less_work, self._is_too_large = True, is_too_large
+            self._error = TransactionLost("the consumer's work is too much for one transaction: its next attempt gets less")
+            raise self._error
+
     def _buffer(self, write: bytes) -> None:
         self._check()
         size = len(write)
         if size > self._room:
             raise InvalidArgument(f"a write has {size} bytes, and the limit is {self._room}: split the value")
-        if self._written_bytes + size > _WRITTEN_BYTES_MAX:
-            advice = "split it, or give a consumer a smaller batch"
-            raise InvalidArgument(f"a transaction writes at most {_WRITTEN_BYTES_MAX >> 20} MiB: {advice}")
+        is_too_large = self._written_bytes + size > _WRITTEN_BYTES_MAX
+        if self._work_ends is not None:
+            self._check_work(is_too_large)
+        if is_too_large:
+            raise InvalidArgument(f"a transaction writes at most {_WRITTEN_BYTES_MAX >> 20} MiB: split it")
         self._written_bytes += size
         if _is_extended(write):
             self._has_extended_write = True  # First, because another thread may send the write at once.

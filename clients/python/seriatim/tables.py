@@ -609,6 +609,9 @@ class Tables(Driver):
         consumer first gets the existing rows, unless `copy` is false. The call returns when nothing has come for `idle`
         seconds, with 0 as soon as it has caught up, or when the client is closed. `attempts` limits the failures in a row.
 
+        The batch shrinks while the function is slow or its effects are large. A commit that has proved too much for one
+        transaction comes in pieces, for which `commit.piece` is set.
+
         `rebuilds` names tables that hold nothing but this consumer's effects. If the feed cannot go on, the server empties
         them, and the consumer starts over with a first copy instead of raising `FeedError`. The other arguments are those of
         `follow` and `run`.
@@ -622,6 +625,7 @@ class Tables(Driver):
                 commits = self._run(*consumer.fetch(tx))
                 with run:
                     for commit in commits:
+                        tx._check_work()
                         check_finished(function(tx, commit), function)
                 self._run(self._commit(tx, run))
                 if not consumer.goes_on(tx, commits):

@@ -3,7 +3,7 @@
 use seriatim_wire::tables::extended::Filter;
 
 use crate::error::Error;
-use crate::logged::follower::Committed;
+use crate::logged::follower::{Change, Committed, Message};
 
 /// The rights of a limited token, as far as they concern the feed.
 pub trait FeedRights {
@@ -32,14 +32,20 @@ impl Audience<'_> {
         self.rights.is_none_or(|rights| rights.may_read(table))
     }
 
+    pub(super) fn gets_change(&self, change: &Change) -> bool {
+        self.filter.selects_key(&change.table, &change.key) && self.may_read(&change.table)
+    }
+
+    pub(super) fn gets_message(&self, message: &Message) -> bool {
+        self.filter.selects_topic(&message.topic)
+            && self.rights.is_none_or(|rights| rights.may_read_topic(&message.topic))
+    }
+
     /// Removes from a commit what the consumer does not get. Returns whether anything is left.
     pub fn narrow(&self, commit: &mut Committed) -> bool {
-        let Audience { filter, rights } = *self;
-        commit.changes.retain(|change| filter.selects_key(&change.table, &change.key) && self.may_read(&change.table));
-        commit.messages.retain(|message| {
-            filter.selects_topic(&message.topic) && rights.is_none_or(|rights| rights.may_read_topic(&message.topic))
-        });
-        commit.cleared.take_if(|cleared| !filter.selects_table(&cleared.table) || !self.may_read(&cleared.table));
+        commit.changes.retain(|change| self.gets_change(change));
+        commit.messages.retain(|message| self.gets_message(message));
+        commit.cleared.take_if(|cleared| !self.filter.selects_table(&cleared.table) || !self.may_read(&cleared.table));
         !commit.is_hidden()
     }
 

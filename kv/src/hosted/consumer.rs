@@ -18,30 +18,41 @@
 //! end. So a finished copy resumes at the holder if that is further than the record. The holder has a name of its own,
 //! which [`Db::follow`] refuses, so that no plain follower moves the holder.
 //!
+//! **The size of the work** follows what the function has needed so far (`pace.rs`, `assignment.rs`). A commit that is too
+//! much for one transaction comes in pieces (`split.rs`).
+//!
 //! **A restart** (`restart.rs`) empties the tables of the consumer's effects, and begins another first copy. The consumer
 //! owns these tables from its start (`claim.rs`), so they have no rows of other programs.
 
+mod assignment;
 mod claim;
 mod copy;
 mod lost;
 mod own_sums;
+mod pace;
 mod record;
 mod restart;
+mod split;
+mod take;
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use seriatim_core::feed::{FeedError, FeedPosition};
 use seriatim_core::text::quote;
-use seriatim_core::{ChangeId, CommitNumber, Isolation, StoreName, WritePointer};
-use seriatim_wire::tables::extended::Filter;
-use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES};
+use seriatim_core::{ChangeId, Isolation, StoreName, WritePointer};
+use seriatim_wire::tables::ITEMS_MAX;
+use seriatim_wire::tables::extended::{Filter, Piece};
 
-use self::copy::Piece;
-use self::own_sums::{OwnSums, UncopiedChange};
+pub(super) use self::assignment::Assignment;
+use self::copy::CopiedRows;
+use self::own_sums::OwnSums;
+use self::pace::{Paces, Unit};
 use self::record::{Record, UncopiedTable};
+use self::split::SplitCommits;
+use self::take::{Taken, take_commits};
 use super::audience::Audience;
 use super::rebuilt::RebuiltTables;
-use super::{Held, Host, Start};
+use super::{Held, Host, Run, Start};
 use crate::db::Db;
 use crate::error::Error;
 use crate::logged::follower::{Change, Committed, Follower};
@@ -56,8 +67,20 @@ pub const HOLDER_SUFFIX: &str = "@consumer";
 const START_LABEL: &str = "seriatim.consumer_start";
 /// The longest name of a consumer.
 const NAME_BYTES_MAX: usize = seriatim_core::STORE_NAME_BYTES_MAX - HOLDER_SUFFIX.len();
-/// The longest time for which one request passes over commits that hold nothing for its consumer.
-const SKIPPING_MAX: Duration = Duration::from_secs(1);
+
+/// What a table server keeps in memory for its consumers. Losing it costs only time.
+#[derive(Default)]
+pub(super) struct Consumers {
+    paces: Paces,
+    split_commits: SplitCommits,
+}
+
+impl Consumers {
+    pub fn forget_unused(&self) {
+        self.paces.forget_unused();
+        self.split_commits.forget_unused();
+    }
+}
 
 /// A consumer's request for work.
 pub struct WorkRequest<'a> {
@@ -73,6 +96,19 @@ pub struct WorkRequest<'a> {
     pub rebuilt: &'a [&'a str],
     /// The position up to which an earlier call for the same request has found no work.
     pub idle_at: Option<FeedPosition>,
+    /// Empty if the client knows neither pieces nor tickets. A [ticket](ConsumerWork::ticket) says that the effects of that
+    /// work were too large, and any other bytes say nothing.
+    pub cursor: &'a [u8],
+}
+
+impl WorkRequest<'_> {
+    fn batch(&self) -> usize {
+        self.batch.min(ITEMS_MAX as u64) as usize
+    }
+
+    fn takes_pieces(&self) -> bool {
+        !self.cursor.is_empty()
+    }
 }
 
 /// The result of [`Host::consume`].
@@ -81,15 +117,38 @@ pub struct ConsumerWork<'h> {
     pub held: Option<Held<'h>>,
     /// The next commits of the feed.
     pub commits: Vec<Committed>,
+    /// Set if `commits` has only a piece of one commit.
+    pub piece: Option<Piece>,
     /// The next rows of the first copy, as puts. They come after `commits`.
     pub copied: Option<Committed>,
     /// The position up to which the consumer has had every commit, once this work has committed.
     pub position: FeedPosition,
+    /// Set if the consumer gets smaller work after this work was too slow or too large, and the client knows tickets.
+    pub ticket: Option<String>,
+}
+
+impl<'h> ConsumerWork<'h> {
+    /// Work that has nothing for the consumer's function.
+    fn empty(held: Option<Held<'h>>, position: FeedPosition) -> ConsumerWork<'h> {
+        ConsumerWork { held, commits: Vec::new(), piece: None, copied: None, position, ticket: None }
+    }
+
+    fn unit(&self, place: u64, may_split: bool) -> Unit {
+        let rows = self.copied.as_ref().map_or(0, Committed::items);
+        let mut unit = Unit { place, commits: self.commits.len(), rows, ..Unit::default() };
+        match &self.commits[..] {
+            [piece] if self.piece.is_some() => (unit.commits, unit.of_piece) = (0, piece.items()),
+            [whole] if rows == 0 && may_split && whole.items() > 1 => unit.splittable = Some(whole.position.csn),
+            _ => {}
+        }
+        unit
+    }
 }
 
 impl Host {
-    /// Finds a consumer's next work. May wait for the sequencer and the stores, but not for new commits.
-    pub fn consume(&self, request: &WorkRequest<'_>) -> Result<ConsumerWork<'_>, Error> {
+    /// Finds a consumer's next work. May wait for the sequencer and the stores, but not for new commits. The caller keeps
+    /// `run` exactly as long as the work's transaction is open or committing.
+    pub fn consume(&self, request: &WorkRequest<'_>, run: &mut Run) -> Result<ConsumerWork<'_>, Error> {
         let holder = holder_of(request.name)?;
         request.check_rebuilt()?;
         loop {
@@ -143,7 +202,7 @@ impl Host {
                         return self.start_consumer(request, Some(&restart));
                     }
                 }
-                Some(stored) => match self.next_work(request, holder.clone(), held, &stored) {
+                Some(stored) => match self.next_work(request, holder.clone(), held, &stored, run) {
                     Err(cause) if request.restarts_after(&cause) => {
                         tracing::warn!(consumer = request.name, %cause, "a consumer cannot go on, and rebuilds its tables: check why, unless you have caused that");
                         // The request may name only some of the tables. The first copy repeats the effects in all.
@@ -163,6 +222,7 @@ impl Host {
         holder: StoreName,
         mut held: Held<'h>,
         stored: &Record,
+        run: &mut Run,
     ) -> Result<ConsumerWork<'h>, Error> {
         self.check_named_tables(request, &held.tx)?;
         let filter = request.audience.filter;
@@ -171,16 +231,19 @@ impl Host {
         if let Some(idle_at) = request.idle_at.filter(|_| !is_copying) {
             follower.skip_to(idle_at);
         }
-        let batch = request.batch.min(ITEMS_MAX as u64) as usize;
+        let pace = self.consumers.paces.of(stored.started);
+        let place = ChangeId::of(&stored.encode()).0;
+        let allowance = pace.lock().allow(place, request.start.timeout_ms, assignment::unit_of(request.cursor));
         let mut record = stored.clone();
-        let Taken { commits, of_uncopied_counters, .. } =
-            take_commits(&mut follower, &held, request, &mut record, batch)?;
+        let Taken { commits, piece, of_uncopied_counters, .. } =
+            take_commits(&mut follower, &held, request, &mut record, allowance)?;
         let own_sums = OwnSums { consumer: request.name, started: record.started };
         own_sums.follow(&mut held, &of_uncopied_counters)?;
         let mut copied = None;
-        if is_copying && record.position.csn == held.csn() {
+        let rows_max = request.batch().min(allowance.items - commits.len());
+        if is_copying && record.position.csn == held.csn() && piece.is_none() && rows_max > 0 {
             let may_read = |table: &str| request.audience.may_read(table);
-            let rows = Piece::read(&held, &mut record, filter, may_read, batch)?.rows;
+            let rows = CopiedRows::read(&held, &mut record, filter, may_read, rows_max)?.rows;
             let rows = own_sums.subtract(&mut held, stored, rows)?;
             copied = (!rows.is_empty()).then(|| copied_rows(record.position, rows));
         }
@@ -189,19 +252,34 @@ impl Host {
             own_sums::forget(&mut held.tx, request.name)?;
         }
         // A consumer that has only passed over a part of a long backlog must not take the reply for the end of the feed.
-        let has_caught_up = record.position.csn >= held.csn() || follower.is_at_end();
+        let is_at_end = follower.is_at_end() && record.position.csn >= follower.position().csn;
+        let has_caught_up = record.position.csn >= held.csn() || is_at_end;
         let is_idle = commits.is_empty() && !is_copying && has_caught_up;
         let position = record.position;
         // The stored record may name a timeline that a restore has made the feed forget.
         let committed = FeedPosition { csn: stored.position.csn, ..position };
         follower.acknowledge_if_lagging(if is_idle { position } else { committed }, is_idle)?;
         if is_idle {
-            return Ok(ConsumerWork { held: None, commits, copied, position });
+            return Ok(ConsumerWork::empty(None, position));
         }
         write_record(&mut held, request.name, &record)?;
         held.is_of_consumer = true;
         held.rebuilt = RebuiltTables::of(request.rebuilt);
-        Ok(ConsumerWork { held: Some(held), commits, copied, position })
+        if piece.is_some_and(|piece| piece.number == 1) {
+            tracing::warn!(
+                consumer = request.name,
+                position = %commits[0].position,
+                "a commit is too much for one transaction of a consumer, which gets it in pieces: write smaller commits if its effects must appear together"
+            );
+        }
+        let mut work = ConsumerWork { commits, piece, copied, ..ConsumerWork::empty(None, position) };
+        let unit = work.unit(place, request.takes_pieces());
+        if unit.items() > 0 {
+            let assignment = Assignment::new(pace, unit, allowance.round, &held);
+            work.ticket = assignment.ticket().filter(|_| request.takes_pieces());
+            run.assignment = Some(Box::new(assignment));
+        }
+        Ok(ConsumerWork { held: Some(held), ..work })
     }
 
     /// Returns the transaction that gives a consumer its first record, and has no other work. `replaced` is the claim or
@@ -221,11 +299,11 @@ impl Host {
         }
         if read_record(&held, request.name)?.as_ref() != replaced {
             // Another process has just started the consumer.
-            return Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position });
+            return Ok(ConsumerWork::empty(Some(held), position));
         }
         let record = Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied);
         write_record(&mut held, request.name, &record)?;
-        Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position })
+        Ok(ConsumerWork::empty(Some(held), position))
     }
 
     /// Commits the writes of `write`, but only if the consumer's record is `expected` at the time of the commit.
@@ -242,92 +320,6 @@ impl Host {
         });
         done.map(drop)
     }
-}
-
-/// What one transaction of a consumer takes from the feed.
-#[derive(Default)]
-struct Taken {
-    /// The commits that the consumer gets.
-    commits: Vec<Committed>,
-    of_uncopied_counters: Vec<UncopiedChange>,
-    bytes: usize,
-}
-
-impl Taken {
-    /// Removes the changes from a commit that are part of the rows which the first copy has yet to deliver.
-    fn leave_to_copy(&mut self, commit: &mut Committed, record: &Record, is_own: bool) {
-        let writer = commit.tx;
-        for change in
-            commit.changes.extract_if(.., |change| !record.takes_from_feed(&change.table, &change.key, writer))
-        {
-            if record.has_uncopied_counters(&change.table) {
-                self.bytes += change.table.len() + change.key.len();
-                self.of_uncopied_counters.push(UncopiedChange { change, is_own });
-            }
-        }
-    }
-}
-
-/// Takes up to `batch` commits for the consumer, none after the transaction's snapshot, and moves the record past them.
-fn take_commits(
-    follower: &mut Follower,
-    held: &Held<'_>,
-    request: &WorkRequest<'_>,
-    record: &mut Record,
-    batch: usize,
-) -> Result<Taken, Error> {
-    let began = Instant::now();
-    let snapshot = held.csn();
-    let mut taken = Taken::default();
-    // Another process may have acknowledged the holder beyond this snapshot. The record must not go back either.
-    let reached = |follower: &Follower, record: &Record| {
-        let position = follower.position();
-        FeedPosition { csn: position.csn.min(snapshot).max(record.position.csn), ..position }
-    };
-    record.position = reached(follower, record);
-    while record.position.csn < snapshot && taken.commits.len() < batch && taken.bytes < PAGE_BYTES {
-        let page = match follower.poll(Duration::ZERO) {
-            Ok(page) => page,
-            // The consumer gets these commits first, and its next request meets the error again.
-            Err(_) if !taken.commits.is_empty() => break,
-            Err(error) => return Err(error),
-        };
-        for mut commit in page {
-            if commit.position.csn > snapshot {
-                break;
-            }
-            let before = FeedPosition { csn: CommitNumber(commit.position.csn.0 - 1), ..commit.position };
-            request.check_effects_kept(&commit, &held.tx)?;
-            if !request.audience.narrow(&mut commit) {
-                continue;
-            }
-            if commit.consumer.as_deref() == Some(request.name.as_bytes()) {
-                taken.leave_to_copy(&mut commit, record, true);
-                continue;
-            }
-            let is_refused = request.audience.check_cleared(&commit);
-            if taken.commits.len() >= batch || (is_refused.is_err() && !taken.commits.is_empty()) {
-                debug_assert!(before.csn >= record.position.csn, "the consumer's record goes back");
-                record.position = before;
-                return Ok(taken);
-            }
-            is_refused?;
-            if let Some(cleared) = &commit.cleared {
-                // All that the table has from now on comes from the feed.
-                record.finish_table(&cleared.table);
-            }
-            taken.leave_to_copy(&mut commit, record, false);
-            if !commit.is_hidden() {
-                taken.bytes += commit.bytes();
-                taken.commits.push(commit);
-            }
-        }
-        record.position = reached(follower, record);
-        if follower.is_at_end() || began.elapsed() >= SKIPPING_MAX {
-            break;
-        }
-    }
-    Ok(taken)
 }
 
 impl Db {

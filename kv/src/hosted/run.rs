@@ -6,6 +6,7 @@ use seriatim_core::ChangeId;
 use seriatim_core::retry::Next;
 use seriatim_wire::tables::Keys;
 
+use super::consumer::Assignment;
 use super::{Held, Host};
 use crate::error::Error;
 use crate::logged::blocking::ToCommit;
@@ -19,6 +20,8 @@ pub struct Run {
     pub(super) contest: Contest,
     /// The reads and writes of an attempt whose commit has failed, until [`Host::note_failure`] has looked at them.
     pub(super) failed_commit: Option<Box<Touched>>,
+    /// Set if the transaction takes the effects of a consumer's commits or rows.
+    pub(super) assignment: Option<Box<Assignment>>,
 }
 
 /// The turn for which an attempt waits at the sequencer.
@@ -34,7 +37,7 @@ pub struct Turn {
 impl Default for Run {
     /// A run of no known function, whose first attempt waits in no queue.
     fn default() -> Run {
-        Run { contest: Contest::new(CallSite::Remote(0), None), failed_commit: None }
+        Run { contest: Contest::new(CallSite::Remote(0), None), failed_commit: None, assignment: None }
     }
 }
 
@@ -62,6 +65,9 @@ impl Run {
     /// Takes the current attempt apart for its commit.
     #[inline(always)]
     pub(super) fn prepare_commit<'h>(&mut self, held: Box<Held<'h>>) -> ToCommit<'h> {
+        if let Some(assignment) = &mut self.assignment {
+            assignment.note_commit(&held);
+        }
         let commit = held.into_commit();
         self.contest.check_guess(&commit.touched);
         commit
@@ -80,7 +86,8 @@ impl Host {
             let table = Table::new(read.table);
             read.keys.iter().filter_map(move |key| table.change_id(key).ok())
         });
-        Run { contest: Contest::new(site, self.db.backend().hot_keys.guess(site, ids)), failed_commit: None }
+        let contest = Contest::new(site, self.db.backend().hot_keys.guess(site, ids));
+        Run { contest, failed_commit: None, assignment: None }
     }
 
     /// Adds a failed attempt to its run. Returns true if the next attempt will wait in the queue of the contended key, so that

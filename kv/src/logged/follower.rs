@@ -108,16 +108,21 @@ impl Committed {
         }
     }
 
+    /// The same transaction without any effect.
+    pub(crate) fn without_effects(&self) -> Committed {
+        let empty = Committed::empty(self.position, self.tx, self.at_ms);
+        Committed { label: self.label.clone(), token_name: self.token_name.clone(), ..empty }
+    }
+
+    /// The number of the transaction's changes and messages.
+    pub(crate) fn items(&self) -> usize {
+        self.changes.len() + self.messages.len()
+    }
+
     /// The bytes of the transaction's keys, values and messages.
     pub(crate) fn bytes(&self) -> usize {
-        let mut bytes = self.messages.iter().map(|message| message.payload.len()).sum();
-        for change in &self.changes {
-            bytes += change.key.len();
-            if let ChangeKind::Put(value) = &change.kind {
-                bytes += value.len();
-            }
-        }
-        bytes
+        let of_messages = self.messages.iter().map(|message| message.payload.len());
+        self.changes.iter().map(Change::bytes).chain(of_messages).sum()
     }
 
     /// Whether the transaction has nothing to show to a consumer, so that a poll skips it. Such a transaction has only
@@ -136,6 +141,13 @@ pub struct Change {
     pub key: Vec<u8>,
     /// The operation that the transaction performed on the key.
     pub kind: ChangeKind,
+}
+
+impl Change {
+    /// The bytes of the key and the value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.len() + if let ChangeKind::Put(value) = &self.kind { value.len() } else { 0 }
+    }
 }
 
 /// The kind of a [`Change`].

@@ -1,6 +1,7 @@
 //! The table server, frame by frame. The conformance suite tests it through the clients.
 
 mod conflicts;
+mod consumer_limits;
 mod consumers;
 mod failures;
 mod full_log;

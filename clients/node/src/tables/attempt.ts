@@ -5,7 +5,7 @@
 
 import { performance } from "node:perf_hooks";
 import type { Dispatcher } from "../dispatcher.js";
-import { InvalidArgumentError, InvalidStateError, type SeriatimError } from "../errors.js";
+import { InvalidArgumentError, InvalidStateError, LostError, type SeriatimError } from "../errors.js";
 import { nothing } from "../requests.js";
 import type { CallOptions, Key } from "../types.js";
 import { Action, malformed, type Reader, type Writer } from "../wire.js";
@@ -61,6 +61,10 @@ export class Attempt {
   error: SeriatimError | undefined;
   /** Set if the server has reported that error. */
   failure: Failure | undefined;
+  /** The end of its lifetime, if it has a consumer's work that the server can make smaller. */
+  workEndsAt: number | undefined;
+  /** Set once `checkWork` has failed it. */
+  excess: "time" | "size" | undefined;
   /** The number of reads that are running or waiting. */
   #pending = 0;
   readonly #dispatcher: Dispatcher;
@@ -114,13 +118,21 @@ export class Attempt {
     const framing = durationMs === undefined ? FRAMING_BYTES : FRAMING_BYTES + DURATION_BYTES;
     const limit = this.#bodyBytesMax - HEAD_BYTES - framing;
     if (bytes > limit) throw new InvalidArgumentError(`the write has ${bytes} bytes, and the server's limit is ${limit}: split the value`);
-    if (this.#writtenBytes + bytes > WRITTEN_BYTES_MAX) {
-      throw new InvalidArgumentError("the writes exceed 64 MiB: split the transaction, or give a consumer a smaller batch");
-    }
+    const isTooLarge = this.#writtenBytes + bytes > WRITTEN_BYTES_MAX;
+    this.checkWork(isTooLarge);
+    if (isTooLarge) throw new InvalidArgumentError("the writes exceed 64 MiB: split the transaction");
     this.#writtenBytes += bytes;
     this.#batch = undefined;
     this.writes.push({ kind, name, key, value, durationMs, size: bytes + framing });
     if (isExtended(kind)) this.#extendedWrites = this.writes.length;
+  }
+
+  /** Fails a consumer's transaction that cannot commit any more, if the next attempt can get less work. */
+  checkWork(isTooLarge = false): void {
+    if (this.workEndsAt === undefined || (!isTooLarge && performance.now() < this.workEndsAt)) return;
+    this.excess = isTooLarge ? "size" : "time";
+    this.error = new LostError("the consumer's work is too much for one transaction: its next attempt gets less");
+    throw this.error;
   }
 
   /** Fails if a transaction with this idempotency key has committed, and otherwise makes the key part of this transaction. */

@@ -200,7 +200,7 @@ export class FollowCall<T> extends TableCall<T> {
   constructor(dispatcher: Dispatcher, head: FollowHead, write: (out: Writer) => void, read: (reader: Reader) => T) {
     const { action, holder, cursor, filter } = head;
     const writeAll = (out: Writer): void => {
-      // Consume and Watch never send a cursor, even if a failure has brought one.
+      // Watch never sends a cursor, even if a failure has brought one.
       out
         .u8(action)
         .text(holder)

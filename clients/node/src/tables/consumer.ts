@@ -7,7 +7,7 @@ import { performance } from "node:perf_hooks";
 import * as check from "../arguments.js";
 import { pause } from "../call.js";
 import type { Dispatcher } from "../dispatcher.js";
-import { AbortError, InvalidArgumentError, type SeriatimError, TableConflictError, UnknownOutcomeError } from "../errors.js";
+import { AbortError, InvalidArgumentError, LostError, type SeriatimError, TableConflictError, UnknownOutcomeError } from "../errors.js";
 import { identify } from "../run.js";
 import type { CallOptions } from "../types.js";
 import { warn } from "../warning.js";
@@ -26,6 +26,8 @@ const DEFAULT_BATCH = 128;
 const REBUILT_TABLES_MAX = 256;
 /** A program cannot write to such a table, so a conflict there is over the consumer's stored position. */
 const RESERVED_PREFIX = "seriatim.";
+/** The cursor with which a client says that it knows pieces and tickets, and has no ticket to return. */
+const NO_TICKET: Uint8Array = Buffer.from("-");
 
 export type Handler = (tx: TableTransaction, commit: TableCommit) => unknown;
 
@@ -55,6 +57,8 @@ export class Consumer {
   #batchStart: string | undefined;
   /** No server has answered since the last warning. */
   #isCutOff = false;
+  /** The cursor for the next Consume. */
+  #cursor = NO_TICKET;
 
   constructor(dispatcher: Dispatcher, runner: Runner, name: string, handler: Handler, options: ConsumeOptions) {
     check.callable("work", handler);
@@ -90,6 +94,7 @@ export class Consumer {
     const roundEnd = Math.min(idleAt, performance.now() + WAIT_MS_MAX);
     const leftMs = () => Math.max(0, Math.ceil(roundEnd - performance.now()));
     const call = this.#consumeCall(leftMs);
+    const sent = call.cursor;
     const { timeoutMs = this.#dispatcher.timeoutMs, signal } = this.#options;
     let batch: Batch;
     try {
@@ -98,7 +103,8 @@ export class Consumer {
       return this.#consumeFailed({ error: error as SeriatimError, failure: call.failure, functionMs: 0 });
     }
     this.#isCutOff = false;
-    if (batch.pointer !== 0n) return await this.#process(batch);
+    this.#cursor = NO_TICKET;
+    if (batch.pointer !== 0n) return await this.#process(batch, call.cursor === sent ? undefined : call.cursor);
     this.#succeeded();
     return performance.now() >= idleAt ? undefined : 0;
   }
@@ -128,21 +134,25 @@ export class Consumer {
     };
     const call: FollowCall<Batch> = new FollowCall(
       this.#dispatcher,
-      { action: Follow.consume, holder: this.#name, filter: this.#filter },
+      { action: Follow.consume, holder: this.#name, cursor: this.#cursor, filter: this.#filter },
       write,
       read,
     );
     return call;
   }
 
-  /** Returns the pause before the next round. */
-  async #process({ pointer, commits }: Batch): Promise<number> {
+  /**
+   * Returns the pause before the next round.
+   * @param ticket Present if the server can make the work smaller. It starts with the lifetime that is left.
+   */
+  async #process({ pointer, commits }: Batch, ticket: Uint8Array | undefined): Promise<number> {
     const start = startOf(commits);
     // If the position has moved, another process of this consumer has succeeded, and the failures so far were lost races.
     if (start !== this.#batchStart) this.#limits = new Limits(this.#bounds);
     this.#batchStart = start;
     const attempt = new Attempt(this.#dispatcher, this.#begin, this.#options, pointer);
     attempt.hasServerWrites = true;
+    if (ticket !== undefined) attempt.workEndsAt = performance.now() + Number.parseInt(Buffer.from(ticket).toString(), 10);
     const trace = this.#runner.trace(this.#begin, this.#failures + 1);
     try {
       await this.#runner.callFunction(attempt, (tx) => this.#handleAll(attempt, tx, commits));
@@ -153,7 +163,9 @@ export class Consumer {
       return 0;
     } catch (thrown) {
       const setback = closeAfter(attempt, thrown);
-      const verdict = setback && this.#judge(setback);
+      const getsLess = ticket !== undefined && (attempt.excess !== undefined || setback?.failure?.error instanceof LostError);
+      if (getsLess && attempt.excess === "size") this.#cursor = ticket;
+      const verdict = getsLess ? pauseAfter(undefined, ++this.#failures) : setback && this.#judge(setback);
       trace?.(attempt, thrown, typeof verdict === "number");
       if (typeof verdict !== "number") throw finalError(attempt, thrown, verdict);
       return verdict;
@@ -167,6 +179,7 @@ export class Consumer {
     const handler = this.#handler;
     for (const commit of commits) {
       if (signal?.aborted) throw new AbortError(signal.reason);
+      attempt.checkWork();
       refuseGenerator(await handler(tx, commit));
       attempt.checkSettled();
     }
@@ -201,5 +214,5 @@ function rebuiltTablesOf(rebuilds: unknown): string[] {
 /** The pieces of a first copy may share a position, so their first row tells them apart. */
 function startOf([first]: readonly TableCommit[]): string | undefined {
   const row = first?.isCopy ? first.changes[0] : undefined;
-  return row === undefined ? first?.position : `${row.table} ${Buffer.from(row.keyBytes).toString("hex")}`;
+  return row === undefined ? first && `${first.position} ${first.piece?.number}` : `${row.table} ${Buffer.from(row.keyBytes).toString("hex")}`;
 }

@@ -9,7 +9,7 @@ import type { Job, Message, StoredKey, TableChange, TableCommit, TableEntry, Val
 
 export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4, expiringPut: 5, enqueue: 6 } as const;
 /** What an extended Follow says about each commit. */
-const CommitKind = { ordinary: 0, emptied: 1, dropped: 2, copy: 3 } as const;
+const CommitKind = { ordinary: 0, emptied: 1, dropped: 2, copy: 3, piece: 4 } as const;
 const LeaseKind = { none: 0, leased: 1, givenUp: 2 } as const;
 
 export interface Write {
@@ -144,6 +144,7 @@ export function readExtendedCommit(reader: Reader): TableCommit {
   const kind = reader.u8();
   if (kind === CommitKind.ordinary) return commit;
   if (kind === CommitKind.copy) return { ...commit, isCopy: true };
+  if (kind === CommitKind.piece) return { ...commit, piece: { number: reader.varint(), isLast: reader.flag() } };
   if (kind !== CommitKind.emptied && kind !== CommitKind.dropped) throw malformed(`the unknown kind of commit ${kind}`);
   return { ...commit, cleared: { table: reader.text(), dropped: kind === CommitKind.dropped } };
 }

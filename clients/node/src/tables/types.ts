@@ -210,6 +210,11 @@ export interface TableCommit extends Commit {
   readonly changes: readonly TableChange[];
   /** Set if the changes are rows of a consumer's first copy. */
   readonly isCopy?: boolean;
+  /**
+   * Set if the commit was too much for one transaction of a consumer, which gets only some of its changes and messages now. The pieces
+   * of a commit have the same position, and are numbered from 1.
+   */
+  readonly piece?: { readonly number: number; readonly isLast: boolean };
   /** Set if the commit has emptied or dropped a table. Such a commit has no changes, and arrives only with the option `drops`. */
   readonly cleared?: { readonly table: string; readonly dropped: boolean };
 }

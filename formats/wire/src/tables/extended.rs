@@ -12,7 +12,7 @@ mod replies;
 pub use filter::{Filter, SELECTORS_MAX, Selector};
 pub use jobs::{Lease, Leased, QueuedJob};
 pub use query::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
-pub use replies::{Answer, Effect, ExtendedReply, FollowAnswer};
+pub use replies::{Answer, Effect, ExtendedReply, FollowAnswer, Piece};
 
 use super::TableOp;
 use super::jobs::JobStep;

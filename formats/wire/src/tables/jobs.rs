@@ -270,7 +270,12 @@ impl<'a> WorkerCall<'a> {
         let action = match code {
             0 => {
                 let (worker, process) = (reader.u64()?, reader.u64()?);
-                WorkerAction::Take(Take { worker, process, policy: Policy::take(&mut reader)?, wait_ms: reader.varint()? })
+                WorkerAction::Take(Take {
+                    worker,
+                    process,
+                    policy: Policy::take(&mut reader)?,
+                    wait_ms: reader.varint()?,
+                })
             }
             1 => WorkerAction::Report(reader.blob()?, Report::Renew(take_positive(&mut reader, "lease")?)),
             2 => WorkerAction::Report(reader.blob()?, Report::Fail(Policy::take(&mut reader)?, reader.text("error")?)),

@@ -1,4 +1,4 @@
-//! Reads the next piece of a consumer's first copy, at the snapshot of the consumer's transaction.
+//! Reads the next rows of a consumer's first copy, at the snapshot of the consumer's transaction.
 //!
 //! The copy as a whole holds no snapshot, so it survives restarts and keeps no old versions in the stores. In return,
 //! the consumer's effects during the copy match no single moment of the tables.
@@ -14,11 +14,11 @@ use crate::hosted::Held;
 use crate::logged::follower::{Change, ChangeKind};
 use crate::read::key_range::end_of_prefix;
 
-/// One piece passes over at most this many rows that the feed has already delivered.
+/// One transaction passes over at most this many rows that the feed has already delivered.
 const SKIPPED_MAX: usize = 4096;
 
-/// A piece of a first copy.
-pub(super) struct Piece {
+/// The part of a first copy that one transaction gets.
+pub(super) struct CopiedRows {
     /// The rows, as puts.
     pub rows: Vec<Change>,
     rows_max: usize,
@@ -26,7 +26,7 @@ pub(super) struct Piece {
     skipped: usize,
 }
 
-impl Piece {
+impl CopiedRows {
     /// Reads up to `rows_max` rows, and moves the record's copy past them. Tables that `may_read` refuses are left out.
     pub fn read(
         held: &Held<'_>,
@@ -34,15 +34,15 @@ impl Piece {
         filter: &Filter<'_>,
         may_read: impl Fn(&str) -> bool,
         rows_max: usize,
-    ) -> Result<Piece, Error> {
-        let mut piece = Piece { rows: Vec::new(), rows_max, bytes: 0, skipped: 0 };
+    ) -> Result<CopiedRows, Error> {
+        let mut copied = CopiedRows { rows: Vec::new(), rows_max, bytes: 0, skipped: 0 };
         while let Some(table) = record.uncopied.front().map(|first| first.name.clone()) {
-            if may_read(&table) && !piece.read_first_table(held, record, filter)? {
+            if may_read(&table) && !copied.read_first_table(held, record, filter)? {
                 break;
             }
             record.finish_table(&table);
         }
-        Ok(piece)
+        Ok(copied)
     }
 
     fn is_full(&self) -> bool {

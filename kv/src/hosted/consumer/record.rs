@@ -1,24 +1,28 @@
 //! The stored state of a consumer, which is the value of the consumer's name in an internal table.
 //!
 //! ```text
-//! record = 01 · writes, as `put_write` encodes them:
+//! record = 01, or between two pieces of a commit: 02 · pieces that are done u64 · items that are done u64
+//!          writes, as `put_write` encodes them:
 //!          position text → hash of the selectors u64 · pointer of the consumer's first transaction u64
 //!          the last key that was copied of the first uncopied table → empty, or no value before that table's first row
 //!          for each uncopied table: name → 01 for counters, else 00
 //!          for each table that a restart has to empty: name → 02
 //!          for each table that a new consumer has to claim: name → 03
 //! ```
+//!
+//! Release `d8ee047b` refuses the form 02. It would otherwise repeat the effects of the pieces that are done.
 
 use std::collections::VecDeque;
 
-use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
+use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 
 use crate::error::Error;
 use crate::store::StoreError;
 
-const FORMAT: u8 = 1;
+const BETWEEN_COMMITS: u8 = 1;
+const BETWEEN_PIECES: u8 = 2;
 const TO_EMPTY: u8 = 2;
 const TO_CLAIM: u8 = 3;
 /// The hash of the selectors in a lost record.
@@ -29,6 +33,8 @@ const UNKNOWN_SELECTORS: u64 = 0;
 pub(super) struct Record {
     /// The position up to which the consumer has had every commit.
     pub position: FeedPosition,
+    /// Set if the consumer has had a part of the commit that directly follows `position`.
+    pub unfinished: Option<Unfinished>,
     /// A hash of the selectors with which the consumer has started.
     pub selectors: u64,
     /// The transaction that has created the record. All the consumer's other transactions have higher pointers.
@@ -41,6 +47,13 @@ pub(super) struct Record {
     pub to_empty: Vec<String>,
     /// The tables that the consumer has to own before it starts. Only a claim record has any.
     pub to_claim: Vec<String>,
+}
+
+/// How much of a split commit has taken effect (`split.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Unfinished {
+    pub pieces: u64,
+    pub items: usize,
 }
 
 /// A table that a consumer's first copy has not finished.
@@ -60,6 +73,7 @@ impl Record {
     ) -> Record {
         Record {
             position,
+            unfinished: None,
             selectors,
             started,
             uncopied: uncopied.into(),
@@ -97,6 +111,17 @@ impl Record {
         !self.to_empty.is_empty()
     }
 
+    /// The number of the commit of which the consumer has had only a part.
+    pub fn unfinished_commit(&self) -> Option<CommitNumber> {
+        self.unfinished.map(|_| CommitNumber(self.position.csn.0 + 1))
+    }
+
+    /// Moves the record on. If an operator has made the consumer skip a split commit, its remaining pieces are skipped.
+    pub fn advance(&mut self, to: FeedPosition) {
+        self.unfinished.take_if(|_| to.csn > self.position.csn);
+        self.position = to;
+    }
+
     /// Whether the consumer gets the change of this key by the transaction `writer` from the feed. Otherwise the
     /// change is part of the row that the first copy has yet to deliver.
     pub fn takes_from_feed(&self, table: &str, key: &[u8], writer: WritePointer) -> bool {
@@ -125,7 +150,12 @@ impl Record {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![FORMAT];
+        let mut out = match self.unfinished {
+            None => vec![BETWEEN_COMMITS],
+            Some(Unfinished { pieces, items }) => {
+                [&[BETWEEN_PIECES][..], &pieces.to_be_bytes(), &(items as u64).to_be_bytes()].concat()
+            }
+        };
         let numbers = [self.selectors.to_be_bytes(), self.started.0.to_be_bytes()].concat();
         put_write(&mut out, self.position.to_string().as_bytes(), Some(&numbers));
         match &self.copied_to {
@@ -149,7 +179,17 @@ impl Record {
     }
 
     fn parse(bytes: &[u8]) -> Option<Record> {
-        let mut fields = Writes::new(bytes.strip_prefix(&[FORMAT])?).ok()?;
+        let (unfinished, writes) = match bytes.split_first()? {
+            (&BETWEEN_COMMITS, writes) => (None, writes),
+            (&BETWEEN_PIECES, rest) => {
+                let (pieces, rest) = rest.split_first_chunk()?;
+                let (items, writes) = rest.split_first_chunk()?;
+                let items = u64::from_be_bytes(*items).try_into().ok()?;
+                (Some(Unfinished { pieces: u64::from_be_bytes(*pieces), items }), writes)
+            }
+            _ => return None,
+        };
+        let mut fields = Writes::new(writes).ok()?;
         let (position, numbers) = fields.next()?;
         let ([selectors, started], []) = numbers?.as_chunks() else { return None };
         let (copied_to, has_copied) = fields.next()?;
@@ -166,6 +206,7 @@ impl Record {
         }
         Some(Record {
             position: str::from_utf8(position).ok()?.parse().ok()?,
+            unfinished,
             selectors: u64::from_be_bytes(*selectors),
             started: WritePointer(u64::from_be_bytes(*started)),
             uncopied,

@@ -202,9 +202,10 @@ fn commit(commit: &Committed, form: KeyForm) -> Result<Value, Error> {
     });
     let messages = commit.messages.iter().map(|it| json!({"topic": it.topic, "payload": bytes_text(&it.payload)}));
     let cleared = commit.cleared.as_ref().map(|it| json!({"table": it.table, "dropped": it.is_dropped}));
+    let piece = commit.piece.map(|it| json!({"number": it.number, "is_last": it.is_last}));
     Ok(json!({
         "position": commit.position.to_string(), "pointer": commit.tx.to_string(), "label": commit.label,
-        "token_name": commit.token_name, "is_copy": commit.is_copy, "cleared": cleared,
+        "token_name": commit.token_name, "is_copy": commit.is_copy, "cleared": cleared, "piece": piece,
         "changes": changes.collect::<Result<Value, Error>>()?, "messages": Value::from_iter(messages),
     }))
 }

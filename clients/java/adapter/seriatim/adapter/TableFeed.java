@@ -44,12 +44,17 @@ final class TableFeed {
         result.put("changes", Results.map(commit.changes(), change -> change(op, change)));
         result.put("messages", Results.map(commit.messages(), TableFeed::message));
         result.put("is_copy", commit.isCopy());
+        result.put("piece", commit.piece().map(TableFeed::piece).orElse(null));
         result.put("cleared", commit.cleared().map(TableFeed::cleared).orElse(null));
         return result;
     }
 
     private static Map<String, Object> message(Commit.Message message) {
         return Map.of("topic", message.topic(), "payload", Results.text(message.payloadBytes()));
+    }
+
+    private static Map<String, Object> piece(Commit.Piece piece) {
+        return Map.of("number", piece.number(), "is_last", piece.isLast());
     }
 
     private static Map<String, Object> cleared(Commit.Cleared cleared) {

@@ -71,6 +71,17 @@ pub enum Effect<'a> {
     Dropped(&'a str),
     /// It is no real commit, and its puts are rows of a consumer's first copy.
     Copy,
+    /// It has made these writes and others, which come in the consumer's other transactions.
+    Piece(Piece),
+}
+
+/// The place of a piece in a commit that was too much for one transaction of a consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Piece {
+    /// The first piece of a commit has the number 1.
+    pub number: u64,
+    /// Whether the piece completes its commit.
+    pub is_last: bool,
 }
 
 impl<'a> ExtendedReply<'a> {
@@ -209,9 +220,14 @@ fn put_commits(commits: &[(Commit<'_>, Effect<'_>)], body: &mut Vec<u8>) {
             Effect::Emptied(_) => 1,
             Effect::Dropped(_) => 2,
             Effect::Copy => 3,
+            Effect::Piece(_) => 4,
         });
         if let Effect::Emptied(table) | Effect::Dropped(table) = effect {
             put_text(body, table);
+        }
+        if let Effect::Piece(piece) = effect {
+            put_varint(body, piece.number);
+            body.push(piece.is_last.into());
         }
     }
 }
@@ -223,6 +239,7 @@ fn take_commit<'a>(reader: &mut Reader<'a>) -> Result<(Commit<'a>, Effect<'a>), 
         1 => Effect::Emptied(reader.text("table")?),
         2 => Effect::Dropped(reader.text("table")?),
         3 => Effect::Copy,
+        4 => Effect::Piece(Piece { number: reader.varint()?, is_last: take_bool(reader)? }),
         code => return Err(DecodeError::UnknownNumber { what: "effect of a commit", code: code.into() }),
     };
     Ok((commit, effect))

@@ -114,10 +114,37 @@ public final class Commit {
         }
     }
 
+    /** The place of a piece in a commit that was too much for one transaction of a consumer. */
+    public static final class Piece {
+        private final long number;
+        private final boolean last;
+
+        private Piece(Decoder in) {
+            number = in.varint();
+            last = in.u8() != 0;
+        }
+
+        /** The first piece of a commit has the number 1. */
+        public long number() {
+            return number;
+        }
+
+        /** Whether the piece completes its commit. */
+        public boolean isLast() {
+            return last;
+        }
+
+        @Override
+        public String toString() {
+            return "piece " + number + (last ? ", the last" : "");
+        }
+    }
+
     private static final int ORDINARY = 0;
     private static final int EMPTIED = 1;
     private static final int DROPPED = 2;
     private static final int COPY = 3;
+    private static final int PIECE = 4;
 
     private final String position;
     private final long id;
@@ -128,6 +155,7 @@ public final class Commit {
     private final List<Message> messages = new ArrayList<>();
     private final Cleared cleared;
     private final boolean copy;
+    private final Piece piece;
 
     Commit(Decoder in, boolean extended) {
         String[] positionAndToken = in.text().split(" ", 2);
@@ -147,10 +175,11 @@ public final class Commit {
             }
         }
         int sort = extended ? in.u8() : ORDINARY;
-        if (sort > COPY) {
+        if (sort > PIECE) {
             throw Decoder.malformed("a commit of kind " + sort);
         }
         copy = sort == COPY;
+        piece = sort == PIECE ? new Piece(in) : null;
         cleared =
                 sort == EMPTIED || sort == DROPPED ? new Cleared(in.text(), sort == DROPPED) : null;
     }
@@ -206,6 +235,14 @@ public final class Commit {
     /** Whether it is no transaction, but has rows of a consumer's first copy, as puts. */
     public boolean isCopy() {
         return copy;
+    }
+
+    /**
+     * Present if a consumer gets only some of the commit's changes and messages now. All pieces of
+     * a commit have the same position.
+     */
+    public Optional<Piece> piece() {
+        return Optional.ofNullable(piece);
     }
 
     @Override

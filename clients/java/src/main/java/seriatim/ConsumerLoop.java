@@ -17,6 +17,9 @@ final class ConsumerLoop<E extends Exception> {
     /** The stored positions are in a table with this prefix, in which no application writes. */
     private static final String RESERVED_TABLES = "seriatim.";
 
+    /** The cursor of a client that knows pieces and tickets, and has no ticket to return. */
+    private static final String NO_TICKET = "-";
+
     private final Engine engine;
     private final TableRunner runner;
     private final long timeout;
@@ -32,6 +35,9 @@ final class ConsumerLoop<E extends Exception> {
     /** Identifies the stored position at which the latest batch has started, or is null. */
     private String batchStart;
 
+    /** The cursor for the next request. */
+    private String cursor = NO_TICKET;
+
     /** The consumer returns if nothing has come by then. */
     private long idleAt;
 
@@ -40,6 +46,12 @@ final class ConsumerLoop<E extends Exception> {
         private final long waitEnd;
         private long pointer;
 
+        /** Empty unless the server can make the work smaller. */
+        private String ticket = "";
+
+        /** The end of the lifetime, with which a ticket starts. */
+        private long workEnd = Time.NEVER;
+
         ConsumeCall(long wait) {
             super(engine, timeout + wait, Op.FOLLOW_EXTENDED, null, null);
             waitEnd = Time.now() + wait;
@@ -47,7 +59,7 @@ final class ConsumerLoop<E extends Exception> {
 
         @Override
         void encode(Encoder out, Exchange exchange) {
-            options.filter().encode(out.u8(CONSUME).text(name).text(""), !options.wantsCopy());
+            options.filter().encode(out.u8(CONSUME).text(name).text(cursor), !options.wantsCopy());
             options.transaction().encodeBegin(out, false, run, function.getClass().hashCode());
             out.varint(Time.millisLeft(waitEnd)).varint(options.batch());
             for (byte[] table : options.rebuiltTables()) {
@@ -57,7 +69,11 @@ final class ConsumerLoop<E extends Exception> {
 
         @Override
         void reply(Decoder in, Exchange exchange) {
-            in.sized(); // a follower's cursor
+            ticket = in.text();
+            if (ticket.matches("[0-9]{1,9} .*")) {
+                long millis = Long.parseLong(ticket.substring(0, ticket.indexOf(' ')));
+                workEnd = Time.now() + millis * Time.MILLISECOND;
+            }
             super.reply(in, exchange);
         }
 
@@ -105,8 +121,9 @@ final class ConsumerLoop<E extends Exception> {
                 }
                 continue;
             }
+            cursor = NO_TICKET;
             if (call.pointer != 0) {
-                apply(call.pointer, commits);
+                apply(call, commits);
             } else if (Time.now() >= idleAt) {
                 return;
             } else {
@@ -121,7 +138,7 @@ final class ConsumerLoop<E extends Exception> {
         failures = 0;
     }
 
-    private void apply(long pointer, List<Commit> commits) throws E {
+    private void apply(ConsumeCall call, List<Commit> commits) throws E {
         String start = startOf(commits);
         if (!Objects.equals(start, batchStart)) {
             // Another process of this consumer has succeeded, so any failures were lost races.
@@ -130,10 +147,12 @@ final class ConsumerLoop<E extends Exception> {
         batchStart = start;
         commits.removeIf(Commit::isOnlyAPosition);
         HostedTransaction tx =
-                HostedTransaction.ofConsumer(engine, timeout, options.transaction(), pointer);
+                HostedTransaction.ofConsumer(
+                        engine, timeout, options.transaction(), call.pointer, call.workEnd);
         TableFunction<Void, E> applyAll =
                 transaction -> {
                     for (Commit commit : commits) {
+                        tx.checkWork(false);
                         function.accept(transaction, commit);
                     }
                     return null;
@@ -144,7 +163,11 @@ final class ConsumerLoop<E extends Exception> {
             startRun();
         } catch (Throwable e) {
             tx.close();
-            if (!recoversFrom(tx.sourceOf(e), tx, e)) {
+            if (call.workEnd != Time.NEVER && isLost(tx, e)) {
+                cursor = tx.wasTooLarge() ? call.ticket : NO_TICKET;
+                runner.report(options.transaction(), attemptNumber(), tx, e, true);
+                Retries.sleep(Time.pause(1, failures++));
+            } else if (!recoversFrom(tx.sourceOf(e), tx, e)) {
                 throw e;
             }
         }
@@ -153,14 +176,23 @@ final class ConsumerLoop<E extends Exception> {
         }
     }
 
-    /** The pieces of a first copy may share a position, so their first row tells them apart. */
+    /** Whether the transaction has failed in a way that less work may avoid. */
+    private static boolean isLost(HostedTransaction tx, Throwable error) {
+        if (!(error instanceof Exception) || error instanceof InterruptedException) {
+            return false;
+        }
+        TableCall<?> failed = tx.sourceOf(error);
+        return tx.needsLessWork() || failed != null && failed.error() instanceof LostException;
+    }
+
+    /** The parts of a first copy may share a position, so their first row tells them apart. */
     private static String startOf(List<Commit> commits) {
         if (commits.isEmpty()) {
             return null;
         }
         Commit first = commits.get(0);
         if (!first.isCopy() || first.changes().isEmpty()) {
-            return first.position();
+            return first.position() + " " + first.piece().map(Commit.Piece::number).orElse(0L);
         }
         Commit.Change row = first.changes().get(0);
         return row.table() + " " + Arrays.toString(row.keyBytes());

@@ -55,6 +55,14 @@ final class HostedTransaction {
     /** The function has outlasted the lifetime. Only the thread of the run uses this field. */
     private boolean slow;
 
+    /** The end of its lifetime, if it has a consumer's work that the server can make smaller. */
+    private long workEnd = Time.NEVER;
+
+    /** Set once that work cannot commit any more. */
+    private LostException tooMuchWork;
+
+    private boolean tooLarge;
+
     /** The number of the user's calls that hold the lock or wait for it. */
     private final AtomicInteger calls = new AtomicInteger();
 
@@ -108,12 +116,38 @@ final class HostedTransaction {
 
     /** For a transaction that the server has just begun, and has moved a consumer's position in. */
     static HostedTransaction ofConsumer(
-            Engine engine, long timeout, TableOptions options, long pointer) {
+            Engine engine, long timeout, TableOptions options, long pointer, long workEnd) {
         HostedTransaction tx = new HostedTransaction(engine, timeout, Time.NEVER, options, 0, 0);
         tx.pointer = pointer;
         tx.begunAt = tx.createdAt;
         tx.hasServerWrites = true;
+        tx.workEnd = workEnd;
         return tx;
+    }
+
+    /** Fails a consumer's transaction that cannot commit any more, if it can get less work. */
+    void checkWork(boolean isTooLarge) {
+        if (workEnd == Time.NEVER || !isTooLarge && Time.now() < workEnd) {
+            return;
+        }
+        String why =
+                "the consumer's work is too much for one transaction: its next attempt gets less";
+        use(
+                () -> {
+                    tooLarge = isTooLarge;
+                    tooMuchWork = new LostException(why, true);
+                    throw tooMuchWork;
+                });
+    }
+
+    /** After {@link #close}: whether {@link #checkWork} has failed it. */
+    boolean needsLessWork() {
+        return tooMuchWork != null;
+    }
+
+    /** After {@link #close}: whether the size of its writes was the reason. */
+    boolean wasTooLarge() {
+        return tooLarge;
     }
 
     /** Runs one of the user's calls under the lock, if the transaction can go on. */
@@ -128,6 +162,9 @@ final class HostedTransaction {
             }
             if (failed != null) {
                 throw failed.error().here();
+            }
+            if (tooMuchWork != null) {
+                throw tooMuchWork.here();
             }
             if (sending) {
                 throw new IllegalStateException(
@@ -178,10 +215,9 @@ final class HostedTransaction {
         }
         use(
                 () -> {
-                    Arguments.require(
-                            writtenBytes + write.size() <= WRITTEN_BYTES_MAX,
-                            "a transaction may write at most 64 MiB: split it, or give a consumer"
-                                    + " a smaller batch");
+                    boolean fits = writtenBytes + write.size() <= WRITTEN_BYTES_MAX;
+                    checkWork(!fits);
+                    Arguments.require(fits, "a transaction may write at most 64 MiB: split it");
                     if (lastWritten != null && key != null) {
                         lastWritten = lastWritten.append(name, key.clone());
                     } else if (lastWritten != null && kind == TableTransaction.ENQUEUE) {
