@@ -50,6 +50,7 @@ type runState struct {
 	hasReturned    atomic.Bool // the function has
 	functionEnd    time.Time
 	interrupted    context.Context // of the worker whose save this is, or nil: see contextOfCall
+	work           *assignment     // nil unless the transaction is a consumer's
 }
 
 type tableBegin struct {

@@ -56,6 +56,7 @@ const (
 	commitEmptied
 	commitDropped
 	commitCopy
+	commitPiece
 )
 
 const (

@@ -34,6 +34,7 @@ pub(crate) use self::waits::Wait;
 use self::waits::Waits;
 use self::watch::Watch;
 use self::workers::IdleWorkers;
+use crate::consume::failure_without_memory;
 use crate::counts::TableCounts;
 use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, needs_logged_database, unavailable};
@@ -514,7 +515,9 @@ impl<'h> Dispatcher<'h> {
             (Some(slot), _) if slot.is_taken() => {
                 Err(invalid(format!("transaction {tx} got a request before the reply to its last one")))
             }
-            (Some(slot), _) => self.check_memory(request, slot.bytes),
+            (Some(slot), _) => self
+                .check_memory(request, slot.bytes)
+                .map_err(|refusal| failure_without_memory(slot.run.as_deref(), refusal)),
         };
         if let Err(failure) = checked {
             self.remove(connection, tx);

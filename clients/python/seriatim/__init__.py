@@ -36,7 +36,7 @@ from .messages import Batch, Cause, CleanBound, HotId, ServerState, State, Statu
 from .participant import Participant
 from .snapshot import Snapshot
 from .table_jobs import FailedJob, Job
-from .table_messages import Change, Cleared, Committed, Entry, Message, Page, TableInfo
+from .table_messages import Change, Cleared, Committed, Entry, Message, Page, Piece, TableInfo
 from .table_run import Attempt, Done
 from .tables import Follower, Scan, Tables, TableSnapshot, TableTransaction, open_tables
 from .tuples import Float32, pack, unpack
@@ -75,6 +75,7 @@ __all__ = [
     "Outcome",
     "Overloaded",
     "Page",
+    "Piece",
     "Participant",
     "ProtocolError",
     "Scan",
