@@ -10,6 +10,7 @@ mod export;
 mod holder;
 mod import;
 mod init;
+mod jobs;
 mod manage;
 mod move_to_stores;
 mod moves;
@@ -41,6 +42,9 @@ pub enum TablesCommand {
     Entries(entries::EntriesCommand),
     #[command(flatten)]
     Manage(manage::ManageCommand),
+    /// List the job queues; list, retry and cancel their jobs
+    #[command(subcommand)]
+    Jobs(jobs::JobsCommand),
     /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
     #[command(after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables init --data bank")]
     Init(init::InitArgs),
@@ -123,6 +127,7 @@ pub fn run(command: &mut TablesCommand) -> Outcome {
         TablesCommand::Setup(args) => setup::run(args),
         TablesCommand::Entries(command) => entries::run(command),
         TablesCommand::Manage(command) => manage::run(command),
+        TablesCommand::Jobs(command) => jobs::run(command),
         TablesCommand::Init(args) => init::run(args),
         TablesCommand::Convert(args) => convert::run(args),
         TablesCommand::Upgrade(args) => upgrade::run(args),

@@ -1,6 +1,7 @@
 //! `seriatim tables` on embedded databases. `external/tables.rs` has the tests with Redis and PostgreSQL.
 
 mod damage;
+mod jobs;
 mod kept_backups;
 mod moments;
 mod monitoring;

@@ -85,7 +85,7 @@ use crate::tx::view::View;
 #[derive(Clone)]
 pub struct Db {
     backend: Arc<Backend>,
-    label: Option<Arc<str>>,
+    pub(crate) label: Option<Arc<str>>,
     /// The name that commits record, if this is an operator's command that has shown a token to a table server.
     pub(crate) token_name: Option<Arc<str>>,
     /// The caller has said that its transactions may commit inside the closure of another transaction.

@@ -34,7 +34,7 @@
 //! | `hosted/read_only.rs` | transactions that can only read, while the sequencer's log has no space |
 //! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
-//! | `hosted/sizes.rs` | counts or estimates the rows and bytes of a table |
+//! | `hosted/sizes.rs` | counts or estimates the rows and bytes of a table; recognises a queue, and finds its oldest due job |
 //! | `hosted/store_calls.rs` | calls the stores on behalf of an operator's command |
 //! | `hosted/timeout_margin.rs` | lengthens a short timeout at the sequencer, so that the server can abort in time |
 //! | `hosted/watch.rs` | decides whether the server reaches enough of its stores to be ready |
@@ -81,7 +81,7 @@ pub use self::memory::{Misses, ReadContext, Recalled};
 use self::read_only::{ReadOnlyIds, is_read_only};
 pub use self::run::{Run, Turn};
 pub use self::single::SingleRead;
-pub use self::sizes::{Accuracy, TableSize};
+pub use self::sizes::{Accuracy, QueueSize, TableContent, TableSize, queue_of_table};
 use self::timeout_margin::TimeoutMargin;
 pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::admin::transfer;

@@ -82,3 +82,15 @@ pub trait Rows {
     /// Puts a value, or with `None` deletes the key.
     fn write(&mut self, at: (&str, Place), key: &[u8], value: Option<&[u8]>) -> Result<(), Error>;
 }
+
+impl Queue<'_> {
+    /// The earliest time from which one of the jobs with these keys is due and has no live worker. Writes nothing.
+    pub(crate) fn unattended_from_ms(&mut self, keys: &[JobKey]) -> Result<Option<u64>, Error> {
+        let times = self.due_jobs(keys)?.into_iter().flatten().map(|job| {
+            // The last renewal outlives an attempt that has failed.
+            let renewed_until_ms = if job.has_lapsed() { job.renewed_until_ms } else { 0 };
+            job.record.key.due_ms.max(renewed_until_ms)
+        });
+        Ok(times.min())
+    }
+}

@@ -181,7 +181,7 @@ impl Routes for Site {
         }
         let sequencer = &self.sequencer;
         match request.uri().path() {
-            "/metrics" => metrics::reply(&self.registry, &request),
+            "/metrics" => metrics::reply(&[&self.registry], &request),
             "/status" => json_or_error(Ok(self.volume.add_to(sequencer.status(self.revision, Names::Shown).await))),
             "/transactions" => json_or_error(sequencer.transactions(Names::Shown).await),
             "/conflicts" => json_or_error(Ok(sequencer.conflicts(Names::Shown))),

@@ -1,15 +1,17 @@
 //! The table server's reports on the admin port: the names and descriptions of its metrics, and in `admin/reports.rs`
-//! the JSON of its other findings.
+//! the JSON of its other findings. `admin/queues.rs` has the metrics of job queues.
 //!
 //! `docs/metrics.md` lists the metrics, and a test compares that page with this list.
 
+mod queues;
 mod reports;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde_json::Value;
 use seriatim_net::table_admin::Metric::{self, Counter, Counters, Gauge, Sizes, Time, Times};
-use seriatim_net::table_admin::{About, Observed, Reporter, Sequencer, SequencerPlace};
+use seriatim_net::table_admin::{About, Observed, QueueMetric, Reporter, Sequencer, SequencerPlace};
 use seriatim_net::{Count, ServerOptions};
 
 use crate::counts::{FAILURES, REQUESTS, TableCounts};
@@ -62,6 +64,12 @@ impl TableServer {
     #[doc(hidden)]
     pub fn watch_backup(&self, state: impl Fn() -> BackupState + Send + Sync + 'static) {
         self.counts().monitoring.backup.get_or_init(|| Box::new(state));
+    }
+
+    /// Shows the names of job queues to every reader of the metrics, and not only to admins. Not a stable API.
+    #[doc(hidden)]
+    pub fn publish_queue_names(&self) {
+        self.counts().monitoring.has_public_queue_names.store(true, Ordering::Relaxed);
     }
 }
 
@@ -128,6 +136,11 @@ impl Observed for TableCounts {
                 Gauge(backup_lag.as_millis().div_ceil(1000) as u64),
             ),
         ]
+    }
+
+    fn queue_metrics(&self, is_for_admin: bool) -> Vec<QueueMetric> {
+        let shows_names = is_for_admin || self.monitoring.has_public_queue_names.load(Ordering::Relaxed);
+        queues::metrics(&self.monitoring.queues(), shows_names)
     }
 
     fn database(&self) -> Value {

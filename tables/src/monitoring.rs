@@ -11,12 +11,15 @@
 //! | `conflicts.rs` | the keys with the most conflicts |
 //! | `database.rs` | the positions of stores and consumers, the last backup, and the alarms about them |
 //! | `sizes.rs` | the thread that measures the tables while somebody looks |
+//! | `queues.rs` | the length, age and failures of each job queue |
 
 pub(crate) mod conflicts;
 pub(crate) mod database;
+pub(crate) mod queues;
 pub(crate) mod sizes;
 pub(crate) mod transactions;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -77,6 +80,8 @@ pub(crate) struct Monitoring {
     pub contended_keys: Mutex<ContendedKeys>,
     pub database: Mutex<DatabaseState>,
     pub sizes: Sizes,
+    /// Whether the metrics name the job queues to everybody. Set before the admin port is served.
+    pub has_public_queue_names: AtomicBool,
     /// Set before the server runs, if its process keeps a backup.
     pub backup: OnceLock<Box<dyn Fn() -> BackupState + Send + Sync>>,
 }

@@ -162,7 +162,7 @@ impl Value<'_> {
 }
 
 /// Plain text as it is, and anything else in quotes with escapes, so that different bytes never give the same line.
-fn shown(bytes: &[u8], as_hex: bool) -> String {
+pub(super) fn shown(bytes: &[u8], as_hex: bool) -> String {
     match as_text(bytes) {
         _ if as_hex => hex(bytes),
         Some(text)

@@ -81,7 +81,7 @@ fn consumer_name(name: &str) -> Result<StoreName, String> {
         .map_err(|error| error.to_string())
 }
 
-fn nonempty_name(name: &str) -> Result<String, String> {
+pub(super) fn nonempty_name(name: &str) -> Result<String, String> {
     if name.is_empty() { Err("a table needs a name".to_owned()) } else { table_name(name) }
 }
 

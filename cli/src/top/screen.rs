@@ -231,6 +231,8 @@ mod tests {
             "ended_slow_transactions": [],
             "contended_keys": [{ "table": "orders", "key": "\"next\"", "is_range": false, "conflicts": 9, "overestimate": 0 }],
             "consumers": [{ "name": "mailer", "dropped": true, "position": 4, "lag_ms": 0, "lag_bytes": 0 }],
+            "queue_count": 1,
+            "queues": [{ "name": format!("q{evil}"), "jobs": 71_234, "jobs_accuracy": "estimated", "oldest_due_ms": 125_000, "failed_attempts": 4 }],
         });
         let database = serde_json::from_value(database).unwrap();
         let details = Ok(serde_json::from_value(details).unwrap());
@@ -253,6 +255,9 @@ mod tests {
             "shop",
             "next",
             "dropped",
+            r"q\u{1b}[2J",
+            "~71000",
+            "2 min 5 s",
             "lost: wiped",
         ];
         for shown in [draw(80, 24), draw(200, 50)] {

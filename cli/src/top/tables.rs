@@ -42,6 +42,22 @@ pub struct Details {
     ended_slow_transactions: Vec<Transaction>,
     contended_keys: Vec<ContendedKey>,
     consumers: Vec<Consumer>,
+    /// A server of an earlier release reports no queues.
+    #[serde(default)]
+    queues: Vec<Queue>,
+    #[serde(default)]
+    queue_count: usize,
+}
+
+#[derive(Clone, Deserialize, Debug)]
+struct Queue {
+    name: String,
+    jobs: Option<u64>,
+    jobs_accuracy: Option<String>,
+    oldest_due_ms: Option<u64>,
+    failed_jobs: Option<u64>,
+    failed_jobs_accuracy: Option<String>,
+    failed_attempts: u64,
 }
 
 #[derive(Clone, Deserialize, Debug)]
@@ -123,6 +139,10 @@ impl TableReport {
             if let Some(lag_ms) = details.consumers.iter().map(|consumer| consumer.lag_ms).max() {
                 parts.push(format!("consumer lag {}", duration(lag_ms)));
             }
+            if let Some(due_ms) = details.queues.iter().filter_map(|queue| queue.oldest_due_ms).max() {
+                let failed: u64 = details.queues.iter().filter_map(|queue| queue.failed_jobs).sum();
+                parts.push(format!("oldest due job {}  given up {failed}", duration(due_ms)));
+            }
         }
         parts.push(self.backup());
         parts.join("  ")
@@ -132,7 +152,11 @@ impl TableReport {
     pub fn panels(&self) -> Vec<Panel> {
         match &self.details {
             Ok(details) => {
-                vec![details.tables(), details.transactions(), details.keys(), details.consumers(), self.stores()]
+                let mut panels = vec![details.tables(), details.transactions(), details.keys(), details.consumers()];
+                // A small screen has no lines to spare for a database without queues.
+                panels.extend((!details.queues.is_empty()).then(|| details.queues()));
+                panels.push(self.stores());
+                panels
             }
             Err(why) => vec![self.stores(), Panel::new("names", &[], Vec::new(), why)],
         }
@@ -167,14 +191,10 @@ impl Details {
         let mut tables = Vec::from_iter(&self.tables);
         tables.sort_by_key(|table| std::cmp::Reverse(table.bytes));
         let entry = |table: &Table| {
-            let (mark, rows) = match table.accuracy.as_deref() {
-                Some("estimated") => ("~", table.rows.map(two_digits)),
-                Some("at_least") => (">", table.rows),
-                _ => ("", table.rows),
-            };
+            let mark = mark_of(table.accuracy.as_deref().unwrap_or_default());
             let cells = vec![
                 table.name.clone(),
-                or_dash(rows.map(|rows| format!("{mark}{rows}"))),
+                rows_or_dash(table.rows, table.accuracy.as_deref()),
                 or_dash(table.bytes.map(|bytes| format!("{mark}{}", size(bytes)))),
                 table.age_ms.map_or_else(|| "measuring".to_owned(), duration),
             ];
@@ -234,6 +254,44 @@ impl Details {
         let columns = [Column::number("unread", 10), Column::number("position", 12), Column::number("lag", 11)];
         Panel::new("consumer", &columns, self.consumers.iter().map(entry).collect(), "none is registered")
     }
+
+    fn queues(&self) -> Panel {
+        let entry = |queue: &Queue| Entry {
+            cells: vec![
+                queue.name.clone(),
+                rows_or_dash(queue.jobs, queue.jobs_accuracy.as_deref()),
+                or_dash(queue.oldest_due_ms.filter(|ms| *ms > 0).map(duration)),
+                queue.failed_attempts.to_string(),
+                rows_or_dash(queue.failed_jobs, queue.failed_jobs_accuracy.as_deref()),
+            ],
+            is_alarming: queue.failed_jobs > Some(0),
+        };
+        let columns = [
+            Column::number("jobs", 10),
+            Column::number("oldest due", 11),
+            Column::number("failed attempts", 15),
+            Column::number("given up", 9),
+        ];
+        Panel::new("queue", &columns, self.queues.iter().map(entry).collect(), "").of_total(self.queue_count)
+    }
+}
+
+/// The sign before a number that has this accuracy.
+fn mark_of(accuracy: &str) -> &'static str {
+    match accuracy {
+        "estimated" => "~",
+        "at_least" => ">",
+        _ => "",
+    }
+}
+
+/// A number of rows, with the digits and the sign that its accuracy calls for.
+pub fn rows_text(rows: u64, accuracy: &str) -> String {
+    format!("{}{}", mark_of(accuracy), if accuracy == "estimated" { two_digits(rows) } else { rows })
+}
+
+fn rows_or_dash(rows: Option<u64>, accuracy: Option<&str>) -> String {
+    or_dash(rows.map(|rows| rows_text(rows, accuracy.unwrap_or_default())))
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

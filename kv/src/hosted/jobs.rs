@@ -1,6 +1,8 @@
 //! Job queues in a table server. `jobs.rs` at the crate's root has their rules. This file runs those rules in a client's
 //! transaction, `jobs/workers.rs` in the server's own transactions, and `jobs/queues.rs` feeds the board.
+//! `jobs/operators.rs` runs the rules for an operator's commands.
 
+mod operators;
 mod queues;
 mod workers;
 

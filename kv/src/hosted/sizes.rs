@@ -1,13 +1,15 @@
 //! Measures the rows and bytes of a table, for the live page of a table server.
 //!
 //! No commit keeps a count, so the rows have to be read. A small table is counted, and the size of a larger one is
-//! estimated from a sample (`sizes/estimate.rs`). Either way the work for one table has a fixed limit.
+//! estimated from a sample (`sizes/estimate.rs`). Either way the work for one table has a fixed limit. `sizes/queue.rs`
+//! adds what a job queue needs.
 //!
 //! The reads go past the cache of rows. Each page takes a new snapshot, which no transaction or hold protects, so a
 //! measurement never keeps the stores from overwriting a value. A table that changes meanwhile is therefore not counted
 //! as of one moment. A size that the page shows may be minutes old, and an estimate may be too low for skewed keys.
 
 mod estimate;
+mod queue;
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -17,6 +19,7 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 pub use self::estimate::{Accuracy, TableSize};
 use self::estimate::{Halt, MeasuredRow, RowPage};
+pub use self::queue::{QueueSize, TableContent, queue_of_table};
 use super::Host;
 use crate::counter::rows as adds;
 use crate::error::Error;
@@ -27,6 +30,9 @@ use crate::store::{Page, Row};
 
 /// The start of the names of the database's own tables.
 const INTERNAL_PREFIX: &str = "seriatim.";
+
+/// Looks at a page of a measurement. It also gets the page's snapshot, and the table in that snapshot's generation.
+type VisitPage<'a> = dyn FnMut(&Driver, &Snapshot, &Table, &RowPage) -> Result<(), Error> + 'a;
 
 impl Host {
     /// The number of the sequencer's last commit. No table changes while it stays the same.
@@ -57,6 +63,15 @@ impl Host {
         table: &Table,
         pause: &mut dyn FnMut() -> ControlFlow<()>,
     ) -> Result<Option<TableSize>, Error> {
+        self.measure_pages(table, pause, &mut |_, _, _, _| Ok(()))
+    }
+
+    fn measure_pages(
+        &self,
+        table: &Table,
+        pause: &mut dyn FnMut() -> ControlFlow<()>,
+        visit: &mut VisitPage<'_>,
+    ) -> Result<Option<TableSize>, Error> {
         let driver = self.db.backend().logged("measure tables")?;
         let table = &self.db.in_current_generation(table)?;
         let mut read = |range: Range<&[u8]>, rows_max: usize| -> Result<RowPage, Halt> {
@@ -65,10 +80,11 @@ impl Host {
             }
             let page = self.at_new_snapshot(driver, |snapshot| {
                 let reader = Reader { source: driver.view(snapshot), snapshot };
-                match table.is_counters() {
-                    true => page_of_counters(reader, table, range, rows_max),
-                    false => page_of_values(reader, table, range, rows_max),
-                }
+                let page = match table.is_counters() {
+                    true => page_of_counters(reader, table, range, rows_max)?,
+                    false => page_of_values(reader, table, range, rows_max)?,
+                };
+                visit(driver, snapshot, table, &page).map(|()| page)
             });
             page.map_err(|error| Halt::Failed(Box::new(error)))
         };

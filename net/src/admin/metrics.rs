@@ -7,6 +7,7 @@ use hyper::body::Incoming;
 use hyper::header::ACCEPT;
 use hyper::{Request, StatusCode};
 use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -28,9 +29,10 @@ use crate::mutex::lock;
 use crate::tephra::TephraCounts;
 
 /// The response to `GET /metrics`.
-pub(super) fn reply(registry: &Registry, request: &Request<Incoming>) -> Reply {
+pub(super) fn reply(registries: &[&Registry], request: &Request<Incoming>) -> Reply {
     let mut page = String::new();
-    if prometheus_client::encoding::text::encode(&mut page, registry).is_err() {
+    let encoded = registries.iter().try_for_each(|registry| encode_registry(&mut page, registry));
+    if encoded.and_then(|()| encode_eof(&mut page)).is_err() {
         return text(StatusCode::INTERNAL_SERVER_ERROR, "cannot encode the metrics\n");
     }
     let accepted = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();

@@ -6,8 +6,10 @@
 //! **Names.** Reading the port needs no token, but only an admin sees the name of a table, a key, a consumer or a
 //! token, or a label. `/details` has those names, and the other routes show `null` in their place. An admin's request
 //! comes from loopback, because tokens would travel unencrypted otherwise. If the server has tokens, the request also
-//! carries an admin token. Metrics never have such a name.
+//! carries an admin token. The only such names in the metrics are those of job queues. Others get these metrics for all
+//! queues together, unless the operator has made the names public.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,6 +55,8 @@ pub trait Observed: Send + Sync {
     fn rejections(&self) -> Arc<[Count]>;
     /// The name, description and value of each metric.
     fn metrics(&self) -> Vec<(&'static str, &'static str, Metric<'_>)>;
+    /// The metrics of job queues, as an admin or anybody else gets them.
+    fn queue_metrics(&self, is_for_admin: bool) -> Vec<QueueMetric>;
     /// The part `database` of `/status`, which has nothing that the server's clients have named.
     fn database(&self) -> Value;
     /// The body of `/details`, which only admins get.
@@ -73,6 +77,19 @@ pub enum Metric<'a> {
     Counters(Vec<(&'static str, &'a Count)>),
     /// A distribution of microseconds for each kind.
     Times(&'a [&'static str], &'a [Histogram]),
+}
+
+/// A metric with the label `queue`. `/status` does not show it.
+#[derive(Debug)]
+pub struct QueueMetric {
+    /// The name, without the prefix that all metrics of a table server have.
+    pub name: &'static str,
+    /// The description.
+    pub help: &'static str,
+    /// Whether the values are counts since the start, and not current values.
+    pub is_counter: bool,
+    /// The value for each label.
+    pub values: BTreeMap<String, u64>,
 }
 
 /// Properties of a table server that are fixed while it runs.
@@ -346,7 +363,13 @@ impl Routes for Site {
         }
         let access = reporter.access(&request);
         match request.uri().path() {
-            "/metrics" => metrics::reply(&self.registry, &request),
+            "/metrics" => {
+                // A collector cannot see who asks, so each request gets a registry of its own for the queues.
+                let mut of_queues = Registry::with_prefix("seriatim_tables");
+                let queue_metrics = reporter.server.queue_metrics(access == Access::Admin);
+                of_queues.register_collector(Box::new(QueueMetrics(queue_metrics)));
+                metrics::reply(&[&self.registry, &of_queues], &request)
+            }
             "/status" => json_or_error(Ok(self.volume.add_to(reporter.status(access).await))),
             "/details" => json_or_error(access.require_admin().map(|()| reporter.server.details())),
             "/transactions" => json_or_error(reporter.transactions(access).await),
@@ -358,6 +381,26 @@ impl Routes for Site {
             },
             _ => reporter.health().await,
         }
+    }
+}
+
+#[derive(Debug)]
+struct QueueMetrics(Vec<QueueMetric>);
+
+impl Collector for QueueMetrics {
+    fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
+        for QueueMetric { name, help, is_counter, values } in &self.0 {
+            let of_type = if *is_counter { MetricType::Counter } else { MetricType::Gauge };
+            let mut family = out.encode_descriptor(name, help, None, of_type)?;
+            for (queue, &value) in values {
+                let labels = [("queue", queue.as_str())];
+                match is_counter {
+                    true => ConstCounter::new(value).encode(family.encode_family(&labels)?)?,
+                    false => ConstGauge::new(value).encode(family.encode_family(&labels)?)?,
+                }
+            }
+        }
+        Ok(())
     }
 }
 

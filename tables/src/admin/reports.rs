@@ -9,18 +9,20 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use seriatim_core::StoreName;
 use seriatim_core::feed::{HolderInfo, HolderKind};
-use seriatim_kv::hosted::{Accuracy, StoreTrouble};
+use seriatim_kv::hosted::StoreTrouble;
 use seriatim_net::{Clock, SystemClock};
 
 use crate::lock;
 use crate::monitoring::Monitoring;
 use crate::monitoring::conflicts::ContendedKey;
 use crate::monitoring::database::DatabaseState;
+use crate::monitoring::queues::QueueFigures;
 use crate::monitoring::sizes::KnownTable;
 use crate::monitoring::transactions::Listed;
 
 const KEYS_LISTED: usize = 20;
 const CONSUMERS_LISTED: usize = 100;
+const QUEUES_LISTED: usize = 100;
 
 fn ms(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
@@ -79,6 +81,12 @@ fn store(state: &DatabaseState, name: &StoreName, holder: Option<&HolderInfo>) -
 pub(super) fn details(monitoring: &Monitoring) -> Value {
     let now = Instant::now();
     let sizes = monitoring.sizes.ask();
+    let mut queues = monitoring.queues();
+    // The age counts in minutes, so that the queues whose workers keep up do not change places all the time.
+    queues.sort_by_key(|queue| {
+        let has_failed_jobs = queue.failed_jobs.is_some_and(|size| size.rows > 0);
+        Reverse((has_failed_jobs, queue.oldest_due_ms.unwrap_or(0) / 60_000))
+    });
     let keys = lock(&monitoring.contended_keys).list(now);
     let list = lock(&monitoring.transactions);
     let open = Vec::from_iter(list.open.iter().map(|open| transaction(open, None)));
@@ -94,22 +102,32 @@ pub(super) fn details(monitoring: &Monitoring) -> Value {
         "ended_slow_transactions": ended,
         "contended_keys": Vec::from_iter(keys.iter().take(KEYS_LISTED).map(contended_key)),
         "consumers": consumers(&lock(&monitoring.database)),
+        "queue_count": queues.len(),
+        "queues": Vec::from_iter(queues.iter().take(QUEUES_LISTED).map(queue)),
+    })
+}
+
+fn queue(queue: &QueueFigures) -> Value {
+    json!({
+        "name": queue.name,
+        "jobs": queue.jobs.map(|size| size.rows),
+        "jobs_accuracy": queue.jobs.map(|size| size.accuracy.name()),
+        "oldest_due_ms": queue.oldest_due_ms,
+        "failed_jobs": queue.failed_jobs.map(|size| size.rows),
+        "failed_jobs_accuracy": queue.failed_jobs.map(|size| size.accuracy.name()),
+        "failed_attempts": queue.failures.attempts,
+        "given_up_jobs": queue.failures.given_up,
     })
 }
 
 fn table(known: &KnownTable, now: Instant) -> Value {
-    let accuracy = known.size.map(|size| match size.accuracy {
-        Accuracy::Counted => "counted",
-        Accuracy::Estimated => "estimated",
-        Accuracy::AtLeast => "at_least",
-    });
     json!({
         "name": known.table.name(),
         "counters": known.table.is_counters(),
         "time_to_live_ms": known.table.time_to_live().map(ms),
         "rows": known.size.map(|size| size.rows),
         "bytes": known.size.map(|size| size.bytes),
-        "accuracy": accuracy,
+        "accuracy": known.size.map(|size| size.accuracy.name()),
         "age_ms": known.measured_at.map(|at| ms(now.saturating_duration_since(at))),
     })
 }

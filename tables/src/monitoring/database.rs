@@ -10,7 +10,7 @@ use std::time::Duration;
 use seriatim_core::StoreName;
 use seriatim_core::feed::FeedInfo;
 use seriatim_core::text::escape;
-use seriatim_kv::hosted::{Host, StoreTrouble};
+use seriatim_kv::hosted::{FailureCounts, Host, StoreTrouble};
 use seriatim_net::{Clock, SystemClock};
 use seriatim_wire::AlarmInfo;
 
@@ -33,6 +33,8 @@ pub(crate) struct DatabaseState {
     pub last_backup_ms: Option<u64>,
     /// The number of ranges of keys in which damage to the embedded store has cost rows.
     pub damaged_ranges: u64,
+    /// The job queues whose workers this server has served, with the failures that it has recorded.
+    pub queue_failures: Vec<(String, FailureCounts)>,
 }
 
 impl Monitoring {
@@ -47,6 +49,8 @@ impl Monitoring {
             setup.alarms.set(AlarmInfo::BACKUP_DAMAGED, backup.is_damaged);
         }
         self.watch_files(host);
+        let queue_failures = host.queue_failures();
+        lock(&self.database).queue_failures = queue_failures;
         let (feed, last_backup) = (host.feed_info(), host.db().last_backup_ms());
         let now_ms = SystemClock::default().wall_ms();
         let mut state = lock(&self.database);

@@ -1,4 +1,4 @@
-//! The flags that say when a table server warns of a slow transaction or of an old backup.
+//! The flags that say when a table server warns of a slow transaction or of an old backup, and what its metrics show.
 
 use std::time::Duration;
 
@@ -17,6 +17,10 @@ pub struct MonitoringArgs {
     /// Otherwise 26 h, and no alarm for a database that has never had a backup
     #[arg(long, value_name = "S")]
     backup_alarm_secs: Option<u32>,
+    /// Name the job queues in /metrics for every reader, such as a Prometheus on another machine. Otherwise only admins
+    /// get the names, and others get the figures of all queues together
+    #[arg(long)]
+    pub public_queue_names: bool,
 }
 
 impl MonitoringArgs {

@@ -79,6 +79,9 @@ impl Running<'_> {
         let storage = format!("{} database in {place}", started.kind);
         let about = About { revision: REVISION, address, database, storage, durable: args.is_durable() };
         let member = own_sequencer.as_mut().and_then(|own| own.observed.take());
+        if args.monitoring.public_queue_names {
+            server.publish_queue_names();
+        }
         let reporter = server.observe(about, &options, member, args.monitoring.thresholds(backup.is_some()))?;
         let _admin = admin.map(|admin| admin.serve_tables(reporter.clone())).transpose()?;
         args.listeners.write_ports(&[

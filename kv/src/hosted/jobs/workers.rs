@@ -146,7 +146,7 @@ impl Host {
     }
 
     /// Repeats a transaction that loses a conflict.
-    fn until_committed<T>(&self, mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    pub(super) fn until_committed<T>(&self, mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
         let mut result = attempt();
         for _ in 1..ATTEMPTS_MAX {
             if !matches!(result, Err(Error::Conflict { .. } | Error::DropConflict { .. })) {
@@ -166,7 +166,7 @@ impl Host {
         Ok(held)
     }
 
-    fn commit_for_workers(&self, mut held: Held<'_>, token: Option<&str>) -> Result<(), Error> {
+    pub(super) fn commit_for_workers(&self, mut held: Held<'_>, token: Option<&str>) -> Result<(), Error> {
         if !held.tx.has_writes() {
             return Ok(());
         }

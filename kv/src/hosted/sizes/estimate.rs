@@ -44,6 +44,17 @@ pub enum Accuracy {
     AtLeast,
 }
 
+impl Accuracy {
+    /// The word for this accuracy in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Accuracy::Counted => "counted",
+            Accuracy::Estimated => "estimated",
+            Accuracy::AtLeast => "at_least",
+        }
+    }
+}
+
 /// A row as a read has found it.
 pub(super) struct MeasuredRow {
     pub row: Vec<u8>,
@@ -302,7 +313,7 @@ fn shared_by_all(prefix: &[u8], first: &[u8], later: &[u8], reader: &mut Limited
 }
 
 /// The first byte string above all that start with `prefix`. The name of a table ends with a byte below 255.
-fn after(prefix: &[u8]) -> Vec<u8> {
+pub(super) fn after(prefix: &[u8]) -> Vec<u8> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX).expect("the prefix starts with the name of a table");
     let mut after = prefix[..=last].to_vec();
     after[last] += 1;

@@ -103,6 +103,8 @@ function showDatabase({ database, sequencer, alarms }) {
 const SIGNS = { counted: "", estimated: "≈ ", at_least: "≥ " };
 /** An estimate has no more than two significant digits. */
 const ROUGH = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
+/** A number of rows, or a dash until the rows have been measured. */
+const rowsText = (rows, accuracy) => (rows === null ? "–" : SIGNS[accuracy] + (accuracy === "estimated" ? ROUGH.format(rows) : whole(rows)));
 
 const TABLES = {
   rowsMax: Infinity,
@@ -110,9 +112,7 @@ const TABLES = {
   texts({ name, counters, time_to_live_ms: lifetime, rows, bytes, accuracy, age_ms: age }) {
     const holds = counters ? "counters" : lifetime === null ? "values" : `for ${span(lifetime)}`;
     if (accuracy === null) return [name, holds, "–", "–", "not yet"];
-    const sign = SIGNS[accuracy];
-    const count = accuracy === "estimated" ? ROUGH.format(rows) : whole(rows);
-    return [name, holds, sign + count, sign + bytesText(bytes), age < 5000 ? "just now" : ago(age)];
+    return [name, holds, rowsText(rows, accuracy), SIGNS[accuracy] + bytesText(bytes), age < 5000 ? "just now" : ago(age)];
   },
 };
 
@@ -142,6 +142,16 @@ const CONSUMERS = {
     name, whole(position), dropped ? "–" : bytesText(bytes), dropped ? "dropped" : lag(ms),
   ],
   mark: ({ dropped }) => (dropped ? "trouble" : ""),
+};
+
+const QUEUES = {
+  rowsMax: Infinity,
+  key: ({ name }) => name,
+  texts: (queue) => [
+    queue.name, rowsText(queue.jobs, queue.jobs_accuracy), lag(queue.oldest_due_ms), whole(queue.failed_attempts),
+    rowsText(queue.failed_jobs, queue.failed_jobs_accuracy),
+  ],
+  mark: ({ failed_jobs: failed }) => (failed > 0 ? "trouble" : ""),
 };
 
 /** Gives each item its place as a key, for a list whose items have no identity. */
@@ -180,7 +190,16 @@ function showTransactions({ open_transactions: open, ended_slow_transactions: en
   setText(byId("open-hint"), stuck ? `To end the oldest: seriatim tx invalidate ${stuck.tx} --yes` : usual);
 }
 
+function showQueues({ queues, queue_count: count }) {
+  showList(byId("queues"), queues, QUEUES, "No queue has jobs or workers.");
+  setText(byId("queue-count"), count > queues.length ? `${queues.length} of ${whole(count)}` : "");
+  const hasFailedJobs = queues.some(({ failed_jobs: failed }) => failed > 0);
+  const usual = "Failed attempts count since this server's start.";
+  setText(byId("queues-hint"), hasFailedJobs ? "To see the errors: seriatim tables jobs failed QUEUE" : usual);
+}
+
 function showDetails(details, status) {
+  showQueues(details);
   showTables(details);
   showTransactions(details, status);
   showList(byId("keys"), numbered(details.contended_keys), KEYS, "No recent conflicts.");

@@ -1,0 +1,248 @@
+//! `seriatim tables jobs`, and the queues in a table server's metrics and details.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use serde_json::{Value, json};
+use seriatim_client::tables::Tables;
+use seriatim_core::tuple;
+use seriatim_kit::{TIMEOUT, until, wait_until};
+use seriatim_net::Tokens;
+use seriatim_wire::tables::TableOp;
+use seriatim_wire::tables::jobs::{Fate, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer, WorkerCall};
+use seriatim_wire::{FrameBuffer, Hello, Role};
+
+use crate::common::observed::{Observed, samples};
+use crate::common::{Ended, command};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// A worker of the queue `mails`, which gives each job one attempt.
+struct Worker {
+    stream: TcpStream,
+    input: FrameBuffer,
+    policy: Policy,
+}
+
+impl Worker {
+    fn connect(server: &Observed, lease_ms: u64) -> Worker {
+        let stream = TcpStream::connect(&server.address).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).and(stream.set_nodelay(true)).unwrap();
+        let policy = Policy { lease_ms: NonZeroU64::new(lease_ms).unwrap(), attempts_max: 1, first_pause_ms: 0 };
+        let (mut worker, mut hello) = (Worker { stream, input: FrameBuffer::new(1 << 20), policy }, Vec::new());
+        Hello::new(1).encode(&mut hello, 1);
+        worker.exchange(&hello);
+        worker
+    }
+
+    fn exchange(&mut self, request: &[u8]) -> Vec<u8> {
+        self.stream.write_all(request).unwrap();
+        loop {
+            match self.input.next_frame().unwrap() {
+                Some(frame) => return frame.body.to_vec(),
+                None => assert!(self.input.read_from(&mut self.stream).unwrap() > 0, "the server has closed"),
+            }
+        }
+    }
+
+    fn call(&mut self, action: WorkerAction<'_>) -> WorkerAnswer {
+        let (call, mut request) = (WorkerCall { queue: "mails", action }, Vec::new());
+        let mut frame = TableOp::Worker.request(&mut request, 2);
+        call.put(frame.body());
+        frame.finish();
+        WorkerAnswer::decode_reply(&call, &self.exchange(&request)).unwrap().unwrap()
+    }
+
+    fn try_take(&mut self) -> Option<TakenJob> {
+        match self.call(WorkerAction::Take(Take { worker: 1, process: 1, policy: self.policy, wait_ms: 50 })) {
+            WorkerAnswer::Taken(job) => job,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn take(&mut self) -> TakenJob {
+        until("a job is due", || self.try_take())
+    }
+
+    fn give_up(&mut self, job: &TakenJob, error: &str) {
+        let answer = self.call(WorkerAction::Report(&job.receipt, Report::Fail(self.policy, error)));
+        assert_eq!(answer, WorkerAnswer::Failed(Fate::GivenUp));
+    }
+}
+
+/// Enqueues a job and has it given up. Returns its ID.
+fn give_up(server: &Observed, payload: &[u8], error: &str) -> String {
+    server.open(None).enqueue("mails", payload).unwrap();
+    let mut worker = Worker::connect(server, HOUR_MS);
+    let job = worker.take();
+    worker.give_up(&job, error);
+    job.id
+}
+
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
+}
+
+/// Writes jobs as plain rows, so that they can have any time.
+fn put_jobs(db: &Tables, table: &str, due_ms: u64, count: u64) {
+    let key = |index| tuple::pack((due_ms + index, 1_000_000_000 + index, 0u32, 0u64));
+    db.run(|tx| (0..count).try_for_each(|index| tx.put(table, key(index), "payload"))).unwrap();
+}
+
+fn jobs(server: &Observed, words: &str) -> Ended {
+    server.run(&format!("tables jobs {words} --addr {}", server.address))
+}
+
+fn json_lines(text: &str) -> Vec<Value> {
+    text.lines().map(|line| line.parse().unwrap()).collect()
+}
+
+/// A queue's length, age and failed jobs in the metrics, once all three are measured.
+fn gauges(metrics: &BTreeMap<String, f64>, queue: &str) -> Option<[u64; 3]> {
+    let gauge = |name| metrics.get(&format!("seriatim_tables_queue_{name}{{queue=\"{queue}\"}}")).map(|it| *it as u64);
+    Some([gauge("jobs")?, gauge("oldest_due_seconds")?, gauge("failed_jobs")?])
+}
+
+#[test]
+fn given_up_jobs_are_listed_retried_and_cancelled() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--data shop");
+    server.open(None).put("users", "alice", "no job").unwrap();
+    let began_ms = now_ms();
+    let alice = give_up(&server, b"alice", "mailbox is full\n\u{1b}[2J");
+    let bob = give_up(&server, b"\xffbob", "no such user");
+
+    let failed = json_lines(&jobs(&server, "failed mails -o json").prints(0, &alice));
+    let expected = json!([alice, 1, "mailbox is full\n\u{1b}[2J", "alice"]);
+    assert_eq!(json!([failed[0]["id"], failed[0]["attempts"], failed[0]["error"], failed[0]["payload"]]), expected);
+    assert_eq!(json!([failed.len(), failed[1]["payload_hex"]]), json!([2, "ff626f62"]));
+    assert!(failed[0]["failed_at_ms"].as_u64().unwrap().abs_diff(began_ms) < HOUR_MS / 2, "{failed:?}");
+    let first = jobs(&server, "failed mails --limit 1").prints(0, "\t\"mailbox is full\\n\\u{1b}[2J\"\talice");
+    assert_eq!(first.lines().count(), 1);
+
+    let retried = jobs(&server, &format!("retry mails {alice} {alice} 1000000000-7 -o json")).prints(3, "");
+    let expected = json!({ "changed": true, "queue": "mails", "retried": 1, "missing": ["1000000000-7"] });
+    assert_eq!(json_lines(&retried), [expected]);
+    let again = Worker::connect(&server, HOUR_MS).take();
+    assert_eq!((again.id.as_str(), again.attempt), (alice.as_str(), 1));
+    jobs(&server, "retry mails 17").fails(2, "two numbers joined by");
+    jobs(&server, "retry mails").fails(2, "ID");
+
+    drop(server);
+    let stopped =
+        |words: &str| Ended::after(command(&format!("tables jobs {words} --data shop")).current_dir(home.path()));
+    let queues = &json_lines(&stopped("ls -o json").prints(0, ""))[0]["queues"];
+    let mails = json!({
+        "name": "mails", "jobs": 1, "jobs_accuracy": "counted", "oldest_due_ms": 0,
+        "failed_jobs": 1, "failed_jobs_accuracy": "counted",
+    });
+    assert_eq!(*queues, json!([mails]));
+    stopped(&format!("cancel mails {alice} {bob}")).prints(0, "cancelled 2 jobs");
+    stopped(&format!("cancel mails {bob}")).prints(3, "cancelled 0 jobs");
+}
+
+#[test]
+fn retry_of_all_takes_each_job_once_beside_a_worker() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--dev");
+    // The keys of jobs that are given up again lie between these two groups, and so ahead of the command.
+    put_jobs(&server.open(None), "mails.failed", now_ms() - HOUR_MS, 600);
+    let last = tuple::pack((now_ms() + 2 * HOUR_MS, 2_000_000_000u64, 0u32, 1u64));
+    server.open(None).put("mails.failed", last, "payload").unwrap();
+    let is_over = AtomicBool::new(false);
+    let retried = thread::scope(|scope| {
+        let mut worker = Worker::connect(&server, HOUR_MS);
+        let is_over = &is_over;
+        scope.spawn(move || {
+            while !is_over.load(Ordering::Relaxed) {
+                if let Some(job) = worker.try_take() {
+                    worker.give_up(&job, "still broken");
+                }
+            }
+        });
+        let retried = jobs(&server, "retry mails --all");
+        is_over.store(true, Ordering::Relaxed);
+        retried
+    });
+    retried.prints(0, "retried 601 jobs");
+}
+
+#[test]
+fn only_a_due_job_without_a_live_worker_has_an_age() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--dev");
+    let db = server.open(None);
+    let age_ms =
+        || json_lines(&jobs(&server, "ls -o json").prints(0, "mails"))[0]["queues"][0]["oldest_due_ms"].clone();
+    db.enqueue_after("mails", "later", Duration::from_secs(3600)).unwrap();
+    db.enqueue("mails", "long").unwrap();
+    assert!(age_ms().as_u64() > Some(0));
+
+    let mut worker = Worker::connect(&server, 1);
+    let job = worker.take();
+    let mut report = |report| worker.call(WorkerAction::Report(&job.receipt, report));
+    report(Report::Renew(NonZeroU64::new(HOUR_MS).unwrap()));
+    assert_eq!(age_ms(), 0, "the job's key is due, and its lease is renewed");
+    report(Report::Release);
+    wait_until("the released job ages, although its renewal lasts", || age_ms().as_u64() > Some(0));
+}
+
+#[test]
+fn queues_without_workers_are_in_the_metrics_after_a_restart() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--data shop");
+    give_up(&server, b"alice", "mailbox is full");
+    wait_until("the failure is counted", || {
+        let metrics = server.metrics();
+        let counter = |name| metrics.get(&format!("seriatim_tables_queue_{name}_total{{queue=\"mails\"}}"));
+        ["failed_attempts", "given_up_jobs"].map(counter) == [Some(&1.0); 2]
+    });
+    put_jobs(&server.open(None), "reports", now_ms() - HOUR_MS, 3);
+    server.open(None).put("users", "alice", "no job").unwrap();
+    drop(server);
+
+    let server = Observed::start(home.path(), "--data shop");
+    let [length, age, failed] = until("the backlog is measured", || gauges(&server.metrics(), "reports"));
+    assert!((length, failed) == (3, 0) && (3599..4000).contains(&age), "{length} {age} {failed}");
+    assert_eq!(until("the failed job is measured", || gauges(&server.metrics(), "mails")), [0, 0, 1]);
+    wait_until("the age grows without a commit", || gauges(&server.metrics(), "reports").unwrap()[1] > age);
+    let details = server.json("/details", None);
+    let listed = |queue: &Value| json!([queue["name"], queue["jobs"], queue["failed_jobs"]]);
+    let listed = Vec::from_iter(details["queues"].as_array().unwrap().iter().map(listed));
+    assert_eq!(listed, [json!(["mails", 0, 1]), json!(["reports", 3, 0])]);
+    assert!(
+        details["tables"][3]["name"] == "users" && details["tables"][3]["rows"].is_null(),
+        "a scrape has measured it"
+    );
+    server.run(&format!("top --samples 1 --every-secs 0.1 --admin {}", server.admin)).prints(0, "given up 1");
+}
+
+#[test]
+fn names_of_queues_are_limited_and_for_admins() {
+    let home = tempfile::tempdir().unwrap();
+    fs::write(home.path().join("tokens"), Tokens::line(Role::Admin, "boss", "boss-secret")).unwrap();
+    let boss = Some("boss-secret");
+    let server = Observed::start(home.path(), "--dev --tokens tokens");
+    let fill = |tx: &seriatim_client::tables::Tx| {
+        tx.enqueue("a\"\n\u{1b}", "job")?;
+        (0..102).try_for_each(|index| tx.enqueue(&format!("tenant{index:03}"), "job"))
+    };
+    server.open(boss).run(fill).unwrap();
+    wait_until("all queues are measured", || gauges(&server.metrics(), "").is_some_and(|[length, ..]| length == 103));
+    assert!(!server.ask("GET /metrics", None).1.contains("tenant"));
+    let metrics = samples(&server.ask("GET /metrics", boss).1);
+    assert_eq!(metrics.keys().filter(|name| name.starts_with("seriatim_tables_queue_jobs{")).count(), 101);
+    let lengths = [r#"a\"\\n\\u{1b}"#, "tenant098", ""].map(|queue| gauges(&metrics, queue).map(|[length, ..]| length));
+    assert_eq!(lengths, [Some(1), Some(1), Some(3)]);
+    drop(server);
+
+    let server = Observed::start(home.path(), "--dev --tokens tokens --public-queue-names");
+    server.open(boss).enqueue("mails", "job").unwrap();
+    until("everybody gets the name", || gauges(&server.metrics(), "mails"));
+}

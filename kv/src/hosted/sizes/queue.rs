@@ -1,0 +1,166 @@
+//! Recognises the tables of job queues, and finds out how long the jobs of a queue have waited.
+//!
+//! The search for the oldest waiting job reads no row of the queue itself. It looks at the pages that measure the queue's
+//! length, which start at the oldest key. If more deleted rows of finished jobs come first than a count may read, the
+//! search sees only a sample of the jobs, and so may miss the very oldest.
+
+use std::ops::{Bound, ControlFlow};
+
+use seriatim_core::Snapshot;
+use seriatim_wire::tables::jobs::failed_table;
+
+use super::estimate::{self, RowPage};
+use super::{TableSize, page_of_values};
+use crate::error::Error;
+use crate::hosted::Host;
+use crate::jobs::{self, JobKey, Place, Queue, Rows};
+use crate::logged::blocking::Driver;
+use crate::read::internal::JOB_RECORDS;
+use crate::read::row::Table;
+use crate::read::{NO_WRITES, Reader, Source, ready, values};
+
+/// The number of first rows by which a table is recognised. A stray key among the jobs must not hide a queue.
+const RECOGNISING_ROWS: usize = 16;
+
+/// What a table is used for, judging by its first keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableContent {
+    /// The table has no row, not even a deleted one.
+    Nothing,
+    /// The table is a queue, or has the jobs that a queue has given up.
+    Jobs,
+    /// The table has an application's own keys.
+    Other,
+}
+
+/// The measurement of a table of jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueSize {
+    /// The table's rows, one for each job.
+    pub size: TableSize,
+    /// The earliest time from which a job is due and has no live worker, in ms since the Unix epoch. The time may lie in
+    /// the future, so it stays right for as long as nothing commits. `None` if the table has no job.
+    pub unattended_from_ms: Option<u64>,
+}
+
+/// The queue to which a table of jobs belongs: `mails` for both `mails` and `mails.failed`.
+pub fn queue_of_table(name: &str) -> &str {
+    name.strip_suffix(&failed_table("")).unwrap_or(name)
+}
+
+impl Host {
+    /// Finds out whether a table has jobs, with one short read.
+    ///
+    /// # Errors
+    /// As [`Host::tables_to_measure`].
+    pub fn content_of(&self, table: &Table) -> Result<TableContent, Error> {
+        if table.is_counters() {
+            return Ok(TableContent::Other);
+        }
+        let driver = self.db.backend().logged("measure queues")?;
+        let table = &self.db.in_current_generation(table)?;
+        let rows = table.prefix()..&estimate::after(table.prefix())[..];
+        let page = self.at_new_snapshot(driver, |snapshot| {
+            page_of_values(Reader { source: driver.view(snapshot), snapshot }, table, rows, RECOGNISING_ROWS)
+        })?;
+        Ok(match page.rows.iter().any(|found| job_key(table, &found.row).is_some()) {
+            true => TableContent::Jobs,
+            false if page.rows.is_empty() => TableContent::Nothing,
+            false => TableContent::Other,
+        })
+    }
+
+    /// Measures a table of jobs, as [`Host::measure`] measures any table.
+    ///
+    /// # Errors
+    /// As [`Host::tables_to_measure`].
+    pub fn measure_queue(
+        &self,
+        table: &Table,
+        pause: &mut dyn FnMut() -> ControlFlow<()>,
+    ) -> Result<Option<QueueSize>, Error> {
+        let mut earliest_ms = None;
+        let size = self.measure_pages(table, pause, &mut |driver, snapshot, table, page| {
+            earliest_ms = earliest_unattended(driver, snapshot, table, page, earliest_ms)?;
+            Ok(())
+        })?;
+        Ok(size.map(|size| QueueSize { size, unattended_from_ms: earliest_ms }))
+    }
+}
+
+fn job_key(table: &Table, row: &[u8]) -> Option<JobKey> {
+    JobKey::unpack(&table.key_of(row)?)
+}
+
+/// The earliest time from which a job of this page is due and has no live worker, or `known_ms` if that is earlier.
+fn earliest_unattended(
+    driver: &Driver,
+    snapshot: &Snapshot,
+    table: &Table,
+    page: &RowPage,
+    known_ms: Option<u64>,
+) -> Result<Option<u64>, Error> {
+    let mut earliest_ms = known_ms;
+    let mut attempted = Vec::new();
+    let alive = page.rows.iter().filter(|found| found.bytes.is_some());
+    for key in alive.filter_map(|found| job_key(table, &found.row)) {
+        // A renewal can only make a job's time later than that of its key.
+        if earliest_ms.is_some_and(|earliest_ms| earliest_ms <= key.due_ms) {
+            break;
+        }
+        match key.attempts {
+            0 => earliest_ms = Some(key.due_ms),
+            _ => attempted.push(key),
+        }
+    }
+    if attempted.is_empty() {
+        return Ok(earliest_ms);
+    }
+    let mut rows = SnapshotRows { reader: Reader { source: driver.view(snapshot), snapshot }, table };
+    let of_attempted = Queue::new(table.name(), &mut rows).unattended_from_ms(&attempted)?;
+    Ok(earliest_ms.into_iter().chain(of_attempted).min())
+}
+
+/// Lets the rules read the jobs of one table without a transaction, which would wake a resting sequencer.
+struct SnapshotRows<'a, S: Source> {
+    reader: Reader<'a, S>,
+    table: &'a Table,
+}
+
+impl<S: Source> Rows for SnapshotRows<'_, S> {
+    fn now_ms(&self) -> u64 {
+        self.reader.snapshot.read_pointer.ms_since_epoch()
+    }
+
+    /// The keys of jobs come from one page, so their values fit into memory together.
+    fn read(
+        &mut self,
+        (_, place): (&str, Place),
+        keys: &[Vec<u8>],
+        found: &mut dyn FnMut(usize, Vec<u8>),
+    ) -> Result<(), Error> {
+        debug_assert_ne!(place, Place::Failed, "a measurement reads only its own table and the records");
+        let records = Table::new(JOB_RECORDS);
+        let table = if place == Place::Records { &records } else { self.table };
+        for (index, value) in values(ready(self.reader.get_many(table, keys, &NO_WRITES))?).into_iter().enumerate() {
+            if let Some(value) = value {
+                found(index, value);
+            }
+        }
+        Ok(())
+    }
+
+    fn scan(
+        &mut self,
+        _: (&str, Place),
+        _: (Bound<&[u8]>, Bound<&[u8]>),
+        _: usize,
+        _: usize,
+    ) -> Result<jobs::RowPage, Error> {
+        unreachable!("a measurement gives the rules the keys that they read")
+    }
+
+    fn write(&mut self, _: (&str, Place), _: &[u8], _: Option<&[u8]>) -> Result<(), Error> {
+        unreachable!("a measurement writes nothing")
+    }
+}
