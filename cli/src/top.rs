@@ -11,7 +11,7 @@ mod panels;
 mod reading;
 mod screen;
 mod source;
-mod tables;
+pub mod tables;
 
 use std::error::Error;
 use std::io::{self, IsTerminal, Write};

@@ -21,6 +21,7 @@ use seriatim_wire::tables::jobs::{GivenUpJob, JobAction, JobId, failed_table};
 
 use super::entries::shown;
 use super::manage::nonempty_name;
+use crate::top::tables::rows_text;
 
 #[derive(Subcommand)]
 pub enum JobsCommand {
@@ -168,9 +169,9 @@ fn write_queues(out: &mut dyn Write, queues: &[ListedQueue<'_>]) -> io::Result<(
     writeln!(out, "{:<24}  {:>10}  {:>12}  {:>10}", "queue", "jobs", "oldest due", "given up")?;
     for queue in queues {
         let name = shown(queue.name.as_bytes(), false);
-        let jobs = crate::top::rows_text(queue.jobs, queue.jobs_accuracy);
+        let jobs = rows_text(queue.jobs, queue.jobs_accuracy);
         let oldest = if queue.oldest_due_ms == 0 { "-".to_owned() } else { duration(queue.oldest_due_ms) };
-        let failed = crate::top::rows_text(queue.failed_jobs, queue.failed_jobs_accuracy);
+        let failed = rows_text(queue.failed_jobs, queue.failed_jobs_accuracy);
         writeln!(out, "{name:<24}  {jobs:>10}  {oldest:>12}  {failed:>10}")?;
     }
     Ok(())
