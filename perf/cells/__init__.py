@@ -7,13 +7,14 @@ measure(run)  measures the cells, and prints their tables
 BRIEF         the flags of short runs, which together reach every cell of the file
 """
 
-from perf.cells import backups, clients, connections, imports, limits, ranges, tables, ycsb
+from perf.cells import backups, clients, connections, imports, jobs, limits, ranges, tables, ycsb
 
 BENCHMARKS = {
     "tables": tables,
     "ranges": ranges,
     "backups": backups,
     "imports": imports,
+    "jobs": jobs,
     "limits": limits,
     "connections": connections,
     "clients": clients,

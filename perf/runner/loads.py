@@ -94,6 +94,13 @@ class GoProgram:
         client = side.servers.kind, side.servers.address, callers
         return self._figures(*client, *seconds, operation, table.name, table.rows, table.value_bytes, rate)
 
+    def on_jobs(self, action: str, kind: str, side: Side, count: int = 0, seconds: float = 0) -> Figures:
+        """Does an action of ../clients/go/jobs.go. `count` is the number of jobs to enqueue, or of workers."""
+        return self._figures("jobs", action, kind, side.servers.address, count, seconds)
+
+    def work_on_jobs(self, kind: str, side: Side, workers: int, seconds: float) -> Figures:
+        return self._ask("jobs", "work", kind, side.servers.address, workers, seconds)
+
     def _figures(self, *arguments: object) -> dict[str, Any]:
         assert self.process.stdin and self.process.stdout
         print(*arguments, file=self.process.stdin, flush=True)

@@ -287,7 +287,10 @@ class InPostgres(Servers):
         self._store.ask(f"CREATE TABLE {table.name} (key text PRIMARY KEY, value text NOT NULL) WITH (fillfactor = 90)")
         for keys in table.chunks(COPY_ROWS):
             self._write(table, [(key, table.opening_value()) for key in keys])
-        self._store.ask(f"ANALYZE {table.name}")
+        self.analyze()
+
+    def analyze(self) -> None:
+        self._store.ask("ANALYZE")
 
     def write_out(self, table: Table) -> None:
         super().write_out(table)
@@ -375,7 +378,7 @@ class OnStores(InTables):
         stores: Sequence[Redis | Postgres],
         snapshot_age_secs: int | None = 1,
     ) -> None:
-        self._stores = stores
+        self._stores, self._questions = stores, 0
         self.due_seconds = (DEFAULT_AGE_SECONDS if snapshot_age_secs is None else snapshot_age_secs) + DUE_MARGIN_SECONDS
         self._sequencer = start_sequencer(stack, directory, binary, snapshot_age_secs)
         file = directory / "stores.toml"
@@ -390,6 +393,12 @@ class OnStores(InTables):
     def commits(self) -> int:
         """A number that grows by one with each transfer."""
         return int(self._feed()["end"].split(":")[1])
+
+    def store_commands(self) -> int:
+        """The commands that the Redis stores have processed, besides those of this call."""
+        self._questions += 1
+        stores = [store for store in self._stores if isinstance(store, Redis)]
+        return sum(store.info("total_commands_processed") - self._questions for store in stores)
 
     def _finish_due_work(self) -> None:
         # The commits that wake the server stay in the feed for a while, but they are small.

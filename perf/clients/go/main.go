@@ -1,8 +1,8 @@
 // Command bench measures the Go client, or the usual client of Redis or PostgreSQL on the same loop. See usage,
 // perf/cells/clients.py and perf/cells/tables.py.
 //
-// CI does not check redis.go and postgres.go, because their clients take long to compile. So those two files register themselves
-// in the maps sides and stores.
+// CI does not check the files for Redis and PostgreSQL, because their clients take long to compile. So those files register
+// themselves in the maps sides, stores and jobQueues.
 package main
 
 import (
@@ -26,6 +26,7 @@ import (
 const usage = `usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS
        bench tables|redis|postgres ADDRESS CALLERS WARMUP_SECS SECS get|put|transfer|scan|reverse-scan TABLE ROWS VALUE_BYTES [RATE]
        bench pipelined|bare-redis ADDRESS CALLERS WARMUP_SECS SECS transfer TABLE ROWS VALUE_BYTES
+       bench jobs enqueue|work|count|start tables|postgres|postgres-leases ADDRESS COUNT SECS
        bench -    (takes the arguments of one load after another from the lines of standard input)
 With RATE, the figures of each second are printed too. Unless RATE is 0, that many operations a second are due, and the latency of
 each counts from when it was due.`
@@ -87,6 +88,9 @@ func connect(ctx context.Context, side, address string, callers int, more []stri
 }
 
 func bench(ctx context.Context, arguments []string) error {
+	if len(arguments) > 0 && arguments[0] == "jobs" {
+		return benchJobs(ctx, arguments[1:])
+	}
 	rate, hasRate := 0, len(arguments) == 10
 	if hasRate {
 		var err error

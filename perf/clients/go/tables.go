@@ -81,25 +81,33 @@ var operations = map[string]func(ctx context.Context, s store, t table) error{
 	},
 }
 
-// connectStores prepares the callers of one operation on one table.
-func connectStores(ctx context.Context, kind, operation, address string, callers int, t table) (shared, error) {
-	connect, operate := stores[kind], operations[operation]
-	if connect == nil || operate == nil {
-		return shared{}, errors.New(usage)
-	}
+// keptStores returns the stores of this many callers, and connects those that no earlier load has left.
+func keptStores(ctx context.Context, kind, address string, callers int) ([]store, error) {
 	name := kind + " " + address
 	for all := connected[name]; len(all) < callers; connected[name] = all {
 		var previous store
 		if len(all) > 0 {
 			previous = all[len(all)-1]
 		}
-		next, err := connect(ctx, address, previous)
+		next, err := stores[kind](ctx, address, previous)
 		if err != nil {
-			return shared{}, err
+			return nil, err
 		}
 		all = append(all, next)
 	}
-	all := connected[name]
+	return connected[name][:callers], nil
+}
+
+// connectStores prepares the callers of one operation on one table.
+func connectStores(ctx context.Context, kind, operation, address string, callers int, t table) (shared, error) {
+	operate := operations[operation]
+	if stores[kind] == nil || operate == nil {
+		return shared{}, errors.New(usage)
+	}
+	all, err := keptStores(ctx, kind, address, callers)
+	if err != nil {
+		return shared{}, err
+	}
 	newCaller := func(number int) (caller, error) {
 		return caller{func(string) error { return operate(ctx, all[number], t) }, func() {}}, nil
 	}
