@@ -102,7 +102,7 @@ class Redis(kit.Store):
 
     def info(self, name: str) -> int:
         """A count that is not listed yet is 0."""
-        found = re.search(rf"\n{name}[:=](\d+)", self.ask("INFO", "persistence", "commandstats"))
+        found = re.search(rf"\n{name}[:=](\d+)", self.ask("INFO", "persistence", "stats", "commandstats"))
         return int(found[1]) if found else 0
 
     def url(self) -> str:

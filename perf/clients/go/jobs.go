@@ -153,9 +153,12 @@ func timeStarts(ctx context.Context, db *seriatim.DB, workers int, length time.D
 		}
 	}
 	db.StopWorkers()
+	if err := <-ended; err != nil {
+		return err
+	}
 	slices.Sort(commits)
 	slices.Sort(starts)
 	format := `{"operations":%d,"seconds":%.6f,"commit_us":%.1f,"start_us":%.1f,"start_p99_us":%.1f}` + "\n"
 	fmt.Printf(format, len(starts), time.Since(began).Seconds(), micros(commits, 500), micros(starts, 500), micros(starts, 990))
-	return <-ended
+	return nil
 }
