@@ -37,9 +37,9 @@ DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "examples/shop/README.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
-          "verify/TESTS.md", "formats/wire/TABLES.md", "verify/README.md", "verify/compat/README.md", "kv/FORMAT.md", "perf/RESULTS.md",
-          "client/SEQUENCER.md", "clients/python/SEQUENCER.md", "clients/java/SEQUENCER.md", "clients/go/SEQUENCER.md",
-          "clients/node/SEQUENCER.md", "verify/compat/tephra/METHODS.md")  # fmt: skip
+          "verify/TESTS.md", "formats/wire/TABLES.md", "formats/wire/JOBS.md", "verify/README.md", "verify/compat/README.md",
+          "kv/FORMAT.md", "perf/RESULTS.md", "client/SEQUENCER.md", "clients/python/SEQUENCER.md", "clients/java/SEQUENCER.md",
+          "clients/go/SEQUENCER.md", "clients/node/SEQUENCER.md", "verify/compat/tephra/METHODS.md")  # fmt: skip
 TROUBLESHOOTING = DOCS / "failures.md"
 # A message states its own next step if a clause starts with one of these verbs, or if it says what is expected.
 REMEDIES = """add begin call change check choose commit connect convert correct delete empty end fix free give join keep let list lower

@@ -19,6 +19,7 @@ NEIGHBOURS = {
     "CONTRIBUTING.md": "Contributing",
     "formats/wire/PROTOCOL.md": "Wire protocol",
     "formats/wire/TABLES.md": "Table protocol",
+    "formats/wire/JOBS.md": "Protocol of job queues",
     "formats/tephra/PROTOCOL.md": "Tephra's protocol",
     "verify/compat/tephra/METHODS.md": "Tephra's methods",
     "packaging/README.md": "Packaging",
