@@ -23,7 +23,10 @@ from collections.abc import Iterator
 from typing import Any, Optional, Union
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "verify/kit"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients/python"))
 from kit import Process, Server, TableServer
+
+from seriatim import open_tables
 
 HERE = pathlib.Path(__file__).resolve().parent
 RULES, RULES_TEST = HERE / "rules.yml", HERE / "rules_test.yml"
@@ -107,6 +110,9 @@ def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
     wrong = promtool("check", "rules", RULES) + promtool("test", "rules", RULES_TEST)
     tables = TableServer(seriatim, scratch / "tables", "--admin=127.0.0.1:0")
     with Server(seriatim, scratch / "data").start() as server, tables.start():
+        # The metrics of job queues have series only once there is a queue.
+        with open_tables(tables.address) as db:
+            db.enqueue("mails", "alice")
         addresses = server.ports
         jobs = {"seriatim": addresses["admin"], "seriatim-tables": tables.ports["admin"]}
         # Without a header that asks for OpenMetrics it is the older text, which promtool reads.
@@ -138,6 +144,7 @@ def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
             look("Prometheus is ready", prometheus.is_ready)
             # Rates are differences: one scrape before the load, and one after it.
             look("a first scrape", lambda: len(prometheus.values("up == 1")) == len(jobs))
+            look("a scrape with the queue", lambda: prometheus.values("seriatim_tables_queue_jobs"))
             load = [seriatim, "bench", "tx", "--addr", addresses["client"], "--secs", "5", "-o", "json"]
             done = subprocess.run(load, capture_output=True, text=True, timeout=TIMEOUT_SECS)
             if done.returncode != 0:

@@ -316,6 +316,27 @@ groups:
           description: >-
             `seriatim feed ls` names it. Start it from a new copy of the tables, or use `seriatim feed remove-consumer`.
 
+      # Every table server of a database reports the same queues. The label `queue` is empty unless the server shows the names.
+      - alert: SeriatimJobsWait
+        expr: max by (job, queue) (seriatim_tables_queue_oldest_due_seconds) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A job of {{ or $labels.queue "a queue" }} in {{ $labels.job }} has waited {{ $value | humanizeDuration }} for a worker
+          description: >-
+            The queue's workers are too few, or gone. `seriatim tables jobs ls` lists the queues. Read the workers' logs, and start
+            more workers or raise their concurrency.
+
+      - alert: SeriatimJobsGivenUp
+        expr: max by (job, queue) (seriatim_tables_queue_failed_jobs) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} jobs of {{ or $labels.queue "a queue" }} in {{ $labels.job }} are given up'
+          description: >-
+            `seriatim tables jobs failed QUEUE` lists them with their errors. Fix the cause and run `seriatim tables jobs retry`, or
+            remove them with `seriatim tables jobs cancel`.
+
       - alert: SeriatimQuarantinedBatches
         expr: seriatim_quarantined_batches > 0 and seriatim_leads == 1
         labels: {severity: warning}

@@ -283,3 +283,29 @@ tests:
           - {labels: '{alertname="SeriatimStoreDamaged", instance="damaged"}', value: 1}
           - {labels: '{alertname="SeriatimVolumeFull", instance="full"}', value: 1}
           - {labels: '{alertname="SeriatimVolumeNearlyFull", instance="full"}', value: 1}
+
+  - name: queues without workers or with given-up jobs alert once for all servers, and a passing backlog does not
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_tables_queue_oldest_due_seconds{job="shop", instance="a", queue="mails"}', values: 0+60x30}
+      - {series: 'seriatim_tables_queue_oldest_due_seconds{job="shop", instance="b", queue="mails"}', values: 0+60x30}
+      - {series: 'seriatim_tables_queue_oldest_due_seconds{job="shop", instance="a", queue="reports"}', values: 0+60x18 0x12}
+      - {series: 'seriatim_tables_queue_failed_jobs{job="shop", instance="a", queue="mails"}', values: 0x30}
+      - {series: 'seriatim_tables_queue_failed_jobs{job="bank", instance="c"}', values: 2x30}
+      - {series: 'seriatim_tables_queue_failed_jobs{job="bank", instance="d"}', values: 2x30}
+    promql_expr_test:
+      - expr: max by (alertname, job, instance, queue) (max_over_time(ALERTS{alertstate="firing"}[30m]))
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeriatimJobsWait", job="shop", queue="mails"}', value: 1}
+          - {labels: '{alertname="SeriatimJobsGivenUp", job="bank"}', value: 1}
+    alert_rule_test:
+      - alertname: SeriatimJobsGivenUp
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: bank, severity: warning}
+            exp_annotations:
+              summary: 2 jobs of a queue in bank are given up
+              description: >-
+                `seriatim tables jobs failed QUEUE` lists them with their errors. Fix the cause and run `seriatim tables jobs retry`, or
+                remove them with `seriatim tables jobs cancel`.

@@ -4,13 +4,14 @@
     seriatim tables serve --data /tmp/shop --backup-to /tmp/shop-backups &
     verify/page/shop.py --secs 330
 
-It fills four tables, places orders that conflict over the stock of a few articles, keeps one report open for too long, and
-has two consumers, of which one is slow.
+It fills four tables, places orders that conflict over the stock of a few articles, and keeps one report open for too long. It
+has two consumers, of which one is slow, and two job queues, of which one has no worker and the other has given a job up.
 """
 
 from __future__ import annotations
 
 import argparse
+import logging
 import random
 import sys
 import threading
@@ -63,11 +64,27 @@ def report(db: seriatim.Tables, is_over: threading.Event) -> None:
         db.run(lambda tx: (tx.get("orders", "order-0000001"), is_over.wait(100)), label="monthly report", timeout=120)
 
 
+def send_receipt(job: seriatim.Job) -> None:
+    if b"@" not in job.payload:
+        raise ValueError("no mail address")
+
+
+def fill_queues(db: seriatim.Tables) -> None:
+    for order in range(3):
+        db.enqueue("parcel labels", f"order-{order:07}")
+    for address in "alice@example.com", "bob":
+        db.enqueue("receipts", address)
+    logging.disable()  # The worker would print the failure that is meant to happen.
+    db.work("receipts", send_receipt, attempts=1, idle=0)
+    logging.disable(logging.NOTSET)
+
+
 @contextmanager
 def running(db: seriatim.Tables, orders: int) -> Iterator[None]:
     """Fills the tables, and keeps the shop busy until the block ends."""
     fill(db, "orders", "order-", orders, 180)
     fill(db, "customers", "customer-", orders // 9, 320)
+    fill_queues(db)
     is_over = threading.Event()
     jobs = [partial(buy, db)] * BUYERS + [partial(report, db)]
     jobs += [partial(consume, db, "mailer", 0.5), partial(consume, db, "search-index", 45)]

@@ -68,7 +68,7 @@ def check_locked(browser: Browser) -> None:
     enter_token(browser, secret("shop"))
     wait_for("the refusal of a client's token", lambda: "no admin token" in text(browser, "#unlock-error"))
     page = browser.run("return document.documentElement.outerHTML")
-    assert not [name for name in ("orders", "checkout", "mailer") if name in page], (
+    assert not [name for name in ("orders", "checkout", "mailer", "receipts") if name in page], (
         "the page has a name without an admin token"
     )
 
@@ -86,7 +86,28 @@ def check_unlocked(browser: Browser) -> None:
     assert secret("boss") not in kept, "the token is somewhere else than in memory"
 
 
+def check_queues(browser: Browser, db: seriatim.Tables) -> None:
+    """A row has the name, the jobs, the age of the oldest due job, the failed attempts, and the jobs that are given up."""
+
+    def in_red() -> list[str]:
+        return list(
+            browser.run('return [...document.querySelectorAll("#queues tr.trouble")].map((row) => row.cells[0].textContent)')
+        )
+
+    wait_for("jobs that wait for a worker", lambda: row_of(browser, "queues", "parcel labels")[2].endswith(" s"))
+    _, jobs, _, *failures = row_of(browser, "queues", "parcel labels")
+    assert (jobs, failures) == ("3", ["0", "0"])
+    wait_for("a job that is given up", lambda: row_of(browser, "queues", "receipts")[3:] == ["1", "1"])
+    assert in_red() == ["receipts"]
+    assert "seriatim tables jobs failed" in text(browser, "#queues-hint")
+
+    assert db.retry_job("receipts", db.failed_jobs("receipts")[0].id)
+    wait_for("the retried job", lambda: row_of(browser, "queues", "receipts")[1::3] == ["1", "0"])
+    assert in_red() == []
+
+
 def check_names_stay_text(browser: Browser) -> None:
+    row_of(browser, "queues", EVIL_AS_SHOWN)
     row_of(browser, "sizes", EVIL_AS_SHOWN + "x" * 200)
     row_of(browser, "open", EVIL_AS_SHOWN)
     row_of(browser, "consumers", MARKUP.replace(" ", "/"))
@@ -103,7 +124,7 @@ def check_reload_forgets(browser: Browser) -> None:
 
 @contextmanager
 def evil_names(db: seriatim.Tables, labelled: seriatim.Tables) -> Iterator[None]:
-    """Has a table, a key, a consumer and an open transaction with such names. `labelled` has such a label."""
+    """Has a table, a key, a consumer, a queue and an open transaction with such names. `labelled` has such a label."""
     table, key = EVIL + "x" * 200, b"<b>\xff\x00"
 
     def lose(tx: seriatim.TableTransaction) -> None:
@@ -114,6 +135,7 @@ def evil_names(db: seriatim.Tables, labelled: seriatim.Tables) -> Iterator[None]
     with suppress(seriatim.Conflict):
         db.run(lose, attempts=1)
     db.follow(holder=MARKUP.replace(" ", "/"))
+    db.enqueue(EVIL, "")
     with labelled.snapshot(timeout=600):
         yield
 
@@ -140,6 +162,7 @@ def main() -> int:
         checks: dict[str, Callable[[], None]] = {
             "no names without an admin token": lambda: check_locked(browser),
             "an admin sees tables, transactions and consumers": lambda: check_unlocked(browser),
+            "an admin sees the queues and their failures": lambda: check_queues(browser, db),
             "names stay text": lambda: check_names_stay_text(browser),
             "a phone does not scroll sideways": lambda: check_narrow(browser),
             "no errors on the console": lambda: check_console(browser),
