@@ -29,7 +29,7 @@ type delayOption time.Duration
 func (o delayOption) configureEnqueue(e *enqueueOptions) { e.delay = time.Duration(o) }
 func (o TxOption) configureEnqueue(e *enqueueOptions)    { e.txOptions = append(e.txOptions, o) }
 
-// Delay makes a job due this long after the begin of its transaction, instead of at once. The time is rounded up to milliseconds.
+// Delay makes a job due this long after its enqueue, instead of at once. The time is rounded up to milliseconds.
 func Delay(d time.Duration) EnqueueOption { return delayOption(d) }
 
 func newEnqueueOptions(options []EnqueueOption) (e enqueueOptions, _ error) {

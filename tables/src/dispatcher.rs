@@ -30,7 +30,6 @@ use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, 
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
 use self::overload::WaitingBegins;
-pub(crate) use self::waits::Wait;
 use self::waits::Waits;
 use self::watch::Watch;
 use self::workers::IdleWorkers;
@@ -38,7 +37,7 @@ use crate::consume::failure_without_memory;
 use crate::counts::TableCounts;
 use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, needs_logged_database, unavailable};
-use crate::job::{ClientRun, Job, Request, SpareJobs, Task, Work, memory_for};
+use crate::job::{ClientRun, Job, Request, SpareJobs, Task, Wait, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
 use crate::monitoring::transactions::Origin;
 use crate::rights::{Limited, RightsCheck};

@@ -19,7 +19,6 @@ use seriatim_wire::tables::{Call, Failure, SpareKeys, TableOp};
 use seriatim_wire::{Frame, Role};
 
 use crate::counts::TableCounts;
-use crate::dispatcher::Wait;
 use crate::lanes::{Lane, Queued};
 use crate::rights::{Limited, RightsCheck};
 
@@ -126,6 +125,15 @@ pub(crate) struct ClientRun {
     pub attempts: Run,
     /// The label of the current attempt, until its first request has a reply.
     pub label: Option<Arc<str>>,
+}
+
+/// What a request may wait for, for as long as its client likes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Wait {
+    /// The change of a key.
+    Key,
+    /// A job of a queue.
+    Job,
 }
 
 /// The wait of a request for a new entry in the change feed.

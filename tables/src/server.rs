@@ -12,8 +12,9 @@
 //! The loop has no thread of its own, and each hand-over between workers costs a system call.
 //!
 //! The thread that calls [`TableServer::run`] enforces the time limits. Three further threads probe the sequencer,
-//! watch the stores and maintain the database. One follows the feed for job queues, and another serves the admins who use the sequencer through this server.
-//! Two more collect what `monitoring.rs` shows: the state of the database, and the sizes of its tables.
+//! watch the stores and maintain the database. One follows the feed for job queues, and another serves the admins who use
+//! the sequencer through this server. Two more collect what `monitoring.rs` shows: the state of the database, and the sizes
+//! of its tables.
 //!
 //! **Concurrency.** One mutex guards the port and the dispatcher. Its holder runs the loop, and nothing blocks under it. A transaction is either
 //! in the dispatcher or with one request that is under way, and moves between them only under that mutex. A thread that

@@ -27,7 +27,7 @@ use crate::top::tables::rows_text;
 pub enum JobsCommand {
     /// List the queues with their length, the age of their oldest due job, and the jobs that they have given up
     Ls(ListArgs),
-    /// Print the jobs that a queue has given up: ID, attempts, time, last error and payload
+    /// Print the jobs that a queue has given up: ID, attempts, time, last error and payload. Text has only an error's first line
     #[command(after_help = "Example: seriatim tables jobs failed mails --limit 10 -o json")]
     Failed(FailedArgs),
     /// Make jobs that are given up due again, with all their attempts; exit code 3 if an ID is not among them
@@ -203,7 +203,8 @@ fn write_failed(out: &mut impl Write, job: &GivenUpJob, format: Format) -> io::R
             json::write_line(out, &FailedJob { id, attempts, failed_at_ms, error, payload }, &[])
         }
         Format::Text => {
-            let (error, payload) = (shown(error.as_bytes(), false), shown(payload, false));
+            let summary = error.lines().next().unwrap_or_default();
+            let (error, payload) = (shown(summary.as_bytes(), false), shown(payload, false));
             writeln!(out, "{id}\t{attempts}\t{}\t{error}\t{payload}", utc(failed_at_ms))
         }
     }

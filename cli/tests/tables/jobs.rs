@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
-use seriatim_client::tables::Tables;
+use seriatim_client::tables::{FollowOptions, Selection, Tables};
 use seriatim_core::tuple;
 use seriatim_kit::{TIMEOUT, until, wait_until};
 use seriatim_net::Tokens;
@@ -115,15 +115,15 @@ fn given_up_jobs_are_listed_retried_and_cancelled() {
     let server = Observed::start(home.path(), "--data shop");
     server.open(None).put("users", "alice", "no job").unwrap();
     let began_ms = now_ms();
-    let alice = give_up(&server, b"alice", "mailbox is full\n\u{1b}[2J");
+    let alice = give_up(&server, b"alice", "mailbox is full\u{1b}[2J\nin send");
     let bob = give_up(&server, b"\xffbob", "no such user");
 
     let failed = json_lines(&jobs(&server, "failed mails -o json").prints(0, &alice));
-    let expected = json!([alice, 1, "mailbox is full\n\u{1b}[2J", "alice"]);
+    let expected = json!([alice, 1, "mailbox is full\u{1b}[2J\nin send", "alice"]);
     assert_eq!(json!([failed[0]["id"], failed[0]["attempts"], failed[0]["error"], failed[0]["payload"]]), expected);
     assert_eq!(json!([failed.len(), failed[1]["payload_hex"]]), json!([2, "ff626f62"]));
     assert!(failed[0]["failed_at_ms"].as_u64().unwrap().abs_diff(began_ms) < HOUR_MS / 2, "{failed:?}");
-    let first = jobs(&server, "failed mails --limit 1").prints(0, "\t\"mailbox is full\\n\\u{1b}[2J\"\talice");
+    let first = jobs(&server, "failed mails --limit 1").prints(0, "\t\"mailbox is full\\u{1b}[2J\"\talice");
     assert_eq!(first.lines().count(), 1);
 
     let retried = jobs(&server, &format!("retry mails {alice} {alice} 1000000000-7 -o json")).prints(3, "");
@@ -145,6 +145,29 @@ fn given_up_jobs_are_listed_retried_and_cancelled() {
     assert_eq!(*queues, json!([mails]));
     stopped(&format!("cancel mails {alice} {bob}")).prints(0, "cancelled 2 jobs");
     stopped(&format!("cancel mails {bob}")).prints(3, "cancelled 0 jobs");
+}
+
+#[test]
+fn put_back_does_not_double_a_job_that_has_moved() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--data shop");
+    let db = server.open(None);
+    db.enqueue("mails", "given up").unwrap();
+    db.enqueue("mails", "running").unwrap();
+    let moment = db.follow(FollowOptions::default()).unwrap().position();
+    let mut worker = Worker::connect(&server, HOUR_MS);
+    let job = worker.take();
+    worker.give_up(&job, "no such user");
+    worker.take();
+    let counts_after = |flags: &str| {
+        server
+            .run(&format!("tables put-back --table mails --at {moment} --addr {} {flags}", server.address))
+            .prints(0, "");
+        ["mails", "mails.failed"].map(|table| db.count(&Selection::table(table)).unwrap())
+    };
+    assert_eq!(counts_after(""), [1, 1]);
+    assert_eq!(counts_after("--overwrite"), [2, 0]);
+    assert_eq!([worker.take(), worker.take()].map(|job| job.attempt), [1, 1]);
 }
 
 #[test]

@@ -62,16 +62,19 @@ pub(crate) fn ask_extended<T>(
     result.map_err(explain_unknown_op)
 }
 
-/// As [`ask`], for the request of a worker. `request` makes each copy of it.
+/// As [`ask`], for the request of a worker. `request` makes each copy of it. Only a copy that is sent may outlast the
+/// deadline, by the time `wait` for which the server may keep it. An outage therefore never delays a worker's stop by that time.
 pub(crate) fn ask_as_worker<'r>(
     link: &Link,
     request: impl Fn() -> WorkerCall<'r>,
     deadline: Deadline,
+    wait: Duration,
 ) -> Result<WorkerAnswer, Error> {
     // The request has no cursor and decides no transaction, so it is repeated as the list of tables is.
     let result = repeat(link, &tables::Call::Tables, deadline, |_, _| {
+        drop(link.ready(deadline)?);
         let request = request();
-        let done = link.call(Call::Worker(&request), deadline)?;
+        let done = link.call(Call::Worker(&request), Deadline { at: deadline.at + wait, ..deadline })?;
         let Done::Table(_, body) = done else { return Ok(Round::Other(done)) };
         Ok(Round::Reply(WorkerAnswer::decode_reply(&request, &body).map_err(Into::into)))
     });

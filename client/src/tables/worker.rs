@@ -5,10 +5,9 @@
 //! |---|---|
 //! | `worker.rs` | the options, and the public calls |
 //! | `worker/slots.rs` | the loop that takes, performs and saves one job at a time; a worker has one for each concurrent job |
-//! | `worker/leases.rs` | the thread that renews the leases of all running jobs, and tells the server of a stop |
+//! | `worker/slots/leases.rs` | the thread that renews the leases of all running jobs, and tells the server of a stop |
 //! | `worker/performer.rs` | the thread for `perform`, which a worker can abandon |
 
-mod leases;
 mod performer;
 mod slots;
 

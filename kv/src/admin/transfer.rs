@@ -6,7 +6,7 @@ pub use crate::admin::selection::{Bounds, Keys, Selection};
 use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::jobs::plain_rows::record_of_imported;
+use crate::jobs::plain_rows::ImportedJob;
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
 use crate::read::catalog;
@@ -77,13 +77,46 @@ pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option
 /// # Errors
 /// As for [`Tx::put_expiring`].
 pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
-    if let Some((record_key, record)) = record_of_imported(table.name(), key).filter(|_| tx.is_logged()) {
-        tx.put(&Table::new(JOB_RECORDS), &record_key, &record)?;
+    if let Some(job) = ImportedJob::of(table.name(), key).filter(|_| tx.is_logged()) {
+        tx.put(&Table::new(JOB_RECORDS), &job.record_key(), &job.record())?;
     }
     match expires_ms {
         Some(ms) => tx.put_until(table, key, value, WritePointer(ms.saturating_mul(POINTERS_PER_MS))),
         None => tx.put(table, key, value),
     }
+}
+
+/// The row that a job has now.
+pub struct MovedJob {
+    /// The queue's table, or that of its failed jobs.
+    pub table: Table,
+    /// The job's key in that table.
+    pub key: Vec<u8>,
+}
+
+/// For each of these keys that is a job's, finds the row to which that job has moved. Every attempt moves a job, so a put of its
+/// earlier key would make the job exist twice.
+///
+/// # Errors
+/// As for [`Tx::get_many`].
+pub fn moved_jobs(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option<MovedJob>>, Error> {
+    let mut moved = Vec::from_iter(keys.iter().map(|_| None));
+    let job_at = |(index, key): (usize, &&[u8])| Some((index, ImportedJob::of(table.name(), key)?));
+    let jobs = Vec::from_iter(keys.iter().enumerate().filter_map(job_at));
+    if jobs.is_empty() || !tx.is_logged() {
+        return Ok(moved);
+    }
+    let record_keys = Vec::from_iter(jobs.iter().map(|(_, job)| job.record_key()));
+    for ((index, job), record) in jobs.iter().zip(tx.get_many(&Table::new(JOB_RECORDS), &record_keys)?) {
+        let Some(record) = record else { continue };
+        let Some((name, key)) = job.other_row(&record)? else { continue };
+        let table = tx.table_named(&name)?;
+        // A record outlives a job that was deleted as a plain row.
+        if tx.get(&table, &key)?.is_some() {
+            moved[*index] = Some(MovedJob { table, key });
+        }
+    }
+    Ok(moved)
 }
 
 /// The time from which the times to live of the transaction's calls of [`Tx::put_expiring`] count so far.

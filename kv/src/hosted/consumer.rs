@@ -19,7 +19,7 @@
 //! which [`Db::follow`] refuses, so that no plain follower moves the holder.
 //!
 //! **The size of the work** follows what the function has needed so far (`pace.rs`, `assignment.rs`). A commit that is too
-//! much for one transaction comes in pieces (`split.rs`).
+//! much for one transaction comes in pieces (`take/split.rs`).
 //!
 //! **A restart** (`restart.rs`) empties the tables of the consumer's effects, and begins another first copy. The consumer
 //! owns these tables from its start (`claim.rs`), so they have no rows of other programs.
@@ -32,7 +32,6 @@ mod own_sums;
 mod pace;
 mod record;
 mod restart;
-mod split;
 mod take;
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -48,7 +47,7 @@ use self::copy::CopiedRows;
 use self::own_sums::OwnSums;
 use self::pace::{Paces, Unit};
 use self::record::{Record, UncopiedTable};
-use self::split::SplitCommits;
+use self::take::SplitCommits;
 use self::take::{Taken, take_commits};
 use super::audience::Audience;
 use super::rebuilt::RebuiltTables;

@@ -132,7 +132,11 @@ impl<'h> Held<'h> {
         };
         self.enqueued_jobs += 1;
         check_lasting(&self.table(queue)?.table)?;
-        let due_ms = self.tx.time().ms_since_epoch().saturating_add(delay_ms);
+        // A delay counts from the call. Without a delay, the job must be due for every transaction that sees it.
+        let due_ms = match delay_ms {
+            0 => self.tx.time().ms_since_epoch(),
+            _ => self.tx.now_ms().saturating_add(delay_ms),
+        };
         Queue::new(queue, &mut JobRows { held: self, is_moving: false }).enqueue(id, payload, due_ms)
     }
 

@@ -113,6 +113,12 @@ impl<'a> Tx<'a> {
         Ok(true)
     }
 
+    /// The table with this name, in the kind that is stored at the transaction's snapshot, or else as a plain table.
+    pub(crate) fn table_named(&self, name: &str) -> Result<Table, Error> {
+        let named = self.resolve(&Table::new(name))?.into_owned();
+        Ok(self.driver("look up a table")?.kind_at(&named, self.snapshot())?.unwrap_or(named))
+    }
+
     /// The consumer that owns a table at the transaction's snapshot.
     pub(crate) fn owner_of(&self, table: &str) -> Result<Option<Box<str>>, Error> {
         self.driver(OWN)?.owner(table, self.snapshot())

@@ -7,21 +7,12 @@ use seriatim_wire::tables::Failure;
 
 use super::{Dispatcher, PENDING_MAX};
 use crate::failure::again;
-use crate::job::{Request, Work};
+use crate::job::{Request, Wait, Work};
 
 /// Each kind of wait may take one in this many bytes of the server's buffer.
 const WAITS_ONE_IN: usize = 4;
 /// The pause of a request that may not wait. Its share is usually full for long, and by thousands of requests.
 const REFUSED_PAUSE_MS: u64 = 1_000;
-
-/// What a request may wait for, for as long as its client likes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wait {
-    /// The change of a key.
-    Key,
-    /// A job of a queue.
-    Job,
-}
 
 /// The requests that may wait, and have no reply yet.
 #[derive(Default)]

@@ -18,9 +18,8 @@ use seriatim_wire::tables::{Failure, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
 use super::Dispatcher;
-use super::waits::Wait;
 use crate::failure::{again, invalid, needs_logged_database};
-use crate::job::{Job, Request, Work};
+use crate::job::{Job, Request, Wait, Work};
 use crate::lanes::Lane;
 use crate::waiting::WAIT_MAX;
 use crate::workers::end_of_wait;

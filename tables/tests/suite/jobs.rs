@@ -10,7 +10,7 @@ use seriatim_wire::tables::extended::{Answer, ExtendedCall, Extension, Lease, Le
 use seriatim_wire::tables::jobs::{
     Fate, GivenUpJob, JobAction, JobStep, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer, WorkerCall,
 };
-use seriatim_wire::tables::{Action, Call, Failure, FailureKind, Follow, FollowAction, Step, Write, Writes};
+use seriatim_wire::tables::{Action, Call, Failure, FailureKind, Follow, FollowAction, Step, Target, Write, Writes};
 
 use crate::shared_calls::metered;
 use crate::support::{Peer, Served, new};
@@ -37,11 +37,15 @@ fn job_of(answer: Result<WorkerAnswer, Failure>) -> Option<TakenJob> {
 
 impl Peer {
     fn enqueue(&mut self, numbers: std::ops::Range<u64>, delay_ms: u64) {
+        self.enqueue_in(new(), numbers, delay_ms);
+    }
+
+    fn enqueue_in(&mut self, target: Target<'_>, numbers: std::ops::Range<u64>, delay_ms: u64) {
         let mut bytes = Vec::new();
         for number in numbers {
             Write::put_timed(QUEUE, id(number).as_bytes(), b"payload", Timing::DueAfter(delay_ms), &mut bytes);
         }
-        let call = Call::Transaction(Step { target: new(), writes: Writes(&bytes), action: Action::Write });
+        let call = Call::Transaction(Step { target, writes: Writes(&bytes), action: Action::Write });
         self.send_extended(&ExtendedCall { call, extension: Extension::None });
         let (tx, _) = self.answer(Action::Write).unwrap();
         self.commit(tx, &[]).unwrap();
@@ -193,6 +197,20 @@ fn jobs_without_records_can_be_retried_and_cancelled() {
     for id in [format!("{pointer}-1"), id(0)] {
         assert_eq!(peer.act(JobAction::Cancel(&id)), Answer::JobFound(true), "{id}");
     }
+}
+
+#[test]
+fn delay_counts_from_the_enqueue_in_an_old_transaction() {
+    const AGE_MS: u64 = 50;
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.send_step(new(), &[], Action::Write);
+    let (tx, _) = peer.answer(Action::Write).unwrap();
+    std::thread::sleep(Duration::from_millis(AGE_MS));
+    peer.enqueue_in(Target::Open(tx), 0..1, HOUR_MS);
+    let keys = served.db.run(|tx| tx.scan(&Table::new(QUEUE), ..)?.collect::<Result<Vec<_>, _>>()).unwrap();
+    let (due_ms, ..): (u64, u64, u32, u64) = tuple::unpack(&keys[0].key).unwrap();
+    assert!(due_ms >= tx.ms_since_epoch() + AGE_MS + HOUR_MS, "{due_ms} for {tx}");
 }
 
 #[test]

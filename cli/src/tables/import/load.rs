@@ -300,10 +300,12 @@ impl Load<'_> {
         let mut found = Found::default();
         for rows in batch.chunk_by(|one, next| one.table == next.table) {
             let table = &self.tables[rows[0].table];
-            let values = transfer::get_many(tx, table, &Vec::from_iter(rows.iter().map(|row| &row.key[..])))?;
+            let keys = Vec::from_iter(rows.iter().map(|row| &row.key[..]));
+            let values = transfer::get_many(tx, table, &keys)?;
+            let moved_jobs = transfer::moved_jobs(tx, table, &keys)?;
             let is_over = |time| matches!(step, Step::Compare(since) if since.elapsed() >= time);
             let may_have_expired = table.time_to_live().is_some_and(is_over);
-            for (row, value) in rows.iter().zip(values) {
+            for ((row, value), moved_job) in rows.iter().zip(values).zip(moved_jobs) {
                 let has_expired = row.expires_ms.is_some_and(|ms| transfer::is_past(ms, tx.write_pointer()));
                 let can_expire = table.time_to_live().is_some() || row.expires_ms.is_some();
                 let is_to_write = match value {
@@ -311,6 +313,10 @@ impl Load<'_> {
                     _ if has_expired => {
                         found.expired += 1;
                         false
+                    }
+                    None if moved_job.is_some() => {
+                        found.different.add(|| name(table, &row.key));
+                        self.existing == Existing::Overwrite
                     }
                     None if may_have_expired => {
                         found.expired += 1;
@@ -333,6 +339,9 @@ impl Load<'_> {
                     }
                 };
                 if is_to_write && step == Step::Write {
+                    if let Some(job) = moved_job {
+                        tx.delete(&job.table, &job.key)?;
+                    }
                     transfer::put(tx, table, &row.key, &row.value, row.expires_ms)?;
                 }
             }

@@ -1,5 +1,7 @@
 //! One call of a worker. It has a *slot* for each job that it performs at a time, and each slot has a thread.
 
+mod leases;
+
 use std::fmt::{self, Arguments, Display};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -14,8 +16,8 @@ use seriatim_wire::tables::jobs::{
     Fate, JobAction, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer, WorkerCall,
 };
 
+use self::leases::Leases;
 use super::Job;
-use super::leases::Leases;
 use crate::connection::handle::Handle;
 use crate::connection::table_calls::{self, other_reply};
 use crate::error::Error;
@@ -23,7 +25,6 @@ use crate::tables::attempt::whole_ms;
 use crate::tables::database::Tables;
 use crate::tables::run::RunOptions;
 use crate::tables::tx::Tx;
-use crate::util::clock::Deadline;
 use crate::util::mutex::lock;
 use crate::util::panic::{Panic, caught};
 use crate::util::random::random;
@@ -88,7 +89,7 @@ pub(super) struct Worker<'w> {
     pub settings: Settings<'w>,
     /// The server knows the worker's takes by this number.
     pub number: u64,
-    pub leases: Mutex<Leases>,
+    leases: Mutex<Leases>,
     /// The thread that renews the leases.
     watcher: OnceLock<Thread>,
     /// The client through which the running jobs end, after the application has closed its own client.
@@ -302,15 +303,14 @@ impl<'w> Worker<'w> {
             let take = Take { worker: self.number, process: process_number(), policy, wait_ms: whole_ms(left) };
             WorkerCall { queue, action: WorkerAction::Take(take) }
         };
-        let answer =
-            table_calls::ask_as_worker(connection.link(), request, Deadline::after(connection.timeout() + wait))?;
+        let answer = table_calls::ask_as_worker(connection.link(), request, connection.deadline(), wait)?;
         let WorkerAnswer::Taken(job) = answer else { other_reply() };
         Ok(job)
     }
 
     pub fn ask(&self, db: &Tables, action: WorkerAction<'_>) -> Result<WorkerAnswer, Error> {
         let request = || WorkerCall { queue: self.settings.queue, action };
-        table_calls::ask_as_worker(db.connection.link(), request, db.connection.deadline())
+        table_calls::ask_as_worker(db.connection.link(), request, db.connection.deadline(), Duration::ZERO)
     }
 
     /// Removes a job and saves its result, in one transaction.

@@ -2,7 +2,7 @@
 //!
 //! - After a commit, the next work is sized to take a quarter of the lifetime and to have small effects.
 //! - After a failure, the server cannot tell which commit was the cause, so it hands out that batch one commit at a time.
-//! - A commit that has failed alone, by its size or twice by its time, is split into pieces (`split.rs`). An error of the
+//! - A commit that has failed alone, by its size or twice by its time, is split into pieces (`take/split.rs`). An error of the
 //!   function, a conflict or a crash never splits a commit, because the same commit may succeed whole next time.
 //!
 //! A pace is only advice, which each table server keeps in its memory. The consumer's record alone says which effects have

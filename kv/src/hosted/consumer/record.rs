@@ -49,7 +49,7 @@ pub(super) struct Record {
     pub to_claim: Vec<String>,
 }
 
-/// How much of a split commit has taken effect (`split.rs`).
+/// How much of a split commit has taken effect (`take/split.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Unfinished {
     pub pieces: u64,

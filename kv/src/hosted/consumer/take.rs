@@ -1,5 +1,7 @@
 //! Takes the commits for one transaction of a consumer from the feed, and moves the consumer's record past them.
 
+mod split;
+
 use std::time::{Duration, Instant};
 
 use seriatim_core::CommitNumber;
@@ -8,11 +10,12 @@ use seriatim_core::text::quote;
 use seriatim_wire::tables::PAGE_BYTES;
 use seriatim_wire::tables::extended::Piece;
 
+pub(super) use self::split::SplitCommits;
+use self::split::take_piece;
 use super::WorkRequest;
 use super::own_sums::UncopiedChange;
 use super::pace::Allowance;
 use super::record::Record;
-use super::split::take_piece;
 use crate::error::Error;
 use crate::hosted::Held;
 use crate::logged::follower::{Committed, Follower};
@@ -47,7 +50,7 @@ impl Taken {
 }
 
 /// The position from which the feed goes on with the commit at `position`.
-pub(super) fn before(position: FeedPosition) -> FeedPosition {
+fn before(position: FeedPosition) -> FeedPosition {
     FeedPosition { csn: CommitNumber(position.csn.0 - 1), ..position }
 }
 

@@ -1,3 +1,5 @@
+//! The sizes that a consumer gets after each kind of success and failure.
+
 use super::*;
 
 const COMMIT: CommitNumber = CommitNumber(7);

@@ -1,4 +1,4 @@
-//! Hands out one commit in *pieces*, each in a transaction of its own, after the commit has failed whole (`pace.rs`).
+//! Hands out one commit in *pieces*, each in a transaction of its own, after the commit has failed whole (`../pace.rs`).
 //!
 //! The *items* of a commit are its changes and then its messages, in the order of the feed's entry and before any filter.
 //! They are therefore the same for every process and token. Between two pieces, the consumer's record has the position
@@ -14,9 +14,9 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_wire::tables::PAGE_BYTES;
 use seriatim_wire::tables::extended::Piece;
 
-use super::record::{Record, Unfinished};
-use super::take::{Taken, before};
+use super::{Taken, before};
 use crate::hosted::Audience;
+use crate::hosted::consumer::record::{Record, Unfinished};
 use crate::logged::follower::Committed;
 
 /// The most commits in memory. Each may have 64 MiB.
@@ -78,7 +78,7 @@ pub(super) fn take_piece(
 /// The commits that are being split. Reading such a commit again for each piece would take quadratic time, and might by
 /// itself outlast a short lifetime.
 #[derive(Default)]
-pub(super) struct SplitCommits(Mutex<Vec<Kept>>);
+pub(crate) struct SplitCommits(Mutex<Vec<Kept>>);
 
 struct Kept {
     /// The feed has nothing for any consumer between this position and the commit.

@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_wire::tables::jobs::{Report, WorkerAction, WorkerAnswer, WorkerCall};
 
-use super::Job;
-use super::slots::{Setback, Worker};
+use super::{Job, Setback, Worker};
 use crate::connection::table_calls;
 use crate::util::clock::{Deadline, finite};
 use crate::util::mutex::lock;
