@@ -51,11 +51,18 @@ tables() {
     examples/shop/check
 }
 
+# That job queue on three members over Valkey, and through orderly restarts of its workers. Both runs mostly wait.
+job_queues() {
+    SERIATIM_REDIS_SERVER=$valkey verify/conformance/job_queue.py --store valkey --secs 5
+    verify/conformance/job_queue.py --secs 5 --restarts 50
+}
+
 # Each of those three programs must find its injected bug.
 bank_bugs() {
     finds_bug verify/conformance/bank.py --clients go --secs 20 --lateness-max-ms 10000 --inject-bug undeclared-write --no-build
     finds_bug verify/conformance/table_bank.py --clients go --secs 20 --inject-bug half-transfer --no-build
-    finds_bug verify/conformance/job_queue.py --secs 1 --inject-bug no-lease-check
+    finds_bug verify/conformance/job_queue.py --secs 1 --inject-bug separate-save
+    finds_bug verify/conformance/job_queue.py --secs 1 --restarts 6 --inject-bug abrupt-stop
 }
 
 finds_bug() { # finds_bug COMMAND...
