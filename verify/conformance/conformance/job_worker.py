@@ -24,7 +24,7 @@ STARTED, RETURNED = "started", "returned"
 FATAL_EXIT_CODE = 70
 CONCURRENCY = 8
 ATTEMPTS = 8
-"""Kills use up attempts of healthy jobs too. With this many, hardly one run in a thousand kills a slow job in all its attempts."""
+"""Kills use up the attempts of healthy jobs too. With fewer, a long run could kill some slow job in all its attempts."""
 FLAKY_FAILURES = 2
 RETRY_PAUSE_SECONDS = 0.005
 BRIEF_SECONDS = 0.05
