@@ -66,7 +66,9 @@ def compare_rates(run: Run, program: GoProgram) -> None:
         times = [mine["per_second"] / other["load_only"] for mine, other in zip(ours, theirs)]
         rates = medians(ours, "per_second"), medians(theirs, "load_only")
         verdict = run.verdict(median(times) >= RATE_MIN)
-        rows.append(row(name, *rates, with_range(times), verdict, medians(ours, "client_us", "tables_us"), steal(ours, theirs)))
+        rows.append(
+            row(name, *rates, with_range(times), verdict, medians(ours, "client_us", "tables_us"), steal(ours, theirs))
+        )
     print_table(f"baseline | jobs a second | baseline's | ratio (range) | ≥ {RATE_MIN} | CPU µs a job: client, server", rows)
 
 
@@ -81,7 +83,9 @@ def time_starts(run: Run, program: GoProgram) -> None:
         side.servers.pause()
         times = [turn["start_us"] / turn["commit_us"] for turn in turns]
         latencies = medians(turns, "commit_us"), medians(turns, "start_us", "start_p99_us")
-        rows.append(row(SETUPS[setup], *latencies, with_range(times), run.verdict(median(times) <= START_COMMITS_MAX), steal(turns)))
+        rows.append(
+            row(SETUPS[setup], *latencies, with_range(times), run.verdict(median(times) <= START_COMMITS_MAX), steal(turns))
+        )
     print_table(f"setup | a commit, µs | enqueue to start, µs: median, p99 | ratio (range) | ≤ {START_COMMITS_MAX}", rows)
 
 

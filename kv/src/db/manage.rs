@@ -101,8 +101,11 @@ impl Db {
         if stored != Table::new(name) && stored != *new {
             return Ok(());
         }
-        let first = self.snapshot()?.scan(&stored, ..)?.next().transpose()?;
-        if first.is_none_or(|entry| job_of(&entry.key).is_none()) {
+        let first_key = match self.snapshot()?.scan(&stored, ..)?.next() {
+            Some(Err(Error::NotACounter { key, .. })) => Some(key),
+            first => first.transpose()?.map(|entry| entry.key),
+        };
+        if first_key.is_none_or(|key| job_of(&key).is_none()) {
             return Ok(());
         }
         Err(Error::argument(format!(
