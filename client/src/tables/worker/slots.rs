@@ -231,6 +231,11 @@ impl<'w> Worker<'w> {
             self.keep_lease(&receipt, &job);
             let performed = perform(&job);
             self.end_time_limit(&receipt);
+            // The close of the client may be what has failed `perform`, so the attempt must not count.
+            if matches!(performed, Err(Setback::Failed(_))) && self.is_closed() {
+                self.release(&receipt, &job);
+                return self.forget_lease(&receipt);
+            }
             let saved = performed.and_then(|result| self.finish(&receipt, &job, |tx| save(tx, &result)));
             if let Err(setback) = &saved {
                 self.report_failure(&receipt, &job, setback);
