@@ -39,7 +39,7 @@ impl<T: Send + 'static> Performer<T> {
                 self.thread = Some(thread);
                 outcome
             }
-            Err(RecvTimeoutError::Timeout) => Err(Setback::over_time_limit(self.time_limit)),
+            Err(RecvTimeoutError::Timeout) => Err(Setback::OverTimeLimit(self.time_limit)),
             Err(RecvTimeoutError::Disconnected) => unreachable!("a panic of `perform` is an outcome"),
         }
     }

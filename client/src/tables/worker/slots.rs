@@ -55,16 +55,12 @@ pub(super) struct Settings<'q> {
 pub(super) enum Setback {
     /// The job has failed with this text.
     Failed(String),
+    /// `perform` has not returned within this time.
+    OverTimeLimit(Duration),
     /// The application's function has panicked.
     Panicked(Panic),
     /// A call of the client has failed.
     Client(Error),
-}
-
-impl Setback {
-    pub fn over_time_limit(limit: Duration) -> Setback {
-        Setback::Failed(format!("`perform` has exceeded its time limit of {limit:?}: raise WorkOptions::time_limit"))
-    }
 }
 
 impl From<Error> for Setback {
@@ -77,6 +73,9 @@ impl Display for Setback {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Setback::Failed(text) => text.fmt(out),
+            Setback::OverTimeLimit(limit) => {
+                write!(out, "`perform` has exceeded its time limit of {limit:?}: raise WorkOptions::time_limit")
+            }
             Setback::Panicked(panic) => panic.fmt(out),
             Setback::Client(error) => error.fmt(out),
         }
@@ -368,7 +367,7 @@ impl<'w> Worker<'w> {
     /// Gives back a job that has arrived after the stop.
     fn release(&self, receipt: &[u8], job: &Job) {
         if let Err(error) = self.insist(job, |db| Ok(self.ask(db, WorkerAction::Report(receipt, Report::Release))?)) {
-            self.warn(format_args!("job {} was not started, and is due again after its lease: {error}", job.id));
+            self.warn(format_args!("job {} cannot be given back, and is due again after its lease: {error}", job.id));
         }
     }
 

@@ -85,7 +85,7 @@ impl Worker<'_> {
         let now = Instant::now();
         let is_overdue = |_: &Arc<[u8]>, lease: &mut Lease| lease.overdue_at.is_some_and(|at| at <= now);
         let Some((receipt, lease)) = lock(&self.leases).extract_if(.., is_overdue).next() else { return };
-        self.report_failure(&receipt, &lease.job, &Setback::over_time_limit(self.settings.time_limit));
+        self.report_failure(&receipt, &lease.job, &Setback::OverTimeLimit(self.settings.time_limit));
         self.warn(format_args!(
             "the worker takes no other job until `perform` returns for job {}: use Tables::work_on_threads, which goes \
              on at the time limit",
