@@ -214,5 +214,6 @@ function rebuiltTablesOf(rebuilds: unknown): string[] {
 /** The pieces of a first copy may share a position, so their first row tells them apart. */
 function startOf([first]: readonly TableCommit[]): string | undefined {
   const row = first?.isCopy ? first.changes[0] : undefined;
-  return row === undefined ? first && `${first.position} ${first.piece?.number}` : `${row.table} ${Buffer.from(row.keyBytes).toString("hex")}`;
+  if (row !== undefined) return `${row.table} ${Buffer.from(row.keyBytes).toString("hex")}`;
+  return first && `${first.position} ${first.piece?.number}`;
 }
