@@ -130,11 +130,14 @@ async def _put_after_late_replies(proxy: Proxy[Server], db: Tables, what: str, *
 
 @scenario()
 async def table_time_to_live_counts_from_call(stage: Stage) -> None:
+    """Each repetition has a new table, because a write conflicts with the deletion of an expired key."""
+
     async def own_time(proxy: Proxy[Server], db: Tables, _: Tables) -> bool:
+        db.table = f"{stage.name}-{db.name}"
         return await _put_after_late_replies(proxy, db, "a key with its own time", time_to_live_ms=_TIME_TO_LIVE_MS)
 
     async def time_of_table(proxy: Proxy[Server], db: Tables, other: Tables) -> bool:
-        db.table = other.table = f"{stage.name}-brief"
+        db.table = other.table = f"{stage.name}-{db.name}"
         await other.call("create_table", time_to_live_ms=_TIME_TO_LIVE_MS)
         return await _put_after_late_replies(proxy, db, "a key with its table's time")
 
