@@ -25,6 +25,7 @@ export interface Operation extends Record<"op" | "table" | "value" | "amount" | 
   counters?: boolean;
   independent?: boolean;
   seen?: string | null;
+  unknown_option?: string;
 }
 
 export type Operations = Record<string, (operation: Operation) => unknown>;
@@ -41,6 +42,10 @@ export function optionalKey(key: JsonKey | undefined): seriatim.TableKey | undef
 
 function rangeOf({ prefix, start, end, limit, reverse, cursor }: Operation): seriatim.PageOptions {
   return { prefix: optionalKey(prefix), start: optionalKey(start), end: optionalKey(end), limit, reverse, cursor };
+}
+
+function unknownOption({ unknown_option: name }: Operation): object {
+  return name === undefined ? {} : { [name]: 1 };
 }
 
 function keysOf({ keys = [] }: Operation): seriatim.TableKey[] {
@@ -140,15 +145,15 @@ export function readsAndWrites(db: seriatim.Database, tx: seriatim.TableTransact
     ...reads(tx),
     put(op) {
       const value = valueToPut(op);
-      for (const key of keysOf(op)) tx.put(op.table, key, value, { timeToLiveMs: op.time_to_live_ms });
+      for (const key of keysOf(op)) tx.put(op.table, key, value, { timeToLiveMs: op.time_to_live_ms, ...unknownOption(op) });
     },
     delete: ({ table, key }) => tx.delete(table, tableKeyOf(key)),
     add: ({ table, key, amount }) => tx.add(table, tableKeyOf(key), BigInt(amount)),
     set_counter: ({ table, key, amount }) => tx.setCounter(table, tableKeyOf(key), BigInt(amount)),
     emit: ({ topic, payload }) => tx.emit(topic, keyOf(payload)),
-    enqueue: (op) => ({ id: tx.enqueue(op.table, keyOf(op.payload), { delayMs: op.delay_ms }) }),
+    enqueue: (op) => ({ id: tx.enqueue(op.table, keyOf(op.payload), { delayMs: op.delay_ms, ...unknownOption(op) }) }),
     ...jobChanges(tx),
-    delete_range: async (op) => ({ count: await tx.deleteRange(op.table, rangeOf(op)) }),
+    delete_range: async (op) => ({ count: await tx.deleteRange(op.table, { ...rangeOf(op), ...unknownOption(op) }) }),
     set_result: (op) => tx.setResult(valueToPut(op)),
     async nested({ call, table, key, value, independent }) {
       if (call === "put") await db.put(table, tableKeyOf(key), keyOf(value), { independent });
@@ -159,7 +164,7 @@ export function readsAndWrites(db: seriatim.Database, tx: seriatim.TableTransact
 }
 
 export function handleCalls(db: seriatim.Database): Operations {
-  const once = (op: Operation) => ({ idempotencyKey: optionalKey(op.idempotency_key) });
+  const once = (op: Operation) => ({ idempotencyKey: optionalKey(op.idempotency_key), ...unknownOption(op) });
   return {
     ...commonReads(db),
     scan: async (op) => ({ entries: showEntries(await db.scan(op.table, rangeOf(op)), op.tuples) }),

@@ -232,6 +232,10 @@ def selection_of(asked: Json) -> Json:
     return {**bounds, **present(asked, "limit", "reverse", "cursor")}
 
 
+def unknown_option(asked: Json) -> Json:
+    return {asked["unknown_option"]: 1} if "unknown_option" in asked else {}
+
+
 READS = ("get", "get_many", "counter", "counters", "scan", "keys", "page", "count")
 
 
@@ -292,10 +296,10 @@ class Operations:
             finally:
                 await done(copy.close())
         if op == "delete_range":
-            return {"count": await done(it.delete_range(table, **selection_of(asked)))}
+            return {"count": await done(it.delete_range(table, **selection_of(asked), **unknown_option(asked)))}
         if op == "enqueue":
             options = {**present(asked, "idempotency_key"), "delay": seconds(asked, "delay_ms") or 0}
-            return {"id": await done(it.enqueue(table, key_of(asked["payload"]), **options))}
+            return {"id": await done(it.enqueue(table, key_of(asked["payload"]), **options, **unknown_option(asked)))}
         if op in ("cancel_job", "retry_job"):
             return {"found": await done(getattr(it, op)(table, asked["id"]))}
         if op == "failed_jobs":
@@ -315,7 +319,7 @@ class Operations:
     async def _write(self, asked: Json) -> None:
         """The operations without a result."""
         it, op, table, key = self._subject, asked["op"], asked.get("table"), table_key_of(asked.get("key", ""))
-        options = present(asked, "idempotency_key")
+        options = {**present(asked, "idempotency_key"), **unknown_option(asked)}
         if op == "put":
             value = key_of(asked["value"]) * asked.get("times", 1)
             for key in map(table_key_of, asked.get("keys", ())):

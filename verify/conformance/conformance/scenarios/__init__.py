@@ -24,6 +24,7 @@ from . import (
     table_spares,
     table_tuples,
     table_unsupported,
+    table_waits,
     transactions,
     unsound,
 )
@@ -52,6 +53,7 @@ __all__ = [
     "table_spares",
     "table_tuples",
     "table_unsupported",
+    "table_waits",
     "transactions",
     "unsound",
 ]

@@ -6,13 +6,13 @@ import asyncio
 import re
 import time
 
-from proxy import ALWAYS
+from proxy import ALWAYS, REPLY, cut, hold
 
 from ..adapter import Json, StepError
 from ..handles import NEVER
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import until
-from ..table_frames import UNAVAILABLE, WORKER, failure, takes
+from ..table_frames import EXTENDED_TRANSACTION, JOB_TRANSACTION, STORE, TRANSACTION, UNAVAILABLE, WORKER, failure, takes
 from ..tables import Scope, Tables, integer
 
 _AT_ONCE_SECONDS = 5
@@ -184,6 +184,62 @@ async def table_closed_worker_saves_its_job(stage: Stage) -> None:
     equal((await other.call("count"))["count"], 0, "the jobs that are left")
 
 
+@scenario()
+async def table_stopped_worker_releases_a_late_job(stage: Stage) -> None:
+    proxy, db, other = await stage.proxied_tables()
+    job_id = await _enqueue(other, "late")
+    reply = proxy.trap(WORKER + REPLY, hold)
+    worker = db.work(lease_ms=NEVER)
+    await reply.first()
+    await db.call("stop_workers")
+    reply.release()
+    equal(await worker.next_job(), None, "the call of a stopped worker")
+    equal(await _jobs_done(other), [{"id": job_id, "payload": "late", "attempt": 1}], "another client's jobs")
+
+
+@scenario()
+async def table_worker_outlasts_failed_requests(stage: Stage) -> None:
+    """No lease ends, so a job gets on only if the worker repeats its Take, Complete, Fail, Finish and Commit."""
+    for trouble in (failure(UNAVAILABLE), failure(STORE), cut):
+        proxy, db, other = await stage.proxied_tables()
+        await _enqueue(other, "completed")
+        traps = [proxy.trap(WORKER, trouble)]
+        worker = db.work(lease_ms=NEVER, idle_ms=0, saves=False)
+        await _job_of(worker)
+        traps.append(proxy.trap(WORKER, trouble))
+        worker.answer()
+        equal(await worker.next_job(), None, "the call after a Complete")
+
+        job_id = await _enqueue(other, "saved")
+        worker = db.work(lease_ms=NEVER, retry_pause_ms=1)
+        await _job_of(worker)
+        traps.append(proxy.trap(WORKER, trouble))
+        worker.answer("not yet")
+        equal((await _job_of(worker))["attempt"], 2, "the attempt after a Fail")
+        traps.append(proxy.trap(JOB_TRANSACTION, trouble))
+        await worker.enter_save()
+        await worker.add(job_id, 1, table=f"{db.table}-effects")
+        traps.append(proxy.trap((TRANSACTION, EXTENDED_TRANSACTION, JOB_TRANSACTION), trouble))
+        await _save(db, worker)
+        await _until_empty(other)
+        await _stop(db, worker)
+        equal([len(trap.caught) for trap in traps], [1] * 5, "the failed requests")
+        equal(await _saves(other, job_id), 1, "the effects")
+
+
+@scenario(timed=True)
+async def table_outage_delays_a_stop_by_a_timeout(stage: Stage) -> None:
+    proxy, db, other = await stage.proxied_tables(timeout_ms=500)
+    await _enqueue(other, "unreported")
+    worker = db.work(concurrency=2)
+    await _job_of(worker)
+    proxy.down = True
+    proxy.disconnect()
+    worker.answer()
+    await asyncio.wait_for(_stop(db, worker), _AT_ONCE_SECONDS)
+    equal((await other.call("count"))["count"], 1, "the jobs that are left")
+
+
 @scenario(timed=True)
 async def table_worker_waits_and_stops_at_once(stage: Stage) -> None:
     proxy, db, other = await stage.proxied_tables()
@@ -243,6 +299,12 @@ async def table_failing_job_is_given_up(stage: Stage) -> None:
     rows = (await db.call("scan", table=f"{db.table}.failed"))["entries"]
     equal([value for _, value in rows], ["poison"], "the table of failed jobs")
     equal(await _saves(db, job_id), 0, "the effects")
+    log = (await stage.shared.tables()).data.with_suffix(".log")
+
+    async def is_logged() -> bool:
+        return db.table in log.read_text()
+
+    await until("the server's log names the queue", is_logged)
     await db.step("close")
     await _ends_with_its_client(worker)
 

@@ -173,6 +173,22 @@ async def table_bound_outside_its_prefix_is_told(stage: Stage) -> None:
     equal({table: sum(table in line for line in warnings) for table in expected}, expected, "the warnings for each table")
 
 
+@scenario(languages=("python", "node"))
+async def table_unknown_option_is_refused(stage: Stage) -> None:
+    """In the other languages, such a program does not compile."""
+    db = await stage.tables()
+    await db.fill(["k1", "k2"])
+    put, enqueue = {"keys": ["code"], "value": "4711"}, {"payload": "tomorrow"}
+    for op, option, fields in (("put", "ttl", put), ("enqueue", "runAt", enqueue), ("delete_range", "lt", {"prefix": "k"})):
+        tx = await db.run()
+        errors = [await fails(tx.do(op, unknown_option=option, **fields), "invalid-argument", "other")]
+        await tx.end()
+        if op != "delete_range":
+            errors.append(await fails(db.call(op, unknown_option=option, **fields), "invalid-argument", "other"))
+        expect(all(option in error["message"] for error in errors), f"the name {option} in {errors}")
+    equal((await db.call("keys"))["keys"], ["k1", "k2"], "the keys after the refused calls")
+
+
 @scenario()
 async def table_several_reads_in_one_request(stage: Stage) -> None:
     proxy, db, other = await stage.proxied_tables()

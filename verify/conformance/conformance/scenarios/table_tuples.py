@@ -7,6 +7,7 @@ import struct
 from typing import Any
 
 from ..scenario import Stage, equal, expect, fails, scenario
+from ..servers import command
 from ..tables import Scope, integer
 
 _SEED = 62_000
@@ -165,3 +166,14 @@ async def table_scans_protect_only_their_prefix(stage: Stage) -> None:
             await writer.end()
             for tx in readers:
                 await (fails(tx.end(), "conflict", table=db.table, range=True) if article == 12345 else tx.end())
+
+
+@scenario()
+async def table_imported_tuples_are_found(stage: Stage) -> None:
+    db, server, source = await stage.tables(), await stage.shared.tables(), stage.directory / "posts.csv"
+    source.write_text("author,id,text\nalice,10,second\nalice,9,first\nbob,1,other\n")
+    columns = "--key", "author", "--key", "id", "--tuple", "--key-types", "text,integer", "--value", "text"
+    places = "--table", db.table, "--addr", server.address, "--temp-dir", str(stage.directory)
+    expect(await command("tables", "import", str(source), *columns, *places), "the import succeeds")
+    posts = [[["alice", integer(9)], "first"], [["alice", integer(10)], "second"]]
+    equal((await db.call("scan", prefix=["alice"], tuples=True))["entries"], posts, "the rows of one author")
