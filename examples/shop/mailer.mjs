@@ -1,11 +1,13 @@
-// Confirms each order, also those from before its first start. After a crash it goes on where it has stopped, and may repeat a mail.
+// Confirms each order. On SIGTERM it finishes the mails that it has started, so only a crash can repeat a mail.
 import { openTables } from "seriatim";
 
-function confirm(_tx, commit) {
-  for (const { kind, key: id, value: item } of commit.changes) {
-    if (kind === "put") console.log(`order ${id}: your ${item} is on its way`);
-  }
+const db = await openTables(process.env.TABLES ?? "127.0.0.1:7650");
+
+async function confirm(job) {
+  const item = await db.get("orders", job.payload);
+  console.log(`order ${job.payload}: your ${item} is on its way`);
 }
 
-const db = await openTables(process.env.TABLES ?? "127.0.0.1:7650");
-await db.consume("mailer", confirm, { tables: ["orders"] });
+process.on("SIGTERM", () => db.stopWorkers());
+await db.work("confirmations", confirm, { concurrency: 8, timeLimitMs: 30_000 });
+await db.close();

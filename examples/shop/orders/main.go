@@ -29,7 +29,8 @@ func order(ctx context.Context, db *seriatim.DB, item string) error {
 		return errors.Join(
 			tx.Add("stock", item, -1),
 			tx.Add("sold", item, 1),
-			tx.PutString("orders", id, item))
+			tx.PutString("orders", id, item),
+			tx.Enqueue("confirmations", []byte(id)))
 	}, seriatim.Label("order"))
 }
 
