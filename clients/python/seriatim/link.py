@@ -11,7 +11,8 @@ and cleanup only saves time:
 - While answered calls have yet to run, new requests are only queued, and the last of those calls sends them together. Every
   system call hands the interpreter to another thread, which costs more than the call itself.
 - Answered calls are woken one after another. Woken together, all but one would only go back to sleep for the interpreter.
-- Every wait ends after `_WAIT_SECONDS_MAX`, so a lost wake-up is a short delay.
+- Every wait ends after `_WAIT_SECONDS_MAX`, so a lost wake-up is a short delay. Only watches, polls and workers may sleep longer:
+  a program can have thousands of those, whose wake-ups would leave no time of the interpreter for its other calls.
 
 An I/O thread would be safe from signals too, but costs two thread switches for each request.
 """
@@ -39,6 +40,10 @@ from .wire import ERROR, Frame, Frames, Reader, frame
 
 _READ_BYTES = 1 << 16
 _WAIT_SECONDS_MAX = 0.05
+_WAITING_OPS = frozenset((Op.FOLLOW, Op.EXTENDED_FOLLOW, Op.WORKER))
+"""The requests that the server may keep waiting on purpose."""
+_WAKEUPS_PER_SECOND = 1000
+"""For all such requests of a connection together."""
 _SECTION_SECONDS_MAX = 1.0
 _WATCH_SECONDS = 0.02
 _WATCH_SECONDS_MAX = 30.0
@@ -177,7 +182,7 @@ class Link:
                 self._queue.extend(self._session.cleanup_frames(self._ids, self.cleanups))
             data = ask.own_frame(self.features, request_id, until - call.active_at)
             self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned) if ask.then else data)
-            reply = self._wait(call, until)
+            reply = self._wait(call, until, ask.op in _WAITING_OPS)
             if self._answered:
                 self._answered.discard(request_id)
                 if not self._answered:
@@ -245,7 +250,7 @@ class Link:
                     other.wake()  # It becomes the poller.
                     break
 
-    def _wait(self, call: _Call, until: float) -> Frame:
+    def _wait(self, call: _Call, until: float, may_sleep_long: bool) -> Frame:
         stale_at = call.active_at + _WAIT_SECONDS_MAX
         while call.reply is None:
             now = call.active_at = time.monotonic()
@@ -266,6 +271,8 @@ class Link:
                 if call.reply is None and _ready(self._socket, seconds, read=True, write=bool(self._unsent)):
                     self._receive(call)
             else:
+                if may_sleep_long:
+                    seconds = min(until - now, max(seconds, len(self._calls) / _WAKEUPS_PER_SECOND))
                 alarm = threading.Lock()
                 alarm.acquire()
                 call.alarm = alarm

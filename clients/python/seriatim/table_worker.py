@@ -251,6 +251,8 @@ class Worker:
         if seconds > 0 and not self._is_failing:
             with contextlib.suppress(WaitEnded):
                 return await self._ask(self.client, self.requests.take(seconds), self.client._deadline(seconds, None))
+            if self._is_stopping():
+                return None
         # Only a Take that does not wait looks for a connection, so that an outage delays a stop by at most the client's timeout.
         return await self._ask(self.client, self.requests.take(0))
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import itertools
 import signal
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest import mock
 
@@ -15,6 +17,7 @@ from kit import wait_until
 
 import seriatim
 from seriatim import InvalidArgument, Job, WrongType, aio, table_jobs, table_worker
+from seriatim.link import Link
 from seriatim.messages import Op
 
 from .test_tables import WithTables, in_a_loop
@@ -162,6 +165,27 @@ class Jobs(WithTables):
             between.trap(Op.WORKER, lambda connection, frame: (between.go_down(connection, frame), db.stop_workers()))
             db.work(self.table, print)
         self.assertLess(time.monotonic() - start, table_worker.WAIT_SECONDS_MAX)
+
+    def test_stopped_worker_does_not_repeat_a_lost_take(self) -> None:
+        between = self.server.proxy(self)
+        db = self.open(between.address)
+        between.trap(Op.WORKER, lambda connection, frame: (db.stop_workers(), connection.close()))
+        db.work(self.table, print)
+        self.assertEqual(sent(between, TAKE), 1)
+
+    def test_many_waiting_threads_leave_the_interpreter_free(self) -> None:
+        between, threads = self.server.proxy(self), 400
+        db = self.open(between.address)
+        with ThreadPoolExecutor(threads) as pool:
+            watches = [pool.submit(db.wait_for_change, self.table, "key", None, timeout=60) for _ in range(threads)]
+            wait_until("all threads wait", lambda: len(between.seen(Op.EXTENDED_FOLLOW)) >= threads)
+            wakeups, usable, start = itertools.count(), Link.usable, time.monotonic()
+            with mock.patch.object(Link, "usable", lambda link: next(wakeups) >= 0 and usable(link)):
+                db.wait_for_change(self.table, "another key", None, timeout=0.5)
+            rate = next(wakeups) / (time.monotonic() - start)
+            db.put(self.table, "key", "new")
+            self.assertEqual({watch.result() for watch in watches}, {b"new"})
+        self.assertLess(rate, 2500)
 
     def test_exception_of_a_signal_handler_ends_the_worker(self) -> None:
         def handler(number: int, frame: Any) -> None:
