@@ -47,7 +47,9 @@ type lease struct {
 	job     Job
 	cancel  context.CancelCauseFunc // of the context of perform
 
-	isAbandoned bool // only for the lane
+	// Only the lane uses these two.
+	isAbandoned   bool
+	mayBeFinished bool // a transaction that removes the job may have committed without a reply
 
 	mu           sync.Mutex
 	renewal      *time.Timer // nil once the lease is no longer renewed
@@ -183,13 +185,13 @@ func (l *lease) finish(db *DB, save func(*TableTx) error) error {
 	}
 	// A save that hangs must not keep its job for ever. By this time, its transaction has long ended.
 	limit := max(w.timeLimit, 2*lifetimeOrDefault(w.options.lifetime))
-	isFaultOfSave := false
-	_, err := db.run(w.life, siteOf(save), func(tx *TableTx) error {
+	var isFaultOfSave, exists bool
+	_, err := db.run(w.life, siteOf(save), func(tx *TableTx) (err error) {
 		isFaultOfSave, tx.run.interrupted = false, w.performing
-		if exists, err := tx.changeJob(w.life, actionFinish, w.queue, l.receipt); !exists {
+		if exists, err = tx.changeJob(w.life, actionFinish, w.queue, l.receipt); !exists {
 			return err
 		}
-		err := l.limited("save", limit, func() error { return save(tx) })
+		err = l.limited("save", limit, func() error { return save(tx) })
 		if l.isAbandoned {
 			return errIsAbandoned
 		}
@@ -200,7 +202,10 @@ func (l *lease) finish(db *DB, save func(*TableTx) error) error {
 	}, w.options)
 	wasInterrupted := errors.Is(err, context.Canceled) && w.isInterrupted() // The next transaction ignores that.
 	if !isFaultOfSave && (isOutage(err) || wasInterrupted) {
+		l.mayBeFinished = true
 		return noAnswer{err}
+	} else if err == nil && !exists && !l.mayBeFinished {
+		l.warn("a job was cancelled, or another worker has finished it, so its result is dropped")
 	}
 	return err
 }

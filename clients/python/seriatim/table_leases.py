@@ -52,6 +52,8 @@ class Lease:
         self.running: Optional[str] = None
         """The name of the program's function that runs, `perform` or `save`."""
         self.is_overdue = self.is_gone = False
+        self.may_be_finished = False
+        """Whether a transaction that removes the job may have committed without a reply."""
 
 
 class _TableDriver(Driver):

@@ -292,10 +292,12 @@ class Worker:
             self._busy.discard(lease)
 
     async def _process(self, lease: Lease) -> None:
+        is_performed = False
         try:
             result = await self._call(lease, "perform", self._time_limit, self._perform, lease.job)
-            if lease.lane in self._lanes and not await self._persist(lambda client: self._finish(client, lease, result)):
-                log.info("job %s of queue %r was cancelled, or finished before", lease.job.id, self._queue)
+            is_performed = True
+            if lease.lane in self._lanes:
+                await self._persist(lambda client: self._finish(client, lease, result))
         except (_NoAnswer, GeneratorExit):
             raise
         except BaseException as error:
@@ -304,7 +306,8 @@ class Worker:
             is_fatal = self._is_fatal(lease, error)
             if is_fatal:  # Before the report, after which another lane could take the job again.
                 self._end_with(error)
-            if await self._is_interrupt(lease, error):
+            may_be_from_close = self.client._closed and not is_performed and not is_fatal
+            if may_be_from_close or await self._is_interrupt(lease, error):
                 return await self._release(lease)
             if isinstance(error, Exception) and not is_fatal:
                 log.exception("attempt %d at job %s of queue %r has failed", lease.job.attempt, lease.job.id, self._queue)
@@ -322,11 +325,12 @@ class Worker:
         check_finished(result, function)
         return result
 
-    async def _finish(self, client: Any, lease: Lease, result: object) -> bool:
-        """Whether this attempt has removed the job."""
+    async def _finish(self, client: Any, lease: Lease, result: object) -> None:
+        """Removes the job and calls `save` in one transaction, unless the job no longer exists."""
         save = self._save
         if save is None:
-            return await self._report(client, self.requests.complete(lease.receipt))
+            await self._report(client, self.requests.complete(lease.receipt))
+            return
 
         async def finish(tx: Any) -> bool:
             exists: bool = await self._result(tx._read(tx._change_job(self._queue, self.requests.finish(lease.receipt))))
@@ -336,12 +340,16 @@ class Worker:
 
         run = Run(client, save, self._options)
         try:
-            return bool(await self._result(client._attempts(self._as_function(finish), run)))
+            existed = await self._result(client._attempts(self._as_function(finish), run))
         except Exception as error:
             own = run._tx._error
             if _is_outage(own) and not from_handler(error) and stems_from(error, lambda it: it is own):
+                lease.may_be_finished = True
                 raise _NoAnswer from own
             raise
+        if not existed and not lease.may_be_finished:
+            message = "job %s of queue %r was cancelled, or another worker has finished it, so its result is dropped"
+            log.warning(message, lease.job.id, self._queue)
 
     async def _report(self, client: Any, steps: Steps[T]) -> T:
         try:

@@ -185,6 +185,35 @@ async def table_closed_worker_saves_its_job(stage: Stage) -> None:
 
 
 @scenario()
+async def table_close_costs_a_job_no_attempt(stage: Stage) -> None:
+    """A `perform` that uses the client fails by the close."""
+    db, other = await stage.tables(), await stage.tables()
+    job_id = await _enqueue(db, "running")
+    worker = db.work(attempts=1)
+    await _job_of(worker)
+    await db.step("close")
+    worker.answer("the client is closed")
+    await _ends_with_its_client(worker)
+    equal(await _jobs_done(other), [{"id": job_id, "payload": "running", "attempt": 1}], "another client's jobs")
+
+
+@scenario()
+async def table_worker_warns_of_a_dropped_result(stage: Stage) -> None:
+    log = stage.directory / "warnings"
+    db = await (await stage.other_process(log)).tables()
+    cancelled, saved = await _enqueue(db, "cancelled"), await _enqueue(db, "saved")
+    worker = db.work(idle_ms=0, lease_ms=NEVER)
+    await _job_of(worker)
+    await db.call("cancel_job", id=cancelled)
+    worker.answer()
+    await _job_of(worker)
+    await _save(db, worker)
+    equal(await worker.next_job(), None, "the call of an idle worker")
+    warnings = [line for line in log.read_text().splitlines() if "result is dropped" in line]
+    equal([sum(job_id in line for line in warnings) for job_id in (cancelled, saved)], [1, 0], "the warnings for each job")
+
+
+@scenario()
 async def table_stopped_worker_releases_a_late_job(stage: Stage) -> None:
     proxy, db, other = await stage.proxied_tables()
     job_id = await _enqueue(other, "late")
