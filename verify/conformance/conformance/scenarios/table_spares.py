@@ -128,7 +128,7 @@ async def _put_after_late_replies(proxy: Proxy[Server], db: Tables, what: str, *
     return any(Reader(reply.body[1:]).u64() in committed_pointers(proxy) for _, reply in replies.caught if reply.body[0] == 0)
 
 
-@scenario()
+@scenario(timed=True)
 async def table_time_to_live_counts_from_call(stage: Stage) -> None:
     """Each repetition has a new table, because a write conflicts with the deletion of an expired key."""
 

@@ -45,9 +45,9 @@ async def _write_and_wake(db: Tables, watches: asyncio.Future[list[Json]]) -> No
     equal({result["value"] for result in await watches}, {"new"}, "the results of the watches")
 
 
-@scenario(futures=True, alone=True)
+@scenario(languages=("python", "go", "node"), futures=True, alone=True)
 async def table_many_watches_stop_no_other_call(stage: Stage) -> None:
-    """Python's blocking adapter has too few threads for this."""
+    """A blocking client would need a thread for each watch, and so many threads stall the other scenarios."""
     proxy, db, _ = await stage.proxied_tables()
     await db.put(watched="old")
     count = _UNANSWERED_MAX + 100
