@@ -109,10 +109,14 @@ async def _expect_alive(db: Tables, called_at: float, what: str) -> None:
 
 
 async def _put_after_late_replies(proxy: Proxy[Server], db: Tables, what: str, **fields: object) -> bool:
-    """Whether the put has met a spare that was older than the time to live."""
-    slow, last = await db.run(attempts=1), await db.run(attempts=1)
-    await slow.do("put", keys=["slow"], value="1")
+    """Whether the put has met a spare that was older than the time to live.
+
+    The writes before it go to a table without a time to live. There, no spare misses for its age and makes the client pause.
+    """
+    last = await db.run(attempts=1)
     await last.do("put", keys=["code"], value="4711", **fields)
+    table, db.table = db.table, f"{db.table}-lasting"
+    slow = await _writer(db, "slow")
     if not await _get_spare(proxy, db):
         return False
     replies = proxy.trap(TRANSACTION + REPLY, hold, times=100)
@@ -124,11 +128,12 @@ async def _put_after_late_replies(proxy: Proxy[Server], db: Tables, what: str, *
     proxy.frames.clear()
     called_at = time.monotonic()
     await last.end()
+    db.table = table
     await _expect_alive(db, called_at, what)
     return any(Reader(reply.body[1:]).u64() in committed_pointers(proxy) for _, reply in replies.caught if reply.body[0] == 0)
 
 
-@scenario(timed=True)
+@scenario()
 async def table_time_to_live_counts_from_call(stage: Stage) -> None:
     """Each repetition has a new table, because a write conflicts with the deletion of an expired key."""
 
