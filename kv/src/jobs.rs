@@ -23,10 +23,12 @@
 //! | `jobs/take.rs` | gives the due jobs of a queue to workers |
 //! | `jobs/plain_rows.rs` | recognises jobs in an import, and before a change of a table's kind |
 //! | `jobs/sweep.rs` | removes the records of jobs that no longer exist |
+//! | `jobs/injected_bugs.rs` | deliberate bugs, with which the simulator tests its own checks |
 
 mod board;
 mod changes;
 mod head;
+mod injected_bugs;
 mod key;
 pub(crate) mod plain_rows;
 mod record;
@@ -40,6 +42,7 @@ pub use seriatim_wire::tables::jobs::{Fate, JobId, Policy, Report, TakenJob, Wor
 
 pub use self::board::{Board, Gap, ScannedGap};
 pub use self::changes::{Failure, Queue};
+pub use self::injected_bugs::JobBug;
 pub use self::key::JobKey;
 pub use self::sweep::{Swept, sweep};
 pub use self::take::{Pass, Taker};
@@ -83,6 +86,10 @@ pub trait Rows {
     ) -> Result<RowPage, Error>;
     /// Puts a value, or with `None` deletes the key.
     fn write(&mut self, at: (&str, Place), key: &[u8], value: Option<&[u8]>) -> Result<(), Error>;
+    /// For the simulator: the bug that the rules have in this transaction.
+    fn injected_bug(&self) -> Option<JobBug> {
+        None
+    }
 }
 
 impl Queue<'_> {

@@ -9,6 +9,7 @@ use seriatim_core::CommitNumber;
 use seriatim_wire::tables::PAGE_BYTES;
 
 use super::head::Head;
+use super::injected_bugs::{Hooks, JobBug};
 use super::key::{is_among_due, no_job};
 use super::{JobKey, Place, Queue};
 use crate::error::Error;
@@ -23,6 +24,8 @@ pub struct Board {
     pub grace_until_ms: u64,
     /// For tests: the most jobs without an attempt in each head.
     pub fresh_max: Option<usize>,
+    /// For the simulator: the bug that this board has.
+    pub injected_bug: Option<JobBug>,
 }
 
 struct RunningSuspect {
@@ -48,7 +51,7 @@ impl Board {
     /// The queue's head, which starts as unknown.
     pub(super) fn head(&mut self, queue: &str) -> &mut Head {
         if !self.heads.contains_key(queue) {
-            self.heads.insert(queue.to_owned(), Head::unknown(self.fresh_max));
+            self.heads.insert(queue.to_owned(), Head::unknown(self.fresh_max, Hooks(self.injected_bug)));
         }
         self.heads.get_mut(queue).expect("it was inserted")
     }
@@ -73,6 +76,7 @@ impl Board {
     pub fn note_delete(&mut self, table: &str, key: &[u8]) {
         if let Some(head) = self.heads.get_mut(table)
             && let Some(key) = JobKey::unpack(key)
+            && Hooks(self.injected_bug).notes_deletes()
         {
             head.remove(key);
             self.note_ended(key);
@@ -106,7 +110,8 @@ impl Board {
 
     /// Whether the process may get a suspect.
     pub(super) fn is_free(&self, process: u64, now_ms: u64) -> bool {
-        self.suspects.get(&process).is_none_or(|suspect| suspect.lease_end_ms <= now_ms)
+        Hooks(self.injected_bug).puts_suspects_together()
+            || self.suspects.get(&process).is_none_or(|suspect| suspect.lease_end_ms <= now_ms)
     }
 
     /// For the waiting workers of these processes, in their order: whether a look at the queue may find the worker a job.
@@ -139,7 +144,11 @@ impl Board {
 
     /// The gap that has to be scanned before this many jobs are taken from a queue.
     pub fn gap_to_scan(&mut self, queue: &str, now_ms: u64, jobs: usize) -> Option<Gap> {
+        let hooks = Hooks(self.injected_bug);
         let head = self.head(queue);
+        if hooks.scans_empty_head() && head.count_ready(u64::MAX, 1) == (0, 0) {
+            head.clear(false);
+        }
         Some(Gap { keys: head.gap_to_scan(now_ms, jobs)?, page_jobs: head.page_jobs() })
     }
 

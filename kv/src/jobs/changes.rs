@@ -6,6 +6,7 @@ use std::ops::Bound;
 use seriatim_wire::tables::jobs::{FailedPage, Fate, GivenUpJob, JobId, Policy, Report, WorkerAnswer};
 use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES};
 
+use super::injected_bugs::Hooks;
 use super::record::{Record, Side, State, decode_renewal, encode_renewal};
 use super::verdict::{DueJob, is_exhausted, pause_ms};
 use super::{JobKey, Place, Rows};
@@ -37,12 +38,13 @@ pub struct Queue<'a> {
     pub(super) payload_bytes: usize,
     /// The attempts that the transaction has found to have failed.
     pub failures: Vec<Failure>,
+    pub(super) hooks: Hooks,
 }
 
 impl<'a> Queue<'a> {
     /// The queue whose table has this name.
     pub fn new(name: &'a str, rows: &'a mut dyn Rows) -> Queue<'a> {
-        Queue { name, rows, payload_bytes: 0, failures: Vec::new() }
+        Queue { name, hooks: Hooks(rows.injected_bug()), rows, payload_bytes: 0, failures: Vec::new() }
     }
 
     /// Adds a job. Reads nothing.
@@ -59,6 +61,9 @@ impl<'a> Queue<'a> {
 
     /// Removes a job in any state. Returns false if there is no such job.
     pub fn cancel(&mut self, id: JobId) -> Result<bool, Error> {
+        if self.hooks.cancel_spares_running() && self.find(id)?.is_some_and(|(job, _)| job.state == State::Running) {
+            return Ok(true);
+        }
         if self.remove_recorded(id)? {
             return Ok(true);
         }
@@ -141,8 +146,16 @@ impl<'a> Queue<'a> {
         if !is_current && self.find(receipt.id)?.is_none() {
             return Ok(false);
         }
-        let renewal = encode_renewal(self.rows.now_ms().saturating_add(lease_ms));
-        self.rows.write((self.name, Place::Records), &Side::Renewal.key(self.name, receipt.id), Some(&renewal))?;
+        let key = Side::Renewal.key(self.name, receipt.id);
+        let mut until_ms = self.rows.now_ms().saturating_add(lease_ms);
+        // The job's present worker may have a longer lease, and relies on it.
+        if !is_current
+            && !self.hooks.shortens_renewal()
+            && let Some(present) = self.get(Place::Records, key.clone())?
+        {
+            until_ms = until_ms.max(decode_renewal(&present)?);
+        }
+        self.rows.write((self.name, Place::Records), &key, Some(&encode_renewal(until_ms)))?;
         Ok(true)
     }
 
@@ -156,8 +169,9 @@ impl<'a> Queue<'a> {
             self.give_up(failed, &payload)?;
             return Ok(Fate::GivenUp);
         }
-        let pause_ms = pause_ms(receipt, policy);
-        let key = JobKey { due_ms: now_ms.saturating_add(pause_ms), ..receipt };
+        let pause_ms = pause_ms(self.hooks.key_of_pause(receipt), policy);
+        let id = self.hooks.id_after_failure(receipt.id);
+        let key = JobKey { due_ms: now_ms.saturating_add(pause_ms), id, ..receipt };
         self.replace(receipt, &Record { key, ..failed }, &payload)?;
         self.failures.push(Failure { key: receipt, final_error: None });
         Ok(Fate::RunsAgain(pause_ms))
@@ -165,7 +179,8 @@ impl<'a> Queue<'a> {
 
     fn release(&mut self, receipt: JobKey) -> Result<bool, Error> {
         let Some((record, payload)) = self.running(receipt)? else { return Ok(false) };
-        let key = JobKey { due_ms: self.rows.now_ms(), attempts: receipt.attempts.saturating_sub(1), ..receipt };
+        let attempts = receipt.attempts.saturating_sub(self.hooks.attempts_released());
+        let key = JobKey { due_ms: self.rows.now_ms(), attempts, ..receipt };
         self.replace(receipt, &Record { key, state: State::Waiting, ..record }, &payload)?;
         Ok(true)
     }
@@ -183,7 +198,7 @@ impl<'a> Queue<'a> {
         let renewals = self.side_rows(Side::Renewal, &keys)?;
         for ((job, record), renewal) in attempted.iter_mut().zip(self.records(&keys)?).zip(renewals) {
             job.record = record;
-            job.renewed_until_ms = renewal.map_or(Ok(0), |bytes| decode_renewal(&bytes))?;
+            job.renewed_until_ms = self.hooks.renewed_until_ms(renewal.map_or(Ok(0), |bytes| decode_renewal(&bytes))?);
         }
         Ok(jobs)
     }
@@ -193,8 +208,10 @@ impl<'a> Queue<'a> {
     pub(super) fn lease(&mut self, job: &DueJob, lease_ms: u64, is_reporting: bool) -> Result<JobKey, Error> {
         let due = job.record.key;
         let key = due.leased(self.rows.now_ms(), lease_ms);
+        // The last error stays, because it is the last one again if the worker releases the job.
+        let before = if self.hooks.lease_drops_error() { Record::waiting(due) } else { job.record.clone() };
         let leased = match is_reporting {
-            true => Record { state: State::Running, lapses: job.lapses(), ..Record::waiting(key) },
+            true => Record { key, state: State::Running, lapses: job.lapses(), ..before },
             false => Record::waiting(key),
         };
         self.replace(due, &leased, &job.payload)?;
@@ -207,7 +224,7 @@ impl<'a> Queue<'a> {
     /// Gives up a job that has had all its attempts, and whose last worker has not done that itself.
     pub(super) fn give_up_due(&mut self, job: &DueJob) -> Result<(), Error> {
         let error = match &job.record {
-            Record { state: State::Running, .. } => LAPSED,
+            _ if job.lapses() > 0 => LAPSED,
             Record { failed_at_ms: 0, .. } => UNREPORTED,
             // The worker that has reported this error allows more attempts.
             Record { error, .. } => error,
@@ -225,8 +242,8 @@ impl<'a> Queue<'a> {
 
     /// `is_current` says whether the job still has the receipt's key.
     fn remove_attempt(&mut self, receipt: JobKey, is_current: bool) -> Result<bool, Error> {
-        if !is_current {
-            return self.remove_recorded(receipt.id);
+        if !is_current && !self.hooks.trusts_receipt() {
+            return Ok(!self.hooks.refuses_late_finish() && self.remove_recorded(receipt.id)?);
         }
         self.remove(Place::Queue, receipt)?;
         Ok(true)
@@ -287,10 +304,14 @@ impl<'a> Queue<'a> {
         Ok(found)
     }
 
-    /// Moves a job from the key `old` of its queue to the place that `record` names.
+    /// Moves a job from the key `old` of its queue to the place that `record` names. The new key may equal the old one.
     fn replace(&mut self, old: JobKey, record: &Record, payload: &[u8]) -> Result<(), Error> {
         self.rows.write((self.name, Place::Queue), &old.pack(), None)?;
-        self.put(record, payload)
+        self.put(record, payload)?;
+        if self.hooks.move_deletes_last() {
+            self.rows.write((self.name, Place::Queue), &old.pack(), None)?;
+        }
+        Ok(())
     }
 
     fn put(&mut self, record: &Record, payload: &[u8]) -> Result<(), Error> {

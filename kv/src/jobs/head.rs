@@ -13,6 +13,7 @@ use std::ops::RangeInclusive;
 use seriatim_core::CommitNumber;
 
 use super::JobKey;
+use super::injected_bugs::Hooks;
 
 /// The most entries of jobs without an attempt.
 const FRESH_MAX: usize = 4096;
@@ -68,11 +69,12 @@ pub(super) struct Head {
     /// Ascending, and disjoint.
     gaps: Vec<RangeInclusive<JobKey>>,
     fresh_max: usize,
+    hooks: Hooks,
 }
 
 impl Head {
     /// The head of a queue of which nothing is known. `fresh_max` replaces [`FRESH_MAX`] in tests.
-    pub fn unknown(fresh_max: Option<usize>) -> Head {
+    pub fn unknown(fresh_max: Option<usize>, hooks: Hooks) -> Head {
         Head {
             entries: BTreeMap::new(),
             ordinary: BTreeSet::new(),
@@ -80,6 +82,7 @@ impl Head {
             fresh: BTreeSet::new(),
             gaps: vec![JobKey::MIN..=JobKey::MAX],
             fresh_max: fresh_max.unwrap_or(FRESH_MAX),
+            hooks,
         }
     }
 
@@ -90,7 +93,7 @@ impl Head {
 
     /// Forgets all entries. With `is_empty`, the queue is known to have no job.
     pub fn clear(&mut self, is_empty: bool) {
-        *self = Head::unknown(Some(self.fresh_max));
+        *self = Head::unknown(Some(self.fresh_max), self.hooks);
         if is_empty {
             self.gaps.clear();
         }
@@ -111,7 +114,9 @@ impl Head {
         };
         if let Some(surplus) = surplus {
             self.remove(surplus);
-            self.open_gap(surplus);
+            if !self.hooks.forgets_surplus() {
+                self.open_gap(surplus);
+            }
         }
     }
 
@@ -124,7 +129,7 @@ impl Head {
     /// Notes that a snapshot lacks a job. Returns false if the job stays, because it may be newer than the snapshot.
     pub fn note_absent(&mut self, key: JobKey, snapshot: CommitNumber) -> bool {
         let is_gone = self.entries.get(&key).is_none_or(|entry| entry.since <= snapshot);
-        if is_gone {
+        if is_gone || self.hooks.forgets_newer_job() {
             self.remove(key);
         }
         is_gone
@@ -257,7 +262,7 @@ mod tests {
     }
 
     fn empty_head() -> Head {
-        let mut head = Head::unknown(Some(4));
+        let mut head = Head::unknown(Some(4), Hooks::default());
         head.clear(true);
         head
     }

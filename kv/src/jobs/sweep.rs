@@ -8,6 +8,7 @@ use std::ops::Bound;
 
 use seriatim_wire::tables::PAGE_BYTES;
 
+use super::injected_bugs::Hooks;
 use super::record::{KEY_START, Record, Side, decode_renewal};
 use super::{Place, Rows};
 use crate::error::Error;
@@ -24,6 +25,8 @@ pub struct Swept {
 
 /// Sweeps one page of rows after `cursor`.
 pub fn sweep(rows: &mut dyn Rows, cursor: &[u8]) -> Result<Swept, Error> {
+    let hooks = Hooks(rows.injected_bug());
+    let now_ms = hooks.time_for_sweep(rows.now_ms());
     let at = ("", Place::Records);
     let start = if cursor.is_empty() { Bound::Included(&[KEY_START][..]) } else { Bound::Excluded(cursor) };
     let page = rows.scan(at, (start, Bound::Unbounded), PAGE_ROWS, PAGE_BYTES)?;
@@ -31,10 +34,10 @@ pub fn sweep(rows: &mut dyn Rows, cursor: &[u8]) -> Result<Swept, Error> {
     let mut jobs = BTreeMap::<(String, Place), (Vec<usize>, Vec<Vec<u8>>)>::new();
     for (index, (key, value)) in page.rows.iter().enumerate() {
         match Side::of_key(key) {
-            Some((_, _, Side::Renewal)) => is_garbage[index] = decode_renewal(value)? <= rows.now_ms(),
+            Some((_, _, Side::Renewal)) => is_garbage[index] = decode_renewal(value)? <= now_ms,
             Some((queue, id, Side::Record)) => {
                 let record = Record::decode(id, value)?;
-                let (indices, keys) = jobs.entry((queue, record.place())).or_default();
+                let (indices, keys) = jobs.entry((queue, hooks.place_for_sweep(record.place()))).or_default();
                 indices.push(index);
                 keys.push(record.key.pack());
                 is_garbage[index] = true;

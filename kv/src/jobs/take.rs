@@ -64,7 +64,8 @@ impl<'a> Pass<'a> {
                     board.head(queue.name).note_absent(key, self.snapshot);
                     continue;
                 };
-                let place = match job.verdict(&takers[waiting[0]].policy, now_ms, board.grace_until_ms) {
+                let grace_until_ms = queue.hooks.grace_until_ms(board.grace_until_ms);
+                let place = match job.verdict(&takers[waiting[0]].policy, now_ms, grace_until_ms) {
                     Verdict::NotBefore(ready_ms) => {
                         board.head(queue.name).postpone(key, ready_ms);
                         continue;

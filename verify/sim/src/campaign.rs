@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use crate::frame_fuzz;
 use crate::hot_keys::HotKeyBug;
+use crate::job_queue::{self, bugs::JobBug};
 use crate::logged::bugs::{self, LoggedBug};
 use crate::mutex::lock;
 use crate::probes::Probes;
@@ -16,6 +17,9 @@ use crate::world;
 
 /// Number of runs between progress messages.
 const PROGRESS_EVERY: u64 = 1_000;
+
+/// Runs one seed.
+type RunSeed<'a> = &'a (dyn Fn(u64) -> Outcome + Sync);
 
 /// A range of seeds and how to run them.
 #[derive(Clone, Copy, Debug)]
@@ -80,8 +84,18 @@ impl Campaign {
         self.run_all(&|| bugs::force(bug))
     }
 
-    /// Each thread calls `prepare` first.
+    /// Like [`Campaign::run`], with a job queue as every run, and with an injected bug of it if there is one.
+    pub fn run_jobs(&self, bug: Option<JobBug>) -> Tally {
+        self.run_on_threads(&|| (), &|seed| job_queue::run(seed, &self.run, bug))
+    }
+
     fn run_all(&self, prepare: &(dyn Fn() + Sync)) -> Tally {
+        let run = if self.run.storm && self.run.nodes == 0 { frame_fuzz::run } else { world::run };
+        self.run_on_threads(prepare, &|seed| run(seed, &self.run))
+    }
+
+    /// Each thread calls `prepare` first.
+    fn run_on_threads(&self, prepare: &(dyn Fn() + Sync), run: RunSeed<'_>) -> Tally {
         let next = AtomicU64::new(self.first_seed);
         let end = AtomicU64::new(self.first_seed.saturating_add(self.seeds));
         let tally = Mutex::new(Tally::default());
@@ -89,14 +103,14 @@ impl Campaign {
             for _ in 0..self.threads.max(1) {
                 scope.spawn(|| {
                     prepare();
-                    self.take_seeds(&next, &end, &tally)
+                    self.take_seeds(run, &next, &end, &tally)
                 });
             }
         });
         tally.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take_seeds(&self, next: &AtomicU64, end: &AtomicU64, tally: &Mutex<Tally>) {
+    fn take_seeds(&self, run: RunSeed<'_>, next: &AtomicU64, end: &AtomicU64, tally: &Mutex<Tally>) {
         loop {
             // Relaxed: running one seed too many is harmless.
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -104,7 +118,7 @@ impl Campaign {
             if is_late || seed >= end.load(Ordering::Relaxed) {
                 return;
             }
-            let outcome = self.run_seed(seed);
+            let outcome = self.run_seed(run, seed);
             let mut tally = lock(tally);
             tally.add(&outcome);
             if tally.runs.is_multiple_of(PROGRESS_EVERY) {
@@ -118,11 +132,10 @@ impl Campaign {
         }
     }
 
-    fn run_seed(&self, seed: u64) -> Outcome {
-        let run = if self.run.storm && self.run.nodes == 0 { frame_fuzz::run } else { world::run };
-        let mut outcome = run(seed, &self.run);
+    fn run_seed(&self, run: RunSeed<'_>, seed: u64) -> Outcome {
+        let mut outcome = run(seed);
         if self.twice && outcome.violation.is_none() {
-            let again = run(seed, &self.run);
+            let again = run(seed);
             if again.hash != outcome.hash {
                 let text = format!("the first run has hash {:016x}, the second {:016x}", outcome.hash, again.hash);
                 outcome.violation = Some(Violation { law: "runs are deterministic", text });

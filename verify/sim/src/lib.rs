@@ -34,8 +34,10 @@
 //! (`tasks.rs`), on stores that lose their tails (`logged/replicated.rs`). The model has its feed (`reference/feed.rs`), and
 //! `checker/logged.rs` compares reads, pages, releases and errors with that. Some of these runs restore the sequencer.
 //!
-//! **The simulation tests itself.** It must find each bug in [`BUGS`], [`HOT_KEY_BUGS`] and [`LOGGED_BUGS`], and a long campaign must
-//! reach the rare state of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
+//! **A job queue** (`job_queue.rs`) is a kind of run in which the production rules of queues run on a model of transactions.
+//!
+//! **The simulation tests itself.** It must find each bug in [`BUGS`], [`HOT_KEY_BUGS`], [`LOGGED_BUGS`] and [`JOB_BUGS`], and a long
+//! campaign must reach the rare state of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
 //!
 //! **Frame fuzzing** is a separate kind of run that uses the same network and invariants (`frame_fuzz.rs`).
 //!
@@ -61,6 +63,7 @@ mod hot_keys;
 mod injected_bugs;
 mod invariants;
 mod job;
+mod job_queue;
 mod knobs;
 mod log_reader;
 mod logged;
@@ -85,6 +88,7 @@ pub use campaign::{Campaign, Tally};
 pub use deprecated::*;
 pub use hot_keys::{HOT_KEY_BUGS, HotKeyBug};
 pub use injected_bugs::{BUGS, Bug, CLUSTER_BUGS, bugs_of_cluster};
+pub use job_queue::bugs::{JOB_BUGS, JobBug};
 pub use logged::bugs::{LOGGED_BUGS, LoggedBug};
 pub use probes::{Probe, Probes};
 pub use run_options::{Outcome, RunOptions};

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use seriatim_sim::{
-    BUGS, Bug, CLUSTER_BUGS, Campaign, HOT_KEY_BUGS, LOGGED_BUGS, Outcome, RunOptions, Tally, bugs_of_cluster,
+    BUGS, Bug, CLUSTER_BUGS, Campaign, HOT_KEY_BUGS, JOB_BUGS, LOGGED_BUGS, Outcome, RunOptions, Tally, bugs_of_cluster,
 };
 
 /// Fuzzed frames in one run. Each run starts with an empty server.
@@ -45,13 +45,17 @@ struct Arguments {
     /// Give every run a logged database, instead of one in 32
     #[arg(long, conflicts_with = "frames")]
     logged: bool,
+    /// Simulate a job queue with its table servers and workers instead
+    #[arg(long, conflicts_with_all = ["frames", "nodes", "logged"])]
+    jobs: bool,
     /// Number of concurrent runs [default: one for each processor]
     #[arg(long, value_name = "N")]
     threads: Option<usize>,
     /// Run each seed twice to check determinism
     #[arg(long)]
     twice: bool,
-    /// Inject a bug, or each in turn with `all`, and stop when it is caught. With --logged, `all` means those of logged databases
+    /// Inject a bug, or each in turn with `all`, and stop when it is caught. With --logged or --jobs, `all` means
+    /// the bugs of that kind of run
     #[arg(long, alias = "plant", value_name = "NAME", value_parser = bug_names())]
     inject_bug: Option<String>,
     /// Start no new seed after this many seconds
@@ -72,6 +76,7 @@ fn bug_names() -> PossibleValuesParser {
     }
     let bugs = BUGS.iter().chain(CLUSTER_BUGS).map(described);
     let bugs = bugs.chain(HOT_KEY_BUGS.iter().map(described)).chain(LOGGED_BUGS.iter().map(described));
+    let bugs = bugs.chain(JOB_BUGS.iter().map(described));
     PossibleValuesParser::new(bugs.chain([PossibleValue::new("all")]))
 }
 
@@ -132,7 +137,7 @@ fn run(arguments: &Arguments) -> ExitCode {
                 Some(_) => bugs_of_cluster().collect(),
                 None => BUGS.iter().collect(),
             };
-            let is_wanted = |name| (asked == "all" && !arguments.logged) || asked == name;
+            let is_wanted = |name| (asked == "all" && !arguments.logged && !arguments.jobs) || asked == name;
             let mut caught = Vec::new();
             for (name, bug, what) in bugs.into_iter().filter(|(name, _, _)| is_wanted(*name)) {
                 caught.push(report_bug(arguments, name, what, &campaign(arguments, Some(*bug)).run()));
@@ -143,8 +148,14 @@ fn run(arguments: &Arguments) -> ExitCode {
                 }
             }
             for (name, bug, what) in LOGGED_BUGS {
-                if (asked == "all" || asked == *name) && !(bug.needs_restore() && arguments.nodes.is_some()) {
+                let is_wanted = (asked == "all" && !arguments.jobs) || asked == *name;
+                if is_wanted && !(bug.needs_restore() && arguments.nodes.is_some()) {
                     caught.push(report_bug(arguments, name, what, &campaign(arguments, None).run_logged(Some(*bug))));
+                }
+            }
+            for (name, bug, what) in JOB_BUGS {
+                if ((asked == "all" && !arguments.logged) || asked == *name) && arguments.nodes.is_none() {
+                    caught.push(report_bug(arguments, name, what, &campaign(arguments, None).run_jobs(Some(*bug))));
                 }
             }
             if caught.is_empty() {
@@ -181,7 +192,13 @@ fn campaign(arguments: &Arguments, bug: Option<Bug>) -> Campaign {
 fn run_seeds(arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
     let campaign = campaign(arguments, None);
-    let tally = if arguments.logged { campaign.run_logged(None) } else { campaign.run() };
+    let tally = if arguments.jobs {
+        campaign.run_jobs(None)
+    } else if arguments.logged {
+        campaign.run_logged(None)
+    } else {
+        campaign.run()
+    };
     let seconds = started.elapsed().as_secs_f64();
     if !arguments.quiet {
         write_output(format_args!("{}", tally.probes));
@@ -244,6 +261,12 @@ fn report(failure: &Outcome, arguments: &Arguments) {
         None => format!("--seeds 1 --events {}", arguments.events),
     };
     let nodes = arguments.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-    let logged = if arguments.logged { " --logged" } else { "" };
-    outln!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{logged}{twice} --trace", failure.seed);
+    let kind = if arguments.jobs {
+        " --jobs"
+    } else if arguments.logged {
+        " --logged"
+    } else {
+        ""
+    };
+    outln!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{kind}{twice} --trace", failure.seed);
 }

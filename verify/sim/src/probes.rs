@@ -205,19 +205,51 @@ const EXTRA: [&str; 10] = [
     "an add began in one run and committed in a later one",
 ];
 
-macro_rules! logged_probes {
-    ($($name:ident: $text:literal,)*) => {
-        /// The rare states of a logged database. Those from `Forked` on need a restore.
+/// Declares the rare states of one kind of run, and the table of their descriptions.
+macro_rules! probes_of_kind {
+    ($(#[$about:meta])* $kind:ident, $table:ident; $($name:ident: $text:literal,)*) => {
+        $(#[$about])*
         #[derive(Clone, Copy)]
-        pub(crate) enum LoggedProbe {
+        pub(crate) enum $kind {
             $($name,)*
         }
 
-        const LOGGED: &[&str] = &[$($text,)*];
+        const $table: &[&str] = &[$($text,)*];
     };
 }
 
-logged_probes! {
+probes_of_kind! {
+    /// The rare states of a job queue.
+    JobProbe, JOBS;
+    TakeLost: "a take lost a conflict",
+    GapScanned: "a head that had been full scanned a gap",
+    ScanAheadOfFeed: "a scan saw commits that the board had not got from the feed",
+    FeedLost: "a server lost its place in the feed",
+    ReportsPostponed: "large payloads left reports to the next transaction",
+    OutlastedLease: "a worker kept its job beyond its first lease",
+    TakenOver: "a job was taken from a worker that was still alive",
+    SavedLate: "a worker saved a job that another attempt had taken over",
+    FinishedInVain: "a worker finished a job that another worker had saved",
+    StaleReport: "a failure or a release came after its attempt had ended",
+    SameKey: "a failure gave a job the key that it had",
+    SuspectLeased: "a suspect was leased",
+    NeighbourSaved: "a job was saved after a fatal job had killed its worker",
+    FatalGivenUp: "a fatal job was given up",
+    TimedOut: "a hanging job reached its time limit",
+    Released: "a worker that was stopped released its job",
+    CancelledRunning: "a running job was cancelled",
+    CancelledUnrecorded: "a job without a record was cancelled",
+    Retried: "a job that was given up was retried",
+    EmptiedRunning: "a queue was emptied while a job ran",
+    SavedByOldWorker: "a worker of release d8ee047b saved a job",
+    GivenUpByOldWorker: "a worker of release d8ee047b gave a job up",
+    RecordSwept: "the sweep removed a record",
+    SweepLost: "the sweep lost a conflict",
+}
+
+probes_of_kind! {
+    /// The rare states of a logged database. Those from `Forked` on need a restore.
+    LoggedProbe, LOGGED;
     CrashFellBack: "a crash took a partition back",
     FailoverFellBack: "a failover took a partition back",
     DeposedRead: "a deposed primary answered a read",
@@ -318,6 +350,8 @@ pub struct Probes {
     pub(crate) worker_requests: u64,
     extra: [u64; EXTRA.len()],
     logged: [u64; LOGGED.len()],
+    /// `Some` for the runs of a job queue, which reach no other states.
+    jobs: Option<[u64; JOBS.len()]>,
 }
 
 impl Default for Probes {
@@ -328,6 +362,7 @@ impl Default for Probes {
             worker_requests: 0,
             extra: [0; EXTRA.len()],
             logged: [0; LOGGED.len()],
+            jobs: None,
         }
     }
 }
@@ -355,6 +390,10 @@ impl Probes {
         self.logged[probe as usize] += u64::from(condition);
     }
 
+    pub(crate) fn hit_job(&mut self, probe: JobProbe, condition: bool) {
+        self.jobs.get_or_insert([0; JOBS.len()])[probe as usize] += u64::from(condition);
+    }
+
     /// Counts several occurrences.
     pub(crate) fn add(&mut self, probe: Probe, times: u64) {
         self.counts[probe as usize] += times;
@@ -370,13 +409,16 @@ impl Probes {
         self.counts.iter_mut().zip(&other.counts).for_each(|(ours, theirs)| *ours += theirs);
         self.extra.iter_mut().zip(&other.extra).for_each(|(ours, theirs)| *ours += theirs);
         self.logged.iter_mut().zip(&other.logged).for_each(|(ours, theirs)| *ours += theirs);
+        if let Some(theirs) = other.jobs {
+            self.jobs.get_or_insert([0; JOBS.len()]).iter_mut().zip(theirs).for_each(|(ours, theirs)| *ours += theirs);
+        }
         self.table = other.table;
         self.worker_requests += other.worker_requests;
     }
 
     /// Descriptions of the states that were never reached.
     pub fn missed(&self) -> Vec<&'static str> {
-        self.all().filter(|(count, _)| *count == 0).map(|(_, text)| text).collect()
+        self.all().into_iter().filter(|(count, _)| *count == 0).map(|(_, text)| text).collect()
     }
 
     /// The same for the states of logged databases, which only [`Campaign::run_logged`](crate::Campaign::run_logged) must reach.
@@ -389,16 +431,23 @@ impl Probes {
         self.logged.into_iter().zip(LOGGED.iter().copied()).take(count)
     }
 
-    fn all(&self) -> impl Iterator<Item = (u64, &'static str)> {
+    fn all(&self) -> Vec<(u64, &'static str)> {
+        if let Some(jobs) = self.jobs {
+            return jobs.into_iter().zip(JOBS.iter().copied()).collect();
+        }
         let shared =
             OF_A_SERVER.iter().filter(|(probe, _)| self.table == OF_A_CLUSTER && ALSO_OF_A_CLUSTER.contains(probe));
         let probes = self.table.iter().chain(shared).map(|(probe, text)| (self.count(*probe), *text));
-        probes.chain([(self.worker_requests, "a worker decided a request")]).chain(self.extra.into_iter().zip(EXTRA))
+        probes
+            .chain([(self.worker_requests, "a worker decided a request")])
+            .chain(self.extra.into_iter().zip(EXTRA))
+            .collect()
     }
 }
 
 impl fmt::Display for Probes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.all().chain(self.of_logged()).try_for_each(|(count, text)| writeln!(f, "{count:>12}  {text}"))
+        let logged = self.of_logged().filter(|_| self.jobs.is_none());
+        self.all().into_iter().chain(logged).try_for_each(|(count, text)| writeln!(f, "{count:>12}  {text}"))
     }
 }

@@ -43,47 +43,52 @@ pub(crate) enum Event {
 }
 
 /// Events ordered by virtual time.
-#[derive(Default)]
-pub(crate) struct Queue {
-    heap: BinaryHeap<Entry>,
+pub(crate) struct Queue<E = Event> {
+    heap: BinaryHeap<Entry<E>>,
     pushed: u64,
 }
 
-struct Entry {
+struct Entry<E> {
     at_us: u64,
     /// Insertion order, which breaks ties.
     sequence: u64,
-    event: Event,
+    event: E,
 }
 
-impl Queue {
-    pub fn push(&mut self, at_us: u64, event: Event) {
+impl<E> Default for Queue<E> {
+    fn default() -> Queue<E> {
+        Queue { heap: BinaryHeap::new(), pushed: 0 }
+    }
+}
+
+impl<E> Queue<E> {
+    pub fn push(&mut self, at_us: u64, event: E) {
         self.pushed += 1;
         self.heap.push(Entry { at_us, sequence: self.pushed, event });
     }
 
-    pub fn pop(&mut self) -> Option<(u64, Event)> {
+    pub fn pop(&mut self) -> Option<(u64, E)> {
         self.heap.pop().map(|entry| (entry.at_us, entry.event))
     }
 }
 
-impl Ord for Entry {
+impl<E> Ord for Entry<E> {
     /// Reversed, because `BinaryHeap` pops the greatest entry.
-    fn cmp(&self, other: &Entry) -> Ordering {
+    fn cmp(&self, other: &Self) -> Ordering {
         (other.at_us, other.sequence).cmp(&(self.at_us, self.sequence))
     }
 }
 
-impl PartialOrd for Entry {
-    fn partial_cmp(&self, other: &Entry) -> Option<Ordering> {
+impl<E> PartialOrd for Entry<E> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Entry {
-    fn eq(&self, other: &Entry) -> bool {
+impl<E> PartialEq for Entry<E> {
+    fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Entry {}
+impl<E> Eq for Entry<E> {}

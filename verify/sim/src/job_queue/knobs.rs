@@ -1,0 +1,112 @@
+//! The parameters that each run of a job queue draws.
+
+use std::num::NonZeroU64;
+
+use seriatim_kv::jobs::Policy;
+
+use super::bugs::JobBug;
+
+pub(super) const SERVERS_MAX: usize = 3;
+
+/// What a job does to its worker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    Healthy,
+    /// Succeeds after more time than a lease.
+    Slow,
+    /// Fails every other time.
+    Flaky,
+    Failing,
+    Hanging,
+    /// Kills the worker's process.
+    Fatal,
+}
+
+pub(super) struct QueueKnobs {
+    /// Whether the run has no faults, and leases that are long enough for every renewal.
+    pub is_calm: bool,
+    pub servers: usize,
+    /// The most jobs without an attempt in a head, or `None` for the production limit, which no run reaches.
+    pub fresh_max: Option<usize>,
+    /// The most rows that one scan returns.
+    pub page_rows: usize,
+    /// The longest time for a message, and for each of a transaction's two steps.
+    pub latency_ms: u64,
+    /// The longest time until a board gets a commit.
+    pub feed_lag_ms: u64,
+    pub processes: usize,
+    /// The further processes, which are of release `d8ee047b`.
+    pub old_processes: usize,
+    /// The most workers in a process.
+    pub concurrency: usize,
+    /// Each process has one of these. There are two while a deployment changes the settings.
+    pub policies: Vec<Policy>,
+    /// Each job is one of these.
+    pub kinds: Vec<Kind>,
+    pub has_large_payloads: bool,
+    /// The most jobs in one enqueue.
+    pub burst: usize,
+    pub enqueue_every_ms: (u64, u64),
+    pub disturb_every_ms: (u64, u64),
+    pub sweep_every_ms: (u64, u64),
+}
+
+fn pick<T: Copy>(rng: &mut fastrand::Rng, choices: &[T]) -> T {
+    choices[rng.usize(..choices.len())]
+}
+
+impl QueueKnobs {
+    pub fn draw(rng: &mut fastrand::Rng, bug: Option<JobBug>) -> QueueKnobs {
+        let is_calm = rng.u32(..3) == 0;
+        let has_limit = rng.u32(..8) > 0;
+        let policies = Vec::from_iter((0..pick(rng, &[1, 1, 2])).map(|_| {
+            let lease_ms = pick(rng, if is_calm { &[1_500, 3_000] } else { &[60, 300, 1_000, 3_000] });
+            Policy {
+                lease_ms: NonZeroU64::new(lease_ms).expect("no choice is 0"),
+                attempts_max: if has_limit { pick(rng, &[1, 2, 3, 3, 4, 6]) } else { 0 },
+                first_pause_ms: pick(rng, &[0, 0, 10, 200]),
+            }
+        }));
+        let mut kinds = vec![Kind::Healthy; pick(rng, &[2, 6, 20])];
+        kinds.extend([Kind::Slow, Kind::Flaky].into_iter().filter(|_| rng.bool()));
+        if has_limit {
+            kinds.extend([Kind::Failing, Kind::Hanging, Kind::Fatal].into_iter().filter(|_| rng.bool()));
+        } else {
+            // Without a limit, the pauses of an unlucky job would outgrow the run.
+            kinds.retain(|kind| *kind != Kind::Flaky);
+        }
+        let fresh_max = pick(rng, &[None, None, Some(1), Some(2), Some(8)]);
+        QueueKnobs {
+            is_calm,
+            servers: rng.usize(1..=SERVERS_MAX),
+            // A head of the production size would show this bug earlier, as a second scan over finished jobs.
+            fresh_max: if bug == Some(JobBug::EmptyHeadScanned) { Some(8) } else { fresh_max },
+            page_rows: pick(rng, &[3, usize::MAX]),
+            latency_ms: pick(rng, if is_calm { &[1, 5] } else { &[1, 5, 25] }),
+            feed_lag_ms: pick(rng, &[1, 20, 200]),
+            processes: rng.usize(1..=4),
+            old_processes: pick(rng, &[0, 0, 0, 1, 2]),
+            concurrency: pick(rng, &[1, 3, 6]),
+            policies,
+            kinds,
+            has_large_payloads: rng.u32(..16) == 0,
+            burst: pick(rng, &[1, 4, 16]),
+            enqueue_every_ms: (0, pick(rng, &[200, 1_000, 4_000])),
+            disturb_every_ms: (0, pick(rng, &[300, 1_500])),
+            sweep_every_ms: (100, pick(rng, &[1_000, 8_000])),
+        }
+    }
+
+    /// The longest time for which a due job and an idle worker may both wait. It covers the lost conflicts of a take, and
+    /// the scans of many gaps.
+    pub fn promptness_ms(&self) -> u64 {
+        // A server does not learn that the lease of an old worker has failed, and offers the job again after a second.
+        let offer_ms = if self.old_processes > 0 { 1_000 } else { 0 };
+        300 + 40 * self.latency_ms + 2 * self.feed_lag_ms + offer_ms
+    }
+
+    /// Whether the servers know every suspect, and agree on which jobs are suspects.
+    pub fn isolates_suspects(&self) -> bool {
+        self.is_calm && self.old_processes == 0 && self.policies.len() == 1
+    }
+}
