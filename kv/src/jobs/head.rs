@@ -15,11 +15,11 @@ use seriatim_core::CommitNumber;
 use super::JobKey;
 use super::injected_bugs::Hooks;
 
-/// The most entries of jobs without an attempt.
+/// The most untouched entries of jobs without an attempt.
 const FRESH_MAX: usize = 4096;
-/// The most entries, besides those of jobs whose leases were renewed. Leased jobs have the highest keys. If they were moved into
-/// gaps as readily as others, a later scan would pass all their deleted rows.
-const ENTRIES_MAX: usize = 4 * FRESH_MAX;
+/// Jobs with an attempt have a limit of their own, which is this many times as high. Leased jobs have the highest keys. If they
+/// were moved into gaps as readily as others, a later scan would pass all their deleted rows.
+const ATTEMPTED_PER_FRESH: usize = 3;
 /// With more gaps than this, the two closest become one.
 const GAPS_MAX: usize = 32;
 /// A job that was offered to a worker is offered again after this time, which is longer than a lease takes to commit.
@@ -64,8 +64,11 @@ pub(super) struct Head {
     /// The entries by the time at which they are ready. Suspects are apart, so that no lease has to pass over them.
     ordinary: BTreeSet<(u64, JobKey)>,
     suspects: BTreeSet<(u64, JobKey)>,
-    /// The entries without an attempt.
+    /// The *untouched* entries without an attempt, and those with one: any worker can have such a job once its key is due.
+    /// Only these count towards the limits. A head that was full of offered, busy or suspect jobs would drop each job that a
+    /// scan finds, and scan again without end.
     fresh: BTreeSet<JobKey>,
+    attempted: BTreeSet<JobKey>,
     /// Ascending, and disjoint.
     gaps: Vec<RangeInclusive<JobKey>>,
     fresh_max: usize,
@@ -80,6 +83,7 @@ impl Head {
             ordinary: BTreeSet::new(),
             suspects: BTreeSet::new(),
             fresh: BTreeSet::new(),
+            attempted: BTreeSet::new(),
             gaps: vec![JobKey::MIN..=JobKey::MAX],
             fresh_max: fresh_max.unwrap_or(FRESH_MAX),
             hooks,
@@ -105,14 +109,11 @@ impl Head {
             return;
         }
         self.insert(key, Entry { ready_ms: key.due_ms, since, payload_bytes, standing: Standing::Ordinary });
-        let surplus = if self.fresh.len() > self.fresh_max {
-            self.fresh.last().copied()
-        } else {
-            let is_full = self.entries.len() > ENTRIES_MAX / FRESH_MAX * self.fresh_max;
-            // A job whose key is due would be read again at once.
-            self.ordinary.last().filter(|(ready_ms, last)| is_full && *ready_ms == last.due_ms).map(|(_, last)| *last)
-        };
-        if let Some(surplus) = surplus {
+        let most = if key.attempts == 0 { self.fresh_max } else { ATTEMPTED_PER_FRESH * self.fresh_max };
+        let untouched = self.untouched(key);
+        if untouched.len() > most
+            && let Some(&surplus) = untouched.last()
+        {
             self.remove(surplus);
             if !self.hooks.forgets_surplus() {
                 self.open_gap(surplus);
@@ -123,7 +124,7 @@ impl Head {
     pub fn remove(&mut self, key: JobKey) {
         let Some(entry) = self.entries.remove(&key) else { return };
         self.lineup(entry.standing).remove(&(entry.ready_ms, key));
-        self.fresh.remove(&key);
+        self.untouched(key).remove(&key);
     }
 
     /// Notes that a snapshot lacks a job. Returns false if the job stays, because it may be newer than the snapshot.
@@ -237,9 +238,15 @@ impl Head {
     fn insert(&mut self, key: JobKey, entry: Entry) {
         self.entries.insert(key, entry);
         self.lineup(entry.standing).insert((entry.ready_ms, key));
-        if key.attempts == 0 {
-            self.fresh.insert(key);
+        if entry.standing == Standing::Ordinary && entry.ready_ms == key.due_ms {
+            self.untouched(key).insert(key);
+        } else {
+            self.untouched(key).remove(&key);
         }
+    }
+
+    fn untouched(&mut self, key: JobKey) -> &mut BTreeSet<JobKey> {
+        if key.attempts == 0 { &mut self.fresh } else { &mut self.attempted }
     }
 
     fn lineup(&mut self, standing: Standing) -> &mut BTreeSet<(u64, JobKey)> {
@@ -281,6 +288,19 @@ mod tests {
         assert_eq!(head.gap_to_scan(100, 4), None);
         assert_eq!(head.offer(wanted(9)), [1, 2, 3, 4].map(|due_ms| key(due_ms, 0)));
         assert_eq!(head.gap_to_scan(100, 1), Some(key(5, 0)..=key(6, 0)));
+    }
+
+    #[test]
+    fn suspects_and_offers_leave_space_for_other_jobs() {
+        let mut head = empty_head();
+        for due_ms in 1..=16 {
+            head.add(key(due_ms, 2), 0, CommitNumber(1));
+            head.note_suspect(key(due_ms, 2), 50);
+        }
+        for due_ms in 20..30 {
+            head.add(key(due_ms, 0), 0, CommitNumber(1));
+            assert_eq!(head.offer(wanted(9)), [key(due_ms, 0)]);
+        }
     }
 
     #[test]

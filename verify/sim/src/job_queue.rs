@@ -124,6 +124,9 @@ type Worked<T> = Result<(Vec<Fact>, T), Violation>;
 
 impl<'b> QueueRun<'b> {
     fn simulate(&mut self, events: u64) -> CheckResult {
+        let QueueKnobs { is_calm, fresh_max, latency_ms, feed_lag_ms, .. } = self.knobs;
+        let head = fresh_max.unwrap_or(0) as u64;
+        self.note("knobs", &[("calm", is_calm.into()), ("head", head), ("latency", latency_ms), ("lag", feed_lag_ms)]);
         for server in 0..self.servers.len() {
             self.start_server(server);
         }
