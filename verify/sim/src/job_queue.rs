@@ -166,7 +166,7 @@ impl<'b> QueueRun<'b> {
 
     fn tick(&mut self) -> CheckResult {
         for server in 0..self.servers.len() {
-            self.wake_takes(server);
+            self.wake_takes(server)?;
         }
         self.check_promptness()
     }

@@ -420,11 +420,18 @@ impl QueueRun<'_> {
         let since_ms = self.now_ms() - self.knobs.promptness_ms();
         let takes = self.calls.values().filter(|call| matches!(call.request, Request::Take) && call.sent_ms < since_ms);
         let takes = Vec::from_iter(takes.filter(|call| self.process_of(call.worker).wants_jobs()));
-        if takes.is_empty() || self.outage_until_ms >= since_ms {
+        // A take that gives jobs up is busy, although its worker waits.
+        let is_busy = || self.jobs.iter().any(|job| job.state == State::GivenUp && job.changed_ms >= since_ms);
+        if takes.is_empty() || self.outage_until_ms >= since_ms || is_busy() {
             return Ok(());
         }
+        // A suspect pauses by the policy of the worker that finds it, and a worker of release d8ee047b has the default pause.
+        let mut policies = self.knobs.policies.clone();
+        if self.knobs.old_processes > 0 {
+            policies.extend(self.knobs.policies.iter().map(|policy| Policy { first_pause_ms: 0, ..*policy }));
+        }
         for job in self.jobs.iter().filter(|job| job.is_queued() && job.changed_ms < since_ms) {
-            let policies = self.knobs.policies.iter().filter(|policy| job.is_suspect(policy));
+            let policies = policies.iter().filter(|policy| job.is_suspect(policy));
             let suspect_pause_ms = policies.map(|policy| full_pause_ms(policy, job.attempts)).max();
             for take in &takes {
                 let mut ready_ms = match job.state {

@@ -16,7 +16,7 @@ use super::{QUEUE, QueueRun};
 use crate::invariants;
 use crate::mutex::lock;
 use crate::probes::JobProbe;
-use crate::violation::{CheckResult, ensure, violation};
+use crate::violation::{CheckResult, ensure};
 
 /// After a start or an outage, the workers have this long to renew their leases.
 const GRACE_MS: u64 = 3_000;
@@ -174,8 +174,7 @@ impl<'b> QueueRun<'b> {
         for server in 0..self.servers.len() {
             self.after((0, self.knobs.feed_lag_ms), move |run| {
                 run.follow(server, csn);
-                run.wake_takes(server);
-                Ok(())
+                run.wake_takes(server)
             });
         }
     }
@@ -219,8 +218,7 @@ impl<'b> QueueRun<'b> {
                 Some(Request::OldSave(attempt)) => run.save(server, call, attempt, true),
                 Some(_) => run.servers[server].reports.calls.push(call),
             }
-            run.dispatch(server);
-            Ok(())
+            run.dispatch(server)
         });
     }
 
@@ -245,7 +243,7 @@ impl<'b> QueueRun<'b> {
     }
 
     /// Queues the idle takes for which the board may have a job, or which need an answer anyway.
-    pub(super) fn wake_takes(&mut self, server: usize) {
+    pub(super) fn wake_takes(&mut self, server: usize) -> CheckResult {
         let idle = take(&mut self.servers[server].idle);
         let processes = idle.iter().map(|call| self.taker(*call).process);
         let prospects = lock(self.servers[server].board).prospects(QUEUE, self.now_ms(), processes);
@@ -258,26 +256,27 @@ impl<'b> QueueRun<'b> {
                 self.servers[server].idle.push(call);
             }
         }
-        self.dispatch(server);
+        self.dispatch(server)
     }
 
-    fn dispatch(&mut self, server: usize) {
+    fn dispatch(&mut self, server: usize) -> CheckResult {
         if let Some(calls) = self.servers[server].takes.next_batch() {
-            self.take_jobs(server, calls, 1);
+            self.take_jobs(server, calls, 1)?;
         }
         if let Some(calls) = self.servers[server].reports.next_batch() {
             self.report(server, calls, 1);
         }
+        Ok(())
     }
 
     /// Brings a head so far that this many jobs can be taken.
-    fn prepare_head(&mut self, index: usize, jobs: usize, must_be_current: bool) {
+    fn prepare_head(&mut self, index: usize, jobs: usize, must_be_current: bool) -> CheckResult {
         let csn = self.tables.csn();
         if must_be_current {
             self.follow(index, csn);
         }
         let board = self.servers[index].board;
-        let Some(gap) = lock(board).gap_to_scan(QUEUE, self.now_ms(), jobs) else { return };
+        let Some(gap) = lock(board).gap_to_scan(QUEUE, self.now_ms(), jobs) else { return Ok(()) };
         let position = self.servers[index].position;
         self.hit(JobProbe::GapScanned, position.is_some() && self.knobs.page_rows == usize::MAX);
         self.hit(JobProbe::ScanAheadOfFeed, position.is_some_and(|position| position < csn));
@@ -288,13 +287,10 @@ impl<'b> QueueRun<'b> {
         self.note("scan", &[("server", index as u64), ("deleted", tx.deleted_rows.len() as u64)]);
         self.reads_of_takes += tx.reads;
         // A head that overflows opens gaps again, which may include rows that it has passed.
-        if self.knobs.fresh_max.is_none()
-            && !tx.deleted_rows.into_iter().all(|(key, _)| self.servers[index].passed_rows.insert(key))
-        {
-            self.after((0, 0), move |_| {
-                violation(invariants::FINISHED_READS, format!("server {index} scans a deleted row again"))
-            });
-        }
+        let is_new = tx.deleted_rows.into_iter().all(|(key, _)| self.servers[index].passed_rows.insert(key));
+        ensure(is_new || self.knobs.fresh_max.is_some(), invariants::FINISHED_READS, || {
+            format!("server {index} scans a deleted row again")
+        })
     }
 
     fn begin_pass(&mut self, server: usize, tx: &Transaction) -> Pass<'b> {
@@ -331,9 +327,9 @@ impl<'b> QueueRun<'b> {
         Fact::Job(key.id.index as usize, Change::GivenUp { policies: policies.to_vec(), grace_until_ms })
     }
 
-    fn take_jobs(&mut self, server: usize, calls: Vec<u64>, tries: u32) {
+    fn take_jobs(&mut self, server: usize, calls: Vec<u64>, tries: u32) -> CheckResult {
         let must_be_current = tries > 1 || calls.iter().any(|call| self.is_wait_over(*call));
-        self.prepare_head(server, calls.len(), must_be_current);
+        self.prepare_head(server, calls.len(), must_be_current)?;
         self.transact(
             Some(server),
             move |run, tx| {
@@ -361,8 +357,7 @@ impl<'b> QueueRun<'b> {
                     pass.withdraw(QUEUE);
                     run.servers[server].contended_until_ms = run.now_ms() + CONTENDED_MS;
                     if run.may_try_again(tries) {
-                        run.take_jobs(server, calls, tries + 1);
-                        return Ok(());
+                        return run.take_jobs(server, calls, tries + 1);
                     }
                 }
                 for (call, reply) in calls.into_iter().zip(replies) {
@@ -374,10 +369,10 @@ impl<'b> QueueRun<'b> {
                     }
                 }
                 run.servers[server].takes.running -= 1;
-                run.wake_takes(server);
-                Ok(())
+                run.wake_takes(server)
             },
         );
+        Ok(())
     }
 
     fn may_try_again(&self, tries: u32) -> bool {
@@ -428,8 +423,7 @@ impl<'b> QueueRun<'b> {
                     run.reply(call, if is_gone { Reply::Nothing } else { Reply::Done });
                 }
                 run.servers[server].reports.running -= 1;
-                run.wake_takes(server);
-                Ok(())
+                run.wake_takes(server)
             },
         );
     }
@@ -462,7 +456,7 @@ impl<'b> QueueRun<'b> {
         self.transact(
             Some(server),
             move |run, tx| {
-                run.prepare_head(server, 1, true);
+                run.prepare_head(server, 1, true)?;
                 let policy = run.taker(call).policy;
                 let lease = Lease { queue: QUEUE, lease_ms: policy.lease_ms, attempts_max: policy.attempts_max };
                 let mut pass = run.begin_pass(server, tx);
