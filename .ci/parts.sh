@@ -76,12 +76,13 @@ kubernetes() {
     "$interpreter" packaging/kubernetes/check_tables.py
 }
 
-# 300 fixed seeds, some of them with a cluster or a logged database.
+# 400 fixed seeds, some of them with a cluster, a logged database or a job queue.
 simulation() {
     "$sim" --seeds 200 --quiet
     "$sim" --nodes 3 --seeds 20 --quiet
     "$sim" --logged --seeds 60 --quiet
     "$sim" --logged --nodes 3 --seeds 20 --quiet
+    "$sim" --jobs --seeds 100 --quiet
 }
 
 # The next 200 fixed seeds, which are of the slow kinds.
@@ -99,6 +100,8 @@ new_seeds() {
     "${search[@]}" --seeds 2800
     "${search[@]}" --seeds 100 --twice
     "${search[@]}" --logged --seeds 200
+    "${search[@]}" --jobs --seeds 1500
+    "${search[@]}" --jobs --seeds 40 --twice
     "${search[@]}" --nodes 1 --seeds 40
     "${search[@]}" --nodes 2 --seeds 40
     "${search[@]}" --nodes 3 --seeds 240

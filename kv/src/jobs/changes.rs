@@ -171,7 +171,11 @@ impl<'a> Queue<'a> {
         }
         let pause_ms = pause_ms(self.hooks.key_of_pause(receipt), policy);
         let id = self.hooks.id_after_failure(receipt.id);
-        let key = JobKey { due_ms: now_ms.saturating_add(pause_ms), id, ..receipt };
+        let mut key = JobKey { due_ms: now_ms.saturating_add(pause_ms), id, ..receipt };
+        // Under its old key, the job would still count as running in a head that has postponed it.
+        if key == receipt && !self.hooks.failure_keeps_key() {
+            key.due_ms = key.due_ms.saturating_add(1);
+        }
         self.replace(receipt, &Record { key, ..failed }, &payload)?;
         self.failures.push(Failure { key: receipt, final_error: None });
         Ok(Fate::RunsAgain(pause_ms))
@@ -236,6 +240,9 @@ impl<'a> Queue<'a> {
     fn give_up(&mut self, failed: Record, payload: &[u8]) -> Result<(), Error> {
         let record = Record { state: State::GivenUp, ..failed };
         self.replace(record.key, &record, payload)?;
+        if self.hooks.give_up_only_deletes() {
+            self.remove(Place::Failed, record.key)?;
+        }
         self.failures.push(Failure { key: record.key, final_error: Some(record.error) });
         Ok(())
     }
@@ -304,14 +311,10 @@ impl<'a> Queue<'a> {
         Ok(found)
     }
 
-    /// Moves a job from the key `old` of its queue to the place that `record` names. The new key may equal the old one.
+    /// Moves a job from the key `old` of its queue to the place that `record` names.
     fn replace(&mut self, old: JobKey, record: &Record, payload: &[u8]) -> Result<(), Error> {
         self.rows.write((self.name, Place::Queue), &old.pack(), None)?;
-        self.put(record, payload)?;
-        if self.hooks.move_deletes_last() {
-            self.rows.write((self.name, Place::Queue), &old.pack(), None)?;
-        }
-        Ok(())
+        self.put(record, payload)
     }
 
     fn put(&mut self, record: &Record, payload: &[u8]) -> Result<(), Error> {

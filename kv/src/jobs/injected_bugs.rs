@@ -13,7 +13,7 @@ use super::{JobKey, Place};
 pub enum JobBug {
     ReceiptTrusted,
     LateFinishRefused,
-    MoveDeletesLast,
+    GiveUpOnlyDeletes,
     RenewalIgnored,
     RenewalShortened,
     GraceIgnored,
@@ -25,6 +25,7 @@ pub enum JobBug {
     ReleaseCounts,
     SurplusForgotten,
     NewerJobForgotten,
+    FailureKeepsKey,
     EmptyHeadScanned,
     DeleteUnnoted,
     SweepIgnoresFailed,
@@ -48,8 +49,8 @@ impl Hooks {
         self.has(JobBug::LateFinishRefused)
     }
 
-    pub fn move_deletes_last(self) -> bool {
-        self.has(JobBug::MoveDeletesLast)
+    pub fn give_up_only_deletes(self) -> bool {
+        self.has(JobBug::GiveUpOnlyDeletes)
     }
 
     /// Returns the end of a job's last renewal, normally `until_ms`.
@@ -99,6 +100,10 @@ impl Hooks {
 
     pub fn forgets_newer_job(self) -> bool {
         self.has(JobBug::NewerJobForgotten)
+    }
+
+    pub fn failure_keeps_key(self) -> bool {
+        self.has(JobBug::FailureKeepsKey)
     }
 
     pub fn scans_empty_head(self) -> bool {

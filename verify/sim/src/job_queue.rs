@@ -29,7 +29,7 @@ use seriatim_kv::jobs::Board;
 use seriatim_net::Clock;
 
 use self::bugs::JobBug;
-use self::checker::{Fact, Job};
+use self::checker::{Change, Fact, Job};
 use self::knobs::{QueueKnobs, SERVERS_MAX};
 use self::servers::{Call, Server};
 use self::tables::{Tables, Transaction};
@@ -46,6 +46,8 @@ use crate::violation::{CheckResult, Violation, catch, ensure};
 const QUEUE: &str = "jobs";
 /// The time between two looks of the servers at their waiting workers, and of the checker at the waiting jobs.
 const TICK_MS: u64 = 100;
+/// These events are smaller than those of a sequencer, so a run has this many times as many.
+const EVENTS_FACTOR: u64 = 2;
 /// Virtual time in which all jobs must end after the faults. A backlog of slow jobs may have a single worker.
 const LIVENESS_MS: u64 = 3_600_000;
 
@@ -71,6 +73,8 @@ struct QueueRun<'b> {
     processes: Vec<Process>,
     workers: Vec<Worker>,
     jobs: Vec<Job>,
+    /// The last time at which a take has given a job up.
+    last_give_up_ms: u64,
     sweep_cursor: Vec<u8>,
     /// The reads of all takes and of all scans for them.
     reads_of_takes: u64,
@@ -100,6 +104,7 @@ pub(crate) fn run(seed: u64, options: &RunOptions, bug: Option<JobBug>) -> Outco
         processes: Vec::new(),
         workers: Vec::new(),
         jobs: Vec::new(),
+        last_give_up_ms: 0,
         sweep_cursor: Vec::new(),
         reads_of_takes: 0,
         probes: Probes::default(),
@@ -137,7 +142,7 @@ impl<'b> QueueRun<'b> {
         self.repeat(self.knobs.enqueue_every_ms, Self::enqueue);
         self.repeat(self.knobs.disturb_every_ms, Self::disturb);
         self.repeat(self.knobs.sweep_every_ms, Self::sweep);
-        while self.events < events {
+        while self.events < EVENTS_FACTOR * events {
             self.step()?;
         }
         self.is_disturbed = false;
@@ -270,6 +275,8 @@ impl<'b> QueueRun<'b> {
     fn commit(&mut self, tx: Transaction, facts: Vec<Fact>) -> Result<bool, Violation> {
         let before = self.tables.csn();
         if !self.tables.commit(&tx) {
+            self.hit(JobProbe::SweepLost, matches!(facts[..], [Fact::Swept]));
+            self.hit(JobProbe::LeaseLost, facts.iter().any(|fact| matches!(fact, Fact::Job(_, Change::Leased { .. }))));
             return Ok(false);
         }
         self.check_commit(&tx, facts)?;

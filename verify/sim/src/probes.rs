@@ -221,8 +221,8 @@ macro_rules! probes_of_kind {
 probes_of_kind! {
     /// The rare states of a job queue.
     JobProbe, JOBS;
-    TakeLost: "a take lost a conflict",
-    GapScanned: "a head that had been full scanned a gap",
+    LeaseLost: "a lease lost a conflict",
+    GapScanned: "a small head scanned a further gap",
     ScanAheadOfFeed: "a scan saw commits that the board had not got from the feed",
     FeedLost: "a server lost its place in the feed",
     ReportsPostponed: "large payloads left reports to the next transaction",
@@ -231,7 +231,7 @@ probes_of_kind! {
     SavedLate: "a worker saved a job that another attempt had taken over",
     FinishedInVain: "a worker finished a job that another worker had saved",
     StaleReport: "a failure or a release came after its attempt had ended",
-    SameKey: "a failure gave a job the key that it had",
+    SameKey: "a pause ended with the lease",
     SuspectLeased: "a suspect was leased",
     NeighbourSaved: "a job was saved after a fatal job had killed its worker",
     FatalGivenUp: "a fatal job was given up",

@@ -6,11 +6,7 @@ pub use seriatim_kv::jobs::JobBug;
 pub const JOB_BUGS: &[(&str, JobBug, &str)] = &[
     ("receipt-trusted", JobBug::ReceiptTrusted, "a finish does not check that its job still has the receipt's key"),
     ("late-finish-refused", JobBug::LateFinishRefused, "a worker cannot save a job that was taken over"),
-    (
-        "move-deletes-last",
-        JobBug::MoveDeletesLast,
-        "a move deletes the old key last, although the new key may equal it",
-    ),
+    ("give-up-only-deletes", JobBug::GiveUpOnlyDeletes, "a job that is given up reaches no other table"),
     ("renewal-ignored", JobBug::RenewalIgnored, "a take overlooks that a lease was renewed"),
     ("renewal-shortened", JobBug::RenewalShortened, "a job's former worker shortens the lease of its present worker"),
     ("grace-ignored", JobBug::GraceIgnored, "leases lapse right after an outage"),
@@ -22,6 +18,7 @@ pub const JOB_BUGS: &[(&str, JobBug, &str)] = &[
     ("release-counts", JobBug::ReleaseCounts, "a released attempt counts"),
     ("surplus-forgotten", JobBug::SurplusForgotten, "a full head drops a job without opening a gap"),
     ("newer-job-forgotten", JobBug::NewerJobForgotten, "a head drops a job that an older snapshot lacks"),
+    ("failure-keeps-key", JobBug::FailureKeepsKey, "a pause that ends with the lease leaves the job's key as it is"),
     ("empty-head-scanned", JobBug::EmptyHeadScanned, "a take scans the table whenever the head is empty"),
     ("delete-unnoted", JobBug::DeleteUnnoted, "a head keeps the jobs that the feed has deleted"),
     ("sweep-ignores-failed", JobBug::SweepIgnoresFailed, "the sweep removes the records of jobs that are given up"),

@@ -171,7 +171,9 @@ impl Job {
                 let is_placed = (place == Place::Failed) == (state == State::GivenUp);
                 self.require(is_placed, invariants::JOB_KEPT, "the job is in the wrong table")?;
                 self.require(key.attempts == self.attempts, invariants::ATTEMPTS, "the key has other attempts")?;
-                let is_timely = !matches!(state, State::Waiting(due_ms) if due_ms != key.due_ms);
+                // A pause takes 1 ms more if the job would otherwise keep its key.
+                let is_timely =
+                    !matches!(state, State::Waiting(due_ms) if !(due_ms..=due_ms + 1).contains(&key.due_ms));
                 self.require(is_timely, invariants::PAUSES, "the key has another time")
             }
         }
@@ -224,6 +226,7 @@ impl QueueRun<'_> {
                 job.require(is_exhausted, invariants::ATTEMPTS, "the job is given up early")?;
                 self.hit(JobProbe::FatalGivenUp, job.kind == Kind::Fatal);
                 self.end_lease(tx, index, grace_until_ms)?;
+                self.last_give_up_ms = self.now_ms();
                 ("give up", Some(State::GivenUp))
             }
             Change::Renewed { receipt, lease_ms, found } => {
@@ -420,9 +423,9 @@ impl QueueRun<'_> {
         let since_ms = self.now_ms() - self.knobs.promptness_ms();
         let takes = self.calls.values().filter(|call| matches!(call.request, Request::Take) && call.sent_ms < since_ms);
         let takes = Vec::from_iter(takes.filter(|call| self.process_of(call.worker).wants_jobs()));
-        // A take that gives jobs up is busy, although its worker waits.
-        let is_busy = || self.jobs.iter().any(|job| job.state == State::GivenUp && job.changed_ms >= since_ms);
-        if takes.is_empty() || self.outage_until_ms >= since_ms || is_busy() {
+        // A take that gives up one job after the other is busy, although its worker waits.
+        let is_busy = self.last_give_up_ms >= since_ms;
+        if takes.is_empty() || self.outage_until_ms >= since_ms || is_busy {
             return Ok(());
         }
         // A suspect pauses by the policy of the worker that finds it, and a worker of release d8ee047b has the default pause.

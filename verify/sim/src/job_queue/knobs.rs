@@ -26,6 +26,8 @@ pub(super) struct QueueKnobs {
     /// Whether the run has no faults, and leases that are long enough for every renewal.
     pub is_calm: bool,
     pub servers: usize,
+    /// The most transactions of takes, and of reports, that a server runs at a time.
+    pub batches_max: usize,
     /// The most jobs without an attempt in a head, or `None` for the production limit, which no run reaches.
     pub fresh_max: Option<usize>,
     /// The most rows that one scan returns.
@@ -75,12 +77,11 @@ impl QueueKnobs {
             // Without a limit, the pauses of an unlucky job would outgrow the run.
             kinds.retain(|kind| *kind != Kind::Flaky);
         }
-        let fresh_max = pick(rng, &[None, None, Some(1), Some(2), Some(8)]);
-        QueueKnobs {
+        let mut knobs = QueueKnobs {
             is_calm,
             servers: rng.usize(1..=SERVERS_MAX),
-            // A head of the production size would show this bug earlier, as a second scan over finished jobs.
-            fresh_max: if bug == Some(JobBug::EmptyHeadScanned) { Some(8) } else { fresh_max },
+            batches_max: rng.usize(1..=2),
+            fresh_max: pick(rng, &[None, None, Some(1), Some(2), Some(8)]),
             page_rows: pick(rng, &[3, usize::MAX]),
             latency_ms: pick(rng, if is_calm { &[1, 5] } else { &[1, 5, 25] }),
             feed_lag_ms: pick(rng, &[1, 20, 200]),
@@ -94,6 +95,43 @@ impl QueueKnobs {
             enqueue_every_ms: (0, pick(rng, &[200, 1_000, 4_000])),
             disturb_every_ms: (0, pick(rng, &[300, 1_500])),
             sweep_every_ms: (100, pick(rng, &[1_000, 8_000])),
+        };
+        // A few runs without a bug get the same parameters, so that they reach the states which expose those bugs.
+        let chosen = pick(rng, &[JobBug::SuspectsTogether, JobBug::LeaseDropsError, JobBug::FailureKeepsKey]);
+        if let Some(bug) = bug.or((rng.u32(..4) == 0).then_some(chosen)) {
+            knobs.focus_on(bug);
+        }
+        knobs
+    }
+
+    /// Changes the parameters so that a run often reaches the state which exposes this bug.
+    fn focus_on(&mut self, bug: JobBug) {
+        let policy = |lease_ms, attempts_max| Policy {
+            lease_ms: NonZeroU64::new(lease_ms).expect("it is not 0"),
+            attempts_max,
+            first_pause_ms: 10,
+        };
+        match bug {
+            JobBug::SuspectsTogether => {
+                (self.is_calm, self.latency_ms, self.old_processes) = (true, 5, 0);
+                self.policies = vec![policy(1_500, self.policies[0].attempts_max.max(3))];
+                self.kinds.extend([Kind::Slow, Kind::Fatal]);
+            }
+            JobBug::LeaseDropsError => {
+                self.policies = vec![policy(3_000, 1), policy(3_000, 6)];
+                self.kinds = vec![Kind::Healthy, Kind::Failing];
+                self.disturb_every_ms = (0, 300);
+            }
+            JobBug::FailureKeepsKey => {
+                (self.is_calm, self.latency_ms, self.old_processes) = (false, 25, 0);
+                self.policies = vec![policy(60, 3)];
+                self.kinds = vec![Kind::Failing];
+                (self.processes, self.concurrency, self.batches_max, self.feed_lag_ms) = (4, 6, 2, 1);
+                (self.burst, self.enqueue_every_ms, self.disturb_every_ms) = (1, (0, 200), (0, 300));
+            }
+            // A head of the production size would show this bug earlier, as a second scan over finished jobs.
+            JobBug::EmptyHeadScanned => self.fresh_max = Some(8),
+            _ => {}
         }
     }
 

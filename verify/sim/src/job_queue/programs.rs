@@ -1,19 +1,19 @@
 //! Whatever changes a queue besides its workers: programs that enqueue and cancel, operators, and the sweep.
 
 use seriatim_kv::jobs::{JobId, JobKey, Place, sweep};
+use seriatim_wire::tables::PAGE_BYTES;
 
 use super::QueueRun;
 use super::checker::{Change, Fact, Job, State};
-use crate::probes::JobProbe;
 use crate::violation::CheckResult;
 
-/// Two such payloads fill a transaction of the server.
-const LARGE_PAYLOAD_BYTES: usize = 600 << 10;
+/// Programs enqueue nothing while this many jobs are left, so that a run ends soon after its faults.
+const BACKLOG_MAX: usize = 48;
 
 impl QueueRun<'_> {
     /// Enqueues some jobs in one transaction. A few are as release `d8ee047b` has left them, without a record.
     pub(super) fn enqueue(&mut self) -> CheckResult {
-        if !self.is_disturbed {
+        if !self.is_disturbed || self.jobs.iter().filter(|job| job.is_queued()).count() >= BACKLOG_MAX {
             return Ok(());
         }
         self.transact(
@@ -27,8 +27,9 @@ impl QueueRun<'_> {
                     let id = JobId { serial, index: job as u32 };
                     let due_ms = tx.now_ms + if run.rng.u32(..6) == 0 { run.rng.u64(..5_000) } else { 0 };
                     let mut payload = id.index.to_be_bytes().to_vec();
-                    if run.knobs.has_large_payloads && run.rng.u32(..4) == 0 {
-                        payload = [payload, vec![0; LARGE_PAYLOAD_BYTES]].concat();
+                    if run.knobs.has_large_payloads && run.rng.u32(..8) == 0 {
+                        // Such a payload fills a transaction of the server.
+                        payload = [payload, vec![0; PAGE_BYTES]].concat();
                     }
                     if has_record {
                         run.tables.with_queue(tx, |queue| queue.enqueue(id, &payload, due_ms));
@@ -98,7 +99,6 @@ impl QueueRun<'_> {
                 Ok((vec![Fact::Swept], swept.cursor))
             },
             |run, has_committed, cursor| {
-                run.hit(JobProbe::SweepLost, !has_committed && run.knobs.is_calm);
                 if has_committed {
                     run.sweep_cursor = cursor;
                 }

@@ -24,8 +24,6 @@ const GRACE_MS: u64 = 3_000;
 const TRIES_MAX: u32 = 8;
 /// After a lost conflict, a server passes over some jobs for this long.
 const CONTENDED_MS: u64 = 500;
-/// The most transactions of takes, and of reports, that a server runs at a time.
-const BATCHES_MAX: usize = 2;
 
 #[derive(Clone)]
 pub(super) enum Request {
@@ -85,8 +83,8 @@ struct Lane {
 }
 
 impl Lane {
-    fn next_batch(&mut self) -> Option<Vec<u64>> {
-        if self.calls.is_empty() || self.running >= BATCHES_MAX {
+    fn next_batch(&mut self, batches_max: usize) -> Option<Vec<u64>> {
+        if self.calls.is_empty() || self.running >= batches_max {
             return None;
         }
         self.running += 1;
@@ -260,10 +258,10 @@ impl<'b> QueueRun<'b> {
     }
 
     fn dispatch(&mut self, server: usize) -> CheckResult {
-        if let Some(calls) = self.servers[server].takes.next_batch() {
+        if let Some(calls) = self.servers[server].takes.next_batch(self.knobs.batches_max) {
             self.take_jobs(server, calls, 1)?;
         }
-        if let Some(calls) = self.servers[server].reports.next_batch() {
+        if let Some(calls) = self.servers[server].reports.next_batch(self.knobs.batches_max) {
             self.report(server, calls, 1);
         }
         Ok(())
@@ -278,7 +276,7 @@ impl<'b> QueueRun<'b> {
         let board = self.servers[index].board;
         let Some(gap) = lock(board).gap_to_scan(QUEUE, self.now_ms(), jobs) else { return Ok(()) };
         let position = self.servers[index].position;
-        self.hit(JobProbe::GapScanned, position.is_some() && self.knobs.page_rows == usize::MAX);
+        self.hit(JobProbe::GapScanned, position.is_some() && self.knobs.fresh_max.is_some());
         self.hit(JobProbe::ScanAheadOfFeed, position.is_some_and(|position| position < csn));
         self.servers[index].position.get_or_insert(csn);
         let mut tx = self.tables.begin(self.now_ms());
@@ -353,7 +351,6 @@ impl<'b> QueueRun<'b> {
             move |run, has_committed, (mut pass, calls, replies)| {
                 if !has_committed {
                     run.note("take fails", &[("server", server as u64), ("tries", tries.into())]);
-                    run.hit(JobProbe::TakeLost, run.knobs.is_calm);
                     pass.withdraw(QUEUE);
                     run.servers[server].contended_until_ms = run.now_ms() + CONTENDED_MS;
                     if run.may_try_again(tries) {

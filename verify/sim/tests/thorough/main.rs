@@ -4,6 +4,7 @@ mod clusters;
 #[path = "../common/mod.rs"]
 mod common;
 mod hot_keys;
+mod jobs;
 mod known_seeds;
 mod logged;
 mod seeds;
