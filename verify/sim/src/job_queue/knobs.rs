@@ -7,6 +7,9 @@ use seriatim_kv::jobs::Policy;
 use super::bugs::JobBug;
 
 pub(super) const SERVERS_MAX: usize = 3;
+/// The bugs that random parameters rarely expose.
+const RARELY_EXPOSED: [JobBug; 4] =
+    [JobBug::SuspectsTogether, JobBug::RenewalShortened, JobBug::LeaseDropsError, JobBug::FailureKeepsKey];
 
 /// What a job does to its worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,8 +99,8 @@ impl QueueKnobs {
             disturb_every_ms: (0, pick(rng, &[300, 1_500])),
             sweep_every_ms: (100, pick(rng, &[1_000, 8_000])),
         };
-        // A few runs without a bug get the same parameters, so that they reach the states which expose those bugs.
-        let chosen = pick(rng, &[JobBug::SuspectsTogether, JobBug::LeaseDropsError, JobBug::FailureKeepsKey]);
+        // Some runs without a bug get the parameters that expose a bug, so that the correct rules meet those states too.
+        let chosen = pick(rng, &RARELY_EXPOSED);
         if let Some(bug) = bug.or((rng.u32(..4) == 0).then_some(chosen)) {
             knobs.focus_on(bug);
         }
@@ -116,6 +119,12 @@ impl QueueKnobs {
                 (self.is_calm, self.latency_ms, self.old_processes) = (true, 5, 0);
                 self.policies = vec![policy(1_500, self.policies[0].attempts_max.max(3))];
                 self.kinds.extend([Kind::Slow, Kind::Fatal]);
+            }
+            JobBug::RenewalShortened => {
+                (self.is_calm, self.processes, self.concurrency, self.burst) = (false, 4, 6, 1);
+                self.policies = vec![policy(300, 4), policy(3_000, 4)];
+                self.kinds = vec![Kind::Healthy, Kind::Hanging];
+                self.enqueue_every_ms = (0, 4_000);
             }
             JobBug::LeaseDropsError => {
                 self.policies = vec![policy(3_000, 1), policy(3_000, 6)];
