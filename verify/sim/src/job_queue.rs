@@ -15,6 +15,7 @@
 //! Afterwards every job must end, the empty queue must cost no read, and the sweep must leave no garbage.
 
 pub(crate) mod bugs;
+mod calls;
 mod checker;
 mod knobs;
 mod programs;
@@ -29,11 +30,12 @@ use seriatim_kv::jobs::Board;
 use seriatim_net::Clock;
 
 use self::bugs::JobBug;
+use self::calls::{Call, TAKE_WAIT_MS};
 use self::checker::{Change, Fact, Job};
 use self::knobs::{QueueKnobs, SERVERS_MAX};
-use self::servers::{Call, Server};
+use self::servers::Server;
 use self::tables::{Tables, Transaction};
-use self::workers::{Process, TAKE_WAIT_MS, Worker};
+use self::workers::{Process, Worker};
 use crate::clock::SimClock;
 use crate::invariants;
 use crate::probes::{JobProbe, Probes};

@@ -9,8 +9,8 @@ use seriatim_core::tuple;
 use seriatim_kv::jobs::{Fate, JobId, JobKey, Place, Policy};
 
 use super::QueueRun;
+use super::calls::Request;
 use super::knobs::Kind;
-use super::servers::Request;
 use super::tables::Transaction;
 use crate::invariants;
 use crate::probes::JobProbe;

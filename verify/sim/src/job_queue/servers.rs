@@ -9,9 +9,9 @@ use seriatim_core::CommitNumber;
 use seriatim_kv::jobs::{Board, JobKey, Pass, Place, Policy, Report, Taker, WorkerAnswer};
 use seriatim_wire::tables::extended::{Lease, Leased};
 
+use super::calls::{Attempt, Call, Reply, Request, TAKE_WAIT_MS};
 use super::checker::{Change, Fact, Holder, job_of_payload};
 use super::tables::Transaction;
-use super::workers::{Attempt, TAKE_WAIT_MS};
 use super::{QUEUE, QueueRun};
 use crate::invariants;
 use crate::mutex::lock;
@@ -24,40 +24,6 @@ const GRACE_MS: u64 = 3_000;
 const TRIES_MAX: u32 = 8;
 /// After a lost conflict, a server passes over some jobs for this long.
 const CONTENDED_MS: u64 = 500;
-
-#[derive(Clone)]
-pub(super) enum Request {
-    Take,
-    Renew(Attempt),
-    Fail(Attempt, String),
-    Release(Attempt),
-    Complete(Attempt),
-    /// The worker's own transaction, which finishes the job and saves its result.
-    Save(Attempt),
-    /// The two transactions of a worker of release `d8ee047b`.
-    OldLease,
-    OldSave(Attempt),
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Reply {
-    Error,
-    Taken(Attempt),
-    /// No job is due, or the job no longer exists.
-    Nothing,
-    Done,
-}
-
-pub(super) type OnReply<'b> = Box<dyn FnOnce(&mut QueueRun<'b>, Reply) -> CheckResult + 'b>;
-
-/// A request that has no reply yet.
-pub(super) struct Call<'b> {
-    pub server: usize,
-    pub worker: usize,
-    pub request: Request,
-    pub sent_ms: u64,
-    on_reply: OnReply<'b>,
-}
 
 pub(super) struct Server<'b> {
     board: &'b Mutex<Board>,

@@ -1,25 +1,17 @@
 //! The workers and their processes, which behave as "What a worker does" in `formats/wire/JOBS.md` says.
 
-use seriatim_kv::jobs::{JobKey, Policy};
+use seriatim_kv::jobs::Policy;
 
 use super::QueueRun;
+use super::calls::{Attempt, Reply, Request};
 use super::knobs::Kind;
-use super::servers::{Reply, Request};
 use crate::probes::JobProbe;
 use crate::violation::CheckResult;
 
-/// The longest wait of a take.
-pub(super) const TAKE_WAIT_MS: u64 = 10_000;
 /// The longest time for a job. A slow job takes less.
 const TIME_LIMIT_MS: u64 = 4_500;
 /// A worker's pause after an error, and that of a worker of release `d8ee047b` which has found no job.
 const PAUSE_MS: (u64, u64) = (50, 500);
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Attempt {
-    pub job: usize,
-    pub receipt: JobKey,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Life {
