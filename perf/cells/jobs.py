@@ -32,7 +32,7 @@ ROWS_WRITTEN = 6
 
 
 def parse(words: list[str]) -> argparse.Namespace:
-    parser = common_flags(__doc__, rounds=5, secs=12)
+    parser = common_flags(__doc__, rounds=5, secs=10)
     parser.add_argument("--jobs", type=positive, default=2_000_000, help="the backlog, which must outlast all rounds")
     parser.add_argument("--workers", type=positive, default=64)
     parser.add_argument("--only", choices=PARTS, help="measure only this part")
@@ -90,7 +90,7 @@ def time_starts(run: Run, program: GoProgram) -> None:
 
 
 def count_idle_commands(run: Run, _: GoProgram) -> None:
-    """A table server without any client also sends its store a few commands."""
+    """A table server without any client also looks at its store, every 10 s. So --secs should be a multiple of that."""
     servers = run.start("valkey", name_prefix="idle-").servers
     assert isinstance(servers, OnStores)
 
@@ -111,7 +111,7 @@ def count_idle_commands(run: Run, _: GoProgram) -> None:
     ticks = kit.machine_ticks()
     rates = alternate(run.options.rounds, (0, IDLE_WORKERS), commands_per_second)
     without, beside = median(rates[0]), median(rates[IDLE_WORKERS])
-    cells = rounded(without), rounded(beside), run.verdict(beside <= max(rates[0])), disturbance([steal_since(ticks)])
+    cells = rounded(without), rounded(beside), run.verdict(beside <= without), disturbance([steal_since(ticks)])
     print_table(f"Valkey's commands a second: no worker | {IDLE_WORKERS} idle workers | no more", [row(*cells)])
 
 

@@ -8,6 +8,7 @@ use seriatim_core::WritePointer;
 use seriatim_kv::Error;
 use seriatim_kv::hosted::{Held, Host, Misses, Patience, ReadContext, Recalled, SingleRead};
 use seriatim_wire::tables::extended::{Answer, ExtendedReply, Extension, Part};
+use seriatim_wire::tables::jobs::{JobAction, JobStep};
 use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
 use seriatim_wire::tables::{Action, Step};
 
@@ -145,12 +146,19 @@ impl<'h> Stepper<'_, 'h> {
         Ok(self.answer(step, tx, found))
     }
 
-    /// Does the action of an extended step. Each such action may need a store, but a query is first tried from memory.
+    /// Does the action of an extended step. Each such action may need a store, but a query and the finish of a
+    /// job are first tried from memory.
     #[inline(never)]
     fn extend(&mut self, held: &mut Held<'h>, misses: &mut Misses, run: Option<&ClientRun>) -> Result<Outcome, Error> {
         if !self.may_read_stores() {
             let parts = match self.extension {
                 Extension::Query(parts) => parts,
+                Extension::Job(JobStep { queue, action: JobAction::Finish(receipt) }) => {
+                    return Ok(match held.finish_from_memory(queue, receipt, misses, self.context)? {
+                        Ok(()) => self.answer_extended(held.tx(), Answer::JobFound(true), false),
+                        Err(unanswered) => next_lane(unanswered, misses).unwrap_or(Outcome::GoesOn(Lane::Store(None))),
+                    });
+                }
                 Extension::Lease(lease) if held.may_have_large_values(lease.queue) => {
                     return Ok(Outcome::GoesOn(Lane::LargeLease));
                 }
@@ -160,17 +168,9 @@ impl<'h> Stepper<'_, 'h> {
                 return Ok(Outcome::GoesOn(Lane::Begin));
             }
             return Ok(match held.query_from_memory(parts, misses, self.context)? {
-                Ok(results) => {
-                    let reply = ExtendedReply::Transaction(Ok((held.tx(), Answer::Parts(results))));
-                    self.request.answer_extended(&reply, self.out);
-                    Outcome::Answered { has_more: false }
-                }
-                Err(Recalled::Busy) => Outcome::GoesOn(Lane::Begin),
-                Err(Recalled::Missing { store }) => Outcome::GoesOn(Lane::Fetch(store)),
-                Err(_) => {
-                    *misses = Misses::default();
-                    self.to_store_lane(held, parts.iter().map(Part::table))
-                }
+                Ok(results) => self.answer_extended(held.tx(), Answer::Parts(results), false),
+                Err(unanswered) => next_lane(unanswered, misses)
+                    .unwrap_or_else(|| self.to_store_lane(held, parts.iter().map(Part::table))),
             });
         }
         let mut has_more = false;
@@ -192,8 +192,12 @@ impl<'h> Stepper<'_, 'h> {
             Extension::Job(step) => held.act_on_queue(step)?,
             _ => unreachable!("only a follow has any other extension"),
         };
-        self.request.answer_extended(&ExtendedReply::Transaction(Ok((held.tx(), answer))), self.out);
-        Ok(Outcome::Answered { has_more })
+        Ok(self.answer_extended(held.tx(), answer, has_more))
+    }
+
+    fn answer_extended(&mut self, tx: WritePointer, answer: Answer, has_more: bool) -> Outcome {
+        self.request.answer_extended(&ExtendedReply::Transaction(Ok((tx, answer))), self.out);
+        Outcome::Answered { has_more }
     }
 
     /// Works on a read that has a snapshot but no transaction. If the read turns out to need a transaction, it starts
@@ -254,6 +258,18 @@ impl<'h> Stepper<'_, 'h> {
         };
         self.request.answer(&Reply::Transaction(Ok((tx, found))), self.out);
         Outcome::Answered { has_more }
+    }
+}
+
+/// Where an action goes on that memory was not enough for. `None` if it needs a thread of its own, which reads anew.
+fn next_lane(unanswered: Recalled, misses: &mut Misses) -> Option<Outcome> {
+    match unanswered {
+        Recalled::Busy => Some(Outcome::GoesOn(Lane::Begin)),
+        Recalled::Missing { store } => Some(Outcome::GoesOn(Lane::Fetch(store))),
+        _ => {
+            *misses = Misses::default();
+            None
+        }
     }
 }
 

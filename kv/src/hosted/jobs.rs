@@ -9,15 +9,15 @@ mod workers;
 use std::ops::Bound;
 
 use seriatim_core::text::quote;
-use seriatim_wire::tables::extended::{Answer, Lease, Leased};
+use seriatim_wire::tables::extended::{Answer, Lease, Leased, Part, PartResult};
 use seriatim_wire::tables::jobs::{JobAction, JobStep, NoJobId, failed_table};
-use seriatim_wire::tables::{PAGE_BYTES, Write};
+use seriatim_wire::tables::{Keys, PAGE_BYTES, Write};
 
 pub use self::queues::FailureCounts;
 pub(super) use self::queues::Queues;
 use super::Held;
 use super::held::{KEYS_IN_FIRST_READ, Patience};
-use super::memory::SHARED_BYTES_MAX;
+use super::memory::{Misses, ReadContext, Recalled, SHARED_BYTES_MAX};
 use crate::error::Error;
 use crate::jobs::{JobId, JobKey, Pass, Place, Queue, RowPage, Rows};
 use crate::read::internal::JOB_RECORDS;
@@ -138,6 +138,28 @@ impl<'h> Held<'h> {
             _ => self.tx.now_ms().saturating_add(delay_ms),
         };
         Queue::new(queue, &mut JobRows { held: self, is_moving: false }).enqueue(id, payload, due_ms)
+    }
+
+    /// Finishes a job that still has the key of its receipt, as nearly every job has, without waiting. The error is what the
+    /// read of that key needs instead. Any other job needs a thread, and [`Held::act_on_queue`].
+    pub fn finish_from_memory(
+        &mut self,
+        queue: &str,
+        receipt: &[u8],
+        misses: &mut Misses,
+        context: &mut ReadContext,
+    ) -> Result<Result<(), Recalled>, Error> {
+        let key = JobKey::of_receipt(receipt)?;
+        if [queue, JOB_RECORDS].iter().any(|name| self.table_in_memory(name).is_none_or(|known| !known.is_stored)) {
+            return Ok(Err(Recalled::NeedsThread));
+        }
+        let read = [Part::Values(Keys { table: queue, keys: [receipt].into_iter().collect() })];
+        match self.query_from_memory(&read, misses, context)?.as_deref() {
+            Ok([PartResult::Values(values)]) if values[0].is_some() => {}
+            Ok(_) => return Ok(Err(Recalled::NeedsThread)),
+            Err(unanswered) => return Ok(Err(*unanswered)),
+        }
+        self.with_queue(queue, |queue| queue.remove(Place::Queue, key)).map(Ok)
     }
 
     /// Does a client's action on a queue. May wait for the stores.

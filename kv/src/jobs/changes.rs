@@ -325,7 +325,7 @@ impl<'a> Queue<'a> {
     }
 
     /// The job's renewal stays for the sweep, because deleting it would conflict with the worker's next renewal.
-    fn remove(&mut self, place: Place, key: JobKey) -> Result<(), Error> {
+    pub(crate) fn remove(&mut self, place: Place, key: JobKey) -> Result<(), Error> {
         self.rows.write((self.name, place), &key.pack(), None)?;
         self.rows.write((self.name, Place::Records), &Side::Record.key(self.name, key.id), None)
     }

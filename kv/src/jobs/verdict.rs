@@ -43,6 +43,12 @@ impl DueJob {
         self.record.lapses + u64::from(self.has_lapsed())
     }
 
+    /// Whether the job must have its process to itself. A slow job dies with every fatal job that its process gets meanwhile,
+    /// and a queue may have many of those. Only a last attempt is worth idling the process's other workers.
+    pub fn must_run_alone(&self, policy: &Policy) -> bool {
+        self.lapses() >= LAPSES_OF_SUSPECT && policy.attempts_max == self.record.key.attempts.saturating_add(1)
+    }
+
     /// No lease lapses before `grace_until_ms`, because workers could not renew their leases while the server was away.
     pub fn verdict(&self, policy: &Policy, now_ms: u64, grace_until_ms: u64) -> Verdict {
         let key = self.record.key;
