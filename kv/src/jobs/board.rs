@@ -31,6 +31,8 @@ pub struct Board {
 struct RunningSuspect {
     receipt: JobKey,
     lease_end_ms: u64,
+    /// The suspect's queue, if the process gets no other job of that queue meanwhile.
+    alone_in: Option<String>,
 }
 
 /// The result of the scan of a gap.
@@ -90,10 +92,11 @@ impl Board {
         }
     }
 
-    /// Notes that a process has leased a suspect.
-    pub(super) fn note_suspect(&mut self, process: u64, receipt: JobKey, now_ms: u64) {
+    /// Notes that a process has leased a suspect. `alone_in` is the suspect's queue if the suspect must run alone.
+    pub(super) fn note_suspect(&mut self, process: u64, receipt: JobKey, alone_in: Option<&str>, now_ms: u64) {
         self.suspects.retain(|_, suspect| suspect.lease_end_ms > now_ms);
-        self.suspects.insert(process, RunningSuspect { receipt, lease_end_ms: receipt.due_ms });
+        let alone_in = alone_in.filter(|_| !Hooks(self.injected_bug).shares_last_attempt()).map(str::to_owned);
+        self.suspects.insert(process, RunningSuspect { receipt, lease_end_ms: receipt.due_ms, alone_in });
     }
 
     /// Notes that the lease of an attempt was renewed.
@@ -114,6 +117,12 @@ impl Board {
             || self.suspects.get(&process).is_none_or(|suspect| suspect.lease_end_ms <= now_ms)
     }
 
+    /// Whether the process runs a suspect of this queue alone, and so gets no job of the queue.
+    pub(super) fn is_reserved(&self, process: u64, queue: &str, now_ms: u64) -> bool {
+        let suspect = self.suspects.get(&process);
+        suspect.is_some_and(|suspect| suspect.lease_end_ms > now_ms && suspect.alone_in.as_deref() == Some(queue))
+    }
+
     /// For the waiting workers of these processes, in their order: whether a look at the queue may find the worker a job.
     /// The result ends after the last such worker.
     pub fn prospects(&mut self, queue: &str, now_ms: u64, processes: impl ExactSizeIterator<Item = u64>) -> Vec<bool> {
@@ -125,10 +134,10 @@ impl Board {
                 suspects -= 1;
                 with_suspect.push(process);
                 prospects.push(true);
-            } else if ordinary > 0 {
+            } else if ordinary > 0 && !self.is_reserved(process, queue, now_ms) {
                 ordinary -= 1;
                 prospects.push(true);
-            } else if suspects > 0 {
+            } else if ordinary + suspects > 0 {
                 prospects.push(false);
             } else {
                 break;

@@ -228,12 +228,15 @@ impl<'a> Queue<'a> {
     /// Gives up a job that has had all its attempts, and whose last worker has not done that itself.
     pub(super) fn give_up_due(&mut self, job: &DueJob) -> Result<(), Error> {
         let error = match &job.record {
-            _ if job.lapses() > 0 => LAPSED,
-            Record { failed_at_ms: 0, .. } => UNREPORTED,
+            Record { failed_at_ms: 0, .. } if job.lapses() > 0 => LAPSED.to_owned(),
+            Record { failed_at_ms: 0, .. } => UNREPORTED.to_owned(),
+            Record { error, .. } if job.lapses() > 0 => {
+                format!("{LAPSED}. An earlier attempt has failed with: {error}")
+            }
             // The worker that has reported this error allows more attempts.
-            Record { error, .. } => error,
+            Record { error, .. } => error.clone(),
         };
-        let failed = Record { failed_at_ms: self.rows.now_ms(), error: error.to_owned(), ..job.record };
+        let failed = Record { failed_at_ms: self.rows.now_ms(), error, ..job.record };
         self.give_up(failed, &job.payload)
     }
 

@@ -22,6 +22,7 @@ pub enum JobBug {
     PauseConstant,
     LeaseDropsError,
     SuspectsTogether,
+    LastAttemptShared,
     ReleaseCounts,
     SurplusForgotten,
     NewerJobForgotten,
@@ -87,6 +88,10 @@ impl Hooks {
 
     pub fn puts_suspects_together(self) -> bool {
         self.has(JobBug::SuspectsTogether)
+    }
+
+    pub fn shares_last_attempt(self) -> bool {
+        self.has(JobBug::LastAttemptShared)
     }
 
     /// Returns the number of attempts that a release gives back, normally 1.

@@ -48,6 +48,7 @@ impl<'a> Pass<'a> {
         let mut waiting = Vec::from_iter(0..takers.len());
         for _ in 0..ROUNDS_MAX {
             let mut board = lock(self.board);
+            waiting.retain(|index| !board.is_reserved(takers[*index].process, queue.name, now_ms));
             let mut free = Vec::from_iter(waiting.iter().map(|index| takers[*index].process));
             free.sort_unstable();
             free.dedup();
@@ -64,6 +65,11 @@ impl<'a> Pass<'a> {
                     board.head(queue.name).note_absent(key, self.snapshot);
                     continue;
                 };
+                waiting.retain(|index| !board.is_reserved(takers[*index].process, queue.name, now_ms));
+                if waiting.is_empty() {
+                    board.head(queue.name).withdraw(key);
+                    continue;
+                }
                 let grace_until_ms = queue.hooks.grace_until_ms(board.grace_until_ms);
                 let place = match job.verdict(&takers[waiting[0]].policy, now_ms, grace_until_ms) {
                     Verdict::NotBefore(ready_ms) => {
@@ -84,7 +90,7 @@ impl<'a> Pass<'a> {
                         };
                         let Taker { process, policy } = takers[waiting[place]];
                         let receipt = key.leased(now_ms, policy.lease_ms.get());
-                        board.note_suspect(process, receipt, now_ms);
+                        board.note_suspect(process, receipt, job.must_run_alone(&policy).then_some(queue.name), now_ms);
                         self.suspects.push(receipt);
                         place
                     }

@@ -15,6 +15,7 @@ pub const JOB_BUGS: &[(&str, JobBug, &str)] = &[
     ("pause-constant", JobBug::PauseConstant, "every pause is as long as the first"),
     ("lease-drops-error", JobBug::LeaseDropsError, "a job that is leased and released forgets its last error"),
     ("suspects-together", JobBug::SuspectsTogether, "a process gets several suspects at a time"),
+    ("last-attempt-shared", JobBug::LastAttemptShared, "a process gets other jobs beside a suspect's last attempt"),
     ("release-counts", JobBug::ReleaseCounts, "a released attempt counts"),
     ("surplus-forgotten", JobBug::SurplusForgotten, "a full head drops a job without opening a gap"),
     ("newer-job-forgotten", JobBug::NewerJobForgotten, "a head drops a job that an older snapshot lacks"),

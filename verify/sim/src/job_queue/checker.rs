@@ -149,6 +149,11 @@ impl Job {
         lapses >= 2 || (lapses == 1 && (1..=self.attempts + 2).contains(&policy.attempts_max))
     }
 
+    /// Whether the job's present attempt is one for which its process gets no other job.
+    fn runs_alone(&self, policy: &Policy) -> bool {
+        self.lapses >= 2 && self.attempts == policy.attempts_max
+    }
+
     fn require(&self, holds: bool, invariant: &'static str, what: &str) -> CheckResult {
         ensure(holds, invariant, || format!("{what}: {self:?}"))
     }
@@ -217,7 +222,7 @@ impl QueueRun<'_> {
             Change::Leased { holder, policies, grace_until_ms } => {
                 let has_attempts = policies.iter().any(|policy| !job.is_exhausted(policy));
                 job.require(has_attempts, invariants::ATTEMPTS, "the job is leased after its last attempt")?;
-                self.check_suspect(index, holder.worker)?;
+                self.check_suspect(tx, index, holder.worker)?;
                 self.end_lease(tx, index, grace_until_ms)?;
                 ("lease", Some(self.follow_lease(index, holder)))
             }
@@ -321,6 +326,9 @@ impl QueueRun<'_> {
         if job.lapses > 0 {
             process.suspect_until_ms = process.suspect_until_ms.max(holder.receipt.due_ms);
         }
+        if job.runs_alone(&process.policy) {
+            process.reserved_until_ms = process.suspect_until_ms;
+        }
         State::Running(holder)
     }
 
@@ -332,6 +340,9 @@ impl QueueRun<'_> {
         if job.lapses > 0 {
             let process = &mut self.processes[self.workers[holder.worker].process];
             process.suspect_until_ms = process.suspect_until_ms.max(until_ms);
+            if job.runs_alone(&process.policy) {
+                process.reserved_until_ms = process.suspect_until_ms;
+            }
         }
         self.hit(JobProbe::OutlastedLease, self.now_ms() > receipt.due_ms);
     }
@@ -382,8 +393,9 @@ impl QueueRun<'_> {
         }
     }
 
-    /// Checks that a worker which gets a suspect shares its process with no other suspect.
-    fn check_suspect(&mut self, index: usize, worker: usize) -> CheckResult {
+    /// Checks that a worker which gets a suspect shares its process with no other suspect, and that a worker gets no job
+    /// after a suspect has started to run alone in its process.
+    fn check_suspect(&mut self, tx: &Transaction, index: usize, worker: usize) -> CheckResult {
         let is_suspect = self.knobs.isolates_suspects() && self.jobs[index].is_suspect(&self.knobs.policies[0]);
         self.hit(JobProbe::SuspectLeased, is_suspect);
         self.jobs[index].runs_as_suspect = is_suspect;
@@ -394,8 +406,10 @@ impl QueueRun<'_> {
                 && (self.workers[holder.worker].attempt.is_some() || holder.receipt.due_ms > self.now_ms())
         };
         let is_other = |job: &&Job| job.id != self.jobs[index].id && job.runs_as_suspect;
-        match self.jobs.iter().filter(is_other).find(|job| is_suspect && job.holder().is_some_and(is_beside)) {
-            Some(other) => violation(invariants::NEIGHBOURS, format!("suspect {index} runs beside {other:?}")),
+        let runs_alone = |job: &Job| job.runs_alone(&self.knobs.policies[0]) && job.changed_at <= tx.snapshot;
+        let must_be_apart = |job: &&Job| is_suspect || runs_alone(job);
+        match self.jobs.iter().filter(is_other).filter(must_be_apart).find(|job| job.holder().is_some_and(is_beside)) {
+            Some(other) => violation(invariants::NEIGHBOURS, format!("job {index} runs beside {other:?}")),
             None => Ok(()),
         }
     }
@@ -445,6 +459,7 @@ impl QueueRun<'_> {
                     State::Waiting(due_ms) => due_ms,
                     _ => unreachable!("the job is queued"),
                 };
+                ready_ms = ready_ms.max(self.process_of(take.worker).reserved_until_ms);
                 if suspect_pause_ms.is_some() {
                     ready_ms = ready_ms.max(self.process_of(take.worker).suspect_until_ms);
                 }

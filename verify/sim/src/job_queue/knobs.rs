@@ -115,7 +115,7 @@ impl QueueKnobs {
             first_pause_ms: 10,
         };
         match bug {
-            JobBug::SuspectsTogether => {
+            JobBug::SuspectsTogether | JobBug::LastAttemptShared => {
                 (self.is_calm, self.latency_ms, self.old_processes) = (true, 5, 0);
                 self.policies = vec![policy(1_500, self.policies[0].attempts_max.max(3))];
                 self.kinds.extend([Kind::Slow, Kind::Fatal]);

@@ -30,6 +30,8 @@ pub(super) struct Process {
     paused_until_ms: u64,
     /// A server may count the process as busy with a suspect until this time.
     pub suspect_until_ms: u64,
+    /// The same for a suspect that runs alone.
+    pub reserved_until_ms: u64,
 }
 
 impl Process {
@@ -56,7 +58,15 @@ impl<'b> QueueRun<'b> {
         let values = [("process", process as u64), ("server", server as u64), ("lease", policy.lease_ms.get())];
         self.note(if is_old { "old process starts" } else { "process starts" }, &values);
         let life = Life::Running;
-        self.processes.push(Process { policy, is_old, server, life, paused_until_ms: 0, suspect_until_ms: 0 });
+        self.processes.push(Process {
+            policy,
+            is_old,
+            server,
+            life,
+            paused_until_ms: 0,
+            suspect_until_ms: 0,
+            reserved_until_ms: 0,
+        });
         for _ in 0..if is_old { 1 } else { self.rng.usize(1..=self.knobs.concurrency) } {
             self.workers.push(Worker { process, attempt: None });
             self.ask_for_job(self.workers.len() - 1);

@@ -21,7 +21,7 @@ fn rule_of(bug: JobBug) -> &'static str {
         CancelSparesRunning => "a cancelled job is gone",
         PauseConstant => "pauses that grow",
         LeaseDropsError => "with its last error",
-        SuspectsTogether => "without its neighbours",
+        SuspectsTogether | LastAttemptShared => "without its neighbours",
         ReleaseCounts => "a release costs none",
         SurplusForgotten | NewerJobForgotten | FailureKeepsKey => "beside an idle worker",
         EmptyHeadScanned => "an empty queue costs no read",
