@@ -91,7 +91,8 @@ fn now_ms() -> u64 {
 
 /// Writes jobs as plain rows, so that they can have any time.
 fn put_jobs(db: &Tables, table: &str, due_ms: u64, count: u64) {
-    let key = |index| tuple::pack((due_ms + index, 1_000_000_000 + index, 0u32, 0u64));
+    let attempts = u64::from(table.ends_with(".failed"));
+    let key = |index| tuple::pack((due_ms + index, 1_000_000_000 + index, 0u32, attempts));
     db.run(|tx| (0..count).try_for_each(|index| tx.put(table, key(index), "payload"))).unwrap();
 }
 

@@ -1,5 +1,6 @@
 //! The database's part of `seriatim tables import` and `export`. Not a stable API.
 
+use seriatim_core::text::quote;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 pub use crate::admin::selection::{Bounds, Keys, Selection};
@@ -75,9 +76,15 @@ pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option
 /// Sets a value that expires at `expires_ms`, or a value without a time to live of its own for `None`.
 ///
 /// # Errors
-/// As for [`Tx::put_expiring`].
+/// As for [`Tx::put_expiring`], and an error of the argument for a job that would expire.
 pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
-    if let Some(job) = ImportedJob::of(table.name(), key).filter(|_| tx.is_logged()) {
+    if let Some(job) = ImportedJob::readings(table.name(), key).next().filter(|_| tx.is_logged()) {
+        if !job.is_given_up() && (table.expires() || expires_ms.is_some()) {
+            return Err(Error::argument(format!(
+                "the rows for table {} are jobs, which must not expire: load them without a time to live, into a table without one",
+                quote(table.name())
+            )));
+        }
         tx.put(&Table::new(JOB_RECORDS), &job.record_key(), &job.record())?;
     }
     match expires_ms {
@@ -101,8 +108,8 @@ pub struct MovedJob {
 /// As for [`Tx::get_many`].
 pub fn moved_jobs(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option<MovedJob>>, Error> {
     let mut moved = Vec::from_iter(keys.iter().map(|_| None));
-    let job_at = |(index, key): (usize, &&[u8])| Some((index, ImportedJob::of(table.name(), key)?));
-    let jobs = Vec::from_iter(keys.iter().enumerate().filter_map(job_at));
+    let readings = |index: usize| ImportedJob::readings(table.name(), keys[index]).map(move |job| (index, job));
+    let jobs = Vec::from_iter((0..keys.len()).flat_map(readings));
     if jobs.is_empty() || !tx.is_logged() {
         return Ok(moved);
     }

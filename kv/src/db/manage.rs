@@ -1,13 +1,16 @@
 //! The calls with which a program creates, alters, empties and drops tables.
 
+use std::collections::BTreeSet;
+
 use seriatim_core::text::quote;
 
 use super::Db;
 use super::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::jobs::plain_rows::job_of;
+use crate::jobs::plain_rows::{ImportedJob, is_record, side_rows_of};
 use crate::logged::Clearing;
+use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
 use crate::tx::manage::{CREATE, exists};
 
@@ -79,40 +82,48 @@ impl Db {
     /// if the table holds the jobs of a queue, and the new kind has a time to live or adds; or as for [`Db::verify`].
     pub fn alter_table(&self, table: &Table) -> Result<(), Error> {
         self.verify()?;
-        self.check_no_jobs(table)?;
+        if !self.could_lose_jobs(table)? {
+            return self.replace_kind(table);
+        }
+        let plain = Table::new(table.name());
+        let records_before = self.job_records(&plain)?;
+        if self.starts_with_job(&plain, !records_before.is_empty())? {
+            return Err(holds_jobs(&plain));
+        }
         self.replace_kind(table)?;
-        // A transaction that was open at the first check may have enqueued a job. All such transactions have ended now.
-        if let Err(refusal) = self.check_no_jobs(table) {
-            self.replace_kind(&Table::new(table.name()))?;
-            return Err(refusal);
+        // A transaction that was open at the first check may have enqueued a job. All such transactions have ended now. The new
+        // kind may already hide that job, but not its record.
+        if !self.job_records(&plain)?.is_subset(&records_before) {
+            self.replace_kind(&plain)?;
+            return Err(holds_jobs(&plain));
         }
         Ok(())
     }
 
-    /// Fails if the table that has the name of `new` is a queue with jobs, which would not last in a table of that kind.
-    fn check_no_jobs(&self, new: &Table) -> Result<(), Error> {
-        let name = new.name();
-        // Jobs that are given up may expire, and only plain tables are queues.
-        let is_harmless = !(new.is_counters() || new.expires() && !name.ends_with(".failed"));
-        if is_harmless || !self.backend.known_mode().is_logged() {
-            return Ok(());
+    /// Whether the table that has the name of `new` may be a queue, whose jobs would not last in a table of that kind.
+    fn could_lose_jobs(&self, new: &Table) -> Result<bool, Error> {
+        let is_harmful = (new.is_counters() || new.expires()) && self.backend.known_mode().is_logged();
+        // Only plain tables are queues, and a table without a stored kind becomes one with its first job.
+        Ok(is_harmful && self.tables()?.iter().all(|it| it.name() != new.name() || *it == Table::new(new.name())))
+    }
+
+    /// The keys of the records of a queue's jobs. A record may outlive its job.
+    fn job_records(&self, queue: &Table) -> Result<BTreeSet<Vec<u8>>, Error> {
+        let rows = side_rows_of(queue.name());
+        let view = self.snapshot()?;
+        let keys = view.scan(&Table::new(JOB_RECORDS), rows)?.map(|entry| Ok(entry?.key));
+        keys.filter(|key| key.as_deref().map_or(true, is_record)).collect()
+    }
+
+    /// Whether the table's first row is a job that is not given up. Jobs that are given up may expire.
+    fn starts_with_job(&self, table: &Table, has_records: bool) -> Result<bool, Error> {
+        // The rows that an earlier release has written without a kind may be counters.
+        if !self.tables()?.contains(table) {
+            return Ok(false);
         }
-        let Some(stored) = self.tables()?.into_iter().find(|stored| stored.name() == name) else { return Ok(()) };
-        if stored != Table::new(name) && stored != *new {
-            return Ok(());
-        }
-        let first_key = match self.snapshot()?.scan(&stored, ..)?.next() {
-            Some(Err(Error::NotACounter { key, .. })) => Some(key),
-            first => first.transpose()?.map(|entry| entry.key),
-        };
-        if first_key.is_none_or(|key| job_of(&key).is_none()) {
-            return Ok(());
-        }
-        Err(Error::argument(format!(
-            "table {} is a queue, whose jobs would be lost in a table of another kind: let the workers finish the jobs, or \
-             empty the table",
-            quote(name)
-        )))
+        let first = self.snapshot()?.scan(table, ..)?.next().transpose()?;
+        let job = first.and_then(|entry| ImportedJob::readings(table.name(), &entry.key).next());
+        Ok(job.is_some_and(|job| has_records || !job.is_given_up()))
     }
 
     fn replace_kind(&self, table: &Table) -> Result<(), Error> {
@@ -141,4 +152,12 @@ impl Db {
         let view = self.view(super::Purpose::Settings)?;
         Ok(table.in_generation(self.backend.known_mode().generation(table.name(), view.snapshot())?))
     }
+}
+
+fn holds_jobs(queue: &Table) -> Error {
+    Error::argument(format!(
+        "table {} is a queue, whose jobs would be lost in a table of another kind: let the workers finish the jobs, or empty \
+         the table",
+        quote(queue.name())
+    ))
 }

@@ -171,8 +171,10 @@ impl Board {
 impl Queue<'_> {
     /// Reads the first jobs of a gap. Fails if a row among the due jobs is no job.
     pub fn scan_gap(&mut self, Gap { keys, page_jobs }: &Gap) -> Result<ScannedGap, Error> {
-        let bound = |key: JobKey, edge| if key == edge { Bound::Unbounded } else { Bound::Included(key.pack()) };
-        let (mut start, end) = (bound(*keys.start(), JobKey::MIN), bound(*keys.end(), JobKey::MAX));
+        let mut start =
+            if *keys.start() == JobKey::MIN { Bound::Unbounded } else { Bound::Included(keys.start().pack()) };
+        // Most keys of an ordinary table come after all jobs, so a worker that names such a table by mistake reads none of them.
+        let end = Bound::Included(keys.end().pack());
         loop {
             let range = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
             let mut page = self.rows.scan((self.name, Place::Queue), range, *page_jobs, 4 * PAGE_BYTES)?;

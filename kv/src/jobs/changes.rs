@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use seriatim_wire::tables::jobs::{FailedPage, Fate, GivenUpJob, JobId, Policy, Report, WorkerAnswer};
+use seriatim_wire::tables::jobs::{FailedPage, Fate, GivenUpJob, JobId, Policy, Report, WorkerAnswer, failed_table};
 use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES};
 
 use super::injected_bugs::Hooks;
@@ -103,15 +103,25 @@ impl<'a> Queue<'a> {
         let page = self.rows.scan((self.name, Place::Failed), (start, Bound::Unbounded), limit, PAGE_BYTES)?;
         let cursor = page.rows.last().filter(|_| page.has_more).map(|(key, _)| key.clone()).unwrap_or_default();
         let rows = page.rows.into_iter().filter_map(|(key, payload)| Some((JobKey::unpack(&key)?, payload)));
-        let (keys, payloads): (Vec<_>, Vec<_>) = rows.unzip();
-        let mut jobs = Vec::new();
-        for (record, payload) in self.records(&keys)?.into_iter().zip(payloads) {
+        let (found_keys, payloads): (Vec<_>, Vec<_>) = rows.unzip();
+        let (mut keys, mut jobs) = (Vec::new(), Vec::new());
+        for (record, payload) in self.records(&found_keys)?.into_iter().zip(payloads) {
             let Record { key, failed_at_ms, error, .. } = record;
+            if failed_at_ms == 0 && self.is_queued_among_failed(key)? {
+                continue;
+            }
+            keys.push(key);
             let (failed_at_ms, error) =
                 if failed_at_ms == 0 { (key.due_ms, UNREPORTED.to_owned()) } else { (failed_at_ms, error) };
             jobs.push(GivenUpJob { id: key.id.to_string(), attempts: key.attempts, failed_at_ms, error, payload });
         }
         Ok((keys, FailedPage { cursor, jobs }))
+    }
+
+    /// Whether a row in the table of failed jobs is not given up, because a program uses that table as a queue of its own.
+    fn is_queued_among_failed(&mut self, key: JobKey) -> Result<bool, Error> {
+        let own_record = Side::Record.key(&failed_table(self.name), key.id);
+        Ok(key.attempts == 0 || self.get(Place::Records, own_record)?.is_some())
     }
 
     /// Carries out the first of these reports, at least one, and returns their answers. Stops once the transaction is large.

@@ -31,7 +31,10 @@ impl Monitoring {
         let failures = lock(&self.database).queue_failures.clone();
         self.sizes.ask_for_queues(|found| {
             let of_tables = found.tables.values().filter(|known| known.content == Some(TableContent::Jobs));
-            let names = of_tables.map(|known| queue_of_table(known.table.name()));
+            // A table with workers is a queue, whatever its name ends in.
+            let has_workers = |table: &str| failures.iter().any(|(queue, _)| queue == table);
+            let names =
+                of_tables.map(|known| known.table.name()).filter(|table| !has_workers(table)).map(queue_of_table);
             let mut queues = BTreeMap::from_iter(names.map(|name| (name, FailureCounts::default())));
             for (name, counts) in &failures {
                 // A worker may have named a table that is no queue.

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use seriatim_core::WritePointer;
 use seriatim_kit::wait_until;
 use seriatim_kv::{Table, transfer, tuple};
 use seriatim_wire::tables::extended::{Answer, ExtendedCall, Extension, Lease, Leased, Timing, Watch};
@@ -37,18 +38,18 @@ fn job_of(answer: Result<WorkerAnswer, Failure>) -> Option<TakenJob> {
 
 impl Peer {
     fn enqueue(&mut self, numbers: std::ops::Range<u64>, delay_ms: u64) {
-        self.enqueue_in(new(), numbers, delay_ms);
+        let tx = self.enqueue_in(new(), numbers, delay_ms);
+        self.commit(tx, &[]).unwrap();
     }
 
-    fn enqueue_in(&mut self, target: Target<'_>, numbers: std::ops::Range<u64>, delay_ms: u64) {
+    fn enqueue_in(&mut self, target: Target<'_>, numbers: std::ops::Range<u64>, delay_ms: u64) -> WritePointer {
         let mut bytes = Vec::new();
         for number in numbers {
             Write::put_timed(QUEUE, id(number).as_bytes(), b"payload", Timing::DueAfter(delay_ms), &mut bytes);
         }
         let call = Call::Transaction(Step { target, writes: Writes(&bytes), action: Action::Write });
         self.send_extended(&ExtendedCall { call, extension: Extension::None });
-        let (tx, _) = self.answer(Action::Write).unwrap();
-        self.commit(tx, &[]).unwrap();
+        self.answer(Action::Write).unwrap().0
     }
 
     fn take(&mut self, policy: Policy, wait_ms: u64) -> Option<TakenJob> {
@@ -166,6 +167,17 @@ fn backlog_beyond_the_head_comes_in_order_then_costs_nothing() {
 }
 
 #[test]
+fn worker_of_an_ordinary_table_does_not_read_its_rows() {
+    let (meter, db) = metered(false);
+    let served = Served::of(db);
+    let (mut peer, request) = (served.connect(), take(policy(HOUR_MS, 0), 0));
+    let names = Vec::from_iter((0..20_000).map(|number| format!("user {number}")));
+    peer.write(&Vec::from_iter(names.iter().map(|name| Write::Put(QUEUE, name.as_bytes(), b"")))).unwrap();
+    let (job, [_, scans]) = meter.during(|| job_of(peer.work(&request)));
+    assert!(job.is_none() && scans < 10, "{scans} scans");
+}
+
+#[test]
 fn earlier_worker_shares_a_queue_and_its_ids() {
     let served = Served::start();
     let mut peer = served.connect();
@@ -208,6 +220,7 @@ fn delay_counts_from_the_enqueue_in_an_old_transaction() {
     let (tx, _) = peer.answer(Action::Write).unwrap();
     std::thread::sleep(Duration::from_millis(AGE_MS));
     peer.enqueue_in(Target::Open(tx), 0..1, HOUR_MS);
+    peer.commit(tx, &[]).unwrap();
     let keys = served.db.run(|tx| tx.scan(&Table::new(QUEUE), ..)?.collect::<Result<Vec<_>, _>>()).unwrap();
     let (due_ms, ..): (u64, u64, u32, u64) = tuple::unpack(&keys[0].key).unwrap();
     assert!(due_ms >= tx.ms_since_epoch() + AGE_MS + HOUR_MS, "{due_ms} for {tx}");
@@ -224,6 +237,52 @@ fn queue_gets_no_time_to_live_while_it_has_jobs() {
     served.db.empty_table(QUEUE).unwrap();
     served.db.alter_table(&expiring).unwrap();
     assert_eq!(peer.work(&take(policy(1, 0), 0)).unwrap_err().kind, FailureKind::Invalid);
+}
+
+#[test]
+fn job_that_commits_during_a_change_of_kind_does_not_expire() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    served.db.create_table(&Table::new(QUEUE)).unwrap();
+    let tx = peer.enqueue_in(new(), 0..1, 0);
+    let expiring = Table::new(QUEUE).with_time_to_live(Duration::from_millis(1));
+    let (committed, altered) = std::thread::scope(|scope| {
+        let altering = scope.spawn(|| served.db.alter_table(&expiring));
+        wait_until("the kind changes", || served.db.tables().unwrap() != [Table::new(QUEUE)]);
+        (peer.commit(tx, &[]), altering.join().unwrap())
+    });
+    assert_ne!(committed.is_ok(), altered.is_ok(), "{committed:?} {altered:?}");
+    assert!(committed.is_err() || peer.take(policy(HOUR_MS, 0), 0).is_some());
+}
+
+#[test]
+fn imported_job_gets_no_time_to_live() {
+    let served = Served::start();
+    let key = tuple::pack((1_790_000_000_000_u64, 1_u64 << 62, 0, 1));
+    let import = |table: &Table, expires_ms| served.db.run(|tx| transfer::put(tx, table, &key, b"", expires_ms));
+    let expiring = |name| Table::new(name).with_time_to_live(Duration::from_secs(60));
+    for refused in [import(&expiring(QUEUE), None), import(&Table::new(QUEUE), Some(u64::MAX))] {
+        assert!(refused.unwrap_err().to_string().contains("without a time to live"));
+    }
+    import(&Table::new(QUEUE), None).unwrap();
+    import(&expiring("tasks.failed"), None).unwrap();
+}
+
+#[test]
+fn queue_with_the_name_of_a_failed_table_keeps_its_jobs() {
+    const OWN: &str = "tasks.failed";
+    let served = Served::start();
+    let (mut peer, own) = (served.connect(), Table::new(OWN));
+    let waiting = tuple::pack((1_700_000_000_000_u64, 1_u64 << 62, 0, 0));
+    served.db.run(|tx| transfer::put(tx, &own, &waiting, b"", None)).unwrap();
+    for is_leased in [false, true] {
+        if is_leased {
+            job_of(peer.work(&WorkerCall { queue: OWN, ..take(policy(HOUR_MS, 0), 0) })).unwrap();
+            assert!(served.db.run(|tx| transfer::moved_jobs(tx, &own, &[&waiting])).unwrap()[0].is_some());
+        }
+        assert!(peer.failed_jobs().is_empty());
+        assert!(served.db.alter_table(&Table::new(OWN).with_time_to_live(Duration::from_secs(1))).is_err());
+    }
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub struct NoJobId;
 
 impl fmt::Display for NoJobId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("a job's ID is two numbers joined by `-`: pass the ID as `enqueue` has returned it")
+        out.write_str("a job's ID is two numbers joined by `-`, the first of at least 10 digits: pass the ID as `enqueue` has returned it")
     }
 }
 

@@ -208,7 +208,11 @@ impl Host {
 /// Fails for a name that no queue can have, before the board gets a head of that name.
 fn check_name(queue: &str, may_give_up: bool) -> Result<(), Error> {
     check_tables(queue, may_give_up, |name| match name.len() {
-        len if len > TABLE_BYTES_MAX => Err(Error::TableTooLong { len, max: TABLE_BYTES_MAX }),
+        len if len > TABLE_BYTES_MAX && name == queue => Err(Error::TableTooLong { len, max: TABLE_BYTES_MAX }),
+        len if len > TABLE_BYTES_MAX => Err(Error::argument(format!(
+            "the table for the failed jobs of this queue would have a name of {len} bytes, but the limit is {TABLE_BYTES_MAX}: \
+             shorten the queue's name, or give the worker no limit of attempts"
+        ))),
         _ => Ok(None),
     })
 }
