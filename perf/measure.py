@@ -344,6 +344,7 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "startup": startup,
     "imports": lambda run: run.benchmark("imports"),
     "backups": lambda run: run.benchmark("backups"),
+    "jobs": lambda run: run.benchmark("jobs"),
     "ranges": lambda run: run.benchmark("ranges"),
     "connections": lambda run: run.benchmark("connections"),
     "long-runs": long_runs,

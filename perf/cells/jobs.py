@@ -8,6 +8,7 @@ that time out. Exit code 3 if a target is missed.
 from __future__ import annotations
 
 import argparse
+import math
 import threading
 import time
 from statistics import median
@@ -15,11 +16,11 @@ from statistics import median
 import kit
 
 import seriatim
-from perf.rounds import alternate, disturbance, fail, medians, print_table, rounded, row, steal, steal_since, with_range
+from perf.rounds import disturbance, fail, medians, print_table, row, steal, steal_since, with_range
 from perf.runner.loads import GoProgram
 from perf.runner.run import Run, common_flags, positive
 from perf.runner.servers import InPostgres, OnStores
-from perf.runner.turns import Load, Side
+from perf.runner.turns import Load, Side, at_once
 from perf.table_report import SETUPS
 
 BRIEF = ["--jobs 5000 --workers 2 --rounds 1 --secs 0.05"]
@@ -90,29 +91,32 @@ def time_starts(run: Run, program: GoProgram) -> None:
 
 
 def count_idle_commands(run: Run, _: GoProgram) -> None:
-    """A table server without any client also looks at its store, every 10 s. So --secs should be a multiple of that."""
-    servers = run.start("valkey", name_prefix="idle-").servers
-    assert isinstance(servers, OnStores)
+    """A table server without any client also checks its store, at ever longer intervals. So two servers run side by side."""
+    counts = 0, IDLE_WORKERS
+    sides = [run.start("valkey", name_prefix=f"idle-{workers}-") for workers in counts]
 
-    def commands_per_second(workers: int) -> float:
-        with seriatim.open_tables(servers.address) as db:
-            waiting = [threading.Thread(target=db.work, args=("empty", print)) for _ in range(workers)]
+    def commands_by_second(side: Side) -> list[int]:
+        assert isinstance(side.servers, OnStores)
+        with seriatim.open_tables(side.servers.address) as db:
+            waiting = [threading.Thread(target=db.work, args=("empty", print)) for _ in range(counts[sides.index(side)])]
             for worker in waiting:
                 worker.start()
-            time.sleep(run.options.secs / 4)  # The first worker of a queue has the server scan that queue.
-            before = servers.store_commands()
-            time.sleep(run.options.secs)
-            commands = servers.store_commands() - before
+            totals = []
+            # The first second is left out, because the first worker of a queue has the server scan that queue.
+            for _ in range(1 + math.ceil(run.options.rounds * run.options.secs)):
+                time.sleep(1)
+                totals.append(side.servers.store_commands())
             db.stop_workers()
             for worker in waiting:
                 worker.join()
-        return commands / float(run.options.secs)
+        return [after - before for before, after in zip(totals, totals[1:])]
 
     ticks = kit.machine_ticks()
-    rates = alternate(run.options.rounds, (0, IDLE_WORKERS), commands_per_second)
-    without, beside = median(rates[0]), median(rates[IDLE_WORKERS])
-    cells = rounded(without), rounded(beside), run.verdict(beside <= without), disturbance([steal_since(ticks)])
-    print_table(f"Valkey's commands a second: no worker | {IDLE_WORKERS} idle workers | no more", [row(*cells)])
+    without, beside = at_once(sides, commands_by_second)
+    # The servers have started a few seconds apart, so either may have made one more check.
+    verdict = run.verdict(sum(beside) <= sum(without) + max(without))
+    cells = len(without), sum(without), sum(beside), verdict, disturbance([steal_since(ticks)])
+    print_table(f"seconds | Valkey's commands without a worker | with {IDLE_WORKERS} idle workers | no more", [row(*cells)])
 
 
 PARTS = {"rate": compare_rates, "start": time_starts, "idle": count_idle_commands}
