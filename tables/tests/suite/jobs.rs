@@ -172,7 +172,7 @@ fn worker_of_an_ordinary_table_does_not_read_its_rows() {
     let served = Served::of(db);
     let (mut peer, request) = (served.connect(), take(policy(HOUR_MS, 0), 0));
     let names = Vec::from_iter((0..20_000).map(|number| format!("user {number}")));
-    peer.write(&Vec::from_iter(names.iter().map(|name| Write::Put(QUEUE, name.as_bytes(), b"")))).unwrap();
+    served.db.run(|tx| names.iter().try_for_each(|name| tx.put(&Table::new(QUEUE), name.as_bytes(), b""))).unwrap();
     let (job, [_, scans]) = meter.during(|| job_of(peer.work(&request)));
     assert!(job.is_none() && scans < 10, "{scans} scans");
 }

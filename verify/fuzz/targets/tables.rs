@@ -13,7 +13,8 @@ use seriatim_wire::tables::extended::{
     Manage, ManageAction, Part, PartResult, QueuedJob, Selection, Selector, Timing, Watch,
 };
 use seriatim_wire::tables::jobs::{
-    FailedPage, Fate, GivenUpJob, JobAction, JobStep, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer, WorkerCall,
+    FailedPage, Fate, GivenUpJob, JobAction, JobStep, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer,
+    WorkerCall,
 };
 use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
 use seriatim_wire::tables::{
