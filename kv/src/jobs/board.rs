@@ -14,7 +14,7 @@ use super::key::{is_among_due, no_job};
 use super::{JobKey, Place, Queue};
 use crate::error::Error;
 
-/// The [heads](super::head) of some queues, and the processes that run a suspect.
+/// The heads of some queues (`head.rs`), and the processes that run a suspect.
 #[derive(Default)]
 pub struct Board {
     heads: BTreeMap<String, Head>,
