@@ -186,9 +186,13 @@ fn partly_lost_group_with_a_successor_is_refused() {
                     if with_garbage { lost.fill_with(|| random.next() as u8 | 1) } else { lost.fill(0) }
                 });
                 let what = format!("group {group} from byte {from}, garbage {with_garbage}, seed {seed}");
-                if from >= meaningful {
+                // The garbage may happen to repeat the last bytes of the group, and then changes only the padding.
+                let group_of = |storage: &MemoryStorage| {
+                    storage.file(FileName::Segment(1)).unwrap()[start..][..meaningful].to_vec()
+                };
+                if group_of(&changed) == group_of(&storage) {
                     Writer::reopen(changed.clone(), small(), &taken);
-                } else if changed.file(FileName::Segment(1)) != storage.file(FileName::Segment(1)) {
+                } else {
                     let (file, offset, _) = corruption(&changed);
                     assert_eq!((file, offset), (name(1), start as u64), "{what}");
                 }
