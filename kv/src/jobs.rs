@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `jobs/key.rs`, `jobs/record.rs` | the bytes of a job's key, of its record and of its renewal |
 //! | `jobs/changes.rs` | each change of a job: enqueue, lease, report, cancel, retry |
-//! | `jobs/verdict.rs` | what becomes of a job whose key is due; the pauses after failures |
+//! | `jobs/due.rs` | the next step for a job whose key is due; the pauses after failures |
 //! | `jobs/head.rs` | the first jobs of one queue, in a server's memory |
 //! | `jobs/board.rs` | all heads of a server, and the processes that run a suspect |
 //! | `jobs/take.rs` | gives the due jobs of a queue to workers |
@@ -27,6 +27,7 @@
 
 mod board;
 mod changes;
+mod due;
 mod head;
 mod injected_bugs;
 mod key;
@@ -34,7 +35,6 @@ pub(crate) mod plain_rows;
 mod record;
 mod sweep;
 mod take;
-mod verdict;
 
 use std::ops::Bound;
 

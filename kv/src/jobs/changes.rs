@@ -6,9 +6,9 @@ use std::ops::Bound;
 use seriatim_wire::tables::jobs::{FailedPage, Fate, GivenUpJob, JobId, Policy, Report, WorkerAnswer, failed_table};
 use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES};
 
+use super::due::{DueJob, is_exhausted, pause_ms};
 use super::injected_bugs::Hooks;
 use super::record::{Record, Side, State, decode_renewal, encode_renewal};
-use super::verdict::{DueJob, is_exhausted, pause_ms};
 use super::{JobKey, Place, Rows};
 use crate::error::Error;
 

@@ -20,7 +20,7 @@ pub struct Swept {
     /// The key after which the next step goes on, or empty if the next step starts over.
     pub cursor: Vec<u8>,
     /// Whether the step has removed so many rows that the next step should follow at once.
-    pub is_behind: bool,
+    pub has_backlog: bool,
 }
 
 /// Sweeps one page of rows after `cursor`.
@@ -54,5 +54,5 @@ pub fn sweep(rows: &mut dyn Rows, cursor: &[u8]) -> Result<Swept, Error> {
         removed += 1;
     }
     let cursor = page.rows.last().filter(|_| page.has_more).map(|(key, _)| key.clone()).unwrap_or_default();
-    Ok(Swept { cursor, is_behind: page.has_more && removed >= PAGE_ROWS / 8 })
+    Ok(Swept { cursor, has_backlog: page.has_more && removed >= PAGE_ROWS / 8 })
 }

@@ -7,8 +7,8 @@ use seriatim_wire::tables::PAGE_BYTES;
 use seriatim_wire::tables::extended::{Lease, Leased, QueuedJob};
 use seriatim_wire::tables::jobs::{Policy, TakenJob};
 
+use super::due::Decision;
 use super::head::Wanted;
-use super::verdict::Verdict;
 use super::{Board, JobKey, Queue};
 use crate::error::Error;
 use crate::lock;
@@ -71,18 +71,18 @@ impl<'a> Pass<'a> {
                     continue;
                 }
                 let grace_until_ms = queue.hooks.grace_until_ms(board.grace_until_ms);
-                let place = match job.verdict(&takers[waiting[0]].policy, now_ms, grace_until_ms) {
-                    Verdict::NotBefore(ready_ms) => {
+                let place = match job.decide(&takers[waiting[0]].policy, now_ms, grace_until_ms) {
+                    Decision::NotBefore(ready_ms) => {
                         board.head(queue.name).postpone(key, ready_ms);
                         continue;
                     }
-                    Verdict::GiveUp => {
+                    Decision::GiveUp => {
                         drop(board);
                         queue.give_up_due(&job)?;
                         continue;
                     }
-                    Verdict::Lease { is_suspect: false } => 0,
-                    Verdict::Lease { is_suspect: true } => {
+                    Decision::Lease { is_suspect: false } => 0,
+                    Decision::Lease { is_suspect: true } => {
                         let is_free = |index: &usize| board.is_free(takers[*index].process, now_ms);
                         let Some(place) = waiting.iter().position(is_free) else {
                             board.head(queue.name).note_suspect(key, now_ms);
@@ -133,13 +133,13 @@ impl<'a> Pass<'a> {
                 attempts: key.attempts,
                 payload,
             };
-            match job.verdict(&policy, now_ms, grace_until_ms) {
-                Verdict::NotBefore(ready_ms) => lock(self.board).head(queue.name).postpone(key, ready_ms),
-                Verdict::GiveUp => {
+            match job.decide(&policy, now_ms, grace_until_ms) {
+                Decision::NotBefore(ready_ms) => lock(self.board).head(queue.name).postpone(key, ready_ms),
+                Decision::GiveUp => {
                     queue.give_up_due(&job)?;
                     return Ok(Leased::GivenUp(queued(key, job.payload)));
                 }
-                Verdict::Lease { .. } => {
+                Decision::Lease { .. } => {
                     let leased = queue.lease(&job, lease.lease_ms.get(), false)?;
                     return Ok(Leased::Job(queued(leased, job.payload)));
                 }

@@ -29,7 +29,7 @@ const TIME_AGE_MAX: Duration = Duration::from_secs(60);
 /// [`SWEEP_EVERY`].
 const SWEEP_REST_FACTOR: u32 = 100;
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
-/// The longest time for which a sweep that is behind holds up the server's other maintenance.
+/// The longest time for which a sweep with a backlog holds up the server's other maintenance.
 const SWEEP_BURST: Duration = Duration::from_millis(500);
 
 /// The progress of the sweep.
@@ -128,7 +128,7 @@ impl Host {
                 self.commit_for_workers(held, None).map(|()| swept)
             })?;
             state.cursor = swept.cursor;
-            if !swept.is_behind {
+            if !swept.has_backlog {
                 state.due_at = Some(began + SWEEP_EVERY.max(SWEEP_REST_FACTOR * began.elapsed()));
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! Decides what becomes of a job whose key is due, and how long a failed job pauses.
+//! Decides the next step for a job whose key is due, and how long a failed job pauses.
 
 use seriatim_core::ChangeId;
 use seriatim_wire::tables::jobs::Policy;
@@ -23,7 +23,7 @@ pub(super) struct DueJob {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum Decision {
     /// The job has a live worker, or pauses after a lapse. It has to be looked at again at this time.
     NotBefore(u64),
     GiveUp,
@@ -50,22 +50,22 @@ impl DueJob {
     }
 
     /// No lease lapses before `grace_until_ms`, because workers could not renew their leases while the server was away.
-    pub fn verdict(&self, policy: &Policy, now_ms: u64, grace_until_ms: u64) -> Verdict {
+    pub fn decide(&self, policy: &Policy, now_ms: u64, grace_until_ms: u64) -> Decision {
         let key = self.record.key;
         let lease_end_ms = key.due_ms.max(self.renewed_until_ms);
         if self.has_lapsed() && now_ms < lease_end_ms.max(grace_until_ms) {
-            return Verdict::NotBefore(lease_end_ms.max(grace_until_ms));
+            return Decision::NotBefore(lease_end_ms.max(grace_until_ms));
         }
         if is_exhausted(key, policy) {
-            return Verdict::GiveUp;
+            return Decision::GiveUp;
         }
         let has_few_attempts = policy.attempts_max > 0 && policy.attempts_max - key.attempts <= FEW_ATTEMPTS;
         let is_suspect = self.lapses() >= if has_few_attempts { 1 } else { LAPSES_OF_SUSPECT };
         let pause_end_ms = lease_end_ms.saturating_add(pause_ms(key, policy));
         if self.has_lapsed() && is_suspect && now_ms < pause_end_ms {
-            return Verdict::NotBefore(pause_end_ms);
+            return Decision::NotBefore(pause_end_ms);
         }
-        Verdict::Lease { is_suspect }
+        Decision::Lease { is_suspect }
     }
 }
 
@@ -118,18 +118,18 @@ mod tests {
 
     #[test]
     fn renewal_and_grace_keep_even_the_last_attempt() {
-        let verdict = |now_ms, grace_until_ms| running(1, 0, 5_000).verdict(&policy(1, 0), now_ms, grace_until_ms);
-        assert_eq!(verdict(4_999, 0), Verdict::NotBefore(5_000));
-        assert_eq!(verdict(5_000, 6_000), Verdict::NotBefore(6_000));
-        assert_eq!(verdict(5_000, 0), Verdict::GiveUp);
+        let decide = |now_ms, grace_until_ms| running(1, 0, 5_000).decide(&policy(1, 0), now_ms, grace_until_ms);
+        assert_eq!(decide(4_999, 0), Decision::NotBefore(5_000));
+        assert_eq!(decide(5_000, 6_000), Decision::NotBefore(6_000));
+        assert_eq!(decide(5_000, 0), Decision::GiveUp);
     }
 
     #[test]
     fn second_lapse_or_few_attempts_make_a_suspect() {
-        let verdict = |attempts, lapses, max, now_ms| running(attempts, lapses, 0).verdict(&policy(max, 0), now_ms, 0);
-        assert_eq!(verdict(1, 0, 4, 1_000), Verdict::Lease { is_suspect: false });
-        assert!(matches!(verdict(1, 0, 3, 1_000), Verdict::NotBefore(1_750..=2_000)));
-        assert_eq!(verdict(1, 0, 3, 2_000), Verdict::Lease { is_suspect: true });
-        assert_eq!(verdict(2, 1, 0, 3_000), Verdict::Lease { is_suspect: true });
+        let decide = |attempts, lapses, max, now_ms| running(attempts, lapses, 0).decide(&policy(max, 0), now_ms, 0);
+        assert_eq!(decide(1, 0, 4, 1_000), Decision::Lease { is_suspect: false });
+        assert!(matches!(decide(1, 0, 3, 1_000), Decision::NotBefore(1_750..=2_000)));
+        assert_eq!(decide(1, 0, 3, 2_000), Decision::Lease { is_suspect: true });
+        assert_eq!(decide(2, 1, 0, 3_000), Decision::Lease { is_suspect: true });
     }
 }
