@@ -23,7 +23,7 @@ use rustc_hash::FxHashMap;
 use seriatim_core::{SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
 use seriatim_kv::hosted::{Held, Host, ReadContext, Run};
 use seriatim_net::port::{Port, Service};
-use seriatim_net::{ConnectionId, Grant};
+use seriatim_net::{ConnectionId, Grant, Histogram};
 use seriatim_wire::tables::extended::{ExtendedCall, Extension};
 use seriatim_wire::tables::replies::{Found, Reply};
 use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, TableOp, Target};
@@ -218,22 +218,9 @@ impl Service for Dispatcher<'_> {
         } else {
             return self.take_operators_request(connection, role, grant, frame, out);
         }
-        let arrived = Instant::now();
-        self.requests += 1;
-        let request = Request {
-            connection,
-            role,
-            grant: grant.cloned(),
-            skipped_check: self.limits.skipped_check,
-            id: frame.id,
-            op,
-            body: Vec::new(),
-            bytes: memory_for(&call, &extension, frame.body.len()),
-            arrived,
-            counts: self.counts,
-            time: self.counts.time_of(&call, &extension),
-            taken: None,
-        };
+        let time = self.counts.time_of(&call, &extension);
+        let mut request = self.new_request(Sender { connection, role, grant }, frame.id, op, time);
+        request.bytes = memory_for(&call, &extension, frame.body.len());
         self.dispatch(request, &call, &extension, frame.body, out);
         self.spare_keys.reclaim(call);
         Ok(())
@@ -251,7 +238,34 @@ impl Service for Dispatcher<'_> {
     }
 }
 
+/// The client that has sent a request.
+struct Sender<'a> {
+    connection: ConnectionId,
+    role: Role,
+    grant: Option<&'a Arc<Grant>>,
+}
+
 impl<'h> Dispatcher<'h> {
+    /// Counts a request that has just arrived. The request has no body yet, and counts no memory.
+    #[inline(always)]
+    fn new_request(&mut self, sender: Sender<'_>, id: u64, op: TableOp, time: &'h Histogram) -> Request<'h> {
+        self.requests += 1;
+        Request {
+            connection: sender.connection,
+            role: sender.role,
+            grant: sender.grant.cloned(),
+            skipped_check: self.limits.skipped_check,
+            id,
+            op,
+            body: Vec::new(),
+            bytes: 0,
+            arrived: Instant::now(),
+            counts: self.counts,
+            time,
+            taken: None,
+        }
+    }
+
     pub fn new(host: &'h Host, counts: &'h TableCounts, limits: TableLimits) -> Dispatcher<'h> {
         Dispatcher {
             host,

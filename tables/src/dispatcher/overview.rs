@@ -3,15 +3,14 @@
 //! The admin port has the same reports, but is not encrypted. This request lets a remote admin read them over TLS.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use seriatim_net::{ConnectionId, Grant};
 use seriatim_wire::tables::extended::Extension;
 use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
-use super::Dispatcher;
-use crate::job::{Job, Request, Work};
+use super::{Dispatcher, Sender};
+use crate::job::{Job, Work};
 use crate::lanes::Lane;
 use crate::rights::RightsCheck;
 
@@ -38,23 +37,11 @@ impl Dispatcher<'_> {
 
     /// Queues the request for a thread, or else writes its failure to `out`.
     fn queue_overview(&mut self, connection: ConnectionId, role: Role, id: u64, out: &mut Vec<u8>) {
-        self.requests += 1;
-        let request = Request {
-            connection,
-            role,
-            // Only an admin gets any further, and an admin's rights are not limited.
-            grant: None,
-            skipped_check: self.limits.skipped_check,
-            id,
-            op: TableOp::Overview,
-            body: Vec::new(),
-            // An operator must be able to look at a server whose memory is used up.
-            bytes: 0,
-            arrived: Instant::now(),
-            counts: self.counts,
-            time: self.counts.time_of(&Call::Tables, &Extension::None),
-            taken: None,
-        };
+        // Only an admin gets any further, and an admin's rights are not limited.
+        let sender = Sender { connection, role, grant: None };
+        let time = self.counts.time_of(&Call::Tables, &Extension::None);
+        // The request counts no memory, because an operator must be able to look at a server whose memory is used up.
+        let request = self.new_request(sender, id, TableOp::Overview, time);
         if !request.is_admin(RightsCheck::Overview) {
             let why = "only an admin may see the overview of a table server: use a token with that role";
             return request.fail(Failure::new(FailureKind::Forbidden, why), out);

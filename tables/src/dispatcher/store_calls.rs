@@ -4,7 +4,6 @@
 //! request does. A failure of any piece drops the earlier ones, so that calls which wait for memory hold none.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use seriatim_net::{ConnectionId, Grant};
 use seriatim_wire::tables::extended::Extension;
@@ -12,7 +11,7 @@ use seriatim_wire::tables::store_calls::{StorePiece, begin_answer};
 use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
-use super::{Client, Dispatcher};
+use super::{Client, Dispatcher, Sender};
 use crate::failure::{again, invalid};
 use crate::job::{Job, Request, Work};
 use crate::lanes::Lane;
@@ -42,21 +41,8 @@ impl<'h> Dispatcher<'h> {
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
         let piece = StorePiece::decode(frame)?;
-        self.requests += 1;
-        let mut request = Request {
-            connection,
-            role,
-            grant: grant.cloned(),
-            skipped_check: self.limits.skipped_check,
-            id: frame.id,
-            op: TableOp::Store,
-            body: Vec::new(),
-            bytes: 0,
-            arrived: Instant::now(),
-            counts: self.counts,
-            time: self.counts.time_of(&Call::Tables, &Extension::None),
-            taken: None,
-        };
+        let time = self.counts.time_of(&Call::Tables, &Extension::None);
+        let mut request = self.new_request(Sender { connection, role, grant }, frame.id, TableOp::Store, time);
         match self.join_piece(&mut request, &piece) {
             Ok(call) if piece.is_last => {
                 let work = Work { lane: Lane::StoreCall, ..Work::default() };

@@ -17,7 +17,7 @@ use seriatim_wire::tables::jobs::{WorkerAction, WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::{Failure, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
-use super::Dispatcher;
+use super::{Dispatcher, Sender};
 use crate::failure::{again, invalid, needs_logged_database};
 use crate::job::{Job, Request, Wait, Work};
 use crate::lanes::Lane;
@@ -56,21 +56,9 @@ impl<'h> Dispatcher<'h> {
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
         let call = WorkerCall::decode(frame)?;
-        self.requests += 1;
-        let request = Request {
-            connection,
-            role,
-            grant: grant.cloned(),
-            skipped_check: self.limits.skipped_check,
-            id: frame.id,
-            op: TableOp::Worker,
-            body: Vec::new(),
-            bytes: size_of::<Job<'_>>() + frame.body.len(),
-            arrived: Instant::now(),
-            counts: self.counts,
-            time: self.counts.time_of_worker(&call),
-            taken: None,
-        };
+        let time = self.counts.time_of_worker(&call);
+        let mut request = self.new_request(Sender { connection, role, grant }, frame.id, TableOp::Worker, time);
+        request.bytes = size_of::<Job<'_>>() + frame.body.len();
         let mut work = Work::default();
         match self.admit_worker(&request, &call, &mut work) {
             Err(failure) => request.fail(failure, out),
