@@ -31,6 +31,8 @@ const EFFECT_BYTES: usize = 2 << 20;
 const OVERRUNS_BEFORE_SPLIT: u32 = 2;
 /// A pace outlasts the pauses with which supervisors restart a failing process.
 const KEPT: Duration = Duration::from_secs(3600);
+/// A commit gets another chance to succeed whole for at most this many different lifetimes.
+const LIFETIMES_MAX: usize = 4;
 
 /// The work of one transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -95,9 +97,10 @@ pub(super) struct Pace {
     of_piece: usize,
     /// The number of commits that are still to be handed out one at a time.
     singles: usize,
-    /// The place and the lifetime of the latest request. The three fields below hold only for these.
+    /// The place of the latest request. The four fields below hold only for this place.
     place: u64,
-    lifetime_ms: Option<u64>,
+    /// The lifetimes that requests have had, at most [`LIFETIMES_MAX`].
+    lifetimes_ms: Vec<Option<u64>>,
     /// A failure that the next request takes into account. Only that request shows that no other process has committed
     /// the same work.
     setback: Option<(Unit, Cause)>,
@@ -114,7 +117,7 @@ impl Default for Pace {
             of_piece: 1,
             singles: 0,
             place: 0,
-            lifetime_ms: None,
+            lifetimes_ms: Vec::new(),
             setback: None,
             overruns: 0,
             split: None,
@@ -127,11 +130,14 @@ impl Pace {
     /// The limits for a request that has read the record `place`. `too_large` is work whose effects the client has refused.
     pub fn allow(&mut self, place: u64, lifetime_ms: Option<u64>, too_large: Option<Unit>) -> Allowance {
         if place != self.place {
-            self.setback = None;
+            (self.place, self.setback) = (place, None);
+            self.lifetimes_ms.clear();
         }
-        if (place, lifetime_ms) != (self.place, self.lifetime_ms) {
-            // With another lifetime, the commit gets another chance to succeed whole.
-            (self.place, self.lifetime_ms, self.overruns, self.split) = (place, lifetime_ms, 0, None);
+        // With a new lifetime, the commit gets another chance to succeed whole. Processes with different lifetimes take
+        // turns, and must not start the count of overruns anew each time.
+        if !self.lifetimes_ms.contains(&lifetime_ms) && self.lifetimes_ms.len() < LIFETIMES_MAX {
+            self.lifetimes_ms.push(lifetime_ms);
+            (self.overruns, self.split) = (0, None);
         }
         if let Some(unit) = too_large {
             self.note_failure(unit, self.round, Cause::TooLarge);

@@ -81,6 +81,18 @@ fn only_size_or_a_second_overrun_splits_a_commit() {
 }
 
 #[test]
+fn processes_with_two_lifetimes_get_the_commit_split() {
+    let mut pace = Pace::default();
+    let is_split = |turn: usize| {
+        let lifetime_ms = [None, Some(60_000)][turn % 2];
+        let allowance = pace.allow(1, lifetime_ms, None);
+        pace.note_failure(Unit { splittable: Some(COMMIT), ..batch(1, 1) }, allowance.round, Cause::TooSlow);
+        allowance.split.is_some()
+    };
+    assert!((0..8).any(is_split));
+}
+
+#[test]
 fn commit_comes_whole_after_its_first_piece_was_refused() {
     let mut pace = Pace::default();
     fail_alone(&mut pace, Cause::TooLarge);
