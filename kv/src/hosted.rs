@@ -84,7 +84,7 @@ pub use self::memory::{Misses, ReadContext, Recalled};
 use self::read_only::{ReadOnlyIds, is_read_only};
 pub use self::run::{Run, Turn};
 pub use self::single::SingleRead;
-pub use self::sizes::{Accuracy, QueueSize, TableContent, TableSize, queue_of_table};
+pub use self::sizes::{Accuracy, QueueSize, TableContent, TableSize};
 use self::timeout_margin::TimeoutMargin;
 pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::admin::transfer;

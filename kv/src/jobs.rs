@@ -21,7 +21,7 @@
 //! | `jobs/head.rs` | the first jobs of one queue, in a server's memory |
 //! | `jobs/board.rs` | all heads of a server, and the processes that run a suspect |
 //! | `jobs/take.rs` | gives the due jobs of a queue to workers |
-//! | `jobs/plain_rows.rs` | recognises jobs in an import, and before a change of a table's kind |
+//! | `jobs/plain_rows.rs` | recognises jobs in an import, in a plain put, and before a change of a table's kind |
 //! | `jobs/sweep.rs` | removes the records of jobs that no longer exist |
 //! | `jobs/injected_bugs.rs` | deliberate bugs, with which the simulator tests its own checks |
 

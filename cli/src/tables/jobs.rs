@@ -13,7 +13,7 @@ use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, n
 use seriatim_core::text::quote;
 use seriatim_database::stores::{DatabaseArgs, History, fail_on_mismatch, require_database};
 use seriatim_kv::Db;
-use seriatim_kv::hosted::{Accuracy, Host, QueueSize, TableContent, queue_of_table};
+use seriatim_kv::hosted::{Accuracy, Host, QueueSize};
 use seriatim_net::{Clock, SystemClock};
 use seriatim_values::bytes::Bytes;
 use seriatim_values::format::{duration, utc};
@@ -139,10 +139,12 @@ fn list(ListArgs { database, output }: &ListArgs) -> Outcome {
     // A job that was measured with a live worker must not seem abandoned because later tables have taken long.
     let now_ms = SystemClock::default().wall_ms();
     let mut measured = BTreeMap::<String, QueueSize>::new();
+    let mut names = BTreeSet::new();
     for table in host.tables_to_measure()? {
-        if host.content_of(&table)? == TableContent::Jobs
+        if let Some(queue) = host.content_of(&table)?.queue_of(table.name())
             && let Some(size) = host.measure_queue(&table, &mut || ControlFlow::Continue(()))?
         {
+            names.insert(queue.to_owned());
             measured.insert(table.name().to_owned(), size);
         }
     }
@@ -150,8 +152,7 @@ fn list(ListArgs { database, output }: &ListArgs) -> Outcome {
         Some(QueueSize { size, .. }) => (size.rows, size.accuracy.name()),
         None => (0, Accuracy::Counted.name()),
     };
-    let names = BTreeSet::from_iter(measured.keys().map(|table| queue_of_table(table)));
-    let queues = Vec::from_iter(names.into_iter().map(|name| {
+    let queues = Vec::from_iter(names.iter().map(|name| {
         let (jobs, jobs_accuracy) = rows_of(name);
         let (failed_jobs, failed_jobs_accuracy) = rows_of(&failed_table(name));
         let unattended_from_ms = measured.get(name).and_then(|queue| queue.unattended_from_ms);

@@ -132,6 +132,10 @@ fn given_up_jobs_are_listed_retried_and_cancelled() {
     assert_eq!(json_lines(&retried), [expected]);
     let again = Worker::connect(&server, HOUR_MS).take();
     assert_eq!((again.id.as_str(), again.attempt), (alice.as_str(), 1));
+    put_jobs(&server.open(None), "mails.failed", began_ms, 1);
+    let unrecorded = tuple::pack((began_ms, 1_u64 << 62, 0, 1));
+    server.open(None).put("mails.failed", unrecorded, "payload").unwrap();
+    jobs(&server, &format!("cancel mails 1000000000-0 {}-0", 1_u64 << 62)).prints(0, "cancelled 2 jobs");
     jobs(&server, "retry mails 17").fails(2, "two numbers joined by");
     jobs(&server, "retry mails").fails(2, "ID");
 
@@ -169,6 +173,66 @@ fn put_back_does_not_double_a_job_that_has_moved() {
     assert_eq!(counts_after(""), [1, 1]);
     assert_eq!(counts_after("--overwrite"), [2, 0]);
     assert_eq!([worker.take(), worker.take()].map(|job| job.attempt), [1, 1]);
+}
+
+#[test]
+fn put_back_beside_a_worker_deletes_only_newer_jobs() {
+    const JOBS: u64 = 200;
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--data shop");
+    let db = server.open(None);
+    db.run(|tx| (0..JOBS).try_for_each(|_| tx.enqueue("mails", "of the moment"))).unwrap();
+    let moment = db.follow(FollowOptions::default()).unwrap().position();
+    db.enqueue_after("mails", "newer", Duration::from_secs(3600)).unwrap();
+    let mut worker = Worker::connect(&server, HOUR_MS);
+    worker.take();
+    let put_back = |flags: &str| {
+        let words = format!("tables put-back --table mails --at {moment} --overwrite --delete-newer -o json");
+        server.run(&format!("{words} --addr {} {flags}", server.address))
+    };
+    let (planned, is_over) = (put_back("--dry-run"), AtomicBool::new(false));
+    (1..JOBS).for_each(|_| drop(worker.take()));
+    let done = thread::scope(|scope| {
+        // The worker moves each job again as soon as the job is put back.
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                worker.try_take();
+            }
+        });
+        let done = put_back("");
+        is_over.store(true, Ordering::Relaxed);
+        done
+    });
+    assert_eq!([planned, done].map(|ended| json_lines(&ended.prints(0, ""))[0]["deleted"]["count"].clone()), [1, 1]);
+    assert_eq!(db.count(&Selection::table("mails")).unwrap(), JOBS);
+}
+
+#[test]
+fn put_back_takes_no_rows_of_an_application_for_one_job() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--data shop");
+    let db = server.open(None);
+    let key = |day: u64| tuple::pack((1_790_000_000_000 + day * 24 * HOUR_MS, 1_790_000_000_123_456_789_u64, 1, 0));
+    db.run(|tx| (0..3).try_for_each(|day| tx.put("logins", key(day), "of one user"))).unwrap();
+    let moment = db.follow(FollowOptions::default()).unwrap().position();
+    for (day, flags) in [(0, ""), (1, ""), (2, "--overwrite")] {
+        db.delete("logins", key(day)).unwrap();
+        let words = format!("tables put-back --table logins --at {moment} --addr {} {flags}", server.address);
+        server.run(&words).prints(0, "put back 1 of 3 rows");
+        assert_eq!(db.count(&Selection::table("logins")).unwrap(), 3);
+    }
+}
+
+#[test]
+fn queue_without_workers_may_have_the_name_of_a_failed_table() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--dev");
+    server.open(None).enqueue("payment.failed", "tell the customer").unwrap();
+    let queues = &json_lines(&jobs(&server, "ls -o json").prints(0, ""))[0]["queues"];
+    let listed = |queue: &Value| json!([queue["name"], queue["jobs"], queue["failed_jobs"]]);
+    assert_eq!(Vec::from_iter(queues.as_array().unwrap().iter().map(listed)), [json!(["payment.failed", 1, 0])]);
+    let [length, _, failed] = until("the queue is measured", || gauges(&server.metrics(), "payment.failed"));
+    assert_eq!((length, failed, gauges(&server.metrics(), "payment")), (1, 0, None));
 }
 
 #[test]

@@ -1,17 +1,17 @@
 //! The database's part of `seriatim tables import` and `export`. Not a stable API.
 
-use seriatim_core::text::quote;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 pub use crate::admin::selection::{Bounds, Keys, Selection};
 use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::jobs::plain_rows::ImportedJob;
+use crate::jobs::JobId;
+use crate::jobs::plain_rows::{ApparentJob, ProvenJob, job_of, proven_jobs};
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
 use crate::read::catalog;
-use crate::read::internal::{JOB_RECORDS, is_internal_table};
+use crate::read::internal::is_internal_table;
 use crate::read::row::{GENERATION_BYTES_MAX, Table};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, Reader, envelope, ready};
@@ -76,54 +76,74 @@ pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option
 /// Sets a value that expires at `expires_ms`, or a value without a time to live of its own for `None`.
 ///
 /// # Errors
-/// As for [`Tx::put_expiring`], and an error of the argument for a job that would expire.
+/// As for [`Tx::put_expiring`].
 pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
-    if let Some(job) = ImportedJob::readings(table.name(), key).next().filter(|_| tx.is_logged()) {
-        if !job.is_given_up() && (table.expires() || expires_ms.is_some()) {
-            return Err(Error::argument(format!(
-                "the rows for table {} are jobs, which must not expire: load them without a time to live, into a table without one",
-                quote(table.name())
-            )));
-        }
-        tx.put(&Table::new(JOB_RECORDS), &job.record_key(), &job.record())?;
+    put_value(tx, table, key, value, expires_ms)?;
+    match ApparentJob::all_of(table.name(), key).next() {
+        Some(job) if tx.is_logged() => job.put_record(tx, false),
+        _ => Ok(()),
     }
+}
+
+fn put_value(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
     match expires_ms {
         Some(ms) => tx.put_until(table, key, value, WritePointer(ms.saturating_mul(POINTERS_PER_MS))),
         None => tx.put(table, key, value),
     }
 }
 
-/// The row that a job has now.
-pub struct MovedJob {
-    /// The queue's table, or that of its failed jobs.
-    pub table: Table,
-    /// The job's key in that table.
-    pub key: Vec<u8>,
+/// The job of a row that is to be written, as the database knows that job.
+pub struct KnownJob<'a> {
+    job: ApparentJob<'a>,
+    /// The table and the key to which the job has moved.
+    moved_to: Option<(Table, Vec<u8>)>,
 }
 
-/// For each of these keys that is a job's, finds the row to which that job has moved. Every attempt moves a job, so a put of its
-/// earlier key would make the job exist twice.
+impl KnownJob<'_> {
+    /// Whether the job is in another row now. Every attempt moves a job, so a mere put of its earlier key would make the job
+    /// exist twice.
+    pub fn has_moved(&self) -> bool {
+        self.moved_to.is_some()
+    }
+
+    /// As [`put`], and deletes the row to which the job has moved.
+    ///
+    /// # Errors
+    /// As for [`put`].
+    pub fn put(
+        &self,
+        tx: &mut Tx<'_>,
+        table: &Table,
+        key: &[u8],
+        value: &[u8],
+        expires_ms: Option<u64>,
+    ) -> Result<(), Error> {
+        if let Some((table, key)) = &self.moved_to {
+            tx.delete(table, key)?;
+        }
+        put_value(tx, table, key, value, expires_ms)?;
+        self.job.put_record(tx, true)
+    }
+}
+
+/// For each of these keys, the job that it names, if a program has enqueued or leased that job in this database.
 ///
 /// # Errors
 /// As for [`Tx::get_many`].
-pub fn moved_jobs(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option<MovedJob>>, Error> {
-    let mut moved = Vec::from_iter(keys.iter().map(|_| None));
-    let readings = |index: usize| ImportedJob::readings(table.name(), keys[index]).map(move |job| (index, job));
-    let jobs = Vec::from_iter((0..keys.len()).flat_map(readings));
-    if jobs.is_empty() || !tx.is_logged() {
-        return Ok(moved);
-    }
-    let record_keys = Vec::from_iter(jobs.iter().map(|(_, job)| job.record_key()));
-    for ((index, job), record) in jobs.iter().zip(tx.get_many(&Table::new(JOB_RECORDS), &record_keys)?) {
-        let Some(record) = record else { continue };
-        let Some((name, key)) = job.other_row(&record)? else { continue };
+pub fn known_jobs<'a>(tx: &Tx<'_>, table: &'a Table, keys: &[&[u8]]) -> Result<Vec<Option<KnownJob<'a>>>, Error> {
+    let know = |ProvenJob { job, other_row }| {
+        let Some((name, key)) = other_row else { return Ok(KnownJob { job, moved_to: None }) };
         let table = tx.table_named(&name)?;
         // A record outlives a job that was deleted as a plain row.
-        if tx.get(&table, &key)?.is_some() {
-            moved[*index] = Some(MovedJob { table, key });
-        }
-    }
-    Ok(moved)
+        let exists = tx.get(&table, &key)?.is_some();
+        Ok(KnownJob { job, moved_to: exists.then_some((table, key)) })
+    };
+    proven_jobs(tx, table.name(), keys)?.into_iter().map(|job| job.map(know).transpose()).collect()
+}
+
+/// The ID of the job that a key seems to name. An application's own key may look the same.
+pub fn job_id(key: &[u8]) -> Option<JobId> {
+    job_of(key).map(|job| job.id)
 }
 
 /// The time from which the times to live of the transaction's calls of [`Tx::put_expiring`] count so far.

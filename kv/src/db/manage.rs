@@ -8,7 +8,7 @@ use super::Db;
 use super::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::jobs::plain_rows::{ImportedJob, is_record, side_rows_of};
+use crate::jobs::plain_rows::{ApparentJob, is_record, side_rows_of};
 use crate::logged::Clearing;
 use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
@@ -122,7 +122,7 @@ impl Db {
             return Ok(false);
         }
         let first = self.snapshot()?.scan(table, ..)?.next().transpose()?;
-        let job = first.and_then(|entry| ImportedJob::readings(table.name(), &entry.key).next());
+        let job = first.and_then(|entry| ApparentJob::all_of(table.name(), &entry.key).next());
         Ok(job.is_some_and(|job| has_records || !job.is_given_up()))
     }
 

@@ -26,6 +26,7 @@ use crate::counter;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::jobs::plain_rows::job_of;
 use crate::logged::TokenName;
 use crate::logged::blocking::ToCommit;
 use crate::logged::blocking::holds::Hold;
@@ -245,7 +246,9 @@ impl<'h> Held<'h> {
         for &(write, timing) in writes {
             if let Write::Add(table, ..) | Write::Set(table, ..) = write {
                 self.note_counted(table);
-            } else if matches!(timing, Some(Timing::DueAfter(_))) && self.job_records(patience)?.is_none() {
+            } else if let Some(timing) = timing
+                && !self.prepare_timed(write, timing, patience)?
+            {
                 return Ok(false);
             }
             has_new_table = has_new_table || !self.note_written(write, Patience::None)?;
@@ -261,6 +264,17 @@ impl<'h> Held<'h> {
             self.buffer(write, timing)?;
         }
         Ok(true)
+    }
+
+    /// Returns false if an enqueue or a put with a time to live would take more patience than the caller has.
+    #[inline(never)]
+    fn prepare_timed(&mut self, write: Write<'_>, timing: Timing, patience: Patience) -> Result<bool, Error> {
+        Ok(match (timing, write) {
+            (Timing::DueAfter(_), _) => self.job_records(patience)?.is_some(),
+            // Such a put reads the job's record.
+            (_, Write::Put(_, key, _)) if job_of(key).is_some() => patience == Patience::Full,
+            _ => true,
+        })
     }
 
     /// Adds one write to the transaction's buffer. May wait for a store.

@@ -19,7 +19,7 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 pub use self::estimate::{Accuracy, TableSize};
 use self::estimate::{Halt, MeasuredRow, RowPage};
-pub use self::queue::{QueueSize, TableContent, queue_of_table};
+pub use self::queue::{QueueSize, TableContent};
 use super::Host;
 use crate::counter::rows as adds;
 use crate::error::Error;

@@ -89,6 +89,7 @@ impl Board {
     pub fn note_cleared(&mut self, table: &str) {
         if let Some(head) = self.heads.get_mut(table) {
             head.clear(true);
+            self.suspects.retain(|_, suspect| suspect.alone_in.as_deref() != Some(table));
         }
     }
 

@@ -67,15 +67,18 @@ impl<'a> Queue<'a> {
         if self.remove_recorded(id)? {
             return Ok(true);
         }
-        // Programs often cancel a job that has already finished, so only a job of release d8ee047b is worth a search.
-        let places = if id.serial < CLIENT_SERIAL_MIN { &[Place::Failed, Place::Queue][..] } else { &[] };
-        for &place in places {
-            if let Some(key) = self.search(place, id)? {
-                self.remove(place, key)?;
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        // Programs often cancel a job that has already finished, so a search needs a reason. A server of release d8ee047b
+        // writes no record, and leaves the record behind when it moves a job.
+        let is_worth_search =
+            id.serial < CLIENT_SERIAL_MIN || self.get(Place::Records, Side::Record.key(self.name, id))?.is_some();
+        Ok(is_worth_search && (self.cancel_by_search(Place::Failed, id)? || self.cancel_by_search(Place::Queue, id)?))
+    }
+
+    /// Removes a job from one table, whether or not it has a record. Reads the whole table if there is no such job.
+    pub fn cancel_by_search(&mut self, place: Place, id: JobId) -> Result<bool, Error> {
+        let Some(key) = self.search(place, id)? else { return Ok(false) };
+        self.remove(place, key)?;
+        Ok(true)
     }
 
     /// Makes a job that is given up due now, with all its attempts. Returns false if no such job is given up.

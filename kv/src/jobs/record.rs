@@ -10,6 +10,9 @@ use crate::store::StoreError;
 /// The first byte of all these keys. They share their table with the rows of consumers, whose keys start with UTF-8.
 pub(super) const KEY_START: u8 = 0xff;
 
+/// Added to the state in a record that an import or a put-back has written.
+const IMPORTED: u32 = 4;
+
 /// The two kinds of rows that a job has beside its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
@@ -66,22 +69,36 @@ impl Record {
     }
 
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with(0)
+    }
+
+    /// The record of a row that only looks like a job. The job's next change writes an ordinary record.
+    pub fn encode_imported(&self) -> Vec<u8> {
+        self.encode_with(IMPORTED)
+    }
+
+    fn encode_with(&self, flags: u32) -> Vec<u8> {
         let Record { key, state, lapses, failed_at_ms, error } = self;
-        tuple::pack((key.due_ms, key.attempts, *state as u32, *lapses, *failed_at_ms, error.as_str()))
+        tuple::pack((key.due_ms, key.attempts, *state as u32 | flags, *lapses, *failed_at_ms, error.as_str()))
     }
 
     pub fn decode(id: JobId, bytes: &[u8]) -> Result<Record, Error> {
+        Record::decode_with_flags(id, bytes).map(|(record, _)| record)
+    }
+
+    /// Returns `None` for a record of [`Record::encode_imported`].
+    pub fn decode_unless_imported(id: JobId, bytes: &[u8]) -> Result<Option<Record>, Error> {
+        Record::decode_with_flags(id, bytes).map(|(record, flags)| (flags != IMPORTED).then_some(record))
+    }
+
+    fn decode_with_flags(id: JobId, bytes: &[u8]) -> Result<(Record, u32), Error> {
         let corrupt = || StoreError::Corrupt { what: "record of a job", bytes: bytes.to_vec() };
-        let (due_ms, attempts, state, lapses, failed_at_ms, error): (u64, u64, u32, u64, u64, String) =
+        let (due_ms, attempts, state_and_flags, lapses, failed_at_ms, error): (u64, u64, u32, u64, u64, String) =
             tuple::unpack(bytes).map_err(|_| corrupt())?;
-        let state = [State::Waiting, State::Running, State::GivenUp].into_iter().find(|known| *known as u32 == state);
-        Ok(Record {
-            key: JobKey { due_ms, id, attempts },
-            state: state.ok_or_else(corrupt)?,
-            lapses,
-            failed_at_ms,
-            error,
-        })
+        let mut states = [State::Waiting, State::Running, State::GivenUp].into_iter();
+        let state = states.find(|known| *known as u32 == state_and_flags & !IMPORTED).ok_or_else(corrupt)?;
+        let record = Record { key: JobKey { due_ms, id, attempts }, state, lapses, failed_at_ms, error };
+        Ok((record, state_and_flags & IMPORTED))
     }
 }
 

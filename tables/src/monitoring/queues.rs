@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use seriatim_kv::hosted::{Accuracy, FailureCounts, TableContent, TableSize, queue_of_table};
+use seriatim_kv::hosted::{Accuracy, FailureCounts, TableContent, TableSize};
 use seriatim_net::{Clock, SystemClock};
 use seriatim_wire::tables::jobs::failed_table;
 
@@ -30,11 +30,10 @@ impl Monitoring {
     pub fn queues(&self) -> Vec<QueueFigures> {
         let failures = lock(&self.database).queue_failures.clone();
         self.sizes.ask_for_queues(|found| {
-            let of_tables = found.tables.values().filter(|known| known.content == Some(TableContent::Jobs));
             // A table with workers is a queue, whatever its name ends in.
             let has_workers = |table: &str| failures.iter().any(|(queue, _)| queue == table);
-            let names =
-                of_tables.map(|known| known.table.name()).filter(|table| !has_workers(table)).map(queue_of_table);
+            let without_workers = found.tables.iter().filter(|(name, _)| !has_workers(name));
+            let names = without_workers.filter_map(|(name, known)| known.content?.queue_of(name));
             let mut queues = BTreeMap::from_iter(names.map(|name| (name, FailureCounts::default())));
             for (name, counts) in &failures {
                 // A worker may have named a table that is no queue.
@@ -60,7 +59,9 @@ fn size_of_jobs(found: &QueueFindings<'_>, table: &str) -> Option<TableSize> {
     let no_jobs = TableSize { rows: 0, bytes: 0, accuracy: Accuracy::Counted };
     let Some(known) = found.tables.get(table) else { return found.is_listed.then_some(no_jobs) };
     match known.content? {
-        TableContent::Jobs => known.size.filter(|_| known.measured_at >= found.watched_since),
+        TableContent::Jobs | TableContent::FailedJobs => {
+            known.size.filter(|_| known.measured_at >= found.watched_since)
+        }
         TableContent::Nothing | TableContent::Other => found.is_listed.then_some(no_jobs),
     }
 }

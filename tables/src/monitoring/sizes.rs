@@ -122,13 +122,13 @@ impl KnownTable {
     }
 
     fn has_jobs(&self) -> bool {
-        self.content == Some(TableContent::Jobs)
+        self.content.is_some_and(TableContent::has_jobs)
     }
 
     /// `is_busy` says whether anything has committed since the last look. Without that condition, a database would be
     /// read a minute after its last commit.
     fn is_recognition_due(&self, last_commit: CommitNumber, is_busy: bool) -> bool {
-        let is_settled = matches!(self.content, Some(TableContent::Jobs | TableContent::Other));
+        let is_settled = self.content.is_some_and(|content| content != TableContent::Nothing);
         let has_failed = self.recognition.is_some_and(|last| last.after_commit.is_none());
         let has_rested = self.recognition.is_none_or(|last| Instant::now() >= last.due_at + RECOGNISE_AGAIN_AFTER);
         Attempt::is_due(self.recognition, last_commit) && (!is_settled || has_failed || (is_busy && has_rested))

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
-use seriatim_kit::wait_until;
+use seriatim_kit::{until, wait_until};
 use seriatim_kv::{Table, transfer, tuple};
 use seriatim_wire::tables::extended::{Answer, ExtendedCall, Extension, Lease, Leased, Timing, Watch};
 use seriatim_wire::tables::jobs::{
@@ -256,16 +256,68 @@ fn job_that_commits_during_a_change_of_kind_does_not_expire() {
 }
 
 #[test]
-fn imported_job_gets_no_time_to_live() {
+fn key_of_a_job_gets_no_time_to_live() {
     let served = Served::start();
-    let key = tuple::pack((1_790_000_000_000_u64, 1_u64 << 62, 0, 1));
+    let mut peer = served.connect();
+    peer.enqueue(0..2, 0);
+    let [running, given_up] = [(); 2].map(|()| peer.take(policy(HOUR_MS, 1), 0).unwrap());
+    peer.report(&given_up, Report::Fail(policy(HOUR_MS, 1), "no such user"));
+    let mut put = |table: &str, key: &[u8], timing| {
+        let mut bytes = Vec::new();
+        Write::put_timed(table, key, b"payload", timing, &mut bytes);
+        let call = Call::Transaction(Step { target: new(), writes: Writes(&bytes), action: Action::Write });
+        peer.send_extended(&ExtendedCall { call, extension: Extension::None });
+        peer.answer(Action::Write).map(drop)
+    };
+    let hour = Timing::ExpiresAfter(NonZeroU64::new(HOUR_MS).unwrap());
+    let refusal = put(QUEUE, &running.receipt, hour).unwrap_err();
+    assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("cancel the job"), "{refusal:?}");
+    let embedded = served.db.run(|tx| tx.put_expiring(&Table::new(QUEUE), &running.receipt, b"", Duration::MAX));
+    assert!(embedded.unwrap_err().to_string().contains(&running.id));
+    // An application's own keys may look like those of jobs.
+    put("events", &running.receipt, hour).unwrap();
+    put("tasks.failed", &given_up.receipt, hour).unwrap();
+    assert_eq!(peer.act(JobAction::Cancel(&running.id)), Answer::JobFound(true));
+}
+
+#[test]
+fn import_gives_only_a_known_job_no_time_to_live() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.enqueue(0..1, 0);
+    let key = peer.take(policy(HOUR_MS, 0), 0).unwrap().receipt;
     let import = |table: &Table, expires_ms| served.db.run(|tx| transfer::put(tx, table, &key, b"", expires_ms));
-    let expiring = |name| Table::new(name).with_time_to_live(Duration::from_secs(60));
-    for refused in [import(&expiring(QUEUE), None), import(&Table::new(QUEUE), Some(u64::MAX))] {
-        assert!(refused.unwrap_err().to_string().contains("without a time to live"));
-    }
+    assert!(import(&Table::new(QUEUE), Some(u64::MAX)).unwrap_err().to_string().contains("without a time to live"));
     import(&Table::new(QUEUE), None).unwrap();
-    import(&expiring("tasks.failed"), None).unwrap();
+    import(&Table::new("sessions").with_time_to_live(Duration::from_secs(60)), None).unwrap();
+    for _ in 0..2 {
+        import(&Table::new("events"), Some(u64::MAX)).unwrap();
+    }
+}
+
+#[test]
+fn job_that_an_earlier_server_has_moved_can_be_cancelled() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.enqueue(0..1, 0);
+    let key = peer.take(policy(HOUR_MS, 0), 0).unwrap().receipt;
+    let moved = tuple::pack((9_000_000_000_000_u64, 1_u64 << 62, 0, 2));
+    peer.write(&[Write::Delete(QUEUE, &key), Write::Put(QUEUE, &moved, b"payload")]).unwrap();
+    assert_eq!(peer.act(JobAction::Cancel(&id(0))), Answer::JobFound(true));
+    assert_eq!(served.db.run(|tx| tx.get(&Table::new(QUEUE), &moved)).unwrap(), None);
+}
+
+#[test]
+fn emptied_queue_frees_the_process_of_its_suspect() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.enqueue(0..1, 0);
+    for lease_ms in [1, 1, HOUR_MS] {
+        until("the job is due", || peer.take(policy(lease_ms, 3), HOUR_MS));
+    }
+    served.db.empty_table(QUEUE).unwrap();
+    peer.enqueue(1..2, 0);
+    assert_eq!(peer.take(policy(HOUR_MS, 3), 0).map(|job| job.id), Some(id(1)));
 }
 
 #[test]
@@ -278,7 +330,8 @@ fn queue_with_the_name_of_a_failed_table_keeps_its_jobs() {
     for is_leased in [false, true] {
         if is_leased {
             job_of(peer.work(&WorkerCall { queue: OWN, ..take(policy(HOUR_MS, 0), 0) })).unwrap();
-            assert!(served.db.run(|tx| transfer::moved_jobs(tx, &own, &[&waiting])).unwrap()[0].is_some());
+            let known = served.db.run(|tx| transfer::known_jobs(tx, &own, &[&waiting])).unwrap();
+            assert!(known[0].as_ref().unwrap().has_moved());
         }
         assert!(peer.failed_jobs().is_empty());
         assert!(served.db.alter_table(&Table::new(OWN).with_time_to_live(Duration::from_secs(1))).is_err());

@@ -11,7 +11,8 @@ use std::time::Instant;
 use clap::ValueEnum;
 use seriatim_console::output::{chain, escape};
 use seriatim_database::progress::Progress;
-use seriatim_kv::transfer::{self, Keys};
+use seriatim_kv::jobs::JobId;
+use seriatim_kv::transfer::{self, Keys, KnownJob};
 use seriatim_kv::{BoxError, Db, RetryPolicy, RunOptions, Table, Tx};
 
 use super::report::{Found, Named};
@@ -193,7 +194,7 @@ impl Load<'_> {
     }
 
     /// Passes the keys among `selected` that the wanted tables have and the rows lack to `each`, a page at a time,
-    /// with the index of their table.
+    /// with the index of their table. A job of the rows is left out under any key, because each attempt moves the job.
     fn find_other_keys(
         &self,
         is_wanted: impl Fn(&Table) -> bool,
@@ -202,21 +203,27 @@ impl Load<'_> {
     ) -> Result<(), Box<dyn Error>> {
         let (mut sorted, mut progress, mut done) = (self.rows.sorted(), Progress::new(), 0);
         let mut head = sorted.take()?;
+        let mut job_ids = None;
         for (at, table) in self.tables.iter().enumerate().filter(|(_, table)| is_wanted(table)) {
             for (mut start, end) in selected.ranges() {
                 loop {
                     // A snapshot for each page, so that none gets too old.
-                    let page = self.db.run(|tx| {
+                    let (page, is_job) = self.db.run(|tx| {
                         let entries = tx.scan(table, (start.clone(), end.clone()))?.take(BATCH_ROWS);
-                        entries.map(|entry| Ok(entry?.key)).collect::<Result<Vec<_>, _>>()
+                        let page =
+                            entries.map(|entry| Ok(entry?.key)).collect::<Result<Vec<_>, seriatim_kv::Error>>()?;
+                        let jobs = transfer::known_jobs(tx, table, &Vec::from_iter(page.iter().map(Vec::as_slice)))?;
+                        Ok((page, Vec::from_iter(jobs.iter().map(Option::is_some))))
                     })?;
                     let last_of_full_page = page.get(BATCH_ROWS - 1).cloned();
                     let mut others = Vec::new();
-                    for key in page {
+                    for (key, is_job) in page.into_iter().zip(is_job) {
                         while head.as_ref().is_some_and(|row| (row.table, &row.key) < (at, &key)) {
                             (head, done) = (sorted.take()?, done + 1);
                         }
-                        if head.as_ref().is_none_or(|row| (row.table, &row.key) != (at, &key)) {
+                        let is_row = head.as_ref().is_some_and(|row| (row.table, &row.key) == (at, &key));
+                        let is_among_rows = is_row || (is_job && self.has_job(&key, &mut job_ids)?);
+                        if !is_among_rows {
                             others.push(key);
                         }
                     }
@@ -230,6 +237,22 @@ impl Load<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the rows have the job with this key. The first call collects the sorted IDs of all their jobs in `ids`.
+    fn has_job(&self, key: &[u8], ids: &mut Option<Vec<JobId>>) -> Result<bool, String> {
+        let ids = match ids {
+            Some(ids) => ids,
+            None => {
+                let (mut sorted, ids) = (self.rows.sorted(), ids.insert(Vec::new()));
+                while let Some(row) = sorted.take()? {
+                    ids.extend(transfer::job_id(&row.key));
+                }
+                ids.sort_unstable();
+                ids
+            }
+        };
+        Ok(transfer::job_id(key).is_some_and(|id| ids.binary_search(&id).is_ok()))
     }
 
     fn next_batch(&self, pass: &mut Pass<'_>) -> Result<Vec<Item>, String> {
@@ -302,10 +325,10 @@ impl Load<'_> {
             let table = &self.tables[rows[0].table];
             let keys = Vec::from_iter(rows.iter().map(|row| &row.key[..]));
             let values = transfer::get_many(tx, table, &keys)?;
-            let moved_jobs = transfer::moved_jobs(tx, table, &keys)?;
+            let known_jobs = transfer::known_jobs(tx, table, &keys)?;
             let is_over = |time| matches!(step, Step::Compare(since) if since.elapsed() >= time);
             let may_have_expired = table.time_to_live().is_some_and(is_over);
-            for ((row, value), moved_job) in rows.iter().zip(values).zip(moved_jobs) {
+            for ((row, value), known_job) in rows.iter().zip(values).zip(known_jobs) {
                 let has_expired = row.expires_ms.is_some_and(|ms| transfer::is_past(ms, tx.write_pointer()));
                 let can_expire = table.time_to_live().is_some() || row.expires_ms.is_some();
                 let is_to_write = match value {
@@ -314,7 +337,12 @@ impl Load<'_> {
                         found.expired += 1;
                         false
                     }
-                    None if moved_job.is_some() => {
+                    // A worker takes a job as soon as it is written. A repetition of the command would run the job again.
+                    None if matches!(step, Step::Compare(_)) && transfer::job_id(&row.key).is_some() => {
+                        found.equal += 1;
+                        false
+                    }
+                    None if known_job.as_ref().is_some_and(KnownJob::has_moved) => {
                         found.different.add(|| name(table, &row.key));
                         self.existing == Existing::Overwrite
                     }
@@ -339,10 +367,10 @@ impl Load<'_> {
                     }
                 };
                 if is_to_write && step == Step::Write {
-                    if let Some(job) = moved_job {
-                        tx.delete(&job.table, &job.key)?;
+                    match known_job {
+                        Some(job) => job.put(tx, table, &row.key, &row.value, row.expires_ms)?,
+                        None => transfer::put(tx, table, &row.key, &row.value, row.expires_ms)?,
                     }
-                    transfer::put(tx, table, &row.key, &row.value, row.expires_ms)?;
                 }
             }
         }

@@ -6,10 +6,10 @@ use std::ops::ControlFlow;
 use seriatim_wire::tables::extended::Answer;
 use seriatim_wire::tables::jobs::{GivenUpJob, JobAction, JobStep, failed_table};
 
-use super::check_lasting;
+use super::{check_lasting, parse_id};
 use crate::error::Error;
 use crate::hosted::{Held, Host, Run, Start};
-use crate::jobs::JobKey;
+use crate::jobs::{JobKey, Place};
 
 /// The most given-up jobs that one transaction lists or retries.
 const JOBS_PER_TRANSACTION: usize = 128;
@@ -95,8 +95,14 @@ impl Host {
 
     /// Cancels or retries one job, and commits that. Returns whether the action has found its job.
     pub fn change_job(&self, queue: &str, action: JobAction<'_>) -> Result<bool, Error> {
-        let answer = self.run_for_operator(|held| held.act_on_queue(&JobStep { queue, action }))?;
-        Ok(matches!(answer, Answer::JobFound(true)))
+        self.run_for_operator(|held| match (held.act_on_queue(&JobStep { queue, action })?, action) {
+            (Answer::JobFound(true), _) => Ok(true),
+            // An operator must be able to cancel every job that is listed as given up, also one whose record was swept.
+            (_, JobAction::Cancel(id)) => {
+                held.with_queue(queue, |jobs| jobs.cancel_by_search(Place::Failed, parse_id(id)?))
+            }
+            _ => Ok(false),
+        })
     }
 
     /// Runs and commits a transaction with the label and the token of the command's own database. While the disk is

@@ -98,9 +98,11 @@ impl Host {
             self.commit_for_workers(held, token)?;
             self.queues.note_failures(queue, failures);
             let mut board = lock(&self.queues.board);
-            for &(receipt, report) in &reports[..answers.len()] {
-                match report {
-                    Report::Renew(lease_ms) => board.note_renewed(receipt, now_ms.saturating_add(lease_ms.get())),
+            for (&(receipt, report), answer) in reports.iter().zip(&answers) {
+                match (report, answer) {
+                    (Report::Renew(lease_ms), WorkerAnswer::Found(true)) => {
+                        board.note_renewed(receipt, now_ms.saturating_add(lease_ms.get()));
+                    }
                     _ => board.note_ended(receipt),
                 }
             }

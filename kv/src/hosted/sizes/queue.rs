@@ -13,6 +13,7 @@ use super::estimate::{self, RowPage};
 use super::{TableSize, page_of_values};
 use crate::error::Error;
 use crate::hosted::Host;
+use crate::jobs::plain_rows::record_key;
 use crate::jobs::{self, JobKey, Place, Queue, Rows};
 use crate::logged::blocking::Driver;
 use crate::read::internal::JOB_RECORDS;
@@ -27,8 +28,10 @@ const RECOGNISING_ROWS: usize = 16;
 pub enum TableContent {
     /// The table has no row, not even a deleted one.
     Nothing,
-    /// The table is a queue, or has the jobs that a queue has given up.
+    /// The table is a queue.
     Jobs,
+    /// The table has the jobs that a queue has given up.
+    FailedJobs,
     /// The table has an application's own keys.
     Other,
 }
@@ -43,13 +46,24 @@ pub struct QueueSize {
     pub unattended_from_ms: Option<u64>,
 }
 
-/// The queue to which a table of jobs belongs: `mails` for both `mails` and `mails.failed`.
-pub fn queue_of_table(name: &str) -> &str {
-    name.strip_suffix(&failed_table("")).unwrap_or(name)
+impl TableContent {
+    /// Whether the table's rows are jobs.
+    pub fn has_jobs(self) -> bool {
+        matches!(self, TableContent::Jobs | TableContent::FailedJobs)
+    }
+
+    /// The queue to which a table with this content belongs: `mails` for both `mails` and `mails.failed`.
+    pub fn queue_of(self, table: &str) -> Option<&str> {
+        match self {
+            TableContent::Jobs => Some(table),
+            TableContent::FailedJobs => table.strip_suffix(&failed_table("")),
+            TableContent::Nothing | TableContent::Other => None,
+        }
+    }
 }
 
 impl Host {
-    /// Finds out whether a table has jobs, with one short read.
+    /// Finds out whether a table has jobs, with at most two short reads.
     ///
     /// # Errors
     /// As [`Host::tables_to_measure`].
@@ -60,13 +74,21 @@ impl Host {
         let driver = self.db.backend().logged("measure queues")?;
         let table = &self.db.in_current_generation(table)?;
         let rows = table.prefix()..&estimate::after(table.prefix())[..];
-        let page = self.at_new_snapshot(driver, |snapshot| {
-            page_of_values(Reader { source: driver.view(snapshot), snapshot }, table, rows, RECOGNISING_ROWS)
-        })?;
-        Ok(match page.rows.iter().any(|found| job_key(table, &found.row).is_some()) {
-            true => TableContent::Jobs,
-            false if page.rows.is_empty() => TableContent::Nothing,
-            false => TableContent::Other,
+        self.at_new_snapshot(driver, |snapshot| {
+            let reader = Reader { source: driver.view(snapshot), snapshot };
+            let page = page_of_values(reader, table, rows.clone(), RECOGNISING_ROWS)?;
+            let keys = Vec::from_iter(page.rows.iter().filter_map(|found| job_key(table, &found.row)));
+            if keys.is_empty() {
+                return Ok(if page.rows.is_empty() { TableContent::Nothing } else { TableContent::Other });
+            }
+            // A program may give a queue a name like `payment.failed`. A job that is given up has had an attempt, and has no
+            // record under its table's name.
+            if !table.name().ends_with(&failed_table("")) || keys.iter().any(|key| key.attempts == 0) {
+                return Ok(TableContent::Jobs);
+            }
+            let record_keys = Vec::from_iter(keys.iter().map(|key| record_key(table.name(), key.id)));
+            let records = ready(reader.get_many(&Table::new(JOB_RECORDS), &record_keys, &NO_WRITES))?;
+            Ok(if records.iter().any(Option::is_some) { TableContent::Jobs } else { TableContent::FailedJobs })
         })
     }
 
