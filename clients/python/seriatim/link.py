@@ -22,6 +22,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
+import random
 import select
 import socket
 import threading
@@ -42,8 +43,11 @@ _READ_BYTES = 1 << 16
 _WAIT_SECONDS_MAX = 0.05
 _WAITING_OPS = frozenset((Op.FOLLOW, Op.EXTENDED_FOLLOW, Op.WORKER))
 """The requests that the server may keep waiting on purpose."""
-_WAKEUPS_PER_SECOND = 1000
-"""For all such requests of a connection together."""
+_WAKEUPS_PER_SECOND = 100
+"""For all such requests of a connection together. Threads that wake while the interpreter is busy queue up for it, and each of
+them then polls its lock. A queue of about a thousand threads takes all of a processor, and grows faster than it is served."""
+_spread = random.Random().uniform
+"""Unlike `jitter`, it makes no system call."""
 _SECTION_SECONDS_MAX = 1.0
 _WATCH_SECONDS = 0.02
 _WATCH_SECONDS_MAX = 30.0
@@ -272,7 +276,8 @@ class Link:
                     self._receive(call)
             else:
                 if may_sleep_long:
-                    seconds = min(until - now, max(seconds, len(self._calls) / _WAKEUPS_PER_SECOND))
+                    # Random, so that some call soon replaces a stalled poller, even if all have begun together.
+                    seconds = min(until - now, max(seconds, _spread(0, 2 * len(self._calls) / _WAKEUPS_PER_SECOND)))
                 alarm = threading.Lock()
                 alarm.acquire()
                 call.alarm = alarm

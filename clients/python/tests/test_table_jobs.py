@@ -185,7 +185,7 @@ class Jobs(WithTables):
             rate = next(wakeups) / (time.monotonic() - start)
             db.put(self.table, "key", "new")
             self.assertEqual({watch.result() for watch in watches}, {b"new"})
-        self.assertLess(rate, 2500)
+        self.assertLess(rate, 400)
 
     def test_exception_of_a_signal_handler_ends_the_worker(self) -> None:
         def handler(number: int, frame: Any) -> None:
