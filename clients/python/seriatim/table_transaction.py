@@ -271,7 +271,7 @@ class Writes(View):
     def enqueue(self, queue: str, payload: Data, *, delay: float = 0) -> str:
         """Adds a job to a queue if the transaction commits, and returns the job's ID.
 
-        The job is due `delay` seconds after the call.
+        The job is due `delay` seconds after the write has reached the server.
         """
         name, encoded, job_id = fields.queue(queue), sized(arguments.key(payload, "payload")), table_jobs.new_id()
         delay_ms = varint(arguments.milliseconds("delay", delay))

@@ -69,7 +69,7 @@ export interface PutOptions {
 }
 
 export interface EnqueueOptions {
-  /** The job is due this long after its transaction began. Default: 0. */
+  /** The job is due this long after the write reaches the server. Default: 0. */
   delayMs?: number | undefined;
 }
 

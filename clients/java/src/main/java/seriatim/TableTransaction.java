@@ -157,7 +157,7 @@ public final class TableTransaction extends TableView {
         return enqueue(queue, payload, Duration.ZERO);
     }
 
-    /** Adds a job that is due this long after the transaction has begun. */
+    /** Adds a job that is due this long after the write has reached the server. */
     public TableTransaction enqueue(String queue, String payload, Duration delay) {
         return enqueue(queue, Arguments.utf8("the payload", payload), delay);
     }
