@@ -1,4 +1,4 @@
-"""Tables: waiting watches and workers never use up what other calls need."""
+"""Tables: waiting watches and workers do not exhaust the request and memory limits of other calls."""
 
 from __future__ import annotations
 
