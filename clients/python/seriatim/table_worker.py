@@ -403,9 +403,7 @@ class Worker:
         error = f"TimeoutError: {name} has exceeded the time limit of {seconds:g} s"
         log.error("attempt %d at job %s of queue %r has failed: %s", job.attempt, job.id, self._queue, error)
         try:
-            with contextlib.suppress(SeriatimError):  # The end of the lease ends the attempt too.
-                if through._run(self.requests.fail(lease.receipt, error)):
-                    self._warn_of_giving_up(job)
+            self._fail_overdue(lease, error, through)
         finally:
             self._abandon(lease)
 
@@ -427,6 +425,18 @@ def _is_outage(error: Optional[SeriatimError]) -> bool:
     if isinstance(error, ServerError):
         return error.retryable
     return isinstance(error, (Unavailable, StoreFailed, UnknownOutcome))
+
+    def _fail_overdue(self, lease: Lease, error: str, through: Driver) -> None:
+        """Unlike `_fail`, it blocks with either client, because the job may be blocking the event loop."""
+        while lease in self._busy:
+            try:
+                if through._run(self.requests.fail(lease.receipt, error)):
+                    self._warn_of_giving_up(lease.job)
+                return
+            except SeriatimError as failure:
+                if not _is_outage(failure) or self._is_stopping():
+                    return  # The end of the lease ends the attempt too.
+            time.sleep(_random_pause())
 
 
 def _is_permanent(error: SeriatimError) -> bool:

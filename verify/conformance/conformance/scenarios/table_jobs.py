@@ -389,11 +389,13 @@ async def table_job_is_cancelled_in_any_state(stage: Stage) -> None:
 
 @scenario(timed=True)
 async def table_hung_job_is_abandoned(stage: Stage) -> None:
-    db = await stage.tables()
+    """The worker has to repeat the Fail, as it does for any other failure."""
+    proxy, db, _ = await stage.proxied_tables()
     hung, healthy = await _enqueue(db, "hung"), await _enqueue(db, "healthy")
     worker = db.work(time_limit_ms=500, attempts=1)
     await _job_of(worker)
     hung_call = worker.current
+    proxy.trap(WORKER, failure(STORE))
     equal((await _job_of(worker))["id"], healthy, "the job after the time limit")
     await _save(db, worker)
     await _stop(db, worker)
