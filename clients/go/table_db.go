@@ -16,6 +16,9 @@ type DB struct {
 
 	working     context.Context // ends at StopWorkers
 	stopWorkers context.CancelFunc
+	isClosing   atomic.Bool
+	takes       atomic.Int64  // of all workers, that may be at the server
+	takesEnded  chan struct{} // a hint that takes has reached 0
 }
 
 // OpenTables returns a database once a table server has answered. The address, the options and the context are as for [Connect].
@@ -29,7 +32,7 @@ func OpenTables(ctx context.Context, address string, options ...Option) (*DB, er
 }
 
 func newDB(client *Client) *DB {
-	db := &DB{client: client}
+	db := &DB{client: client, takesEnded: make(chan struct{}, 1)}
 	db.nesting.init()
 	db.working, db.stopWorkers = context.WithCancel(context.Background())
 	return db
@@ -37,7 +40,14 @@ func newDB(client *Client) *DB {
 
 // Close closes the connection, which aborts the open transactions and snapshots. Calls in progress fail with [ErrClosed], or with
 // [ErrUnknownOutcome] if they may have sent a commit. It always returns nil.
-func (db *DB) Close() error { return db.client.Close() }
+func (db *DB) Close() error {
+	db.isClosing.Store(true)
+	db.stopWorkers()
+	// A job in a reply that is not read would wait for the end of its lease, and lose an attempt.
+	for until := time.Now().Add(closeWait); db.takes.Load() > 0 && db.client.wait(db.client.life, db.takesEnded, until); {
+	}
+	return db.client.Close()
+}
 
 // A TableSnapshot reads all tables as of one moment, until it is closed or its [Lifetime] is over.
 type TableSnapshot struct{ TableReader }

@@ -235,8 +235,8 @@ func (l *lease) persist(request func(*DB) error) error {
 		}
 		if _, isUnanswered := err.(noAnswer); !isUnanswered || !until.IsZero() && time.Until(until) <= 0 {
 			return err
-		} else if until.IsZero() && w.isInterrupted() { // The interrupt itself may have failed the request.
-			continue
+		} else if until.IsZero() && w.isInterrupted() || db == w.db && db.client.life.Err() != nil {
+			continue // The interrupt or the close itself may have failed the request.
 		} else if !hasWarned {
 			l.warn("a worker cannot end a job, and keeps trying", "error", err)
 			hasWarned = true

@@ -227,7 +227,7 @@ func (w *worker) run(ctx context.Context) error {
 	switch {
 	case rethrow != nil:
 		rethrow()
-	case client.life.Err() != nil:
+	case w.db.isClosing.Load():
 		return errClientClosed
 	case ctx.Err() != nil:
 		return client.stopped(ctx, nil)
@@ -361,9 +361,19 @@ func (w *worker) nextJob() *lease {
 	}
 }
 
+func (w *worker) countTakes(change int64) {
+	w.takes.Add(change)
+	if w.db.takes.Add(change) == 0 {
+		select {
+		case w.db.takesEnded <- struct{}{}:
+		default:
+		}
+	}
+}
+
 func (w *worker) take() (*lease, error) {
-	w.takes.Add(1)
-	defer w.takes.Add(-1)
+	w.countTakes(1)
+	defer w.countTakes(-1)
 	if w.isStopping() {
 		return nil, nil
 	}

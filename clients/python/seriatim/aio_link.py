@@ -63,6 +63,8 @@ class Link(asyncio.BufferedProtocol):
         """When each request was sent, and the deadline of its call."""
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self.cleanups: dict[int, Ask] = {}
+        self.of_workers: set[int] = set()
+        """The unanswered requests of workers, also those that are abandoned."""
         self.spares = Spares()
         self._begin_turns = BeginTurns()
         self._unsent: list[bytes] = []
@@ -219,6 +221,7 @@ class Link(asyncio.BufferedProtocol):
             raise
 
     def _deliver(self, reply: Frame) -> None:
+        self.of_workers.discard(reply.id)
         caller = self._callers.get(reply.id)
         if caller is not None and not caller.done():
             caller.set_result(reply)
@@ -294,6 +297,8 @@ class Link(asyncio.BufferedProtocol):
         caller = self._callers[request_id] = self._loop.create_future()
         if ask.late is not None:
             self._abandoned[request_id] = ask.late
+        if ask.op is Op.WORKER:
+            self.of_workers.add(request_id)
         self._deadlines[caller] = now, now + seconds
         if seconds > self._reply_timeout:
             seconds = self._reply_timeout

@@ -30,7 +30,7 @@ from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished
 from .table_spares import CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, View, Writes
-from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, stop_workers
+from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
 from .tls import Tls
 
 if TYPE_CHECKING:
@@ -333,7 +333,10 @@ class Tables(Driver):
     async def close(self) -> None:
         link, until = self._link, time.monotonic() + CLOSE_SECONDS
         try:
-            while link is not None and link.spares and (seconds := until - time.monotonic()) > 0:
+            stop_workers(self)
+            while link is not None and (link.spares or has_pending_requests(self, link.of_workers, link.cleanups)):
+                if (seconds := until - time.monotonic()) <= 0:
+                    break
                 link.spares.close(link.post)
                 await link.ask(Ask(Op.PING, b""), seconds)
         except SeriatimError as error:

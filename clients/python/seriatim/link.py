@@ -104,6 +104,8 @@ class Link:
         # For each abandoned request, the function that makes a cleanup request from its reply.
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self.cleanups: dict[int, Ask] = {}
+        self.of_workers: set[int] = set()
+        """The unanswered requests of workers, also those that are abandoned."""
         self.spares = Spares()
         self._shut_down = False
         self.silence: Optional[float] = None
@@ -184,6 +186,8 @@ class Link:
                 raise Lost(self.lost, sent=False)
             if self._session.cleanups and ask.op is not Op.HELLO:
                 self._queue.extend(self._session.cleanup_frames(self._ids, self.cleanups))
+            if ask.op is Op.WORKER:
+                self.of_workers.add(request_id)
             data = ask.own_frame(self.features, request_id, until - call.active_at)
             self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned) if ask.then else data)
             reply = self._wait(call, until, ask.op in _WAITING_OPS)
@@ -365,6 +369,7 @@ class Link:
             self._unwoken.append(call)
         if self._abandoned:
             self._follow_up(reply)
+        self.of_workers.discard(reply.id)  # Last, so that a close finds either the request or its cleanup.
 
     def _follow_up(self, reply: Frame) -> None:
         late = self._abandoned.pop(reply.id, None)

@@ -19,7 +19,7 @@ from .wire import Reader, u64
 
 AGE_SECONDS = 0.1
 CLOSE_SECONDS = 0.25
-"""How long a close waits for the server to read the aborts of the spares."""
+"""How long a close waits for the server to read the aborts of the spares, and to answer the workers."""
 _TIMEOUT_SECONDS_MIN, _TIMEOUT_SECONDS_MAX = 1, 30
 _SPARES_MAX = 256
 _OPTIONS_MAX = 64

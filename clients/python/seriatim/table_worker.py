@@ -9,6 +9,7 @@ The rules are coroutines, so that one text serves both clients. With the blockin
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import threading
 import time
@@ -34,7 +35,8 @@ from .errors import (
 )
 from .hot_keys import stems_from
 from .interrupts import from_handler
-from .session import Steps, jitter
+from .messages import Op
+from .session import Ask, Steps, jitter
 from .table_feed import WAIT_SECONDS_MAX
 from .table_jobs import Job, Requests, Taken, WaitEnded
 from .table_leases import Lease, leases_of
@@ -69,6 +71,13 @@ def stop_workers(client: BaseClient[Any]) -> None:
     client._workers_are_stopped = True
     for stop in client._keeper().workers.copy():
         stop()
+
+
+def has_pending_requests(client: BaseClient[Any], of_workers: set[int], cleanups: dict[int, Ask]) -> bool:
+    """Whether closing a connection now could lose a Take's job, which would then wait for the end of its lease."""
+    if of_workers:
+        return True
+    return any(ask.op is Op.WORKER for asks in (client._session.cleanups, cleanups) for ask in asks.copy().values())
 
 
 class Worker:
@@ -297,7 +306,7 @@ class Worker:
             result = await self._call(lease, "perform", self._time_limit, self._perform, lease.job)
             is_performed = True
             if lease.lane in self._lanes:
-                await self._persist(lambda client: self._finish(client, lease, result))
+                await self._keep_result(lease, result)
         except (_NoAnswer, GeneratorExit):
             raise
         except BaseException as error:
@@ -314,6 +323,20 @@ class Worker:
             if not lease.is_gone:
                 await self._fail(lease, _describe(error))
 
+    async def _keep_result(self, lease: Lease, result: object) -> None:
+        """An interrupt ends the worker, but the job is performed, so its `save` starts again. A second interrupt ends that."""
+        finish = functools.partial(self._finish, lease, result)
+        try:
+            return await self._persist(finish)
+        except (Exception, GeneratorExit):
+            raise
+        except BaseException as error:
+            if lease.lane not in self._lanes or not await self._is_interrupt(lease, error):
+                raise
+            self._end_with(error)
+        lease.may_be_finished = True
+        await self._persist(finish)
+
     async def _call(self, lease: Lease, name: str, limit: float, function: Callable[..., Any], *given: object) -> Any:
         """Calls one of the program's functions."""
         try:
@@ -325,7 +348,7 @@ class Worker:
         check_finished(result, function)
         return result
 
-    async def _finish(self, client: Any, lease: Lease, result: object) -> None:
+    async def _finish(self, lease: Lease, result: object, client: Any) -> None:
         """Removes the job and calls `save` in one transaction, unless the job no longer exists."""
         save = self._save
         if save is None:
@@ -407,6 +430,18 @@ class Worker:
         finally:
             self._abandon(lease)
 
+    def _fail_overdue(self, lease: Lease, error: str, through: Driver) -> None:
+        """Unlike `_fail`, it blocks with either client, because the job may be blocking the event loop."""
+        while lease in self._busy:
+            try:
+                if through._run(self.requests.fail(lease.receipt, error)):
+                    self._warn_of_giving_up(lease.job)
+                return
+            except SeriatimError as failure:
+                if not _is_outage(failure) or self._is_stopping():
+                    return  # The end of the lease ends the attempt too.
+            time.sleep(_random_pause())
+
 
 def _describe(error: BaseException) -> str:
     """The type and the message come first, because the server keeps only the start of a long text."""
@@ -425,18 +460,6 @@ def _is_outage(error: Optional[SeriatimError]) -> bool:
     if isinstance(error, ServerError):
         return error.retryable
     return isinstance(error, (Unavailable, StoreFailed, UnknownOutcome))
-
-    def _fail_overdue(self, lease: Lease, error: str, through: Driver) -> None:
-        """Unlike `_fail`, it blocks with either client, because the job may be blocking the event loop."""
-        while lease in self._busy:
-            try:
-                if through._run(self.requests.fail(lease.receipt, error)):
-                    self._warn_of_giving_up(lease.job)
-                return
-            except SeriatimError as failure:
-                if not _is_outage(failure) or self._is_stopping():
-                    return  # The end of the lease ends the attempt too.
-            time.sleep(_random_pause())
 
 
 def _is_permanent(error: SeriatimError) -> bool:

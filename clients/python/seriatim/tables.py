@@ -30,7 +30,7 @@ from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished
 from .table_spares import AGE_SECONDS, CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, View, Writes
-from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, stop_workers
+from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
 from .thread_worker import ThreadWorker
 from .tls import Tls
 
@@ -344,8 +344,9 @@ class Tables(Driver):
         """Closes the connection, which aborts its open transactions."""
         link, until = self._keeper().link, time.monotonic() + CLOSE_SECONDS
         try:
+            stop_workers(self)
             # The server would count spares as abandoned. A further round is for those whose begins had no reply yet.
-            while link is not None and link.spares:
+            while link is not None and (link.spares or has_pending_requests(self, link.of_workers, link.cleanups)):
                 link.spares.close(link.post)
                 link.ask(Ask(Op.PING, b""), until)
         except SeriatimError as error:

@@ -16,7 +16,7 @@ import proxy
 from kit import wait_until
 
 import seriatim
-from seriatim import InvalidArgument, Job, WrongType, aio, table_jobs, table_worker
+from seriatim import InvalidArgument, Job, WrongType, aio, table_jobs, table_worker, tables
 from seriatim.link import Link
 from seriatim.messages import Op
 
@@ -204,6 +204,31 @@ class Jobs(WithTables):
             )
         self.assertEqual([(job.attempts, job.error[:10]) for job in self.db.failed_jobs(self.table)], [(1, "SystemExit")])
 
+    def test_interrupted_save_runs_again(self) -> None:
+        interrupt = mock.Mock(side_effect=[KeyboardInterrupt, None])
+        for payload in ("performed", "waiting"):
+            self.db.enqueue(self.table, payload)
+        self.assertRaises(KeyboardInterrupt, self.db.work, self.table, id, lambda tx, _: self.save(tx, interrupt()))
+        self.assertEqual((self.saves(), self.attempts_at_due_jobs()), (1, [1]))
+
+    def test_second_interrupt_of_a_save_releases_its_job(self) -> None:
+        save = mock.Mock(side_effect=KeyboardInterrupt)
+        self.db.enqueue(self.table, "mail")
+        self.assertRaises(KeyboardInterrupt, self.db.work, self.table, id, save)
+        self.assertEqual((save.call_count, self.attempts_at_due_jobs()), (2, [1]))
+
+    def test_close_releases_the_job_of_an_interrupted_take(self) -> None:
+        between, main = self.server.proxy(self), threading.get_ident()
+        db = self.open(between.address)
+
+        self.handle(signal.default_int_handler)
+        reply = between.trap(Op.WORKER + proxy.REPLY, lambda *_: signal.pthread_kill(main, signal.SIGUSR1))
+        between.trap(Op.PING, lambda connection, frame: (reply.release(), connection.send(frame)))
+        self.db.enqueue(self.table, "mail")
+        with self.assertRaises(KeyboardInterrupt), mock.patch.object(tables, "CLOSE_SECONDS", 60), db:
+            db.work(self.table, print)
+        self.assertEqual(self.attempts_at_due_jobs(), [1])
+
     def test_interrupted_worker_saves_the_jobs_of_its_threads(self) -> None:
         between, main = self.server.proxy(self), threading.get_ident()
 
@@ -266,6 +291,23 @@ class Jobs(WithTables):
         self.db.enqueue(self.table, "mail")
         asyncio.run(main())
         self.assertEqual(self.attempts_at_due_jobs(), [1])
+
+    def test_end_of_the_loop_saves_a_performed_job(self) -> None:
+        async def main() -> None:
+            started = asyncio.Event()
+
+            async def save(tx: Any, result: object) -> None:
+                if not started.is_set():
+                    started.set()
+                    await asyncio.Event().wait()
+                self.save(tx, result)
+
+            self.worker = asyncio.create_task(aio.open_tables(self.server.address).work(self.table, mock.AsyncMock(), save))
+            await started.wait()
+
+        self.db.enqueue(self.table, "mail")
+        asyncio.run(main())
+        self.assertEqual((self.saves(), self.attempts_at_due_jobs()), (1, []))
 
     @in_a_loop
     async def test_perform_is_cancelled_with_its_job(self, db: aio.Tables, between: Any) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import re
 import time
 
-from proxy import ALWAYS, REPLY, cut, hold
+from proxy import ALWAYS, REPLY, Connection, Frame, cut, hold
 
 from ..adapter import Json, StepError
 from ..handles import NEVER
@@ -223,6 +223,25 @@ async def table_stopped_worker_releases_a_late_job(stage: Stage) -> None:
     await db.call("stop_workers")
     reply.release()
     equal(await worker.next_job(), None, "the call of a stopped worker")
+    equal(await _jobs_done(other), [{"id": job_id, "payload": "late", "attempt": 1}], "another client's jobs")
+
+
+@scenario(languages=("python", "java", "go", "node"), timed=True)
+async def table_closed_worker_releases_a_late_job(stage: Stage) -> None:
+    """A close waits only briefly for the reply, which here arrives as soon as the worker has sent its Leave."""
+    proxy, db, other = await stage.proxied_tables()
+    job_id = await _enqueue(other, "late")
+    reply = proxy.trap(WORKER + REPLY, hold)
+
+    def release_reply(connection: Connection, leave: Frame) -> None:
+        connection.send(leave)
+        reply.release()
+
+    worker = db.work(lease_ms=NEVER)
+    await reply.first()
+    proxy.trap(WORKER, release_reply)
+    await db.step("close")
+    await _ends_with_its_client(worker)
     equal(await _jobs_done(other), [{"id": job_id, "payload": "late", "attempt": 1}], "another client's jobs")
 
 
