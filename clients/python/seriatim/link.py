@@ -22,6 +22,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
+import random
 import select
 import socket
 import threading
@@ -42,8 +43,11 @@ _READ_BYTES = 1 << 16
 _WAIT_SECONDS_MAX = 0.05
 _WAITING_OPS = frozenset((Op.FOLLOW, Op.EXTENDED_FOLLOW, Op.WORKER))
 """The requests that the server may keep waiting on purpose."""
-_WAKEUPS_PER_SECOND = 1000
-"""For all such requests of a connection together."""
+_WAKEUPS_PER_SECOND = 100
+"""For all such requests of a connection together. Threads that wake while the interpreter is busy queue up for it, and each of
+them then polls its lock. A queue of about a thousand threads takes all of a processor, and grows faster than it is served."""
+_spread = random.Random().uniform
+"""Unlike `jitter`, it makes no system call."""
 _SECTION_SECONDS_MAX = 1.0
 _WATCH_SECONDS = 0.02
 _WATCH_SECONDS_MAX = 30.0
@@ -100,6 +104,8 @@ class Link:
         # For each abandoned request, the function that makes a cleanup request from its reply.
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self.cleanups: dict[int, Ask] = {}
+        self.of_workers: set[int] = set()
+        """The unanswered requests of workers, also those that are abandoned."""
         self.spares = Spares()
         self._shut_down = False
         self.silence: Optional[float] = None
@@ -180,6 +186,8 @@ class Link:
                 raise Lost(self.lost, sent=False)
             if self._session.cleanups and ask.op is not Op.HELLO:
                 self._queue.extend(self._session.cleanup_frames(self._ids, self.cleanups))
+            if ask.op is Op.WORKER:
+                self.of_workers.add(request_id)
             data = ask.own_frame(self.features, request_id, until - call.active_at)
             self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned) if ask.then else data)
             reply = self._wait(call, until, ask.op in _WAITING_OPS)
@@ -272,7 +280,8 @@ class Link:
                     self._receive(call)
             else:
                 if may_sleep_long:
-                    seconds = min(until - now, max(seconds, len(self._calls) / _WAKEUPS_PER_SECOND))
+                    # Random, so that some call soon replaces a stalled poller, even if all have begun together.
+                    seconds = min(until - now, max(seconds, _spread(0, 2 * len(self._calls) / _WAKEUPS_PER_SECOND)))
                 alarm = threading.Lock()
                 alarm.acquire()
                 call.alarm = alarm
@@ -360,6 +369,7 @@ class Link:
             self._unwoken.append(call)
         if self._abandoned:
             self._follow_up(reply)
+        self.of_workers.discard(reply.id)  # Last, so that a close finds either the request or its cleanup.
 
     def _follow_up(self, reply: Frame) -> None:
         late = self._abandoned.pop(reply.id, None)

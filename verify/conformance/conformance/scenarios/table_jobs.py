@@ -6,7 +6,7 @@ import asyncio
 import re
 import time
 
-from proxy import ALWAYS, REPLY, cut, hold
+from proxy import ALWAYS, REPLY, Connection, Frame, cut, hold
 
 from ..adapter import Json, StepError
 from ..handles import NEVER
@@ -226,6 +226,25 @@ async def table_stopped_worker_releases_a_late_job(stage: Stage) -> None:
     equal(await _jobs_done(other), [{"id": job_id, "payload": "late", "attempt": 1}], "another client's jobs")
 
 
+@scenario(languages=("python", "java", "go", "node"), timed=True)
+async def table_closed_worker_releases_a_late_job(stage: Stage) -> None:
+    """A close waits only briefly for the reply, which here arrives as soon as the worker has sent its Leave."""
+    proxy, db, other = await stage.proxied_tables()
+    job_id = await _enqueue(other, "late")
+    reply = proxy.trap(WORKER + REPLY, hold)
+
+    def release_reply(connection: Connection, leave: Frame) -> None:
+        connection.send(leave)
+        reply.release()
+
+    worker = db.work(lease_ms=NEVER)
+    await reply.first()
+    proxy.trap(WORKER, release_reply)
+    await db.step("close")
+    await _ends_with_its_client(worker)
+    equal(await _jobs_done(other), [{"id": job_id, "payload": "late", "attempt": 1}], "another client's jobs")
+
+
 @scenario()
 async def table_worker_outlasts_failed_requests(stage: Stage) -> None:
     """No lease ends, so a job gets on only if the worker repeats its Take, Complete, Fail, Finish and Commit."""
@@ -389,11 +408,13 @@ async def table_job_is_cancelled_in_any_state(stage: Stage) -> None:
 
 @scenario(timed=True)
 async def table_hung_job_is_abandoned(stage: Stage) -> None:
-    db = await stage.tables()
+    """The worker has to repeat the Fail, as it does for any other failure."""
+    proxy, db, _ = await stage.proxied_tables()
     hung, healthy = await _enqueue(db, "hung"), await _enqueue(db, "healthy")
     worker = db.work(time_limit_ms=500, attempts=1)
     await _job_of(worker)
     hung_call = worker.current
+    proxy.trap(WORKER, failure(STORE))
     equal((await _job_of(worker))["id"], healthy, "the job after the time limit")
     await _save(db, worker)
     await _stop(db, worker)
