@@ -1,12 +1,13 @@
-//! The flag that stops all workers of a client.
+//! The flag that stops all workers of a client, and the number of their takes that a close has to wait for.
 //!
 //! A signal handler may set the flag, and may have interrupted a thread that holds the lock of the sleepers. So the setter
 //! only tries that lock, and each other holder looks at the flag after its unlock. The setter has a `SeqCst` fence between
 //! its store and its try, and a holder has one between its unlock and its load. So if the try fails, the holder sees the flag.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::{Condvar, Mutex};
 use std::thread::{self, Thread};
+use std::time::Duration;
 
 use crate::util::mutex::lock;
 
@@ -14,7 +15,13 @@ use crate::util::mutex::lock;
 pub(crate) struct WorkerStop {
     is_set: AtomicBool,
     sleepers: Mutex<Vec<Thread>>,
+    /// The takes that may be at the server.
+    takes: Mutex<usize>,
+    takes_ended: Condvar,
 }
+
+/// Counts a take until it is dropped.
+pub(crate) struct CountedTake<'s>(&'s WorkerStop);
 
 /// Keeps its thread among those that a stop unparks.
 pub(crate) struct Registration<'s>(&'s WorkerStop);
@@ -37,6 +44,18 @@ impl WorkerStop {
         Registration(self)
     }
 
+    /// A worker calls this before it looks at the flag. So either the worker sees the stop, or the stop sees the take.
+    pub fn count_take(&self) -> CountedTake<'_> {
+        *lock(&self.takes) += 1;
+        CountedTake(self)
+    }
+
+    /// Sets the flag, and waits until each take has its reply, but at most for `time`.
+    pub fn set_and_await_takes(&self, time: Duration) {
+        self.set();
+        drop(self.takes_ended.wait_timeout_while(lock(&self.takes), time, |takes| *takes > 0));
+    }
+
     fn wake_if_set(&self) {
         fence(Ordering::SeqCst);
         if self.is_set()
@@ -54,5 +73,15 @@ impl Drop for Registration<'_> {
         let own = thread::current().id();
         lock(&self.0.sleepers).retain(|sleeper| sleeper.id() != own);
         self.0.wake_if_set();
+    }
+}
+
+impl Drop for CountedTake<'_> {
+    fn drop(&mut self) {
+        let mut takes = lock(&self.0.takes);
+        *takes -= 1;
+        if *takes == 0 && self.0.is_set() {
+            self.0.takes_ended.notify_all();
+        }
     }
 }

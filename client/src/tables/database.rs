@@ -135,8 +135,10 @@ impl Tables {
 
     /// Closes the connection for all clones, snapshots and followers, as dropping the last of them does. Open transactions
     /// are aborted, and a commit in flight fails with [`Error::Unknown`]. A [worker](Tables::work) saves its running jobs over a
-    /// connection of its own.
+    /// connection of its own. If a worker waits for a job, the call waits up to 250 ms for the server's reply.
     pub fn close(&self) {
+        // A job in a reply that is not read would wait for the end of its lease, and lose an attempt.
+        self.connection.worker_stop().set_and_await_takes(Duration::from_millis(250));
         self.connection.link().close();
     }
 

@@ -253,7 +253,9 @@ impl<'w> Worker<'w> {
         loop {
             let wait = self.start_take(is_busy);
             // The take is counted before this check, so that either this slot sees the end or the server is told of it.
+            let counted = self.db.connection.worker_stop().count_take();
             let taken = (!self.is_ending()).then(|| self.take(wait));
+            drop(counted);
             let mut state = lock(&self.state);
             state.waiting_takes -= 1;
             let taken = taken?;

@@ -226,7 +226,7 @@ async def table_stopped_worker_releases_a_late_job(stage: Stage) -> None:
     equal(await _jobs_done(other), [{"id": job_id, "payload": "late", "attempt": 1}], "another client's jobs")
 
 
-@scenario(languages=("python", "java", "go", "node"), timed=True)
+@scenario(timed=True)
 async def table_closed_worker_releases_a_late_job(stage: Stage) -> None:
     """A close waits only briefly for the reply, which here arrives as soon as the worker has sent its Leave."""
     proxy, db, other = await stage.proxied_tables()
