@@ -459,22 +459,13 @@ impl<'h> Dispatcher<'h> {
     ///
     /// A connection that has more than 1/32 of the memory may fill the server only to four fifths. The last fifth is
     /// left to connections that need little, so that a few large transactions cannot stop all small transactions.
+    #[inline(always)]
     fn check_memory(&self, request: &Request<'_>, held_bytes: usize) -> Result<(), Failure> {
         let limit = self.limits.buffer_bytes_max;
         let connection_bytes = self.clients[&request.connection].bytes + request.bytes;
         let max = if connection_bytes <= limit / 32 { limit } else { limit / 5 * 4 };
         let own = request.bytes + held_bytes;
-        if own > max {
-            let why = format!(
-                "the transaction takes {own} bytes in the table server, over the limit of {max}: split it, or raise the \
-                 setting buffer-mb"
-            );
-            return Err(invalid(why));
-        }
-        if self.bytes + request.bytes > max {
-            return Err(unavailable(format!("the table server's {max} bytes for transactions are in use")));
-        }
-        Ok(())
+        if own > max || self.bytes + request.bytes > max { Err(lack_of_memory(own, max)) } else { Ok(()) }
     }
 
     /// Counts memory as used, in the server's total and for the connection.
@@ -771,4 +762,16 @@ impl<'h> Dispatcher<'h> {
             self.ended(connection);
         }
     }
+}
+
+/// The refusal of a request whose transaction would take `own` bytes, where all transactions may take `max` bytes.
+#[cold]
+fn lack_of_memory(own: usize, max: usize) -> Failure {
+    if own <= max {
+        return unavailable(format!("the table server's {max} bytes for transactions are in use"));
+    }
+    invalid(format!(
+        "the transaction takes {own} bytes in the table server, over the limit of {max}: split it, or raise the setting \
+         buffer-mb"
+    ))
 }

@@ -24,12 +24,12 @@ pub(super) struct Waits {
 
 impl Dispatcher<'_> {
     /// Fails if the request's connection has too many unanswered requests.
-    #[inline]
+    #[inline(always)]
     pub(super) fn check_pending(&self, request: &Request<'_>) -> Result<(), Failure> {
         if self.clients[&request.connection].pending < PENDING_MAX {
             return Ok(());
         }
-        Err(again(format!("the connection has {PENDING_MAX} requests without a reply, which is the limit")))
+        Err(too_many_pending())
     }
 
     /// Lets a request wait, unless the requests of its kind have used up their share of the memory.
@@ -46,29 +46,39 @@ impl Dispatcher<'_> {
     }
 
     /// Counts a request that is queued, until [`Dispatcher::count_answered`].
-    #[inline]
+    #[inline(always)]
     pub(super) fn count_pending(&mut self, request: &Request<'_>, work: &Work<'_>) {
-        self.add_bytes(request.connection, request.bytes);
-        if let Some(wait) = work.wait {
-            self.waits.requests += 1;
-            self.waits.bytes[wait as usize] += request.bytes;
-        } else {
-            self.client(request.connection).pending += 1;
-            self.pending += 1;
+        let client = self.client(request.connection);
+        client.bytes += request.bytes;
+        client.pending += usize::from(work.wait.is_none());
+        self.bytes += request.bytes;
+        match work.wait {
+            None => self.pending += 1,
+            Some(wait) => {
+                self.waits.requests += 1;
+                self.waits.bytes[wait as usize] += request.bytes;
+            }
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn count_answered(&mut self, request: &Request<'_>, work: &Work<'_>) {
-        self.subtract_bytes(request.connection, request.bytes);
-        if let Some(wait) = work.wait {
-            self.waits.requests -= 1;
-            self.waits.bytes[wait as usize] -= request.bytes;
-            return;
-        }
-        self.pending -= 1;
         if let Some(client) = self.clients.get_mut(&request.connection) {
-            client.pending -= 1;
+            client.bytes -= request.bytes;
+            client.pending -= usize::from(work.wait.is_none());
+        }
+        self.bytes -= request.bytes;
+        match work.wait {
+            None => self.pending -= 1,
+            Some(wait) => {
+                self.waits.requests -= 1;
+                self.waits.bytes[wait as usize] -= request.bytes;
+            }
         }
     }
+}
+
+#[cold]
+fn too_many_pending() -> Failure {
+    again(format!("the connection has {PENDING_MAX} requests without a reply, which is the limit"))
 }

@@ -286,7 +286,8 @@ impl StepRows for Changes<'_> {
     }
 
     fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), StoreError> {
-        self.overwritten.reserve(overwrites.len());
+        // The write adds the partition's header and its number of older versions, which should not move the whole list.
+        self.overwritten.reserve(overwrites.len() + 2);
         // `get` needs the order for its binary search. The order also speeds up the write: the memtable is a skip
         // list, in which neighbouring keys share most of their search path.
         for put in in_row_order(overwrites) {
