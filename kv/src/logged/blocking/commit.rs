@@ -145,12 +145,13 @@ impl Driver {
         let mut checked_tables = WrittenTables::new();
         let mut batch = Vec::with_capacity(all.size_hint().0);
         batch.extend(all);
-        let preparations = batch.iter_mut().map(|commit| self.prepare_for_batch(commit, &mut checked_tables));
+        // A prepared commit is large, so it is borrowed in its place. Only a failed or postponed one is taken out.
+        let preparations = batch.iter_mut().map(|commit| Some(self.prepare_for_batch(commit, &mut checked_tables)));
         let mut preparations = Vec::from_iter(preparations);
         // A transaction whose preparation has failed is not sent, and keeps its error as its result.
         let mut requests = Vec::with_capacity(batch.len());
         for (commit, preparation) in batch.iter().zip(&mut preparations) {
-            if let Ok(prepared) = preparation {
+            if let Some(Ok(prepared)) = preparation {
                 let (changes, writes) = prepared.in_one_piece(feed);
                 requests.push((commit.open.tx(), changes, writes));
             }
@@ -159,11 +160,9 @@ impl Driver {
         let mut outcomes = built_in.commit_all(&requests, next).into_iter();
         let mut committed = Committed::default();
         let mut ends = Vec::with_capacity(batch.len());
-        ends.extend(batch.into_iter().zip(preparations).enumerate().map(|(index, (commit, preparation))| {
-            // The prepared commit is large, so it is borrowed in its place instead of being moved out.
-            let prepared = match preparation {
-                Ok(ref prepared) => prepared,
-                Err(error) => return Err(error),
+        ends.extend(batch.into_iter().zip(&mut preparations).enumerate().map(|(index, (commit, preparation))| {
+            let Some(Ok(prepared)) = &*preparation else {
+                return Err(preparation.take().and_then(Result::err).expect("the preparation has failed"));
             };
             let tx = commit.open.tx();
             let mut outcome = outcomes.next().expect("an outcome for each commit");
@@ -175,7 +174,8 @@ impl Driver {
             }
             let answer = match outcome {
                 Err(WritesFailure::Feed(refusal @ (FeedError::NeedsValidation { .. } | FeedError::Unsupported))) => {
-                    let postponed = Postponed { commit, prepared: preparation?, refusal: refusal.clone() };
+                    let prepared = preparation.take().expect("it is still in its place")?;
+                    let postponed = Postponed { commit, prepared, refusal: refusal.clone() };
                     note(index, Setback::Postponed(Box::new(postponed)));
                     return Err(refusal.into());
                 }
