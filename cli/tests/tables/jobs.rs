@@ -176,6 +176,23 @@ fn put_back_does_not_double_a_job_that_has_moved() {
 }
 
 #[test]
+fn second_put_back_does_not_double_a_finished_job() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--data shop");
+    let db = server.open(None);
+    let position = || db.follow(FollowOptions::default()).unwrap().position();
+    db.enqueue("mails", "finished").unwrap();
+    let (waiting, mut worker) = (position(), Worker::connect(&server, HOUR_MS));
+    let job = worker.take();
+    let running = position();
+    worker.call(WorkerAction::Report(&job.receipt, Report::Complete));
+    for moment in [running, waiting] {
+        server.run(&format!("tables put-back --table mails --at {moment} --addr {}", server.address)).prints(0, "");
+        assert_eq!(db.count(&Selection::table("mails")).unwrap(), 1);
+    }
+}
+
+#[test]
 fn put_back_beside_a_worker_deletes_only_newer_jobs() {
     const JOBS: u64 = 200;
     let home = tempfile::tempdir().unwrap();

@@ -7,7 +7,7 @@ use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::jobs::JobId;
-use crate::jobs::plain_rows::{ApparentJob, ProvenJob, job_of, proven_jobs};
+use crate::jobs::plain_rows::{ApparentJob, ProvenJob, has_mark, job_of, proven_jobs};
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
 use crate::read::catalog;
@@ -118,15 +118,15 @@ impl KnownJob<'_> {
         value: &[u8],
         expires_ms: Option<u64>,
     ) -> Result<(), Error> {
+        put_value(tx, table, key, value, expires_ms)?;
         if let Some((table, key)) = &self.moved_to {
             tx.delete(table, key)?;
         }
-        put_value(tx, table, key, value, expires_ms)?;
         self.job.put_record(tx, true)
     }
 }
 
-/// For each of these keys, the job that it names, if a program has enqueued or leased that job in this database.
+/// For each of these keys, the job that it names, if the database knows that the row is a job.
 ///
 /// # Errors
 /// As for [`Tx::get_many`].
@@ -139,6 +139,14 @@ pub fn known_jobs<'a>(tx: &Tx<'_>, table: &'a Table, keys: &[&[u8]]) -> Result<V
         Ok(KnownJob { job, moved_to: exists.then_some((table, key)) })
     };
     proven_jobs(tx, table.name(), keys)?.into_iter().map(|job| job.map(know).transpose()).collect()
+}
+
+/// Whether a row is a job in a queue that has had workers.
+///
+/// # Errors
+/// As for [`Tx::get`].
+pub fn is_for_workers(tx: &Tx<'_>, table: &Table, key: &[u8]) -> Result<bool, Error> {
+    Ok(job_of(key).is_some() && has_mark(tx, table.name())?)
 }
 
 /// The ID of the job that a key seems to name. An application's own key may look the same.

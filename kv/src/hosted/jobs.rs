@@ -19,6 +19,7 @@ use super::Held;
 use super::held::{KEYS_IN_FIRST_READ, Patience};
 use super::memory::{Misses, ReadContext, Recalled, SHARED_BYTES_MAX};
 use crate::error::Error;
+use crate::jobs::plain_rows::mark_key;
 use crate::jobs::{JobId, JobKey, Pass, Place, Queue, RowPage, Rows};
 use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
@@ -195,12 +196,25 @@ impl<'h> Held<'h> {
         host.prepare_head(lease.queue, 1, true)?;
         let mut pass = Pass::new(&host.queues.board, self.csn(), host.queues.jobs_to_skip(lease.queue, 1));
         let leased = self.with_queue(lease.queue, |queue| pass.lease(queue, lease))?;
+        self.mark_queue(lease.queue)?;
         if let Leased::Job(job) | Leased::GivenUp(job) = &leased
             && job.payload.len() > SHARED_BYTES_MAX
         {
             self.leased_bytes = job.payload.len();
         }
         Ok(leased)
+    }
+
+    /// Gives a queue its [mark](mark_key) if the transaction has leased or given up a job.
+    fn mark_queue(&mut self, queue: &str) -> Result<(), Error> {
+        if !self.tx.has_writes() {
+            return Ok(());
+        }
+        let (at, key) = ((queue, Place::Records), mark_key(queue));
+        let mut rows = JobRows { held: self, is_moving: false };
+        let mut is_marked = false;
+        rows.read(at, std::slice::from_ref(&key), &mut |_, _| is_marked = true)?;
+        if is_marked { Ok(()) } else { rows.write(at, &key, Some(b"")) }
     }
 
     /// The part of [`Held::bytes`] that is the payload of a large job which the transaction has leased.

@@ -2,7 +2,7 @@
 //! of these knows whether a table is a queue.
 //!
 //! An application's own key may look like that of a job. So a row is only moved, kept or refused as a job if the job has a
-//! record from an enqueue or a lease. The record that an import writes is no such proof.
+//! record from an enqueue or a lease. The record that an import writes is a proof only in a queue that has a mark.
 
 use std::ops::Range;
 
@@ -10,6 +10,7 @@ use seriatim_core::text::{quote, quote_key};
 use seriatim_core::{POINTERS_PER_MS, tuple};
 use seriatim_wire::tables::jobs::failed_table;
 
+pub(crate) use super::record::mark_key;
 use super::record::{KEY_START, Record, Side, State};
 use super::{JobId, JobKey, Place};
 use crate::error::Error;
@@ -38,18 +39,30 @@ pub(crate) fn is_record(key: &[u8]) -> bool {
 
 /// Fails if a row is a job that waits or runs, because a time to live would lose that job. Reads only if the key seems to
 /// name a job.
-pub(crate) fn check_may_expire(tx: &Tx<'_>, table: &str, key: &[u8]) -> Result<(), Error> {
+pub(crate) fn check_may_expire(tx: &Tx<'_>, table: &Table, key: &[u8]) -> Result<(), Error> {
     let Some(job) = job_of(key) else { return Ok(()) };
-    let Some(bytes) = tx.get(&Table::new(JOB_RECORDS), &Side::Record.key(table, job.id))? else { return Ok(()) };
-    if Record::decode_unless_imported(job.id, &bytes)?.is_none_or(|record| record.place() != Place::Queue) {
+    let Some(bytes) = tx.get(&Table::new(JOB_RECORDS), &record_key(table.name(), job.id))? else { return Ok(()) };
+    let Some(record) = proven_record(tx, table.name(), job.id, &bytes)? else { return Ok(()) };
+    if record.place() != Place::Queue || tx.get(table, &record.key.pack())?.is_none() {
         return Ok(());
     }
     Err(Error::argument(format!(
         "key {} of table {} is job {}, which must not expire: put it without a time to live, or cancel the job",
         quote_key(key),
-        quote(table),
+        quote(table.name()),
         job.id
     )))
+}
+
+/// Whether a worker has ever leased a job of this table.
+pub(crate) fn has_mark(tx: &Tx<'_>, queue: &str) -> Result<bool, Error> {
+    Ok(tx.is_logged() && tx.get(&Table::new(JOB_RECORDS), &mark_key(queue))?.is_some())
+}
+
+/// Decodes a stored record. `None` if the record does not prove that its row is a job.
+fn proven_record(tx: &Tx<'_>, queue: &str, id: JobId, bytes: &[u8]) -> Result<Option<Record>, Error> {
+    let (record, is_imported) = Record::decode_with_origin(id, bytes)?;
+    Ok((!is_imported || has_mark(tx, queue)?).then_some(record))
 }
 
 /// A job that a row seems to be.
@@ -79,8 +92,8 @@ impl<'a> ApparentJob<'a> {
         Side::Record.key(self.queue, self.record.key.id)
     }
 
-    /// Writes the record without which the job could not be cancelled. `is_proven` says that the job had a record from an
-    /// enqueue or a lease.
+    /// Writes the record without which the job could not be cancelled. `is_proven` says that an earlier record has proven
+    /// the job.
     pub fn put_record(&self, tx: &mut Tx<'_>, is_proven: bool) -> Result<(), Error> {
         let bytes = if is_proven { self.record.encode() } else { self.record.encode_imported() };
         tx.put(&Table::new(JOB_RECORDS), &self.record_key(), &bytes)
@@ -99,7 +112,7 @@ pub(crate) struct ProvenJob<'a> {
     pub other_row: Option<(String, Vec<u8>)>,
 }
 
-/// For each key of a table, the job that has a record from an enqueue or a lease.
+/// For each key of a table, the job that a record proves.
 pub(crate) fn proven_jobs<'a>(
     tx: &Tx<'_>,
     table: &'a str,
@@ -114,7 +127,7 @@ pub(crate) fn proven_jobs<'a>(
     let record_keys = Vec::from_iter(jobs.iter().map(|(_, job)| job.record_key()));
     for ((index, job), bytes) in jobs.into_iter().zip(tx.get_many(&Table::new(JOB_RECORDS), &record_keys)?) {
         let Some(bytes) = bytes else { continue };
-        let Some(stored) = Record::decode_unless_imported(job.record.key.id, &bytes)? else { continue };
+        let Some(stored) = proven_record(tx, job.queue, job.record.key.id, &bytes)? else { continue };
         let table = if stored.place() == Place::Failed { failed_table(job.queue) } else { job.queue.to_owned() };
         let is_same_row = (stored.place(), stored.key) == (job.record.place(), job.record.key);
         proven[index] = Some(ProvenJob { job, other_row: (!is_same_row).then(|| (table, stored.key.pack())) });

@@ -35,6 +35,11 @@ impl Side {
     }
 }
 
+/// The key of the *mark* of a queue, which says that a worker has leased a job of that table. The sweep keeps a mark.
+pub(crate) fn mark_key(queue: &str) -> Vec<u8> {
+    [&[KEY_START], &tuple::pack((queue,))[..]].concat()
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
     /// The job waits until it is due, or has a worker of release `d8ee047b`, which reports nothing.
@@ -83,22 +88,18 @@ impl Record {
     }
 
     pub fn decode(id: JobId, bytes: &[u8]) -> Result<Record, Error> {
-        Record::decode_with_flags(id, bytes).map(|(record, _)| record)
+        Record::decode_with_origin(id, bytes).map(|(record, _)| record)
     }
 
-    /// Returns `None` for a record of [`Record::encode_imported`].
-    pub fn decode_unless_imported(id: JobId, bytes: &[u8]) -> Result<Option<Record>, Error> {
-        Record::decode_with_flags(id, bytes).map(|(record, flags)| (flags != IMPORTED).then_some(record))
-    }
-
-    fn decode_with_flags(id: JobId, bytes: &[u8]) -> Result<(Record, u32), Error> {
+    /// Also returns whether the bytes are those of [`Record::encode_imported`].
+    pub fn decode_with_origin(id: JobId, bytes: &[u8]) -> Result<(Record, bool), Error> {
         let corrupt = || StoreError::Corrupt { what: "record of a job", bytes: bytes.to_vec() };
         let (due_ms, attempts, state_and_flags, lapses, failed_at_ms, error): (u64, u64, u32, u64, u64, String) =
             tuple::unpack(bytes).map_err(|_| corrupt())?;
         let mut states = [State::Waiting, State::Running, State::GivenUp].into_iter();
         let state = states.find(|known| *known as u32 == state_and_flags & !IMPORTED).ok_or_else(corrupt)?;
         let record = Record { key: JobKey { due_ms, id, attempts }, state, lapses, failed_at_ms, error };
-        Ok((record, state_and_flags & IMPORTED))
+        Ok((record, state_and_flags & IMPORTED != 0))
     }
 }
 

@@ -34,7 +34,8 @@ impl Tx<'_> {
     ///
     /// # Errors
     /// As for [`Tx::put`]. [`Error::NotLogged`] in a direct database, and [`Error::AddsWithTimeToLive`] in a table of counters.
-    /// An error of the argument for the key of a job in a queue. The commit fails with [`Error::NeedsUpgrade`] if a store still has the first layout.
+    /// An error of the argument for the key of a job in a queue.
+    /// The commit fails with [`Error::NeedsUpgrade`] if a store still has the first layout.
     pub fn put_expiring(
         &mut self,
         table: &Table,
@@ -76,7 +77,7 @@ impl Tx<'_> {
         } else if value.len() > VALUE_BYTES_MAX {
             return Err(Error::ValueTooLong { len: value.len(), max: VALUE_BYTES_MAX });
         }
-        check_may_expire(self, table.name(), key)?;
+        check_may_expire(self, table, key)?;
         self.write(table, key, Some(&envelope::seal(value, Some(deadline))))?;
         // The index among the written tables tells the commit to look for deadlines.
         if let Err(place) = self.tables.binary_search_by_key(&INDEX.identity(), Table::identity) {

@@ -277,7 +277,9 @@ fn key_of_a_job_gets_no_time_to_live() {
     // An application's own keys may look like those of jobs.
     put("events", &running.receipt, hour).unwrap();
     put("tasks.failed", &given_up.receipt, hour).unwrap();
-    assert_eq!(peer.act(JobAction::Cancel(&running.id)), Answer::JobFound(true));
+    served.db.run(|tx| tx.delete(&Table::new(QUEUE), &running.receipt)).unwrap();
+    put(QUEUE, &running.receipt, hour).unwrap();
+    assert_eq!(peer.act(JobAction::Cancel(&given_up.id)), Answer::JobFound(true));
 }
 
 #[test]

@@ -338,7 +338,7 @@ impl Load<'_> {
                         false
                     }
                     // A worker takes a job as soon as it is written. A repetition of the command would run the job again.
-                    None if matches!(step, Step::Compare(_)) && transfer::job_id(&row.key).is_some() => {
+                    None if matches!(step, Step::Compare(_)) && transfer::is_for_workers(tx, table, &row.key)? => {
                         found.equal += 1;
                         false
                     }

@@ -69,6 +69,7 @@ impl Host {
             let mut pass = Pass::new(&self.queues.board, held.csn(), self.queues.jobs_to_skip(queue, takers.len()));
             let taken =
                 held.with_queue(queue, |jobs| Ok((pass.take(jobs, takers)?, std::mem::take(&mut jobs.failures))));
+            let taken = taken.and_then(|taken| held.mark_queue(queue).map(|()| taken));
             match taken.and_then(|taken| self.commit_for_workers(held, token).map(|()| taken)) {
                 Ok((taken, failures)) => {
                     self.queues.note_failures(queue, failures);
