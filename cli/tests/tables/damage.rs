@@ -55,6 +55,9 @@ fn drop_history(home: &Path) {
     let server = Observed::start(home, "--data data --feed-history-mb 0");
     server.open(None).put("other", "key", "value").unwrap();
     wait_until("the history is gone", || server.json("/status", None)["sequencer"]["feeds"][0]["history_bytes"] == 0);
+    // Until the log has the new mode, a command on the stopped database counts on a history.
+    let listing = || server.run(&format!("feed ls -o json --addr {}", server.address)).prints(0, "");
+    wait_until("the history is turned off", || listing().contains(r#""mode":"off""#));
 }
 
 /// Makes a commit that the tail keeps only for consumers.
