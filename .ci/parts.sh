@@ -189,8 +189,9 @@ shards() {
     must_fail shards --secs 5 --kill-every 2 --inject-bug half-batch
     # This bug needs abandoned batches: many clients, half of which are killed every 4 s.
     must_fail shards --secs 14 --clients 24 --kill-every 1 --inject-bug replay-older
-    # No kills, because stores postpone cleaning after one.
-    must_fail shards --secs 16 --kill-every 60 --inject-bug late-applier
+    # No kills, because stores postpone cleaning after one. A late write takes 12 s, and a single round of those shows the bug
+    # in only half of the runs.
+    must_fail shards --secs 40 --kill-every 60 --inject-bug late-applier
 }
 
 # A logged database while replicas that lag are promoted.
