@@ -1,5 +1,6 @@
 //! The database's part of `seriatim tables import` and `export`. Not a stable API.
 
+use seriatim_core::text::quote;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 pub use crate::admin::selection::{Bounds, Keys, Selection};
@@ -76,7 +77,7 @@ pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option
 /// Sets a value that expires at `expires_ms`, or a value without a time to live of its own for `None`.
 ///
 /// # Errors
-/// As for [`Tx::put_expiring`].
+/// As for [`Tx::put_expiring`], and an error of the argument for a job that would expire.
 pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
     put_value(tx, table, key, value, expires_ms)?;
     match ApparentJob::all_of(table.name(), key).next() {
@@ -86,6 +87,12 @@ pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms:
 }
 
 fn put_value(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
+    if (table.expires() || expires_ms.is_some()) && is_for_workers(tx, table, key)? {
+        return Err(Error::argument(format!(
+            "the rows for table {} are jobs, which must not expire: load them without a time to live, into a table without one",
+            quote(table.name())
+        )));
+    }
     match expires_ms {
         Some(ms) => tx.put_until(table, key, value, WritePointer(ms.saturating_mul(POINTERS_PER_MS))),
         None => tx.put(table, key, value),

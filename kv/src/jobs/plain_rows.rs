@@ -1,8 +1,9 @@
 //! Recognises jobs among the rows that an import or a plain put writes, or that a change of a table's kind would affect. None
 //! of these knows whether a table is a queue.
 //!
-//! An application's own key may look like that of a job. So a row is only moved, kept or refused as a job if the job has a
-//! record from an enqueue or a lease. The record that an import writes is a proof only in a queue that has a mark.
+//! An application's own key may look like that of a job. So an import or a put treats a row as a job only if the job has
+//! a record from an enqueue or a lease, or if the table has the [mark](mark_key) of a queue. A change of kind goes by the keys
+//! too, because the jobs of release `d8ee047b` have neither.
 
 use std::ops::Range;
 

@@ -298,6 +298,23 @@ fn import_gives_only_a_known_job_no_time_to_live() {
 }
 
 #[test]
+fn queue_with_a_mark_imports_no_job_that_would_expire() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.enqueue(0..1, 0);
+    peer.take(policy(HOUR_MS, 0), 0).unwrap();
+    let unknown = tuple::pack((1_790_000_000_000_u64, (1_u64 << 62) + 1, 0, 0));
+    let import = |table: &Table, expires_ms| served.db.run(|tx| transfer::put(tx, table, &unknown, b"", expires_ms));
+    let (plain, expiring) = (Table::new(QUEUE), Table::new(QUEUE).with_time_to_live(Duration::from_secs(60)));
+    assert!(import(&plain, Some(u64::MAX)).unwrap_err().to_string().contains("without a time to live"));
+    served.db.empty_table(QUEUE).unwrap();
+    served.db.alter_table(&expiring).unwrap();
+    assert!(import(&expiring, None).unwrap_err().to_string().contains("into a table without one"));
+    served.db.alter_table(&plain).unwrap();
+    import(&plain, None).unwrap();
+}
+
+#[test]
 fn job_that_an_earlier_server_has_moved_can_be_cancelled() {
     let served = Served::start();
     let mut peer = served.connect();
