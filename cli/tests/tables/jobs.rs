@@ -135,7 +135,9 @@ fn given_up_jobs_are_listed_retried_and_cancelled() {
     put_jobs(&server.open(None), "mails.failed", began_ms, 1);
     let unrecorded = tuple::pack((began_ms, 1_u64 << 62, 0, 1));
     server.open(None).put("mails.failed", unrecorded, "payload").unwrap();
-    jobs(&server, &format!("cancel mails 1000000000-0 {}-0", 1_u64 << 62)).prints(0, "cancelled 2 jobs");
+    let waiting = tuple::pack((began_ms + HOUR_MS, 1_u64 << 62, 1, 1));
+    server.open(None).put("mails", waiting, "payload").unwrap();
+    jobs(&server, &format!("cancel mails 1000000000-0 {0}-0 {0}-1", 1_u64 << 62)).prints(0, "cancelled 3 jobs");
     jobs(&server, "retry mails 17").fails(2, "two numbers joined by");
     jobs(&server, "retry mails").fails(2, "ID");
 

@@ -71,14 +71,18 @@ impl<'a> Queue<'a> {
         // writes no record, and leaves the record behind when it moves a job.
         let is_worth_search =
             id.serial < CLIENT_SERIAL_MIN || self.get(Place::Records, Side::Record.key(self.name, id))?.is_some();
-        Ok(is_worth_search && (self.cancel_by_search(Place::Failed, id)? || self.cancel_by_search(Place::Queue, id)?))
+        Ok(is_worth_search && self.cancel_by_search(id)?)
     }
 
-    /// Removes a job from one table, whether or not it has a record. Reads the whole table if there is no such job.
-    pub fn cancel_by_search(&mut self, place: Place, id: JobId) -> Result<bool, Error> {
-        let Some(key) = self.search(place, id)? else { return Ok(false) };
-        self.remove(place, key)?;
-        Ok(true)
+    /// Removes a job whether or not it has a record. Reads both tables of the queue to their ends if there is no such job.
+    pub fn cancel_by_search(&mut self, id: JobId) -> Result<bool, Error> {
+        for place in [Place::Failed, Place::Queue] {
+            if let Some(key) = self.search(place, id)? {
+                self.remove(place, key)?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Makes a job that is given up due now, with all its attempts. Returns false if no such job is given up.

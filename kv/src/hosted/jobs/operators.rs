@@ -9,7 +9,7 @@ use seriatim_wire::tables::jobs::{GivenUpJob, JobAction, JobStep, failed_table};
 use super::{check_lasting, parse_id};
 use crate::error::Error;
 use crate::hosted::{Held, Host, Run, Start};
-use crate::jobs::{JobKey, Place};
+use crate::jobs::JobKey;
 
 /// The most given-up jobs that one transaction lists or retries.
 const JOBS_PER_TRANSACTION: usize = 128;
@@ -97,10 +97,8 @@ impl Host {
     pub fn change_job(&self, queue: &str, action: JobAction<'_>) -> Result<bool, Error> {
         self.run_for_operator(|held| match (held.act_on_queue(&JobStep { queue, action })?, action) {
             (Answer::JobFound(true), _) => Ok(true),
-            // An operator must be able to cancel every job that is listed as given up, also one whose record was swept.
-            (_, JobAction::Cancel(id)) => {
-                held.with_queue(queue, |jobs| jobs.cancel_by_search(Place::Failed, parse_id(id)?))
-            }
+            // An operator must be able to cancel every job, also one whose record was swept.
+            (_, JobAction::Cancel(id)) => held.with_queue(queue, |jobs| jobs.cancel_by_search(parse_id(id)?)),
             _ => Ok(false),
         })
     }
