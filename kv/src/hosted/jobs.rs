@@ -196,7 +196,9 @@ impl<'h> Held<'h> {
         host.prepare_head(lease.queue, 1, true)?;
         let mut pass = Pass::new(&host.queues.board, self.csn(), host.queues.jobs_to_skip(lease.queue, 1));
         let leased = self.with_queue(lease.queue, |queue| pass.lease(queue, lease))?;
-        self.mark_queue(lease.queue)?;
+        if self.tx.has_writes() {
+            self.mark_queue(lease.queue)?;
+        }
         if let Leased::Job(job) | Leased::GivenUp(job) = &leased
             && job.payload.len() > SHARED_BYTES_MAX
         {
@@ -205,16 +207,20 @@ impl<'h> Held<'h> {
         Ok(leased)
     }
 
-    /// Gives a queue its [mark](mark_key) if the transaction has leased or given up a job.
+    /// Whether a queue has no [mark](mark_key) yet.
+    fn lacks_mark(&mut self, queue: &str) -> Result<bool, Error> {
+        let mut is_marked = false;
+        let mut rows = JobRows { held: self, is_moving: false };
+        rows.read((queue, Place::Records), &[mark_key(queue)], &mut |_, _| is_marked = true)?;
+        Ok(!is_marked)
+    }
+
+    /// Gives a queue its mark, unless the queue has one.
     fn mark_queue(&mut self, queue: &str) -> Result<(), Error> {
-        if !self.tx.has_writes() {
+        if !self.lacks_mark(queue)? {
             return Ok(());
         }
-        let (at, key) = ((queue, Place::Records), mark_key(queue));
-        let mut rows = JobRows { held: self, is_moving: false };
-        let mut is_marked = false;
-        rows.read(at, std::slice::from_ref(&key), &mut |_, _| is_marked = true)?;
-        if is_marked { Ok(()) } else { rows.write(at, &key, Some(b"")) }
+        JobRows { held: self, is_moving: false }.write((queue, Place::Records), &mark_key(queue), Some(b""))
     }
 
     /// The part of [`Held::bytes`] that is the payload of a large job which the transaction has leased.

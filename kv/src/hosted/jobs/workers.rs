@@ -69,10 +69,13 @@ impl Host {
             let mut pass = Pass::new(&self.queues.board, held.csn(), self.queues.jobs_to_skip(queue, takers.len()));
             let taken =
                 held.with_queue(queue, |jobs| Ok((pass.take(jobs, takers)?, std::mem::take(&mut jobs.failures))));
-            let taken = taken.and_then(|taken| held.mark_queue(queue).map(|()| taken));
+            let taken = taken.and_then(|taken| Ok((taken, held.tx.has_writes() && held.lacks_mark(queue)?)));
             match taken.and_then(|taken| self.commit_for_workers(held, token).map(|()| taken)) {
-                Ok((taken, failures)) => {
+                Ok(((taken, failures), lacks_mark)) => {
                     self.queues.note_failures(queue, failures);
+                    if lacks_mark {
+                        self.try_to_mark(queue, token);
+                    }
                     Ok(taken)
                 }
                 Err(error) => {
@@ -82,6 +85,16 @@ impl Host {
                 }
             }
         })
+    }
+
+    /// Marks a queue in a transaction of its own. Otherwise the first concurrent leases would lose conflicts over the mark,
+    /// and then pass over the first jobs. A failure must not keep leased jobs from their workers, so the next lease tries again.
+    fn try_to_mark(&self, queue: &str, token: Option<&str>) {
+        drop(self.until_committed(|| {
+            let mut held = self.begin_for_workers()?;
+            held.mark_queue(queue)?;
+            self.commit_for_workers(held, token)
+        }));
     }
 
     /// Carries out the first of these reports, at least one, and commits that. Returns their answers.
