@@ -29,7 +29,7 @@ const CRATES: [(&str, &str); 30] = [
     ("verify/conformance/rust", "core wire client kv"),
     ("verify/history", "files"),
     ("verify/sim", "core wal quorum wire net client kv history kit"),
-    ("verify/compat", "core wal quorum wire net client kv perf history"),
+    ("verify/compat", "core net client kv"),
     ("cli/console", "core files client"),
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery kit"),

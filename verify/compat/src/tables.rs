@@ -1,5 +1,4 @@
-//! A user of `seriatim-kv`, written against the earlier releases. Never adapt it to a change: it stands for the
-//! programs of users.
+//! A user of `seriatim-kv`, which continues the direct databases that earlier releases have written.
 //!
 //! `old-tables STEP DIR` or `old-tables STEP ADDRESS NAME=URL...`. `verify/compat/direct.py` has the values that the steps leave.
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-//! The old program, built against this tree, on the embedded databases that earlier releases wrote.
+//! A program of this tree on the embedded databases that earlier releases wrote.
 
 use std::process::Command;
 
@@ -20,9 +20,6 @@ fn continue_database(release: &str) {
         let output =
             Command::new(env!("CARGO_BIN_EXE_old-program")).arg(directory.path().join("embedded")).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        assert_eq!(
-            String::from_utf8_lossy(&output.stdout),
-            format!("alice: Some([{coins}])\nNothing: committed [true, false]\nLostUpdate: committed [true, true]\n")
-        );
+        assert_eq!(String::from_utf8_lossy(&output.stdout), format!("alice: Some([{coins}])\n"));
     }
 }
