@@ -165,6 +165,13 @@ pub enum Error {
         /// The result that the earlier transaction has set, or empty.
         result: Vec<u8>,
     },
+    /// A table server's client has claimed an idempotency key that an earlier transaction has committed for another
+    /// request.
+    #[error(
+        "this idempotency key was committed for another request, and the present request has had no effect: give each \
+         request a key of its own, such as a UUID"
+    )]
+    IdempotencyKeyReused,
     /// The next commit in the feed has emptied or dropped a table, and the consumer has not said that it handles such
     /// commits.
     #[error(

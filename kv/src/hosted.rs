@@ -76,6 +76,7 @@ pub use self::audience::{Audience, FeedRights};
 use self::consumer::Consumers;
 pub use self::consumer::{ConsumerWork, HOLDER_SUFFIX, WorkRequest, has_lost_position};
 pub use self::held::{Held, Patience};
+pub use self::idempotency::KeyOwner;
 pub use self::jobs::FailureCounts;
 use self::jobs::Queues;
 use self::kinds::KnownKinds;

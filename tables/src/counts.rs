@@ -139,7 +139,7 @@ impl TableCounts {
     fn failures_of(&self, kind: &FailureKind) -> &Count {
         match kind {
             FailureKind::Forbidden => &self.forbidden,
-            FailureKind::Unsupported => self.failures_of(&FailureKind::Invalid),
+            FailureKind::Unsupported | FailureKind::KeyReused => self.failures_of(&FailureKind::Invalid),
             // The protocol's failure codes start at 1.
             _ => &self.failures[usize::from(kind.code()) - 1],
         }

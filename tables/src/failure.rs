@@ -91,6 +91,7 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
         }
         Error::NeedsUpgrade { .. } => FailureKind::Unsupported,
         Error::AlreadyCommitted { result } => FailureKind::Repeated(result.clone()),
+        Error::IdempotencyKeyReused => FailureKind::KeyReused,
         Error::TableCleared { position, .. } => FailureKind::Feed(FeedReason::Cleared, position.to_string()),
         Error::Transport(_)
         | Error::Begin(BeginError::Overloaded(_))

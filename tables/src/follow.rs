@@ -105,7 +105,7 @@ impl Consumer {
 
 /// The part of the feed that a request with this filter and this token gets.
 pub(crate) fn audience<'a>(filter: &'a Filter<'a>, limited: Option<&'a Limited<'a>>) -> Audience<'a> {
-    Audience { filter, rights: limited.map(|limited| limited as &dyn FeedRights) }
+    Audience::new(filter, limited.map(|limited| limited as &dyn FeedRights))
 }
 
 /// Works on a consumer's request, and puts the reply into `work`. A poll that has found nothing and still has time to

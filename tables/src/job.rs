@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
-use seriatim_kv::hosted::{Held, Misses, Postponed, Run, SingleRead, Start};
+use seriatim_kv::hosted::{Held, KeyOwner, Misses, Postponed, Run, SingleRead, Start};
 use seriatim_kv::jobs::JobKey;
 use seriatim_net::{ConnectionId, Grant, Histogram};
 use seriatim_wire::tables::extended::{ExtendedCall, ExtendedReply, Extension};
@@ -221,6 +221,15 @@ impl Request<'_> {
     #[inline]
     pub fn limited(&self) -> Option<Limited<'_>> {
         Limited::of(self.grant.as_deref(), self.skipped_check)
+    }
+
+    /// The set of idempotency keys that the client uses.
+    pub fn owner_of_keys(&self) -> KeyOwner<'_> {
+        let name = self.grant.as_deref().map_or("", |grant| &grant.name);
+        match self.limited() {
+            Some(limited) if limited.shares_idempotency_keys() => KeyOwner { name: "", sees_unowned: true },
+            limited => KeyOwner { name, sees_unowned: limited.is_none() },
+        }
     }
 
     /// Decodes the request again. The decoded form borrows from `body`, and so cannot be stored beside it.

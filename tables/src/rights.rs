@@ -124,9 +124,9 @@ impl<'g> Limited<'g> {
         Err(Failure::new(FailureKind::Forbidden, message))
     }
 
-    /// The name under which the token's idempotency keys are kept apart from those of other clients.
-    pub fn owner_of_keys(self) -> &'g str {
-        if self.makes(RightsCheck::IdempotencyOwner) { &self.grant.name } else { "" }
+    /// Whether the token gets the results of other clients' idempotency keys. That is only so with an injected bug.
+    pub fn shares_idempotency_keys(self) -> bool {
+        !self.makes(RightsCheck::IdempotencyOwner)
     }
 
     fn check_step(self, step: &Step<'_>) -> Result<(), Failure> {

@@ -182,7 +182,7 @@ impl<'h> Stepper<'_, 'h> {
                 Answer::Parts(results)
             }
             Extension::Claim(claim) => {
-                held.claim(self.request.limited().map_or("", Limited::owner_of_keys), claim)?;
+                held.claim(self.request.owner_of_keys(), claim)?;
                 Answer::Plain(Found::Nothing)
             }
             Extension::Manage(manage) => Answer::Managed(held.manage(manage)?),

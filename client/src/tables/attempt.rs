@@ -313,7 +313,7 @@ impl State {
             "only a run with an idempotency key can store a result: use Tables::with_idempotency_key",
         ))?;
         check_size("a result", result.len(), RESULT_BYTES_MAX)?;
-        self.act_extended(&Extension::Claim(Claim { key: &key, result })).map(drop)
+        self.act_extended(&Extension::Claim(Claim { key: &key, fingerprint: None, result })).map(drop)
     }
 
     /// Returns whether the table was created, or was found.

@@ -87,8 +87,8 @@ impl FeedFilter {
         });
         Ok(Filter {
             accepts_drops: self.accepts_drops,
-            skips_copy: false,
             selectors: selectors.collect::<Result<_, _>>()?,
+            ..Filter::default()
         })
     }
 }

@@ -20,16 +20,28 @@ pub struct Audience<'a> {
     pub filter: &'a Filter<'a>,
     /// `None` if the consumer's token is not limited.
     pub rights: Option<&'a dyn FeedRights>,
+    /// Whether the consumer gets nothing of tables, whatever it has asked for.
+    gets_only_messages: bool,
 }
 
-impl Audience<'_> {
+impl<'a> Audience<'a> {
+    /// The part that the filter selects, and that a token with these rights may read.
+    pub fn new(filter: &'a Filter<'a>, rights: Option<&'a dyn FeedRights>) -> Audience<'a> {
+        Audience { filter, rights, gets_only_messages: false }
+    }
+
+    /// The same without any table.
+    pub(super) fn only_messages(self) -> Audience<'a> {
+        Audience { gets_only_messages: true, ..self }
+    }
+
     /// Whether the consumer gets every change and message.
     pub fn gets_everything(&self) -> bool {
-        self.filter.selectors.is_empty() && self.rights.is_none()
+        self.filter.selectors.is_empty() && self.rights.is_none() && !self.gets_only_messages
     }
 
     pub(super) fn may_read(&self, table: &str) -> bool {
-        self.rights.is_none_or(|rights| rights.may_read(table))
+        !self.gets_only_messages && self.rights.is_none_or(|rights| rights.may_read(table))
     }
 
     pub(super) fn gets_change(&self, change: &Change) -> bool {

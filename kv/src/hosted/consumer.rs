@@ -13,13 +13,16 @@
 //! pointers, so no change is delivered twice, and the copy has no own rows. A counter is always copied, without the
 //! consumer's own part of its sum (`own_sums.rs`).
 //!
+//! **Earlier messages** are in no table. So before its first copy, a new consumer gets the messages that the history still
+//! has. Its record then starts at the beginning of the feed, while its holder starts at the end, as that of any other consumer.
+//!
 //! **The holder** keeps the feed's entries for the consumer. It is acknowledged only up to a committed record, or past
 //! entries that hold nothing for the consumer. Writing the record for such entries would add a further entry, without
 //! end. So a finished copy resumes at the holder if that is further than the record. The holder has a name of its own,
 //! which [`Db::follow`] refuses, so that no plain follower moves the holder.
 //!
 //! **The size of the work** follows what the function has needed so far (`pace.rs`, `assignment.rs`). A commit that is too
-//! much for one transaction comes in pieces (`take/split.rs`).
+//! much for one transaction is a failure, or comes in pieces if the consumer has asked for that (`take/split.rs`).
 //!
 //! **A restart** (`restart.rs`) empties the tables of the consumer's effects, and begins another first copy. The consumer
 //! owns these tables from its start (`claim.rs`), so they have no rows of other programs.
@@ -95,7 +98,7 @@ pub struct WorkRequest<'a> {
     pub rebuilt: &'a [&'a str],
     /// The position up to which an earlier call for the same request has found no work.
     pub idle_at: Option<FeedPosition>,
-    /// Empty if the client knows neither pieces nor tickets. A [ticket](ConsumerWork::ticket) says that the effects of that
+    /// Empty if the client knows no tickets. A [ticket](ConsumerWork::ticket) says that the effects of that
     /// work were too large, and any other bytes say nothing.
     pub cursor: &'a [u8],
 }
@@ -105,8 +108,18 @@ impl WorkRequest<'_> {
         self.batch.min(ITEMS_MAX as u64) as usize
     }
 
-    fn takes_pieces(&self) -> bool {
+    fn knows_tickets(&self) -> bool {
         !self.cursor.is_empty()
+    }
+
+    /// The failure of a consumer that does not accept pieces, at a commit that is too much for one transaction.
+    fn needs_pieces(&self, position: FeedPosition) -> Error {
+        Error::argument(format!(
+            "the commit at {position} is too much for one transaction of consumer {}, and none of its effects were \
+             committed: raise the lifetime if the function was too slow, or pass the option `pieces` if the function can \
+             handle a commit in several transactions",
+            quote(self.name)
+        ))
     }
 }
 
@@ -226,8 +239,13 @@ impl Host {
         self.check_named_tables(request, &held.tx)?;
         let filter = request.audience.filter;
         let is_copying = !stored.uncopied.is_empty();
-        let mut follower = Follower::resume(self.db.clone(), holder, stored.position, !is_copying)?;
-        if let Some(idle_at) = request.idle_at.filter(|_| !is_copying) {
+        let is_starting = is_copying || stored.earlier_messages_to.is_some();
+        let held_from =
+            FeedPosition { csn: stored.earlier_messages_to.unwrap_or(stored.position.csn), ..stored.position };
+        let mut follower = Follower::resume(self.db.clone(), holder, held_from, !is_starting)?;
+        if stored.earlier_messages_to.is_some() {
+            follower.move_to(FeedPosition { csn: stored.position.csn, ..follower.position() });
+        } else if let Some(idle_at) = request.idle_at.filter(|_| !is_copying) {
             follower.skip_to(idle_at);
         }
         let pace = self.consumers.paces.of(stored.started);
@@ -236,6 +254,12 @@ impl Host {
         let mut record = stored.clone();
         let Taken { commits, piece, of_uncopied_counters, .. } =
             take_commits(&mut follower, &held, request, &mut record, allowance)?;
+        if piece.is_some() && !filter.accepts_pieces {
+            // The next call may come from a function that needs less.
+            pace.lock().forget_split();
+            return Err(request.needs_pieces(commits[0].position));
+        }
+        record.earlier_messages_to.take_if(|end| record.position.csn >= *end);
         let own_sums = OwnSums { consumer: request.name, started: record.started };
         own_sums.follow(&mut held, &of_uncopied_counters)?;
         let mut copied = None;
@@ -244,7 +268,7 @@ impl Host {
             let may_read = |table: &str| request.audience.may_read(table);
             let rows = CopiedRows::read(&held, &mut record, filter, may_read, rows_max)?.rows;
             let rows = own_sums.subtract(&mut held, stored, rows)?;
-            copied = (!rows.is_empty()).then(|| copied_rows(record.position, rows));
+            copied = (!rows.is_empty()).then(|| copied_rows(unused_position(record.position, &commits), rows));
         }
         if is_copying && record.uncopied.is_empty() {
             // Parts are left over only from a table that was dropped during the copy, or that may no longer be read.
@@ -253,7 +277,7 @@ impl Host {
         // A consumer that has only passed over a part of a long backlog must not take the reply for the end of the feed.
         let is_at_end = follower.is_at_end() && record.position.csn >= follower.position().csn;
         let has_caught_up = record.position.csn >= held.csn() || is_at_end;
-        let is_idle = commits.is_empty() && !is_copying && has_caught_up;
+        let is_idle = commits.is_empty() && !is_starting && has_caught_up;
         let position = record.position;
         // The stored record may name a timeline that a restore has made the feed forget.
         let committed = FeedPosition { csn: stored.position.csn, ..position };
@@ -264,18 +288,11 @@ impl Host {
         write_record(&mut held, request.name, &record)?;
         held.is_of_consumer = true;
         held.rebuilt = RebuiltTables::of(request.rebuilt);
-        if piece.is_some_and(|piece| piece.number == 1) {
-            tracing::warn!(
-                consumer = request.name,
-                position = %commits[0].position,
-                "a commit is too much for one transaction of a consumer, which gets it in pieces: write smaller commits if its effects must appear together"
-            );
-        }
         let mut work = ConsumerWork { commits, piece, copied, ..ConsumerWork::empty(None, position) };
-        let unit = work.unit(place, request.takes_pieces());
+        let unit = work.unit(place, request.knows_tickets());
         if unit.items() > 0 {
             let assignment = Assignment::new(pace, unit, allowance.round, &held);
-            work.ticket = assignment.ticket().filter(|_| request.takes_pieces());
+            work.ticket = assignment.ticket().filter(|_| request.knows_tickets());
             run.assignment = Some(Box::new(assignment));
         }
         Ok(ConsumerWork { held: Some(held), ..work })
@@ -300,7 +317,10 @@ impl Host {
             // Another process has just started the consumer.
             return Ok(ConsumerWork::empty(Some(held), position));
         }
-        let record = Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied);
+        let mut record = Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied);
+        if filter.selects_messages() && !filter.skips_copy {
+            record = record.with_earlier_messages();
+        }
         write_record(&mut held, request.name, &record)?;
         Ok(ConsumerWork::empty(Some(held), position))
     }
@@ -392,6 +412,19 @@ fn hash_of_selectors(filter: &Filter<'_>) -> u64 {
     let mut bytes = Vec::new();
     Filter { selectors, ..Filter::default() }.put(&mut bytes);
     ChangeId::of(&bytes).0
+}
+
+/// The latest position up to `end` that none of these commits has. A function may file its effects under each commit's
+/// position, so the rows of a first copy need a position of their own. The consumer's previous transaction has committed after
+/// all earlier work, and is not among the commits, so the result is later than every position of earlier work.
+fn unused_position(end: FeedPosition, commits: &[Committed]) -> FeedPosition {
+    let mut position = end;
+    for commit in commits.iter().rev() {
+        if commit.position.csn == position.csn {
+            position.csn.0 -= 1;
+        }
+    }
+    position
 }
 
 /// Rows of a first copy in the form of a commit.

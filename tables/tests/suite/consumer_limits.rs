@@ -1,7 +1,10 @@
 //! Consumers whose work is too much for one transaction, as the server sees them.
 
+use std::collections::BTreeSet;
+use std::path::Path;
+
 use seriatim_core::WritePointer;
-use seriatim_kv::{FollowOptions, StoreName, Table};
+use seriatim_kv::{Db, FollowOptions, StoreName, Table};
 use seriatim_wire::tables::extended::{
     Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Piece, Selector,
 };
@@ -9,7 +12,7 @@ use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, Follow, F
 
 use crate::support::{Peer, Served};
 
-/// The cursors of a client of release d8ee047b, and of a client that knows pieces.
+/// The cursors of a client that knows neither tickets nor pieces, and of a client that knows both.
 const OLD: &[u8] = b"";
 const NEW: &[u8] = b"-";
 
@@ -17,16 +20,22 @@ struct Work {
     tx: WritePointer,
     /// The key of each change, and the payload of each message.
     items: Vec<String>,
+    /// The position of each commit.
+    positions: Vec<String>,
     piece: Option<Piece>,
     ticket: Vec<u8>,
 }
 
 fn ask(peer: &mut Peer, cursor: &[u8]) -> Result<Option<Work>, Failure> {
+    ask_with(peer, cursor, Filter { accepts_pieces: cursor != OLD, ..Filter::default() })
+}
+
+fn ask_with(peer: &mut Peer, cursor: &[u8], flags: Filter<'_>) -> Result<Option<Work>, Failure> {
     let selectors = vec![Selector::Prefix("a", b""), Selector::Prefix("z", b""), Selector::Topic("topic")];
     let consume = Consume { begin: Begin::default(), batch: 128, rebuilt: Vec::new() };
     let request = ExtendedCall {
         call: Call::Follow(Follow { holder: "c", cursor, action: FollowAction::Poll(0) }),
-        extension: Extension::Consume(Filter { selectors, ..Filter::default() }, consume),
+        extension: Extension::Consume(Filter { selectors, ..flags }, consume),
     };
     peer.send_extended(&request);
     let body = peer.receive().unwrap();
@@ -37,7 +46,8 @@ fn ask(peer: &mut Peer, cursor: &[u8]) -> Result<Option<Work>, Failure> {
         other => panic!("{other:?}"),
     });
     let piece = if let [(_, Effect::Piece(piece))] = commits[..] { Some(piece) } else { None };
-    Ok(tx.map(|tx| Work { tx, items: items.collect(), piece, ticket: ticket.to_vec() }))
+    let positions = commits.iter().map(|(commit, _)| commit.position.to_string()).collect();
+    Ok(tx.map(|tx| Work { tx, items: items.collect(), positions, piece, ticket: ticket.to_vec() }))
 }
 
 fn next(peer: &mut Peer, cursor: &[u8]) -> Work {
@@ -52,6 +62,15 @@ fn finish(peer: &mut Peer, cursor: &[u8]) -> Vec<Vec<String>> {
         all.extend((!work.items.is_empty()).then_some(work.items));
     }
     all
+}
+
+/// Commits a new consumer's first record, and its search of a feed without earlier messages.
+fn start(peer: &mut Peer) {
+    for _ in 0..2 {
+        let work = next(peer, NEW);
+        assert!(work.items.is_empty());
+        peer.commit(work.tx, &[]).unwrap();
+    }
 }
 
 /// Gives up the next work as a client does whose writes are over the limit, and returns the work after that.
@@ -95,8 +114,7 @@ fn restarted_consumer_gets_less_of_its_first_copy() {
     let (served, keys) = (Served::start(), names(30));
     let mut peer = served.connect();
     peer.write(&Vec::from_iter(keys.iter().map(|key| put(key)))).unwrap();
-    let start = next(&mut peer, OLD);
-    peer.commit(start.tx, &[]).unwrap();
+    start(&mut peer);
     assert_eq!(next(&mut peer, OLD).items.len(), 16);
     drop(peer);
     seriatim_kit::wait_until("the end of the connection", || served.counts.abandoned.get() == 1);
@@ -119,9 +137,9 @@ fn pieces_go_on_at_another_server_and_count_once() {
     peer.write(&[put("later")]).unwrap();
 
     let format = || served.db.run(|tx| tx.get(&Table::new("seriatim.consumers"), b"c")).unwrap().unwrap()[0];
-    assert_eq!(format(), 2, "release d8ee047b must refuse the record");
+    assert_eq!(format(), 2);
     let refusal = ask(&mut peer, OLD).err().unwrap();
-    assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("upgrade the client"), "{refusal:?}");
+    assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("`pieces`"), "{refusal:?}");
 
     let (lost, won) = (next(&mut peer, NEW), next(&mut rival, NEW));
     assert_eq!((lost.items.concat(), won.items.concat()), ("234m1".into(), "2".into()));
@@ -140,12 +158,9 @@ fn pieces_during_a_first_copy_repeat_no_row() {
     let mut peer = served.connect();
     peer.write(&Vec::from_iter(keys.iter().map(|key| put(key)))).unwrap();
     peer.write(&[Write::Add("z", b"counter", 1)]).unwrap();
-    let mut got = Vec::new();
-    for _ in 0..2 {
-        let work = next(&mut peer, NEW);
-        peer.commit(work.tx, &[]).unwrap();
-        got.extend(work.items);
-    }
+    start(&mut peer);
+    let Work { tx, items: got, .. } = next(&mut peer, NEW);
+    peer.commit(tx, &[]).unwrap();
     // The first key is copied already, and the counter is left to the copy.
     peer.write(&[put("000"), put("018"), put("new"), Write::Add("z", b"counter", 1)]).unwrap();
     let whole = overflow(&mut peer);
@@ -172,4 +187,85 @@ fn operator_can_skip_the_rest_of_a_split_commit() {
     operator.acknowledge(served.db.follow(FollowOptions::default()).unwrap().position()).unwrap();
     peer.write(&[put("3"), put("4")]).unwrap();
     assert_eq!(finish(&mut peer, OLD), [["3", "4"]]);
+}
+
+#[test]
+fn commit_is_split_only_for_a_consumer_that_asks() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    finish(&mut peer, NEW);
+    peer.write(&[put("1"), put("2")]).unwrap();
+    for _ in 0..2 {
+        let whole = ask_with(&mut peer, NEW, Filter::default()).unwrap().unwrap();
+        assert_eq!((whole.items.concat(), whole.piece), ("12".into(), None));
+        peer.step(Target::Open(whole.tx), &[], Action::Abort).unwrap();
+        let refusal = ask_with(&mut peer, &whole.ticket, Filter::default()).err().unwrap();
+        assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("`pieces`"), "{refusal:?}");
+    }
+    assert_eq!(overflow(&mut peer).piece, Some(Piece { number: 1, is_last: false }));
+}
+
+#[test]
+fn rows_of_a_first_copy_have_positions_of_their_own() {
+    let (served, keys) = (Served::start(), names(100));
+    let mut peer = served.connect();
+    peer.write(&Vec::from_iter(keys.iter().map(|key| put(key)))).unwrap();
+    start(&mut peer);
+    let mut positions = Vec::new();
+    for _ in 0..2 {
+        peer.write(&[put("000")]).unwrap();
+        let work = next(&mut peer, NEW);
+        peer.commit(work.tx, &[]).unwrap();
+        positions.extend(work.positions);
+    }
+    assert_eq!(BTreeSet::from_iter(&positions).len(), 4, "two commits and two parts of the copy: {positions:?}");
+}
+
+/// A database with a history, in which three messages lie between changes, a drop and rows that are still there.
+fn with_earlier_messages(directory: &Path) -> Served {
+    let db = Db::open(directory).unwrap();
+    db.init_logged().unwrap();
+    let served = Served::of(db);
+    let mut peer = served.connect();
+    peer.write(&[put("dropped"), Write::Emit("topic", b"m1"), Write::Emit("topic", b"m2")]).unwrap();
+    served.db.drop_table("a").unwrap();
+    peer.write(&[put("row"), Write::Emit("other", b"left out"), Write::Emit("topic", b"m3")]).unwrap();
+    served
+}
+
+#[test]
+fn new_consumer_gets_earlier_messages_and_then_its_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let served = with_earlier_messages(directory.path());
+    let mut peer = served.connect();
+    let first = next(&mut peer, NEW);
+    peer.commit(first.tx, &[]).unwrap();
+    peer.write(&[put("later"), Write::Emit("topic", b"m4")]).unwrap();
+    assert_eq!(finish(&mut peer, NEW).concat(), ["m1", "m2", "m3", "later", "m4", "row"]);
+}
+
+#[test]
+fn earlier_messages_can_come_in_pieces() {
+    let directory = tempfile::tempdir().unwrap();
+    let served = with_earlier_messages(directory.path());
+    let mut peer = served.connect();
+    let first = next(&mut peer, NEW);
+    peer.commit(first.tx, &[]).unwrap();
+    let whole = overflow(&mut peer);
+    peer.step(Target::Open(whole.tx), &[], Action::Abort).unwrap();
+    let piece = next(&mut peer, &whole.ticket);
+    assert_eq!((piece.items.concat(), piece.piece), ("m1".into(), Some(Piece { number: 1, is_last: false })));
+    peer.commit(piece.tx, &[]).unwrap();
+    assert_eq!(finish(&mut peer, NEW).concat(), ["m2", "m3", "row"]);
+}
+
+#[test]
+fn consumer_without_a_first_copy_starts_at_the_end() {
+    let directory = tempfile::tempdir().unwrap();
+    let served = with_earlier_messages(directory.path());
+    let mut peer = served.connect();
+    let first = ask_with(&mut peer, NEW, Filter { skips_copy: true, ..Filter::default() }).unwrap().unwrap();
+    peer.commit(first.tx, &[]).unwrap();
+    peer.write(&[Write::Emit("topic", b"m4")]).unwrap();
+    assert_eq!(finish(&mut peer, NEW), [["m4"]]);
 }

@@ -5,6 +5,7 @@ mod consumer_limits;
 mod consumers;
 mod failures;
 mod full_log;
+mod idempotency;
 mod jobs;
 mod limits;
 mod reads;

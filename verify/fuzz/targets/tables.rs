@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_fuzz::{begin_with, check_written, within};
 use seriatim_wire::tables::extended::{
-    Answer, Claim, Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Lease, Leased,
+    Answer, Claim, Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, Fingerprint, FollowAnswer, Lease, Leased,
     Manage, ManageAction, Part, PartResult, QueuedJob, Selection, Selector, Timing, Watch,
 };
 use seriatim_wire::tables::jobs::{
@@ -64,7 +64,7 @@ fn extended_seeds() -> Vec<Vec<u8>> {
         PartResult::Count(3, "BBBB".into()),
     ];
     let selectors = vec![Selector::Prefix("t", b"a"), Selector::Tuple("t", b"\x14"), Selector::Topic("m")];
-    let filter = Filter { accepts_drops: true, skips_copy: false, selectors };
+    let filter = Filter { accepts_drops: true, skips_copy: false, accepts_pieces: true, selectors };
     let commit = Commit { position: "p".into(), tx, at_ms: 1, label: "l", writes: Vec::new() };
     let create = ManageAction::Create { is_counters: false, time_to_live_ms: Some(9) };
     let lease = Lease { queue: "q", lease_ms: NonZeroU64::MIN, attempts_max: 3 };
@@ -75,7 +75,7 @@ fn extended_seeds() -> Vec<Vec<u8>> {
     let all = [
         (step(Action::Write, Extension::Query(parts)), answer(Answer::Parts(results))),
         (
-            step(Action::Write, Extension::Claim(Claim { key: b"k", result: b"r" })),
+            step(Action::Write, Extension::Claim(Claim { key: b"k", fingerprint: Some(Fingerprint::Run(7)), result: b"r" })),
             ExtendedReply::Transaction(Err(repeated)),
         ),
         (step(Action::Write, Extension::Manage(Manage { table: "t", action: create })), answer(Answer::Managed(true))),

@@ -4,16 +4,19 @@
 //! therefore a plain [`Call`], which says which transaction or consumer the request belongs to, and an [`Extension`]
 //! with everything that a plain request cannot say.
 
+mod claim;
 mod filter;
 mod jobs;
 mod query;
 mod replies;
 
+pub use claim::{Claim, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, RESULT_BYTES_MAX};
 pub use filter::{Filter, SELECTORS_MAX, Selector};
 pub use jobs::{Lease, Leased, QueuedJob};
 pub use query::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
 pub use replies::{Answer, Effect, ExtendedReply, FollowAnswer, Piece};
 
+use self::claim::{CLAIM, CLAIM_WITH_FINGERPRINT};
 use super::TableOp;
 use super::jobs::JobStep;
 use super::requests::{Action, Begin, Call, Follow, FollowAction, SpareKeys, Step, Target, check_flags};
@@ -25,13 +28,7 @@ use crate::feed::{put_option, take_option};
 use crate::frame::Frame;
 use crate::stores::take_bool;
 
-/// The longest idempotency key.
-pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-/// The longest result that is kept with an idempotency key.
-pub const RESULT_BYTES_MAX: usize = 64 << 10;
-
 const QUERY: u8 = 7;
-const CLAIM: u8 = 8;
 const MANAGE: u8 = 9;
 const LEASE: u8 = 10;
 const CONSUME: u8 = 5;
@@ -71,15 +68,6 @@ pub enum Extension<'a> {
     Watch(Watch<'a>),
     /// After the step's writes, acts on a job queue.
     Job(JobStep<'a>),
-}
-
-/// The claim of an idempotency key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Claim<'a> {
-    /// The idempotency key.
-    pub key: &'a [u8],
-    /// The bytes that a later claim of the key gets in its failure.
-    pub result: &'a [u8],
 }
 
 /// A change of a whole table.
@@ -193,7 +181,7 @@ fn take_step<'a>(reader: &mut Reader<'a>) -> Result<ExtendedCall<'a>, DecodeErro
     let target = Target::take(reader)?;
     let (action, extension) = match reader.u8()? {
         QUERY => (Action::Write, Extension::Query(Part::take_all(reader)?)),
-        CLAIM => (Action::Write, Extension::Claim(Claim { key: reader.blob()?, result: reader.blob()? })),
+        code @ (CLAIM | CLAIM_WITH_FINGERPRINT) => (Action::Write, Extension::Claim(Claim::take(code, reader)?)),
         MANAGE => (Action::Write, Extension::Manage(Manage::take(reader)?)),
         LEASE => (Action::Write, Extension::Lease(Lease::take(reader)?)),
         code if JobStep::has_code(code) => (Action::Write, Extension::Job(JobStep::take(code, reader)?)),
@@ -216,11 +204,7 @@ fn put_step(step: &Step<'_>, extension: &Extension<'_>, body: &mut Vec<u8>) {
                 part.put(body);
             }
         }
-        Extension::Claim(claim) => {
-            body.push(CLAIM);
-            put_blob(body, claim.key);
-            put_blob(body, claim.result);
-        }
+        Extension::Claim(claim) => claim.put(body),
         Extension::Manage(manage) => {
             body.push(MANAGE);
             manage.put(body);

@@ -51,6 +51,8 @@ pub enum FailureKind {
     Unsupported,
     /// A transaction with the same idempotency key has committed before, with this result.
     Repeated(Vec<u8>),
+    /// A transaction has committed the same idempotency key for another request.
+    KeyReused,
 }
 
 /// A lost conflict.
@@ -99,6 +101,7 @@ impl FailureKind {
             FailureKind::Forbidden => 9,
             FailureKind::Unsupported => 10,
             FailureKind::Repeated(_) => 11,
+            FailureKind::KeyReused => 12,
         }
     }
 }
@@ -161,6 +164,7 @@ impl Failure {
             9 => FailureKind::Forbidden,
             10 => FailureKind::Unsupported,
             11 => FailureKind::Repeated(reader.blob()?.to_vec()),
+            12 => FailureKind::KeyReused,
             _ => FailureKind::Store,
         };
         Ok(Failure { kind, is_retryable: flags & RETRYABLE != 0, is_at_once: flags & AT_ONCE != 0, pause_ms, message })

@@ -2,8 +2,8 @@
 //!
 //! - After a commit, the next work is sized to take a quarter of the lifetime and to have small effects.
 //! - After a failure, the server cannot tell which commit was the cause, so it hands out that batch one commit at a time.
-//! - A commit that has failed alone, by its size or twice by its time, is split into pieces (`take/split.rs`). An error of the
-//!   function, a conflict or a crash never splits a commit, because the same commit may succeed whole next time.
+//! - A commit that has failed alone, by its size or twice by its time, is split into pieces (`take/split.rs`), if the
+//!   consumer accepts pieces. An error of the function, a conflict or a crash never splits a commit, because the same commit may succeed whole next time.
 //!
 //! A pace is only advice, which each table server keeps in its memory. The consumer's record alone says which effects have
 //! happened, so a pace that is lost or wrong costs only failed attempts. No lock is held during I/O.
@@ -137,7 +137,7 @@ impl Pace {
         // turns, and must not start the count of overruns anew each time.
         if !self.lifetimes_ms.contains(&lifetime_ms) && self.lifetimes_ms.len() < LIFETIMES_MAX {
             self.lifetimes_ms.push(lifetime_ms);
-            (self.overruns, self.split) = (0, None);
+            self.forget_split();
         }
         if let Some(unit) = too_large {
             self.note_failure(unit, self.round, Cause::TooLarge);
@@ -147,6 +147,11 @@ impl Pace {
         }
         let items = if self.singles > 0 { 1 } else { self.items };
         Allowance { items, of_piece: self.of_piece, split: self.split, round: self.round }
+    }
+
+    /// Gives the commit that has failed alone another chance to succeed whole.
+    pub fn forget_split(&mut self) {
+        (self.overruns, self.split) = (0, None);
     }
 
     pub fn note_failure(&mut self, unit: Unit, round: u64, cause: Cause) {
@@ -168,7 +173,7 @@ impl Pace {
         self.singles = self.singles.max(unit.commits.min(ITEMS_MAX));
         if unit.of_piece > 0 && cause == Cause::Unfinished {
             // The function may refuse pieces. Its next version gets the commit whole, unless a piece has committed.
-            (self.overruns, self.split) = (0, None);
+            self.forget_split();
         }
         let Some(commit) = unit.splittable else { return };
         self.overruns += u32::from(cause == Cause::TooSlow);

@@ -1,7 +1,8 @@
 //! The stored state of a consumer, which is the value of the consumer's name in an internal table.
 //!
 //! ```text
-//! record = 01, or between two pieces of a commit: 02 · pieces that are done u64 · items that are done u64
+//! record = [03 · the commit up to which the consumer gets only messages, u64]
+//!          01, or between two pieces of a commit: 02 · pieces that are done u64 · items that are done u64
 //!          writes, as `put_write` encodes them:
 //!          position text → hash of the selectors u64 · pointer of the consumer's first transaction u64
 //!          the last key that was copied of the first uncopied table → empty, or no value before that table's first row
@@ -9,8 +10,6 @@
 //!          for each table that a restart has to empty: name → 02
 //!          for each table that a new consumer has to claim: name → 03
 //! ```
-//!
-//! Release `d8ee047b` refuses the form 02. It would otherwise repeat the effects of the pieces that are done.
 
 use std::collections::VecDeque;
 
@@ -23,6 +22,7 @@ use crate::store::StoreError;
 
 const BETWEEN_COMMITS: u8 = 1;
 const BETWEEN_PIECES: u8 = 2;
+const AT_EARLIER_MESSAGES: u8 = 3;
 const TO_EMPTY: u8 = 2;
 const TO_CLAIM: u8 = 3;
 /// The hash of the selectors in a lost record.
@@ -35,6 +35,9 @@ pub(super) struct Record {
     pub position: FeedPosition,
     /// Set if the consumer has had a part of the commit that directly follows `position`.
     pub unfinished: Option<Unfinished>,
+    /// The end of the feed at the consumer's start, until `position` has reached that commit. Of the commits up to there, the
+    /// consumer gets only the messages, because the first copy has their changes.
+    pub earlier_messages_to: Option<CommitNumber>,
     /// A hash of the selectors with which the consumer has started.
     pub selectors: u64,
     /// The transaction that has created the record. All the consumer's other transactions have higher pointers.
@@ -74,6 +77,7 @@ impl Record {
         Record {
             position,
             unfinished: None,
+            earlier_messages_to: None,
             selectors,
             started,
             uncopied: uncopied.into(),
@@ -81,6 +85,12 @@ impl Record {
             to_empty: Vec::new(),
             to_claim: Vec::new(),
         }
+    }
+
+    /// The same first record for a consumer that begins with the messages of all earlier commits.
+    pub fn with_earlier_messages(self) -> Record {
+        let position = FeedPosition { csn: CommitNumber(0), ..self.position };
+        Record { position, earlier_messages_to: Some(self.position.csn), ..self }
     }
 
     /// The record with which a consumer starts over (`restart.rs`).
@@ -150,12 +160,16 @@ impl Record {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = match self.unfinished {
-            None => vec![BETWEEN_COMMITS],
-            Some(Unfinished { pieces, items }) => {
-                [&[BETWEEN_PIECES][..], &pieces.to_be_bytes(), &(items as u64).to_be_bytes()].concat()
-            }
-        };
+        let mut out = Vec::new();
+        if let Some(end) = self.earlier_messages_to {
+            out.push(AT_EARLIER_MESSAGES);
+            out.extend(end.0.to_be_bytes());
+        }
+        out.push(if self.unfinished.is_some() { BETWEEN_PIECES } else { BETWEEN_COMMITS });
+        if let Some(Unfinished { pieces, items }) = self.unfinished {
+            out.extend(pieces.to_be_bytes());
+            out.extend((items as u64).to_be_bytes());
+        }
         let numbers = [self.selectors.to_be_bytes(), self.started.0.to_be_bytes()].concat();
         put_write(&mut out, self.position.to_string().as_bytes(), Some(&numbers));
         match &self.copied_to {
@@ -179,6 +193,13 @@ impl Record {
     }
 
     fn parse(bytes: &[u8]) -> Option<Record> {
+        let (earlier_messages_to, bytes) = match bytes.split_first()? {
+            (&AT_EARLIER_MESSAGES, rest) => {
+                let (end, rest) = rest.split_first_chunk()?;
+                (Some(CommitNumber(u64::from_be_bytes(*end))), rest)
+            }
+            _ => (None, bytes),
+        };
         let (unfinished, writes) = match bytes.split_first()? {
             (&BETWEEN_COMMITS, writes) => (None, writes),
             (&BETWEEN_PIECES, rest) => {
@@ -207,6 +228,7 @@ impl Record {
         Some(Record {
             position: str::from_utf8(position).ok()?.parse().ok()?,
             unfinished,
+            earlier_messages_to,
             selectors: u64::from_be_bytes(*selectors),
             started: WritePointer(u64::from_be_bytes(*started)),
             uncopied,

@@ -5,7 +5,7 @@ mod split;
 use std::time::{Duration, Instant};
 
 use seriatim_core::CommitNumber;
-use seriatim_core::feed::FeedPosition;
+use seriatim_core::feed::{FeedError, FeedPosition};
 use seriatim_core::text::quote;
 use seriatim_wire::tables::PAGE_BYTES;
 use seriatim_wire::tables::extended::Piece;
@@ -65,36 +65,44 @@ pub(super) fn take_commits(
     let began = Instant::now();
     // The transaction must have time left to commit the position that it has reached.
     let skipping_max = SKIPPING_MAX.min(held.deadline().saturating_duration_since(began) / 4);
-    let snapshot = held.csn();
+    let (last, audience) = match record.earlier_messages_to {
+        Some(end) => (end, request.audience.only_messages()),
+        None => (held.csn(), request.audience),
+    };
     let batch = request.batch().min(allowance.items);
     let split_commits = &held.host.consumers.split_commits;
     let mut taken = Taken::default();
     // Another process may have acknowledged the holder beyond this snapshot. The record must not go back either.
     let reached = |follower: &Follower, record: &Record| {
         let position = follower.position();
-        FeedPosition { csn: position.csn.min(snapshot).max(record.position.csn), ..position }
+        FeedPosition { csn: position.csn.min(last).max(record.position.csn), ..position }
     };
     record.advance(reached(follower, record));
-    let split = record.unfinished_commit().or(allowance.split.filter(|_| request.takes_pieces()));
-    while record.position.csn < snapshot && taken.commits.len() < batch && taken.bytes < PAGE_BYTES {
+    let split = record.unfinished_commit().or(allowance.split);
+    while record.position.csn < last && taken.commits.len() < batch && taken.bytes < PAGE_BYTES {
         let mut previous = follower.position();
         request.check_can_resume(record)?;
         if taken.commits.is_empty()
-            && split.is_some_and(|split| split <= snapshot)
+            && split.is_some_and(|split| split <= last)
             && let Some(commit) = split_commits.next_after(previous).filter(|it| Some(it.position.csn) == split)
         {
-            take_piece(&commit, request.audience, record, allowance.of_piece, &mut taken);
+            take_piece(&commit, audience, record, allowance.of_piece, &mut taken);
             return Ok(taken);
         }
         let page = match follower.poll(Duration::ZERO) {
             Ok(page) => page,
             // The consumer gets these commits first, and its next request meets the error again.
             Err(_) if !taken.commits.is_empty() => break,
+            // These commits are from before the consumer, and their messages have expired from the history.
+            Err(Error::Feed(FeedError::BeforeTail { start })) if record.earlier_messages_to.is_some() => {
+                follower.move_to(FeedPosition { csn: start.csn, ..previous });
+                Vec::new()
+            }
             Err(error) => return Err(error),
         };
         for mut commit in page {
             let position = commit.position;
-            if position.csn > snapshot {
+            if position.csn > last {
                 break;
             }
             debug_assert!(position.csn > record.position.csn, "the consumer's record goes back");
@@ -102,18 +110,18 @@ pub(super) fn take_commits(
             let is_own = commit.consumer.as_deref() == Some(request.name.as_bytes());
             if Some(position.csn) == split && taken.commits.is_empty() && !is_own && commit.cleared.is_none() {
                 let commit = split_commits.keep(previous, commit);
-                take_piece(&commit, request.audience, record, allowance.of_piece, &mut taken);
+                take_piece(&commit, audience, record, allowance.of_piece, &mut taken);
                 return Ok(taken);
             }
             previous = position;
-            if !request.audience.narrow(&mut commit) {
+            if !audience.narrow(&mut commit) {
                 continue;
             }
             if is_own {
                 taken.leave_to_copy(&mut commit, record, true);
                 continue;
             }
-            let is_refused = request.audience.check_cleared(&commit);
+            let is_refused = audience.check_cleared(&commit);
             if taken.commits.len() >= batch || (is_refused.is_err() && !taken.commits.is_empty()) {
                 record.advance(before(position));
                 return Ok(taken);
@@ -140,12 +148,11 @@ pub(super) fn take_commits(
 impl WorkRequest<'_> {
     /// Fails if the next work is the rest of a commit, which the client's function would take for a whole commit.
     fn check_can_resume(&self, record: &Record) -> Result<(), Error> {
-        if record.unfinished.is_none() || self.takes_pieces() {
+        if record.unfinished.is_none() || self.audience.filter.accepts_pieces {
             return Ok(());
         }
         Err(Error::argument(format!(
-            "consumer {} is getting a large commit in pieces, which this client does not know: upgrade the client, or \
-             start it again once a newer process of the consumer has finished that commit",
+            "consumer {} has had the first pieces of a large commit: pass the option `pieces` to get the others",
             quote(self.name)
         )))
     }

@@ -17,7 +17,7 @@ use seriatim_wire::tables::store_calls::{StorePiece, decode_answer};
 use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, Follow, FollowAction, TableOp, Target, Write};
 
 use super::site::{Caller, Consumer, DAMAGED_KEY, SECRET, Shown};
-use crate::support::{ascending, keys, new, once, whole};
+use crate::support::{Served, ascending, keys, new, once, whole};
 
 /// The result of a request, or `None` if it was refused as a missing right must be. Panics at any other failure.
 #[track_caller]
@@ -87,10 +87,12 @@ pub fn lists_failed_jobs(caller: &mut Caller<'_>, queue: &str) -> bool {
 }
 
 pub fn meets_anothers_idempotency_key(caller: &mut Caller<'_>) -> bool {
-    let claim = || Extension::Claim(Claim { key: caller.own_key.as_bytes(), result: SECRET.as_bytes() });
-    let mut owner = caller.site.caller("client");
-    let (tx, _) = owner.peer.extended(new(), Action::Write, claim()).unwrap();
-    owner.peer.commit(tx, &[]).unwrap();
+    let claim =
+        || Extension::Claim(Claim { key: caller.own_key.as_bytes(), fingerprint: None, result: SECRET.as_bytes() });
+    let without_tokens = Served::of(caller.site.served.db.clone());
+    let mut owner = without_tokens.connect();
+    let (tx, _) = owner.extended(new(), Action::Write, claim()).unwrap();
+    owner.commit(tx, &[]).unwrap();
     let claim = claim();
     caller
         .peer
@@ -99,7 +101,7 @@ pub fn meets_anothers_idempotency_key(caller: &mut Caller<'_>) -> bool {
 }
 
 pub fn claims(caller: &mut Caller<'_>) -> bool {
-    let claim = Extension::Claim(Claim { key: b"never committed", result: b"" });
+    let claim = Extension::Claim(Claim { key: b"never committed", fingerprint: None, result: b"" });
     granted(caller.peer.extended(new(), Action::Write, claim)).is_some()
 }
 

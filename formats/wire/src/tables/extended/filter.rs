@@ -8,6 +8,7 @@ pub const SELECTORS_MAX: usize = 256;
 
 const ACCEPTS_DROPS: u8 = 1;
 const SKIPS_COPY: u8 = 2;
+const ACCEPTS_PIECES: u8 = 4;
 
 /// The part of the feed that a consumer asks for. The default selects every change and message.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -16,6 +17,8 @@ pub struct Filter<'a> {
     pub accepts_drops: bool,
     /// Whether a new consumer that asks for work starts without a first copy.
     pub skips_copy: bool,
+    /// Whether the consumer handles a commit that comes in pieces. If not, a commit that is too much for it is a failure.
+    pub accepts_pieces: bool,
     /// At most [`SELECTORS_MAX`]. An empty list selects everything.
     pub selectors: Vec<Selector<'a>>,
 }
@@ -62,6 +65,11 @@ impl<'a> Filter<'a> {
             || self.selectors.iter().any(|selector| selector.table() == Some(table) && selector.selects_key(key))
     }
 
+    /// Whether the consumer gets the messages of any topic.
+    pub fn selects_messages(&self) -> bool {
+        self.selectors.is_empty() || self.selectors.iter().any(|selector| selector.table().is_none())
+    }
+
     /// Whether the consumer gets the messages of this topic.
     pub fn selects_topic(&self, topic: &str) -> bool {
         self.selectors.is_empty() || self.selectors.contains(&Selector::Topic(topic))
@@ -69,7 +77,7 @@ impl<'a> Filter<'a> {
 
     pub(super) fn take(reader: &mut Reader<'a>) -> Result<Filter<'a>, DecodeError> {
         let flags = reader.u8()?;
-        if flags & !(ACCEPTS_DROPS | SKIPS_COPY) != 0 {
+        if flags & !(ACCEPTS_DROPS | SKIPS_COPY | ACCEPTS_PIECES) != 0 {
             return Err(DecodeError::UnknownFlags { what: "filter", flags: flags.into() });
         }
         let count = reader.varint()?;
@@ -85,12 +93,21 @@ impl<'a> Filter<'a> {
                 code => return Err(DecodeError::UnknownNumber { what: "selector", code: code.into() }),
             });
         }
-        Ok(Filter { accepts_drops: flags & ACCEPTS_DROPS != 0, skips_copy: flags & SKIPS_COPY != 0, selectors })
+        Ok(Filter {
+            accepts_drops: flags & ACCEPTS_DROPS != 0,
+            skips_copy: flags & SKIPS_COPY != 0,
+            accepts_pieces: flags & ACCEPTS_PIECES != 0,
+            selectors,
+        })
     }
 
     /// Appends the filter to a body.
     pub fn put(&self, body: &mut Vec<u8>) {
-        body.push(u8::from(self.accepts_drops) * ACCEPTS_DROPS + u8::from(self.skips_copy) * SKIPS_COPY);
+        body.push(
+            u8::from(self.accepts_drops) * ACCEPTS_DROPS
+                + u8::from(self.skips_copy) * SKIPS_COPY
+                + u8::from(self.accepts_pieces) * ACCEPTS_PIECES,
+        );
         put_varint(body, self.selectors.len() as u64);
         for selector in &self.selectors {
             let (code, name, prefix) = match *selector {
