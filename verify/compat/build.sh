@@ -1,23 +1,18 @@
 #!/usr/bin/env bash
-# Builds the `seriatim` binary of each release that `run.sh --binaries` runs, unless $SERIATIM_CI_CACHE/releases/COMMIT has it.
-# `build.sh COMMIT` builds one commit, given by its full hash.
+# Builds the `seriatim` binary of the newest release, unless $SERIATIM_CI_CACHE/releases/COMMIT has it.
+# `build.sh COMMIT` builds another commit, given by its full hash.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=verify/compat/releases.sh
 source verify/compat/releases.sh
 
-if (($# == 0)); then
-    for release in "${with_binary[@]}"; do verify/compat/build.sh "$release"; done
-    exit
-fi
-release=$1
+release=${1:-$newest}
 if [ -x "$built/$release/seriatim" ]; then exit 0; fi
 
 tree=target/compat/build/$release
 prepare_build "$release" "$tree"
-# A copied crate is used only if it has the same features. So rustix gets the feature that it has in this tree, and the build
-# includes the workspace and one small example, which turns on the features that the tests ask for.
-sed -i '/^rustix = /s/"time"\]/"time", "use-libc-auxv"]/' "$tree/Cargo.toml"
+# A copied crate is used only if it has the same features. So the build includes the workspace and one small example, which
+# turns on the features that the tests ask for.
 (cd "$tree" && SERIATIM_REVISION=${release:0:12} cargo build --quiet --target-dir target --workspace --bin seriatim --example first)
 
 # The binary gets its name by a rename, so that another run on this machine never finds half of it.

@@ -2,10 +2,8 @@
 
 # The commits of the earlier releases, from the oldest to the newest.
 mapfile -t releases <verify/compat/releases.txt
-# The newest release that knows only layout 1. Its programs may still share stores with those of this tree.
-newest_of_layout_1=d59a238831083d0234f5ab44aafa340853ce1a75
-# The releases whose binaries run beside this tree's.
-with_binary=("$newest_of_layout_1" "${releases[-1]}")
+# Of the other releases, only the stored data has to open.
+newest=${releases[-1]}
 # The folder with the finished binary of each release. It lies outside the clone, because a release never changes.
 built=$(realpath -m "${SERIATIM_CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/seriatim-ci}/releases")
 
@@ -38,6 +36,6 @@ python_of() { # python_of COMMIT ARGUMENTS...
 # The clients' tests take their examples from the pages, and the frames of the protocol from its specification.
 extract_clients() { # extract_clients COMMIT
     local paths
-    mapfile -t paths < <(git ls-tree --name-only "$1" clients docs examples package.json {,formats/}wire)
+    mapfile -t paths < <(git ls-tree --name-only "$1" README.md kv/README.md client/{README,SEQUENCER}.md clients docs examples package.json {,formats/}wire)
     extract "$1" "target/compat/clients/$1" "${paths[@]}"
 }

@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Tests this tree's binaries (SERIATIM_BIN, or target/debug/seriatim) against the earlier releases. README.md explains the tests.
 #
-#   run.sh                                    stored data, names and old clients, with the newest release's examples
-#   run.sh --binaries                         also all older examples, and the tests that run old binaries, which it builds first
+#   run.sh                                    the stored data of all releases, and the newest release's handbook and names
+#   run.sh --binaries                         also that release's own clients and its binary, which it builds first
 #   run.sh [--binaries] RELEASE [TESTS...]    one release, and only the named tests: run.sh fbb9ef8 test_stored.DirectTables
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=verify/compat/releases.sh
 source verify/compat/releases.sh
 
-if [[ ${1:-} == --binaries ]]; then shift; else with_binary=(); fi
+with_binary=false
+if [[ ${1:-} == --binaries ]]; then with_binary=true && shift; fi
 only=${1:-}
 chosen=("${@:2}")
 running=()
@@ -28,19 +29,15 @@ wait_for_tests() {
     running=()
 }
 
-for release in "${with_binary[@]}"; do
-    if [[ $release == "$only"* ]]; then verify/compat/build.sh "$release"; fi
-done
+if $with_binary; then verify/compat/build.sh; fi
 for release in "${releases[@]}"; do
     [[ $release == "$only"* ]] || continue
     extract_clients "$release"
     if ((${#chosen[@]} > 0)); then
         start "$release" "${chosen[@]}"
-    elif [[ $release == "${releases[-1]}" || -n $only ]] || ((${#with_binary[@]} > 0)); then
-        start "$release" test_stored test_programs
     else
-        # Compiling the examples takes a minute for each release.
-        start "$release" test_stored test_programs.OldClients test_programs.Names
+        start "$release" test_stored
+        if [[ $release == "$newest" ]]; then start "$release" test_handbook test_programs.OldClients test_programs.Names; fi
     fi
 done
 if ((${#running[@]} == 0)); then
@@ -49,9 +46,8 @@ if ((${#running[@]} == 0)); then
 fi
 wait_for_tests
 
-for release in "${with_binary[@]}"; do
-    [[ $release == "$only"* && ${#chosen[@]} == 0 ]] || continue
-    for tests in test_newest_{servers,logged,direct}; do start "$release" "$tests"; done
+if $with_binary && [[ $newest == "$only"* && ${#chosen[@]} == 0 ]]; then
+    for tests in test_programs.OldExamples test_newest_{servers,logged,direct}; do start "$newest" "$tests"; done
     wait_for_tests
-done
+fi
 exit "$code"

@@ -6,12 +6,12 @@ writes, so it must not change.
 
 from __future__ import annotations
 
-import contextlib
+import sys
 import unittest
 from typing import Any
 
 import kit
-from processes import wait_until
+from processes import run, wait_until
 
 import seriatim
 
@@ -19,15 +19,13 @@ DAY_SECS = 86_400
 CENTURY_SECS = 36_500 * DAY_SECS
 ORDERS = {b"1": b"lamp", b"2": b"desk", b"3": b"chair"}
 
+# A worker whose process ends while it holds a job. Its arguments are the server's address and the lease.
+CRASHING_WORKER = """
+import os, sys, seriatim
+seriatim.open_tables(sys.argv[1], timeout=60).work("mails", lambda job: os._exit(0), lease=float(sys.argv[2]))
+"""
+
 check = unittest.TestCase()
-
-
-class Crash(BaseException):
-    """Ends a worker while it holds a job. A worker would catch an `Exception`, and go on."""
-
-
-def crash(job: seriatim.Job) -> None:
-    raise Crash
 
 
 def pay(tx: seriatim.TableTransaction) -> None:
@@ -44,6 +42,7 @@ class Services:
     """A connection to a table server, for a `with` block."""
 
     def __init__(self, server: kit.Server) -> None:
+        self.address = server.address
         self.db = seriatim.open_tables(server.address, timeout=60)
 
     def __enter__(self) -> Services:
@@ -73,20 +72,18 @@ class Services:
 
     def fill_queue(self) -> None:
         def has_failed() -> bool:
-            self.db.work("mails", crash, attempts=1, idle=0)
+            self.db.work("mails", lambda job: check.fail("the job has no attempt left"), attempts=1, idle=0)
             return bool(self.rows("mails.failed"))
 
-        self.abandon_job("failed", lease_secs=0.001)
-        with check.assertLogs("seriatim", "WARNING"):
-            wait_until("the job is given up", has_failed)
+        self.abandon_job("failed", lease_secs=0.5)
+        wait_until("the job is given up", has_failed)
         self.abandon_job("leased", lease_secs=DAY_SECS)
         self.db.enqueue("mails", "waiting")
         self.db.enqueue("mails", "delayed", delay=2 * DAY_SECS)
 
     def abandon_job(self, payload: str, lease_secs: float) -> None:
         self.db.enqueue("mails", payload)
-        with contextlib.suppress(Crash):
-            self.db.work("mails", crash, lease=lease_secs)
+        run(sys.executable, "-B", "-c", CRASHING_WORKER, self.address, lease_secs)
 
     def fill_expiring_tables(self) -> None:
         self.db.put("sessions", "day", "a", time_to_live=DAY_SECS)
@@ -124,7 +121,15 @@ class Services:
         """The lease, the delay, the idempotency key and the times to live of a day have ended since `fill`."""
         check.assertEqual(self.rows("sessions"), {b"century": b"b"})
         check.assertEqual(self.rows("carts"), {})
-        check.assertEqual(self.perform_due_jobs(), [(b"delayed", 1), (b"leased", 2), (b"waiting", 1)])
+        performed: list[tuple[bytes, int]] = []
+
+        def queue_is_empty() -> bool:
+            performed.extend(self.perform_due_jobs())
+            return not self.rows("mails")
+
+        # After a start, the server gives workers some seconds to renew their leases.
+        wait_until("the lease has lapsed", queue_is_empty)
+        check.assertEqual(sorted(performed), [(b"delayed", 1), (b"leased", 2), (b"waiting", 1)])
         self.db.run(pay, idempotency_key="order 1")
         check.assertEqual(self.db.counter("payments", "alice"), 10)
 

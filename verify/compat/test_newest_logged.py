@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
-import unittest
-
 import kit
 from cluster import Cluster
 from direct import NEW_PROGRAM, OLD_PROGRAM, Database, Program
 from logged import Shop
-from processes import HAS_LAYOUT_2, NEW, OLD, Case, run, run_json, wait_until
+from processes import NEW, OLD, Case, run, run_json, wait_until
 from services import Services
 
 import seriatim
@@ -45,7 +42,7 @@ class TableServers(Case):
 
                 def scan(tx: seriatim.TableTransaction, writer: seriatim.Tables = writer, number: int = number) -> None:
                     tx.put("blog", "summary", str(len(list(tx.scan("blog", prefix="comments/12345/")))))
-                    writer.run(lambda other: other.put("blog", f"comments/12345/{number}", ""), serializable=True)
+                    writer.run(lambda other: other.put("blog", f"comments/12345/{number}", ""), independent=True)
 
                 with self.assertRaises(seriatim.Conflict):
                     scanner.run(scan, serializable=True, attempts=1)
@@ -83,23 +80,6 @@ class TableServers(Case):
 
 
 class SecondLayout(Case):
-    def assert_old_program_fails(self, db: Database) -> None:
-        for command in (["init"], ["export"], ["clean", "--once"]):
-            with self.assertRaises(RuntimeError):
-                run(OLD, "tables", *command, *db.options())
-
-    @unittest.skipIf(HAS_LAYOUT_2, "the release knows layout 2")
-    def test_old_program_refuses_it_without_harm(self) -> None:
-        address = self.box.serve(NEW, "data").address
-        urls = (self.box.start_redis(), self.box.start_postgres())
-        databases = [Database(self.box.directory, {"store": url}, address) for url in urls]
-        for db in (*databases, Database(self.box.new_path())):
-            run(NEW, "tables", "init", *db.options())
-            db.write(NEW_PROGRAM, 1)
-            self.assert_old_program_fails(db)
-            db.assert_continues()
-
-    @unittest.skipUnless(HAS_LAYOUT_2, "the release knows only layout 1")
     def test_old_and_new_servers_continue_each_others_work(self) -> None:
         for first, second in ((OLD, NEW), (NEW, OLD)):
             stores = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}
@@ -116,25 +96,9 @@ class SecondLayout(Case):
         shop = Shop().fill(self.box.serve_stores(NEW, stores, sequencer.address))
         shop.assert_continues(self.box.serve_stores(NEW, stores, sequencer.address))
 
-    @unittest.skipIf(HAS_LAYOUT_2, "the release knows layout 2")
-    def test_upgrade_beside_running_servers_keeps_every_round(self) -> None:
-        stores, sequencer = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.serve(OLD, "data")
-        db = Database(sequencer.data, stores, sequencer.address)
-        old_server = self.box.serve_stores(OLD, stores, sequencer.address)
-        shop = Shop().fill(old_server)
-        new_server = self.box.serve_stores(NEW, stores, sequencer.address)
-        shop.assert_continues(new_server)
-        run(NEW, "tables", "upgrade", "--yes", *db.options())
-        self.assert_old_program_fails(db)
-        # A server that was left running gets all rows or an error. A wrong row would be an AssertionError.
-        with contextlib.suppress(seriatim.SeriatimError):
-            shop.assert_whole(old_server)
-        shop.assert_continues(new_server)
-        shop.assert_consumer_gets_every_round(new_server)
-
 
 class RollingUpgrade(Case):
-    def test_history_begins_when_the_last_member_is_upgraded(self) -> None:
+    def test_tables_and_history_outlast_a_rolling_upgrade(self) -> None:
         cluster = Cluster(self.box).form(OLD, OLD, OLD)
 
         def history_is_on() -> bool:
@@ -146,9 +110,6 @@ class RollingUpgrade(Case):
         shop = Shop().fill(server)
         for member in cluster.members:
             shop.write(server)
-            # Later releases keep a history themselves.
-            if not HAS_LAYOUT_2:
-                self.assertFalse(history_is_on(), "an old member cannot replay the history's records")
             member.kill()
             shop.write(server)
             member.start_as(NEW, "--join", cluster.addresses())

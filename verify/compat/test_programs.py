@@ -1,4 +1,4 @@
-"""Programs and scripts written for a release work with this tree. These tests run for every release, and need no old binary."""
+"""The newest release's clients and scripts work with this tree's server. These tests need no old binary."""
 
 from __future__ import annotations
 
@@ -17,12 +17,6 @@ JUNIT = "/usr/share/java/junit4.jar"
 # The programs run for seconds, so optimising them would only cost time.
 QUICK_JAVA = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 QUICK_GO = {"GOFLAGS": "-buildvcs=false -gcflags=-N -ldflags=-w", "GOTOOLCHAIN": "local", "GOWORK": "off"}
-
-
-def run_in_release(folder: str, *command: object) -> str:
-    """Runs a compiler or a test in a folder of the release. The servers that a test starts are this tree's."""
-    variables = {**os.environ, **QUICK_GO, "SERIATIM_BIN": str(NEW), "SERIATIM_TABLES_ADMIN": "off"}
-    return run(*command, cwd=OLD_TREE / folder, env=variables, timeout=600)
 
 
 class OldClients(Case):
@@ -52,31 +46,36 @@ class OldClients(Case):
         self.assertEqual(run(sys.executable, "-B", "-c", program), "{'alice': 7, 'bob': 3}\n")
 
 
-@unittest.skipUnless((OLD_TREE / "clients/go").exists(), "the release has no clients for Java, Go and Node")
 class OldExamples(unittest.TestCase):
-    """Each client has a test that runs all examples of its pages. The release's own version of that test runs here."""
+    """Each client has a test that runs all examples of its pages. Those tests of the folder `tree` run here."""
 
-    def test_old_java_client_runs_its_examples(self) -> None:
+    tree = OLD_TREE
+
+    def run_in(self, folder: str, *command: object) -> str:
+        """Runs a compiler or a test. The servers that a test starts are this tree's."""
+        variables = {**os.environ, **QUICK_GO, "SERIATIM_BIN": str(NEW), "SERIATIM_TABLES_ADMIN": "off"}
+        return run(*command, cwd=self.tree / folder, env=variables, timeout=600)
+
+    def test_java_client_runs_its_examples(self) -> None:
         # With this file, the compiler would take the tests for a part of the client's module.
-        (OLD_TREE / "clients/java/src/main/java/module-info.java").unlink(missing_ok=True)
-        sources = [*OLD_TREE.glob("clients/java/src/main/java/**/*.java"), "src/test/java/seriatim/PagesTest.java"]
+        (self.tree / "clients/java/src/main/java/module-info.java").unlink(missing_ok=True)
+        sources = [*self.tree.glob("clients/java/src/main/java/**/*.java"), "src/test/java/seriatim/PagesTest.java"]
         options = ("-encoding", "UTF-8", "-proc:none", "-cp", JUNIT, "-sourcepath", "src/test/java", "-d", "classes")
-        run_in_release("clients/java", "javac", *(f"-J{flag}" for flag in QUICK_JAVA), *options, *sources)
+        self.run_in("clients/java", "javac", *(f"-J{flag}" for flag in QUICK_JAVA), *options, *sources)
         junit = ("java", *QUICK_JAVA, "-cp", f"classes:{JUNIT}", "org.junit.runner.JUnitCore")
-        self.assertIn("OK (1 test)", run_in_release("clients/java", *junit, "seriatim.PagesTest"))
+        self.assertIn("OK (1 test)", self.run_in("clients/java", *junit, "seriatim.PagesTest"))
 
-    def test_old_go_client_runs_its_examples(self) -> None:
+    def test_go_client_runs_its_examples(self) -> None:
         test = "TestTheBlocksOfThePagesRun"
-        self.assertIn(f"--- PASS: {test} ", run_in_release("clients/go", "go", "test", "-v", "-vet=off", "-run", test))
+        self.assertIn(f"--- PASS: {test} ", self.run_in("clients/go", "go", "test", "-v", "-vet=off", "-run", test))
 
-    def test_old_node_client_runs_its_examples(self) -> None:
-        run_in_release("clients/node", "adapter/build")
-        report = run_in_release("target/clients/node/build/test", "node", "--test-reporter=tap", "page.test.js")
+    def test_node_client_runs_its_examples(self) -> None:
+        self.run_in("clients/node", "adapter/build")
+        report = self.run_in("target/clients/node/build/test", "node", "--test-reporter=tap", "page.test.js")
         self.assertIn("\nok 1 - every program compiles, runs and commits\n", report)
 
-    @unittest.skipUnless((OLD_TREE / "examples/shop").exists(), "the release has no example application")
-    def test_old_shop_takes_and_mails_every_order(self) -> None:
-        self.assertIn("lamp: 25 orders, 25 sold, 0 left", run_in_release(".", "examples/shop/check"))
+    def test_shop_takes_and_mails_every_order(self) -> None:
+        self.assertIn("lamp: 25 orders, 25 sold, 0 left", self.run_in(".", "examples/shop/check"))
 
 
 class Names(Case):
