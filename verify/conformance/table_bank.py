@@ -36,7 +36,7 @@ PASSING = ("conflict", "lost", "unavailable", "store", "unknown-outcome")
 BUGS = {
     "half-transfer": "a transfer takes nothing from the payer, which the sums show",
     "denied-commit": "a committed transfer is reported as refused, which the receipts show",
-    "write-skew": "a serializable transfer runs under snapshot isolation, which the history shows",
+    "write-skew": "a transfer with default options runs under snapshot isolation, which the history shows",
 }
 
 
@@ -95,9 +95,9 @@ class TableBank(Workload):
         self.counts[program]["snapshots"] += 1
         await view.end()
 
-    async def _write(self, program: str, tx: Scope, keys: list[str], newest: dict[str, int]) -> Attempt:
+    async def _write(self, program: str, tx: Scope, keys: list[str], serializable: bool, newest: dict[str, int]) -> Attempt:
         read, amount = accounts(program, zip(keys, await tx.get_many(*keys)), newest), random.randint(1, 50)
-        attempt = self._journal.attempt(program, len(keys) > 2, read, {keys[0]: -amount, keys[1]: amount})
+        attempt = self._journal.attempt(program, serializable, read, {keys[0]: -amount, keys[1]: amount})
         for key, change in attempt.amounts.items():
             change *= change > 0 or self._arguments.inject_bug != "half-transfer"
             await tx.put(**{key: str(Account(read[key].balance + change, attempt.number))})
@@ -105,13 +105,14 @@ class TableBank(Workload):
         return attempt
 
     async def _transfer(self, program: str, db: Tables) -> None:
-        """A serializable one reads further accounts, which would allow write skew."""
+        """Most have the default options, and some of those read further accounts, which would allow write skew."""
         counts, bug, newest = self.counts[program], self._arguments.inject_bug, self._journal.newest
-        keys = random.sample(ACCOUNTS, random.choice((2, 2, 16)))
-        tx = await db.run(serializable=len(keys) > 2 and bug != "write-skew")
+        size, serializable = random.choice(((2, False), (2, True), (16, True)))
+        keys = random.sample(ACCOUNTS, size)
+        tx = await (db.run() if serializable and bug != "write-skew" else db.run(serializable=False))
         while True:
             try:
-                attempt = await self._write(program, tx, keys, newest)
+                attempt = await self._write(program, tx, keys, serializable, newest)
             except StepError:
                 await tx.retry(RETHROW)
                 continue

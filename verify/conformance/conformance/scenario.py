@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import re
 import secrets
 from collections.abc import Awaitable, Coroutine
 from pathlib import Path
@@ -41,10 +42,10 @@ class Stage:
         self._started.append(cluster)
         return await cluster.start()
 
-    async def proxy(self, server: Server, port: int = 0) -> Proxy[Server]:
+    async def proxy(self, server: Server, port: int = 0, host: Optional[str] = None) -> Proxy[Server]:
         proxy = Proxy(server)
         self._started.append(proxy)
-        return await proxy.start(own_host(), port)
+        return await proxy.start(host or own_host(), port)
 
     async def impostor(self, manner: Manner, port: int = 0) -> Impostor:
         impostor = Impostor(manner, own_host(), port)
@@ -163,6 +164,12 @@ async def fails(step: Awaitable[object], *kinds: str, **fields: object) -> Json:
         expect(error.fields["message"], "the error has a message")
         return error.fields
     raise Failure(f"expected {' or '.join(kinds)}, but the step returned {result!r}")
+
+
+def names(error: Json, *patterns: str) -> None:
+    """The error's message must match these regular expressions, in any case."""
+    for pattern in patterns:
+        expect(re.search(pattern, error["message"], re.IGNORECASE), f"{pattern!r} in {error['message']!r}")
 
 
 async def refuses(tx: Scope, kind: str, op: str, **fields: object) -> Json:

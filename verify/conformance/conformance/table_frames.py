@@ -14,10 +14,10 @@ TRANSACTION, FOLLOW, EXTENDED_TRANSACTION, EXTENDED_FOLLOW = 36, 37, 42, 43
 JOB_TRANSACTION, WORKER = 44, 45
 EXTENDED = EXTENDED_TRANSACTION, EXTENDED_FOLLOW, JOB_TRANSACTION, WORKER
 TAKE = 0
-ONCE = 2
+SERIALIZABLE, ONCE = 1, 2
 AGAIN, LOST, UNAVAILABLE, STORE, UNKNOWN = 1, 3, 5, 6, 7
 RETRYABLE, AT_ONCE = 1, 2
-_ACTIONS = "write", "get", "count", "scan", "commit", "abort", "settle", "query", "claim", "manage"
+_ACTIONS = {**dict(enumerate(("write", "get", "count", "scan", "commit", "abort", "settle", "query"))), 9: "manage", 15: "claim"}
 
 
 class Begin(NamedTuple):
@@ -76,6 +76,17 @@ def actions(proxy: Proxy[Server]) -> list[str]:
     heads = _heads(proxy)
     proxy.frames.clear()
     return [action + " once" * bool(begin and begin.flags & ONCE) for _, begin, action in heads if action != "abort"]
+
+
+def claimed_requests(proxy: Proxy[Server]) -> set[tuple[int, int]]:
+    """The kind and the hash of the request in each claim of an idempotency key since the last call."""
+    found = set()
+    for reader in (Reader(frame.body) for frame in proxy.seen(EXTENDED_TRANSACTION)):
+        if _head(reader)[2] == "claim":
+            reader.sized()
+            found.add((reader.u8(), reader.u64()))
+    proxy.frames.clear()
+    return found
 
 
 def committed_pointers(proxy: Proxy[Server]) -> set[int]:

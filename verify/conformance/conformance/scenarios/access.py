@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections.abc import Awaitable
+from typing import Callable
 
 from ..handles import NEVER
-from ..scenario import Stage, equal, expect, fails, scenario
+from ..scenario import Stage, equal, expect, fails, names, scenario
 from ..servers import CERTIFICATES, Server, TableServer, tls
 
 CERTIFICATE = CERTIFICATES / "first.pem"
@@ -46,6 +48,30 @@ async def untrusted_certificates(stage: Stage) -> None:
     server, other_host = await stage.server(*tls(), host="127.0.0.1"), await stage.server(*tls())
     await fails(stage.connect(server.address, ca_file=str(CERTIFICATES / "second.pem")), "untrusted", retryable=False)
     await fails(stage.connect(other_host.address, ca_file=str(CERTIFICATE)), "untrusted", retryable=False)
+
+
+async def _keeps_token_on_loopback(stage: Stage, connect: Callable[..., Awaitable[object]], kind: type[Server]) -> None:
+    """0.0.0.0 is no loopback address, and still leads to this machine."""
+    made = await stage.token()
+    (stage.directory / "tokens").write_text(made["line"] + "\n")
+    server = await stage.server("--tokens", str(stage.directory / "tokens"), *["--dev"] * (kind is TableServer), kind=kind)
+    proxy = await stage.proxy(server, host="127.0.0.1")
+    beyond = f"0.0.0.0:{proxy.port}"
+    names(await fails(connect(beyond, token=made["token"]), "untrusted", retryable=False), "TLS", "trust.?network")
+    equal(proxy.accepted, 0, "the connections")
+    await connect(beyond, proxy.address, token=made["token"])
+    await connect(beyond, token=made["token"], trust_network=True)
+    await fails(connect(beyond), "unauthorized")
+
+
+@scenario()
+async def plain_token_stays_on_loopback(stage: Stage) -> None:
+    await _keeps_token_on_loopback(stage, stage.connect, Server)
+
+
+@scenario()
+async def table_plain_token_stays_on_loopback(stage: Stage) -> None:
+    await _keeps_token_on_loopback(stage, stage.tables, TableServer)
 
 
 @scenario()

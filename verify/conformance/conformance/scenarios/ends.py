@@ -20,6 +20,7 @@ from ..servers import Server, until
 WITH_UNDO_FUNCTIONS = ("python", "java", "go", "node")
 NEVER_VISIBLE = 2**62
 PLACEHOLDER = "unregistered participants"
+REGISTERED = 16
 REGISTRATION_SECONDS = 5
 REGISTRATIONS: tuple[tuple[bool, dict[str, str], str], ...] = (
     (False, {"store": "bern"}, "bern"),
@@ -146,7 +147,7 @@ async def _usable_pointer(tx: Transaction) -> Optional[int]:
 @scenario()
 async def no_pointer_after_an_end(stage: Stage) -> None:
     server, client = await stage.direct()
-    for end in ("commit", "abort", "invalidate"):
+    for end in ("commit", "abort", "abort_after_rollback", "invalidate"):
         for participants in ([], Stores(client, "a").names):
             tx = await client.writing("k", participants=participants)
             equal(await _usable_pointer(tx), tx.pointer, "the pointer of an open transaction")
@@ -253,6 +254,20 @@ async def participants_are_registered(stage: Stage) -> None:
         await client.committed("k", participants=stores.names, **options)
         if time.monotonic() - start < REGISTRATION_SECONDS:
             equal(_registered(proxy), first, "registrations after a second transaction")
+
+
+@scenario()
+async def named_store_marks_later_begins(stage: Stage) -> None:
+    """The server keeps the invalid transactions of all other begins, whose writes may be in a store that nobody cleans."""
+    for told, options, name in REGISTRATIONS:
+        _, proxy, client = await stage.proxied()
+        await client.committed("k")
+        if told:
+            await client.step("register_store", store=name)
+        await client.committed("k", participants=Stores(client, "a").names, **options)
+        await client.committed("k")
+        first, *_, last = (bool(begin.flags & REGISTERED) for begin in proxy.seen(Op.BEGIN))
+        equal((first, last), (False, name != PLACEHOLDER), f"the flag REGISTERED before and after {name} is registered")
 
 
 async def _loses_registration(stage: Stage, told: bool, options: dict[str, str], name: str, restart: bool) -> None:

@@ -71,7 +71,7 @@ async def table_scan_ranges(stage: Stage) -> None:
         ({"prefix": "hex:ff"}, keys[5:]),
         ({"start": "ab", "end": "b"}, ["ab", "ac"]),
         ({"end": "a"}, [""]),
-        ({"prefix": "a", "start": "aa", "end": "z"}, ["ab", "ac"]),
+        ({"prefix": "a", "start": "aa", "end": "az"}, ["ab", "ac"]),
         ({"start": "a", "limit": 2}, ["a", "ab"]),
         ({"start": "b", "end": "a"}, []),
         ({"table": f"{stage.name}-absent"}, []),
@@ -90,26 +90,25 @@ async def table_scans_show_own_writes(stage: Stage) -> None:
     await tx.do("put", keys=list(rows), value="old")
     await tx.end()
 
-    tx = await db.run()
+    tx = await (await db.run(serializable=False)).put(**{"000": "new", "003a": "new"})
     await tx.do("scan")
     equal(requests(proxy), [], "requests before the first step")
-    await tx.put(**{"000": "new"})
-    equal(await tx.next(2), [("000", "new"), ("001", "old")], "a write before the first step")
-    await tx.put(**{"001": "passed"})
+    equal(await tx.next(2), [("000", "new"), ("001", "old")], "a write before the scan")
+    await tx.put(**{"000a": "passed", "001": "passed"})
     await tx.do("put", table=f"{stage.name}-other", keys=["100"], value="")
     equal((await tx.next(1), len(requests(proxy))), ([("002", "old")], 1), "writes that leave the page valid")
     await other.put(**{"150": "foreign"})
-    await tx.do("delete", key="003")
-    await tx.put(**{"003a": "new", "004": "new"})
+    await tx.put(**{"004": "deleted again"})
+    for key in ("003", "004"):
+        await tx.do("delete", key=key)
     await tx.get("000")  # The writes have left the buffer.
-    equal(await tx.next(2), [("003a", "new"), ("004", "new")], "writes within the page")
-    equal(await tx.next(195), list(rows.items())[5:], "the rest, from the same snapshot")
-    await tx.put(z="new")
-    equal(await tx.next(), [("z", "new")], "a write beyond the last page")
+    equal(await tx.next(2), [("003a", "new"), ("005", "old")], "deletes within the page")
+    equal(await tx.next(), list(rows.items())[6:], "the rest, from the same snapshot")
 
     await tx.do("scan", start="010", limit=3)
     await tx.next(1)
     await tx.do("delete", key="011")
+    await tx.put(**{"014": "beyond the limit"})
     equal(await tx.next(), [("012", "old"), ("013", "old")], "a dropped page does not count towards the limit")
     await tx.end()
 

@@ -7,16 +7,25 @@ import time
 
 from proxy import ALWAYS, REPLY, cut, hold
 
+from seriatim.wire import text, u64, varint
+from seriatim.xxh3 import change_id
+
 from ..adapter import Json
 from ..handles import NEVER
-from ..scenario import Stage, equal, expect, fails, refuses, scenario
-from ..table_frames import AT_ONCE, EXTENDED_TRANSACTION, LOST, RETRYABLE, TRANSACTION, UNAVAILABLE, actions, failure, requests
+from ..scenario import Stage, equal, expect, fails, names, refuses, scenario
+from ..table_frames import (
+    AT_ONCE,
+    EXTENDED_TRANSACTION,
+    LOST,
+    RETRYABLE,
+    TRANSACTION,
+    UNAVAILABLE,
+    actions,
+    claimed_requests,
+    failure,
+    requests,
+)
 from ..tables import RETHROW
-
-
-def _names(error: Json, *words: str) -> None:
-    for word in words:
-        expect(word in error["message"].lower(), f"{word!r} in {error['message']!r}")
 
 
 @scenario()
@@ -66,6 +75,46 @@ async def table_idempotency_keys(stage: Stage) -> None:
     await fails(first.run(idempotency_key="k" * 256), "invalid-argument")
 
 
+@scenario()
+async def table_idempotency_key_fits_one_run(stage: Stage) -> None:
+    proxy, db, _ = await stage.proxied_tables()
+    key, body = stage.name, "2 äpples"
+    await (await (await db.run(idempotency_key=key, fingerprint=body)).put(order=body)).end()
+    equal(claimed_requests(proxy), {(1, change_id(body))}, "the request of a run with a fingerprint")
+    await fails(db.run(idempotency_key=key), "already-committed")
+    equal(claimed_requests(proxy), {(0, 0)}, "the request of a run without a fingerprint")
+    await fails(db.run(idempotency_key=key, fingerprint=body), "already-committed")
+    await fails(db.run(idempotency_key=key, fingerprint="3 pears"), "idempotency-key-reused", retryable=False)
+    await fails(db.call("delete", key="order", idempotency_key=key), "idempotency-key-reused", retryable=False)
+    equal(await db.get("order"), [body], "the order")
+    await fails(db.run(fingerprint=body), "invalid-argument")
+
+
+@scenario()
+async def table_idempotency_key_fits_one_write(stage: Stage) -> None:
+    """The hashes are the same in all languages, so that any client can repeat a write."""
+    proxy, db, _ = await stage.proxied_tables()
+    rows, sums, queue, job = db.table, f"{db.table}-sums", f"{db.table}-queue", "1000000000-1"
+    put: Json = {"op": "put", "keys": ["a"], "value": "1"}
+    # Each case has a write, a change that makes it another write, and its code and fields on the wire.
+    cases: list[tuple[Json, Json, int, bytes]] = [
+        (put, {"value": "2"}, 0, text(rows) + text("a") + text("1")),
+        ({"op": "delete", "key": "a"}, {"key": "b"}, 1, text(rows) + text("a")),
+        ({"op": "add", "table": sums, "key": "a", "amount": "5"}, {"amount": "6"}, 2, text(sums) + text("a") + u64(5)),
+        ({**put, "time_to_live_ms": 9000}, {"time_to_live_ms": 8000}, 5, text(rows) + text("a") + text("1") + varint(9000)),
+        ({"op": "enqueue", "table": queue, "payload": "1"}, {"delay_ms": 9000}, 6, text(queue) + text("1") + varint(0)),
+        ({"op": "cancel_job", "table": queue, "id": job}, {"op": "retry_job"}, 12, text(queue) + text(job)),
+        ({"op": "retry_job", "table": queue, "id": job}, {"id": f"{job}0"}, 13, text(queue) + text(job)),
+    ]
+    for write, change, code, fields in cases:
+        keyed = {**write, "idempotency_key": f"{stage.name}-{code}"}
+        proxy.frames.clear()
+        await db.call(**keyed)
+        equal(claimed_requests(proxy), {(2, change_id(bytes((code,)) + fields))}, f"the request of {write}")
+        await fails(db.call(**keyed), "already-committed")
+        await fails(db.call(**{**keyed, **change}), "idempotency-key-reused", retryable=False)
+
+
 @scenario(timed=True)
 async def table_deadline_ends_a_run(stage: Stage) -> None:
     """Without the deadline, each case would take a minute."""
@@ -84,7 +133,7 @@ async def table_deadline_ends_a_run(stage: Stage) -> None:
             proxy.trap(TRANSACTION, hold if wait == "read" else failure(LOST, RETRYABLE, 60_000))
             await fails(tx.get("a"), "unavailable" if wait == "read" else "lost")
             error = await fails(tx.end(RETHROW), "unavailable", limit="deadline")
-            _names(error, "deadline", "1 attempt", *["a failure from the proxy"] * (wait == "pause"))
+            names(error, "deadline", "1 attempt", *["a failure from the proxy"] * (wait == "pause"))
         expect(time.monotonic() - start < 10, f"the deadline ends a {wait}")
 
     await asyncio.gather(*map(during, ("read", "pause", "commit")))
@@ -97,7 +146,7 @@ async def table_errors_name_their_limit(stage: Stage) -> None:
         proxy.trap(TRANSACTION, failure(LOST, RETRYABLE | AT_ONCE), ALWAYS)
         tx = await db.run(attempts=2)
         await (await tx.put(a="1")).retry()
-        _names(await fails((await tx.put(a="1")).end(), "lost", limit="attempts"), "2 attempts", "a failure from the proxy")
+        names(await fails((await tx.put(a="1")).end(), "lost", limit="attempts"), "2 attempts", "a failure from the proxy")
         await fails((await db.run()).end("no funds"), "failed", limit=None)
 
     async def client_timeout() -> None:
@@ -109,7 +158,7 @@ async def table_errors_name_their_limit(stage: Stage) -> None:
             while await (await tx.put(a="1")).is_repeated():
                 pass
 
-        _names(await fails(keep_trying(), "unavailable", limit="client-timeout"), "timeout", "a failure from the proxy")
+        names(await fails(keep_trying(), "unavailable", limit="client-timeout"), "timeout", "a failure from the proxy")
         expect(time.monotonic() - start > 0.7, "the run lasts for the client's timeout")
 
     async def transaction_timeout() -> None:
@@ -122,7 +171,7 @@ async def table_errors_name_their_limit(stage: Stage) -> None:
         await dawdle()
         await tx.retry()
         await dawdle()
-        _names(await fails(tx.end(), "lost", limit="transaction-timeout"), "timeout", "2 attempts")
+        names(await fails(tx.end(), "lost", limit="transaction-timeout"), "timeout", "2 attempts")
 
     await asyncio.gather(attempts(), client_timeout(), transaction_timeout())
 

@@ -6,7 +6,7 @@ import contextlib
 
 from ..adapter import Json, StepError
 from ..handles import NEVER
-from ..scenario import Stage, equal, expect, fails, scenario
+from ..scenario import Stage, equal, expect, fails, names, scenario
 from ..servers import SMALL, TableServer, until
 from ..tables import RETHROW, Answer, Scope, Tables
 
@@ -73,14 +73,14 @@ async def table_consumer_shrinks_slow_work(stage: Stage) -> None:
     await db.consume(idle_ms=0)
     for keys in (["a"], large, ["e"]):
         await db.fill(keys)
-    commits = await db.consume(effect, idle_ms=0, lifetime_ms=700, attempts=1)
+    commits = await db.consume(effect, idle_ms=0, lifetime_ms=700, attempts=1, pieces=True)
     expect(overruns >= 2, "a commit is split only after it was too slow twice")
     _check_pieces(commits, large)
     await _check_counts(db, list("abcde"))
 
 
 @scenario()
-async def table_consumer_splits_a_large_commit(stage: Stage) -> None:
+async def table_consumer_gets_pieces_if_it_asks(stage: Stage) -> None:
     db, large = await stage.tables((await stage.shared.tables_with_drops()).address), ["a", "b", "c"]
 
     async def overflow(tx: Scope, commit: Json) -> None:
@@ -110,13 +110,15 @@ async def table_consumer_splits_a_large_commit(stage: Stage) -> None:
     await db.consume(idle_ms=0)
     await db.fill(large)
     for _ in range(3):
-        await fails(db.consume(refuse, idle_ms=0), "failed")
-    await fails(db.consume(stop_halfway, idle_ms=0, attempts=1), "failed")
-    _check_pieces(first_calls + await db.consume(overflow, idle_ms=0), large)
+        await fails(db.consume(refuse, idle_ms=0, pieces=True), "failed")
+    names(await fails(db.consume(overflow, idle_ms=0), "invalid-argument", retryable=False), "pieces")
+    equal((await db.call("count", table=f"{db.table}-counts"))["count"], 0, "the effects of a consumer that wants no pieces")
+    await fails(db.consume(stop_halfway, idle_ms=0, attempts=1, pieces=True), "failed")
+    _check_pieces(first_calls + await db.consume(overflow, idle_ms=0, pieces=True), large)
     await _check_counts(db, large)
 
     await db.fill(["one change"])
-    await fails(db.consume(overflow_always, idle_ms=0), "invalid-argument")
+    await fails(db.consume(overflow_always, idle_ms=0, pieces=True), "invalid-argument")
 
 
 @scenario()

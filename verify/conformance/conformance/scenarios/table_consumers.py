@@ -124,6 +124,24 @@ async def table_consumer_keeps_its_position(stage: Stage) -> None:
         equal(await endless, [], "the commits of a consumer that a close has ended")
 
 
+@scenario()
+async def table_new_consumer_gets_earlier_messages(stage: Stage) -> None:
+    db = await stage.tables((await stage.shared.tables_with_drops()).address)
+
+    async def order(key: str) -> None:
+        tx = await (await db.run()).put(**{key: ""})
+        await tx.do("emit", topic=db.table, payload=key)
+        await tx.end()
+
+    for key in "ab":
+        await order(key)
+    commits = await db.consume(idle_ms=0, topics=[db.table])
+    await order("c")
+    commits += await db.consume(idle_ms=0, topics=[db.table])
+    equal([message["payload"] for commit in commits for message in commit["messages"]], ["a", "b", "c"], "the messages")
+    equal(_changed(commits), [("a", True), ("b", True), ("c", False)], "the rows, each of them once")
+
+
 class _Mirror:
     """A consumer that copies a table of values and one of counters, and counts each value and message that it gets."""
 

@@ -7,6 +7,7 @@ import functools
 from collections.abc import Awaitable
 from typing import Callable
 
+from ..adapter import Json
 from ..scenario import Function, Stage, equal, expect, fails, scenario
 from ..table_frames import requests, sent
 from ..tables import Scope, Tables
@@ -15,18 +16,25 @@ ROWS = [("x", "10"), ("y", "20")]
 
 
 def anomaly(case: Callable[[Tables, Scope, Scope, bool], Awaitable[None]]) -> Function:
-    """At each level, the case gets a table with `ROWS`, and two transactions that have begun and are not repeated."""
+    """With the default options, and then with snapshot isolation, the case gets a table with `ROWS` and two transactions.
+
+    Both have begun, and are not repeated.
+    """
 
     @functools.wraps(case)
     async def at_both_levels(stage: Stage) -> None:
         db = await stage.tables()
-        for serializable in (False, True):
+        for serializable in (True, False):
             db.table = f"{stage.name}-{serializable}"
             await db.put(**dict(ROWS))
-            first, second = [await _send(await db.run(serializable=serializable, attempts=1)) for _ in range(2)]
+            first, second = [await _send(await db.run(attempts=1, **_level(serializable))) for _ in range(2)]
             await case(db, first, second, serializable)
 
     return scenario()(at_both_levels)
+
+
+def _level(serializable: bool) -> Json:
+    return {} if serializable else {"serializable": False}
 
 
 async def _send(tx: Scope, **values: str) -> Scope:
@@ -80,7 +88,7 @@ async def table_otv_vanishing_commits(db: Tables, first: Scope, second: Scope, s
     await _send(first, x="11", y="19")
     await _send(second, x="12")
     await first.end()
-    third = await db.run(serializable=serializable)
+    third = await db.run(**_level(serializable))
     equal(await third.get("x"), "11", "the first commit")
     await _send(second, y="18")
     equal(await third.get("y"), "19", "its other row")
@@ -137,12 +145,40 @@ async def table_g2_phantoms(db: Tables, first: Scope, second: Scope, serializabl
 
 
 @scenario()
+async def table_consumers_and_saves_are_serializable(stage: Stage) -> None:
+    """Each function reads a key that changes before its commit, and writes another one."""
+    db = await stage.tables((await stage.shared.tables_with_drops()).address)
+    rules, effects, queue = (f"{db.table}-{name}" for name in ("rules", "effects", "queue"))
+
+    async def act(tx: Scope, key: str) -> None:
+        seen = await tx.get(key, table=rules)
+        await tx.do("put", table=effects, keys=[key], value=seen or "outdated")
+        if seen is None:
+            await db.fill([key], "current", table=rules)
+
+    await db.put(a="")
+    await db.consume(lambda tx, _: act(tx, "default"), idle_ms=0)
+    await db.put(b="")
+    await db.consume(lambda tx, _: act(tx, "snapshot"), idle_ms=0, serializable=False)
+
+    await db.call("enqueue", table=queue, payload="")
+    worker = db.work(queue=queue, idle_ms=0)
+    await worker.next_job()
+    await worker.enter_save()
+    await act(worker, "save")
+    while await worker.is_repeated():
+        await act(worker, "save")
+    found = (await db.call("scan", table=effects))["entries"]
+    equal(found, [["default", "current"], ["save", "current"], ["snapshot", "outdated"]], "what the effects rest on")
+
+
+@scenario()
 async def table_scans_lose_only_within_their_limit(stage: Stage) -> None:
     db = await stage.tables()
     await db.put(a="", c="", e="", g="", i="")
     for reverse, read, unread in ((False, "c", "d"), (True, "g", "f")):
         for written in (read, unread):
-            tx = await db.run(serializable=True, attempts=1)
+            tx = await db.run(attempts=1)
             equal(len(await tx.scan(limit=2, reverse=reverse)), 2, "the entries")
             await tx.do("put", table=f"{db.table}-totals", keys=["total"], value="")
             await db.put(**{written: "changed"})
@@ -155,7 +191,7 @@ async def table_only_a_page_reads_beyond_its_limit(stage: Stage) -> None:
     reads: dict[str, Callable[[Scope], Awaitable[object]]] = {
         "keys": lambda tx: tx.do("keys", limit=1),
         "count": lambda tx: tx.do("count", limit=1),
-        "delete_range": lambda tx: tx.do("delete_range", prefix="", limit=1),
+        "delete_range": lambda tx: tx.do("delete_range", start="a", limit=1),
         "reverse": lambda tx: tx.scan(limit=1, reverse=True),
         "read": lambda tx: tx.do("read", parts=[{"op": "scan", "table": db.table, "limit": 1}]),
         "page": lambda tx: tx.do("page", limit=1),
@@ -163,7 +199,7 @@ async def table_only_a_page_reads_beyond_its_limit(stage: Stage) -> None:
     for name, read in reads.items():
         db.table = f"{stage.name}-{name}"
         await db.put(m="")
-        tx = await db.run(serializable=True, attempts=1)
+        tx = await db.run(attempts=1)
         await read(tx)
         await tx.do("put", table=f"{db.table}-totals", keys=["total"], value="")
         await db.put(**{"a" if name == "reverse" else "z": "beyond the limit"})

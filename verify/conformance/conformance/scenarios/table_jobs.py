@@ -84,13 +84,11 @@ async def table_jobs_commit_with_their_transaction(stage: Stage) -> None:
     await fails(tx.end("no funds"), "failed")
     tx = await db.run()
     ids = [(await tx.do("enqueue", payload=payload))["id"] for payload in ("first", "hex:00ff", "")]
-    await tx.do("scan")
-    await tx.next(1)
     await tx.do("enqueue", payload="delayed", delay_ms=NEVER)
-    equal([value for _, value in await tx.next()], ["hex:00ff", "", "delayed"], "the rest of a scan of own jobs")
+    equal([value for _, value in await tx.scan()], ["first", "hex:00ff", "", "delayed"], "a scan of own jobs")
     await tx.end()
     ids.append(await _enqueue(db, "last", idempotency_key=db.table))
-    await fails(_enqueue(db, "repeated", idempotency_key=db.table), "already-committed", result=ids[-1])
+    await fails(_enqueue(db, "last", idempotency_key=db.table), "already-committed", result=ids[-1])
 
     jobs = await _jobs_done(db)
     equal(
@@ -195,6 +193,24 @@ async def table_close_costs_a_job_no_attempt(stage: Stage) -> None:
     worker.answer("the client is closed")
     await _ends_with_its_client(worker)
     equal(await _jobs_done(other), [{"id": job_id, "payload": "running", "attempt": 1}], "another client's jobs")
+
+
+@scenario()
+async def table_job_error_cannot_forge_log_lines(stage: Stage) -> None:
+    log = stage.directory / "warnings"
+    db = await (await stage.other_process(log)).tables()
+    await _enqueue(db, "")
+    worker = db.work(idle_ms=0, attempts=1)
+    await _job_of(worker)
+    worker.answer("bad address\x1b[2J\x9b\r\nforged line")
+    equal(await worker.next_job(), None, "the call of an idle worker")
+
+    async def is_logged() -> bool:
+        return b"forged line" in log.read_bytes()
+
+    await until("the error is in the log", is_logged, 15)
+    logged = log.read_bytes().decode()
+    expect(not re.search(r"[\x1b\x9b\r]|^\s*forged", logged, re.MULTILINE), f"no raw control characters in {logged!r}")
 
 
 @scenario()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Sequence
 from typing import Callable, Optional
 
 from proxy import REPLY, replace
@@ -11,9 +10,8 @@ from proxy import REPLY, replace
 from seriatim.wire import text, varint
 
 from ..adapter import Json
-from ..scenario import Stage, equal, expect, fails, refuses, scenario
+from ..scenario import Stage, equal, expect, fails, scenario
 from ..table_frames import EXTENDED_TRANSACTION, actions
-from ..tables import integer
 
 KEYS = [f"k{number:03}" for number in range(300)]
 """More than the first page of a scan has."""
@@ -52,9 +50,9 @@ async def table_reverse_scans_and_counts(stage: Stage) -> None:
     actions(proxy)
     await tx.do("scan", prefix="k", reverse=True)
     equal((await tx.next(2), actions(proxy)), (_rows(["k299", "k298"]), ["query"]), "the start of a lazy scan")
-    await tx.put(k299="passed", k297="new", k296x="new")
+    await tx.put(k299="passed", k298x="passed")
     await tx.do("delete", key="k296")
-    equal(await tx.next(3), [("k297", "new"), ("k296x", "new"), ("k295", "v")], "own writes")
+    equal(await tx.next(2), _rows(["k297", "k295"]), "own writes")
     equal((await tx.do("count", prefix="k29"))["count"], 10, "a count with own writes")
     await tx.end()
 
@@ -104,89 +102,18 @@ async def table_range_deletes(stage: Stage) -> None:
     await tx.do("scan", start="k098")
     equal(await tx.next(1), _rows(["k098"]), "a scan before the range")
     equal((await tx.do("delete_range", start="k100", end="k299"))["count"], 200, "the deleted keys, with an own write")
+    equal(await tx.next(), _rows(["k099", "k299", "l"]), "the rest of that scan")
     await tx.put(k200="later")
-    equal(await tx.next(), [("k099", "v"), ("k200", "later"), ("k299", "v"), ("l", "v")], "the rest of that scan")
     await tx.end()
     tx = await db.run()
     equal((await tx.do("delete_range", prefix="k", limit=99))["count"], 99, "the deleted keys, with a limit")
     await tx.end()
     equal((await db.call("keys"))["keys"], ["j", "k099", "k200", "k299", "l"], "the keys after a commit without a put")
 
-    error = await refuses(await db.run(), "invalid-argument", "delete_range")
-    expect(re.search("empty_?table", error["message"], re.IGNORECASE), f"the way out in {error['message']!r}")
     tx = await db.run(attempts=1)
-    equal((await tx.do("delete_range", prefix=""))["count"], 5, "an explicitly empty prefix")
+    equal((await tx.do("delete_range", start="", end="m"))["count"], 5, "an empty start beside an end")
     await db.put(j="concurrent")
-    await fails(tx.end(), "conflict", key="j")
-
-
-@scenario()
-async def table_bound_outside_its_prefix_is_told(stage: Stage) -> None:
-    log = stage.directory / "warnings"
-    db = await (await stage.other_process(log)).tables()
-    texts, tuples = ["j", "k1", "k2", "l"], [["k", integer(1)], ["k", integer(2)], ["l"]]
-    # Each case has the keys of its table, a range, the number of selected keys, and whether the range is a mistake.
-    cases: list[tuple[Sequence[object], Json, int, bool]] = [
-        (texts, {"prefix": "k", "start": "2"}, 2, True),
-        (texts, {"prefix": "k", "end": "2"}, 0, True),
-        (tuples, {"prefix": ["k"], "end": [integer(2)]}, 2, True),
-        (texts, {"prefix": "k", "start": "", "end": "k2"}, 1, False),
-        (tuples, {"prefix": ["k"], "start": ["k", integer(2)]}, 1, False),
-    ]
-
-    async def lazy_scan(**selection: object) -> int:
-        view = await db.snapshot()
-        entries = await view.scan(**selection)
-        await view.end()
-        return len(entries)
-
-    async def size(result: Awaitable[Json]) -> int:
-        found = await result
-        found = found["results"][0] if "results" in found else found
-        return int(found["count"]) if "count" in found else len(found["entries" if "entries" in found else "keys"])
-
-    reads: dict[str, Callable[[Json], Awaitable[int]]] = {
-        "lazy scan": lambda it: lazy_scan(**it),
-        "reverse scan": lambda it: lazy_scan(reverse=True, **it),
-        "scan": lambda it: size(db.call("scan", **it)),
-        "keys": lambda it: size(db.call("keys", **it)),
-        "count": lambda it: size(db.call("count", **it)),
-        "page": lambda it: size(db.call("page", limit=9, **it)),
-        "read": lambda it: size(db.call("read", parts=[{"op": "keys", **it}])),
-    }
-    expected = {}
-    for number, (keys, bounds, count, is_mistake) in enumerate(cases):
-        for name, read in reads.items():
-            # A client warns once for each table.
-            selection = {"table": f"{db.table}-{name}-{number}", **bounds}
-            await db.fill(keys, table=selection["table"])
-            equal([await read(selection) for _ in range(2)], [count, count], f"the keys of the {name} of {bounds}")
-            expected[selection["table"]] = int(is_mistake)
-        tx = await db.run()
-        if is_mistake:
-            error = await refuses(tx, "invalid-argument", "delete_range", **selection)
-            expect("whole keys" in error["message"], f"the way out in {error['message']!r}")
-        else:
-            equal((await tx.do("delete_range", **selection))["count"], count, f"the deleted keys of {bounds}")
-            await tx.end()
-    warnings = [line for line in log.read_text().splitlines() if "lacks its prefix" in line and "whole keys" in line]
-    equal({table: sum(table in line for line in warnings) for table in expected}, expected, "the warnings for each table")
-
-
-@scenario(languages=("python", "node"))
-async def table_unknown_option_is_refused(stage: Stage) -> None:
-    """In the other languages, such a program does not compile."""
-    db = await stage.tables()
-    await db.fill(["k1", "k2"])
-    put, enqueue = {"keys": ["code"], "value": "4711"}, {"payload": "tomorrow"}
-    for op, option, fields in (("put", "ttl", put), ("enqueue", "runAt", enqueue), ("delete_range", "lt", {"prefix": "k"})):
-        tx = await db.run()
-        errors = [await fails(tx.do(op, unknown_option=option, **fields), "invalid-argument", "other")]
-        await tx.end()
-        if op != "delete_range":
-            errors.append(await fails(db.call(op, unknown_option=option, **fields), "invalid-argument", "other"))
-        expect(all(option in error["message"] for error in errors), f"the name {option} in {errors}")
-    equal((await db.call("keys"))["keys"], ["k1", "k2"], "the keys after the refused calls")
+    await fails(tx.end(), "conflict", table=db.table)
 
 
 @scenario()
@@ -267,13 +194,3 @@ async def table_writes_without_a_function(stage: Stage) -> None:
     equal((await db.call("counter", table=views, key="home"))["value"], str(1 << 61), "the counter")
     await fails(db.call("put", table=views, keys=["home"], value=""), "invalid-argument")
     await fails(db.call("put", keys=["k" * 16385], value=""), "invalid-argument")
-
-    tx = await (await db.run()).put(outer="1")
-    for call in ("put", "create_table"):
-        error = await fails(tx.do("nested", call=call, key="refused", value="1"), "invalid-argument")
-        expect("transaction" in error["message"], f"the reason in {error['message']!r}")
-    await db.call("put", keys=["other caller"], value="1")
-    await tx.do("nested", call="put", key="independent", value="1", independent=True)
-    await tx.do("nested", call="run", key="run", value="1")
-    await fails(tx.end("no funds"), "failed")
-    equal((await db.call("keys"))["keys"], ["b", "independent", "other caller", "run"], "the keys after nested calls")

@@ -16,6 +16,7 @@ from ..table_frames import (
     LOST,
     ONCE,
     RETRYABLE,
+    SERIALIZABLE,
     STORE,
     TRANSACTION,
     UNAVAILABLE,
@@ -45,7 +46,7 @@ async def table_transfer_is_two_requests(stage: Stage) -> None:
     await (await tx.put(a="9", b="1")).end()
     found = await sent(proxy, "commit")
     equal(_outline(found), [("begin, get", 0), ("commit", 2)], "a transfer")
-    equal(found[0].begin and found[0].begin._replace(run=0, site=0), (1, 70_000, 0, 0, "pay"), "its begin")
+    equal(found[0].begin and found[0].begin._replace(run=0, site=0), (SERIALIZABLE, 70_000, 0, 0, "pay"), "its begin")
 
     equal(await db.get("a", "b"), ["9", "1"], "the balances")
     tx = await (await db.run()).put(a="8")
@@ -55,6 +56,15 @@ async def table_transfer_is_two_requests(stage: Stage) -> None:
     once, *found = await sent(proxy, "commit")
     equal(once.begin and once.begin.flags, ONCE, "the flags of a read outside a transaction")
     equal(_outline(found), [("begin, get", 1), ("get", 1), ("commit", 0)], "writes travel with the next request")
+
+
+@scenario()
+async def table_single_write_has_default_flags(stage: Stage) -> None:
+    """So it can commit in the spare of a run, and a run in its spare."""
+    proxy, db, _ = await stage.proxied_tables()
+    await db.call("put", keys=["a"], value="")
+    await db.put(a="")
+    equal({request.begin.flags for request in requests(proxy) if request.begin}, {SERIALIZABLE}, "the flags")
 
 
 @scenario()

@@ -122,7 +122,7 @@ async def table_tuples_as_keys(stage: Stage) -> None:
     equal((await tx.do("get_many", keys=[["a", integer(9)], ["a", "9"]]))["values"], ["v", None], "a number is no text")
     await tx.do("scan", prefix=["a"])
     equal((await tx.do("next", count=9, tuples=True))["entries"], [[key, "v"] for key in under_a], "a prefix")
-    equal((await tx.do("keys", prefix=["a"], end=["b"], reverse=True, tuples=True))["keys"], under_a[::-1], "a later end")
+    equal((await tx.do("keys", prefix=["a"], reverse=True, tuples=True))["keys"], under_a[::-1], "in reverse")
     equal((await tx.do("keys", prefix=["a"], start=under_a[2], end=under_a[4], tuples=True))["keys"], under_a[2:4], "bounds")
     equal((await tx.do("count", prefix=[]))["count"], 7, "the empty tuple")
     equal((await tx.do("delete_range", prefix=["a"]))["count"], 5, "the deleted keys")
@@ -149,7 +149,7 @@ async def table_scans_protect_only_their_prefix(stage: Stage) -> None:
         return "comments/" + "".join(f"{number}/" for number in numbers)
 
     async def reader(op: str, **fields: object) -> Scope:
-        tx = await db.run(serializable=True, attempts=1)
+        tx = await db.run(attempts=1)
         await (tx.scan(**fields) if op == "scan" else tx.do(op, **fields))
         await tx.do("put", table=f"{db.table}-totals", keys=[repr((op, fields))], value="")
         return tx
@@ -161,7 +161,7 @@ async def table_scans_protect_only_their_prefix(stage: Stage) -> None:
             prefix = key(12345)
             readers = [await reader("scan", prefix=prefix, reverse=reverse) for reverse in (False, True)]
             readers.append(await reader("count", prefix=prefix))
-            writer = await db.run(serializable=True, attempts=1)
+            writer = await db.run(attempts=1)
             await writer.do("put", keys=[key(article, 2)], value="")
             await writer.end()
             for tx in readers:

@@ -26,7 +26,7 @@ def _extended_calls(db: Tables) -> dict[str, Callable[[], Awaitable[object]]]:
 
     return {
         "reverse scan": lambda: in_a_run("scan", reverse=True),
-        "delete_range": lambda: in_a_run("delete_range", prefix=""),
+        "delete_range": lambda: in_a_run("delete_range", prefix="a"),
         "time to live": lambda: in_a_run("put", keys=["refused"], value="", time_to_live_ms=60_000),
         "count": lambda: db.call("count"),
         "read": lambda: db.call("read", parts=[{"op": "keys", "table": db.table}]),
@@ -95,7 +95,7 @@ async def table_extended_calls_need_rights(stage: Stage) -> None:
     db.table = "shared"
     for op in ("create_table", "empty_table", "drop_table"):
         await fails(db.call(op), "forbidden")
-    await fails((await db.run()).do("delete_range", prefix=""), "forbidden")
+    await fails((await db.run()).do("delete_range", prefix="a"), "forbidden")
     equal((await db.call("wait_for_change", key="a", seen=None))["value"], "shared", "a readable key")
 
     db.table = "own"
@@ -104,5 +104,5 @@ async def table_extended_calls_need_rights(stage: Stage) -> None:
     commits = await db.consume(idle_ms=0, tables=selected[:2])
     equal(sorted(change["value"] for commit in commits for change in commit["changes"]), ["own", "shared"], "a first copy")
     await db.call("put", keys=["b"], value="", idempotency_key="secret")  # A limited token has keys of its own.
-    await fails(db.call("delete", key="b", idempotency_key="secret"), "already-committed")
+    await fails(db.call("put", keys=["b"], value="", idempotency_key="secret"), "already-committed")
     expect((await db.call("drop_table"))["changed"], "it may drop its own table")

@@ -132,9 +132,11 @@ async def ends_without_a_commit(stage: Stage) -> None:
     cases: list[tuple[dict[str, bool], str, str]] = [
         ({"deferred": True}, "end", "aborted"),
         ({}, "end", "invalid"),  # Its writes may be in a store.
-        ({}, "abort", "aborted"),
+        ({"deferred": True}, "abort", "aborted"),
+        ({}, "abort", "invalid"),
+        ({}, "abort_after_rollback", "aborted"),
         ({}, "invalidate", "invalid"),
-        ({"long": True}, "abort", "invalid"),
+        ({"long": True}, "abort_after_rollback", "invalid"),
         ({"long": True}, "commit", "committed"),
     ]
     for options, op, status in cases:
