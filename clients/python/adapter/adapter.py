@@ -21,7 +21,6 @@ import struct
 import sys
 import threading
 import uuid
-import warnings
 from collections.abc import Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Callable, Optional, Union
@@ -39,6 +38,7 @@ KINDS: list[tuple[type[BaseException], str]] = [
     (seriatim.Forbidden, "forbidden"),
     (seriatim.Unsupported, "unsupported"),
     (seriatim.AlreadyCommitted, "already-committed"),
+    (seriatim.IdempotencyKeyReused, "idempotency-key-reused"),
     (seriatim.TooOld, "too-old"),
     (seriatim.SnapshotTooOld, "snapshot-too-old"),
     (seriatim.Held, "held"),
@@ -246,7 +246,7 @@ def call_read(subject: Any, asked: Json) -> Any:
         return read(asked["table"], table_key_of(asked["key"]))
     if op in ("get_many", "counters"):
         return read(asked["table"], map(table_key_of, asked.get("keys", ())))
-    return read(asked["table"], **selection_of(asked))
+    return read(asked["table"], **selection_of(asked), **unknown_option(asked))
 
 
 def shown_read(found: Any, asked: Json) -> Json:
@@ -268,8 +268,8 @@ def shown_read(found: Any, asked: Json) -> Json:
 class Operations:
     """Does the driver's operations on a transaction, a snapshot, a follower or the database `db` itself."""
 
-    def __init__(self, subject: Any, db: Any) -> None:
-        self._subject, self._db = subject, db
+    def __init__(self, subject: Any, db: Any, clients: Json) -> None:
+        self._subject, self._db, self._clients = subject, db, clients
 
     async def do(self, asked: Json) -> Json:
         it, op, table = self._subject, asked["op"], asked.get("table")
@@ -296,12 +296,13 @@ class Operations:
             finally:
                 await done(copy.close())
         if op == "delete_range":
-            return {"count": await done(it.delete_range(table, **selection_of(asked), **unknown_option(asked)))}
+            deleted = it.delete_range(table, **selection_of(asked), **unknown_option(asked))
+            return {"count": await done(deleted)} if asked.get("awaited", True) else deleted.close() or {}
         if op == "enqueue":
             options = {**present(asked, "idempotency_key"), "delay": seconds(asked, "delay_ms") or 0}
             return {"id": await done(it.enqueue(table, key_of(asked["payload"]), **options, **unknown_option(asked)))}
         if op in ("cancel_job", "retry_job"):
-            return {"found": await done(getattr(it, op)(table, asked["id"]))}
+            return {"found": await done(getattr(it, op)(table, asked["id"], **present(asked, "idempotency_key")))}
         if op == "failed_jobs":
             jobs = await done(it.failed_jobs(table, **present(asked, "limit")))
             return {"jobs": [{**job._asdict(), "payload": shown(job.payload)} for job in jobs]}
@@ -335,23 +336,28 @@ class Operations:
         elif op == "acknowledge":
             await done(it.acknowledge(asked["position"]))
         elif op == "nested":
-            await done(self._nested(asked, key))
+            await self._nested(asked, key)
         else:
             await done(getattr(it, op)(table, key, int(asked["amount"]), **options))
 
-    def _nested(self, asked: Json, key: Any) -> Any:
+    async def _nested(self, asked: Json, key: Any) -> None:
         def put(tx: Any) -> None:
             tx.put(asked["table"], key, key_of(asked["value"]))
 
         async def put_in_a_task(tx: Any) -> None:
             put(tx)
 
-        db, options = self._db, present(asked, "independent")
-        if asked["call"] == "put":
-            return db.put(asked["table"], key, key_of(asked["value"]), **options)
-        if asked["call"] == "run":
-            return db.run(put_in_a_task if isinstance(db, aio.Tables) else put, **options)
-        return db.create_table(asked["table"], **options)
+        db, call, table = self._clients[asked["client"]] if "client" in asked else self._db, asked["call"], asked["table"]
+        arguments = {
+            "put": (table, key, key_of(asked.get("value", ""))),
+            "get": (table, key),
+            "run": (put_in_a_task if isinstance(db, aio.Tables) else put,),
+            "snapshot": (),
+            "wait_for_change": (table, key, None),
+        }
+        result = await done(getattr(db, call)(*arguments.get(call, (table,)), **present(asked, "independent")))
+        if call == "snapshot":
+            await done(result.close())
 
 
 def attempt_of(attempt: seriatim.Attempt) -> Json:
@@ -449,6 +455,8 @@ class Adapter:
             reply_timeout=seconds(step, "reply_timeout_ms") or 5.0,
             token=step.get("token"),
             tls=step.get("ca_file"),
+            **present(step, "trust_network"),
+            **unknown_option(step),
         )
         self._named[step["client"]] = await done(client)
 
@@ -528,6 +536,9 @@ class Adapter:
 
     async def do_abort(self, step: Json) -> None:
         await self._last(step, lambda tx: tx.abort())
+
+    async def do_abort_after_rollback(self, step: Json) -> None:
+        await self._last(step, lambda tx: tx.abort_after_rollback())
 
     async def do_invalidate(self, step: Json) -> None:
         await self._last(step, lambda tx: tx.invalidate())
@@ -620,7 +631,7 @@ class Adapter:
 
     async def _operate(self, step: Json, subject: Any, **first: object) -> None:
         """`first` has further fields for the first call."""
-        operations, is_async = Operations(subject, self._named[step["client"]]), self._is_async(step)
+        operations, is_async = Operations(subject, self._named[step["client"]], self._named), self._is_async(step)
         last: Json = first
         failure: Exception = Failed("no operation has failed")
         while asked := await done(self._call(is_async, method="operate", step=step["id"], **last)):
@@ -639,7 +650,11 @@ class Adapter:
         return None
 
     async def do_table_run(self, step: Json) -> Json:
-        db, options = self._named[step["client"]], present(step, "serializable", "label", "attempts", "idempotency_key")
+        db = self._named[step["client"]]
+        options = {
+            **present(step, "serializable", "label", "attempts", "idempotency_key", "fingerprint"),
+            **unknown_option(step),
+        }
         options.update(timeout=seconds(step, "lifetime_ms"), deadline=seconds(step, "deadline_ms"))
         try:
             result = await done((db.commit if step.get("done") else db.run)(lambda tx: self._function(step, tx), **options))
@@ -654,8 +669,8 @@ class Adapter:
         def function(tx: Any, commit: seriatim.Committed) -> object:
             return self._function(step, tx, commit=commit_of(commit, step))
 
-        options = {**filter_of(step), **present(step, "copy", "rebuilds", "batch", "serializable", "label", "attempts")}
-        options.update(idle=seconds(step, "idle_ms"), timeout=seconds(step, "lifetime_ms"))
+        options = present(step, "copy", "pieces", "rebuilds", "batch", "serializable", "label", "attempts")
+        options.update(filter_of(step), idle=seconds(step, "idle_ms"), timeout=seconds(step, "lifetime_ms"))
         await done(self._named[step["client"]].consume(step["name"], function, **options))
 
     async def do_table_work(self, step: Json) -> None:
@@ -687,7 +702,7 @@ class Adapter:
 
     async def do_table_call(self, step: Json) -> Json:
         db = self._named[step["client"]]
-        return await Operations(db, db).do(step["do"])
+        return await Operations(db, db, self._named).do(step["do"])
 
     async def do_table_attempts(self, step: Json) -> Json:
         recorded = self._attempts[step["client"]]
@@ -742,5 +757,4 @@ class Adapter:
 if __name__ == "__main__":
     if "ADAPTER_WARNINGS" not in os.environ:
         logging.disable(logging.ERROR)  # The driver makes participants fail on purpose.
-    warnings.simplefilter("ignore", seriatim.NestedTransactionWarning)  # It also nests a run on purpose.
     Adapter().serve()

@@ -30,6 +30,13 @@ class Candidate(NamedTuple):
     family: int
     target: Any
 
+    def is_local(self) -> bool:
+        """Whether it is a Unix socket or a loopback address."""
+        if self.host is None:
+            return True
+        address = ipaddress.ip_address(self.target[0])
+        return (getattr(address, "ipv4_mapped", None) or address).is_loopback
+
     def __str__(self) -> str:
         if self.host is None:
             return self.name

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Generator, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
-from . import arguments
+from . import aio_calls, arguments
 from .aio_driver import Driver
 from .aio_tables import Follower as Follower
 from .aio_tables import Scan as Scan
@@ -18,11 +18,11 @@ from .aio_tables import Tables as Tables
 from .aio_tables import TableSnapshot as TableSnapshot
 from .aio_tables import TableTransaction as TableTransaction
 from .aio_tables import open_tables as open_tables
-from .base import log
 from .chain import BaseChain
 from .errors import WrongType
 from .hot_keys import Attempts, HotKeys, bind, transaction_place
 from .interrupts import from_handler
+from .logs import log
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, Status, begin_options
 from .participant import Participant
 from .session import Ask
@@ -42,6 +42,7 @@ class Transaction(Changes):
 
     def __init__(self, client: Client, options: Begin) -> None:
         super().__init__(client._first_session, client._stores, options)
+        self._unawaited = []
         self._client = client
 
     async def __aenter__(self) -> Transaction:
@@ -89,11 +90,13 @@ class Transaction(Changes):
         await self._announce_commit()
         return csn
 
+    @aio_calls.of_transaction
     async def checkpoint(self, timeout: Optional[float] = None) -> int:
         """Flushes the participants, and returns a new `write_pointer`. The writes under the earlier ones stay its own."""
         await self._flush(timeout)
         return await self._client._run(self._checkpoint(), timeout)
 
+    @aio_calls.of_transaction
     async def record(self, writes: Mapping[str, bytes], timeout: Optional[float] = None) -> None:
         """Commits as an atomic batch. `writes` maps store names to writes that are not applied yet.
 
@@ -107,16 +110,28 @@ class Transaction(Changes):
             await self._flush(timeout, for_record=True)
             await self._client._run(self._record(writes), timeout)
 
+    @aio_calls.of_transaction
     async def abort(self, timeout: Optional[float] = None) -> Status:
-        """Aborts the transaction and returns its final status. None of its writes may remain in any store.
+        """Ends the transaction as a failed block does, and returns its final status.
 
-        With participants or undo functions, it first rolls back as the end of a failed block does.
+        It runs the rollbacks, and aborts if no write can be left in a store. Otherwise the transaction becomes invalid.
         """
-        if self._must_undo_before_abort():
+        if self._may_have_written():
             await self._roll_back(timeout)
             return await self._client.status(self._begun(), timeout=timeout)
         return await self._client._run(self._abort(), timeout)
 
+    @aio_calls.of_transaction
+    async def abort_after_rollback(self, timeout: Optional[float] = None) -> Status:
+        """As `abort`, with your promise that you have removed all writes. A write that remains looks committed.
+
+        With participants or undo functions, it is the same as `abort`.
+        """
+        if self._must_undo_before_abort():
+            return await self.abort(timeout)
+        return await self._client._run(self._abort(), timeout)
+
+    @aio_calls.of_transaction
     async def invalidate(self, timeout: Optional[float] = None) -> bool:
         """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return await self._client._run(self._invalidate(), timeout)
@@ -322,7 +337,11 @@ class Client(Driver):
         return await self._run(self._session.settle(pointer), timeout)
 
     async def abort(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
-        """Aborts a transaction and returns its final status. None of its writes may remain in any store."""
+        """Ends a transaction and returns its final status. It becomes invalid, because this call knows no rollbacks."""
+        return await self._run(self._session.hide(pointer), timeout)
+
+    async def abort_after_rollback(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
+        """Aborts a transaction whose writes you have removed, and returns its status. A write that remains looks committed."""
         return await self._run(self._session.abort(pointer), timeout)
 
     async def invalidate(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
@@ -384,6 +403,7 @@ def connect(
     store: Optional[bytes] = None,
     token: Optional[str] = None,
     tls: Tls = None,
+    trust_network: bool = False,
 ) -> Client:
     """A client to `await`, or for an `async with` block; the arguments are those of `seriatim.connect`."""
     return Client(
@@ -395,4 +415,5 @@ def connect(
         store=store,
         token=token,
         tls=tls,
+        trust_network=trust_network,
     )

@@ -108,8 +108,10 @@ class _Connection:
 class _Keeper(Keeper):
     FOR_LOOPS = True
 
-    def __init__(self, session: Session, route: Route, tls: Optional[ssl.SSLContext], client: Callable[[], object]) -> None:
-        super().__init__(session, route, tls, client)
+    def __init__(
+        self, session: Session, route: Route, tls: Optional[ssl.SSLContext], trusts_network: bool, client: Callable[[], object]
+    ) -> None:
+        super().__init__(session, route, tls, trusts_network, client)
         self.loops: dict[asyncio.AbstractEventLoop, _Connection] = {}
 
 

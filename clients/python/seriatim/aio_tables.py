@@ -7,10 +7,10 @@ import functools
 import inspect
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Generator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Generator, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
-from . import arguments, parts, table_feed, table_nesting, table_requests
+from . import aio_calls, arguments, parts, table_feed, table_jobs, table_nesting, table_requests
 from . import table_messages as fields
 from .aio_driver import Driver
 from .aio_link import Link
@@ -46,18 +46,23 @@ class _Reads(View):
         super().__init__(client, begin)
         self._lock = asyncio.Lock()
 
+    @aio_calls.of_transaction
     async def get(self, table: str, key: Key) -> Optional[bytes]:
         return (await self._read(self._get_many(table, (key,))))[0]
 
+    @aio_calls.of_transaction
     async def get_text(self, table: str, key: Key) -> Optional[str]:
         return as_text(await self.get(table, key))
 
+    @aio_calls.of_transaction
     async def get_many(self, table: str, keys: Iterable[Key]) -> list[Optional[bytes]]:
         return await self._read(self._get_many(table, keys))
 
+    @aio_calls.of_transaction
     async def counter(self, table: str, key: Key) -> int:
         return (await self.counters(table, (key,)))[0]
 
+    @aio_calls.of_transaction
     async def counters(self, table: str, keys: Iterable[Key]) -> list[int]:
         return await self._read(self._counters(table, keys))
 
@@ -85,6 +90,7 @@ class _Reads(View):
     ) -> AsyncIterator[bytes]:
         return _Keys(Scan(self, select(table, prefix, start, end, limit, reverse), keys_only=True))
 
+    @aio_calls.of_transaction
     async def count(
         self,
         table: str,
@@ -96,6 +102,7 @@ class _Reads(View):
     ) -> int:
         return (await self.read(parts.count(table, prefix=prefix, start=start, end=end, limit=limit)))[0]
 
+    @aio_calls.of_transaction
     async def page(
         self,
         table: str,
@@ -114,6 +121,7 @@ class _Reads(View):
         )[0]
 
     @_typed_async
+    @aio_calls.of_transaction
     async def read(self, *wanted: Part[Any]) -> tuple[Any, ...]:
         return results(wanted, await self._read(self._query(wanted)))
 
@@ -135,6 +143,7 @@ class TableTransaction(_Reads, Writes):
     def _current_caller(self) -> object:
         return asyncio.current_task()
 
+    @aio_calls.of_transaction
     async def delete_range(
         self,
         table: str,
@@ -146,9 +155,11 @@ class TableTransaction(_Reads, Writes):
     ) -> int:
         return await self._read(self._delete_range(table, prefix, start, end, limit))
 
+    @aio_calls.of_transaction
     async def cancel_job(self, queue: str, id: str) -> bool:
         return await self._read(self._cancel_job(queue, id))
 
+    @aio_calls.of_transaction
     async def retry_job(self, queue: str, id: str) -> bool:
         return await self._read(self._retry_job(queue, id))
 
@@ -270,34 +281,38 @@ class Tables(Driver):
         super().__init__(address, **settings)
         self._on_attempt = on_attempt
 
+    @aio_calls.of_client
     async def run(
         self,
         function: Callable[[TableTransaction], Awaitable[T]],
         *,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
         deadline: Optional[float] = None,
         idempotency_key: Optional[Key] = None,
+        fingerprint: Optional[Data] = None,
         independent: bool = False,
     ) -> T:
-        options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent)
+        options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent, fingerprint)
         return await self._attempts(function, Run(self, function, options))
 
+    @aio_calls.of_client
     async def commit(
         self,
         function: Callable[[TableTransaction], Awaitable[T]],
         *,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
         deadline: Optional[float] = None,
         idempotency_key: Optional[Key] = None,
+        fingerprint: Optional[Data] = None,
         independent: bool = False,
     ) -> Done[T]:
-        options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent)
+        options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent, fingerprint)
         run = Run(self, function, options, wants_position=True)
         return run.done(await self._attempts(function, run))
 
@@ -347,7 +362,7 @@ class Tables(Driver):
     def transactional(
         self,
         *,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
@@ -370,27 +385,46 @@ class Tables(Driver):
                     check_finished(result, bound)
                     return result
 
-            return call
+            @functools.wraps(function)
+            async def join(outer: Writes, /, *args: Any, **named: Any) -> Any:
+                outer._check()  # In a task that has outlived the transaction, `call` would commit by itself.
+                return await call(*args, **named)
+
+            def start(*args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
+                outer = None if independent else table_nesting.to_join(self, args, place)[0]
+                if outer is not None:
+                    return aio_calls.counted(outer._unawaited, join, outer, *args, **named)
+                table_nesting.refuse_inside(self, independent)
+                pending: Coroutine[Any, Any, Any] = call(*args, **named)
+                return pending
+
+            return aio_calls.eager(call, start)
 
         return decorate
 
+    @aio_calls.of_client
     async def get(self, table: str, key: Key, *, independent: bool = False) -> Optional[bytes]:
         return (await self.get_many(table, (key,), independent=independent))[0]
 
+    @aio_calls.of_client
     async def get_text(self, table: str, key: Key, *, independent: bool = False) -> Optional[str]:
         return as_text(await self.get(table, key, independent=independent))
 
+    @aio_calls.of_client
     async def get_many(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[Optional[bytes]]:
         keys = arguments.collection("keys", keys)
         return await self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)), independent)
 
+    @aio_calls.of_client
     async def counter(self, table: str, key: Key, *, independent: bool = False) -> int:
         return (await self.counters(table, (key,), independent=independent))[0]
 
+    @aio_calls.of_client
     async def counters(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[int]:
         keys = arguments.collection("keys", keys)
         return await self._read_once(lambda tx: self._run(tx._counters(table, keys, once=True)), independent)
 
+    @aio_calls.of_client
     async def scan(
         self,
         table: str,
@@ -408,6 +442,7 @@ class Tables(Driver):
             )
         )[0]
 
+    @aio_calls.of_client
     async def keys(
         self,
         table: str,
@@ -425,6 +460,7 @@ class Tables(Driver):
             )
         )[0]
 
+    @aio_calls.of_client
     async def count(
         self,
         table: str,
@@ -439,6 +475,7 @@ class Tables(Driver):
             await self.read(parts.count(table, prefix=prefix, start=start, end=end, limit=limit), independent=independent)
         )[0]
 
+    @aio_calls.of_client
     async def page(
         self,
         table: str,
@@ -459,12 +496,14 @@ class Tables(Driver):
         )[0]
 
     @_typed_async
+    @aio_calls.of_client
     async def read(self, *wanted: Part[Any], independent: bool = False) -> tuple[Any, ...]:
         return results(wanted, await self._read_once(lambda tx: self._run(tx._query(wanted, once=True)), independent))
 
     async def _read_once(self, read: Callable[[TableTransaction], Awaitable[T]], independent: bool) -> T:
         return await self._attempts(read, Run(self, read, Options(independent=independent), reports_attempts=False))
 
+    @aio_calls.of_client
     async def put(
         self,
         table: str,
@@ -476,9 +515,10 @@ class Tables(Driver):
         idempotency_key: Optional[Key] = None,
         independent: bool = False,
     ) -> None:
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        await self._write("put", lambda tx: tx.put(table, key, value, time_to_live=time_to_live), options)
+        write = fields.put(table, key, value, time_to_live)
+        await self._write(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
 
+    @aio_calls.of_client
     async def delete(
         self,
         table: str,
@@ -488,9 +528,10 @@ class Tables(Driver):
         idempotency_key: Optional[Key] = None,
         independent: bool = False,
     ) -> None:
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        await self._write("delete", lambda tx: tx.delete(table, key), options)
+        write = fields.write(fields.DELETE, table, key)
+        await self._write(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
 
+    @aio_calls.of_client
     async def add(
         self,
         table: str,
@@ -501,9 +542,10 @@ class Tables(Driver):
         idempotency_key: Optional[Key] = None,
         independent: bool = False,
     ) -> None:
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        await self._write("add", lambda tx: tx.add(table, key, amount), options)
+        write = fields.add(table, key, amount)
+        await self._write(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
 
+    @aio_calls.of_client
     async def enqueue(
         self,
         queue: str,
@@ -514,9 +556,12 @@ class Tables(Driver):
         idempotency_key: Optional[Key] = None,
         independent: bool = False,
     ) -> str:
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        return await self._write("enqueue", lambda tx: tx._enqueue_alone(queue, payload, delay), options)
+        write = fields.enqueue(queue, payload, delay)
+        return await self._write(
+            lambda tx: tx._enqueue_alone(queue, payload, delay), write, deadline, idempotency_key, independent
+        )
 
+    @aio_calls.of_client
     async def cancel_job(
         self,
         queue: str,
@@ -526,9 +571,10 @@ class Tables(Driver):
         idempotency_key: Optional[Key] = None,
         independent: bool = False,
     ) -> bool:
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        return await self._change("cancel_job", lambda tx: tx.cancel_job(queue, id), options)
+        write = table_jobs.change(fields.CANCEL, queue, id)
+        return await self._alone(lambda tx: tx.cancel_job(queue, id), write, deadline, idempotency_key, independent)
 
+    @aio_calls.of_client
     async def retry_job(
         self,
         queue: str,
@@ -538,9 +584,10 @@ class Tables(Driver):
         idempotency_key: Optional[Key] = None,
         independent: bool = False,
     ) -> bool:
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        return await self._change("retry_job", lambda tx: tx.retry_job(queue, id), options)
+        write = table_jobs.change(fields.RETRY, queue, id)
+        return await self._alone(lambda tx: tx.retry_job(queue, id), write, deadline, idempotency_key, independent)
 
+    @aio_calls.of_client
     async def failed_jobs(
         self, queue: str, *, limit: Optional[int] = FAILED_JOBS, independent: bool = False
     ) -> list[FailedJob]:
@@ -549,46 +596,58 @@ class Tables(Driver):
             await self._read_once(lambda tx: self._run(tx._failed_jobs(pages)), independent)
         return pages.jobs
 
-    async def _write(self, call: str, write: Callable[[TableTransaction], T], options: Options) -> T:
-        async def function(tx: TableTransaction) -> T:
-            return write(tx)
-
-        return await self._change(call, function, options, site=write)
-
-    async def _change(
-        self, call: str, function: Callable[[TableTransaction], Awaitable[T]], options: Options, site: object = None
+    async def _write(
+        self,
+        function: Callable[[TableTransaction], T],
+        write: bytes,
+        deadline: Optional[float],
+        key: Optional[Key],
+        independent: bool,
     ) -> T:
-        """`site` is the function by which the server tells this call from others, if that is not `function`."""
-        if not options.independent:
-            table_nesting.refuse_inside(self, call, f"call tx.{call}")
-        return await self._attempts(function, Run(self, site or function, options))
+        @functools.wraps(function)  # The server tells this call from others by that function.
+        async def buffer(tx: TableTransaction) -> T:
+            return function(tx)
 
+        return await self._alone(buffer, write, deadline, key, independent)
+
+    async def _alone(
+        self,
+        function: Callable[[TableTransaction], Awaitable[T]],
+        write: bytes,
+        deadline: Optional[float],
+        key: Optional[Key],
+        independent: bool,
+    ) -> T:
+        options = Options(deadline=deadline, idempotency_key=key, independent=independent, write=write)
+        return await self._attempts(function, Run(self, function, options))
+
+    @aio_calls.of_client
     async def create_table(
         self, name: str, *, counters: bool = False, time_to_live: Optional[float] = None, independent: bool = False
     ) -> bool:
-        return await self._manage("create_table", fields.create(name, counters, time_to_live), independent)
+        return await self._manage(fields.create(name, counters, time_to_live), independent)
 
+    @aio_calls.of_client
     async def empty_table(self, name: str, *, independent: bool = False) -> bool:
-        return await self._manage("empty_table", fields.EMPTY + fields.name(name), independent)
+        return await self._manage(fields.EMPTY + fields.name(name), independent)
 
+    @aio_calls.of_client
     async def drop_table(self, name: str, *, independent: bool = False) -> bool:
-        return await self._manage("drop_table", fields.DROP + fields.name(name), independent)
+        return await self._manage(fields.DROP + fields.name(name), independent)
 
-    async def _manage(self, call: str, change: bytes, independent: bool) -> bool:
-        if not independent:
-            table_nesting.refuse_inside(self, call, "call it before or after that transaction")
+    async def _manage(self, change: bytes, independent: bool) -> bool:
         return await self.run(lambda tx: tx._read(tx._manage(change)), independent=independent)
 
     def snapshot(self, *, timeout: Optional[float] = None, independent: bool = False) -> TableSnapshot:
-        arguments.flag("independent", independent)
+        table_nesting.refuse_inside(self, independent)
 
         async def start(snapshot: View) -> None:
-            if not independent:
-                table_nesting.note_read(self)
+            table_nesting.refuse_inside(self, independent)
             await self._run(snapshot._open())
 
         return TableSnapshot(self, timeout, start)
 
+    @aio_calls.of_client
     async def follow(
         self,
         *,
@@ -597,11 +656,13 @@ class Tables(Driver):
         tables: Optional[TableFilter] = None,
         topics: Optional[Iterable[str]] = None,
         drops: bool = False,
+        independent: bool = False,
     ) -> Follower:
         follower = Follower(self, holder, Filter(tables, topics, drops))
         await self._run(follower._open(after))
         return follower
 
+    @aio_calls.of_client
     async def consume(
         self,
         name: str,
@@ -611,17 +672,18 @@ class Tables(Driver):
         topics: Optional[Iterable[str]] = None,
         drops: bool = False,
         copy: bool = True,
+        pieces: bool = False,
         rebuilds: Iterable[str] = (),
         idle: Optional[float] = None,
         batch: int = BATCH,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
         independent: bool = False,
     ) -> None:
         options = Options(serializable, timeout, label, attempts, independent=independent)
-        consumer = Consumer(self, name, function, Filter(tables, topics, drops, copy), rebuilds, idle, batch, options)
+        consumer = Consumer(self, name, function, Filter(tables, topics, drops, copy, pieces), rebuilds, idle, batch, options)
         while True:
             run = consumer.run
             tx = TableTransaction(self, run.begin)
@@ -641,6 +703,7 @@ class Tables(Driver):
                     raise
                 await asyncio.sleep(pause)
 
+    @aio_calls.of_client
     async def work(
         self,
         queue: str,
@@ -653,7 +716,7 @@ class Tables(Driver):
         retry_pause: Optional[float] = None,
         lease: float = LEASE_SECONDS,
         idle: Optional[float] = None,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         independent: bool = False,
@@ -665,18 +728,21 @@ class Tables(Driver):
     def stop_workers(self) -> None:
         stop_workers(self)
 
+    @aio_calls.of_client
     async def wait_for_change(
-        self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None
+        self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None, independent: bool = False
     ) -> Optional[bytes]:
         watch = Watch(self, table, key, seen, timeout)
         for steps, seconds in watch.calls():
             await self._run(steps, seconds)
         return watch.value
 
-    async def remove_holder(self, name: str) -> None:
+    @aio_calls.of_client
+    async def remove_holder(self, name: str, *, independent: bool = False) -> None:
         await self._run(table_feed.remove_holder(self, name))
 
-    async def tables(self) -> list[TableInfo]:
+    @aio_calls.of_client
+    async def tables(self, *, independent: bool = False) -> list[TableInfo]:
         return await self._run(table_requests.tables())
 
     async def settle(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
@@ -693,6 +759,7 @@ def open_tables(
     store: Optional[bytes] = None,
     token: Optional[str] = None,
     tls: Tls = None,
+    trust_network: bool = False,
     on_attempt: Optional[OnAttempt] = None,
 ) -> Tables:
     """A database to `await`, or for an `async with` block; the arguments are those of `seriatim.open_tables`."""
@@ -705,5 +772,6 @@ def open_tables(
         store=store,
         token=token,
         tls=tls,
+        trust_network=trust_network,
         on_attempt=on_attempt,
     )

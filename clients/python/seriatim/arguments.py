@@ -43,10 +43,10 @@ def retries(value: object) -> None:
         integer("retries", value)
 
 
-def flag(name: str, value: object) -> bool:
+def flag(name: str, value: object, default: bool = False) -> bool:
     if value not in (False, True, None):
         raise wrong_type(name, "a bool", value)
-    return bool(value)
+    return default if value is None else bool(value)
 
 
 def seconds(name: str, value: Any) -> float:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import functools
-import logging
 import math
 import ssl
 import time
@@ -25,7 +24,6 @@ from .tls import Tls, context
 
 K = TypeVar("K", bound=Keeper)
 C = TypeVar("C", bound="BaseClient[Any]")
-log = logging.getLogger("seriatim")
 
 _DEFAULT_TIMEOUT = 10.0
 MISSING_SERVER_SECONDS = 1.0
@@ -52,6 +50,7 @@ class BaseClient(Generic[K]):
         store: Optional[bytes] = None,
         token: Optional[str] = None,
         tls: Tls = None,
+        trust_network: bool = False,
     ) -> None:
         self._addresses = parse(address)
         self._timeout = None if timeout is None else arguments.seconds("timeout", timeout)
@@ -60,6 +59,7 @@ class BaseClient(Generic[K]):
             silence_timeout = math.inf  # Programs turn the check off this way.
         self._silence_timeout = arguments.positive_seconds("silence_timeout", silence_timeout)
         self._tls, self._tls_argument = context(tls), tls
+        self._trusts_network = arguments.flag("trust_network", trust_network)
         self._closed = False
         self._hot_keys: HotKeys = {}
         self._stores = Stores()
@@ -97,10 +97,11 @@ class BaseClient(Generic[K]):
             "silence_timeout": self._silence_timeout,
             "store": session._store,
             "token": session._token,
+            "trust_network": self._trusts_network,
         }
 
     def _new_keeper(self, session: Session, route: Route) -> K:
-        return self._KEEPER(session, route, self._tls, weakref.ref(self))
+        return self._KEEPER(session, route, self._tls, self._trusts_network, weakref.ref(self))
 
     def _keeper(self) -> K:
         """The session and the connections of this process."""

@@ -18,6 +18,7 @@ from .lifetime import Lifetime
 from .messages import Begin, Op
 from .session import Ask, Session, Steps, abort_late
 from .snapshot import Mismatch, Snapshot
+from .stores import Stores
 from .wire import Reader
 
 _SPARE_SECONDS_MAX = 1.0
@@ -39,7 +40,7 @@ class Spare:
         """The number of the commit that it must see."""
 
     def ask(self) -> Ask:
-        return Ask(Op.BEGIN, self._body, self._arrived)
+        return Ask(Op.BEGIN, self._body, self._arrived, registered=self._options.registered)
 
     def _arrived(self, reply: Reader) -> Optional[Ask]:
         return None if self._slot.setdefault("reply", reply) is reply else abort_late(reply)
@@ -101,8 +102,8 @@ class BaseChain:
         if not self._open:
             raise RuntimeError("the chain is not open: use it in a with block")
 
-    def _new_spare(self, session: Session) -> Optional[Spare]:
-        return Spare(session, self._options) if self._open else None
+    def _new_spare(self, session: Session, stores: Stores) -> Optional[Spare]:
+        return Spare(session, stores.promise(self._options)) if self._open else None
 
     def _pop(self) -> Optional[Spare]:
         try:

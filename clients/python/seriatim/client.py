@@ -11,12 +11,12 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from . import arguments
-from .base import log
 from .chain import BaseChain
 from .driver import Driver
 from .errors import WrongType
 from .hot_keys import Attempts, HotKeys, bind, transaction_place
 from .interrupts import from_handler
+from .logs import log
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
 from .participant import Participant
 from .snapshot import Snapshot
@@ -104,13 +104,22 @@ class Transaction(Changes):
             self._client._run(self._record(writes), timeout)
 
     def abort(self, timeout: Optional[float] = None) -> Status:
-        """Aborts the transaction and returns its final status. None of its writes may remain in any store.
+        """Ends the transaction as a failed block does, and returns its final status.
 
-        With participants or undo functions, it first rolls back as the end of a failed block does.
+        It runs the rollbacks, and aborts if no write can be left in a store. Otherwise the transaction becomes invalid.
         """
-        if self._must_undo_before_abort():
+        if self._may_have_written():
             self._roll_back(timeout)
             return self._client.status(self._begun(), timeout=timeout)
+        return self._client._run(self._abort(), timeout)
+
+    def abort_after_rollback(self, timeout: Optional[float] = None) -> Status:
+        """As `abort`, with your promise that you have removed all writes. A write that remains looks committed.
+
+        With participants or undo functions, it is the same as `abort`.
+        """
+        if self._must_undo_before_abort():
+            return self.abort(timeout)
         return self._client._run(self._abort(), timeout)
 
     def invalidate(self, timeout: Optional[float] = None) -> bool:
@@ -214,7 +223,8 @@ class Client(Driver):
     Every call has a deadline: its own `timeout`, else the client's, else 10 s. Until then the client repeats
     requests after a lost connection or an overload. Without any `timeout`, a client that has never reached a server
     gives up after 1 s if nothing listens. `token` authenticates the client. `tls` is an `ssl.SSLContext`, the path
-    of a CA file, or True for the system's certificates. `store` is the expected sequencer ID.
+    of a CA file, or True for the system's certificates. Without `tls`, the token goes only to loopback addresses and
+    Unix sockets, unless `trust_network` is true. `store` is the expected sequencer ID.
 
     For a cluster, pass the members' addresses as a list or separated by commas. The client finds the leader and
     follows failovers. It pings a member that sends nothing for `silence_timeout` seconds while a reply is pending.
@@ -326,7 +336,11 @@ class Client(Driver):
         return self._run(self._session.settle(pointer), timeout)
 
     def abort(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
-        """Aborts a transaction and returns its final status. None of its writes may remain in any store."""
+        """Ends a transaction and returns its final status. It becomes invalid, because this call knows no rollbacks."""
+        return self._run(self._session.hide(pointer), timeout)
+
+    def abort_after_rollback(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
+        """Aborts a transaction whose writes you have removed, and returns its status. A write that remains looks committed."""
         return self._run(self._session.abort(pointer), timeout)
 
     def invalidate(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
@@ -388,6 +402,7 @@ def connect(
     store: Optional[bytes] = None,
     token: Optional[str] = None,
     tls: Tls = None,
+    trust_network: bool = False,
 ) -> Client:
     """Connects to `host:port`, to the path of a Unix socket, or to a cluster. The arguments are those of `Client`."""
     client = Client(
@@ -399,6 +414,7 @@ def connect(
         store=store,
         token=token,
         tls=tls,
+        trust_network=trust_network,
     )
     if error := client._greet():
         raise error from None

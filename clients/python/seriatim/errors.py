@@ -14,6 +14,11 @@ from .status import Status
 Limit = Literal["attempts", "deadline", "client-timeout", "transaction-timeout"]
 
 
+def printable(text: str) -> str:
+    """The text with its control characters escaped."""
+    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+
+
 class SeriatimError(Exception):
     """The base class of this client's errors."""
 
@@ -143,7 +148,7 @@ def closed() -> Unavailable:
 
 
 class Untrusted(SeriatimError):
-    """The server's certificate has an untrusted issuer, names another host, or has expired."""
+    """The server's certificate has an untrusted issuer, names another host, or has expired. Or the token would lack TLS."""
 
 
 class Overloaded(Unavailable):
@@ -197,8 +202,12 @@ class AlreadyCommitted(SeriatimError):
         """What the earlier transaction has passed to `set_result`, or empty."""
 
 
+class IdempotencyKeyReused(SeriatimError):
+    """An earlier transaction has used the idempotency key for another request, so this one has written nothing."""
+
+
 class NestedTransactionWarning(RuntimeWarning):
-    """A call inside the function of a transaction reads outside that transaction, or commits writes by itself."""
+    """A category for a program's filters of warnings. The client never issues it: such a call raises `InvalidArgument`."""
 
 
 class FeedError(SeriatimError):
@@ -258,7 +267,7 @@ class ServerError(SeriatimError):
         self.name, self.passes = CODES.get(code, Code(f"error {code}", False))
         self.retryable = self.passes or self.name == "DiskFull"
         self.text = text
-        text = "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+        text = printable(text)
         if self.name == "NotLeader":  # The text is the leader's address.
             text = f"the leader is {text}" if text else "the cluster has no leader"
         super().__init__(f"{self.name}: {text}" if text else self.name)

@@ -17,7 +17,7 @@ from typing import Callable, Optional, Protocol
 
 from .address import Candidate
 from .dial import dial
-from .errors import Lost, ServerError
+from .errors import Lost, ServerError, Untrusted
 from .interrupts import reraise_interrupt, start_thread
 from .link import Link
 from .messages import Op
@@ -83,10 +83,13 @@ class Keeper:
     FOR_LOOPS = False
     """Whether callers `take` connections, instead of sharing `link`."""
 
-    def __init__(self, session: Session, route: Route, tls: Optional[ssl.SSLContext], client: Callable[[], object]) -> None:
+    def __init__(
+        self, session: Session, route: Route, tls: Optional[ssl.SSLContext], trusts_network: bool, client: Callable[[], object]
+    ) -> None:
         """`client`: a weak reference, so that a client which the program has dropped does not stay connected."""
         self.session, self.route = session, route
         self._tls, self._client = tls, client
+        self._stays_local = bool(session._token) and tls is None and not trusts_network
         self.link: Optional[Link] = None
         """The connection of blocking callers. With asyncio, it is used only while no loop has one."""
         self.of_loops: set[OfLoop] = set()
@@ -286,6 +289,11 @@ class Keeper:
     def _greet(self, candidate: Candidate, until: float) -> Optional[Link]:
         link = None
         try:
+            if self._stays_local and not candidate.is_local():
+                raise Untrusted(
+                    "the token would cross the network in plain text: pass `tls` to use TLS, "
+                    "or trust_network=True if nobody else can read that network"
+                )
             connection, cipher = dial(candidate, self._tls, until, lambda: self._closed)
             link = self._greeting = Link(self.session, candidate, connection, cipher, self.route.request_timeout)
             if self._closed:

@@ -90,6 +90,8 @@ CHAINED_BEGIN = 1
 """The feature bit of a server that accepts chained begins."""
 QUEUED_BEGIN = 2
 """The feature bit of a server that accepts queued begins."""
+REGISTERED_BEGIN = 8
+"""The feature bit of a server that accepts the promise of registered stores."""
 PRIORITY_BEGIN = 16
 """The feature bit of a server that accepts a priority with them."""
 TABLES = 64
@@ -158,6 +160,8 @@ class Begin(NamedTuple):
     queue: Optional[int] = None
     """The change ID in whose queue the begin waits."""
     priority: Optional[Priority] = None
+    registered: bool = False
+    """Every store is registered before the transaction writes to it."""
 
 
 _DEFAULT = Begin()

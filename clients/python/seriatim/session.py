@@ -37,7 +37,7 @@ from .interrupts import reraise_interrupt
 from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Unremoved
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
-from .wire import CHAINED, PRIORITY, QUEUED, READS, Reader, frame, text, u64, varint
+from .wire import CHAINED, PRIORITY, QUEUED, READS, REGISTERED, Reader, frame, text, u64, varint
 
 T = TypeVar("T")
 
@@ -59,18 +59,24 @@ class Ask(NamedTuple):
     """The options of a begin that waits in a queue, if the server has queues."""
     until: Optional[float] = None
     """The deadline of the transaction that a cleanup ends. After it, the cleanup is not repeated."""
+    registered: bool = False
+    """Whether it is a begin with the promise of `Begin.registered`."""
+
+    def _flags(self, features: int) -> int:
+        return REGISTERED if self.registered and features & messages.REGISTERED_BEGIN else 0
 
     def own_frame(self, features: int, request_id: int, seconds: float) -> bytes:
         """The frame of this request, whose caller waits `seconds` for the reply."""
+        flags = self._flags(features)
         if self.queued is None or not features & messages.QUEUED_BEGIN:
-            return frame(self.op, request_id, self.body)
+            return frame(self.op, request_id, self.body, flags)
         queue, priority = messages.queue(self.queued, seconds), self.queued.priority
         if priority is not None and priority.skips_queue(features):
-            return frame(self.op, request_id, self.body)
+            return frame(self.op, request_id, self.body, flags)
         if priority is None or not features & messages.PRIORITY_BEGIN:
-            return frame(self.op, request_id, queue + self.body, QUEUED)
+            return frame(self.op, request_id, queue + self.body, flags | QUEUED)
         reads = priority.encode_reads() if features & messages.QUEUED_READS else b""
-        flags = QUEUED | PRIORITY | (READS if reads else 0)
+        flags |= QUEUED | PRIORITY | (READS if reads else 0)
         return frame(self.op, request_id, queue + priority.encode() + reads + self.body, flags)
 
     def chained_frame(
@@ -85,7 +91,7 @@ class Ask(NamedTuple):
             return b""
         request_id = next(ids)
         abandoned[request_id] = begin.late
-        return frame(begin.op, request_id, begin.body, flags)
+        return frame(begin.op, request_id, begin.body, flags | begin._flags(features))
 
     def __repr__(self) -> str:
         return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.
@@ -235,7 +241,8 @@ class Session:
         queued = None if options.queue is None else options
         for base in (self._base, None):
             asked, pointer_before, csn_before = time.monotonic(), self._pointer, self._csn
-            reply = yield from self._request_pointers(Ask(Op.BEGIN, messages.begin(options, base), abort_late, queued=queued))
+            ask = Ask(Op.BEGIN, messages.begin(options, base), abort_late, queued=queued, registered=options.registered)
+            reply = yield from self._request_pointers(ask)
             pointer = self.read_pointers(reply, 1, pointer_before)
             try:
                 return pointer, self.read_snapshot(reply, base, csn_before), self.lifetime(asked, options)
@@ -415,6 +422,11 @@ class Session:
         if isinstance(pointer, EndedPointer) or pointer in self.unremoved:
             return (yield from self.settle(pointer))
         return messages.read_status((yield from self._end(Ask(Op.ABORT, body, until=until))))
+
+    def hide(self, pointer: int) -> Steps[Status]:
+        """Ends a transaction whose writes may remain in a store, and returns its final status."""
+        yield from self.invalidate(pointer)
+        return (yield from self.status(pointer))
 
     def invalidate(self, pointer: int, until: Optional[float] = None) -> Steps[bool]:
         return bool((yield from self._end(Ask(Op.INVALIDATE, _pointer(pointer), until=until))).u8())

@@ -5,10 +5,12 @@ from __future__ import annotations
 import time
 from typing import Optional
 
+from .messages import Begin
 from .session import Session, Steps
 
 PLACEHOLDER = "unregistered participants"
 """Stands for the stores that have no name. Nobody cleans it."""
+_BOOKMARK = "\0"
 _TRUSTED_SECONDS = 5.0
 """For how long a registration is trusted. An operator may remove it, and a restore may lose it."""
 
@@ -24,6 +26,12 @@ class Stores:
         self._asked: dict[str, tuple[Optional[int], float]] = {}
         """The boot token, and the time before the latest request that succeeded."""
         self._by_program: set[str] = set()
+
+    def promise(self, options: Begin) -> Begin:
+        """The options of a begin. Only a client that names a store can be trusted to name all of its stores."""
+        if self._asked and any(name != PLACEHOLDER and not name.startswith(_BOOKMARK) for name in self._asked.copy()):
+            return options._replace(registered=True)
+        return options
 
     def missing(self, session: Session, name: Optional[str]) -> list[str]:
         """What must be registered before a participant with this store name writes."""

@@ -12,12 +12,13 @@ import time
 from collections.abc import Iterable
 from typing import Any, Optional
 
-from . import arguments, table_nesting
+from . import arguments
 from . import table_messages as fields
-from .base import BaseClient, log
+from .base import BaseClient
 from .errors import Conflict, InvalidArgument, Outcome, SeriatimError, TransactionLost, UnknownOutcome
 from .hot_keys import stems_from
 from .interrupts import from_handler
+from .logs import log
 from .messages import Op
 from .session import Ask, Steps
 from .table_feed import WAIT_SECONDS_MAX, Filter, abort_late, nonempty, wait_until
@@ -63,8 +64,6 @@ class Consumer:
         self.run = Run(client, function, options)
         """The attempts at the current batch."""
         client._check_open(client._keeper())
-        if not options.independent:
-            table_nesting.refuse_inside(client, "consume", "call it before or after that transaction")
 
     def fetch(self, tx: Writes) -> tuple[Steps[list[Committed]], float]:
         """The call that gets the next commits, and its timeout. It begins `tx`, unless there is no work."""

@@ -24,7 +24,7 @@ from .wire import Reader, sized, varint
 WAIT_SECONDS_MAX = 10.0
 _SELECTORS_MAX = 256
 _BYTES_PREFIX, _TUPLE_PREFIX, _TOPIC = (bytes((code,)) for code in range(3))
-_DROPS, _NO_COPY = 1, 2
+_DROPS, _NO_COPY, _PIECES = 1, 2, 4
 
 TableFilter = Iterable[Union[str, tuple[str, Key]]]
 """Names of tables, or pairs of a name and a prefix."""
@@ -76,8 +76,10 @@ class Filter:
         topics: Optional[Iterable[str]] = None,
         drops: bool = False,
         copy: bool = True,
+        pieces: bool = False,
     ) -> None:
-        self._flags = _DROPS * arguments.flag("drops", drops) | _NO_COPY * (not arguments.flag("copy", copy))
+        self._flags = _DROPS * arguments.flag("drops", drops) | _PIECES * arguments.flag("pieces", pieces)
+        self._flags |= _NO_COPY * (not arguments.flag("copy", copy, default=True))
         self._selectors: list[bytes] = []
         if tables is not None:
             self._selectors += map(_table_selector, arguments.collection("tables", tables))

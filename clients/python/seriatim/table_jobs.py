@@ -80,6 +80,11 @@ def new_id() -> str:
     return f"{first}-{secrets.randbits(32)}"
 
 
+def change(action: bytes, queue: str, job_id: str) -> bytes:
+    """A Cancel or a Retry."""
+    return action + fields.queue(queue) + encode_id(job_id)
+
+
 def encode_id(value: str) -> bytes:
     return fields.name(value, "a job's ID")
 

@@ -9,17 +9,17 @@ from typing import Any, Literal, NamedTuple, Optional, Union
 
 from . import arguments, errors, tuples
 from .errors import InvalidArgument, ProtocolError, SeriatimError
-from .wire import Reader, sized, varint
+from .wire import Reader, sized, u64, varint
+from .xxh3 import change_id
 
 Data = Union[str, bytes, bytearray, memoryview]
 """A value or payload. Text is stored as UTF-8."""
 Key = Union[Data, tuple[tuples.Element, ...]]
 """A key, or a bound of a range. A tuple is stored as `pack` encodes it."""
 
-WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY, CLAIM, MANAGE = (bytes((code,)) for code in range(10))
-FINISH, CANCEL, RETRY, FAILED = (bytes((code,)) for code in range(11, 15))
-PUT, DELETE, ADD, SET, EMIT, PUT_EXPIRING = (bytes((code,)) for code in range(6))
-ENQUEUE = bytes((7,))
+WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY = (bytes((code,)) for code in range(8))
+MANAGE, FINISH, CANCEL, RETRY, FAILED, CLAIM = (bytes((code,)) for code in (9, *range(11, 16)))
+PUT, DELETE, ADD, SET, EMIT, PUT_EXPIRING, ENQUEUE_WITHOUT_ID, ENQUEUE = (bytes((code,)) for code in range(8))
 OPEN, POLL, ACKNOWLEDGE, FIRST_COPY, REMOVE, CONSUME, WATCH = (bytes((code,)) for code in range(7))
 CREATE, EMPTY, DROP = (bytes((code,)) for code in range(3))
 SNAPSHOT_POINTER = 1
@@ -37,6 +37,7 @@ _FAILURES = {
     5: errors.Unavailable,
     9: errors.Forbidden,
     10: errors.Unsupported,
+    12: errors.IdempotencyKeyReused,
 }
 _FEED_REASONS = {1: "gone", 2: "restored", 4: "cleared"}
 
@@ -107,6 +108,13 @@ def idempotency_key(value: Any) -> bytes:
     return sized(encoded)
 
 
+def request(fingerprint: Optional[Data], write: Optional[bytes]) -> bytes:
+    """The kind and the hash of the request that an idempotency key stands for: a single write, or else a run."""
+    if write is not None:
+        return b"\2" + u64(change_id(write))
+    return b"\0" + u64(0) if fingerprint is None else b"\1" + u64(change_id(arguments.key(fingerprint, "fingerprint")))
+
+
 def result(value: Data) -> bytes:
     encoded = arguments.key(value, "result")
     if len(encoded) > _RESULT_BYTES_MAX:
@@ -135,6 +143,26 @@ def i64(what: str, value: int) -> bytes:
     return number.to_bytes(8, "little", signed=True)
 
 
+def write(kind: bytes, table: str, row: Key, rest: bytes = b"") -> bytes:
+    return b"".join((kind, name(table), sized(key(row)), rest))
+
+
+def put(table: str, row: Key, value: Data, seconds: Optional[float]) -> bytes:
+    encoded = sized(arguments.key(value, "value"))
+    if seconds is None:
+        return write(PUT, table, row, encoded)
+    return write(PUT_EXPIRING, table, row, encoded + time_to_live(seconds))
+
+
+def add(table: str, row: Key, amount: int) -> bytes:
+    return write(ADD, table, row, i64("amount", amount))
+
+
+def enqueue(table: str, payload: Data, delay: float, job_id: Optional[str] = None) -> bytes:
+    head = ENQUEUE_WITHOUT_ID + queue(table) if job_id is None else ENQUEUE + queue(table) + sized(job_id.encode())
+    return b"".join((head, sized(arguments.key(payload, "payload")), varint(arguments.milliseconds("delay", delay))))
+
+
 def lifetime(timeout: Optional[float]) -> bytes:
     if timeout is None:
         return b"\0"
@@ -146,7 +174,7 @@ def lifetime(timeout: Optional[float]) -> bytes:
 def begin(
     timeout: Optional[float], serializable: bool = False, label: Optional[str] = None, run: int = 0, site: int = 0
 ) -> bytes:
-    flags = b"\1" if arguments.flag("serializable", serializable) else b"\0"
+    flags = b"\1" if arguments.flag("serializable", serializable, default=True) else b"\0"
     named = b"\0" if label is None else sized(arguments.label(label).encode())
     return flags + lifetime(timeout) + varint(run) + _site(site) + named
 

@@ -9,7 +9,6 @@ from typing import Any, Callable, Generic, NamedTuple, Optional, TypeVar
 
 from . import arguments
 from . import table_messages as fields
-from .base import log
 from .errors import InvalidArgument, ProtocolError
 from .table_messages import Entry, Key
 from .wire import Reader, sized, varint
@@ -23,9 +22,6 @@ REQUEST_BYTES = 1 << 20
 _PARTS_MAX = 256
 _PART_HEAD_BYTES_MAX = 264
 """The code of a part, its table's name and its number of keys."""
-_WARNED_TABLES_MAX = 1000
-_warned_tables: set[str] = set()
-"""The tables in which a range has had a bound outside its prefix."""
 
 
 def fitting(items: list[bytes], start: int, room: int, most: int = ITEMS_MAX) -> list[bytes]:
@@ -72,33 +68,18 @@ def select(
     end: Optional[Key],
     limit: Optional[int],
     reverse: bool = False,
-    *,
-    deletes: bool = False,
 ) -> Selection:
     """Checks the arguments that name a range."""
     name, packed, stop = fields.name(table), fields.key(prefix), None if end is None else fields.key(end)
     first = b"" if start is None else fields.key(start)
     if (first and not first.startswith(packed)) or (stop is not None and not stop.startswith(packed)):
-        if deletes:
-            raise InvalidArgument("the start or the end of delete_range lacks its prefix: pass whole keys, or no prefix")
-        _warn_of_bound(table)
+        raise InvalidArgument("the start or the end of a range lacks its prefix: pass whole keys, or no prefix")
     if fields.is_tuple(prefix) and len(packed) < fields.KEY_BYTES_MAX:
         # The bytes of ("a\0b",) start with those of ("a",), and go on with FF, which starts no element.
         # No key goes on after a prefix of the greatest length, and the server would refuse the longer end.
         stop = packed + b"\xff" if stop is None else min(stop, packed + b"\xff")
     most = None if limit is None else arguments.unsigned("limit", limit)
     return Selection(name, packed, first, stop, most, arguments.flag("reverse", reverse))
-
-
-def _warn_of_bound(table: str) -> None:
-    """Only logged, because a program may intersect a prefix with a wider range on purpose, and may turn warnings into errors."""
-    if table not in _warned_tables and len(_warned_tables) < _WARNED_TABLES_MAX:
-        _warned_tables.add(table)
-        log.warning(
-            "the start or the end of a range in table %r lacks its prefix, and so excludes none or all of the prefix's keys: "
-            "pass whole keys, or no prefix",
-            table,
-        )
 
 
 class Progress:

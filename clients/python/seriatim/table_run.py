@@ -12,7 +12,7 @@ from typing import Any, Callable, Generic, NamedTuple, Optional, TypeVar
 
 from . import arguments, table_nesting
 from . import table_messages as fields
-from .base import BaseClient, log
+from .base import BaseClient
 from .errors import (
     AlreadyCommitted,
     Forked,
@@ -27,8 +27,9 @@ from .errors import (
 )
 from .hot_keys import code_of, stems_from
 from .interrupts import from_handler
+from .logs import log
 from .session import jitter
-from .table_messages import Failure, Key
+from .table_messages import Data, Failure, Key
 from .table_spares import allows_spare
 from .table_transaction import ATTEMPTS, Writes
 
@@ -78,13 +79,16 @@ OnAttempt = Callable[[Attempt], object]
 class Options(NamedTuple):
     """The arguments of `run`."""
 
-    serializable: bool = False
+    serializable: bool = True
     timeout: Optional[float] = None
     label: Optional[str] = None
     attempts: int = ATTEMPTS
     deadline: Optional[float] = None
     idempotency_key: Optional[Key] = None
     independent: bool = False
+    fingerprint: Optional[Data] = None
+    write: Optional[bytes] = None
+    """The encoding of a single write, which takes the place of a fingerprint."""
 
 
 def _not_committed(other: SeriatimError) -> SeriatimError:
@@ -146,13 +150,15 @@ class Run:
         reports_attempts: bool = True,
     ) -> None:
         arguments.function(function)
-        serializable, timeout, label, attempts, deadline, key, independent = self._options = options
+        serializable, timeout, label, attempts, deadline, key, independent, fingerprint, write = self._options = options
         if attempts != ATTEMPTS and arguments.integer("attempts", attempts) < 1:
             raise InvalidArgument("attempts must be at least 1")
-        arguments.flag("independent", independent)
+        if fingerprint is not None and key is None:
+            raise InvalidArgument("fingerprint needs an idempotency key: pass idempotency_key too")
+        table_nesting.refuse_inside(client, independent)
         self._client, self._function, self._wants_position = client, function, wants_position
         self._on_attempt = client._on_attempt if reports_attempts else None
-        self._key = None if key is None else fields.idempotency_key(key)
+        self._key = None if key is None else fields.idempotency_key(key) + fields.request(fingerprint, write)
         if deadline is not None:
             self._until = time.monotonic() + arguments.seconds("deadline", deadline)
         self._id = next(_runs) if attempts > 1 else 0
@@ -183,21 +189,10 @@ class Run:
         self._called_at = time.monotonic()
         self._entered = table_nesting.enter(self._tx)
 
-    def __exit__(self, kind: Optional[type[BaseException]], *error: object) -> None:
+    def __exit__(self, *error: object) -> None:
         table_nesting.leave(self._entered)
         if time.monotonic() - self._called_at >= self._timeout:
             self._slow_attempts += 1
-        tx = self._tx
-        if tx._error is not None or kind is not None and not issubclass(kind, Exception):
-            return
-        if tx._reads_beside:
-            table_nesting.warn_of_reads_beside(tx, self._function)
-        if self._options.independent:
-            return
-        if kind is None and tx._changes():
-            table_nesting.warn_if_inside(self._client)
-        elif tx._pointer:  # Even an exception of the function tells the caller something about what it has read.
-            table_nesting.note_read(self._client, self._function)
 
     def succeeded(self) -> None:
         self._tx._end()

@@ -34,6 +34,10 @@ _HEAD_BYTES_MAX = 128
 """A pointer, a begin, and the code and count of an action."""
 _WRITTEN_BYTES_MAX = 64 << 20
 _FIRST_PAGE = 128
+_LATER_WRITE = (
+    "a scan would return a row that its transaction has written since the scan was created: "
+    "read the scan's entries into a list before the loop writes"
+)
 _OPS_OF_WRITES = {fields.PUT_EXPIRING: Op.EXTENDED_TRANSACTION, fields.ENQUEUE: Op.JOB_TRANSACTION}
 
 
@@ -64,8 +68,8 @@ class View:
         self._scans: set[weakref.ref[Pages]] = set()
         self._reads: list[None] = []
         """A count that threads can change without a lock."""
-        self._reads_beside: list[Any] = []
-        """The reads that other tasks and threads of a transaction's function have made outside the transaction."""
+        self._unawaited: list[None] = []
+        """With asyncio, a count of the calls that have not started."""
         self._needs_abort = self._busy = self._ended = False
         self._outcome = Outcome.NOT_COMMITTED
         self._error: Optional[SeriatimError] = None
@@ -224,6 +228,7 @@ class Writes(View):
     """The writes and the commit of a transaction. A write copies its arguments, and travels with the next request."""
 
     _idempotency_key: Optional[bytes] = None
+    """Encoded, and followed by the kind and the hash of its request."""
     _result: Optional[bytes] = None
     """That of `set_result`, which is sent just before the commit."""
     _must_commit = False
@@ -236,23 +241,19 @@ class Writes(View):
 
     def put(self, table: str, key: Key, value: Data, *, time_to_live: Optional[float] = None) -> None:
         """Sets the value of a key. The key expires `time_to_live` seconds after the write has reached the server."""
-        encoded = sized(arguments.key(value, "value"))
-        if time_to_live is None:
-            self._write(fields.PUT, table, key, encoded)
-        else:
-            self._write(fields.PUT_EXPIRING, table, key, encoded + fields.time_to_live(time_to_live))
+        self._write(fields.put(table, key, value, time_to_live), table, key)
 
     def delete(self, table: str, key: Key) -> None:
         """Removes a key, if it exists."""
-        self._write(fields.DELETE, table, key, b"")
+        self._write(fields.write(fields.DELETE, table, key), table, key)
 
     def add(self, table: str, key: Key, amount: int) -> None:
         """Adds to a counter, without a conflict with other adds. A table holds either counters or other values."""
-        self._write(fields.ADD, table, key, fields.i64("amount", amount))
+        self._write(fields.add(table, key, amount), table, key)
 
     def set_counter(self, table: str, key: Key, value: int) -> None:
         """Replaces a counter."""
-        self._write(fields.SET, table, key, fields.i64("value", value))
+        self._write(fields.write(fields.SET, table, key, fields.i64("value", value)), table, key)
 
     def set_result(self, result: Data) -> None:
         """Stores a result under the idempotency key. A repetition of the transaction gets it in `AlreadyCommitted`."""
@@ -273,11 +274,10 @@ class Writes(View):
 
         The job is due `delay` seconds after the write has reached the server.
         """
-        name, encoded, job_id = fields.queue(queue), sized(arguments.key(payload, "payload")), table_jobs.new_id()
-        delay_ms = varint(arguments.milliseconds("delay", delay))
-        self._buffer(b"".join((fields.ENQUEUE, name, sized(job_id.encode()), encoded, delay_ms)))
+        job_id = table_jobs.new_id()
+        self._buffer(fields.enqueue(queue, payload, delay, job_id))
         for scan in self._live_scans():
-            scan._note_unknown_keys(name)
+            scan._note_new_job(fields.queue(queue))
         return job_id
 
     def _enqueue_alone(self, queue: str, payload: Data, delay: float) -> str:
@@ -298,12 +298,11 @@ class Writes(View):
     def _is_serializable(self) -> bool:
         return bool(self._begin[0] & 1)
 
-    def _write(self, kind: bytes, table: str, key: Key, rest: bytes) -> None:
-        name, key = fields.name(table), fields.key(key)
-        self._buffer(b"".join((kind, name, sized(key), rest)))
+    def _write(self, write: bytes, table: str, key: Key) -> None:
+        self._buffer(write)
         if self._scans:
             for scan in self._live_scans():
-                scan._note_write(name, key)
+                scan._note_write(fields.name(table), fields.key(key), deletes=write.startswith(fields.DELETE))
 
     def _live_scans(self) -> list[Pages]:
         return [scan for reference in self._scans.copy() if (scan := reference()) is not None]
@@ -321,10 +320,10 @@ class Writes(View):
         return self._call(self._request(fields.MANAGE + change, lambda reply: bool(reply.u8()), op=Op.EXTENDED_TRANSACTION))
 
     def _cancel_job(self, queue: str, job_id: str) -> Steps[bool]:
-        return self._change_job(queue, fields.CANCEL + fields.queue(queue) + table_jobs.encode_id(job_id))
+        return self._change_job(queue, table_jobs.change(fields.CANCEL, queue, job_id))
 
     def _retry_job(self, queue: str, job_id: str) -> Steps[bool]:
-        return self._change_job(queue, fields.RETRY + fields.queue(queue) + table_jobs.encode_id(job_id))
+        return self._change_job(queue, table_jobs.change(fields.RETRY, queue, job_id))
 
     def _change_job(self, queue: str, action: bytes) -> Steps[bool]:
         """Sends a Finish, a Cancel or a Retry, and returns whether it has found its job."""
@@ -336,6 +335,8 @@ class Writes(View):
             for scan in self._live_scans():
                 for table in (queue, f"{queue}.failed"):
                     scan._note_unknown_keys(sized(table.encode()))
+                if action.startswith(fields.RETRY):
+                    scan._note_new_job(fields.queue(queue))
             return True
 
         self._must_commit = True
@@ -344,11 +345,12 @@ class Writes(View):
     def _delete_range(
         self, table: str, prefix: Optional[Key], start: Optional[Key], end: Optional[Key], limit: Optional[int]
     ) -> Steps[int]:
-        if prefix is None and start is None and end is None:
+        selection = table_query.select(table, b"" if prefix is None else prefix, start, end, limit)
+        if not selection.prefix and (prefix is not None or not selection.start and selection.end is None):
             raise InvalidArgument(
-                'delete_range needs a prefix, a start or an end: to delete all keys, call db.empty_table, or pass prefix=""'
+                "delete_range has an empty prefix, or no bound at all: pass a prefix, a start or an end that is not empty, "
+                "or call db.empty_table to delete all keys"
             )
-        selection = table_query.select(table, b"" if prefix is None else prefix, start, end, limit, deletes=True)
         return self._call(self._delete(selection))
 
     def _delete(self, selection: Selection) -> Steps[int]:
@@ -394,8 +396,8 @@ class Writes(View):
         """`start_timer` has the unused `spares` of the current connection aborted in time."""
         self._check()
         self._ended = True
-        if self._reads:
-            raise RuntimeError("the function returned while a call of its transaction was running: wait for every call")
+        if self._reads or self._unawaited:
+            raise RuntimeError("the function returned before a call of its transaction had ended: wait for every call")
         if self._writes or self._must_commit:
             try:
                 if self._result is not None:
@@ -444,7 +446,11 @@ class Writes(View):
 
 
 class Pages:
-    """The state of a scan."""
+    """The state of a scan.
+
+    A loop that moves each row to a later key would meet that row again, and showing the row's old value would lose the loop's
+    own update. So a scan fails at a row that its transaction has put since the scan was created.
+    """
 
     def __init__(self, view: View, selection: Selection, keys_only: bool = False) -> None:
         view._check()
@@ -456,22 +462,33 @@ class Pages:
         self._left = math.inf if selection.limit is None else selection.limit
         self._page: deque[Entry] = deque()
         self._size, self._has_more, self._is_stale = _FIRST_PAGE, True, False
+        self._put_ahead: set[bytes] = set()
+        self._has_new_job = False
+        """Whether a job has been added to the table, under a key that only the server knows."""
         view._scans.add(weakref.ref(self, view._scans.discard))
 
     def _rest(self) -> Selection:
         return self._selection if self._last is None else self._selection.after(self._last)
 
-    def _note_write(self, table: bytes, key: bytes) -> None:
+    def _note_write(self, table: bytes, key: bytes, deletes: bool) -> None:
         if table == self._selection.table and self._rest().contains(key):
             self._is_stale = True
+            if not deletes:
+                self._put_ahead.add(key)
+
+    def _note_new_job(self, queue: bytes) -> None:
+        if queue == self._selection.table:
+            self._has_new_job = True
 
     def _note_unknown_keys(self, table: bytes) -> None:
-        """Notes a write whose keys only the server knows."""
+        """Notes a delete whose keys only the server knows."""
         if table == self._selection.table:
             self._is_stale = True
 
     def _needs_page(self) -> bool:
         self._view._check()
+        if self._has_new_job and self._left > 0:
+            raise InvalidArgument(_LATER_WRITE)
         return self._left > 0 and (self._is_stale or self._has_more and not self._page)
 
     def _fetch(self) -> Steps[None]:
@@ -505,5 +522,7 @@ class Pages:
             self._left = 0
             return None
         entry = self._page.popleft()
+        if entry.key in self._put_ahead:
+            raise InvalidArgument(_LATER_WRITE)
         self._last, self._left = entry.key, self._left - 1
         return entry

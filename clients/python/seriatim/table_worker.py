@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Coroutine, Iterator
 from typing import Any, Callable, NamedTuple, Optional, TypeVar
 
 from . import arguments, table_nesting
-from .base import BaseClient, log
+from .base import BaseClient
 from .driver import Driver
 from .errors import (
     Forbidden,
@@ -35,6 +35,7 @@ from .errors import (
 )
 from .hot_keys import stems_from
 from .interrupts import from_handler
+from .logs import log
 from .messages import Op
 from .session import Ask, Steps, jitter
 from .table_feed import WAIT_SECONDS_MAX
@@ -96,6 +97,10 @@ class Worker:
             raise arguments.wrong_type("perform", "callable", perform)
         if save is not None and not callable(save):
             raise arguments.wrong_type("save", "callable or None", save)
+        if save is None and options._replace(independent=False) != Options():
+            raise InvalidArgument(
+                "serializable, timeout and label are options of save: pass a save, or leave them out; time_limit limits perform"
+            )
         self.client, self._queue, self._perform, self._save, self._options = client, queue, perform, save, options
         self._kind = kind
         self.requests = Requests(queue, settings.lease, settings.attempts, settings.retry_pause)
@@ -112,8 +117,6 @@ class Worker:
         self._save_limit = max(self._time_limit, 2 * run._timeout)
         """A `save` that hangs must not keep its job for ever. By this time, its transaction has long ended."""
         client._check_open(client._keeper())
-        if not options.independent:
-            table_nesting.refuse_inside(client, "work", "call it before or after that transaction")
 
         self._lock = threading.RLock()
         """Guards the changes of `_lanes`, and the creation of `_stand_in`."""

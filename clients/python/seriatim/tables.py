@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
-from . import arguments, parts, table_feed, table_nesting, table_requests
+from . import arguments, parts, table_feed, table_jobs, table_nesting, table_requests
 from . import table_messages as fields
 from .driver import Driver
 from .errors import SeriatimError, WrongType
@@ -279,40 +279,45 @@ class Tables(Driver):
         self,
         function: Callable[[TableTransaction], T],
         *,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
         deadline: Optional[float] = None,
         idempotency_key: Optional[Key] = None,
+        fingerprint: Optional[Data] = None,
         independent: bool = False,
     ) -> T:
         """Runs `function` in a transaction, commits, and returns its result. If it raises, nothing is written.
 
         After a conflict or a lost transaction the function runs again, `attempts` times in all, so its side effects may
         happen several times. Each attempt has `timeout` seconds, by default 30, and all of them together `deadline` seconds.
-        Conflicts and the feed report `label`. `serializable` also makes the commit fail if another transaction has changed
-        what this one has read. If a transaction with this `idempotency_key` has committed in the last 24 hours, the function
-        does not run, and the call raises `AlreadyCommitted`. `independent` says that a call inside the function of another
-        transaction is meant to read and commit by itself.
+        Conflicts and the feed report `label`. The commit fails if another transaction has changed what this one has read or
+        written. With `serializable=False`, which is snapshot isolation, only the written keys count.
+
+        If a transaction with this `idempotency_key` has committed in the last 24 hours, the function does not run. The call
+        raises `AlreadyCommitted`, or `IdempotencyKeyReused` if that transaction had another `fingerprint` of its request.
+
+        In the function of a transaction, this call and the client's other calls are refused, unless they are `independent`.
         """
-        options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent)
+        options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent, fingerprint)
         return self._attempts(function, Run(self, function, options))
 
     def commit(
         self,
         function: Callable[[TableTransaction], T],
         *,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
         deadline: Optional[float] = None,
         idempotency_key: Optional[Key] = None,
+        fingerprint: Optional[Data] = None,
         independent: bool = False,
     ) -> Done[T]:
         """As `run`, but also returns the position in the feed, the ID of the transaction and the number of attempts."""
-        options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent)
+        options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent, fingerprint)
         run = Run(self, function, options, wants_position=True)
         return run.done(self._attempts(function, run))
 
@@ -357,7 +362,7 @@ class Tables(Driver):
     def transactional(
         self,
         *,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
@@ -390,11 +395,7 @@ class Tables(Driver):
         return decorate
 
     def get(self, table: str, key: Key, *, independent: bool = False) -> Optional[bytes]:
-        """The committed value of a key, or None if it is absent.
-
-        Inside the function of a transaction, this read and the client's other reads are not part of that transaction, and
-        warn unless they are `independent`.
-        """
+        """The committed value of a key, or None if it is absent."""
         return self.get_many(table, (key,), independent=independent)[0]
 
     def get_text(self, table: str, key: Key, *, independent: bool = False) -> Optional[str]:
@@ -499,8 +500,8 @@ class Tables(Driver):
         independent: bool = False,
     ) -> None:
         """Sets the value of a key, in a transaction of its own."""
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        self._write("put", lambda tx: tx.put(table, key, value, time_to_live=time_to_live), options)
+        write = fields.put(table, key, value, time_to_live)
+        self._alone(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
 
     def delete(
         self,
@@ -512,8 +513,8 @@ class Tables(Driver):
         independent: bool = False,
     ) -> None:
         """Removes a key if it exists, in a transaction of its own."""
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        self._write("delete", lambda tx: tx.delete(table, key), options)
+        write = fields.write(fields.DELETE, table, key)
+        self._alone(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
 
     def add(
         self,
@@ -526,8 +527,8 @@ class Tables(Driver):
         independent: bool = False,
     ) -> None:
         """Adds to a counter, in a transaction of its own."""
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        self._write("add", lambda tx: tx.add(table, key, amount), options)
+        write = fields.add(table, key, amount)
+        self._alone(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
 
     def enqueue(
         self,
@@ -540,8 +541,8 @@ class Tables(Driver):
         independent: bool = False,
     ) -> str:
         """Adds a job in a transaction of its own, and returns its ID, which is also the result of the `idempotency_key`."""
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        return self._write("enqueue", lambda tx: tx._enqueue_alone(queue, payload, delay), options)
+        write = fields.enqueue(queue, payload, delay)
+        return self._alone(lambda tx: tx._enqueue_alone(queue, payload, delay), write, deadline, idempotency_key, independent)
 
     def cancel_job(
         self,
@@ -553,8 +554,8 @@ class Tables(Driver):
         independent: bool = False,
     ) -> bool:
         """As `TableTransaction.cancel_job`, in a transaction of its own."""
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        return self._write("cancel_job", lambda tx: tx.cancel_job(queue, id), options)
+        write = table_jobs.change(fields.CANCEL, queue, id)
+        return self._alone(lambda tx: tx.cancel_job(queue, id), write, deadline, idempotency_key, independent)
 
     def retry_job(
         self,
@@ -566,8 +567,8 @@ class Tables(Driver):
         independent: bool = False,
     ) -> bool:
         """As `TableTransaction.retry_job`, in a transaction of its own."""
-        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
-        return self._write("retry_job", lambda tx: tx.retry_job(queue, id), options)
+        write = table_jobs.change(fields.RETRY, queue, id)
+        return self._alone(lambda tx: tx.retry_job(queue, id), write, deadline, idempotency_key, independent)
 
     def failed_jobs(self, queue: str, *, limit: Optional[int] = FAILED_JOBS, independent: bool = False) -> list[FailedJob]:
         """The first `limit` jobs that are given up, or all with None, in the order of their last attempts."""
@@ -576,34 +577,37 @@ class Tables(Driver):
             self._read_once(lambda tx: self._run(tx._failed_jobs(pages)), independent)
         return pages.jobs
 
-    def _write(self, call: str, write: Callable[[TableTransaction], T], options: Options) -> T:
-        if not options.independent:
-            table_nesting.refuse_inside(self, call, f"call tx.{call}")
-        return self._attempts(write, Run(self, write, options))
+    def _alone(
+        self,
+        function: Callable[[TableTransaction], T],
+        write: bytes,
+        deadline: Optional[float],
+        key: Optional[Key],
+        independent: bool,
+    ) -> T:
+        options = Options(deadline=deadline, idempotency_key=key, independent=independent, write=write)
+        return self._attempts(function, Run(self, function, options))
 
     def create_table(
         self, name: str, *, counters: bool = False, time_to_live: Optional[float] = None, independent: bool = False
     ) -> bool:
         """Creates a table of values or of counters. False if it exists with this kind and time to live."""
-        return self._manage("create_table", fields.create(name, counters, time_to_live), independent)
+        return self._manage(fields.create(name, counters, time_to_live), independent)
 
     def empty_table(self, name: str, *, independent: bool = False) -> bool:
         """Deletes all rows of a table at once, and keeps its kind. False if there is no such table."""
-        return self._manage("empty_table", fields.EMPTY + fields.name(name), independent)
+        return self._manage(fields.EMPTY + fields.name(name), independent)
 
     def drop_table(self, name: str, *, independent: bool = False) -> bool:
         """Deletes a table with all its rows at once. False if there is no such table."""
-        return self._manage("drop_table", fields.DROP + fields.name(name), independent)
+        return self._manage(fields.DROP + fields.name(name), independent)
 
-    def _manage(self, call: str, change: bytes, independent: bool) -> bool:
-        if not independent:
-            table_nesting.refuse_inside(self, call, "call it before or after that transaction")
+    def _manage(self, change: bytes, independent: bool) -> bool:
         return self.run(lambda tx: tx._read(tx._manage(change)), independent=independent)
 
     def snapshot(self, *, timeout: Optional[float] = None, independent: bool = False) -> TableSnapshot:
         """A read-only view, which ends after `timeout` seconds, by default 30, or with its connection."""
-        if not arguments.flag("independent", independent):
-            table_nesting.note_read(self)
+        table_nesting.refuse_inside(self, independent)
         snapshot = TableSnapshot(self, begin(timeout))
         self._run(snapshot._open())
         return snapshot
@@ -616,6 +620,7 @@ class Tables(Driver):
         tables: Optional[TableFilter] = None,
         topics: Optional[Iterable[str]] = None,
         drops: bool = False,
+        independent: bool = False,
     ) -> Follower:
         """Follows the feed from the position `after`, else from that of the holder, else from now on.
 
@@ -625,6 +630,7 @@ class Tables(Driver):
         Each item of `tables` is a table's name, or a pair of a name and a prefix, as in `["users", ("comments", (17,))]`.
         A filter that selects nothing raises `InvalidArgument`.
         """
+        table_nesting.refuse_inside(self, independent)
         follower = Follower(self, holder, Filter(tables, topics, drops))
         self._run(follower._open(after))
         return follower
@@ -638,10 +644,11 @@ class Tables(Driver):
         topics: Optional[Iterable[str]] = None,
         drops: bool = False,
         copy: bool = True,
+        pieces: bool = False,
         rebuilds: Iterable[str] = (),
         idle: Optional[float] = None,
         batch: int = BATCH,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
@@ -654,14 +661,14 @@ class Tables(Driver):
         seconds, with 0 as soon as it has caught up, or when the client is closed. `attempts` limits the failures in a row.
 
         The batch shrinks while the function is slow or its effects are large. A commit that has proved too much for one
-        transaction comes in pieces, for which `commit.piece` is set.
+        transaction raises `InvalidArgument`. With `pieces` it comes in pieces instead, for which `commit.piece` is set.
 
         `rebuilds` names tables that hold nothing but this consumer's effects. If the feed cannot go on, the server empties
         them, and the consumer starts over with a first copy instead of raising `FeedError`. The other arguments are those of
         `follow` and `run`.
         """
         options = Options(serializable, timeout, label, attempts, independent=independent)
-        consumer = Consumer(self, name, function, Filter(tables, topics, drops, copy), rebuilds, idle, batch, options)
+        consumer = Consumer(self, name, function, Filter(tables, topics, drops, copy, pieces), rebuilds, idle, batch, options)
         while True:
             run = consumer.run
             tx = TableTransaction(self, run.begin)
@@ -693,7 +700,7 @@ class Tables(Driver):
         retry_pause: Optional[float] = None,
         lease: float = LEASE_SECONDS,
         idle: Optional[float] = None,
-        serializable: bool = False,
+        serializable: bool = True,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         independent: bool = False,
@@ -719,20 +726,23 @@ class Tables(Driver):
         stop_workers(self)
 
     def wait_for_change(
-        self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None
+        self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None, independent: bool = False
     ) -> Optional[bytes]:
         """The key's value as soon as it differs from `seen`, or else after `timeout` seconds. None is an absent key."""
+        table_nesting.refuse_inside(self, independent)
         watch = Watch(self, table, key, seen, timeout)
         for steps, seconds in watch.calls():
             self._run(steps, seconds)
         return watch.value
 
-    def remove_holder(self, name: str) -> None:
+    def remove_holder(self, name: str, *, independent: bool = False) -> None:
         """Lets the feed drop the entries that it keeps for a holder. A consumer with this name starts over."""
+        table_nesting.refuse_inside(self, independent)
         self._run(table_feed.remove_holder(self, name))
 
-    def tables(self) -> list[TableInfo]:
+    def tables(self, *, independent: bool = False) -> list[TableInfo]:
         """The tables of the database."""
+        table_nesting.refuse_inside(self, independent)
         return self._run(table_requests.tables())
 
     def settle(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
@@ -750,6 +760,7 @@ def open_tables(
     store: Optional[bytes] = None,
     token: Optional[str] = None,
     tls: Tls = None,
+    trust_network: bool = False,
     on_attempt: Optional[OnAttempt] = None,
 ) -> Tables:
     """Connects to a table server, or to one of several of the same database.
@@ -759,6 +770,7 @@ def open_tables(
 
     `tls` is an `ssl.SSLContext`, True for the system's certificates, or the path of a CA file, in which `~` is expanded. The
     file is in PEM or DER format, and has at most 4 MiB. PEM may be encoded as UTF-8, UTF-16 or Latin-1, with any line ends.
+    Without `tls`, the token goes only to loopback addresses and Unix sockets, unless `trust_network` is true.
 
     Each read or commit has `timeout` seconds, by default 10, including reconnects. Without a `timeout`, this call gives up
     after 1 s if nothing listens. If a server owes a reply and answers not even a ping for `reply_timeout` seconds, the client
@@ -775,6 +787,7 @@ def open_tables(
         store=store,
         token=token,
         tls=tls,
+        trust_network=trust_network,
         on_attempt=on_attempt,
     )
     if error := db._greet():

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, Callable, TypeVar
 
-from .base import log
 from .keeper import TICK_SECONDS, Alarm
+from .logs import log
 from .table_leases import Lease
 from .table_worker import Worker
 

@@ -16,7 +16,7 @@ import gc
 import re
 import threading
 import time
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Callable, NoReturn, Optional, Union
 
 from . import arguments
@@ -112,6 +112,8 @@ class Changes:
     _stale = False
     """Another party ended it, and the snapshot age has passed: its reads may have missed cleaned versions."""
     _flushing = False
+    _unawaited: Sequence[None] = ()
+    """With asyncio, an item for each call that has not started."""
     _failed_record: Optional[Exception] = None
     _lost: Optional[int] = None
     """The change ID of the conflict that refused its commit."""
@@ -313,6 +315,8 @@ class Changes:
     def _check_not_doomed(self) -> None:
         if self._doomed:
             raise RuntimeError("the transaction cannot commit: a flush has failed, or its rollback has begun")
+        if self._unawaited:
+            raise RuntimeError("the transaction cannot commit: one of its calls has not run, so await every call")
 
     def _start_rollback(self) -> list[Callable[[], Any]]:
         """Takes the undo functions. A flush or a task that still runs may write after them."""
@@ -389,7 +393,8 @@ class Changes:
         if self._pointer is not None:
             raise RuntimeError("a transaction begins only once")
         self._session = session
-        steps = session.begin(self._options) if self._chain is None else self._chain._begin(session, self._options)
+        options = self._stores.promise(self._options)
+        steps = session.begin(options) if self._chain is None else self._chain._begin(session, options)
         self._owner = _caller()
         pointer, self._snapshot, self._lifetime = yield from steps
         self._pointer = pointer
@@ -411,7 +416,7 @@ class Changes:
         return self._commit_and_begin(self._chain)
 
     def _commit_and_begin(self, chain: BaseChain) -> Steps[int]:
-        spare = chain._new_spare(self._session)
+        spare = chain._new_spare(self._session, self._stores)
         if spare is None:
             return (yield from self._decide(None))
         try:
@@ -567,6 +572,9 @@ class Changes:
         self._check_process()
         unremoved = self._has_unremoved_writes()
         return bool(self._rollbacks or self._rolled_back or self._in_flight or unremoved or self._others_write())
+
+    def _may_have_written(self) -> bool:
+        return self._must_undo_before_abort() or not self._wrote_nothing()
 
     def _others_write(self) -> bool:
         if not self._writers or self._options.deferred:

@@ -17,7 +17,11 @@ TAKE = 0
 SERIALIZABLE, ONCE = 1, 2
 AGAIN, LOST, UNAVAILABLE, STORE, UNKNOWN = 1, 3, 5, 6, 7
 RETRYABLE, AT_ONCE = 1, 2
-_ACTIONS = {**dict(enumerate(("write", "get", "count", "scan", "commit", "abort", "settle", "query"))), 9: "manage", 15: "claim"}
+_ACTIONS = {
+    **dict(enumerate(("write", "get", "count", "scan", "commit", "abort", "settle", "query"))),
+    9: "manage",
+    15: "claim",
+}
 
 
 class Begin(NamedTuple):
