@@ -100,11 +100,13 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="seriatim-suite-") as directory:
         results = asyncio.run(run(scenarios, arguments.clients, arguments.jobs, Path(directory)))
 
-    print(f"{'':36}" + "".join(f"{language:>8}" for language in arguments.clients))
+    width = max(len(scenario.name) for scenario in scenarios)
+    print(" " * width + "".join(f"{language:>8}" for language in arguments.clients))
     for scenario in scenarios:
         row = [results.get((scenario.name, language)) for language in arguments.clients]
         print(
-            f"{scenario.name:36}" + "".join(f"{'-' if cell is None else 'FAILED' if any(cell) else 'ok':>8}" for cell in row)
+            f"{scenario.name:{width}}"
+            + "".join(f"{'-' if cell is None else 'FAILED' if any(cell) else 'ok':>8}" for cell in row)
         )
     failures = [f"{language}, {name}: {why}" for (name, language), cell in sorted(results.items()) for why in cell if why]
     print(*failures, sep="\n", end="\n" * bool(failures))

@@ -501,7 +501,7 @@ class Tables(Driver):
         return results(wanted, await self._read_once(lambda tx: self._run(tx._query(wanted, once=True)), independent))
 
     async def _read_once(self, read: Callable[[TableTransaction], Awaitable[T]], independent: bool) -> T:
-        return await self._attempts(read, Run(self, read, Options(independent=independent), reports_attempts=False))
+        return await self._attempts(read, Run(self, read, Options(False, independent=independent), reports_attempts=False))
 
     @aio_calls.of_client
     async def put(

@@ -9,7 +9,7 @@ from .messages import Begin
 
 SHORT_SECONDS_DEFAULT = 30.0
 LONG_SECONDS_DEFAULT = 24 * 3600.0
-_UNREMOVED_MAX = 4096
+_POINTERS_MAX = 4096
 _NEVER_VISIBLE = 2**63 - 1
 """Above every read pointer, and still fits a store's signed column."""
 
@@ -48,8 +48,8 @@ class EndedPointer(int):
         return ended
 
 
-class Unremoved:
-    """The transactions that may have written, and then gave a caller an `EndedPointer`."""
+class Pointers:
+    """A set of transactions that takes bounded memory, and so may count further old ones."""
 
     def __init__(self) -> None:
         self._ids: set[int] = set()
@@ -58,8 +58,8 @@ class Unremoved:
 
     def add(self, pointer: int) -> None:
         self._ids.add(pointer)
-        if len(self._ids) > _UNREMOVED_MAX:
-            oldest = sorted(self._ids.copy())[: _UNREMOVED_MAX // 2]
+        if len(self._ids) > _POINTERS_MAX:
+            oldest = sorted(self._ids.copy())[: _POINTERS_MAX // 2]
             self._floor = max([self._floor, *oldest])
             self._ids.difference_update(oldest)
 

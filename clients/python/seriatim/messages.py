@@ -7,7 +7,7 @@ import struct
 import time
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
-from typing import NamedTuple, Optional, Union
+from typing import Callable, NamedTuple, Optional, Union
 
 from . import arguments, errors
 from .errors import ProtocolError
@@ -334,15 +334,18 @@ class Batch(NamedTuple):
     """The unapplied parts for the requested stores: index in the batch to store name and writes."""
 
 
-def read_batches(reader: Reader) -> list[Batch]:
+def read_batches(reader: Reader, note_withheld: Callable[[int], None]) -> list[Batch]:
+    """`note_withheld` gets the pointer of each batch with an unapplied part for a store that was not requested."""
     batches = []
     while reader.more():
         batch = Batch(reader.u64(), reader.u64(), {})
-        reader.varint(), reader.varint(), reader.u64(), reader.u8()  # Time, failures, applied parts, quarantined.
+        _time, _failures, applied, _quarantined = reader.varint(), reader.varint(), reader.u64(), reader.u8()
         for place in range(reader.u8()):
             store, size = reader.text(), reader.varint()
             if reader.u8():
                 batch.parts[place] = store, reader.take(size)
+            elif not applied >> place & 1:
+                note_withheld(batch.pointer)
         batches.append(batch)
     return batches
 

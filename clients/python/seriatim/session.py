@@ -34,7 +34,7 @@ from .errors import (
 )
 from .fork import process
 from .interrupts import reraise_interrupt
-from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Unremoved
+from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Pointers
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
 from .wire import CHAINED, PRIORITY, QUEUED, READS, REGISTERED, Reader, frame, text, u64, varint
@@ -149,7 +149,10 @@ class Session:
         """Those of the latest connection."""
         self.reached_server = False
         self.process = process()
-        self.unremoved = Unremoved()
+        self.unremoved = Pointers()
+        """The transactions that may have written, and then gave a caller an `EndedPointer`."""
+        self._leased_in_part = Pointers()
+        """The batches that have had an unapplied part which this client has not got."""
         self.open: dict[int, float] = {}
         """The deadlines of the transactions that the grace period would end."""
         self.cleanups: dict[tuple[Op, bytes], Ask] = {}
@@ -391,10 +394,12 @@ class Session:
         if len(names) > _LEASE_STORES_MAX:
             raise InvalidArgument(f"stores has {len(names)} names, at most {_LEASE_STORES_MAX} are possible")
         body += b"".join(names)
-        return messages.read_batches((yield from self.ask(Op.LEASE_BATCHES, body)))
+        return messages.read_batches((yield from self.ask(Op.LEASE_BATCHES, body)), self._leased_in_part.add)
 
     def batch_applied(self, pointer: int, places: Optional[Iterable[int]]) -> Steps[Status]:
         parts = 2**64 - 1
+        if places is None and arguments.unsigned("pointer", pointer) in self._leased_in_part:
+            raise InvalidArgument("the batch has parts for other stores, whose writes would be lost: pass batch.parts.keys()")
         if places is not None:
             parts = sum({1 << arguments.unsigned("a place", place, 6) for place in arguments.collection("places", places)})
         status = messages.read_status((yield from self.ask(Op.BATCH_APPLIED, _pointer(pointer) + u64(parts))))

@@ -486,7 +486,7 @@ class Tables(Driver):
 
     def _read_once(self, read: Callable[[TableTransaction], T], independent: bool) -> T:
         """Retries a read as `run` does. The program has passed no function, so `on_attempt` is not called."""
-        return self._attempts(read, Run(self, read, Options(independent=independent), reports_attempts=False))
+        return self._attempts(read, Run(self, read, Options(False, independent=independent), reports_attempts=False))
 
     def put(
         self,

@@ -56,7 +56,9 @@ class Chains(WithServer):
         return self.connect(proxy.address)
 
     def assert_ended(self, commits: int, aborts: int) -> None:
-        self.client.abort(self.client.run(lambda tx: tx.write_pointer))  # Its commit publishes all earlier ends.
+        self.client.abort_after_rollback(
+            self.client.run(lambda tx: tx.write_pointer)
+        )  # Its commit publishes all earlier ends.
         numbers = self.client.state().numbers
         found = numbers["csn"] - 1, numbers["outcomes"] - numbers["csn"], numbers["open"], numbers["invalid"]
         self.assertEqual(found, (commits, aborts, 0, 0))

@@ -81,7 +81,7 @@ class Ends(WithServer):
         unrelated.cancel()
 
     def test_an_ended_pointer_allows_no_abort_by_id_or_by_rollbacks(self) -> None:
-        for abort in (lambda tx: self.client.abort(tx.id), lambda tx: tx.abort()):
+        for abort in (lambda tx: self.client.abort_after_rollback(tx.id), lambda tx: tx.abort_after_rollback()):
             with self.client.transaction() as tx:
                 tx.on_rollback(lambda: None)
                 versions = {tx.write_pointer: 1}
@@ -141,7 +141,7 @@ class Ends(WithServer):
             writer = threading.Thread(target=lambda: (tx.write_pointer, taken.set(), arrives.wait()))
             writer.start()
             taken.wait()
-            status = tx.abort()
+            status = tx.abort_after_rollback()
         arrives.set()
         writer.join()
         self.assertIs(status.state, State.INVALID)
@@ -164,8 +164,21 @@ class Ends(WithServer):
             versions = {tx.write_pointer: 1}
             tx.invalidate()
             versions.pop(tx.write_pointer, None)
+            self.assertIs(self.client.abort_after_rollback(tx.write_pointer).state, State.INVALID)
+            self.assertIs(tx.abort_after_rollback().state, State.INVALID)
+
+    def test_an_abort_by_id_exposes_no_write(self) -> None:
+        with self.assertRaises(seriatim.NotInProgress), self.client.transaction() as tx:
             self.assertIs(self.client.abort(tx.write_pointer).state, State.INVALID)
-            self.assertIs(tx.abort().state, State.INVALID)
+        self.assertIs(self.client.abort_after_rollback(tx.id).state, State.ABORTED)
+
+    @with_tasks
+    async def test_an_end_that_was_not_awaited_is_no_commit(self, client: aio.Client) -> None:
+        for end in (lambda tx: tx.abort(), lambda tx: tx.invalidate(), lambda tx: tx.record({"bern": b""})):
+            with self.assertRaisesRegex(RuntimeError, "await every call"):
+                async with client.transaction(deferred=True) as tx:
+                    end(tx).close()
+            self.assert_state(tx, State.ABORTED)
 
     def test_a_caught_error_of_record_is_no_commit(self) -> None:
         released = memoryview(b"writes")

@@ -113,7 +113,7 @@ class LostConnections(WithQueues):
 
     def end_predecessor_after_second_begin(self) -> None:
         wait_until("the begin is sent again", lambda: len(self.begins) == 2, 20)
-        self.other.abort(self.predecessor)
+        self.other.abort_after_rollback(self.predecessor)
 
     def test_lost_connection_joins_the_queue_again(self) -> None:
         doomed = self.client._keeper().link._socket

@@ -67,7 +67,7 @@ class Transactions(WithServer):
             self.assertFalse(tx.invalidate())
         with self.client.transaction() as tx:
             self.assertEqual(self.client.settle(tx.write_pointer).cause, messages.Cause.SETTLED)
-            self.assertEqual(tx.abort().state, State.ABORTED)
+            self.assertEqual(tx.abort_after_rollback().state, State.ABORTED)
         self.assertFalse(self.client.state().durable)
         self.assertTrue(self.client.register_store("purses"))
         bound = self.client.clean_bound()
@@ -136,7 +136,8 @@ class AtomicBatches(WithServer):
         self.assertEqual(self.client.batch_failed(tx.write_pointer).state, State.RECORDED)
         self.assertEqual(self.client.batch_applied(tx.write_pointer, [0]).state, State.RECORDED)
         self.assertFalse(self.client.snapshot().is_visible(tx.id))
-        self.assertEqual(self.client.batch_applied(tx.write_pointer).state, State.COMMITTED)
+        self.assertRaisesRegex(seriatim.InvalidArgument, "other stores", self.client.batch_applied, tx.write_pointer)
+        self.assertEqual(self.client.batch_applied(tx.write_pointer, [1]).state, State.COMMITTED)
         self.assertTrue(self.client.snapshot().is_visible(tx.id))
 
     def test_record_after_another_commit_is_refused(self) -> None:

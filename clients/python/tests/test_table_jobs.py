@@ -71,8 +71,8 @@ class Jobs(WithTables):
         self.assertRaisesRegex(WrongType, "payload", db.enqueue, "q", {})
         self.assertRaisesRegex(WrongType, "ID", db.cancel_job, "q", 7)
         for call in ("enqueue", "cancel_job", "retry_job"):
-            self.assertRaisesRegex(InvalidArgument, f"tx.{call}", db.run, lambda _, call=call: getattr(db, call)("q", "5-0"))
-        self.assertRaisesRegex(InvalidArgument, "db.work", db.run, lambda _: db.work("q", print))
+            self.assertRaisesRegex(InvalidArgument, "call tx", db.run, lambda _, call=call: getattr(db, call)("q", "5-0"))
+        self.assertRaisesRegex(InvalidArgument, "independent", db.run, lambda _: db.work("q", print))
         self.assertEqual(between.frames, [])
 
     def test_ids_grow_although_the_clock_goes_back(self) -> None:

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
+import inspect
 import os
 import pickle
-import threading
 import time
 import unittest
-import warnings
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Callable
@@ -21,7 +18,7 @@ import proxy
 from kit import wait_until
 
 import seriatim
-from seriatim import InvalidArgument, NestedTransactionWarning, aio, parts, table_messages, testing
+from seriatim import InvalidArgument, aio, parts, table_messages, testing
 from seriatim.messages import Op
 from seriatim.wire import Reader
 
@@ -103,25 +100,15 @@ class Decorators(WithTables):
         self.assertEqual(self.db.get_many(self.table, ["debit", "outer True", "outer False"]), [None, None, b"1"])
 
     def test_serializable_function_joins_no_weaker_one(self) -> None:
-        book = self.db.transactional(serializable=True)(lambda tx: tx.put(self.table, "seat", "1"))
+        book = self.db.transactional()(lambda tx: tx.put(self.table, "seat", "1"))
 
         def outer(tx: Any) -> None:
             with contextlib.suppress(InvalidArgument):
                 book()
 
-        self.assertRaisesRegex(InvalidArgument, "serializable=True", self.db.run, outer)
-        self.db.run(outer, serializable=True)
+        self.assertRaisesRegex(InvalidArgument, "serializable=False", self.db.run, outer, serializable=False)
+        self.db.run(outer, serializable=None)  # As an option that a program passes on unset.
         self.assertEqual(self.db.get(self.table, "seat"), b"1")
-
-    def test_nested_run_that_writes_warns_its_caller(self) -> None:
-        with self.assertWarnsRegex(NestedTransactionWarning, "independent=True") as caught:
-            self.db.run(lambda _: self.db.run(lambda tx: tx.put(self.table, "warned", "1")))
-        self.assertEqual(caught.filename, __file__)
-        with warnings.catch_warnings():
-            warnings.simplefilter("error")
-            self.assertRaises(NestedTransactionWarning, self.db.run, lambda _: self.put("refused"))
-            self.db.run(lambda _: self.put("independent", independent=True))
-        self.assertEqual(self.db.get_many(self.table, ["warned", "refused", "independent"]), [b"1", None, b"1"])
 
     @in_a_loop
     async def test_task_is_inside_only_while_the_attempt_runs(self, db: aio.Tables, _: Any) -> None:
@@ -136,38 +123,48 @@ class Decorators(WithTables):
             await db.put(self.table, "later", "1")
 
         async def outer(tx: aio.TableTransaction) -> None:
-            with self.assertRaisesRegex(InvalidArgument, "tx.put"):
-                await asyncio.create_task(db.put(self.table, "inside", "1"))
+            with self.assertRaisesRegex(InvalidArgument, "independent"):
+                await asyncio.create_task(later(ready))
             tasks.extend(map(asyncio.create_task, (put_both(tx, ended), later(ended))))
             await asyncio.sleep(0)
 
         tasks: list[Any] = []
-        ended = asyncio.Event()
+        ready, ended = asyncio.Event(), asyncio.Event()
+        ready.set()
         with self.assertRaisesRegex(RuntimeError, "wait for every call"):
             await db.run(outer)
+        self.assertIsNone(await db.get(self.table, "later"))
         ended.set()
         await asyncio.gather(*tasks, return_exceptions=True)
-        self.assertEqual(await db.get_many(self.table, ["inside", "first", "later"]), [None, None, b"1"])
+        self.assertEqual(await db.get_many(self.table, ["first", "later"]), [None, b"1"])
 
     @in_a_loop
-    async def test_background_task_does_not_join_its_creator(self, db: aio.Tables, _: Any) -> None:
+    async def test_function_that_was_not_awaited_commits_nothing(self, db: aio.Tables, _: Any) -> None:
         @db.transactional()
-        async def audit(tx: aio.TableTransaction) -> None:
-            started.set()
-            await outer_ended.wait()
-            tx.put(self.table, "audit", "1")
+        async def credit(tx: aio.TableTransaction) -> None:
+            tx.put(self.table, "credit", "1")
 
-        async def outer(tx: aio.TableTransaction) -> None:
-            tasks.append(asyncio.create_task(audit()))
-            await started.wait()
-            tx.put(self.table, "outer", "1")
+        async def outer(tx: aio.TableTransaction, call: Any) -> None:
+            tx.put(self.table, "debit", "1")
+            calls.append(call(tx))
 
-        tasks: list[Any] = []
-        started, outer_ended = asyncio.Event(), asyncio.Event()
-        await db.run(outer)
-        outer_ended.set()
-        await asyncio.gather(*tasks)
-        self.assertEqual(await db.get_many(self.table, ["outer", "audit"]), [b"1", b"1"])
+        calls: list[Any] = []
+        for call in (lambda _: credit(), credit, lambda tx: tx.get("t", "k"), lambda tx: tx.cancel_job("q", "1-1")):
+            with self.assertRaisesRegex(RuntimeError, "wait for every call"):
+                await db.transactional()(outer)(call)
+            with self.assertRaisesRegex(RuntimeError, "has ended"):
+                await calls.pop()
+        self.assertEqual(await db.keys(self.table), [])
+
+    def test_async_functions_still_look_like_such(self) -> None:
+        async def function(tx: Any, name: str) -> None:
+            """Its text."""
+
+        db = aio.Tables(self.server.address)
+        decorated = db.transactional()(function)
+        self.assertTrue(all(map(inspect.iscoroutinefunction, (decorated, db.get, aio.TableTransaction.get))))
+        self.assertEqual((decorated.__name__, decorated.__doc__), ("function", "Its text."))
+        self.assertIs(pickle.loads(pickle.dumps(aio.Tables.get)), aio.Tables.get)
 
     @in_a_loop
     async def test_other_task_joins_only_a_passed_transaction(self, db: aio.Tables, _: Any) -> None:
@@ -180,25 +177,25 @@ class Decorators(WithTables):
         async def outer(tx: aio.TableTransaction) -> None:
             await put("same task")
             await asyncio.create_task(put(tx, "passed", "below passed"))
-            with self.assertWarns(NestedTransactionWarning):
-                await asyncio.create_task(put("alone", "below alone"))
+            with self.assertRaisesRegex(InvalidArgument, "pass tx"):
+                await asyncio.create_task(put("alone"))
             raise LookupError
 
         with self.assertRaises(LookupError):
             await db.run(outer)
-        self.assertEqual(await db.keys(self.table), [b"alone", b"below alone"])
+        self.assertEqual(await db.keys(self.table), [])
 
     def test_thread_with_a_copied_context_does_not_join(self) -> None:
         put = self.db.transactional()(lambda tx, key: tx.put(self.table, key, "1"))
 
         async def in_a_task() -> None:
             put("same thread")
-            with self.assertWarns(NestedTransactionWarning):
+            with self.assertRaises(InvalidArgument):
                 await asyncio.to_thread(put, "other thread")
             raise LookupError
 
         self.assertRaises(LookupError, self.db.run, lambda _: asyncio.run(in_a_task()))
-        self.assertEqual(self.db.keys(self.table), [b"other thread"])
+        self.assertEqual(self.db.keys(self.table), [])
 
     def test_inner_already_committed_is_not_the_outer_result(self) -> None:
         def audit(_: Any = None) -> None:
@@ -213,76 +210,59 @@ class Decorators(WithTables):
         self.assertRaises(seriatim.AlreadyCommitted, self.db.run, audit, idempotency_key=self.table)
 
 
-def reads_of(db: Any, table: str) -> list[Callable[..., Any]]:
-    """Each call of a client that reads without a function."""
+def calls_of(db: Any, table: str) -> list[Callable[..., Any]]:
+    """Each call of a client that needs no function."""
     return [
-        *(partial(read, table, "a") for read in (db.get, db.get_text)),
+        *(partial(call, table, "a") for call in (db.get, db.get_text, db.delete)),
+        partial(db.put, table, "a", "1"),
         partial(db.get_many, table, ["a"]),
+        partial(db.add, f"{table} sums", "a", 1),
         partial(db.counter, f"{table} sums", "a"),
         partial(db.counters, f"{table} sums", ["a"]),
-        *(partial(read, table, limit=1) for read in (db.scan, db.keys, db.count, db.page)),
+        *(partial(call, table, limit=1) for call in (db.scan, db.keys, db.count, db.page)),
         partial(db.read, parts.count(table)),
+        partial(db.wait_for_change, table, "a", None),
+        *(partial(call, f"{table} jobs", "1000000000-1") for call in (db.enqueue, db.cancel_job, db.retry_job)),
+        *(partial(call, f"{table} other") for call in (db.failed_jobs, db.create_table, db.empty_table, db.remove_holder)),
         db.snapshot,
+        db.follow,
+        db.tables,
     ]
 
 
-class ReadsBeside(WithTables):
-    @contextlib.contextmanager
-    def warns(self, times: int) -> Iterator[None]:
-        """Counts as the default filter does, which shows a warning once for each place."""
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("ignore")
-            warnings.simplefilter("default", NestedTransactionWarning)
-            yield
-        self.assertEqual([each.filename for each in caught], [__file__] * times)
-        for each in caught:
-            self.assertRegex(str(each.message), "read .* independent=True")
-
-    def test_each_read_of_the_client_warns_unless_independent(self) -> None:
-        for read in reads_of(self.db, self.table):
-            with self.subTest(read), self.warns(1):
-                for _ in range(2):
-                    self.db.run(lambda _, read=read: read())
-            with self.subTest(read), self.warns(0):
-                self.db.run(lambda _, read=read: read(independent=True))
-                read()
-
-    def test_nested_run_that_reads_warns_even_if_it_raises(self) -> None:
-        def check(tx: Any) -> None:
-            raise LookupError(tx.get(self.table, "a"))
-
-        def outer(_: Any, independent: bool) -> None:
-            self.db.run(lambda tx: tx.get(self.table, "a"), independent=independent)
-            with contextlib.suppress(LookupError):
-                self.db.run(check, independent=independent)
-
-        with self.warns(2):
-            self.db.run(partial(outer, independent=False))
-        with self.warns(0):
-            self.db.run(partial(outer, independent=True))
+class CallsBeside(WithTables):
+    def test_each_call_is_refused_unless_independent(self) -> None:
+        for call in calls_of(self.db, self.table):
+            with self.subTest(call):
+                self.assertRaisesRegex(InvalidArgument, "independent=True", self.db.run, lambda _, call=call: call())
+                self.db.run(lambda _, call=call: call(independent=True))
 
     @in_a_loop
-    async def test_each_read_warns_when_awaited_or_gathered(self, db: aio.Tables, _: Any) -> None:
-        async def awaited(read: Any, _: Any) -> None:
-            await read()
+    async def test_async_call_is_refused_before_it_is_awaited(self, db: aio.Tables, _: Any) -> None:
+        async def outer(_: Any) -> None:
+            for call in calls_of(db, self.table):
+                with self.subTest(call):
+                    self.assertRaisesRegex(InvalidArgument, "independent=True", call)
+                    await call(independent=True)
 
-        async def gathered(read: Any, _: Any) -> None:
-            await asyncio.gather(read(), read())
+        await db.run(outer)
 
-        for read in reads_of(db, self.table):
-            for outer in awaited, gathered:
-                with self.subTest(read), self.warns(1):
-                    await db.run(partial(outer, read))
-                with self.subTest(read), self.warns(0):
-                    await db.run(partial(outer, partial(read, independent=True)))
+    def test_client_that_has_never_connected_is_refused(self) -> None:
+        with seriatim.Tables(self.server.address) as second:
+            self.assertRaises(InvalidArgument, self.db.run, lambda _: second.get(self.table, "a"))
+
+    def test_snapshot_and_follower_from_before_stay_usable(self) -> None:
+        follower = self.db.follow(tables=[self.table])
+        with self.db.snapshot() as view:
+            self.assertEqual(self.db.run(lambda _: (view.get(self.table, "a"), follower.poll())), (None, []))
 
     @in_a_loop
-    async def test_gathered_function_warns_or_gets_the_transaction(self, db: aio.Tables, _: Any) -> None:
+    async def test_gathered_function_needs_the_transaction(self, db: aio.Tables, _: Any) -> None:
         @db.transactional()
         async def seats(tx: aio.TableTransaction, kind: str) -> int:
             return int(await tx.get(self.table, kind) or 0)
 
-        @db.transactional(serializable=True, attempts=1000)
+        @db.transactional(attempts=1000)
         async def sell(tx: aio.TableTransaction, passes: bool) -> bool:
             passed = [tx] * passes
             sold, capacity = await asyncio.gather(seats(*passed, "sold"), seats(*passed, "capacity"))
@@ -291,54 +271,23 @@ class ReadsBeside(WithTables):
             return sold < capacity
 
         await db.put(self.table, "capacity", "3")
-        with warnings.catch_warnings(), self.assertRaises(NestedTransactionWarning):
-            warnings.simplefilter("error", NestedTransactionWarning)
+        with self.assertRaisesRegex(InvalidArgument, "pass tx"):
             await sell(False)
-        with self.warns(0):
-            self.assertEqual(sum(await asyncio.gather(*(sell(True) for _ in range(8)))), 3)
-        with self.warns(1):
-            await asyncio.gather(sell(False), sell(False))
+        self.assertEqual(sum(await asyncio.gather(*(sell(True) for _ in range(8)))), 3)
 
-    @in_a_loop
-    async def test_task_that_outlives_the_function_is_not_warned_of(self, db: aio.Tables, _: Any) -> None:
-        async def background() -> None:
-            await db.get(self.table, "a")
-            has_read.set()
-            await outer_ended.wait()
-            await db.get(self.table, "a")
+    def test_scan_is_refused_after_a_retry_into_its_queue(self) -> None:
+        def retry_in_a_scan(tx: Any) -> None:
+            jobs = tx.scan(self.table)
+            tx.retry_job(self.table, job_id)
+            next(jobs)
 
-        async def outer(_: Any) -> None:
-            tasks.append(asyncio.create_task(background()))
-            await has_read.wait()
+        job_id = self.db.enqueue(self.table, "")
+        with self.assertLogs("seriatim"):
+            self.db.work(self.table, lambda job: 1 / 0, attempts=1, idle=0)
+        self.assertRaisesRegex(InvalidArgument, "into a list", self.db.run, retry_in_a_scan)
 
-        tasks: list[Any] = []
-        has_read, outer_ended = asyncio.Event(), asyncio.Event()
-        with self.warns(0):
-            await db.run(outer)
-            outer_ended.set()
-            await asyncio.gather(*tasks)
-
-    def test_thread_is_warned_of_unless_it_outlives_the_function(self) -> None:
-        def background() -> None:
-            self.db.get(self.table, "a")
-            has_read.set()
-            outer_ended.wait(60)
-
-        def starts(_: Any) -> None:
-            pool.submit(contextvars.copy_context().run, background)
-            has_read.wait(60)
-
-        def waits(_: Any) -> None:
-            asyncio.run(asyncio.to_thread(self.db.get, self.table, "a"))
-            pool.submit(contextvars.copy_context().run, background).result()
-
-        has_read, outer_ended = threading.Event(), threading.Event()
-        with ThreadPoolExecutor(1) as pool:
-            with self.warns(0):
-                self.db.run(starts)
-                outer_ended.set()
-            with self.warns(2):
-                self.db.run(waits)
+    def test_options_of_a_missing_save_are_refused(self) -> None:
+        self.assertRaisesRegex(InvalidArgument, "time_limit", self.db.work, self.table, print, idle=0, timeout=60)
 
 
 class Limits(WithTables):
@@ -397,13 +346,13 @@ class Limits(WithTables):
 
 class Consumers(WithTables):
     def test_consumer_is_refused_inside_a_transaction(self) -> None:
-        with self.assertRaisesRegex(InvalidArgument, "db.consume.*before or after"):
+        with self.assertRaisesRegex(InvalidArgument, "independent=True"):
             self.db.run(lambda _: self.db.consume(self.table, mock.Mock(), tables=[self.table], idle=0))
         self.db.run(lambda _: self.db.consume(self.table, mock.Mock(), tables=[self.table], idle=0, independent=True))
 
     @in_a_loop
     async def test_async_consumer_is_refused_in_a_transaction(self, db: aio.Tables, _: Any) -> None:
-        with self.assertRaisesRegex(InvalidArgument, "db.consume.*before or after"):
+        with self.assertRaisesRegex(InvalidArgument, "independent=True"):
             await db.run(lambda _: db.consume(self.table, mock.AsyncMock(), tables=[self.table], idle=0))
 
     def test_rebuilds_takes_only_a_collection_of_names(self) -> None:
