@@ -129,7 +129,7 @@ def evil_names(db: seriatim.Tables, labelled: seriatim.Tables) -> Iterator[None]
 
     def lose(tx: seriatim.TableTransaction) -> None:
         tx.get(table, key)
-        labelled.run(lambda winner: winner.put(table, key, "1"))
+        labelled.run(lambda winner: winner.put(table, key, "1"), independent=True)
         tx.put(table, key, "2")
 
     with suppress(seriatim.Conflict):

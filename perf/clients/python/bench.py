@@ -160,6 +160,8 @@ def readme_example(address: str, warmup: float, seconds: float) -> Load:
 
     @db.transactional()
     def pay(tx: seriatim.TableTransaction, payer: str, payee: str, amount: int) -> None:
+        if payer == payee or amount <= 0:
+            raise ValueError("pay a positive amount to another account")
         has, gets = (int(value or 0) for value in tx.get_many("accounts", [payer, payee]))
         tx.put("accounts", payer, str(has - amount))
         tx.put("accounts", payee, str(gets + amount))
