@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Coroutine
-from types import MethodType
+from types import FunctionType, MethodType
 from typing import Any, Callable, TypeVar, cast
 
 from . import table_nesting
@@ -18,9 +18,16 @@ F = TypeVar("F", bound=Call)
 
 
 class _Eager(functools.partial):  # type: ignore[type-arg]
-    """A `partial`, because `inspect.iscoroutinefunction` looks into that, and frameworks and mocks ask it."""
+    """A proxy that frameworks and mocks take for its async function. `inspect.iscoroutinefunction` looks into a `partial`."""
 
     _start: Call
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        return FunctionType
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.func, name)
 
     def __call__(self, /, *args: Any, **named: Any) -> Any:
         return self._start(*args, **named)

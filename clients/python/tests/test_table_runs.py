@@ -165,6 +165,9 @@ class Decorators(WithTables):
         self.assertTrue(all(map(inspect.iscoroutinefunction, (decorated, db.get, aio.TableTransaction.get))))
         self.assertEqual((decorated.__name__, decorated.__doc__), ("function", "Its text."))
         self.assertIs(pickle.loads(pickle.dumps(aio.Tables.get)), aio.Tables.get)
+        asyncio.run(mock.create_autospec(aio.Tables, instance=True).get("t", "k"))
+        with mock.patch.object(db, "get", return_value=b"1"):
+            self.assertEqual(asyncio.run(db.get("t", "k")), b"1")
 
     @in_a_loop
     async def test_other_task_joins_only_a_passed_transaction(self, db: aio.Tables, _: Any) -> None:
