@@ -34,10 +34,10 @@ from .errors import (
 )
 from .fork import process
 from .interrupts import reraise_interrupt
-from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Unremoved
+from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Pointers
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
-from .wire import CHAINED, PRIORITY, QUEUED, READS, Reader, frame, text, u64, varint
+from .wire import CHAINED, PRIORITY, QUEUED, READS, REGISTERED, Reader, frame, text, u64, varint
 
 T = TypeVar("T")
 
@@ -59,18 +59,24 @@ class Ask(NamedTuple):
     """The options of a begin that waits in a queue, if the server has queues."""
     until: Optional[float] = None
     """The deadline of the transaction that a cleanup ends. After it, the cleanup is not repeated."""
+    registered: bool = False
+    """Whether it is a begin with the promise of `Begin.registered`."""
+
+    def _flags(self, features: int) -> int:
+        return REGISTERED if self.registered and features & messages.REGISTERED_BEGIN else 0
 
     def own_frame(self, features: int, request_id: int, seconds: float) -> bytes:
         """The frame of this request, whose caller waits `seconds` for the reply."""
+        flags = self._flags(features)
         if self.queued is None or not features & messages.QUEUED_BEGIN:
-            return frame(self.op, request_id, self.body)
+            return frame(self.op, request_id, self.body, flags)
         queue, priority = messages.queue(self.queued, seconds), self.queued.priority
         if priority is not None and priority.skips_queue(features):
-            return frame(self.op, request_id, self.body)
+            return frame(self.op, request_id, self.body, flags)
         if priority is None or not features & messages.PRIORITY_BEGIN:
-            return frame(self.op, request_id, queue + self.body, QUEUED)
+            return frame(self.op, request_id, queue + self.body, flags | QUEUED)
         reads = priority.encode_reads() if features & messages.QUEUED_READS else b""
-        flags = QUEUED | PRIORITY | (READS if reads else 0)
+        flags |= QUEUED | PRIORITY | (READS if reads else 0)
         return frame(self.op, request_id, queue + priority.encode() + reads + self.body, flags)
 
     def chained_frame(
@@ -85,7 +91,7 @@ class Ask(NamedTuple):
             return b""
         request_id = next(ids)
         abandoned[request_id] = begin.late
-        return frame(begin.op, request_id, begin.body, flags)
+        return frame(begin.op, request_id, begin.body, flags | begin._flags(features))
 
     def __repr__(self) -> str:
         return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.
@@ -143,7 +149,10 @@ class Session:
         """Those of the latest connection."""
         self.reached_server = False
         self.process = process()
-        self.unremoved = Unremoved()
+        self.unremoved = Pointers()
+        """The transactions that may have written, and then gave a caller an `EndedPointer`."""
+        self._leased_in_part = Pointers()
+        """The batches that have had an unapplied part which this client has not got."""
         self.open: dict[int, float] = {}
         """The deadlines of the transactions that the grace period would end."""
         self.cleanups: dict[tuple[Op, bytes], Ask] = {}
@@ -235,7 +244,8 @@ class Session:
         queued = None if options.queue is None else options
         for base in (self._base, None):
             asked, pointer_before, csn_before = time.monotonic(), self._pointer, self._csn
-            reply = yield from self._request_pointers(Ask(Op.BEGIN, messages.begin(options, base), abort_late, queued=queued))
+            ask = Ask(Op.BEGIN, messages.begin(options, base), abort_late, queued=queued, registered=options.registered)
+            reply = yield from self._request_pointers(ask)
             pointer = self.read_pointers(reply, 1, pointer_before)
             try:
                 return pointer, self.read_snapshot(reply, base, csn_before), self.lifetime(asked, options)
@@ -384,10 +394,12 @@ class Session:
         if len(names) > _LEASE_STORES_MAX:
             raise InvalidArgument(f"stores has {len(names)} names, at most {_LEASE_STORES_MAX} are possible")
         body += b"".join(names)
-        return messages.read_batches((yield from self.ask(Op.LEASE_BATCHES, body)))
+        return messages.read_batches((yield from self.ask(Op.LEASE_BATCHES, body)), self._leased_in_part.add)
 
     def batch_applied(self, pointer: int, places: Optional[Iterable[int]]) -> Steps[Status]:
         parts = 2**64 - 1
+        if places is None and arguments.unsigned("pointer", pointer) in self._leased_in_part:
+            raise InvalidArgument("the batch has parts for other stores, whose writes would be lost: pass batch.parts.keys()")
         if places is not None:
             parts = sum({1 << arguments.unsigned("a place", place, 6) for place in arguments.collection("places", places)})
         status = messages.read_status((yield from self.ask(Op.BATCH_APPLIED, _pointer(pointer) + u64(parts))))
@@ -415,6 +427,11 @@ class Session:
         if isinstance(pointer, EndedPointer) or pointer in self.unremoved:
             return (yield from self.settle(pointer))
         return messages.read_status((yield from self._end(Ask(Op.ABORT, body, until=until))))
+
+    def hide(self, pointer: int) -> Steps[Status]:
+        """Ends a transaction whose writes may remain in a store, and returns its final status."""
+        yield from self.invalidate(pointer)
+        return (yield from self.status(pointer))
 
     def invalidate(self, pointer: int, until: Optional[float] = None) -> Steps[bool]:
         return bool((yield from self._end(Ask(Op.INVALIDATE, _pointer(pointer), until=until))).u8())
