@@ -287,6 +287,12 @@ pub enum Cause {
         "this is a sequencer: use Client::connect, or open the tables at `seriatim tables serve`, by default on port 7650"
     )]
     NotTableServer,
+    /// The client has a token and no TLS, and the address is not loopback. The client has not connected to it.
+    #[error(
+        "the token would cross the network in plain text: turn on TLS, or set the option trust_network if nobody can read \
+         this network's traffic"
+    )]
+    TokenInPlainText,
     /// A table server still had no result at the deadline, for this reason.
     #[error("{}", escape(.0))]
     Pending(String),
@@ -304,7 +310,7 @@ impl Cause {
         match self {
             Cause::Io(_) => !self.is_untrusted() && !self.is_invalid_address(),
             Cause::Closed | Cause::Silent | Cause::Pending(_) => true,
-            Cause::NotSequencer | Cause::NotTableServer => false,
+            Cause::NotSequencer | Cause::NotTableServer | Cause::TokenInPlainText => false,
             Cause::Server(error) => error.code.is_retryable(),
             Cause::Protocol(_) | Cause::OtherStore | Cause::Forgotten | Cause::Forked | Cause::ClientClosed => false,
         }

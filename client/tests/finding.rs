@@ -4,10 +4,11 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use crate::support::{SHORT, connect_with};
+use seriatim_client::tables::Tables;
 use seriatim_client::{AsyncClient, Cause, Client, ClientOptions, Error};
 use seriatim_core::{ChangeSet, CommitNumber, Status};
 use seriatim_kit::{ALWAYS, ScriptedServer, Verdict, wait_until};
-use seriatim_wire::{ErrorCode, Op, Request, SequencerId};
+use seriatim_wire::{ErrorCode, ErrorReply, Op, Request, SequencerId, reply};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 /// Far more than a busy machine adds to a deadline, and far less than [`LONG`].
@@ -72,6 +73,44 @@ fn refusal_of_one_server_is_not_final() {
     foreign.greeting().sequencer_id = SequencerId(8);
     let options = ClientOptions { store: Some(SequencerId(7)), ..ClientOptions::default() };
     assert_eq!(Client::connect([foreign.address(), own.address()], options).unwrap().address(), own.address().into());
+}
+
+/// An address of the server that is not loopback, and still leads to this machine.
+fn beyond_loopback(server: &ScriptedServer) -> String {
+    server.address().replace("127.0.0.1", "0.0.0.0")
+}
+
+fn with_token() -> ClientOptions {
+    ClientOptions { token: Some("secret".into()), ..ClientOptions::default() }
+}
+
+#[test]
+fn plain_token_leaves_loopback_only_with_trust_network() {
+    let server = ScriptedServer::tcp();
+    let address = beyond_loopback(&server);
+    let of_sequencer = Client::connect_within(&address, with_token(), LONG).unwrap_err();
+    for error in [of_sequencer, Tables::open(&address, with_token()).unwrap_err()] {
+        assert!(matches!(error, Error::Connect { cause: Cause::TokenInPlainText, .. }), "{error:?}");
+        assert!(!error.is_retryable());
+    }
+    Client::connect(&address, ClientOptions { trust_network: true, ..with_token() }).unwrap();
+    assert_eq!(server.connections(), 1);
+    Client::connect(&address, ClientOptions::default()).unwrap();
+    let client = Client::connect([address.as_str(), server.address()], with_token()).unwrap();
+    assert_eq!(client.address(), server.address().into());
+}
+
+#[test]
+fn plain_token_follows_no_redirect_beyond_loopback() {
+    let (follower, leader) = (ScriptedServer::tcp(), ScriptedServer::tcp());
+    let address = beyond_loopback(&leader);
+    follower.script(Op::Begin, ALWAYS, move |call| {
+        reply::error(call.out, call.id, &ErrorReply::new(ErrorCode::NotLeader, &address));
+        Verdict::Close
+    });
+    let options = ClientOptions { request_timeout: Duration::from_millis(300), ..with_token() };
+    connect_with(&follower, options).begin(SHORT).unwrap_err();
+    assert_eq!(leader.connections(), 0);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Client options.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use seriatim_wire::{Hello, SequencerId};
@@ -42,6 +43,9 @@ pub struct ClientOptions {
     /// Enables TLS on TCP connections, with these trusted certificates. Default none: no encryption.
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
+    /// Lets the client send its token without TLS to an address that is not loopback, where anyone on the path can read it.
+    /// Default false: such an address is refused with [`Cause::TokenInPlainText`](crate::Cause::TokenInPlainText).
+    pub trust_network: bool,
 }
 
 /// A client asks for a lasting session only if it pings after this much silence at most. It then gives a silent sequencer up
@@ -62,6 +66,7 @@ impl Default for ClientOptions {
             token: None,
             #[cfg(feature = "tls")]
             tls: None,
+            trust_network: false,
         }
     }
 }
@@ -78,6 +83,16 @@ impl ClientOptions {
     /// A copy with a new session ID.
     pub(crate) fn with_new_session(&self) -> ClientOptions {
         ClientOptions { session: random(), ..self.clone() }
+    }
+
+    /// Whether a connection to `socket` would carry the token in plain text beyond loopback, which the program has not
+    /// allowed.
+    pub(crate) fn would_expose_token(&self, socket: SocketAddr) -> bool {
+        #[cfg(feature = "tls")]
+        if self.tls.is_some() {
+            return false;
+        }
+        self.token.is_some() && !self.trust_network && !socket.ip().to_canonical().is_loopback()
     }
 
     /// The hello of a connection with these options.

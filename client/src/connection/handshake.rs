@@ -44,6 +44,9 @@ impl Turn {
         wants_leader: bool,
         watch: &mut dyn FnMut(Stream),
     ) -> Result<Opened, Cause> {
+        if self.candidate.socket.is_some_and(|socket| options.would_expose_token(socket)) {
+            return Err(Cause::TokenInPlainText);
+        }
         let deadline = Instant::now() + self.time;
         let stream = Stream::connect(&self.candidate, options, deadline, watch)
             .map_err(|error| if is_timeout(&error) { Cause::Silent } else { error.into() })?;
