@@ -23,6 +23,8 @@ export interface Step extends Partial<Record<"writes" | "reads" | "marks" | "add
   lifetime_ms?: number;
   token?: string;
   ca_file?: string;
+  trust_network?: boolean;
+  unknown_option?: string;
   async?: boolean;
   long?: boolean;
   deferred?: boolean;
@@ -50,6 +52,7 @@ export interface Step extends Partial<Record<"writes" | "reads" | "marks" | "add
   packed: string[];
   trace?: boolean;
   idempotency_key?: string;
+  fingerprint?: string;
   deadline_ms?: number;
   done?: boolean;
   do: unknown;
@@ -58,6 +61,7 @@ export interface Step extends Partial<Record<"writes" | "reads" | "marks" | "add
   drops?: boolean;
   name: string;
   copy?: boolean;
+  pieces?: boolean;
   idle_ms?: number;
   batch?: number;
   rebuilds?: string[];
@@ -107,7 +111,11 @@ export async function ask(fields: object): Promise<Answer> {
 
 export function connectOptions(step: Step): seriatim.ConnectOptions {
   const { label, token, ca_file: tls, timeout_ms: timeoutMs, reply_timeout_ms: replyTimeoutMs } = step;
-  return { label, token, tls, timeoutMs, replyTimeoutMs };
+  return { label, token, tls, timeoutMs, replyTimeoutMs, trustNetwork: step.trust_network, ...unknownOption(step) };
+}
+
+export function unknownOption({ unknown_option: name }: Pick<Step, "unknown_option">): object {
+  return name === undefined ? {} : { [name]: 1 };
 }
 
 export function keyOf(text: string): seriatim.Key {

@@ -12,6 +12,7 @@ const KINDS: [abstract new (...args: never[]) => Error, string][] = [
   [seriatim.FeedError, "feed"],
   [seriatim.UnsupportedError, "unsupported"],
   [seriatim.AlreadyCommittedError, "already-committed"],
+  [seriatim.IdempotencyKeyReusedError, "idempotency-key-reused"],
   [seriatim.TooOldError, "too-old"],
   [seriatim.SnapshotTooOldError, "snapshot-too-old"],
   [seriatim.HeldError, "held"],

@@ -96,6 +96,7 @@ const OPS: Record<string, (step: Step) => unknown> = {
   record: (step) => last(step, (tx) => tx.record(partsOf(step))),
   try_record: (step) => transactions.need(step.tx).record(partsOf(step)),
   abort: (step) => last(step, async (tx) => void (await tx.abort())),
+  abort_after_rollback: (step) => last(step, async (tx) => void (await tx.abortAfterRollback())),
   invalidate: (step) => last(step, async (tx) => void (await tx.invalidate())),
   end: (step) => (snapshots.delete(step.tx) ? undefined : last(step, async () => {})),
   async run(step) {

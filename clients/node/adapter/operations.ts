@@ -1,7 +1,7 @@
 // The operations that the driver asks of a transaction, a snapshot or a database handle.
 
 import * as seriatim from "../src/index.js";
-import { type JsonKey, keyOf, shown } from "./driver.js";
+import { type JsonKey, keyOf, type Names, shown, unknownOption } from "./driver.js";
 import { showTuple, tableKeyOf } from "./tuples.js";
 
 /** The fields of all operations. */
@@ -24,6 +24,8 @@ export interface Operation extends Record<"op" | "table" | "value" | "amount" | 
   idempotency_key?: string;
   counters?: boolean;
   independent?: boolean;
+  client?: string;
+  awaited?: boolean;
   seen?: string | null;
   unknown_option?: string;
 }
@@ -40,12 +42,9 @@ export function optionalKey(key: JsonKey | undefined): seriatim.TableKey | undef
   return key === undefined ? undefined : tableKeyOf(key);
 }
 
-function rangeOf({ prefix, start, end, limit, reverse, cursor }: Operation): seriatim.PageOptions {
-  return { prefix: optionalKey(prefix), start: optionalKey(start), end: optionalKey(end), limit, reverse, cursor };
-}
-
-function unknownOption({ unknown_option: name }: Operation): object {
-  return name === undefined ? {} : { [name]: 1 };
+function rangeOf(op: Operation): seriatim.PageOptions {
+  const { prefix, start, end, limit, reverse, cursor } = op;
+  return { prefix: optionalKey(prefix), start: optionalKey(start), end: optionalKey(end), limit, reverse, cursor, ...unknownOption(op) };
 }
 
 function keysOf({ keys = [] }: Operation): seriatim.TableKey[] {
@@ -133,14 +132,20 @@ export function reads(reader: seriatim.TableReader): Operations {
   };
 }
 
-function jobChanges(owner: seriatim.TableTransaction | seriatim.Database): Operations {
+function nestedCalls(db: seriatim.Database, options: seriatim.TableReadOptions): Operations {
   return {
-    cancel_job: async ({ table, id }) => ({ found: await owner.cancelJob(table, id) }),
-    retry_job: async ({ table, id }) => ({ found: await owner.retryJob(table, id) }),
+    put: ({ table, key, value }) => db.put(table, tableKeyOf(key), keyOf(value), options),
+    get: ({ table, key }) => db.getBytes(table, tableKeyOf(key), options),
+    count: ({ table }) => db.count(table, options),
+    create_table: ({ table }) => db.createTable(table, options),
+    run: ({ table, key, value }) => db.run((inner) => inner.put(table, tableKeyOf(key), keyOf(value)), options),
+    snapshot: async () => (await db.snapshot(options)).close(),
+    wait_for_change: ({ table, key }) => db.waitForChangeBytes(table, tableKeyOf(key), undefined, options),
   };
 }
 
-export function readsAndWrites(db: seriatim.Database, tx: seriatim.TableTransaction): Operations {
+/** @param client The name of the transaction's own client among the `databases`. */
+export function readsAndWrites(databases: Names<seriatim.Database>, client: string, tx: seriatim.TableTransaction): Operations {
   return {
     ...reads(tx),
     put(op) {
@@ -152,13 +157,15 @@ export function readsAndWrites(db: seriatim.Database, tx: seriatim.TableTransact
     set_counter: ({ table, key, amount }) => tx.setCounter(table, tableKeyOf(key), BigInt(amount)),
     emit: ({ topic, payload }) => tx.emit(topic, keyOf(payload)),
     enqueue: (op) => ({ id: tx.enqueue(op.table, keyOf(op.payload), { delayMs: op.delay_ms, ...unknownOption(op) }) }),
-    ...jobChanges(tx),
-    delete_range: async (op) => ({ count: await tx.deleteRange(op.table, { ...rangeOf(op), ...unknownOption(op) }) }),
+    cancel_job: async ({ table, id }) => ({ found: await tx.cancelJob(table, id) }),
+    retry_job: async ({ table, id }) => ({ found: await tx.retryJob(table, id) }),
+    async delete_range(op) {
+      const count = tx.deleteRange(op.table, rangeOf(op));
+      return op.awaited === false ? {} : { count: await count };
+    },
     set_result: (op) => tx.setResult(valueToPut(op)),
-    async nested({ call, table, key, value, independent }) {
-      if (call === "put") await db.put(table, tableKeyOf(key), keyOf(value), { independent });
-      else if (call === "run") await db.run((inner) => inner.put(table, tableKeyOf(key), keyOf(value)), { independent });
-      else await db.createTable(table, { independent });
+    async nested(op) {
+      await perform(nestedCalls(databases.need(op.client ?? client), { independent: op.independent }), { ...op, op: op.call });
     },
   };
 }
@@ -173,7 +180,8 @@ export function handleCalls(db: seriatim.Database): Operations {
     delete: (op) => db.delete(op.table, tableKeyOf(op.key), once(op)),
     add: (op) => db.add(op.table, tableKeyOf(op.key), BigInt(op.amount), once(op)),
     enqueue: async (op) => ({ id: await db.enqueue(op.table, keyOf(op.payload), { ...once(op), delayMs: op.delay_ms }) }),
-    ...jobChanges(db),
+    cancel_job: async (op) => ({ found: await db.cancelJob(op.table, op.id, once(op)) }),
+    retry_job: async (op) => ({ found: await db.retryJob(op.table, op.id, once(op)) }),
     async failed_jobs({ table, limit }) {
       const jobs = await db.failedJobs(table, { limit });
       return { jobs: jobs.map(({ id, payloadBytes, attempts, error }) => ({ id, payload: shown(payloadBytes), attempts, error })) };

@@ -1,7 +1,7 @@
 // The steps for tables.
 
 import * as seriatim from "../src/index.js";
-import { ask, connectOptions, Names, outcomes, type Step, shown } from "./driver.js";
+import { ask, connectOptions, keyOf, Names, outcomes, type Step, shown, unknownOption } from "./driver.js";
 import { describe, kindOf } from "./errors.js";
 import {
   handleCalls,
@@ -101,10 +101,16 @@ export const TABLE_OPS: Record<string, (step: Step) => unknown> = {
   table_attempts: (step) => ({ attempts: reports.need(step.client).splice(0).map(showReport) }),
   async table_run(step) {
     const db = databases.need(step.client);
-    const options = { ...attemptOptions(step), idempotencyKey: optionalKey(step.idempotency_key), deadlineMs: step.deadline_ms };
+    const options = {
+      ...attemptOptions(step),
+      ...unknownOption(step),
+      idempotencyKey: optionalKey(step.idempotency_key),
+      fingerprint: step.fingerprint === undefined ? undefined : keyOf(step.fingerprint),
+      deadlineMs: step.deadline_ms,
+    };
     let running: Promise<void> | undefined;
     const work = (tx: seriatim.TableTransaction) => {
-      running = operate(step, readsAndWrites(db, tx));
+      running = operate(step, readsAndWrites(databases, step.client, tx));
       return running;
     };
     try {
@@ -139,9 +145,13 @@ export const TABLE_OPS: Record<string, (step: Step) => unknown> = {
   },
   table_consume(step) {
     const db = databases.need(step.client);
-    const { copy, idle_ms: idleMs, batch, rebuilds } = step;
-    const options = { ...attemptOptions(step), ...filterOf(step), copy, idleMs, batch, rebuilds };
-    return db.consume(step.name, (tx, commit) => operate(step, readsAndWrites(db, tx), { commit: showCommit(commit) }), options);
+    const { copy, idle_ms: idleMs, batch, rebuilds, pieces } = step;
+    const options = { ...attemptOptions(step), ...filterOf(step), copy, idleMs, batch, rebuilds, pieces };
+    return db.consume(
+      step.name,
+      (tx, commit) => operate(step, readsAndWrites(databases, step.client, tx), { commit: showCommit(commit) }),
+      options,
+    );
   },
   table_work(step) {
     const db = databases.need(step.client);
@@ -157,7 +167,8 @@ export const TABLE_OPS: Record<string, (step: Step) => unknown> = {
       await ask({ method: "operate", step: step.id, job: { id, payload: shown(payloadBytes), attempt } });
       return id;
     };
-    const save = (tx: seriatim.TableTransaction, performed: string) => operate(step, readsAndWrites(db, tx), { performed });
+    const save = (tx: seriatim.TableTransaction, performed: string) =>
+      operate(step, readsAndWrites(databases, step.client, tx), { performed });
     const attempts = step.attempts === 0 ? Infinity : step.attempts;
     const options = { save: saves ? save : undefined, leaseMs, attempts, idleMs, concurrency, timeLimitMs, retryPauseMs };
     return db.work(step.queue as string, performJob, options);

@@ -23,14 +23,12 @@ export function showTuple(tuple: seriatim.Tuple): JsonElement[] {
 
 function showElement(element: seriatim.TupleElement): JsonElement {
   if (element === null || typeof element === "boolean" || typeof element === "string") return element;
-  if (typeof element === "bigint" || Number.isInteger(element)) return { int: String(element) };
+  if (typeof element === "bigint" || typeof element === "number") return { int: String(element) };
   if (element instanceof Uint8Array) return { bytes: Buffer.from(element).toString("hex") };
   if (element instanceof seriatim.Uuid) return { uuid: element.value.replaceAll("-", "") };
   const bits = Buffer.alloc(8);
   if (element instanceof seriatim.Float32) return { f32: bits.toString("hex", 0, bits.writeFloatBE(element.value)) };
-  if (element instanceof seriatim.Float64 || typeof element === "number") {
-    return { f64: bits.toString("hex", 0, bits.writeDoubleBE(Number(element))) };
-  }
+  if (element instanceof seriatim.Float64) return { f64: bits.toString("hex", 0, bits.writeDoubleBE(element.value)) };
   return showTuple(element);
 }
 

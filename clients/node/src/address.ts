@@ -1,11 +1,17 @@
 // The forms of a server's address.
 
+import { BlockList, isIPv4 } from "node:net";
 import { homedir } from "node:os";
 import * as check from "./arguments.js";
 import { InvalidArgumentError } from "./errors.js";
 
 const HOST_AND_PORT = /^(?:\[([\w.:%-]+)\]|([\p{L}\p{N}_.:%-]+)):([0-9]{1,5})$/u;
 const UNIX = "unix:";
+
+/** The rule for IPv4 also matches the addresses that are mapped to IPv6. */
+const LOOPBACK = new BlockList();
+LOOPBACK.addSubnet("127.0.0.0", 8, "ipv4");
+LOOPBACK.addAddress("::1", "ipv6");
 
 export type Tcp = { readonly host: string; readonly port: number };
 export type Place = Tcp | { readonly path: string };
@@ -39,6 +45,11 @@ export function parseAddresses(addresses: unknown): Place[] {
   const list: unknown[] = typeof addresses === "string" ? addresses.split(",") : addresses;
   const texts = list.map((address) => check.text("an address", address).trim()).filter((address) => address !== "");
   return (texts.length > 0 ? texts : [""]).map(parseAddress);
+}
+
+/** Whether a path or an IP address is certain to stay on this machine. */
+export function isLocal(place: Place): boolean {
+  return "path" in place || LOOPBACK.check(place.host, isIPv4(place.host) ? "ipv4" : "ipv6");
 }
 
 export function formatAddress(place: Place): string {

@@ -111,7 +111,6 @@ export function token(value: unknown): string {
 export function options(value: CallOptions): void {
   if (value === NO_OPTIONS) return;
   if (typeof value !== "object" || value === null) throw wrongType("options", "an object", value);
-  if (value instanceof AbortSignal) throw new InvalidArgumentError("options must not be a signal: pass { signal }");
   const { timeoutMs, signal } = value;
   if (timeoutMs !== undefined) wait("timeoutMs", timeoutMs);
   if (signal !== undefined && (typeof signal?.addEventListener !== "function" || typeof signal.aborted !== "boolean")) {

@@ -114,7 +114,7 @@ export class BeginCall extends ViewCall<Begun> {
     const priority = connection.server?.priorities ? terms.priority : undefined;
     const hasReads = priority !== undefined && (priority.isReader || priority.reservedReads > 0) && connection.server?.queuedReads;
     const flags = QUEUED | (priority === undefined ? 0 : PRIORITY) | (hasReads ? READS : 0);
-    const out = connection.start(request, queue === undefined ? 0 : flags);
+    const out = connection.start(request, (queue === undefined ? 0 : flags) | dispatcher.session.beginFlag);
     if (queue !== undefined) {
       // The wait ends well before the call, the connection or the transaction would time out.
       const limit = Math.min(this.deadline - now, dispatcher.replyMs, terms.lifetimeMs || Infinity);

@@ -99,7 +99,7 @@ export class Client {
   }
 
   /** The status of a transaction. Here and below, `pointer` is its `id`. */
-  status(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+  async status(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
     checkNames("client.status", options, CALL);
     return this.#askStatus(Op.status, pointer, options);
   }
@@ -115,9 +115,16 @@ export class Client {
     }
   }
 
-  /** Aborts a transaction and returns its final status. None of its writes may remain in any store. */
+  /** Ends a transaction and returns its final status. The client cannot tell whether a write is left, so the transaction becomes invalid. */
   async abort(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
     checkNames("client.abort", options, CALL);
+    await this.invalidate(pointer, options);
+    return await this.#askStatus(Op.status, pointer, options);
+  }
+
+  /** Aborts a transaction, also an invalid one, and returns its final status. You promise that no store has any of its writes. */
+  async abortAfterRollback(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("client.abortAfterRollback", options, CALL);
     check.options(options);
     return abort(this.#dispatcher, check.u64("pointer", pointer), Infinity, options);
   }

@@ -3,10 +3,10 @@
 import { performance } from "node:perf_hooks";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import type { SecureContext } from "node:tls";
-import type { Place } from "./address.js";
+import { isLocal, type Place } from "./address.js";
 import { Cleanups, type EndOp } from "./cleanup.js";
 import { Connection, type ConnectionOwner, type Loss, type Request } from "./connection.js";
-import { AbortError, InvalidArgumentError, type SeriatimError, UnavailableError } from "./errors.js";
+import { AbortError, InvalidArgumentError, type SeriatimError, UnavailableError, UntrustedError } from "./errors.js";
 import { Route } from "./route.js";
 import type { Session } from "./session.js";
 import { type Listed, TaskList } from "./task-list.js";
@@ -25,6 +25,8 @@ const TICK_MS = 100;
 const BLOCKED_MS_MIN = 50;
 /** A socket that is connecting keeps the process alive. Between turns that nobody awaits, the process gets this long to end. */
 const EXIT_MS = 10;
+const PLAIN_TOKEN =
+  "the token would cross the network in plain text: turn TLS on with the option tls, or pass { trustNetwork: true } if the network is safe";
 /** Makes a follower name the leader, which alone keeps the session's transactions open. */
 const PROBE: Request = { op: Op.status, replied() {}, refused() {}, failed() {}, lost() {} };
 
@@ -32,6 +34,7 @@ export interface Settings {
   readonly timeoutMs: number | undefined;
   readonly replyTimeoutMs: number;
   readonly silenceTimeoutMs: number;
+  readonly trustNetwork: boolean;
 }
 
 /** What the dispatcher needs of a call. `call.ts` describes the members. */
@@ -280,6 +283,10 @@ export class Dispatcher implements ConnectionOwner {
     const next = !awaited && now < this.#lostAt + EXIT_MS ? this.#lostAt + EXIT_MS : this.#route.next(now, awaited);
     if (typeof next === "number") {
       this.#wakeBy(next);
+      return undefined;
+    }
+    if (this.session.hasToken && this.context === undefined && !this.settings.trustNetwork && !isLocal(next.place)) {
+      this.lost({ error: new UntrustedError(PLAIN_TOKEN), kind: "refused" });
       return undefined;
     }
     try {

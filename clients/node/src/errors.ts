@@ -159,6 +159,11 @@ export class AlreadyCommittedError extends SeriatimError {
   }
 }
 
+/** An earlier transaction has committed another request with the same idempotency key. This request has not been carried out. */
+export class IdempotencyKeyReusedError extends SeriatimError {
+  override name = "IdempotencyKeyReusedError";
+}
+
 /** Stored bytes were read as text, as a counter or as a tuple, and are none. The transaction stays usable. */
 export class DecodeError extends SeriatimError {
   override name = "DecodeError";
@@ -290,7 +295,7 @@ export function withOutcome(error: unknown, outcome: Outcome, pointer: bigint): 
   if (!(error instanceof SeriatimError)) return error;
   const hasOtherPointer = (error instanceof UnknownOutcomeError || error instanceof AbortError) && (error.pointer ?? pointer) !== pointer;
   // A run claims its own idempotency key outside the user's code, and that failure does not come here.
-  const foreign = hasOtherPointer || error instanceof AlreadyCommittedError;
+  const foreign = hasOtherPointer || error instanceof AlreadyCommittedError || error instanceof IdempotencyKeyReusedError;
   if (!foreign && (error.outcome === outcome || error.outcome === "unknown")) return error;
   if (outcome === "unknown") return new UnknownOutcomeError(pointer, { cause: error });
   const message = `${error.message} (from another call: the outcome of this transaction is "${outcome}")`;

@@ -14,6 +14,7 @@ export {
   FeedError,
   ForbiddenError,
   HeldError,
+  IdempotencyKeyReusedError,
   InvalidArgumentError,
   InvalidStateError,
   LostError,

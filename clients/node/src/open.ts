@@ -26,6 +26,7 @@ export async function open(kind: "sequencer" | "tables", address: unknown, optio
     timeoutMs,
     replyTimeoutMs: check.positiveWait("replyTimeoutMs", replyTimeoutMs),
     silenceTimeoutMs: check.positiveWait("silenceTimeoutMs", silenceTimeoutMs),
+    trustNetwork: check.flag("trustNetwork", options.trustNetwork),
   };
   session.givesUpWithinMs = settings.silenceTimeoutMs + settings.replyTimeoutMs;
   const dispatcher = new Dispatcher(session, places, settings);

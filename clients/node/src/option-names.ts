@@ -1,20 +1,13 @@
-// Finds the options that a call does not have. JavaScript would ignore them, and TypeScript sees them only in an object literal.
-//
-// Programs may pass one object to several calls, so an unknown option usually gets only a warning. It is refused if the call would
-// otherwise delete too much, or if the option is a near miss of one without which the call does something else.
+// Refuses the options that a call does not have. JavaScript would ignore them, and TypeScript sees them only in an object literal.
 
-import { NO_OPTIONS } from "./arguments.js";
+import { NO_OPTIONS, wrongType } from "./arguments.js";
 import { InvalidArgumentError } from "./errors.js";
-import { warn } from "./warning.js";
 
 /** The options of a call. An object is faster than a `Set`, and shows its keys to the compiler. */
 type Names = Readonly<Record<string, true>>;
 
 /** The compiler accepts only a list that has all the keys of `Options`, and no others. */
 type NamesOf<Options, List> = List & Record<keyof Options, true> & Record<Exclude<keyof List, keyof Options>, never>;
-
-/** Whether a call that deletes rows may delete too many if it ignores this key. */
-export type MayNarrow = (key: string) => boolean;
 
 export const CALL = { timeoutMs: true, signal: true } as const;
 export const CONNECT = {
@@ -24,6 +17,7 @@ export const CONNECT = {
   silenceTimeoutMs: true,
   token: true,
   tls: true,
+  trustNetwork: true,
   sequencerId: true,
 } as const;
 export const CHAIN = { label: true, lifetimeMs: true, deferred: true } as const;
@@ -34,8 +28,8 @@ export const LEASE = { ...CALL, count: true, leaseMs: true } as const;
 export const BATCH_APPLIED = { ...CALL, parts: true } as const;
 export const BATCH_FAILED = { ...CALL, unreadable: true } as const;
 
-/** The options without which a call has another result, with the stems of their names in other libraries. */
-const DECISIVE: Readonly<Record<string, readonly string[]>> = {
+/** The stems of the names that other libraries have for an option. */
+const SYNONYMS: Readonly<Record<string, readonly string[]>> = {
   prefix: ["startswith", "beginswith"],
   start: ["gt", "gte", "from", "begin", "min", "after", "startat", "startafter", "startkey", "lowerbound"],
   end: ["lt", "lte", "to", "until", "stop", "max", "before", "endat", "endbefore", "endkey", "upperbound"],
@@ -46,59 +40,34 @@ const DECISIVE: Readonly<Record<string, readonly string[]>> = {
   delayMs: ["runat", "startafter"],
   idempotencyKey: ["idempotency", "idempotencyid"],
   serializable: ["isolation", "isolationlevel"],
-  counters: [],
-  tables: [],
-  topics: [],
   after: ["from", "since", "position"],
-  holder: [],
-  save: [],
   tls: ["ssl", "ca", "cafile"],
-  sequencerId: [],
-  deferred: [],
-  parts: [],
 };
 
 /** In a shorter name, one other letter makes another word. */
 const TYPO_LETTERS_MIN = 5;
-/** Keys may come from a program's users, and must not fill the memory or the log. */
-const WARNINGS_MAX = 1024;
+/** Keys may come from a program's users, and must not fill the log. */
 const KEY_CHARS_MAX = 64;
 
-/** For each call and key that has had its warning: the option of which the key is a near miss. */
-const warned = new Map<string, string | undefined>();
-
-/** Refuses, or warns of, each key that is not among the names. The call itself checks that `options` is an object. */
-export function checkNames<Options, List extends Names>(
-  call: string,
-  options: Options,
-  names: NamesOf<Options, List>,
-  mayNarrow?: MayNarrow,
-): void {
-  if (options === NO_OPTIONS || typeof options !== "object") return;
+/** Refuses each key that is not among the names. The call itself checks that `options` is an object. */
+export function checkNames<Options, List extends Names>(call: string, options: Options, names: NamesOf<Options, List>): void {
+  if (options === NO_OPTIONS || typeof options !== "object" || options === null) return;
+  if (options instanceof AbortSignal) throw new InvalidArgumentError("options must not be a signal: pass { signal }");
+  // A misplaced tuple or a `Map` would count as an object without options.
+  if (Symbol.iterator in options) throw wrongType(`the options of ${call}`, "a plain object", options, adviceFor(undefined, names));
   for (const key in options) {
     if ((names as Names)[key] === true || options[key] === undefined || key in Object.prototype) continue;
-    // The members of a misplaced tuple or signal are no options.
-    if (Symbol.iterator in (options as object) || options instanceof AbortSignal) return;
-    judge(call, key.slice(0, KEY_CHARS_MAX), options as Record<string, unknown>, names, mayNarrow);
+    const shown = key.slice(0, KEY_CHARS_MAX);
+    const advice = adviceFor(nearMissOf(shown, names), names);
+    throw new InvalidArgumentError(`${call} has no option ${JSON.stringify(shown)}, and has done nothing: ${advice}`);
   }
 }
 
 /** For a call without options. `surplus` is the argument after its last. */
 export function checkNoOptions(call: string, surplus: unknown): void {
-  if (surplus !== undefined) checkNames(call, surplus as object, NO_OPTIONS);
-}
-
-function judge(call: string, key: string, options: Record<string, unknown>, names: Names, mayNarrow: MayNarrow | undefined): void {
-  const place = `${call} ${key}`;
-  const isWarned = warned.has(place);
-  const meant = isWarned ? warned.get(place) : nearMissOf(key, names);
-  const lacksDecisive = meant !== undefined && meant in DECISIVE && options[meant] === undefined;
-  if (lacksDecisive || mayNarrow?.(key)) {
-    throw new InvalidArgumentError(`${call} has no option ${JSON.stringify(key)}, and has done nothing: ${adviceFor(meant, names)}`);
-  }
-  if (isWarned || warned.size >= WARNINGS_MAX) return;
-  warned.set(place, meant);
-  warn(`${call} has no option ${JSON.stringify(key)}, and ignores it: ${adviceFor(meant, names)}`);
+  if (surplus === undefined) return;
+  if (typeof surplus !== "object") throw new InvalidArgumentError(`${call} has an argument too many, and has done nothing: leave it out`);
+  checkNames(call, surplus as object, NO_OPTIONS);
 }
 
 function adviceFor(meant: string | undefined, names: Names): string {
@@ -108,11 +77,11 @@ function adviceFor(meant: string | undefined, names: Names): string {
 }
 
 /** The name that the key misspells, or that other libraries call so. */
-export function nearMissOf(key: string, names: Names): string | undefined {
+function nearMissOf(key: string, names: Names): string | undefined {
   const stem = stemOf(key);
   const isMeant = (name: string): boolean => {
     const known = stemOf(name);
-    return known === stem || DECISIVE[name]?.includes(stem) || (known.length >= TYPO_LETTERS_MIN && isTypo(stem, known));
+    return known === stem || SYNONYMS[name]?.includes(stem) || (known.length >= TYPO_LETTERS_MIN && isTypo(stem, known));
   };
   return Object.keys(names).find(isMeant);
 }

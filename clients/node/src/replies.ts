@@ -28,6 +28,8 @@ export interface Welcome {
   readonly snapshotAgeMs: number;
   readonly chains: boolean;
   readonly queues: boolean;
+  /** Whether a begin can promise that its stores are registered. */
+  readonly holds: boolean;
   readonly priorities: boolean;
   readonly tables: boolean;
   /** Whether readers can share a turn and a reservation. */
@@ -54,6 +56,7 @@ export function readWelcome(reader: Reader): Welcome {
     snapshotAgeMs,
     chains: (features & 1) !== 0,
     queues: (features & 2) !== 0,
+    holds: (features & 8) !== 0,
     priorities: (features & 16) !== 0,
     tables: (features & 64) !== 0,
     queuedReads: (features & 2048) !== 0,

@@ -4,7 +4,7 @@ import { randomBytes } from "node:crypto";
 import { WentBackError, WrongStoreError } from "./errors.js";
 import type { Welcome } from "./replies.js";
 import { readView, type View } from "./view.js";
-import { malformed, type Reader, type Writer } from "./wire.js";
+import { malformed, REGISTERED, type Reader, type Writer } from "./wire.js";
 
 const MAGIC_AND_VERSIONS = Buffer.from("SRTM\x01\x00\x01\x00", "latin1");
 const LOST_STATE = "the server has lost acknowledged data, so stop and have an operator check its data directory";
@@ -33,6 +33,8 @@ export class Session {
   tables = false;
   /** The longest time for which the client stays with a silent server. It is set before the first call. */
   givesUpWithinMs = 0;
+  /** Whether the program has registered a store by name. Its begins then promise that it registers every store. */
+  registersStores = false;
   readonly #id: bigint;
   readonly #label: string;
   readonly #token: string;
@@ -53,6 +55,20 @@ export class Session {
   sibling(): Session {
     const { server, tables, givesUpWithinMs } = this;
     return Object.assign(new Session(this.#label, this.#token, this.#sequencerId), { server, tables, givesUpWithinMs });
+  }
+
+  get hasToken(): boolean {
+    return this.#token !== "";
+  }
+
+  /** The same for all clients of one database. It is empty until a server has answered. */
+  get databaseId(): string {
+    return Buffer.from(this.#sequencerId ?? []).toString("hex");
+  }
+
+  /** The frame flag that every begin has. */
+  get beginFlag(): number {
+    return this.registersStores && this.server?.holds ? REGISTERED : 0;
   }
 
   writeHello(out: Writer): void {

@@ -50,7 +50,7 @@ export class Spare implements Request {
     this.#known = this.#dispatcher.session.known();
     this.#askedAt = now;
     this.#staleAt = now + Math.min(AGE_MS_MAX, (this.#terms.lifetimeMs ?? Infinity) / 2);
-    writeBegin(connection.start(this, CHAINED), this.#terms, this.#known.base);
+    writeBegin(connection.start(this, CHAINED | this.#dispatcher.session.beginFlag), this.#terms, this.#known.base);
   }
 
   committed(): void {

@@ -58,6 +58,7 @@ export class Stores {
     const asked = { boot: this.#dispatcher.session.server?.boot, at: performance.now() };
     const isNew = await ask(this.#dispatcher, Op.registerStore, options, (out) => out.text(name), read);
     this.#asked.set(name, asked);
+    this.#dispatcher.session.registersStores ||= name !== PLACEHOLDER;
     return isNew;
   }
 }

@@ -228,7 +228,12 @@ export class Transaction {
 
   /** Flushes the participants, commits durably, and returns the commit number. After an error, `close` rolls back. */
   commit(options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
-    checkNames("tx.commit", options, CALL);
+    try {
+      checkNames("tx.commit", options, CALL);
+    } catch (error) {
+      return Promise.reject(error);
+    }
+    // Not `async`, which would cost every commit another promise.
     return this.#decide(undefined, options) as Promise<bigint>;
   }
 
@@ -258,15 +263,28 @@ export class Transaction {
   }
 
   /**
-   * Rolls the participants back and aborts, which declares that no write remains in any store. If a flush or a rollback has
-   * failed, it invalidates the transaction instead. Returns the final status.
+   * Rolls the participants back. It then aborts the transaction if no write can remain in a store, and otherwise invalidates it, as
+   * `close` does. Returns the final status.
    */
   async abort(options: CallOptions = check.NO_OPTIONS): Promise<Status> {
     checkNames("tx.abort", options, CALL);
+    return await this.#abort(false, options);
+  }
+
+  /**
+   * Like `abort`, with your promise that you have removed all writes yourself. **A write that is left looks committed to every later
+   * reader.** If a flush or a rollback has failed, it still invalidates the transaction.
+   */
+  async abortAfterRollback(options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("tx.abortAfterRollback", options, CALL);
+    return await this.#abort(true, options);
+  }
+
+  async #abort(isRolledBack: boolean, options: CallOptions): Promise<Status> {
     this.#enter(options, this.outcome === "not-committed");
     try {
       this.#giveUp();
-      const clean = (await this.#rollBack()) || (this.#participants === undefined && !this.#inFlight);
+      const clean = (await this.#rollBack()) || (isRolledBack && this.#participants === undefined && !this.#inFlight);
       await this.#checkReads(options);
       if (!clean) await invalidate(this.#dispatcher, this.#pointer, this.#lifetime.deadline, options);
       const status = await (clean

@@ -41,6 +41,8 @@ export interface ConnectOptions {
   token?: string | undefined;
   /** The path of a CA file (PEM or DER), `true` for Node's trusted certificates, or a result of `tls.createSecureContext`. */
   tls?: string | boolean | { readonly context: unknown } | undefined;
+  /** Lets the client send its token without TLS to an address that is not loopback. Default: such an address is refused. */
+  trustNetwork?: boolean | undefined;
   /** The `sequencerId` of `client.state()`. Any other sequencer is refused. Default: the first that answers. */
   sequencerId?: Uint8Array | undefined;
   /** Cancels `connect`. It has no effect on the client afterwards. */

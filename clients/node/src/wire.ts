@@ -31,7 +31,7 @@ export const Op = {
   worker: 45,
 } as const;
 
-/** The actions of `Op.transaction`. Those from `query` need `Op.extendedTransaction`, and those from `finish` need `Op.jobTransaction`. */
+/** The actions of `Op.transaction`. Those from `query` need `Op.extendedTransaction`, and those on jobs need `Op.jobTransaction`. */
 export const Action = {
   write: 0,
   get: 1,
@@ -41,12 +41,12 @@ export const Action = {
   abort: 5,
   settle: 6,
   query: 7,
-  claim: 8,
   manage: 9,
   finish: 11,
   cancel: 12,
   retry: 13,
   failed: 14,
+  claim: 15,
 } as const;
 
 /** Added to the op of a request. */
@@ -54,6 +54,7 @@ export const REPLY = 0x80;
 export const ERROR = 0xff;
 export const CHAINED = 2;
 export const QUEUED = 4;
+export const REGISTERED = 16;
 export const PRIORITY = 32;
 export const READS = 64;
 

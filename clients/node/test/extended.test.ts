@@ -23,6 +23,7 @@ import {
   type TableTransaction,
   temporaryTables,
 } from "../src/index.js";
+import { warn } from "../src/warning.js";
 import { Action, Op, type Writer } from "../src/wire.js";
 import { Scripted } from "./scripted.js";
 import { captureWarnings, seeded, startServer, temporaryDirectory } from "./support.js";
@@ -44,8 +45,9 @@ test("extended calls with a table server", LIMIT, async (t) => {
       const model = new Set<number>();
       const results: Promise<unknown>[] = [];
       const expected: unknown[] = [];
-      const restart = () => ({ scan: tx.keys("order", { reverse: true }), last: Infinity });
-      let { scan, last } = restart();
+      // The scan would fail at a key that is newer than itself.
+      const restart = () => ({ scan: tx.keys("order", { reverse: true }), last: Infinity, newer: new Set<number>() });
+      let { scan, last, newer } = restart();
       for (let step = 0; step < 600; step++) {
         const [choice, key] = [random(10), random(20)];
         const range = { start: [key], end: [key + 3] };
@@ -53,6 +55,7 @@ test("extended calls with a table server", LIMIT, async (t) => {
         if (choice < 4) {
           tx.put("order", [key], "");
           model.add(key);
+          newer.add(key);
         } else if (choice === 4) {
           results.push(tx.deleteRange("order", range));
           expected.push(inRange.length);
@@ -62,9 +65,11 @@ test("extended calls with a table server", LIMIT, async (t) => {
           expected.push([inRange.length, model.has(key) ? "" : undefined]);
         } else if (choice < 9) {
           const next = Math.max(...[...model].filter((each) => each < last));
-          results.push(scan.next().then(({ value }) => value?.keyTuple[0] ?? -Infinity));
-          expected.push(next);
-          ({ scan, last } = next === -Infinity ? restart() : { scan, last: next });
+          if (!newer.has(next)) {
+            results.push(scan.next().then(({ value }) => value?.keyTuple[0] ?? -Infinity));
+            expected.push(next);
+          }
+          ({ scan, last, newer } = next === -Infinity || newer.has(next) ? restart() : { scan, last: next, newer });
         } else await results.at(-1 - random(3));
       }
       assert.deepEqual(await Promise.all(results), expected);
@@ -73,10 +78,52 @@ test("extended calls with a table server", LIMIT, async (t) => {
 
   await t.test("a range delete that is not awaited commits nothing", async () => {
     await db.put("hasty", "a", "1");
-    const hasty = (tx: TableTransaction) => void tx.deleteRange("hasty", { prefix: "" });
-    await assert.rejects(db.run(hasty), { name: "InvalidStateError", message: /await every read and deleteRange/ });
-    assert.equal(await db.count("hasty"), 1);
-    assert.equal(await db.run((tx) => tx.deleteRange("hasty", { prefix: "" })), 1);
+    const calls: ((tx: TableTransaction) => unknown)[] = [
+      (tx) => tx.deleteRange("hasty", { prefix: "a" }),
+      (tx) => tx.deleteRange("hasty", { prefix: "" }),
+      (tx) => tx.cancelJob("q", 1 as never),
+    ];
+    for (const call of calls) {
+      for (const waitsForRead of [false, true]) {
+        const hasty = async (tx: TableTransaction) => {
+          tx.put("hasty", "b", "1");
+          call(tx);
+          if (waitsForRead) await tx.get("hasty", "b");
+        };
+        await assert.rejects(db.run(hasty), { name: "InvalidStateError", message: /await every read and deleteRange/ });
+      }
+    }
+    assert.equal(await db.run((tx) => tx.deleteRange("hasty", { end: "z" })), 1);
+  });
+
+  await t.test("a range that is probably a mistake is refused", async () => {
+    for (const range of [{ prefix: "" }, { prefix: [] }, { prefix: Buffer.of(), end: "z" }, { start: "" }, { start: [], limit: 1 }]) {
+      await assert.rejects(
+        db.run((tx) => tx.deleteRange("t", range)),
+        { name: "InvalidArgumentError", message: /db\.emptyTable/ },
+      );
+    }
+    for (const range of [
+      { prefix: "a/", start: "1" },
+      { prefix: ["a"], end: [1] },
+    ]) {
+      await assert.rejects(db.scan("t", range), { name: "InvalidArgumentError", message: /pass whole keys/ });
+    }
+  });
+
+  await t.test("an idempotency key answers only its own request", async () => {
+    const requests: ((idempotencyKey: string, other: boolean) => Promise<unknown>)[] = [
+      (idempotencyKey, other) => db.run(() => {}, { idempotencyKey, fingerprint: other ? "b" : "a" }),
+      (idempotencyKey, other) => db.put("keyed", "a", "x".repeat(other ? 1001 : 1000), { idempotencyKey }),
+      (idempotencyKey, other) => db.add("keyed counters", "a", other ? 2 : 1, { idempotencyKey }),
+      (idempotencyKey, other) => db.enqueue("keyed jobs", other ? "b" : "a", { idempotencyKey }),
+      (idempotencyKey, other) => db.cancelJob("keyed jobs", other ? "2-0" : "1-0", { idempotencyKey }),
+    ];
+    for (const [at, request] of requests.entries()) {
+      await request(`${at}`, false);
+      await assert.rejects(request(`${at}`, false), { name: "AlreadyCommittedError" });
+      await assert.rejects(request(`${at}`, true), { name: "IdempotencyKeyReusedError", retryable: false });
+    }
   });
 
   await t.test("a Read has a type, and can be used again", async () => {
@@ -165,6 +212,13 @@ test("a wrapped error stays as it is, and its cause has the limit", async () => 
   const run = server.db.run((tx) => tx.get("t", "a").catch(wrap), { attempts: 1 });
   (await server.next(Op.transaction)).reply(lost);
   await assert.rejects(run, (error) => error instanceof RangeError && (error.cause as { limit: string }).limit === "attempts");
+});
+
+test("a warning is one line without control characters", (t) => {
+  const warnings = captureWarnings(t);
+  const cause = new Error("a\nb\x1b[2J\u202e");
+  warn("failed", cause);
+  assert.deepEqual([warnings[0]?.message, warnings[0]?.cause], ["failed: a\\nb\\u{1b}[2J\\u{202e}", cause]);
 });
 
 test("onAttempt has the caller's context, and may fail", async (t) => {

@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { AlreadyCommittedError, openTables, Read, type SeriatimError, type TableTransaction } from "../src/index.js";
-import { captureWarnings, startServer } from "./support.js";
+import { AlreadyCommittedError, openTables, Read, type SeriatimError, type TableTransaction, temporaryTables } from "../src/index.js";
+import { startServer } from "./support.js";
 
 const REFUSED = { name: "InvalidArgumentError", message: /call tx\.put, or pass \{ independent: true \}/ };
 
@@ -55,8 +55,13 @@ test("nested calls", { timeout: 240_000 }, async (t) => {
     assert.deepEqual(await db.getMany("t", ["beside", "later"]), ["1", "1"]);
   });
 
-  await t.test("another handle is outside, and hides no outer function", async () => {
-    await using other = await openTables(address);
+  await t.test("only a handle of another database is outside", async () => {
+    await using second = await openTables(address);
+    await assert.rejects(
+      db.run(() => second.put("t", "refused", "")),
+      REFUSED,
+    );
+    await using other = await temporaryTables();
     await db.run(() => other.put("t", "other", "1"));
     await assert.rejects(
       db.run(() => other.run(() => setImmediate().then(() => db.put("t", "refused", "")))),
@@ -64,67 +69,44 @@ test("nested calls", { timeout: 240_000 }, async (t) => {
     );
   });
 
-  await t.test("a run that writes commits, with one warning", async (t) => {
-    const warnings = captureWarnings(t);
-    const count = (tx: TableTransaction) => tx.add("n", "nested", 1);
-    await db.run(() => db.run(count, { independent: true }));
-    assert.equal(warnings.length, 0);
-    for (let made = 0; made < 2; made++) await db.run(() => db.run(count));
-    assert.equal(await db.counter("n", "nested"), 3n);
-    assert.equal(warnings.length, 1);
-    assert.match(String(warnings[0]), /^SeriatimWarning: .*pass the outer transaction on, or pass \{ independent: true \}/);
-  });
-
-  await t.test("a read beside the transaction warns once for its place", async (t) => {
-    const warnings = captureWarnings(t);
-    const refuse = async (tx: TableTransaction) => assert.fail(`sold ${await tx.get("t", "a")}`);
-    const reads: ((options: { independent?: boolean }) => Promise<unknown>)[] = [
+  await t.test("every call of the handle needs the option independent", async () => {
+    const calls: ((options: { independent?: boolean }) => Promise<unknown>)[] = [
       (options) => db.get("t", "a", options),
-      (options) => db.get("t", "b", options),
       (options) => db.getMany("t", ["a"], options),
       (options) => db.getBytes("t", "a", options),
       (options) => db.getManyBytes("t", ["a"], options),
       (options) => db.counter("n", "a", options),
       (options) => db.counters("n", ["a"], options),
       (options) => db.scan("t", options),
-      (options) => db.scan("n", options),
       (options) => db.keys("t", options),
       (options) => db.count("t", options),
       (options) => db.page("t", { limit: 1, ...options }),
       (options) => db.read([Read.count("t")], options),
       (options) => db.snapshot(options).then((snapshot) => snapshot.close()),
-      (options) => db.run((tx) => tx.get("t", "a"), options),
+      (options) => db.run((tx) => tx.add("n", "nested", 1), options),
       (options) => db.commit((tx) => tx.get("t", "a"), options),
-      (options) => assert.rejects(db.run(refuse, options), /sold/),
+      (options) => db.waitForChange("t", "a", "other", options),
+      (options) => db.waitForChangeBytes("t", "a", "other", options),
+      (options) => db.tables(options),
+      (options) => db.failedJobs("q", options),
+      (options) => db.follow({ holder: "h", ...options }),
+      (options) => db.removeHolder("h", options),
     ];
-    for (const [before, read] of reads.entries()) {
-      await read({});
-      await db.run(() => read({ independent: true }));
-      await setImmediate();
-      assert.equal(warnings.length, before, String(read));
-      await db.run(async (tx) => await Promise.all([tx.get("t", "a"), read({}), read({})]));
-      await setImmediate();
-      assert.equal(warnings.length, before + 1, String(read));
-      assert.match(
-        String(warnings[before]),
-        /a read inside .*nesting\.test\..*read through the transaction, or pass \{ independent: true \}/,
+    for (const call of calls) {
+      await assert.rejects(
+        db.run(() => call({})),
+        { name: "InvalidArgumentError", message: /or pass \{ independent: true \}/ },
+        String(call),
       );
+      await db.run(() => call({ independent: true }));
     }
+    assert.equal(await db.counter("n", "nested"), 1n);
   });
 
-  await t.test("a read that outlives the function is not warned of", async (t) => {
-    const warnings = captureWarnings(t);
-    const runDone = gate();
-    const background: Promise<unknown>[] = [];
-    await db.run(() => {
-      background.push(db.get("t", "a"));
-      background.push(db.run((tx) => tx.get("t", "a")));
-      background.push(runDone.opened.then(() => db.get("t", "a")));
-    });
-    runDone.open();
-    await db.run(() => Promise.all(background));
-    await setImmediate();
-    assert.deepEqual(warnings, []);
+  await t.test("an earlier snapshot and follower stay usable", async () => {
+    using snapshot = await db.snapshot();
+    const follower = await db.follow();
+    await db.run(() => Promise.all([snapshot.get("t", "a"), follower.poll()]));
   });
 
   await t.test("an inner AlreadyCommittedError is not the outer run's", async () => {
@@ -135,7 +117,7 @@ test("nested calls", { timeout: 240_000 }, async (t) => {
       assert.deepEqual([error.name, error.outcome], ["SeriatimError", "not-committed"]);
       return error.cause instanceof AlreadyCommittedError;
     });
-    await db.put("t", "order", "1", keyed);
+    await db.run((tx) => tx.put("t", "order", "1"), keyed);
     await assert.rejects(db.run(audit, keyed), AlreadyCommittedError);
   });
 

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ConflictError, InvalidStateError, type Transaction } from "../src/index.js";
-import { Op } from "../src/wire.js";
+import { Op, REGISTERED } from "../src/wire.js";
 import { Scripted } from "./scripted.js";
 
 const BATCH = { bern: Buffer.from("a=1") };
@@ -167,4 +167,19 @@ test("a result after an own abort is too old if the transaction did not stay ope
   (await server.next(Op.status)).reply((out) => out.u8(5).u8(1));
   (await server.next(Op.abort)).reply((out) => out.u8(4));
   await assert.rejects(run, { name: "SnapshotTooOldError" });
+});
+
+test("begins promise registered stores once one has a name", async () => {
+  await using server = await Scripted.start();
+  const begin = async (pointer: bigint) => {
+    const tx = server.client.begin();
+    const request = await server.next(Op.begin);
+    request.begun(pointer);
+    return { tx: await tx, flags: request.flags };
+  };
+  const first = await begin(5n);
+  await first.tx.onRollback(() => {}); // It registers the placeholder.
+  const second = await begin(6n);
+  await second.tx.enlist({ storeName: "coins", rollback() {} });
+  assert.deepEqual([first.flags, second.flags, (await begin(7n)).flags], [0, 0, REGISTERED]);
 });

@@ -179,7 +179,7 @@ test("an abort that is sent again lets the process end", LIMIT, async () => {
   await using server = await Scripted.start();
   const body = `
     const client = await connect(address);
-    await client.abort(5n).catch((error) => console.log(error.code));
+    await client.abortAfterRollback(5n).catch((error) => console.log(error.code));
     await client.status(5n);`;
   const output = program(body, server.address);
   (await server.next(Op.abort)).refuse(DISK_FULL);

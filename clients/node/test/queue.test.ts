@@ -138,20 +138,6 @@ test("IDs ascend, and old types may ignore them", async () => {
   await assert.rejects(refused, InvalidArgumentError);
 });
 
-test("a scan of a queue reads again after an enqueue", async () => {
-  await using server = await Scripted.startTables();
-  const run = server.db.run(async (tx) => {
-    const scan = tx.scan("q");
-    await scan.next();
-    tx.enqueue("q", "new");
-    return (await scan.next()).value?.value;
-  });
-  await answer(server, Op.transaction, (out) => ok(out).u8(0).blob("a").blob("old"));
-  await answer(server, Op.jobTransaction, (out) => ok(out).u8(0).blob("b").blob("new"));
-  await answer(server, Op.transaction, committed);
-  assert.equal(await run, "new");
-});
-
 test("failedJobs follows the cursor up to its limit", async () => {
   await using server = await Scripted.startTables();
   const listed = server.db.failedJobs("q", { limit: 2 });

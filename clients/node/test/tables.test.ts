@@ -36,11 +36,14 @@ test("with a table server", { timeout: 240_000 }, async (t) => {
       const reads: Promise<unknown>[] = [];
       const expected: unknown[] = [];
       let [scan, last] = [tx.scan("order"), ""];
+      /** The keys that were put since the scan was created, and at which it would fail. */
+      const newer = new Set<string>();
       for (let step = 0; step < 1500; step++) {
         const [choice, key] = [random(9), `k${random(12)}`];
         if (choice === 0) {
           tx.put("order", key, `${step}`);
           model.set(key, `${step}`);
+          newer.add(key);
         } else if (choice === 1) {
           tx.delete("order", key);
           model.delete(key);
@@ -50,14 +53,63 @@ test("with a table server", { timeout: 240_000 }, async (t) => {
           expected.push(keys.map((each) => model.get(each)));
         } else if (choice < 7) {
           const next = [...model.keys()].sort().find((each) => each > last);
-          reads.push(scan.next().then(({ value }) => value && [value.key, value.value]));
-          expected.push(next && [next, model.get(next)]);
-          [scan, last] = next === undefined ? [tx.scan("order"), ""] : [scan, next];
+          if (next === undefined || !newer.has(next)) {
+            reads.push(scan.next().then(({ value }) => value && [value.key, value.value]));
+            expected.push(next && [next, model.get(next)]);
+          }
+          if (next === undefined || newer.has(next)) {
+            [scan, last] = [tx.scan("order"), ""];
+            newer.clear();
+          } else last = next;
         } else await (choice === 7 ? new Promise(setImmediate) : reads.at(-1 - random(3)));
       }
       assert.deepEqual(await Promise.all(reads), expected);
     };
     await db.run(work);
+  });
+
+  await t.test("a scan fails for good at a row that is newer than itself", async () => {
+    const refused = { name: "InvalidArgumentError", message: /into a list before the loop writes/ };
+    await db.run((tx) => {
+      for (const key of "ac") tx.put("moved", key, "");
+    });
+    const writes: [string, (tx: TableTransaction) => unknown][] = [
+      ["moved", (tx) => tx.put("moved", "b", "")],
+      ["moved", (tx) => tx.put("moved", "c", "")],
+      ["moved counters", (tx) => tx.add("moved counters", "a", 1)],
+      ["moved jobs", (tx) => tx.enqueue("moved jobs", "")],
+    ];
+    for (const [table, write] of writes) {
+      const work = async (tx: TableTransaction) => {
+        const scan = tx.scan(table);
+        if (table === "moved") await scan.next();
+        write(tx);
+        await assert.rejects(scan.next(), refused);
+      };
+      await assert.rejects(db.run(work), refused);
+    }
+    await db.run(async (tx) => {
+      for await (const { key } of tx.scan("moved", { limit: 2 })) for (const written of [key, "z"]) tx.put("moved", written, "new");
+    });
+    assert.deepEqual(
+      (await db.keys("moved")).map(({ key }) => key),
+      ["a", "c", "z"],
+    );
+  });
+
+  await t.test("write skew is a conflict, unless the run opts out", async () => {
+    for (const [serializable, attempts] of [
+      [undefined, 2],
+      [false, 1],
+    ] as const) {
+      let calls = 0;
+      const work = async (tx: TableTransaction) => {
+        await tx.get("skew", "read");
+        if (++calls === 1) await db.put("skew", "read", "", { independent: true });
+        tx.put("skew", "written", "");
+      };
+      assert.equal((await db.commit(work, { serializable })).attempts, attempts);
+    }
   });
 
   await t.test("spares that lose a conflict cost no attempt and repeat no write", async () => {
@@ -155,7 +207,7 @@ test("reads share a request, and its failure is handled", async () => {
 
 test("the failure of a nested run is not retried", async () => {
   await using server = await Scripted.startTables();
-  const run = server.db.run(() => server.db.run(put, { attempts: 1 }));
+  const run = server.db.run(() => server.db.run(put, { attempts: 1, independent: true }));
   (await server.next(Op.transaction)).reply(lost);
   await assert.rejects(run, { name: "LostError" });
 });

@@ -18,8 +18,7 @@ function elementOf(word: string): TupleElement {
   if (type === "uuid") return new Uuid(bytes);
   if (type === "float32") return new Float32(bytes.readFloatBE());
   assert.equal(type, "float64");
-  const value = bytes.readDoubleBE();
-  return Number.isInteger(value) ? new Float64(value) : value;
+  return new Float64(bytes.readDoubleBE());
 }
 
 /** Takes the words up to the end of one tuple. */
@@ -47,19 +46,18 @@ test("tuples have the bytes of the shared vectors", () => {
   }
 });
 
-test("a whole number is an integer, unless it is wrapped", () => {
-  assert.deepEqual([[7], [7n], [-0], [2 ** 60]].map(hexOf), ["1507", "1507", "14", "1c1000000000000000"]);
-  assert.deepEqual([[1.5], [new Float64(1.5)], [new Float64(1)]].map(hexOf), [
-    "21bff8000000000000",
-    "21bff8000000000000",
-    "21bff0000000000000",
-  ]);
-  assert.deepEqual(unpack(pack([new Float64(2), 1.5, new Float32(0.5)])).map(Number), [2, 1.5, 0.5]);
+test("a plain number is a safe integer, and a float is wrapped", () => {
+  assert.deepEqual([[7], [7n], [-0], [2n ** 60n]].map(hexOf), ["1507", "1507", "14", "1c1000000000000000"]);
+  assert.deepEqual([[new Float64(1.5)], [new Float64(1)]].map(hexOf), ["21bff8000000000000", "21bff0000000000000"]);
+  for (const number of [1.5, 2 ** 53, -(2 ** 53), NaN, Infinity]) {
+    assert.throws(() => pack([[number]]), { name: "InvalidArgumentError", message: /new Float64.*scale the values to integers/ });
+  }
+  assert.deepEqual(unpack(pack([new Float64(2), new Float64(1.5), new Float32(0.5)])).map(Number), [2, 1.5, 0.5]);
 });
 
 test("a NaN has fixed bits, and an unpacked one keeps its own", () => {
   const negative = Buffer.from("fff8000000000000", "hex").readDoubleBE();
-  assert.deepEqual([[negative], [new Float32(negative)]].map(hexOf), ["21fff8000000000000", "20ffc00000"]);
+  assert.deepEqual([[new Float64(negative)], [new Float32(negative)]].map(hexOf), ["21fff8000000000000", "20ffc00000"]);
   for (const hex of ["21fff0000000000001", "210007ffffffffffff", "20ff800001", "20003fffff"]) {
     assert.equal(hexOf(unpack(Buffer.from(hex, "hex"))), hex);
   }

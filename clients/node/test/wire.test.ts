@@ -71,6 +71,7 @@ test("replies are decoded as in the protocol's page", () => {
     snapshotAgeMs: 60_000,
     chains: false,
     queues: false,
+    holds: false,
     priorities: false,
     queuedReads: false,
   });

@@ -9,7 +9,9 @@ import { InvalidArgumentError, InvalidStateError, LostError, type SeriatimError 
 import { nothing } from "../requests.js";
 import type { CallOptions, Key } from "../types.js";
 import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
+import { MustAwait } from "./awaited.js";
 import { abort, type Failure, OutcomeCall, readPointer, TableCall } from "./calls.js";
+import { type Claim, writeClaim } from "./claim.js";
 import { type Begin, opOfWrite, type Write, writeBegin, writeWrite } from "./records.js";
 import { allowsSpare, type Spares } from "./spares.js";
 import type { Value } from "./types.js";
@@ -44,11 +46,18 @@ interface Batch {
   readonly values: Promise<unknown[]>;
 }
 
+/** The effect on one table of a call whose keys the server chooses, such as a range delete. */
+export interface ServerChange {
+  readonly table: string;
+  /** Otherwise the call only removes rows. */
+  readonly addsJob: boolean;
+}
+
 export class Attempt {
   /** All writes, also those that were sent, because scans look for the ones that they have missed. */
   readonly writes: Write[] = [];
-  /** The table of each call so far whose keys the server chooses, such as a range delete, because scans look for those too. */
-  readonly changedByServer: string[] = [];
+  /** Scans look for these too. */
+  readonly changedByServer: ServerChange[] = [];
   /** The server has added writes of its own, so the transaction needs a Commit even without buffered writes. */
   hasServerWrites = false;
   /** Whether it is known to have committed writes. */
@@ -57,7 +66,7 @@ export class Attempt {
   position: string | undefined;
   /** The time that the program's function has taken. */
   functionMs = 0;
-  /** The error of its first failed request, which all later calls repeat. */
+  /** The error of its first failed request or scan, which all later calls repeat. */
   error: SeriatimError | undefined;
   /** Set if the server has reported that error. */
   failure: Failure | undefined;
@@ -67,6 +76,8 @@ export class Attempt {
   excess: "time" | "size" | undefined;
   /** The number of reads that are running or waiting. */
   #pending = 0;
+  /** The number of calls that write, and whose result the program has not looked at. */
+  #unawaited = 0;
   readonly #dispatcher: Dispatcher;
   readonly #begin: Begin;
   readonly #options: CallOptions;
@@ -77,7 +88,7 @@ export class Attempt {
   #writtenBytes = 0;
   /** The number of writes up to the last write that needs an extended request. */
   #extendedWrites = 0;
-  #idempotencyKey: Key | undefined;
+  #claim: Claim | undefined;
   /** The result to store with the idempotency key. */
   #result: Value | undefined;
   #lastRead: Promise<unknown> | undefined;
@@ -136,23 +147,23 @@ export class Attempt {
   }
 
   /** Fails if a transaction with this idempotency key has committed, and otherwise makes the key part of this transaction. */
-  claim(key: Key, result: Value = ""): Promise<void> {
-    this.#idempotencyKey = key;
+  claim(claim: Claim, result: Value = ""): Promise<void> {
+    this.#claim = claim;
     this.hasServerWrites = true;
-    return this.#sendClaim(key, result);
+    return this.#sendClaim(claim, result);
   }
 
   /** Only the last result counts, so it waits for the commit. */
   setResult(result: Value): void {
     this.checkUsable();
-    if (this.#idempotencyKey === undefined) {
+    if (this.#claim === undefined) {
       throw new InvalidArgumentError("a result is stored with an idempotency key, and this run has none: pass idempotencyKey");
     }
     this.#result = result;
   }
 
-  #sendClaim(key: Key, result: Value): Promise<void> {
-    return this.request(this.writes.length, (out) => out.u8(Action.claim).blob(key).blob(result), nothing, Op.extendedTransaction);
+  #sendClaim(claim: Claim, result: Value): Promise<void> {
+    return this.request(this.writes.length, (out) => writeClaim(out, claim, result), nothing, Op.extendedTransaction);
   }
 
   /** Reads the keys, and takes over their array. */
@@ -221,7 +232,7 @@ export class Attempt {
     const written = this.writes.length;
     if (written === 0 && !this.hasServerWrites) return;
     this.#deadline = undefined;
-    if (this.#idempotencyKey !== undefined && this.#result !== undefined) await this.#sendClaim(this.#idempotencyKey, this.#result);
+    if (this.#claim !== undefined && this.#result !== undefined) await this.#sendClaim(this.#claim, this.#result);
     const isOneRequest = this.pointer === 0n && this.#pageEnd(written) === written;
     const maySpare = spares !== undefined && isOneRequest && allowsSpare(this.#begin);
     await (maySpare ? this.#commitOnlyWrites(spares, withPosition) : this.#sendCommit(withPosition));
@@ -288,10 +299,11 @@ export class Attempt {
   /** Checks the attempt when the program's function has returned. */
   checkSettled(): void {
     this.checkUsable();
-    if (this.#pending === 0) return;
-    // The code that waits for the read may have more to write, so a commit could be half a transaction.
+    if (this.#pending === 0 && this.#unawaited === 0) return;
+    // The code that waits for a read may have more to write, and a call that nobody awaits may have failed.
+    // So a commit could be half a transaction.
     throw new InvalidStateError(
-      "the function returned while a call was pending, so nothing was committed: await every read and deleteRange, also cancelJob and retryJob",
+      "the function returned with a call pending or not awaited, so nothing was committed: await every read and deleteRange, also cancelJob and retryJob",
     );
   }
 
@@ -304,6 +316,13 @@ export class Attempt {
   quiet<T>(read: Promise<T>): Promise<T> {
     if (!this.#ended) read.catch(nothing);
     return read;
+  }
+
+  /** Prevents the commit until the program has awaited this result of a call that writes. */
+  mustAwait<T>(result: Promise<T>): Promise<T> {
+    if (this.#ended) return result;
+    this.#unawaited++;
+    return MustAwait.of(result, () => this.#unawaited--);
   }
 
   async #getAll<V>(lookup: Lookup<V>, table: string, keys: Key[], written: number): Promise<V[]> {

@@ -7,6 +7,7 @@ import {
   AlreadyCommittedError,
   FeedError,
   ForbiddenError,
+  IdempotencyKeyReusedError,
   InvalidArgumentError,
   inDoubt,
   LostError,
@@ -34,6 +35,7 @@ const Fault = {
   forbidden: 9,
   unsupported: 10,
   repeated: 11,
+  reused: 12,
 } as const;
 const FeedReason = { gone: 1, restored: 2, cleared: 4 } as const;
 /** The code of the error frame UnknownOp. */
@@ -80,6 +82,8 @@ function readError(reader: Reader, kind: number): SeriatimError {
       return new UnsupportedError(message);
     case Fault.repeated:
       return new AlreadyCommittedError(message, reader.blob());
+    case Fault.reused:
+      return new IdempotencyKeyReusedError(message);
     default:
       reader.skip(reader.remaining); // A newer kind may have further fields.
       return new StoreError(message);

@@ -63,13 +63,14 @@ export class Consumer {
   constructor(dispatcher: Dispatcher, runner: Runner, name: string, handler: Handler, options: ConsumeOptions) {
     check.callable("work", handler);
     this.#begin = runner.beginOf(identify(handler), options);
-    const { copy = true, idleMs = Infinity, batch = DEFAULT_BATCH, rebuilds, attempts, timeoutMs, signal } = options;
+    const { copy = true, idleMs = Infinity, batch = DEFAULT_BATCH, rebuilds, pieces, attempts, timeoutMs, signal } = options;
     const { flags, selectors } = filterOf(options) ?? EVERYTHING;
     this.#dispatcher = dispatcher;
     this.#runner = runner;
     this.#name = check.shortName("a consumer's name", name);
     this.#handler = handler;
-    this.#filter = { flags: check.flag("copy", copy) ? flags : flags | FollowFlag.noCopy, selectors };
+    const ownFlags = (check.flag("copy", copy) ? 0 : FollowFlag.noCopy) | (check.flag("pieces", pieces) ? FollowFlag.pieces : 0);
+    this.#filter = { flags: flags | ownFlags, selectors };
     this.#batchSize = check.integer("batch", batch, arg.U32_MAX, 1);
     this.#rebuiltTables = rebuilds === undefined ? [] : rebuiltTablesOf(rebuilds);
     this.#idleMs = idleMs === Infinity ? idleMs : check.duration("idleMs", idleMs);

@@ -11,16 +11,17 @@ import { Action, Op, type Reader, type Writer } from "../wire.js";
 import * as arg from "./arguments.js";
 import { type Attempt, COUNTERS, type Lookup, ONCE, PLAIN, VALUES } from "./attempt.js";
 import { OutcomeCall, TableCall } from "./calls.js";
+import { claimOfWrite } from "./claim.js";
 import { Consumer } from "./consumer.js";
 import { filterOf } from "./filter.js";
 import { Follower } from "./follower.js";
 import type { Link } from "./held-job.js";
-import { changeJob, newJobId, readFailed } from "./jobs.js";
+import { changeJob, newJobId, readFailed, writeJobChange } from "./jobs.js";
 import * as names from "./option-names.js";
 import { Read, type ReadResults } from "./read.js";
-import { type Begin, decode, Kind, readAll, textOf } from "./records.js";
-import { type Method, Runner } from "./runner.js";
-import { type JobId, TableSnapshot, TableTransaction } from "./transaction.js";
+import { type Begin, decode, Kind, kindOfPut, readAll, textOf, type Write, writeWrite } from "./records.js";
+import { Runner } from "./runner.js";
+import { type JobId, TableSnapshot, type TableTransaction } from "./transaction.js";
 import type {
   ConsumeOptions,
   CreateTableOptions,
@@ -45,6 +46,7 @@ import type {
   TableRunOptions,
   TableScanOptions,
   TableSnapshotOptions,
+  TableWriteOptions,
   Value,
   WaitOptions,
 } from "./types.js";
@@ -55,6 +57,10 @@ import { planOf, type WorkOptions } from "./worker-options.js";
 const SINGLE_READ: Begin = { ...PLAIN, flags: ONCE };
 const DEFAULT_FAILED_JOBS = 1000;
 const Manage = { create: 0, empty: 1, drop: 2 } as const;
+/** What to do instead of a call that is refused inside a transaction. */
+const PASS_ON = "pass the outer transaction on";
+const READ_INSIDE = "read through the transaction";
+const CALL_OUTSIDE = "call it before or after the transaction";
 
 /**
  * Connects to a table server, and resolves once one has answered.
@@ -73,7 +79,10 @@ export function checkConnectOptions(options: TableConnectOptions): void {
   check.flag("detectNesting", options.detectNesting);
 }
 
-/** The tables of one database. Share it: all callers use one connection, and none waits for another's reply. */
+/**
+ * The tables of one database. Share it: all callers use one connection, and none waits for another's reply.
+ * Inside the function of a transaction, all calls except `settle`, `stopWorkers` and `close` need the option `independent`.
+ */
 export class Database {
   readonly #dispatcher: Dispatcher;
   readonly #runner: Runner;
@@ -86,10 +95,10 @@ export class Database {
   constructor(dispatcher: Dispatcher, options: TableConnectOptions, endsWithClient = false) {
     this.#dispatcher = dispatcher;
     this.#runner = new Runner(dispatcher, options);
-    const { label, onAttempt } = options;
+    const { label, onAttempt, detectNesting } = options;
     const reopen = (): Link => {
       const sibling = dispatcher.sibling();
-      return { dispatcher: sibling, runner: new Runner(sibling, { label, onAttempt, detectNesting: false }) };
+      return { dispatcher: sibling, runner: new Runner(sibling, { label, onAttempt, detectNesting }) };
     };
     this.#reopen = endsWithClient ? undefined : reopen;
   }
@@ -100,43 +109,43 @@ export class Database {
    */
   async run<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<T> {
     checkNames("db.run", options, names.RUN);
-    return (await this.#runner.run(work, options, false, this.run)).result;
+    this.#runner.refuseNesting("run", PASS_ON, options);
+    return (await this.#runner.run(work, options, false)).result;
   }
 
   /** Like `run`, and also returns the commit's position in the feed. */
   async commit<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<Done<T>> {
     checkNames("db.commit", options, names.RUN);
-    return await this.#runner.run(work, options, true, this.commit);
+    this.#runner.refuseNesting("commit", PASS_ON, options);
+    return await this.#runner.run(work, options, true);
   }
 
   /** A read-only view with all commits so far. Its reads are not retried after a `LostError`. */
   async snapshot(options: TableSnapshotOptions = check.NO_OPTIONS): Promise<TableSnapshot> {
     checkNames("db.snapshot", options, names.SNAPSHOT);
-    return await this.#runner.read(this.snapshot, { ...PLAIN, lifetimeMs: arg.lifetimeOf(options) }, options, async (attempt) => {
+    this.#runner.refuseNesting("snapshot", READ_INSIDE, options);
+    return await this.#runner.read({ ...PLAIN, lifetimeMs: arg.lifetimeOf(options) }, options, async (attempt) => {
       await attempt.begin();
       return new TableSnapshot(attempt);
     });
   }
 
-  /**
-   * The current value as text, or `undefined` if the key is absent. It takes one round trip. Inside the function of a transaction, this
-   * read and the handle's other reads are not part of that transaction, and warn unless they are `independent`.
-   */
+  /** The current value as text, or `undefined` if the key is absent. It takes one round trip. */
   async get(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<string | undefined> {
     checkNames("db.get", options, names.READ);
-    return textOf((await this.#get(this.get, VALUES, table, [key], options))[0]);
+    return textOf((await this.#get("get", VALUES, table, [key], options))[0]);
   }
 
   /** Like `get`, from one snapshot and in the order of the keys. */
   async getMany(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<(string | undefined)[]> {
     checkNames("db.getMany", options, names.READ);
-    return (await this.#get(this.getMany, VALUES, table, keys, options)).map(textOf);
+    return (await this.#get("getMany", VALUES, table, keys, options)).map(textOf);
   }
 
   /** Like `get`, as bytes. */
   async getBytes(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<Uint8Array | undefined> {
     checkNames("db.getBytes", options, names.READ);
-    return (await this.#get(this.getBytes, VALUES, table, [key], options))[0];
+    return (await this.#get("getBytes", VALUES, table, [key], options))[0];
   }
 
   /** Like `getMany`, as bytes. */
@@ -146,43 +155,43 @@ export class Database {
     options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<(Uint8Array | undefined)[]> {
     checkNames("db.getManyBytes", options, names.READ);
-    return await this.#get(this.getManyBytes, VALUES, table, keys, options);
+    return await this.#get("getManyBytes", VALUES, table, keys, options);
   }
 
   /** The current value of a counter, or 0 if it is absent. */
   async counter(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<bigint> {
     checkNames("db.counter", options, names.READ);
-    return (await this.#get(this.counter, COUNTERS, table, [key], options))[0] as bigint;
+    return (await this.#get("counter", COUNTERS, table, [key], options))[0] as bigint;
   }
 
   /** Like `counter`, from one snapshot and in the order of the keys. */
   async counters(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<bigint[]> {
     checkNames("db.counters", options, names.READ);
-    return await this.#get(this.counters, COUNTERS, table, keys, options);
+    return await this.#get("counters", COUNTERS, table, keys, options);
   }
 
   /** All entries in the range, from one snapshot. For more entries than fit into memory, use the `scan` of a snapshot. */
   async scan(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<TableEntry[]> {
     checkNames("db.scan", options, names.SINGLE_SCAN);
-    return (await this.#read(this.scan, [Read.scanOf(table, options)], options))[0];
+    return (await this.#read("scan", [Read.scanOf(table, options)], options))[0];
   }
 
   /** Like `scan`, without the values. */
   async keys(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<StoredKey[]> {
     checkNames("db.keys", options, names.SINGLE_SCAN);
-    return (await this.#read(this.keys, [Read.keysOf(table, options)], options))[0];
+    return (await this.#read("keys", [Read.keysOf(table, options)], options))[0];
   }
 
   /** Up to `limit` entries, and a cursor for those that follow. */
   async page(table: string, options: PageOptions & TableReadOptions = check.NO_OPTIONS): Promise<Page> {
     checkNames("db.page", options, names.SINGLE_PAGE);
-    return (await this.#read(this.page, [Read.pageOf(table, options)], options))[0];
+    return (await this.#read("page", [Read.pageOf(table, options)], options))[0];
   }
 
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
   async count(table: string, options: RangeOptions & TableReadOptions = check.NO_OPTIONS): Promise<number> {
-    checkNames("db.count", options as TableScanOptions & TableReadOptions, names.SINGLE_SCAN);
-    return (await this.#read(this.count, [Read.countOf(table, options)], options))[0];
+    checkNames("db.count", options, names.SINGLE_RANGE);
+    return (await this.#read("count", [Read.countOf(table, options)], options))[0];
   }
 
   /** The results of several reads, also of different tables, from one snapshot and one request. */
@@ -191,77 +200,70 @@ export class Database {
     options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<ReadResults<Reads>> {
     checkNames("db.read", options, names.READ);
-    return await this.#read(this.read, reads, options);
+    return await this.#read("read", reads, options);
   }
 
   /** Sets a value, in a transaction of its own. */
-  async put(table: string, key: TableKey, value: Value, options: PutOptions & TableRunOptions = check.NO_OPTIONS): Promise<void> {
+  async put(table: string, key: TableKey, value: Value, options: PutOptions & TableWriteOptions = check.NO_OPTIONS): Promise<void> {
     checkNames("db.put", options, names.SINGLE_PUT);
     check.options(options);
-    arg.name("table", table);
-    const keyCopy = arg.key(key);
-    const valueCopy = arg.data("value", value);
-    const expiry = { timeToLiveMs: arg.timeToLive(options.timeToLiveMs) };
-    await this.#write("put", options, (tx) => tx.put(table, keyCopy, valueCopy, expiry));
+    const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
+    await this.#write("put", options, kindOfPut(timeToLiveMs), table, key, arg.data("value", value), timeToLiveMs);
   }
 
   /** Removes a key if it exists, in a transaction of its own. */
-  async delete(table: string, key: TableKey, options: TableRunOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("db.delete", options, names.RUN);
-    arg.name("table", table);
-    const keyCopy = arg.key(key);
-    await this.#write("delete", options, (tx) => tx.delete(table, keyCopy));
+  async delete(table: string, key: TableKey, options: TableWriteOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.delete", options, names.WRITE);
+    await this.#write("delete", options, Kind.delete, table, key, undefined);
   }
 
   /** Adds to a counter, in a transaction of its own. */
-  async add(table: string, key: TableKey, amount: number | bigint, options: TableRunOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("db.add", options, names.RUN);
-    arg.name("table", table);
-    const keyCopy = arg.key(key);
-    arg.i64("amount", amount);
-    await this.#write("add", options, (tx) => tx.add(table, keyCopy, amount));
+  async add(table: string, key: TableKey, amount: number | bigint, options: TableWriteOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.add", options, names.WRITE);
+    await this.#write("add", options, Kind.add, table, key, arg.i64("amount", amount));
   }
 
   /** Adds a job to a queue, in a transaction of its own, and returns its ID. An `AlreadyCommittedError` has the first ID as `result`. */
   async enqueue<Id extends JobId = string>(
     queue: string,
     payload: Value,
-    options: EnqueueOptions & TableRunOptions = check.NO_OPTIONS,
+    options: EnqueueOptions & TableWriteOptions = check.NO_OPTIONS,
   ): Promise<Id> {
     checkNames("db.enqueue", options, names.SINGLE_ENQUEUE);
-    check.options(options);
-    arg.name("queue", queue);
-    const payloadCopy = arg.data("payload", payload);
-    const delayMs = arg.delay(options.delayMs);
+    this.#runner.refuseNesting("enqueue", "call tx.enqueue", options);
+    const name = arg.name("queue", queue);
+    const value = arg.data("payload", payload);
+    const durationMs = arg.delay(options.delayMs);
+    // A repetition has another ID, which therefore is no part of the request.
+    const claim = claimOfWrite(options, (out) => writeWrite(out, { kind: Kind.enqueueWithoutId, name, key: undefined, value, durationMs }));
     const id = newJobId();
-    const write = (attempt: Attempt) => attempt.write(Kind.enqueue, queue, id, payloadCopy, delayMs);
-    await this.#runner.write("enqueue", "call tx.enqueue", options, write, id);
+    await this.#runner.write("enqueue", options, claim, (attempt) => attempt.write(Kind.enqueue, name, id, value, durationMs), id);
     return id as Id;
   }
 
   /** Removes a job in any state, in a transaction of its own. Returns whether the job existed. A running job is then not saved. */
-  async cancelJob(queue: string, id: string, options: TableRunOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.cancelJob", options, names.RUN);
+  async cancelJob(queue: string, id: string, options: TableWriteOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.cancelJob", options, names.WRITE);
     return await this.#changeJob("cancelJob", Action.cancel, queue, id, options);
   }
 
   /** Moves a job that is given up back to its queue, in a transaction of its own. Returns whether there was such a job. */
-  async retryJob(queue: string, id: string, options: TableRunOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.retryJob", options, names.RUN);
+  async retryJob(queue: string, id: string, options: TableWriteOptions = check.NO_OPTIONS): Promise<boolean> {
+    checkNames("db.retryJob", options, names.WRITE);
     return await this.#changeJob("retryJob", Action.retry, queue, id, options);
   }
 
   /** The jobs of a queue that are given up, in the order of their last attempts. A long list comes from several snapshots. */
   async failedJobs(queue: string, options: FailedJobsOptions = check.NO_OPTIONS): Promise<FailedJob[]> {
     checkNames("db.failedJobs", options, names.FAILED_JOBS);
-    check.options(options);
+    this.#runner.refuseNesting("failedJobs", CALL_OUTSIDE, options);
     arg.name("queue", queue);
     const limit = arg.count("limit", options.limit ?? DEFAULT_FAILED_JOBS, 0);
     const jobs: FailedJob[] = [];
     let cursor: Uint8Array = new Uint8Array();
     while (jobs.length < limit) {
       const read = (attempt: Attempt) => readFailed(attempt, queue, cursor, limit - jobs.length);
-      const page = await this.#runner.read(this.failedJobs, SINGLE_READ, options, read);
+      const page = await this.#runner.read(SINGLE_READ, options, read);
       jobs.push(...page.jobs);
       cursor = page.cursor;
       if (cursor.length === 0) break;
@@ -271,7 +273,7 @@ export class Database {
 
   /** Returns false if the table exists already with this kind, and fails if it has another kind. */
   async createTable(name: string, options: CreateTableOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.createTable", options as CreateTableOptions & TableRunOptions, names.CREATE_TABLE);
+    checkNames("db.createTable", options, names.CREATE_TABLE);
     check.options(options);
     const counters = check.flag("counters", options.counters);
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
@@ -284,20 +286,20 @@ export class Database {
 
   /** Removes all rows at once, however many there are, and keeps the table's kind. Returns whether the table exists. */
   async emptyTable(name: string, options: ManageOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.emptyTable", options as TableRunOptions, names.RUN, names.mayNarrowTable);
+    checkNames("db.emptyTable", options, names.MANAGE);
     return await this.#manage("emptyTable", Manage.empty, name, options, nothing);
   }
 
   /** Removes a table with all its rows at once. Returns whether the table existed. */
   async dropTable(name: string, options: ManageOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.dropTable", options as TableRunOptions, names.RUN, names.mayNarrowTable);
+    checkNames("db.dropTable", options, names.MANAGE);
     return await this.#manage("dropTable", Manage.drop, name, options, nothing);
   }
 
   /** Starts to follow the feed. `timeoutMs` and `signal` apply to this call only. */
   async follow(options: FollowOptions = check.NO_OPTIONS): Promise<Follower> {
     checkNames("db.follow", options, names.FOLLOW);
-    check.options(options);
+    this.#runner.refuseNesting("follow", CALL_OUTSIDE, options);
     const { holder, after } = options;
     // The server would take it for no position, and skip to the end of the feed.
     if (after === "") throw new InvalidArgumentError("after is empty: pass a position, or leave it out");
@@ -356,6 +358,7 @@ export class Database {
     options: WaitOptions = check.NO_OPTIONS,
   ): Promise<string | undefined> {
     checkNames("db.waitForChange", options, names.WAIT);
+    this.#runner.refuseNesting("waitForChange", CALL_OUTSIDE, options);
     const value = await waitForChange(this.#dispatcher, table, key, seen, options);
     return value && decode(value, "waitForChangeBytes()");
   }
@@ -368,20 +371,21 @@ export class Database {
     options: WaitOptions = check.NO_OPTIONS,
   ): Promise<Uint8Array | undefined> {
     checkNames("db.waitForChangeBytes", options, names.WAIT);
+    this.#runner.refuseNesting("waitForChangeBytes", CALL_OUTSIDE, options);
     return await waitForChange(this.#dispatcher, table, key, seen, options);
   }
 
   /** Removes a holder, and releases the commits that were kept for it. A consumer of that name starts over. */
-  async removeHolder(holder: string, options: CallOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("db.removeHolder", options, CALL);
-    check.options(options);
+  async removeHolder(holder: string, options: TableReadOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.removeHolder", options, names.READ);
+    this.#runner.refuseNesting("removeHolder", CALL_OUTSIDE, options);
     await new Follower(this.#dispatcher, check.shortName("holder", holder)).removeHolder(options);
   }
 
   /** The tables of the database. */
-  async tables(options: CallOptions = check.NO_OPTIONS): Promise<TableInfo[]> {
-    checkNames("db.tables", options, CALL);
-    check.options(options);
+  async tables(options: TableReadOptions = check.NO_OPTIONS): Promise<TableInfo[]> {
+    checkNames("db.tables", options, names.READ);
+    this.#runner.refuseNesting("tables", CALL_OUTSIDE, options);
     const call = new TableCall(this.#dispatcher, Op.tables, nothing, (reader) => readAll(reader, readTable));
     return await this.#dispatcher.submit(call, options);
   }
@@ -424,45 +428,56 @@ export class Database {
     }
   }
 
-  #read<const Reads extends readonly Read<unknown>[]>(
-    method: Method,
-    reads: Reads,
-    options: TableReadOptions,
-  ): Promise<ReadResults<Reads>> {
-    check.options(options);
+  #read<const Reads extends readonly Read<unknown>[]>(call: string, reads: Reads, options: TableReadOptions): Promise<ReadResults<Reads>> {
+    this.#runner.refuseNesting(call, READ_INSIDE, options);
     const checked = Read.checkAll(reads);
-    return this.#runner.read(method, SINGLE_READ, options, async (attempt) => {
+    return this.#runner.read(SINGLE_READ, options, async (attempt) => {
       const results = await Read.all(attempt, 0, checked);
       attempt.close();
       return results as ReadResults<Reads>;
     });
   }
 
-  #get<V>(method: Method, lookup: Lookup<V>, table: string, keys: readonly TableKey[], options: TableReadOptions): Promise<V[]> {
-    check.options(options);
+  #get<V>(call: string, lookup: Lookup<V>, table: string, keys: readonly TableKey[], options: TableReadOptions): Promise<V[]> {
+    this.#runner.refuseNesting(call, READ_INSIDE, options);
     arg.name("table", table);
     const copies = arg.keys(keys);
-    return this.#runner.read(method, SINGLE_READ, options, async (attempt) => {
+    return this.#runner.read(SINGLE_READ, options, async (attempt) => {
       const values = await attempt.getAlone(lookup, table, copies);
       attempt.close();
       return values;
     });
   }
 
-  #write(call: string, options: TableRunOptions, write: (tx: TableTransaction) => void): Promise<void> {
-    return this.#runner.write(call, `call tx.${call}`, options, (attempt) => write(new TableTransaction(attempt)));
+  #write(
+    call: string,
+    options: TableWriteOptions,
+    kind: number,
+    table: string,
+    tableKey: TableKey,
+    value: Write["value"],
+    durationMs?: number,
+  ): Promise<void> {
+    this.#runner.refuseNesting(call, `call tx.${call}`, options);
+    const name = arg.name("table", table);
+    const key = arg.key(tableKey);
+    const claim = claimOfWrite(options, (out) => writeWrite(out, { kind, name, key, value, durationMs }));
+    return this.#runner.write(call, options, claim, (attempt) => attempt.write(kind, name, key, value, durationMs));
   }
 
-  #changeJob(call: string, action: number, queue: string, id: string, options: TableRunOptions): Promise<boolean> {
+  #changeJob(call: string, action: number, queue: string, id: string, options: TableWriteOptions): Promise<boolean> {
+    this.#runner.refuseNesting(call, `call tx.${call}`, options);
     arg.name("queue", queue);
     arg.name("id", id);
-    return this.#runner.write(call, `call tx.${call}`, options, (attempt) => changeJob(attempt, 0, action, queue, id));
+    const claim = claimOfWrite(options, (out) => writeJobChange(out, action, queue, id));
+    return this.#runner.write(call, options, claim, (attempt) => changeJob(attempt, 0, action, queue, id));
   }
 
   #manage(call: string, action: number, table: string, options: ManageOptions, writeKind: (out: Writer) => void): Promise<boolean> {
+    this.#runner.refuseNesting(call, CALL_OUTSIDE, options);
     arg.name("table", table);
     const write = (out: Writer) => writeKind(out.u8(Action.manage).u8(action).text(table));
-    return this.#runner.write(call, "call it before or after the transaction", options, (attempt) => {
+    return this.#runner.write(call, options, undefined, (attempt) => {
       attempt.hasServerWrites = true;
       return attempt.request(0, write, (reader) => reader.flag(), Op.extendedTransaction);
     });

@@ -9,7 +9,7 @@ import * as arg from "./arguments.js";
 import * as names from "./option-names.js";
 import type { FeedFilter, TablePrefix } from "./types.js";
 
-export const FollowFlag = { drops: 1, noCopy: 2 } as const;
+export const FollowFlag = { drops: 1, noCopy: 2, pieces: 4 } as const;
 const SelectorKind = { bytes: 0, tuple: 1, topic: 2 } as const;
 const SELECTORS_MAX = 256;
 

@@ -173,7 +173,7 @@ export class HeldJob<R> {
       return true;
     };
     try {
-      return (await runner.run(work, saveOptions, false, this.run, saveSource)).result;
+      return (await runner.run(work, saveOptions, false, saveSource)).result;
     } catch (error) {
       // `save` may fail with the same errors from another client, which says nothing about this transaction.
       const own = latest?.error ?? (dispatcher.closed ? error : undefined);

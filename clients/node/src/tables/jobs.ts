@@ -27,9 +27,13 @@ export function failedTableOf(queue: string): string {
  */
 export function changeJob(attempt: Attempt, written: number, action: number, queue: string, job: string | Buffer): Promise<boolean> {
   attempt.hasServerWrites = true;
-  attempt.changedByServer.push(queue, failedTableOf(queue));
-  const write = (out: Writer) => out.u8(action).text(queue).blob(job);
+  attempt.changedByServer.push({ table: queue, addsJob: action === Action.retry }, { table: failedTableOf(queue), addsJob: false });
+  const write = (out: Writer) => writeJobChange(out, action, queue, job);
   return attempt.request(written, write, (reader) => reader.flag(), Op.jobTransaction);
+}
+
+export function writeJobChange(out: Writer, action: number, queue: string, job: string | Buffer): void {
+  out.u8(action).text(queue).blob(job);
 }
 
 export interface FailedPage {

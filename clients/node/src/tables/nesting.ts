@@ -48,13 +48,13 @@ function currentScope(): Scope | undefined {
 
 /** One call of a transaction's function, until its promise has settled. Code that outlives the call is outside the transaction. */
 export class Scope {
-  /** Cleared at the end. */
-  #database: object | undefined;
+  /** The ID of the database, which all its clients share. Cleared at the end. */
+  #database: string | undefined;
   /** The scope in which this one has begun. */
   #outer: Scope | undefined;
 
   /** `end` must follow. */
-  constructor(database: object) {
+  constructor(database: string) {
     this.#database = database;
     this.#outer = currentScope();
     running++;
@@ -62,16 +62,12 @@ export class Scope {
     if (removeHooks === undefined) storage ??= workingStorage(this);
   }
 
-  /** The innermost call of a function of this database to which the running code belongs. */
-  static enclosing(database: object): Scope | undefined {
+  /** Whether the running code belongs to the function of a transaction on this database. */
+  static isInside(database: string): boolean {
     for (let scope = currentScope(); scope !== undefined; scope = scope.#outer) {
-      if (scope.#database === database) return scope;
+      if (scope.#database === database) return true;
     }
-    return undefined;
-  }
-
-  get hasEnded(): boolean {
-    return this.#database === undefined;
+    return false;
   }
 
   call<A, T>(work: (argument: A) => T | PromiseLike<T>, argument: A): Promise<T> {

@@ -3,7 +3,7 @@
 import type { Key } from "../types.js";
 import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
 import { type Attempt, ITEMS_MAX, type Lookup, pageEnd, sizeOfKey, VALUES } from "./attempt.js";
-import { type Selection, sizeOfSelection, warnOfBoundOutsidePrefix, writeSelection } from "./selection.js";
+import { type Selection, sizeOfSelection, writeSelection } from "./selection.js";
 
 export const PartKind = { values: 0, counters: 1, entries: 2, keys: 3, size: 4, delete: 5 } as const;
 const PARTS_MAX = 256;
@@ -86,7 +86,6 @@ export class RangePart<Item> implements Part {
   ) {
     this.cursor = pageCursor ?? "";
     this.isPage = pageCursor !== undefined;
-    if (kind !== PartKind.delete) warnOfBoundOutsidePrefix(selection);
   }
 
   get finished(): boolean {

@@ -1,8 +1,9 @@
 // Descriptions of reads, which `read` sends to the server together.
+// biome-ignore-all lint/complexity/noArguments: a declared parameter would invite the options that `checkNoOptions` refuses.
 
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
-import { checkNames } from "../option-names.js";
+import { checkNames, checkNoOptions } from "../option-names.js";
 import * as arg from "./arguments.js";
 import { type Attempt, COUNTERS, type Lookup, VALUES } from "./attempt.js";
 import * as names from "./option-names.js";
@@ -40,26 +41,32 @@ export class Read<T> {
   }
 
   static get(table: string, key: TableKey): Read<string | undefined> {
+    checkNoOptions("Read.get", arguments[2]);
     return Read.#ofKeys(PartKind.values, VALUES, table, [key], (values) => textOf(values[0]));
   }
 
   static getMany(table: string, keys: readonly TableKey[]): Read<(string | undefined)[]> {
+    checkNoOptions("Read.getMany", arguments[2]);
     return Read.#ofKeys(PartKind.values, VALUES, table, keys, (values) => values.map(textOf));
   }
 
   static getBytes(table: string, key: TableKey): Read<Uint8Array | undefined> {
+    checkNoOptions("Read.getBytes", arguments[2]);
     return Read.#ofKeys(PartKind.values, VALUES, table, [key], (values) => values[0]);
   }
 
   static getManyBytes(table: string, keys: readonly TableKey[]): Read<(Uint8Array | undefined)[]> {
+    checkNoOptions("Read.getManyBytes", arguments[2]);
     return Read.#ofKeys(PartKind.values, VALUES, table, keys, (values) => values);
   }
 
   static counter(table: string, key: TableKey): Read<bigint> {
+    checkNoOptions("Read.counter", arguments[2]);
     return Read.#ofKeys(PartKind.counters, COUNTERS, table, [key], (values) => values[0] as bigint);
   }
 
   static counters(table: string, keys: readonly TableKey[]): Read<bigint[]> {
+    checkNoOptions("Read.counters", arguments[2]);
     return Read.#ofKeys(PartKind.counters, COUNTERS, table, keys, (values) => values);
   }
 
@@ -81,7 +88,7 @@ export class Read<T> {
   }
 
   static count(table: string, options: RangeOptions = check.NO_OPTIONS): Read<number> {
-    checkNames("Read.count", options as TableScanOptions, names.SCAN);
+    checkNames("Read.count", options, names.RANGE);
     return Read.countOf(table, options);
   }
 

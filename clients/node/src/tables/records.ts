@@ -7,7 +7,7 @@ import { malformed, Op, type Reader, type Writer } from "../wire.js";
 import { type TupleElement, unpack } from "./tuple.js";
 import type { FailedJob, Message, RunningJob, StoredKey, TableChange, TableCommit, TableEntry, Value } from "./types.js";
 
-export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4, expiringPut: 5, enqueue: 7 } as const;
+export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4, expiringPut: 5, enqueueWithoutId: 6, enqueue: 7 } as const;
 /** What an extended Follow says about each commit. */
 const CommitKind = { ordinary: 0, emptied: 1, dropped: 2, copy: 3, piece: 4 } as const;
 
@@ -30,7 +30,11 @@ export function opOfWrite(kind: number): number {
   return kind === Kind.expiringPut ? Op.extendedTransaction : Op.transaction;
 }
 
-export function writeWrite(out: Writer, { kind, name, key, value, durationMs }: Write): void {
+export function kindOfPut(timeToLiveMs: number | undefined): number {
+  return timeToLiveMs === undefined ? Kind.put : Kind.expiringPut;
+}
+
+export function writeWrite(out: Writer, { kind, name, key, value, durationMs }: Omit<Write, "size">): void {
   out.u8(kind).text(name);
   if (key !== undefined) out.blob(key);
   if (typeof value === "bigint") out.u64(value);

@@ -11,97 +11,69 @@ import type { CallOptions } from "../types.js";
 import { warn } from "../warning.js";
 import * as arg from "./arguments.js";
 import { Attempt, SERIALIZABLE } from "./attempt.js";
+import { type Claim, claimOfRun } from "./claim.js";
 import { type Bounds, DEFAULT_ATTEMPTS, Limits, type Setback } from "./limits.js";
 import { Scope } from "./nesting.js";
 import type { Begin } from "./records.js";
 import { Spares } from "./spares.js";
 import { TableTransaction } from "./transaction.js";
-import type { AttemptReport, Done, TableConnectOptions, TableReadOptions, TableRunOptions } from "./types.js";
+import type { AttemptReport, Done, ManageOptions, TableConnectOptions, TableReadOptions, TableRunOptions } from "./types.js";
 
 export type Work<T> = (tx: TableTransaction) => T | PromiseLike<T>;
 
 /** Reports the end of an attempt to `onAttempt`. `error` counts only if the attempt has failed. */
 export type Trace = (attempt: Attempt, error: unknown, willRetry: boolean) => void;
 
-const NESTED_RUN =
-  "a transaction has committed by itself inside the function of another, so its writes stay if the outer transaction fails, and " +
-  "are repeated if the outer function runs again: pass the outer transaction on, or pass { independent: true } if that is intended";
-
-const READ_BESIDE =
-  "is not part of that transaction, so it sees another snapshot, and a change of what it has read causes no conflict: read through " +
-  "the transaction, or pass { independent: true } if that is intended";
-
-/** A method of the database handle. */
-export type Method = (...args: never[]) => unknown;
-
-/** A call of the handle that has started inside the function of a transaction. */
-interface Inside {
-  readonly scope: Scope;
-  /** The line of the call in a stack trace. */
-  readonly place: string;
-}
-
 export class Runner {
   readonly spares: Spares;
   readonly #dispatcher: Dispatcher;
   readonly #label: string;
   readonly #onAttempt: TableConnectOptions["onAttempt"];
-  readonly #detectsNesting: boolean;
+  /** The ID of the database. It is absent if the client does not detect nesting. */
+  readonly #database: string | undefined;
   /** For each function, the number under which the server remembers its hot key. */
   readonly #sites = new Map<string, number>();
-  /** The sites of the nested functions that have had their warning. */
-  readonly #warned = new Set<number>();
-  /** The places of the reads beside a transaction that have had their warning. */
-  readonly #warnedReads = new Set<string>();
   #runs = 0;
 
   constructor(dispatcher: Dispatcher, { label = "", onAttempt, detectNesting = true }: TableConnectOptions) {
     this.#dispatcher = dispatcher;
     this.#label = check.label(label);
     this.#onAttempt = onAttempt;
-    this.#detectsNesting = detectNesting;
+    this.#database = detectNesting ? dispatcher.session.databaseId : undefined;
     this.spares = new Spares(dispatcher);
   }
 
   /**
    * Runs the program's function. The result has a position only `withPosition`, because that takes an extended request.
-   * @param method The one that the program has called.
    * @param source As for `beginOf`, if `work` only wraps the program's function.
    */
-  run<T>(work: Work<T>, options: TableRunOptions, withPosition: boolean, method: Method, source?: string): Promise<Done<T>> {
+  run<T>(work: Work<T>, options: TableRunOptions, withPosition: boolean, source?: string): Promise<Done<T>> {
     check.callable("work", work);
     const begin = this.beginOf(source ?? identify(work), options);
-    const inside = this.#inside(method, options);
-    const key = arg.idempotencyKey(options.idempotencyKey);
+    const claim = claimOfRun(options);
     return this.#retry(begin, this.boundsOf(begin, options), options, true, async (attempt, number) => {
-      if (key !== undefined) await attempt.claim(key);
-      let result: T;
-      try {
-        result = await this.callFunction(attempt, work);
-      } catch (error) {
-        // Even an error of the function tells the caller something about what it has read.
-        if (inside !== undefined && attempt.error === undefined && attempt.pointer !== 0n) this.#warnOfRead(inside);
-        throw error;
-      }
+      if (claim !== undefined) await attempt.claim(claim);
+      const result = await this.callFunction(attempt, work);
       await attempt.commit(number === 1 ? this.spares : undefined, withPosition);
       attempt.close();
-      if (inside !== undefined && attempt.committed) this.#warnOfNesting(begin.site);
-      else if (inside !== undefined && attempt.pointer !== 0n) this.#warnOfRead(inside);
       return { result, position: attempt.position, pointer: attempt.pointer || undefined, attempts: number };
     });
   }
 
   /**
    * Runs a write of the database handle, which has no function of the program.
-   * @param instead What to do inside a transaction, where the write is refused.
    * @param stored The result to store with the idempotency key.
    */
-  write<T>(call: string, instead: string, options: TableRunOptions, write: (attempt: Attempt) => T | Promise<T>, stored = ""): Promise<T> {
+  write<T>(
+    call: string,
+    options: ManageOptions,
+    claim: Claim | undefined,
+    write: (attempt: Attempt) => T | Promise<T>,
+    stored = "",
+  ): Promise<T> {
     const begin = this.beginOf(call, options);
-    this.refuseNesting(call, instead, options);
-    const key = arg.idempotencyKey(options.idempotencyKey);
     return this.#retry(begin, this.boundsOf(begin, options), options, true, async (attempt, number) => {
-      if (key !== undefined) await attempt.claim(key, stored);
+      if (claim !== undefined) await attempt.claim(claim, stored);
       const result = await write(attempt);
       await attempt.commit(number === 1 ? this.spares : undefined, false);
       attempt.close();
@@ -109,19 +81,10 @@ export class Runner {
     });
   }
 
-  /**
-   * Repeats a read that needs no function, or the begin of a snapshot. `read` closes the attempt that succeeds.
-   * @param method The one that the program has called.
-   */
-  read<T>(method: Method, begin: Begin, options: TableReadOptions, read: (attempt: Attempt) => Promise<T>): Promise<T> {
+  /** Repeats a read that needs no function, or the begin of a snapshot. `read` closes the attempt that succeeds. */
+  read<T>(begin: Begin, options: TableReadOptions, read: (attempt: Attempt) => Promise<T>): Promise<T> {
     const bounds = { deadlineMs: Infinity, timeoutMs: options.timeoutMs ?? this.#dispatcher.timeoutMs, lifetimeMs: begin.lifetimeMs };
-    const inside = this.#inside(method, options);
-    if (inside === undefined) return this.#retry(begin, bounds, options, false, read);
-    return this.#retry(begin, bounds, options, false, async (attempt) => {
-      const result = await read(attempt);
-      this.#warnOfRead(inside);
-      return result;
-    });
+    return this.#retry(begin, bounds, options, false, read);
   }
 
   /**
@@ -130,7 +93,7 @@ export class Runner {
    */
   beginOf(source: string, options: TableRunOptions): Begin {
     const lifetimeMs = arg.lifetimeOf(options);
-    const { serializable, label = "" } = options;
+    const { serializable = true, label = "" } = options;
     const flags = check.flag("serializable", serializable) ? SERIALIZABLE : 0;
     return { flags, lifetimeMs, run: this.nextRun(), site: this.#siteOf(source), label: check.label(label) };
   }
@@ -144,10 +107,14 @@ export class Runner {
     return { attempts: arg.count("attempts", attempts, 1), deadlineMs: check.wait("deadlineMs", deadlineMs), timeoutMs, lifetimeMs };
   }
 
-  /** Refuses a call that would commit by itself inside the function of a transaction. */
-  refuseNesting(call: string, instead: string, options: TableRunOptions): void {
-    if (this.#enclosing(options) === undefined) return;
-    const problem = `db.${call} would commit by itself inside the function of a transaction`;
+  /**
+   * Refuses a call of the database handle inside the function of a transaction. What the call reads would cause no conflict, and what
+   * it writes would stay if the transaction fails.
+   */
+  refuseNesting(call: string, instead: string, options: TableReadOptions): void {
+    check.options(options);
+    if (check.flag("independent", options.independent) || this.#database === undefined || !Scope.isInside(this.#database)) return;
+    const problem = `db.${call} is called inside the function of a transaction, and would not be part of that transaction`;
     throw new InvalidArgumentError(`${problem}: ${instead}, or pass { independent: true } if that is intended`);
   }
 
@@ -155,7 +122,7 @@ export class Runner {
   async callFunction<T>(attempt: Attempt, work: Work<T>): Promise<T> {
     const startedAt = performance.now();
     const tx = new TableTransaction(attempt);
-    const scope = this.#detectsNesting ? new Scope(this) : undefined;
+    const scope = this.#database === undefined ? undefined : new Scope(this.#database);
     try {
       const returned = scope === undefined ? Promise.resolve(work(tx)) : scope.call(work, tx);
       return refuseGenerator(await (attempt.endsAt === Infinity ? returned : this.#beforeDeadline(attempt, returned)));
@@ -227,31 +194,6 @@ export class Runner {
     } catch (error) {
       warn("the onAttempt callback has failed, which does not affect the transaction", error);
     }
-  }
-
-  #enclosing(options: TableReadOptions): Scope | undefined {
-    return check.flag("independent", options.independent) ? undefined : Scope.enclosing(this);
-  }
-
-  #inside(method: Method, options: TableReadOptions): Inside | undefined {
-    const scope = this.#enclosing(options);
-    if (scope === undefined) return undefined;
-    const trace: { stack?: unknown } = {};
-    Error.captureStackTrace(trace, method);
-    return { scope, place: String(trace.stack).split("\n")[1]?.trim() ?? "at an unknown place" };
-  }
-
-  /** Called when a read has its result. A function that has ended by then cannot have used the result. */
-  #warnOfRead({ scope, place }: Inside): void {
-    if (scope.hasEnded || this.#warnedReads.has(place) || this.#warnedReads.size >= FUNCTIONS_MAX) return;
-    this.#warnedReads.add(place);
-    warn(`a read inside the function of a transaction, ${place}, ${READ_BESIDE}`);
-  }
-
-  #warnOfNesting(site: number): void {
-    if (this.#warned.has(site) || this.#warned.size >= FUNCTIONS_MAX) return;
-    this.#warned.add(site);
-    warn(NESTED_RUN);
   }
 
   #siteOf(source: string): number {

@@ -1,10 +1,14 @@
-// A lazy scan, which reads pages and shows the writes that its transaction makes meanwhile.
+// A lazy scan, which reads pages and skips the keys that its transaction deletes meanwhile.
+//
+// It fails at a row that its transaction has written since the scan was created. With the new row, a loop that moves rows ahead would
+// handle them again. With the old row, the loop would overwrite its own update.
 
+import { InvalidArgumentError } from "../errors.js";
 import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
-import { type Attempt, ITEMS_MAX } from "./attempt.js";
+import { type Attempt, ITEMS_MAX, type ServerChange } from "./attempt.js";
 import { limitMarkFor, PartKind, RangePart, readQuery, writeQuery } from "./query.js";
 import { type Keyed, Kind, readAll, type Write } from "./records.js";
-import { after, contains, type Selection, warnOfBoundOutsidePrefix, writeRange } from "./selection.js";
+import { after, contains, type Selection, writeRange } from "./selection.js";
 
 const FIRST_PAGE = 128;
 
@@ -21,9 +25,11 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
   #page: Item[] = [];
   #more = true;
   #pageSize = FIRST_PAGE;
-  /** The numbers of writes and of changes by the server that the page is known to show. */
-  #seenWrites = 0;
-  #seenServerChanges = 0;
+  /** The numbers of writes and of changes by the server that precede the scan, or that it has looked at. */
+  #seenWrites: number;
+  #seenServerChanges: number;
+  /** The keys ahead of the scan that were written since it was created, as Latin-1. */
+  #writtenAhead: Set<string> | undefined;
 
   /** @param kind The part of a Query whose items `readItem` decodes. */
   constructor(attempt: Attempt, selection: Selection, kind: number, readItem: (reader: Reader) => Item) {
@@ -32,7 +38,8 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
     this.#kind = kind;
     this.#readItem = readItem;
     this.#left = selection.limit;
-    warnOfBoundOutsidePrefix(selection);
+    this.#seenWrites = attempt.writes.length;
+    this.#seenServerChanges = attempt.changedByServer.length;
     attempt.checkUsable();
   }
 
@@ -46,17 +53,16 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
 
   readonly #advance = async (written: number): Promise<IteratorResult<Item>> => {
     if (this.#left === 0) return { done: true, value: undefined };
-    if (this.#last !== undefined && (this.#missesWrite(written) || this.#missesServerChange())) {
-      this.#page = [];
-      this.#more = true;
-      this.#pageSize = FIRST_PAGE;
-    }
-    this.#seenWrites = written;
-    this.#seenServerChanges = this.#attempt.changedByServer.length;
+    for (; this.#seenWrites < written; this.#seenWrites++) this.#noteWrite(this.#attempt.writes[this.#seenWrites] as Write);
+    const changes = this.#attempt.changedByServer;
+    for (; this.#seenServerChanges < changes.length; this.#seenServerChanges++)
+      this.#noteChange(changes[this.#seenServerChanges] as ServerChange);
     if (this.#page.length === 0 && this.#more) await this.#fetch(written);
     const item = this.#page.pop();
     this.#left = item === undefined ? 0 : this.#left - 1;
     if (item === undefined) return { done: true, value: undefined };
+    if (this.#writtenAhead?.has(item.keyBytes.toString("latin1")))
+      this.#refuse("has reached a row that its transaction wrote after the scan began");
     this.#last = Buffer.from(item.keyBytes); // The program may change its own.
     return { done: false, value: item };
   };
@@ -66,24 +72,39 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
     return this.#last === undefined ? this.#selection : after(this.#selection, this.#last);
   }
 
-  #missesWrite(written: number): boolean {
-    return this.#seenWrites < written && this.#attempt.writes.slice(this.#seenWrites, written).some(this.#outdatesPage);
+  #noteWrite({ kind, name, key }: Write): void {
+    if (kind === Kind.enqueue) this.#noteChange({ table: name, addsJob: true });
+    if (name !== this.#selection.table || key === undefined) return;
+    const bytes = Buffer.from(key);
+    if (!contains(this.#rest, bytes)) return;
+    if (kind !== Kind.delete) {
+      this.#writtenAhead ??= new Set();
+      this.#writtenAhead.add(bytes.toString("latin1"));
+    }
+    const pageEnd = this.#page[0]?.keyBytes ?? this.#last;
+    const isInLaterPage = pageEnd === undefined || (this.#more && contains(after(this.#selection, pageEnd), bytes));
+    if (!isInLaterPage) this.#dropPage();
   }
 
-  #missesServerChange(): boolean {
-    return this.#attempt.changedByServer.includes(this.#selection.table, this.#seenServerChanges);
-  }
-
-  readonly #outdatesPage = (write: Write): boolean => {
-    if (write.name !== this.#selection.table) return false;
+  #noteChange({ table, addsJob }: ServerChange): void {
+    if (table !== this.#selection.table) return;
     // The server chooses the key of a job, so that key may lie anywhere.
-    if (write.kind === Kind.enqueue) return true;
-    if (write.key === undefined) return false;
-    const key = Buffer.from(write.key);
-    const pageEnd = this.#page[0]?.keyBytes ?? (this.#last as Buffer);
-    const isInLaterPage = this.#more && contains(after(this.#selection, pageEnd), key);
-    return !isInLaterPage && contains(this.#rest, key);
-  };
+    if (addsJob) this.#refuse("may reach a job that its transaction added after the scan began");
+    this.#dropPage();
+  }
+
+  #dropPage(): void {
+    this.#page = [];
+    this.#more = true;
+    this.#pageSize = FIRST_PAGE;
+  }
+
+  /** The loop has done only a part of its work, so the transaction must not commit even if the function catches the error. */
+  #refuse(problem: string): never {
+    const scan = `the scan of the table ${JSON.stringify(this.#selection.table)}`;
+    this.#attempt.error ??= new InvalidArgumentError(`${scan} ${problem}: read the scan's entries into a list before the loop writes`);
+    throw this.#attempt.error;
+  }
 
   async #fetch(written: number): Promise<void> {
     const selection = { ...this.#rest, limit: Math.min(this.#pageSize, this.#left) };

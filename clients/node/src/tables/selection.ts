@@ -1,7 +1,7 @@
 // The keys of one table that a scan, a count or a range delete covers.
 
 import * as check from "../arguments.js";
-import { warn } from "../warning.js";
+import { InvalidArgumentError } from "../errors.js";
 import type { Writer } from "../wire.js";
 import * as arg from "./arguments.js";
 import { ESCAPE } from "./tuple.js";
@@ -9,9 +9,6 @@ import type { TableScanOptions } from "./types.js";
 
 /** An upper bound for the lengths and the flags in the encoding of a selection. */
 const FRAMING_BYTES = 32;
-const WARNED_TABLES_MAX = 1000;
-/** The tables in which a range has had a bound outside its prefix. */
-const warnedTables = new Set<string>();
 
 export interface Selection {
   readonly table: string;
@@ -23,8 +20,6 @@ export interface Selection {
   /** `Infinity` for all keys. */
   readonly limit: number;
   readonly reverse: boolean;
-  /** The caller has probably taken the start or the end for relative to the prefix. */
-  readonly hasBoundOutsidePrefix: boolean;
 }
 
 /** Checks the arguments of a call. */
@@ -35,6 +30,10 @@ export function selectionOf(table: string, options: TableScanOptions): Selection
   const endBytes = end === undefined ? undefined : Buffer.from(arg.key(end, "end"));
   const startBytes = Buffer.from(arg.key(start, "start"));
   const lacksPrefix = (bound: Buffer) => !bound.subarray(0, prefixBytes.length).equals(prefixBytes);
+  // The caller has probably taken the bound for relative to the prefix, and would get none or all of the prefix's keys.
+  if ((startBytes.length > 0 && lacksPrefix(startBytes)) || (endBytes !== undefined && lacksPrefix(endBytes))) {
+    throw new InvalidArgumentError("the start or the end of the range lacks its prefix: pass whole keys, or no prefix");
+  }
   return {
     table: arg.name("table", table),
     prefix: prefixBytes,
@@ -43,7 +42,6 @@ export function selectionOf(table: string, options: TableScanOptions): Selection
     end: Array.isArray(prefix) ? endWithinTuple(prefixBytes, endBytes) : endBytes,
     limit: arg.count("limit", limit, 0),
     reverse: check.flag("reverse", reverse),
-    hasBoundOutsidePrefix: (startBytes.length > 0 && lacksPrefix(startBytes)) || (endBytes !== undefined && lacksPrefix(endBytes)),
   };
 }
 
@@ -54,14 +52,14 @@ function endWithinTuple(prefix: Buffer, end: Buffer | undefined): Buffer | undef
   return end !== undefined && end.compare(escaped) < 0 ? end : escaped;
 }
 
-/** Called for each read. A read is not refused, because a program may intersect a prefix with a wider range on purpose. */
-export function warnOfBoundOutsidePrefix({ table, hasBoundOutsidePrefix }: Selection): void {
-  if (!hasBoundOutsidePrefix || warnedTables.has(table) || warnedTables.size >= WARNED_TABLES_MAX) return;
-  warnedTables.add(table);
-  warn(
-    `the start or the end of a range in table ${JSON.stringify(table)} lacks its prefix, and so excludes none or all of the ` +
-      "prefix's keys: pass whole keys, or no prefix",
-  );
+/** Like `selectionOf`. An empty prefix or start, as from an empty form field, must not stand for a whole table. */
+export function selectionToDelete(table: string, options: TableScanOptions): Selection {
+  const selection = selectionOf(table, options);
+  const isBounded = options.prefix === undefined ? selection.start.length > 0 || selection.end !== undefined : selection.prefix.length > 0;
+  if (isBounded) return selection;
+  const problem =
+    options.prefix === undefined ? "deleteRange needs a prefix, an end or a start that is not empty" : "the prefix of deleteRange is empty";
+  throw new InvalidArgumentError(`${problem}: to delete all keys, call db.emptyTable`);
 }
 
 /** The part of a selection that follows this key, in the selection's order. */

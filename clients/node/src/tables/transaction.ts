@@ -1,8 +1,7 @@
 // The reads and writes that a program calls.
-// biome-ignore-all lint/complexity/noArguments: a declared parameter would invite the options that `checkNoOptions` warns of.
+// biome-ignore-all lint/complexity/noArguments: a declared parameter would invite the options that `checkNoOptions` refuses.
 
 import { NO_OPTIONS } from "../arguments.js";
-import { InvalidArgumentError } from "../errors.js";
 import { checkNames, checkNoOptions } from "../option-names.js";
 import { Action } from "../wire.js";
 import * as arg from "./arguments.js";
@@ -11,9 +10,9 @@ import { changeJob, newJobId } from "./jobs.js";
 import * as names from "./option-names.js";
 import { PartKind, query, RangePart } from "./query.js";
 import { Read, type ReadResults } from "./read.js";
-import { Kind, readKey, readRow, textOf } from "./records.js";
+import { Kind, kindOfPut, readKey, readRow, textOf } from "./records.js";
 import { Scan } from "./scan.js";
-import { selectionOf } from "./selection.js";
+import { selectionOf, selectionToDelete } from "./selection.js";
 import type {
   EnqueueOptions,
   Page,
@@ -42,41 +41,38 @@ export class TableReader {
 
   /** The value as text, or `undefined` if the key is absent. A value that is not UTF-8 gives a `DecodeError`. */
   get(table: string, key: TableKey): Promise<string | undefined> {
-    checkNoOptions("tx.get", arguments[2]);
-    return this.#get(VALUES, table, [key], (values) => textOf(values[0]));
+    return this.#get("tx.get", arguments[2], VALUES, table, [key], (values) => textOf(values[0]));
   }
 
   /** Like `get`, in the order of the keys. */
   getMany(table: string, keys: readonly TableKey[]): Promise<(string | undefined)[]> {
-    checkNoOptions("tx.getMany", arguments[2]);
-    return this.#get(VALUES, table, keys, (values) => values.map(textOf));
+    return this.#get("tx.getMany", arguments[2], VALUES, table, keys, (values) => values.map(textOf));
   }
 
   /** The value as bytes, or `undefined` if the key is absent. */
   getBytes(table: string, key: TableKey): Promise<Uint8Array | undefined> {
-    checkNoOptions("tx.getBytes", arguments[2]);
-    return this.#get(VALUES, table, [key], (values) => values[0]);
+    return this.#get("tx.getBytes", arguments[2], VALUES, table, [key], (values) => values[0]);
   }
 
   /** Like `getBytes`, in the order of the keys. */
   getManyBytes(table: string, keys: readonly TableKey[]): Promise<(Uint8Array | undefined)[]> {
-    checkNoOptions("tx.getManyBytes", arguments[2]);
-    return this.#get(VALUES, table, keys, (values) => values);
+    return this.#get("tx.getManyBytes", arguments[2], VALUES, table, keys, (values) => values);
   }
 
   /** The value of a counter, or 0 if it is absent. */
   counter(table: string, key: TableKey): Promise<bigint> {
-    checkNoOptions("tx.counter", arguments[2]);
-    return this.#get(COUNTERS, table, [key], (values) => values[0] as bigint);
+    return this.#get("tx.counter", arguments[2], COUNTERS, table, [key], (values) => values[0] as bigint);
   }
 
   /** Like `counter`, in the order of the keys. */
   counters(table: string, keys: readonly TableKey[]): Promise<bigint[]> {
-    checkNoOptions("tx.counters", arguments[2]);
-    return this.#get(COUNTERS, table, keys, (values) => values);
+    return this.#get("tx.counters", arguments[2], COUNTERS, table, keys, (values) => values);
   }
 
-  /** The entries in the order of their keys' bytes, for `for await`. They are read as the loop needs them. */
+  /**
+   * The entries in the order of their keys' bytes, for `for await`. They are read as the loop needs them.
+   * The transaction fails if the scan reaches a row that was written after this call.
+   */
   scan(table: string, options: TableScanOptions = NO_OPTIONS): AsyncIterableIterator<TableEntry> {
     checkNames("tx.scan", options, names.SCAN);
     return new Scan(this.#attempt, selectionOf(table, options), PartKind.entries, readRow);
@@ -99,15 +95,15 @@ export class TableReader {
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
   count(table: string, options: RangeOptions = NO_OPTIONS): Promise<number> {
     return this.#readOne(() => {
-      checkNames("tx.count", options as TableScanOptions, names.SCAN);
+      checkNames("tx.count", options, names.RANGE);
       return Read.countOf(table, options);
     });
   }
 
   /** The results of several reads, also of different tables, from one request. */
   read<const Reads extends readonly Read<unknown>[]>(reads: Reads): Promise<ReadResults<Reads>> {
-    checkNoOptions("tx.read", arguments[1]);
     return inTurn(this.#attempt, () => {
+      checkNoOptions("tx.read", arguments[1]);
       const checked = Read.checkAll(reads);
       return (written) => Read.all(this.#attempt, written, checked) as Promise<ReadResults<Reads>>;
     });
@@ -121,8 +117,16 @@ export class TableReader {
   }
 
   /** Not `async`: the program must get the very promise that the attempt has marked as handled. */
-  #get<V, T>(lookup: Lookup<V>, table: string, keys: readonly TableKey[], convert: (values: V[]) => T): Promise<T> {
+  #get<V, T>(
+    call: string,
+    surplus: unknown,
+    lookup: Lookup<V>,
+    table: string,
+    keys: readonly TableKey[],
+    convert: (values: V[]) => T,
+  ): Promise<T> {
     try {
+      checkNoOptions(call, surplus);
       return this.#attempt.get(lookup, arg.name("table", table), arg.keys(keys), convert);
     } catch (error) {
       return Promise.reject(error);
@@ -169,8 +173,7 @@ export class TableTransaction extends TableReader {
     checkNames("tx.put", options, names.PUT);
     if (options !== NO_OPTIONS) arg.fields(options, "{ timeToLiveMs }");
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
-    const kind = timeToLiveMs === undefined ? Kind.put : Kind.expiringPut;
-    this.#attempt.write(kind, arg.name("table", table), arg.key(key), arg.data("value", value), timeToLiveMs);
+    this.#attempt.write(kindOfPut(timeToLiveMs), arg.name("table", table), arg.key(key), arg.data("value", value), timeToLiveMs);
   }
 
   delete(table: string, key: TableKey): void {
@@ -179,22 +182,15 @@ export class TableTransaction extends TableReader {
   }
 
   /** Deletes the keys in the range, or the first `limit` of them, and returns their number. Unlike other writes, it needs `await`. */
-  deleteRange(table: string, range: RangeOptions): Promise<number> {
+  deleteRange(table: string, range: TableScanOptions): Promise<number> {
     const attempt = this.#attempt;
-    return inTurn(attempt, () => {
-      checkNames("tx.deleteRange", range as TableScanOptions, names.SCAN, names.mayNarrowRange);
-      const part = new RangePart(PartKind.delete, selectionOf(table, range ?? NO_OPTIONS));
-      if (range?.prefix === undefined && range?.start === undefined && range?.end === undefined) {
-        throw new InvalidArgumentError(
-          'deleteRange needs a prefix, a start or an end: for all keys, call db.emptyTable or pass { prefix: "" }',
-        );
-      }
-      if (part.selection.hasBoundOutsidePrefix) {
-        throw new InvalidArgumentError("the start or the end of deleteRange lacks its prefix: pass whole keys, or no prefix");
-      }
+    return this.#writeInTurn(() => {
+      checkNames("tx.deleteRange", range, names.SCAN);
+      checkNoOptions("tx.deleteRange", arguments[2]);
+      const part = new RangePart(PartKind.delete, selectionToDelete(table, range ?? NO_OPTIONS));
       return async (written) => {
         attempt.hasServerWrites ||= !part.finished;
-        attempt.changedByServer.push(table);
+        attempt.changedByServer.push({ table, addsJob: false });
         await query(attempt, written, [part]);
         return part.count;
       };
@@ -230,26 +226,30 @@ export class TableTransaction extends TableReader {
 
   /** Removes a job in any state, and returns whether it existed. A running job is then not saved. It needs `await`. */
   cancelJob(queue: string, id: string): Promise<boolean> {
-    checkNoOptions("tx.cancelJob", arguments[2]);
-    return this.#changeJob(Action.cancel, queue, id);
+    return this.#changeJob("tx.cancelJob", arguments[2], Action.cancel, queue, id);
   }
 
   /** Moves a job that is given up back to its queue, where it starts with attempt 1. Returns whether there was one. It needs `await`. */
   retryJob(queue: string, id: string): Promise<boolean> {
-    checkNoOptions("tx.retryJob", arguments[2]);
-    return this.#changeJob(Action.retry, queue, id);
+    return this.#changeJob("tx.retryJob", arguments[2], Action.retry, queue, id);
   }
 
-  #changeJob(action: number, queue: string, id: string): Promise<boolean> {
-    return inTurn(this.#attempt, () => {
+  #changeJob(call: string, surplus: unknown, action: number, queue: string, id: string): Promise<boolean> {
+    return this.#writeInTurn(() => {
+      checkNoOptions(call, surplus);
       arg.name("queue", queue);
       arg.name("id", id);
       return (written) => changeJob(this.#attempt, written, action, queue, id);
     });
   }
 
+  #writeInTurn<T>(prepare: () => (written: number) => Promise<T>): Promise<T> {
+    return this.#attempt.mustAwait(inTurn(this.#attempt, prepare));
+  }
+
   /** Stores up to 64 KiB with the run's idempotency key. A repeated run finds them in its `AlreadyCommittedError`. */
   setResult(result: Value): void {
+    checkNoOptions("tx.setResult", arguments[1]);
     this.#attempt.setResult(arg.result(result));
   }
 }

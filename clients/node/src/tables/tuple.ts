@@ -5,7 +5,7 @@ import { isUint8Array } from "node:util/types";
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
 
-/** A whole `number` and a `bigint` are integers. Any other `number` is a 64-bit float, and all floats sort after all integers. */
+/** A `number` must be a safe integer. Floats need a wrapper, because all floats sort after all integers. */
 export type TupleElement = null | boolean | number | bigint | string | Uint8Array | Float32 | Float64 | Uuid | Tuple;
 export type Tuple = readonly TupleElement[];
 
@@ -108,8 +108,7 @@ export function pack(tuple: Tuple): Uint8Array {
 function packElement(out: number[], element: unknown, depth: number): void {
   if (typeof element === "string") packEscaped(out, Code.text, Buffer.from(check.text("the text in a tuple", element)));
   else if (typeof element === "bigint") packInteger(out, element);
-  else if (typeof element === "number" && Number.isInteger(element)) packInteger(out, BigInt(element));
-  else if (typeof element === "number") packFloat(out, new Float64(element));
+  else if (typeof element === "number") packInteger(out, integerOf(element));
   else if (typeof element === "boolean") out.push(element ? Code.true : Code.false);
   else if (element === null && depth === 0) out.push(Code.null);
   else if (element === null) out.push(Code.null, ESCAPE);
@@ -121,6 +120,15 @@ function packElement(out: number[], element: unknown, depth: number): void {
     const expected = "null, a boolean, a number, a bigint, a string, a Uint8Array, a Float32, a Float64, a Uuid or an array";
     throw check.wrongType("an element of a tuple", expected, element, element instanceof Date ? "convert it with getTime()" : "");
   }
+}
+
+/** JavaScript cannot tell the float 2 from the integer 2. So plain numbers such as 1.5 and 2 would get two types, and 2 would sort first. */
+function integerOf(value: number): bigint {
+  if (Number.isSafeInteger(value)) return BigInt(value);
+  throw new InvalidArgumentError(
+    "a number in a tuple must be a safe integer, because floats sort after all integers: wrap every value of this element in " +
+      "new Float64(…) or new Float32(…), also the whole ones, or scale the values to integers such as cents, or pass a bigint",
+  );
 }
 
 function packNested(out: number[], tuple: readonly unknown[], depth: number): void {
@@ -177,8 +185,8 @@ function flipped(bytes: Buffer, isNegative: boolean): Buffer {
 }
 
 /**
- * The tuple that packs to these bytes. An integer is a `number` if it is safe, and otherwise a `bigint`. A 64-bit float is a `number`
- * if that packs to the same bytes, and otherwise a `Float64`.
+ * The tuple that packs to these bytes. An integer is a `number` if it is safe, and otherwise a `bigint`. A float is a `Float32` or a
+ * `Float64`.
  * @param key A string counts as its UTF-8, as in the `key` of a conflict.
  */
 export function unpack(key: Uint8Array | string): TupleElement[] {
@@ -267,13 +275,12 @@ class Unpacker {
     return magnitude <= Number.MAX_SAFE_INTEGER ? Number(value) : value;
   }
 
-  #float(size: 4 | 8): number | Float32 | Float64 {
+  #float(size: 4 | 8): Float32 | Float64 {
     const bytes = this.#take(size);
     const bits = flipped(bytes, !hasFirstBit(bytes));
     const float = size === 4 ? new Float32(bits.readFloatBE()) : new Float64(bits.readDoubleBE());
-    const isUnusualNan = Number.isNaN(float.value) && !bits.equals(bitsOf(float));
-    if (isUnusualNan) nanBits.set(float, bits);
-    return size === 4 || isUnusualNan || Number.isInteger(float.value) ? float : float.value;
+    if (Number.isNaN(float.value)) nanBits.set(float, bits);
+    return float;
   }
 
   #byte(): number {

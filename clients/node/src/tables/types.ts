@@ -10,7 +10,7 @@ export type Value = string | Uint8Array;
 export interface TableConnectOptions extends ConnectOptions {
   /** Called after each attempt of a transaction, in the caller's async context. If it fails, the client only emits a warning. */
   onAttempt?: ((report: AttemptReport) => unknown) | undefined;
-  /** Whether the client notices its own reads and commits inside the function of a transaction, which slows each promise a little. Default: true. */
+  /** Whether the client refuses its own calls inside the function of a transaction, which slows each promise a little. Default: true. */
   detectNesting?: boolean | undefined;
 }
 
@@ -33,7 +33,7 @@ export interface AttemptReport {
 
 /** The options of a read of the database handle. */
 export interface TableReadOptions extends CallOptions {
-  /** The call is meant to read and commit by itself, although it is made inside the function of another transaction. */
+  /** The call is meant to read and commit by itself. Without this option, it is refused inside the function of a transaction. */
   independent?: boolean | undefined;
 }
 
@@ -45,7 +45,7 @@ export interface TableSnapshotOptions extends TableReadOptions {
 
 /** The options of every call that commits. */
 export interface AttemptOptions extends TableSnapshotOptions {
-  /** Also conflicts with changes to the keys and ranges that it has read. Default: snapshot isolation. */
+  /** Conflicts with changes to the keys and ranges that it has read. `false` selects snapshot isolation. Default: true. */
   serializable?: boolean | undefined;
   /** The label in conflicts and in the feed, instead of the client's. */
   label?: string | undefined;
@@ -58,9 +58,18 @@ export interface ManageOptions extends AttemptOptions {
   deadlineMs?: number | undefined;
 }
 
-export interface TableRunOptions extends ManageOptions {
-  /** 1 to 255 bytes. If a transaction with this key has committed in the last 24 hours, the call fails with `AlreadyCommittedError`. */
+/** The options of a single write of the database handle. */
+export interface TableWriteOptions extends ManageOptions {
+  /**
+   * 1 to 255 bytes. If a transaction with this key has committed in the last 24 hours, the call fails with `AlreadyCommittedError`, or
+   * with `IdempotencyKeyReusedError` if that was another request.
+   */
   idempotencyKey?: TableKey | undefined;
+}
+
+export interface TableRunOptions extends TableWriteOptions {
+  /** What identifies the request that has the `idempotencyKey`, such as its body. Only its hash is stored. */
+  fingerprint?: Value | undefined;
 }
 
 export interface PutOptions {
@@ -91,7 +100,7 @@ export interface Done<T> {
   readonly attempts: number;
 }
 
-/** A key must meet all the given conditions. */
+/** A key must meet all the given conditions. `start` and `end` are whole keys, which have to begin with the prefix. */
 export interface RangeOptions {
   /** A tuple matches itself, and the longer tuples that start with its elements. */
   prefix?: TableKey | undefined;
@@ -128,7 +137,7 @@ export interface Page {
   readonly cursor: string | undefined;
 }
 
-export interface WaitOptions extends CallOptions {
+export interface WaitOptions extends TableReadOptions {
   /** The longest wait. `timeoutMs` comes on top. Default: no limit. */
   waitMs?: number | undefined;
 }
@@ -160,6 +169,8 @@ export interface ConsumeOptions extends FeedFilter, AttemptOptions {
    * consumer starts over with a first copy instead of failing. A new consumer is refused while one of these tables has rows.
    */
   rebuilds?: readonly string[] | undefined;
+  /** The function handles `commit.piece`. Otherwise a commit that is too much for one transaction gives an `InvalidArgumentError`. */
+  pieces?: boolean | undefined;
 }
 
 /** A job of a queue. `payload` is a getter, like those of an `Entry`. */
@@ -194,7 +205,7 @@ export interface FailedJobsOptions extends TableReadOptions {
   limit?: number | undefined;
 }
 
-export interface FollowOptions extends FeedFilter, CallOptions {
+export interface FollowOptions extends FeedFilter, TableReadOptions {
   /** A name under which the sequencer keeps the commits that are not acknowledged. */
   holder?: string | undefined;
   /** The position to resume from. Default: the holder's, or else the end of the feed. */
@@ -215,7 +226,7 @@ export interface Entry {
 export interface StoredKey {
   readonly key: string;
   readonly keyBytes: Uint8Array;
-  /** An integer is a `number` if it is safe, and otherwise a `bigint`. A whole float is a `Float64`, which `Number(…)` converts. */
+  /** An integer is a `number` if it is safe, and otherwise a `bigint`. A float is a `Float64` or a `Float32`, which `Number(…)` converts. */
   readonly keyTuple: TupleElement[];
 }
 
@@ -233,8 +244,8 @@ export interface TableCommit extends Commit {
   /** Set if the changes are rows of a consumer's first copy. */
   readonly isCopy?: boolean;
   /**
-   * Set if the commit was too much for one transaction of a consumer, which gets only some of its changes and messages now. The pieces
-   * of a commit have the same position, and are numbered from 1.
+   * Set if the commit was too much for one transaction of a consumer with the option `pieces`, which gets only some of its changes and
+   * messages in this call. The pieces of a commit have the same position, and are numbered from 1.
    */
   readonly piece?: { readonly number: number; readonly isLast: boolean };
   /** Set if the commit has emptied or dropped a table. Such a commit has no changes, and arrives only with the option `drops`. */

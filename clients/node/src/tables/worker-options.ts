@@ -1,6 +1,7 @@
 // The arguments of `db.work`.
 
 import * as check from "../arguments.js";
+import { InvalidArgumentError } from "../errors.js";
 import { identify } from "../run.js";
 import * as arg from "./arguments.js";
 import type { TableTransaction } from "./transaction.js";
@@ -63,6 +64,11 @@ export function planOf<R>(queue: string, perform: Perform<R>, options: WorkOptio
   const { timeLimitMs, retryPauseMs, serializable, lifetimeMs, label, timeoutMs = clientTimeoutMs, signal } = options;
   check.callable("perform", perform);
   if (save !== undefined) check.callable("save", save);
+  else if (serializable !== undefined || lifetimeMs !== undefined || label !== undefined) {
+    throw new InvalidArgumentError(
+      "serializable, lifetimeMs and label apply only to the transaction of save: pass save, or leave them out",
+    );
+  }
   const policy = {
     leaseMs: arg.positiveDuration("leaseMs", leaseMs),
     attempts: attempts === Infinity ? 0 : arg.count("attempts", attempts, 1),
