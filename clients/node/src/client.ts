@@ -29,6 +29,7 @@ import { Op, type Reader, type Writer } from "./wire.js";
 
 const U32_MAX = 2 ** 32 - 1;
 const LEASE_STORES_MAX = 1024;
+const PARTIAL_BATCHES_MAX = 1 << 16;
 
 /**
  * Connects to a server, or to the leader of a cluster, and resolves once a server has answered.
@@ -44,6 +45,8 @@ export class Client {
   readonly #dispatcher: Dispatcher;
   readonly #runner: Runner;
   readonly #stores: Stores;
+  /** The latest batches of which a lease has returned only some of the unapplied parts, oldest first. */
+  readonly #partialBatches = new Set<bigint>();
 
   /** @internal */
   constructor(dispatcher: Dispatcher) {
@@ -183,7 +186,7 @@ export class Client {
       out.varint(count).varint(leaseMs);
       for (const name of names) out.text(name);
     };
-    return this.#ask(Op.leaseBatches, options, write, readBatches);
+    return this.#ask(Op.leaseBatches, options, write, (reader) => readBatches(reader, this.#notePartial));
   }
 
   /** Reports parts of a batch as durably applied. The last part commits the batch. */
@@ -191,6 +194,10 @@ export class Client {
     checkNames("client.batchApplied", options, BATCH_APPLIED);
     check.u64("pointer", pointer);
     check.options(options);
+    if (options.parts === undefined && this.#partialBatches.has(pointer)) {
+      const problem = `batch ${pointer} also has writes for a store that leaseBatches was not asked for, which would be lost`;
+      throw new InvalidArgumentError(`${problem}: pass { parts: batch.parts.map((part) => part.index) }`);
+    }
     let mask = options.parts === undefined ? 2n ** 64n - 1n : 0n;
     for (const index of check.array("parts", options.parts === undefined ? [] : options.parts)) {
       mask |= 1n << BigInt(check.integer("the index of a part", index, 63));
@@ -223,6 +230,13 @@ export class Client {
     return dispatcher
       .submit(new BeginCall(dispatcher, terms), options)
       .then((begun) => new Transaction(dispatcher, this.#stores, terms, begun));
+  };
+
+  readonly #notePartial = (pointer: bigint): void => {
+    const batches = this.#partialBatches;
+    batches.delete(pointer);
+    batches.add(pointer);
+    if (batches.size > PARTIAL_BATCHES_MAX) batches.delete(batches.values().next().value as bigint);
   };
 
   #ask<T>(op: number, options: CallOptions, write: (out: Writer) => void, read: (reader: Reader) => T): Promise<T> {

@@ -229,18 +229,22 @@ export function readStoreResult(reader: Reader): void {
   if (tag !== 0) throw malformed(`the unknown store result ${tag}`);
 }
 
-export function readBatches(reader: Reader): Batch[] {
+/** @param notePartial Gets each batch that also has an unapplied part for a store that the request has not named. */
+export function readBatches(reader: Reader, notePartial: (pointer: bigint) => void): Batch[] {
   const batches: Batch[] = [];
   while (reader.remaining > 0) {
     const parts: BatchPart[] = [];
-    batches.push({ pointer: reader.u64(), version: reader.u64(), parts });
+    const pointer = reader.u64();
+    batches.push({ pointer, version: reader.u64(), parts });
     reader.varint(); // Time recorded.
     reader.varint(); // Failed attempts.
-    reader.skip(9); // Applied parts, and whether it is quarantined.
+    const applied = reader.u64();
+    reader.skip(1); // Whether it is quarantined.
     for (let index = 0, count = reader.u8(); index < count; index++) {
       const store = reader.text();
       const size = reader.varint();
       if (reader.flag()) parts.push({ index, store, writes: reader.bytes(size) });
+      else if (((applied >> BigInt(index)) & 1n) === 0n) notePartial(pointer);
     }
   }
   return batches;

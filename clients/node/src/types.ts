@@ -84,7 +84,7 @@ export interface LeaseOptions extends CallOptions {
 }
 
 export interface BatchAppliedOptions extends CallOptions {
-  /** The `index` of each applied part. Default: all parts, also those for stores that `leaseBatches` was not asked for. */
+  /** The `index` of each applied part. Default: all parts, which is refused if `leaseBatches` has returned only some. */
   parts?: readonly number[] | undefined;
 }
 

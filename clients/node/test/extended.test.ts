@@ -117,7 +117,7 @@ test("extended calls with a table server", LIMIT, async (t) => {
       (idempotencyKey, other) => db.put("keyed", "a", "x".repeat(other ? 1001 : 1000), { idempotencyKey }),
       (idempotencyKey, other) => db.add("keyed counters", "a", other ? 2 : 1, { idempotencyKey }),
       (idempotencyKey, other) => db.enqueue("keyed jobs", other ? "b" : "a", { idempotencyKey }),
-      (idempotencyKey, other) => db.cancelJob("keyed jobs", other ? "2-0" : "1-0", { idempotencyKey }),
+      (idempotencyKey, other) => db.cancelJob("keyed jobs", `1000000000-${Number(other)}`, { idempotencyKey }),
     ];
     for (const [at, request] of requests.entries()) {
       await request(`${at}`, false);

@@ -52,6 +52,7 @@ testWithServer("a batch has the write pointer as its version, and is applied par
   await client.batchApplied(tx.id, { parts: [] });
   const parts = [{ index: 1, store: "rome", writes: Buffer.from("r") }];
   assert.deepEqual(await client.leaseBatches(["rome"]), [{ pointer: tx.id, version: tx.writePointer, parts }]);
+  await assert.rejects(client.batchApplied(tx.id), { name: "InvalidArgumentError", message: /pass \{ parts/ });
   assert.equal((await client.batchApplied(tx.id, { parts: [1] })).state, "recorded");
   assert.equal((await client.batchFailed(tx.id)).state, "recorded");
   assert.equal((await client.batchApplied(tx.id, { parts: [0] })).state, "committed");
