@@ -183,7 +183,7 @@ pub fn run(command: &TxCommand) -> Outcome {
         TxCommand::Conflicts(args) => conflicts::run(args),
         TxCommand::Abort(args) => {
             let what = "its remaining writes would become visible; this is safe if it rolled back or wrote nothing";
-            end(&args.end, what, !args.force, |client, tx| client.abort(tx))
+            end(&args.end, what, !args.force, |client, tx| client.abort_after_rollback(tx))
         }
         TxCommand::Invalidate(args) => {
             let what =

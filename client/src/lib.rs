@@ -20,7 +20,7 @@
 //! let version = tx.write_pointer();
 //! match tx.commit(&ChangeSet::of_writes([b"accounts/7".as_slice()])) {
 //!     Ok(csn) => println!("{version} committed as number {csn}"),
-//!     Err(error) if error.outcome() == Outcome::NotCommitted => { /* remove the writes, then */ tx.abort()?; }
+//!     Err(error) if error.outcome() == Outcome::NotCommitted => { /* remove the writes, then */ tx.abort_after_rollback()?; }
 //!     Err(error) => return Err(error.into()),
 //! }
 //! # Ok(()) }

@@ -17,7 +17,8 @@
 //!
 //! # Errors
 //!
-//! The server's failures are [`Error::Table`](crate::Error::Table). After a failed call, every further call of the
+//! The server's failures, and that of a [`Scan`] that reaches a later write, are [`Error::Table`](crate::Error::Table).
+//! After a failed call, every further call of the
 //! transaction fails in the same way, and so does its commit. Only the errors that arise in the client leave it usable:
 //! [`Error::TooLarge`](crate::Error::TooLarge), [`Error::WrongType`](crate::Error::WrongType),
 //! [`Error::Tuple`](crate::Error::Tuple) and [`Error::InvalidCall`](crate::Error::InvalidCall).

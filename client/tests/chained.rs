@@ -103,7 +103,7 @@ fn refused_commit_aborts_only_the_next_transaction() {
     assert!(client.flush(Duration::MAX));
     assert_eq!(server.sequencer.last_status(), Status::Aborted);
     assert_eq!(server.sequencer.status(tx.id()), Status::Refused, "the caller rolls back first");
-    assert_eq!(tx.abort().unwrap(), Status::Aborted);
+    assert_eq!(tx.abort_after_rollback().unwrap(), Status::Aborted);
 }
 
 #[test]

@@ -29,12 +29,27 @@ fn withheld_pointer_fits_an_i64_and_names_its_transaction() {
 }
 
 #[test]
+fn abort_invalidates_wherever_a_write_can_be_left() {
+    let (_server, client) = connected();
+    let written = |options| {
+        let tx = client.begin(options).unwrap();
+        tx.write_pointer();
+        tx
+    };
+    assert!(matches!(written(SHORT).abort().unwrap(), Status::Invalid(_)));
+    assert!(matches!(client.abort(written(SHORT).leave_open()).unwrap(), Status::Invalid(_)));
+    assert_eq!(written(BeginOptions { deferred: true, ..SHORT }).abort().unwrap(), Status::Aborted);
+    assert_eq!(written(SHORT).abort_after_rollback().unwrap(), Status::Aborted);
+    assert_eq!(client.abort_after_rollback(written(SHORT).leave_open()).unwrap(), Status::Aborted);
+}
+
+#[test]
 fn abort_by_id_after_a_withheld_pointer_only_settles() {
     let (_server, client) = connected();
     let tx = client.begin(BeginOptions { timeout_ms: Some(1_000), ..SHORT }).unwrap();
     assert_eq!(tx.write_pointer(), tx.id());
     wait_until("its deadline passes", || tx.write_pointer() != tx.id());
-    assert!(matches!(client.abort(tx.id()).unwrap(), Status::Invalid(_)));
+    assert!(matches!(client.abort_after_rollback(tx.id()).unwrap(), Status::Invalid(_)));
 }
 
 #[test]
@@ -155,7 +170,7 @@ fn pointer_withheld_by_a_view_allows_no_abort_by_id() {
     view.write_pointer();
     clock.pass(Duration::from_secs(30));
     view.write_pointer();
-    assert!(matches!(client.abort(view.id()).unwrap(), Status::Invalid(_)));
+    assert!(matches!(client.abort_after_rollback(view.id()).unwrap(), Status::Invalid(_)));
 }
 
 #[test]

@@ -3,12 +3,11 @@
 use std::io::Write as _;
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::process::Command;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use seriatim_client::tables::{Entry, Failure, FailureKind, FollowOptions, RunOptions, Tables, Tx};
-use seriatim_client::{BoxError, Cause, ClientOptions, CommitNumber, Error, WritePointer};
+use seriatim_client::tables::{Entry, Failure, FailureKind, FollowOptions, RunOptions, Selection, Tables};
+use seriatim_client::{BoxError, Cause, ClientOptions, CommitNumber, Error, Isolation, StoreName, WritePointer};
 use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
 use seriatim_wire::tables::{Action, Call, Follow, FollowAction, Step, Target};
 use seriatim_wire::{Features, FrameBuffer, HelloLimits, HelloReply, Op, SequencerId, VERSION};
@@ -225,39 +224,64 @@ fn server_that_closes_without_a_word_may_use_tls() {
     assert!(error.to_string().contains("turn on TLS"), "{error}");
 }
 
-/// The warnings go to standard error, so the test runs its calls in a process of their own.
-#[test]
-fn read_beside_a_transaction_warns_once_for_its_place() {
-    const IS_CHILD: &str = "SERIATIM_TEST_READS_BESIDE";
-    if std::env::var_os(IS_CHILD).is_some() {
-        return read_beside_a_transaction();
-    }
-    let mut child = Command::new(std::env::current_exe().unwrap());
-    let output = child.args(["--exact", std::thread::current().name().unwrap()]).env(IS_CHILD, "1").output().unwrap();
-    let warnings = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{output:?}");
-    assert_eq!(warnings.lines().count(), 5, "{warnings}");
-    assert!(warnings.lines().all(|line| line.contains(file!()) && line.contains("Tables::independent")), "{warnings}");
+#[track_caller]
+fn assert_refused<T>(result: Result<T, Error>, way_out: &str) {
+    let error = result.err();
+    assert!(matches!(error, Some(Error::InvalidCall(message)) if message.contains(way_out)), "{error:?}");
 }
 
-fn read_beside_a_transaction() {
-    let (db, _aborts) = open(|_| None);
-    let independent = db.independent();
-    db.get("t", "outside").unwrap();
-    for _ in 0..2 {
-        let reads = |tx: &Tx| {
-            tx.get("t", "own")?;
-            independent.get("t", "meant")?;
-            independent.snapshot()?;
-            independent.run(|inner| inner.get("t", "meant"))?;
+#[test]
+fn call_beside_a_transaction_needs_independent() {
+    let ((db, _aborts), (second, _)) = (open(|_| None), open(|_| None));
+    let (earlier, holder) = (db.snapshot().unwrap(), StoreName::new("holder").unwrap());
+    let result = db.run(|_| {
+        for db in [&db, &second] {
+            assert_refused(db.get("t", "k"), "independent");
+            assert_refused(db.put("t", "k", "v"), "independent");
+            assert_refused(db.snapshot(), "independent");
+            assert_refused(db.run(|inner| inner.get("t", "k")), "independent");
+            assert_refused(db.tables(), "independent");
+            assert_refused(db.follow(FollowOptions::default()), "independent");
+            assert_refused(db.remove_holder(&holder), "independent");
+            assert_refused(db.wait_for_change("t", "k", None, Duration::ZERO), "independent");
+        }
+        earlier.get("t", "k")?;
+        db.independent().run(|inner| inner.get("t", "k"))
+    });
+    result.unwrap();
+}
 
-            db.get("t", "k")?;
-            db.get_many("t", &["k"])?;
-            db.snapshot()?;
-            db.run(|inner| inner.get("t", "k"))?;
-            db.run(|inner| inner.get_as::<i64>("t", "no number")).unwrap_err();
-            Ok::<(), Error>(())
-        };
-        db.run(reads).unwrap();
+#[test]
+fn runs_and_single_writes_are_serializable_by_default() {
+    let (begun, begins) = mpsc::channel();
+    let (db, _aborts) = open(move |call| {
+        // A spare has no run.
+        if let Call::Transaction(Step { target: Target::New(begin), .. }) = call
+            && begin.run != 0
+        {
+            begun.send(begin.is_serializable).unwrap();
+        }
+        None
+    });
+    db.put("t", "k", "v").unwrap();
+    db.run(|tx| tx.get("t", "k")).unwrap();
+    db.run_with(RunOptions { isolation: Isolation::Snapshot, ..RunOptions::default() }, |tx| tx.get("t", "k")).unwrap();
+    assert_eq!(Vec::from_iter(begins.try_iter()), [true, true, false]);
+}
+
+#[test]
+fn range_that_is_probably_a_mistake_is_refused() {
+    let ((db, _aborts), all) = (open(|_| None), || Selection::table("t"));
+    for selection in [all(), all().prefix(""), all().tuple_prefix(()), all().prefix("").end("z"), all().start("")] {
+        assert_refused(db.run(|tx| tx.delete_range(&selection)), "empty_table");
     }
+    assert_refused(db.count(&all().prefix("a/").end("5")), "whole keys");
+    assert_refused(db.run(|tx| tx.scan("t").prefix("a/").start("5").next().transpose()), "whole keys");
+}
+
+#[test]
+fn fingerprint_needs_a_run_with_a_key() {
+    let db = open(|_| None).0.with_fingerprint("body");
+    assert_refused(db.run(|tx| tx.get("t", "k")), "with_idempotency_key");
+    assert_refused(db.with_idempotency_key("key").put("t", "k", "v"), "leave out");
 }

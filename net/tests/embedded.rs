@@ -101,7 +101,7 @@ fn concurrent_commits_survive_reopening() {
                             }
                             Err(EmbeddedError::Refused(CommitError::Conflict { .. })) => {
                                 conflicts.fetch_add(1, Ordering::Relaxed);
-                                assert_eq!(embedded.abort(tx).unwrap(), Status::Aborted);
+                                assert_eq!(embedded.abort_after_rollback(tx).unwrap(), Status::Aborted);
                             }
                             Err(error) => panic!("{error}"),
                         }
@@ -179,7 +179,7 @@ fn statistics_and_hot_ids_reflect_the_workload() {
     embedded.commit(winner, &changes).unwrap();
     assert_eq!(embedded.hot_ids(), []);
     embedded.commit(loser, &changes).unwrap_err();
-    embedded.abort(aborted).unwrap();
+    embedded.abort_after_rollback(aborted).unwrap();
     assert!(embedded.invalidate(invalid).unwrap());
     let stats = embedded.statistics().unwrap();
     assert_eq!((stats.begun, stats.commits, stats.refused, stats.aborted), (5, 1, 1, 1), "{stats:?}");
@@ -192,7 +192,7 @@ fn statistics_and_hot_ids_reflect_the_workload() {
 
     let hot = HotId { id: changes.writes[0], conflicts: 1, overestimate: 0, label: Some("nightly".into()) };
     assert_eq!(embedded.hot_ids(), [hot]);
-    embedded.abort(open).unwrap();
+    embedded.abort_after_rollback(open).unwrap();
     let stats = embedded.statistics().unwrap();
     assert_eq!((stats.aborted, stats.open), (2, 1), "{stats:?}");
 }

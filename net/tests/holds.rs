@@ -194,7 +194,7 @@ fn embedded_sequencer_holds_only_the_plain_transaction() {
     sequencer.begin_registered(&brief, None, None).unwrap();
     sequencer.begin_registered(&brief, None, Some(ChangeId(1))).unwrap();
     let plain = sequencer.begin_queued(&brief, None, ChangeId(2)).unwrap().first;
-    sequencer.abort(sequencer.begin(&BeginOptions::default()).unwrap().first).unwrap();
+    sequencer.abort_after_rollback(sequencer.begin(&BeginOptions::default()).unwrap().first).unwrap();
     while sequencer.clean_bound().unwrap().clean < plain {
         std::thread::yield_now();
     }

@@ -105,7 +105,7 @@ fn commands_that_match_nothing_say_so() {
     let served = Served::start(&["--dev"]);
     let client = served.connect();
     let tx = client.begin(BeginOptions::default()).unwrap().leave_open();
-    client.abort(tx).unwrap();
+    client.abort_after_rollback(tx).unwrap();
     for line in
         ["invalid truncate TX", "invalid truncate --before now", "tx invalidate TX", "tx abort TX", "store remove a"]
     {

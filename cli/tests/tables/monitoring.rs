@@ -81,7 +81,7 @@ fn names_are_for_admins_and_stay_text() {
     let _follower = db.follow(FollowOptions { holder: Some(StoreName::new("mailer").unwrap()), after: None }).unwrap();
     let lost = db.run_with(RunOptions { attempts_max: 1, ..RunOptions::default() }, |tx| -> Result<(), Error> {
         tx.get(EVIL, b"key\xff")?;
-        db.with_label("winner").run(|other| other.put(EVIL, b"key\xff", "1"))?;
+        db.independent().with_label("winner").run(|other| other.put(EVIL, b"key\xff", "1"))?;
         tx.put(EVIL, b"key\xff", "2")
     });
     assert!(lost.is_err());

@@ -5,7 +5,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use seriatim_client::tables::{
-    AttemptOutcome, Committed, ConsumeOptions, FeedFilter, Read, RunLimit, RunOptions, Selection, Tables, Tx,
+    AttemptOutcome, Committed, ConsumeOptions, FailureKind, FeedFilter, Read, RunLimit, RunOptions, Selection, Tables,
+    Tx,
 };
 use seriatim_client::testing::TemporaryTables;
 use seriatim_client::{ClientOptions, Error, StoreName, tuple};
@@ -98,12 +99,50 @@ fn consumer_refuses_options_that_it_would_ignore() {
     for refused in [
         consume(&db.with_deadline(Duration::MAX), options()),
         consume(&db.with_idempotency_key("key"), options()),
+        consume(&db.with_fingerprint("body"), options()),
         consume(&db, options().batch(0)),
         db.run(|_| consume(&db, options())),
     ] {
         assert!(matches!(refused, Err(Error::InvalidCall(_))), "{refused:?}");
     }
     db.run(|_| consume(&db.independent(), options())).unwrap();
+}
+
+#[test]
+fn scan_that_reaches_a_later_write_prevents_the_commit() {
+    let db = start();
+    db.run(|tx| ["a", "c"].iter().try_for_each(|key| tx.put("t", key, ""))).unwrap();
+    let moved = db.run(|tx| {
+        // `flatten` drops the scan's error.
+        for entry in tx.scan("t").flatten() {
+            tx.delete("t", &entry.key)?;
+            tx.put("t", [&entry.key[..], b"+"].concat(), "")?;
+        }
+        Ok(())
+    });
+    assert!(matches!(&moved, Err(Error::Table(failure)) if failure.message.contains("into a list")), "{moved:?}");
+    db.run(|tx| tx.scan("t").try_for_each(|entry| tx.put("t", entry?.key, "in place"))).unwrap();
+    assert_eq!(db.keys(&Selection::table("t")).unwrap(), [b"a", b"c"]);
+}
+
+#[test]
+fn idempotency_key_answers_only_its_own_request() {
+    type Request = fn(&Tables, u8) -> Result<(), Error>;
+    let db = start();
+    let requests: [Request; 5] = [
+        |db, number| db.with_fingerprint([number]).run(|tx| tx.set_result("done")),
+        |db, number| db.put("t", "k", [number]),
+        |db, number| db.put_expiring("t", "k", "v", Duration::from_secs(number.into())),
+        |db, number| db.enqueue("queue", [number]),
+        |db, number| db.cancel_job("queue", &format!("1000000000-{number}")).map(drop),
+    ];
+    for (index, request) in requests.iter().enumerate() {
+        let db = db.with_idempotency_key(index.to_string());
+        request(&db, 1).unwrap();
+        assert!(request(&db, 1).unwrap_err().already_committed().is_some(), "{index}");
+        let other = request(&db, 2);
+        assert!(matches!(&other, Err(Error::Table(failure)) if failure.kind == FailureKind::KeyReused), "{other:?}");
+    }
 }
 
 #[test]

@@ -112,10 +112,9 @@ impl Client {
         client
     }
 
-    /// A client on the same connection whose transactions write only to stores that are
-    /// [registered](Client::register_store) by then. The server forgets such an invalid transaction as soon as the registered
-    /// stores have cleaned it, and keeps any other for the sake of stores that it does not know. Register the stores
-    /// through this client: they then vouch for no other writer.
+    /// A client on the same connection whose transactions write only to stores that are registered by then, also if another
+    /// client has registered them. The server forgets such an invalid transaction as soon as the registered stores have cleaned
+    /// it. A client that has [registered](Client::register_store) a store makes that promise by itself.
     #[must_use]
     pub fn with_registered_stores(&self) -> Client {
         let mut client = self.clone();
@@ -411,7 +410,17 @@ impl Client {
         }
     }
 
-    /// Aborts a transaction. Call it only if no store holds any of its writes. Returns `Aborted`, or the status with
+    /// Ends a transaction, and returns its final status. The client cannot tell whether a write is left, so the transaction
+    /// is [invalidated](Client::invalidate).
+    ///
+    /// # Errors
+    /// As [`Client::invalidate`].
+    pub fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
+        self.invalidate(tx)?;
+        self.status(tx)
+    }
+
+    /// Aborts a transaction. You promise that no store holds any of its writes. Returns `Aborted`, or the status with
     /// which it ended earlier. An invalid SHORT transaction becomes `Aborted`; a LONG one becomes invalid. Durable when
     /// it returns. If [`Tx::write_pointer`] has withheld its pointer, the caller may have missed writes, and it is
     /// [settled](Client::settle) instead.
@@ -419,7 +428,7 @@ impl Client {
     /// # Errors
     /// Connection and server errors. After a retryable one the client repeats the request in the background, so write
     /// nothing more for the transaction.
-    pub fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
+    pub fn abort_after_rollback(&self, tx: WritePointer) -> Result<Status, Error> {
         self.status_of(Op::Abort, tx)
     }
 
@@ -427,7 +436,7 @@ impl Client {
     #[doc(hidden)]
     pub fn abort_later(&self, tx: WritePointer) {
         if !self.link().background().push_lingering(tx) {
-            drop(self.abort(tx));
+            drop(self.abort_after_rollback(tx));
         }
     }
 

@@ -14,8 +14,8 @@ impl Client {
     /// Registers a store. The server then keeps each invalid transaction until this store reports it as cleaned.
     /// Returns false if the store was already registered. Durable when it returns.
     ///
-    /// The store stands for every writer that does not say that its stores are registered, so register all their stores before
-    /// you clean one. A client [that says so](Client::with_registered_stores) registers a store that stands for no such writer.
+    /// From then on, the client promises in each begin that all its stores are registered. So register every store that this
+    /// client's transactions write to.
     ///
     /// The request is resent after a lost connection, so false can also mean that the first attempt succeeded.
     ///
@@ -23,7 +23,7 @@ impl Client {
     /// [`Error::Store`] if the limit of registered stores is reached.
     pub fn register_store(&self, name: &StoreName) -> Result<bool, Error> {
         let is_new = self.ask_to_register(name)?;
-        self.connection().registrations().add_by_program(name.clone());
+        self.connection().change_registrations(|stores| stores.add_by_program(name.clone()));
         Ok(is_new)
     }
 
@@ -40,7 +40,7 @@ impl Client {
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
         };
         if name.bookmark_text().is_none() {
-            self.connection().registrations().add(name.clone(), asked);
+            self.connection().change_registrations(|stores| stores.add(name.clone(), asked));
         }
         Ok(is_new)
     }
@@ -55,7 +55,7 @@ impl Client {
     /// # Errors
     /// Connection and server errors.
     pub fn remove_store(&self, name: &StoreName) -> Result<bool, Error> {
-        self.connection().registrations().remove(name);
+        self.connection().change_registrations(|stores| stores.remove(name));
         match self.ask_store(StoreRequest::Remove { name: name.as_str() })? {
             StoreReply::Removed(was_there) => Ok(was_there),
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),

@@ -143,7 +143,7 @@ impl Tx {
     }
 
     fn has_unremoved_writes(&self) -> bool {
-        self.hidden.load(Ordering::Relaxed) && self.dirty.load(Ordering::Relaxed) && !self.options.deferred
+        self.hidden.load(Ordering::Relaxed) && self.may_have_written()
     }
 
     fn newest_pointer(&self) -> WritePointer {
@@ -275,7 +275,8 @@ impl Tx {
 
     /// Commits; durable when it returns.
     ///
-    /// After an error with [`Outcome::NotCommitted`] roll the writes back and [`abort`](Tx::abort). After one with
+    /// After an error with [`Outcome::NotCommitted`] remove the writes, and call
+    /// [`abort_after_rollback`](Tx::abort_after_rollback). After one with
     /// [`Outcome::Undecided`] it may be committed again.
     ///
     /// # Errors
@@ -359,14 +360,33 @@ impl Tx {
         }
     }
 
-    /// Aborts, and returns the final status. Call it only if no store holds any of the writes. `Committed` means that
-    /// the abort came too late, so never roll back while a commit is in doubt. If [`write_pointer`](Tx::write_pointer) has
-    /// withheld the pointer, the caller may have missed writes, and the transaction is invalidated instead. An abort
-    /// does not confirm the reads: see [`check_reads`](Tx::check_reads).
+    /// Ends the transaction as dropping it does, and returns the final status: it is aborted if no store can hold its writes,
+    /// and otherwise invalidated. An abort does not confirm the reads: see [`check_reads`](Tx::check_reads).
     ///
     /// # Errors
     /// As [`Client::abort`](crate::Client::abort).
     pub fn abort(&self) -> Result<Status, Error> {
+        if self.may_have_written() {
+            self.invalidate()?;
+            return self.connection.ask(Call::Name(Op::Status, &[self.pointer]))?.status();
+        }
+        self.abort_after_rollback()
+    }
+
+    pub(crate) fn may_have_written(&self) -> bool {
+        self.dirty.load(Ordering::Relaxed) && !self.options.deferred
+    }
+
+    /// Aborts, and returns the final status. You promise that no store holds any of the writes, and that none can still
+    /// arrive: **a write that is left looks committed to every later reader.**
+    ///
+    /// `Committed` means that the abort came too late, so never roll back while a commit is in doubt. If
+    /// [`write_pointer`](Tx::write_pointer) has withheld the pointer, the caller may have missed writes, and the transaction is
+    /// invalidated instead.
+    ///
+    /// # Errors
+    /// As [`Client::abort_after_rollback`](crate::Client::abort_after_rollback).
+    pub fn abort_after_rollback(&self) -> Result<Status, Error> {
         self.check_process()?;
         let status = self.connection.ask(Call::Name(self.start_abort(), &[self.pointer]))?.status()?;
         self.learn_status(status);
@@ -423,6 +443,8 @@ impl Tx {
 
     /// Leaves the pointer usable, and returns it.
     pub(crate) fn hand_over(&self) -> WritePointer {
+        // A clone of an async transaction may still abort it.
+        self.dirty.store(true, Ordering::Relaxed);
         self.set_ended();
         self.lifetime.go(&[Stage::Open], Stage::HandedOver);
         self.newest_pointer()
@@ -446,8 +468,7 @@ fn may_have_committed<T>(result: &Result<T, Error>) -> bool {
 impl Drop for Tx {
     fn drop(&mut self) {
         if !*self.ended.get_mut() && !self.creator.is_other_process() {
-            let clean = self.options.deferred || !*self.dirty.get_mut();
-            let ending = if clean { Ending::Abort } else { Ending::Invalidate };
+            let ending = if self.may_have_written() { Ending::Invalidate } else { Ending::Abort };
             self.link().background().push(self.pointer, ending);
         }
     }

@@ -46,7 +46,7 @@ impl Handle {
     }
 
     pub fn declare(&self, options: BeginOptions) -> Declared {
-        Declared(options, self.is_registered)
+        Declared(options, self.is_registered || self.has_named_store())
     }
 
     /// The queue for a begin with these options, which ends well before the call or its connection times out.

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use once_cell::race::OnceBox;
 use rustc_hash::FxHashMap;
-use seriatim_types::WritePointer;
+use seriatim_types::{StoreName, WritePointer};
 use seriatim_wire::Op;
 
 use crate::config::address::Addresses;
@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::util::clock::Deadline;
 use crate::util::hot_key::HotKey;
 use crate::util::mutex::lock;
-use crate::util::registrations::Registrations;
+use crate::util::registrations::{Moment, Registrations};
 use crate::util::withheld::{Unremoved, WITHHELD};
 
 /// Owns a link, its threads and a timestamp cache. A forked process replaces all of them on first use.
@@ -34,6 +34,9 @@ pub(crate) struct SharedConnection {
     link: Arc<Link>,
     timestamps: TimestampCache,
     registrations: Mutex<Registrations>,
+    /// A copy of [`Registrations::has_named_store`], so that a begin needs no lock. It is written under the lock of
+    /// `registrations`. Relaxed: it guards no other memory.
+    has_named_store: AtomicBool,
     unremoved: Mutex<Unremoved>,
     /// For each type of closure that a run has seen lose a conflict.
     hot_keys: Mutex<FxHashMap<&'static str, HotKey>>,
@@ -64,6 +67,7 @@ impl SharedConnection {
             link,
             timestamps,
             registrations: Mutex::default(),
+            has_named_store: false.into(),
             unremoved: Mutex::default(),
             hot_keys: Mutex::default(),
             serves_tasks: serves_tasks.into(),
@@ -92,7 +96,7 @@ impl SharedConnection {
             let child = Self::start(self.link.for_forked_process(), self.serves_tasks.load(Ordering::Relaxed)).0;
             // A thread of the parent may have held the lock at the fork.
             if let Ok(inherited) = self.registrations.try_lock() {
-                *child.registrations() = inherited.clone();
+                child.change_registrations(|own| own.clone_from(&inherited));
             }
             child
         };
@@ -151,8 +155,20 @@ impl SharedConnection {
         u64::from(self.link().hello().limits.block.clamp(1, timestamp_cache::BLOCK))
     }
 
-    pub fn registrations(&self) -> MutexGuard<'_, Registrations> {
-        lock(&self.local().registrations)
+    /// See [`Registrations::missing`].
+    pub fn missing_registrations(&self, store: Option<&StoreName>, now: Moment) -> Vec<StoreName> {
+        lock(&self.local().registrations).missing(store, now)
+    }
+
+    pub fn change_registrations(&self, change: impl FnOnce(&mut Registrations)) {
+        let local = self.local();
+        let mut registrations = lock(&local.registrations);
+        change(&mut registrations);
+        local.has_named_store.store(registrations.has_named_store(), Ordering::Relaxed);
+    }
+
+    pub fn has_named_store(&self) -> bool {
+        self.local().has_named_store.load(Ordering::Relaxed)
     }
 
     /// The request about a transaction that a program names by its ID, or by its withheld pointer. A program that has

@@ -169,7 +169,7 @@ impl TransactionService for Client {
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
-        Client::abort(self, tx)
+        Client::abort_after_rollback(self, tx)
     }
 
     fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
@@ -187,7 +187,7 @@ impl TransactionService for Client {
 
     fn register_participant(&self, store: Option<&StoreName>) -> Result<(), Error> {
         let now = self.moment();
-        let missing = self.connection().registrations().missing(store, now);
+        let missing = self.connection().missing_registrations(store, now);
         missing.iter().try_for_each(|name| self.ask_to_register(name).map(drop))
     }
 

@@ -9,7 +9,7 @@ use seriatim_types::feed::FeedPosition;
 use seriatim_types::{CommitNumber, WritePointer};
 use seriatim_wire::BODY_BYTES_MAX;
 use seriatim_wire::tables::extended::{
-    self, Answer, Claim, Extension, IDEMPOTENCY_KEY_BYTES_MAX, Manage, RESULT_BYTES_MAX,
+    self, Answer, Claim, Extension, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, Manage, RESULT_BYTES_MAX,
 };
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{
@@ -58,9 +58,12 @@ pub(super) struct State {
     has_writes_at_server: bool,
     /// The number of requests that may have deleted a range, or have removed or moved a job.
     pub range_deletes: u64,
+    /// The queue of each request that may have moved a job back.
+    pub retried_queues: Vec<String>,
     /// The commit that is under way is that of a spare.
     is_in_spare: bool,
-    idempotency_key: Option<Arc<[u8]>>,
+    /// The idempotency key that the transaction has claimed, and the request that the key stands for.
+    claimed: Option<(Vec<u8>, Option<Fingerprint>)>,
     /// The limits of the run that this is an attempt of.
     budget: Option<Budget>,
     history: History,
@@ -132,8 +135,9 @@ impl Attempt {
             timed_end: 0,
             has_writes_at_server: false,
             range_deletes: 0,
+            retried_queues: Vec::new(),
             is_in_spare: false,
-            idempotency_key: None,
+            claimed: None,
             budget,
             history: History::default(),
         };
@@ -198,9 +202,15 @@ impl State {
             return Ok(());
         }
         let why = "the consumer's work is too much for one transaction: its next attempt gets less work";
+        Err(self.give_up(Failure::new(FailureKind::Lost, why).retry_after(0)))
+    }
+
+    /// Ends the transaction with a failure that the client has found, and returns the error that all further calls get.
+    #[cold]
+    pub fn give_up(&mut self, failure: Failure) -> Error {
         // A failure from the server would have ended the transaction there.
         self.abort();
-        Err(self.fail(Error::Table(Failure::new(FailureKind::Lost, why).retry_after(0))))
+        self.fail(Error::Table(failure))
     }
 
     /// Buffers a write. Only a put can have a timing.
@@ -298,22 +308,22 @@ impl State {
         self.tx.take_if(|_| self.begin.is_once);
     }
 
-    /// Claims the run's idempotency key, and stores this result with it.
-    pub fn claim(&mut self, key: &Arc<[u8]>, result: &[u8]) -> Result<(), Error> {
+    /// Claims the run's idempotency key.
+    pub fn claim(&mut self, Claim { key, fingerprint, result }: Claim<'_>) -> Result<(), Error> {
         if key.is_empty() {
             return Err(Error::InvalidCall("an idempotency key cannot be empty: give each request a key of its own"));
         }
         check_size("an idempotency key", key.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
-        self.idempotency_key = Some(Arc::clone(key));
+        self.claimed = Some((key.to_vec(), fingerprint));
         self.set_result(result)
     }
 
     pub fn set_result(&mut self, result: &[u8]) -> Result<(), Error> {
-        let key = self.idempotency_key.clone().ok_or(Error::InvalidCall(
+        let (key, fingerprint) = self.claimed.clone().ok_or(Error::InvalidCall(
             "only a run with an idempotency key can store a result: use Tables::with_idempotency_key",
         ))?;
         check_size("a result", result.len(), RESULT_BYTES_MAX)?;
-        self.act_extended(&Extension::Claim(Claim { key: &key, fingerprint: None, result })).map(drop)
+        self.act_extended(&Extension::Claim(Claim { key: &key, fingerprint, result })).map(drop)
     }
 
     /// Returns whether the table was created, or was found.

@@ -30,6 +30,7 @@ const NO_TICKET: &[u8] = b"-";
 #[must_use]
 pub struct ConsumeOptions {
     skips_copy: bool,
+    accepts_pieces: bool,
     idle: Option<Duration>,
     batch: u32,
     rebuilt: Vec<String>,
@@ -40,6 +41,7 @@ impl Default for ConsumeOptions {
     fn default() -> ConsumeOptions {
         ConsumeOptions {
             skips_copy: false,
+            accepts_pieces: false,
             idle: None,
             batch: BATCH_DEFAULT,
             rebuilt: Vec::new(),
@@ -52,6 +54,12 @@ impl ConsumeOptions {
     /// A new consumer starts at the end of the feed. By default it first gets the rows that exist already.
     pub fn without_copy(self) -> ConsumeOptions {
         ConsumeOptions { skips_copy: true, ..self }
+    }
+
+    /// The function handles a commit that is too much for one transaction, and then comes in [pieces](Committed::piece). By
+    /// default the consumer fails at such a commit.
+    pub fn pieces(self) -> ConsumeOptions {
+        ConsumeOptions { accepts_pieces: true, ..self }
     }
 
     /// The consumer returns once nothing has come for this long. With zero, it returns as soon as it has caught up.
@@ -84,8 +92,7 @@ impl Tables {
     /// The position of the consumer `name` commits together with those writes. A new consumer first gets the existing
     /// rows, in commits with [`is_copy`](Committed::is_copy), and no consumer gets its own commits. As in
     /// [`Tables::run`], the function may run again, so it should have no effects outside `tx`. Several processes may
-    /// consume under one name. [`Tables::remove_holder`] makes a consumer start over. A commit that has proved too much
-    /// for one transaction comes in [pieces](Committed::piece).
+    /// consume under one name. [`Tables::remove_holder`] makes a consumer start over.
     ///
     /// The call outlasts the failures of servers. It returns `Ok` when the consumer is
     /// [idle](ConsumeOptions::until_idle), or when another thread [closes](Tables::close) the client.
@@ -102,7 +109,8 @@ impl Tables {
         mut function: impl FnMut(&Tx, &Committed) -> Result<(), E>,
     ) -> Result<(), E> {
         self.check_consumer(&options)?;
-        let filter = Filter { skips_copy: options.skips_copy, ..filter.checked()? };
+        let filter =
+            Filter { skips_copy: options.skips_copy, accepts_pieces: options.accepts_pieces, ..filter.checked()? };
         let (site, idle) = (site_of(&function), options.idle.unwrap_or(Duration::MAX));
         let mut last_commit = Instant::now();
         loop {
@@ -143,13 +151,10 @@ impl Tables {
             "a consumer's batch cannot be empty: choose a size of at least 1"
         } else if options.rebuilt.len() > SELECTORS_MAX {
             "a consumer can rebuild at most 256 tables: use several consumers"
-        } else if self.idempotency_key.is_some() || self.deadline.is_some() {
-            "a consumer has neither an idempotency key nor a deadline: use a client without them"
-        } else if self.is_nested() {
-            "a consumer would commit by itself inside the function of a transaction: start it outside the function, or \
-             use Tables::independent"
+        } else if self.has_options_of_one_run() {
+            "a consumer has no idempotency key, fingerprint or deadline: use a client without them"
         } else {
-            return Ok(());
+            return self.refuse_nesting();
         };
         Err(Error::InvalidCall(problem))
     }
@@ -165,6 +170,7 @@ impl Tables {
         seen: Option<&[u8]>,
         timeout: Duration,
     ) -> Result<Option<Vec<u8>>, Error> {
+        self.refuse_nesting()?;
         check_keys(table, &[&key])?;
         let (watch, began) = (Extension::Watch(Watch { table, key: key.as_ref(), seen }), Instant::now());
         loop {

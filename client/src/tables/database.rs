@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seriatim_types::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::DecodeError;
+use seriatim_wire::tables::extended::Fingerprint;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
 use seriatim_wire::tables::{Action, Begin, Call, FailureKind, Follow, FollowAction, Step, Target, Writes};
 
@@ -32,6 +33,9 @@ const LABEL_BYTES_MAX: usize = 64;
 ///
 /// Each read and each commit blocks for at most [`ClientOptions::request_timeout`]. If its server fails, the client goes on
 /// with the next. A forked process connects again by itself.
+///
+/// Inside the function of a transaction, the calls that read or write fail with [`Error::InvalidCall`], unless the client is
+/// [independent](Tables::independent).
 #[derive(Clone, Debug)]
 pub struct Tables {
     pub(super) connection: Handle,
@@ -39,6 +43,7 @@ pub struct Tables {
     pub(super) database: u64,
     pub(super) label: Option<Arc<str>>,
     pub(super) idempotency_key: Option<Arc<[u8]>>,
+    pub(super) fingerprint: Option<Fingerprint>,
     pub(super) deadline: Option<Duration>,
     pub(super) is_independent: bool,
     pub(super) tracer: Option<Tracer>,
@@ -68,12 +73,13 @@ impl Tables {
         shared.link().set_reply_timeout(Some(REPLY_TIMEOUT_DEFAULT.max(allowed)));
         shared.link().set_retry_overloads(true);
         let database = shared.link().hello().store.0 as u64;
-        let (label, idempotency_key, deadline, is_independent, tracer) = Default::default();
+        let (label, idempotency_key, fingerprint, deadline, is_independent, tracer) = Default::default();
         Ok(Tables {
             connection: Handle::new(shared),
             database,
             label,
             idempotency_key,
+            fingerprint,
             deadline,
             is_independent,
             tracer,
@@ -107,13 +113,22 @@ impl Tables {
     /// A clone for one run or write that must take effect only once, even if another process repeats it.
     ///
     /// For 24 hours after a commit with this key, of 1 to 255 bytes, a run with the same key does not call its closure.
-    /// It fails with an error whose [`Error::already_committed`] has the bytes of [`Tx::set_result`].
+    /// It fails with an error whose [`Error::already_committed`] has the bytes of [`Tx::set_result`]. If the key has
+    /// come with another request, the failure is [`FailureKind::KeyReused`] instead. The client tells single writes apart by
+    /// itself, and runs by their [fingerprints](Tables::with_fingerprint).
     #[must_use]
     pub fn with_idempotency_key(&self, key: impl AsRef<[u8]>) -> Tables {
         Tables { idempotency_key: Some(key.as_ref().into()), ..self.clone() }
     }
 
-    /// A clone whose calls are meant to read and commit by themselves, even inside the closure of another run. Its
+    /// A clone for one run with an [idempotency key](Tables::with_idempotency_key). `request` is anything that identifies
+    /// the request, such as its body. Only its hash is stored.
+    #[must_use]
+    pub fn with_fingerprint(&self, request: impl AsRef<[u8]>) -> Tables {
+        Tables { fingerprint: Some(Fingerprint::of_run(request.as_ref())), ..self.clone() }
+    }
+
+    /// A clone whose calls are allowed inside the closure of another run, where they read and commit by themselves. Its
     /// writes stay if the outer transaction fails, and are repeated with that closure.
     #[must_use]
     pub fn independent(&self) -> Tables {
@@ -143,20 +158,17 @@ impl Tables {
     }
 
     /// A read-only snapshot of the commits so far, which lasts for at most 30 s.
-    #[track_caller]
     pub fn snapshot(&self) -> Result<View, Error> {
         self.view(None)
     }
 
     /// As [`Tables::snapshot`], with another timeout of at most 24 h.
-    #[track_caller]
     pub fn snapshot_for(&self, timeout: Duration) -> Result<View, Error> {
         self.view(Some(timeout))
     }
 
-    #[track_caller]
     fn view(&self, timeout: Option<Duration>) -> Result<View, Error> {
-        self.warn_if_nested();
+        self.refuse_nesting()?;
         let begin = Begin { timeout_ms: timeout_ms(timeout), ..Begin::default() };
         let take_snapshot = |tx: &Tx| tx.attempt().lock()?.act(Action::Write);
         let (_, attempt) = self.retry(begin, Budget::new(ATTEMPTS_DEFAULT, None), None, take_snapshot)?;
@@ -165,6 +177,7 @@ impl Tables {
 
     /// The tables, with their kinds.
     pub fn tables(&self) -> Result<Vec<TableInfo>, Error> {
+        self.refuse_nesting()?;
         table_calls::ask(self.connection.link(), &Call::Tables, self.connection.deadline(), |reply| match reply {
             Reply::Tables(result) => Ok(result),
             _ => other_reply(),
@@ -203,17 +216,20 @@ impl Tables {
 
     /// A reader of the database's change feed.
     pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
+        self.refuse_nesting()?;
         Follower::open(self.connection.clone(), options, None)
     }
 
     /// A reader of a part of the change feed.
     pub fn follow_filtered(&self, options: FollowOptions, filter: &FeedFilter) -> Result<Follower, Error> {
+        self.refuse_nesting()?;
         Follower::open(self.connection.clone(), options, Some(filter.clone()))
     }
 
     /// Removes a [holder](FollowOptions::holder), so that the feed keeps no more entries for it. A
     /// [consumer](Tables::consume) of this name starts over.
     pub fn remove_holder(&self, name: &StoreName) -> Result<(), Error> {
+        self.refuse_nesting()?;
         let call = Call::Follow(Follow { holder: name.as_str(), cursor: &[], action: FollowAction::Remove });
         table_calls::ask(self.connection.link(), &call, self.connection.deadline(), |reply| match reply {
             Reply::Follow(_, result) => Ok(result.map(drop)),

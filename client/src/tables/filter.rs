@@ -66,7 +66,12 @@ impl FeedFilter {
 
     /// The filter on the wire.
     pub(super) fn checked(&self) -> Result<Filter<'_>, Error> {
-        let selected = if self.selects_everything { &[] } else { &self.selected[..] };
+        let selected = &self.selected;
+        if self.selects_everything && !selected.is_empty() {
+            return Err(Error::InvalidCall(
+                "a table or a topic does not narrow FeedFilter::everything: start with FeedFilter::new",
+            ));
+        }
         // On the wire, an empty list would select everything.
         if selected.is_empty() && !self.selects_everything {
             return Err(Error::InvalidCall(

@@ -54,8 +54,8 @@ pub struct Committed {
     pub cleared: Option<Cleared>,
     /// It is no real commit: its changes are rows of the first copy of a [consumer](crate::tables::Tables::consume).
     pub is_copy: bool,
-    /// Set if the commit was too much for one transaction of a consumer, so that this is only some of its changes and
-    /// messages. The other pieces have the same position.
+    /// Set if the commit was too much for one transaction of a consumer that takes
+    /// [pieces](crate::tables::ConsumeOptions::pieces), so that this is only some of its changes and messages. The other pieces have the same position.
     pub piece: Option<Piece>,
 }
 

@@ -4,9 +4,10 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use seriatim_wire::tables::Write;
-use seriatim_wire::tables::extended::{Answer, Extension, Timing};
+use seriatim_types::WritePointer;
+use seriatim_wire::tables::extended::{Answer, Claim, ExtendedCall, Extension, Timing};
 use seriatim_wire::tables::jobs::{FailedPage, GivenUpJob, JobAction, JobId, JobStep};
+use seriatim_wire::tables::{Action, Call, Step, Target, Write, Writes};
 
 use crate::connection::table_calls::other_reply;
 use crate::error::Error;
@@ -45,9 +46,12 @@ impl Tx {
     /// As [`Tx::enqueue_after`], and returns the job's ID. Each attempt of the transaction gets another ID.
     pub fn enqueue_job(&self, queue: &str, payload: impl AsRef<[u8]>, delay: Duration) -> Result<String, Error> {
         let id = new_id().to_string();
-        let write = Write::Put(queue, id.as_bytes(), payload.as_ref());
-        self.attempt().lock()?.write(write, Some(Timing::DueAfter(whole_ms(delay))))?;
+        self.enqueue_as(queue, &id, payload.as_ref(), delay)?;
         Ok(id)
+    }
+
+    fn enqueue_as(&self, queue: &str, id: &str, payload: &[u8], delay: Duration) -> Result<(), Error> {
+        self.attempt().lock()?.write(Write::Put(queue, id.as_bytes(), payload), Some(Timing::DueAfter(whole_ms(delay))))
     }
 
     /// Removes a job, even if it is running or given up. Returns false if there is no such job. A running `perform` goes on,
@@ -79,12 +83,15 @@ impl Tx {
 
     fn act_on_queue(&self, queue: &str, action: JobAction<'_>) -> Result<Answer, Error> {
         check_keys(queue, &[""])?;
-        self.attempt().lock()?.act_extended(&Extension::Job(JobStep { queue, action }))
+        let mut state = self.attempt().lock()?;
+        if matches!(action, JobAction::Retry(_)) {
+            state.retried_queues.push(queue.to_owned());
+        }
+        state.act_extended(&Extension::Job(JobStep { queue, action }))
     }
 }
 
-/// The calls for jobs that need no function. Inside the function of a transaction, they behave as [`Tables::put`] and
-/// [`Tables::get`] do.
+/// The calls for jobs that need no function.
 impl Tables {
     /// [`Tx::enqueue`] in a transaction of its own.
     #[track_caller]
@@ -102,32 +109,35 @@ impl Tables {
     /// [`Error::already_committed`] of a repeated call has the ID of the first job.
     #[track_caller]
     pub fn enqueue_job(&self, queue: &str, payload: impl AsRef<[u8]>, delay: Duration) -> Result<String, Error> {
-        let Some(key) = &self.idempotency_key else {
-            return self.write_once(|tx| tx.enqueue_job(queue, &payload, delay));
-        };
-        // A run would claim the key before the ID is known, and storing the ID would then take a further request.
-        Tables { idempotency_key: None, ..self.clone() }.write_once(|tx| {
-            let id = tx.enqueue_job(queue, &payload, delay)?;
-            tx.attempt().lock()?.claim(key, id.as_bytes())?;
-            Ok(id)
-        })
+        let (id, payload) = (new_id().to_string(), payload.as_ref());
+        // A repetition has another ID, which therefore is no part of the request.
+        let encode =
+            |bytes: &mut Vec<u8>| Write::put_timed(queue, &[], payload, Timing::DueAfter(whole_ms(delay)), bytes);
+        let claim = self.claim_of_write(encode).map(|claim| Claim { result: id.as_bytes(), ..claim });
+        self.write_once(claim, |tx| tx.enqueue_as(queue, &id, payload, delay))?;
+        Ok(id)
     }
 
     /// [`Tx::cancel_job`] in a transaction of its own.
     #[track_caller]
     pub fn cancel_job(&self, queue: &str, id: &str) -> Result<bool, Error> {
-        self.write_once(|tx| tx.cancel_job(queue, id))
+        self.change_job(queue, JobAction::Cancel(checked_id(id)?))
     }
 
     /// [`Tx::retry_job`] in a transaction of its own.
     #[track_caller]
     pub fn retry_job(&self, queue: &str, id: &str) -> Result<bool, Error> {
-        self.write_once(|tx| tx.retry_job(queue, id))
+        self.change_job(queue, JobAction::Retry(checked_id(id)?))
+    }
+
+    #[track_caller]
+    fn change_job(&self, queue: &str, action: JobAction<'_>) -> Result<bool, Error> {
+        let claim = self.claim_of_write(|bytes| encode_action(JobStep { queue, action }, bytes));
+        self.write_once(claim, |tx| tx.change_job(queue, action))
     }
 
     /// The first `limit` jobs of a queue that are given up, in the order of their last attempts. `usize::MAX` lists all.
     /// Each MiB of the list comes from a new snapshot.
-    #[track_caller]
     pub fn failed_jobs(&self, queue: &str, limit: usize) -> Result<Vec<FailedJob>, Error> {
         let (mut jobs, mut cursor) = (Vec::new(), Vec::new());
         while let Some(left) = NonZeroU64::new(limit.saturating_sub(jobs.len()) as u64) {
@@ -146,6 +156,14 @@ impl FailedJob {
     fn of(GivenUpJob { id, attempts, failed_at_ms, error, payload }: GivenUpJob) -> FailedJob {
         FailedJob { id, payload, attempts, error, failed_at: UNIX_EPOCH + Duration::from_millis(failed_at_ms) }
     }
+}
+
+/// Appends an action from its code on. That is the body of a request without writes, after the transaction's pointer.
+fn encode_action(job: JobStep<'_>, bytes: &mut Vec<u8>) {
+    let step = Step { target: Target::Open(WritePointer(1)), writes: Writes::default(), action: Action::Write };
+    let mut body = Vec::new();
+    ExtendedCall { call: Call::Transaction(step), extension: Extension::Job(job) }.put(&mut body);
+    bytes.extend_from_slice(&body[size_of::<u64>()..]);
 }
 
 fn checked_id(id: &str) -> Result<&str, Error> {
@@ -168,6 +186,13 @@ fn new_id() -> JobId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn action_is_encoded_from_its_code_on() {
+        let mut bytes = Vec::new();
+        encode_action(JobStep { queue: "q", action: JobAction::Cancel("1-2") }, &mut bytes);
+        assert_eq!(bytes, b"\x0c\x01q\x031-2");
+    }
 
     #[test]
     fn ids_of_one_process_are_valid_and_rise() {

@@ -3,14 +3,15 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use seriatim_wire::tables::Begin;
-use seriatim_wire::tables::extended::{Manage, ManageAction};
+use seriatim_wire::tables::extended::{Claim, Fingerprint, Manage, ManageAction, Timing};
+use seriatim_wire::tables::{Begin, Write};
 
 use crate::error::Error;
 use crate::tables::attempt::time_to_live_ms;
 use crate::tables::budget::{ATTEMPTS_DEFAULT, Budget};
 use crate::tables::database::Tables;
 use crate::tables::read::{Page, Read, Reads};
+use crate::tables::run::RunOptions;
 use crate::tables::scan::Entry;
 use crate::tables::selection::Selection;
 use crate::tables::tx::Tx;
@@ -28,90 +29,76 @@ pub enum TableKind {
 }
 
 /// Reads on a new snapshot. Each takes one round trip, unless its keys or its result exceed about 1 MiB, and is
-/// repeated after a transient failure. Inside the function of a transaction they are not part of that transaction, and
-/// print a warning unless the client is [independent](Tables::independent).
+/// repeated after a transient failure.
 impl Tables {
     /// [`View::get`](crate::tables::View::get) on a new snapshot, in one round trip and with retries.
-    #[track_caller]
     pub fn get(&self, table: &str, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.read_once(|tx| tx.get(table, &key))
     }
 
     /// As [`Tables::get`], for [`View::get_many`](crate::tables::View::get_many).
-    #[track_caller]
     pub fn get_many(&self, table: &str, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Vec<u8>>>, Error> {
         self.read_once(|tx| tx.get_many(table, keys))
     }
 
     /// As [`Tables::get`], for [`View::get_as`](crate::tables::View::get_as).
-    #[track_caller]
     pub fn get_as<T: FromStr>(&self, table: &str, key: impl AsRef<[u8]>) -> Result<Option<T>, Error> {
         self.read_once(|tx| tx.get_as(table, &key))
     }
 
     /// As [`Tables::get`], for [`View::get_many_as`](crate::tables::View::get_many_as).
-    #[track_caller]
     pub fn get_many_as<T: FromStr>(&self, table: &str, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<T>>, Error> {
         self.read_once(|tx| tx.get_many_as(table, keys))
     }
 
     /// As [`Tables::get`], for [`View::counter`](crate::tables::View::counter).
-    #[track_caller]
     pub fn counter(&self, table: &str, key: impl AsRef<[u8]>) -> Result<i64, Error> {
         self.read_once(|tx| tx.counter(table, &key))
     }
 
     /// As [`Tables::get`], for [`View::counters`](crate::tables::View::counters).
-    #[track_caller]
     pub fn counters(&self, table: &str, keys: &[impl AsRef<[u8]>]) -> Result<Vec<i64>, Error> {
         self.read_once(|tx| tx.counters(table, keys))
     }
 
     /// As [`Tables::get`], for [`View::read`](crate::tables::View::read).
-    #[track_caller]
     pub fn read<R: Reads>(&self, reads: R) -> Result<R::Output, Error> {
         self.read_once(|tx| tx.read(&reads))
     }
 
     /// All selected entries, from one snapshot. For more than fit into memory, scan a [snapshot](Tables::snapshot).
-    #[track_caller]
     pub fn scan(&self, selection: &Selection) -> Result<Vec<Entry>, Error> {
         self.read(Read::scan(selection))
     }
 
     /// As [`Tables::get`], for [`View::keys`](crate::tables::View::keys).
-    #[track_caller]
     pub fn keys(&self, selection: &Selection) -> Result<Vec<Vec<u8>>, Error> {
         self.read(Read::keys(selection))
     }
 
     /// As [`Tables::get`], for [`View::count`](crate::tables::View::count).
-    #[track_caller]
     pub fn count(&self, selection: &Selection) -> Result<u64, Error> {
         self.read(Read::count(selection))
     }
 
     /// As [`Tables::get`], for [`View::page`](crate::tables::View::page).
-    #[track_caller]
     pub fn page(&self, selection: &Selection, cursor: Option<&str>) -> Result<Page, Error> {
         self.read(Read::page(selection, cursor))
     }
 
-    #[track_caller]
     pub(super) fn read_once<T>(&self, read: impl FnMut(&Tx) -> Result<T, Error>) -> Result<T, Error> {
-        self.warn_if_nested();
+        self.refuse_nesting()?;
         let begin = Begin { is_once: true, ..Begin::default() };
         self.retry(begin, Budget::new(ATTEMPTS_DEFAULT, self.deadline), None, read).map(|(value, _)| value)
     }
 }
 
-/// Writes that commit at once, as a [`Tables::run`] does. Inside the function of a transaction they fail with
-/// [`Error::InvalidCall`], unless the client is [independent](Tables::independent).
+/// Writes that commit at once, as a [`Tables::run`] does.
 impl Tables {
     /// [`Tx::put`] in a transaction of its own.
     #[track_caller]
     pub fn put(&self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
-        self.write_once(|tx| tx.put(table, &key, &value))
+        self.write_plain(Write::Put(table, key.as_ref(), value.as_ref()))
     }
 
     /// [`Tx::put_expiring`] in a transaction of its own.
@@ -123,19 +110,21 @@ impl Tables {
         value: impl AsRef<[u8]>,
         time_to_live: Duration,
     ) -> Result<(), Error> {
-        self.write_once(|tx| tx.put_expiring(table, &key, &value, time_to_live))
+        let timing = Timing::ExpiresAfter(time_to_live_ms(time_to_live)?);
+        let encode = |bytes: &mut Vec<u8>| Write::put_timed(table, key.as_ref(), value.as_ref(), timing, bytes);
+        self.write_once(self.claim_of_write(encode), |tx| tx.put_expiring(table, &key, &value, time_to_live))
     }
 
     /// [`Tx::delete`] in a transaction of its own.
     #[track_caller]
     pub fn delete(&self, table: &str, key: impl AsRef<[u8]>) -> Result<(), Error> {
-        self.write_once(|tx| tx.delete(table, &key))
+        self.write_plain(Write::Delete(table, key.as_ref()))
     }
 
     /// [`Tx::add`] in a transaction of its own.
     #[track_caller]
     pub fn add(&self, table: &str, key: impl AsRef<[u8]>, amount: i64) -> Result<(), Error> {
-        self.write_once(|tx| tx.add(table, &key, amount))
+        self.write_plain(Write::Add(table, key.as_ref(), amount))
     }
 
     /// Creates a table, and returns false if the table exists with this kind already.
@@ -168,17 +157,34 @@ impl Tables {
                 "a change of a whole table cannot have an idempotency key: use a client without a key",
             ));
         }
-        self.write_once(|tx| tx.attempt().lock()?.manage(Manage { table, action }))
+        self.write_once(None, |tx| tx.attempt().lock()?.manage(Manage { table, action }))
     }
 
     #[track_caller]
-    pub(super) fn write_once<T>(&self, write: impl FnMut(&Tx) -> Result<T, Error>) -> Result<T, Error> {
-        if self.is_nested() {
+    fn write_plain(&self, write: Write<'_>) -> Result<(), Error> {
+        self.write_once(self.claim_of_write(|bytes| write.put(bytes)), |tx| tx.write(write))
+    }
+
+    /// The claim of the client's idempotency key, if it has one. `encode` appends the bytes that all clients hash for the write.
+    pub(super) fn claim_of_write(&self, encode: impl FnOnce(&mut Vec<u8>)) -> Option<Claim<'_>> {
+        let key = self.idempotency_key.as_deref()?;
+        let mut encoded = Vec::new();
+        encode(&mut encoded);
+        Some(Claim { key, fingerprint: Some(Fingerprint::of_write(&encoded)), result: &[] })
+    }
+
+    #[track_caller]
+    pub(super) fn write_once<T>(
+        &self,
+        claim: Option<Claim<'_>>,
+        write: impl FnMut(&Tx) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        debug_assert_eq!(claim.map(|claim| claim.key), self.idempotency_key.as_deref());
+        if self.fingerprint.is_some() {
             return Err(Error::InvalidCall(
-                "this call would commit by itself inside the function of a transaction: use the transaction's own \
-                 call, make the call outside the function, or use Tables::independent",
+                "a single write is its own fingerprint: leave out Tables::with_fingerprint",
             ));
         }
-        self.run(write)
+        self.run_and_commit(RunOptions::default(), claim, false, write).map(|(done, _)| done.value)
     }
 }

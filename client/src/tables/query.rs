@@ -43,17 +43,10 @@ impl Part {
             }
             Part::Page(selection, cursor) => {
                 check_size("a cursor", cursor.len(), CURSOR_BYTES_MAX)?;
-                selection.check_for_read()
+                selection.check()
             }
-            Part::Delete(selection) if !selection.has_bounds() => Err(Error::InvalidCall(
-                "delete_range needs a prefix, a start or an end: to delete every key, use Tables::empty_table, or give \
-                 an empty prefix",
-            )),
-            Part::Delete(selection) if selection.has_bound_outside_prefix() => Err(Error::InvalidCall(
-                "the start or the end of delete_range lacks its prefix: give whole keys, or leave the prefix out",
-            )),
-            Part::Delete(selection) => selection.check_sizes(),
-            Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) => selection.check_for_read(),
+            Part::Delete(selection) => selection.check_for_delete(),
+            Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) => selection.check(),
         }
     }
 }

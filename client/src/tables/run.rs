@@ -1,10 +1,8 @@
 //! Running a function in a transaction, again and again until it commits or a limit is reached.
 
 use std::any::type_name_of_val;
-use std::collections::BTreeSet;
 use std::hash::BuildHasher;
 use std::panic::Location;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,6 +10,7 @@ use rustc_hash::FxBuildHasher;
 use seriatim_types::feed::FeedPosition;
 use seriatim_types::{CommitNumber, Isolation, WritePointer, nesting};
 use seriatim_wire::tables::Begin;
+use seriatim_wire::tables::extended::{Claim, Fingerprint};
 
 use crate::error::Error;
 use crate::tables::attempt::{Attempt, CommitPlan, timeout_ms};
@@ -20,12 +19,11 @@ use crate::tables::database::Tables;
 use crate::tables::trace::{AttemptOutcome, AttemptReport, Tracer};
 use crate::tables::tx::{Tx, View};
 use crate::util::panic::caught;
-use crate::util::warning::warn;
 
 /// Options of [`Tables::run_with`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunOptions {
-    /// Default [`Isolation::Snapshot`]. [`Isolation::Serializable`] also checks the reads at the commit.
+    /// Default [`Isolation::Serializable`]. With [`Isolation::Snapshot`], the commit does not check the reads.
     pub isolation: Isolation,
     /// The time limit of each attempt. Default 30 s, at most 24 h.
     pub timeout: Option<Duration>,
@@ -35,7 +33,7 @@ pub struct RunOptions {
 
 impl Default for RunOptions {
     fn default() -> RunOptions {
-        RunOptions { isolation: Isolation::Snapshot, timeout: None, attempts_max: ATTEMPTS_DEFAULT }
+        RunOptions { isolation: Isolation::Serializable, timeout: None, attempts_max: ATTEMPTS_DEFAULT }
     }
 }
 
@@ -95,7 +93,7 @@ impl Tables {
     /// After a conflict or a transient failure, the closure **runs again** on a new snapshot, at most 32 times in all. So
     /// it should have no effects outside `tx`. If it fails or panics, the transaction is aborted.
     ///
-    /// A run inside the closure of another run reads and commits by itself, and prints a warning unless its client is
+    /// Inside the closure, the calls of all clients of this database fail with [`Error::InvalidCall`], unless the client is
     /// [independent](Tables::independent).
     ///
     /// # Errors
@@ -115,7 +113,7 @@ impl Tables {
         options: RunOptions,
         closure: impl FnMut(&Tx) -> Result<T, E>,
     ) -> Result<Done<T>, E> {
-        self.run_and_commit(options, false, closure).map(|(done, _)| done)
+        self.run_and_commit(options, self.claim_of_run()?, false, closure).map(|(done, _)| done)
     }
 
     /// As [`Tables::run`], and also returns the commit's position in the feed.
@@ -131,24 +129,41 @@ impl Tables {
         options: RunOptions,
         closure: impl FnMut(&Tx) -> Result<T, E>,
     ) -> Result<Receipt<T>, E> {
-        let (Done { value, tx, attempts, .. }, position) = self.run_and_commit(options, true, closure)?;
+        let (Done { value, tx, attempts, .. }, position) =
+            self.run_and_commit(options, self.claim_of_run()?, true, closure)?;
         Ok(Receipt { value, position, tx, attempts })
     }
 
+    /// Whether the client has an option that a consumer or a worker would have to ignore.
+    pub(super) fn has_options_of_one_run(&self) -> bool {
+        self.idempotency_key.is_some() || self.fingerprint.is_some() || self.deadline.is_some()
+    }
+
+    fn claim_of_run(&self) -> Result<Option<Claim<'_>>, Error> {
+        if self.fingerprint.is_some() && self.idempotency_key.is_none() {
+            return Err(Error::InvalidCall(
+                "a fingerprint belongs to an idempotency key, and this run has none: use Tables::with_idempotency_key",
+            ));
+        }
+        let fingerprint = Some(self.fingerprint.unwrap_or(Fingerprint::AnyRun));
+        Ok(self.idempotency_key.as_deref().map(|key| Claim { key, fingerprint, result: &[] }))
+    }
+
     #[track_caller]
-    fn run_and_commit<T, E: From<Error>>(
+    pub(super) fn run_and_commit<T, E: From<Error>>(
         &self,
         options: RunOptions,
+        claim: Option<Claim<'_>>,
         wants_position: bool,
         mut closure: impl FnMut(&Tx) -> Result<T, E>,
     ) -> Result<(Done<T>, Option<FeedPosition>), E> {
-        self.warn_if_nested();
+        self.refuse_nesting()?;
         let (begin, budget) = (options.begin(site_of(&closure)), Budget::new(options.attempts_max, self.deadline));
         let mut attempts = 0;
         let attempt = |tx: &Tx| -> Result<_, E> {
             attempts += 1;
-            if let Some(key) = &self.idempotency_key {
-                tx.attempt().lock()?.claim(key, &[])?;
+            if let Some(claim) = claim {
+                tx.attempt().lock()?.claim(claim)?;
             }
             let value = nesting::inside(self.database, || closure(tx))?;
             let commit = tx.attempt().lock()?.commit(CommitPlan { is_retry: attempts > 1, wants_position })?;
@@ -159,17 +174,17 @@ impl Tables {
         Ok((done, position))
     }
 
-    /// Called before a run or a read, which is a transaction of its own.
-    #[track_caller]
-    pub(super) fn warn_if_nested(&self) {
-        if self.is_nested() {
-            warn_of_nested_call(Location::caller());
+    /// Refuses a call inside the function of a transaction, unless the caller has consented. What the call reads would cause
+    /// no conflict there, and what it writes would stay if that transaction fails.
+    pub(super) fn refuse_nesting(&self) -> Result<(), Error> {
+        if !self.is_independent && nesting::is_inside(self.database) {
+            return Err(Error::InvalidCall(
+                "this call of the client is inside the function of a transaction, and would not be part of that \
+                 transaction: use the transaction's own call, make the call outside the function, or use \
+                 Tables::independent",
+            ));
         }
-    }
-
-    /// Whether a call of this client would read or commit by itself inside another transaction, without the caller's consent.
-    pub(super) fn is_nested(&self) -> bool {
-        !self.is_independent && nesting::is_inside(self.database)
+        Ok(())
     }
 
     /// Repeats `work` in new transactions, and returns its value with the last one. The transaction's own failure decides,
@@ -221,19 +236,5 @@ impl Tables {
                 Err(error) => std::thread::sleep(pause?.ok_or(error)?),
             }
         }
-    }
-}
-
-/// Warns once for each `place`.
-#[cold]
-fn warn_of_nested_call(place: &'static Location<'static>) {
-    static WARNED: Mutex<BTreeSet<&Location<'static>>> = Mutex::new(BTreeSet::new());
-    // In a forked process the lock may be held for ever. A warning that is left out comes with the next such call.
-    if WARNED.try_lock().is_ok_and(|mut places| places.insert(place)) {
-        warn(format_args!(
-            "the call at {place} is inside the function of a transaction, but not part of that \
-             transaction, so a change of what it reads causes no conflict there, and what it writes commits by itself, \
-             again in each attempt: pass the outer transaction on, or use Tables::independent"
-        ));
     }
 }

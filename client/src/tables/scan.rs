@@ -1,16 +1,20 @@
 //! Scans, which read a range page by page, and their entries.
+//!
+//! A scan fails at a row that its transaction has written since the scan was created. With the new row, a loop that moves
+//! rows ahead would handle them again. With the old row, the loop would overwrite its own update.
 
 use std::any::type_name;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::iter::FusedIterator;
 use std::str::FromStr;
 
+use seriatim_types::text::quote;
 use seriatim_types::tuple::{self, Pack, Unpack};
 use seriatim_wire::tables::extended::Timing;
 use seriatim_wire::tables::extended::{self, Answer, Extension, Part, PartResult};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Action, ITEMS_MAX, Write, Writes};
+use seriatim_wire::tables::{Action, Failure, FailureKind, ITEMS_MAX, Write, Writes};
 
 use crate::connection::table_calls::other_reply;
 use crate::error::Error;
@@ -56,7 +60,11 @@ pub(super) fn parse<T: FromStr>(key: &[u8], text: &[u8]) -> Result<T, Error> {
     parsed.ok_or_else(|| Error::WrongType { key: key.to_vec(), expected: type_name::<T>() })
 }
 
-/// The entries of a range of keys. Each step shows the transaction's writes so far. After an error it ends.
+/// The entries of a range of keys. After an error it ends.
+///
+/// It shows the writes that its transaction has made before, and skips the keys that are deleted meanwhile. If it reaches a
+/// key that was written meanwhile, it fails with [`FailureKind::Invalid`], and so does the transaction. So collect the entries
+/// before a loop that writes ahead.
 #[must_use = "a scan reads nothing until it is iterated"]
 pub struct Scan<'a> {
     attempt: &'a Attempt,
@@ -64,9 +72,29 @@ pub struct Scan<'a> {
     ahead: Selection,
     left: usize,
     page: Page,
-    /// The bytes of the transaction's writes, and the number of its deleted ranges, that the page takes into account.
-    seen_write_bytes: usize,
-    seen_range_deletes: u64,
+    /// The transaction's changes that precede the scan, and those that the scan has looked at.
+    created_after: Changes,
+    seen: Changes,
+    /// The keys ahead that were written since the scan was created.
+    written_ahead: BTreeSet<Vec<u8>>,
+}
+
+/// How far a transaction has got with each kind of change.
+#[derive(Clone, Copy, Default)]
+struct Changes {
+    write_bytes: usize,
+    range_deletes: u64,
+    retried_jobs: usize,
+}
+
+impl Changes {
+    fn of(state: &State) -> Changes {
+        Changes {
+            write_bytes: state.writes.len(),
+            range_deletes: state.range_deletes,
+            retried_jobs: state.retried_queues.len(),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -78,33 +106,48 @@ struct Page {
 
 impl<'a> Scan<'a> {
     pub(super) fn new(attempt: &'a Attempt, table: &str) -> Self {
-        let (page, seen_write_bytes, seen_range_deletes) = Default::default();
-        Scan { attempt, ahead: Selection::table(table), left: usize::MAX, page, seen_write_bytes, seen_range_deletes }
+        // If the transaction has failed, the first step reports that.
+        let seen = attempt.lock().map(|state| Changes::of(&state)).unwrap_or_default();
+        let (page, written_ahead) = Default::default();
+        Scan {
+            attempt,
+            ahead: Selection::table(table),
+            left: usize::MAX,
+            page,
+            created_after: seen,
+            seen,
+            written_ahead,
+        }
+    }
+
+    /// The scan of another range, to which the earlier steps say nothing.
+    fn with(self, change: impl FnOnce(Selection) -> Selection) -> Self {
+        Scan { ahead: change(self.ahead), page: Page::default(), seen: self.created_after, ..self }
     }
 
     /// Only the keys that start with these bytes. For tuples, use [`Scan::tuple_prefix`].
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
-        Scan { ahead: self.ahead.prefix(prefix), page: Page::default(), ..self }
+        self.with(|ahead| ahead.prefix(prefix))
     }
 
     /// Only the keys that are [tuples](crate::tuple) and start with these elements.
     pub fn tuple_prefix(self, prefix: impl Pack) -> Self {
-        Scan { ahead: self.ahead.tuple_prefix(prefix), page: Page::default(), ..self }
+        self.with(|ahead| ahead.tuple_prefix(prefix))
     }
 
     /// Only this key and the greater ones, in either order.
     pub fn start(self, key: impl AsRef<[u8]>) -> Self {
-        Scan { ahead: self.ahead.start(key), page: Page::default(), ..self }
+        self.with(|ahead| ahead.start(key))
     }
 
     /// Only the keys that are less than this one, in either order.
     pub fn end(self, key: impl AsRef<[u8]>) -> Self {
-        Scan { ahead: self.ahead.end(key), page: Page::default(), ..self }
+        self.with(|ahead| ahead.end(key))
     }
 
     /// In descending order.
     pub fn reverse(self) -> Self {
-        Scan { ahead: self.ahead.reverse(), page: Page::default(), ..self }
+        self.with(Selection::reverse)
     }
 
     /// At most `count` entries. Unlike `take`, it keeps the server from reading more.
@@ -112,29 +155,43 @@ impl<'a> Scan<'a> {
         Scan { left: count, ..self }
     }
 
-    fn is_ahead(&self, write: Write<'_>) -> bool {
-        match write {
-            Write::Put(table, key, _)
-            | Write::Delete(table, key)
-            | Write::Add(table, key, _)
-            | Write::Set(table, key, _) => self.ahead.contains(table, key),
-            Write::Emit(..) => false,
+    /// Looks at the transaction's changes since the last step. Returns whether they include a new job in the table, whose
+    /// key the server chooses, and which may therefore lie anywhere.
+    fn note_changes(&mut self, state: &State) -> bool {
+        let table = self.ahead.table_name();
+        let mut has_new_job = state.retried_queues[self.seen.retried_jobs..].iter().any(|queue| queue == table);
+        let mut is_page_outdated = state.range_deletes != self.seen.range_deletes;
+        for (write, timing) in Writes(&state.writes[self.seen.write_bytes..]).with_timings() {
+            match write {
+                _ if matches!(timing, Some(Timing::DueAfter(_))) => has_new_job |= write.table() == Some(table),
+                Write::Put(name, key, _) | Write::Add(name, key, _) | Write::Set(name, key, _)
+                    if self.ahead.contains(name, key) =>
+                {
+                    self.written_ahead.insert(key.to_vec());
+                    is_page_outdated = true;
+                }
+                Write::Delete(name, key) => is_page_outdated |= self.ahead.contains(name, key),
+                _ => {}
+            }
         }
+        self.seen = Changes::of(state);
+        if is_page_outdated {
+            self.page = Page::default();
+        }
+        has_new_job
     }
 
-    /// Whether the transaction may have changed a key of the page since the last step.
-    fn is_page_outdated(&self, state: &State) -> bool {
-        let changes_page = |(write, timing): (Write<'_>, _)| match timing {
-            // The server chooses the key of a job.
-            Some(Timing::DueAfter(_)) => write.table() == Some(self.ahead.table_name()),
-            _ => self.is_ahead(write),
-        };
-        state.range_deletes != self.seen_range_deletes
-            || Writes(&state.writes[self.seen_write_bytes..]).with_timings().any(changes_page)
+    /// The loop has done only a part of its work, so the transaction must not commit even if the function drops the error.
+    #[cold]
+    fn refuse(&self, state: &mut State, problem: &str) -> Error {
+        let table = quote(self.ahead.table_name());
+        let message =
+            format!("the scan of table {table} {problem}: read the scan's entries into a list before the loop writes");
+        state.give_up(Failure::new(FailureKind::Invalid, message))
     }
 
     fn fetch_page(&self, state: &mut State) -> Result<Page, Error> {
-        self.ahead.check_for_read()?;
+        self.ahead.check()?;
         let asked = (4 * self.page.asked).clamp(FIRST_PAGE_ENTRIES, ITEMS_MAX);
         let range = self.ahead.range(asked.min(self.left));
         if !self.ahead.is_reverse {
@@ -150,15 +207,16 @@ impl<'a> Scan<'a> {
 
     fn advance(&mut self) -> Result<Option<Entry>, Error> {
         let mut state = self.attempt.lock()?;
-        if self.page.asked > 0 && self.is_page_outdated(&state) {
-            self.page = Page::default();
+        if self.note_changes(&state) {
+            return Err(self.refuse(&mut state, "may reach a job that its transaction added after the scan began"));
         }
-        self.seen_write_bytes = state.writes.len();
-        self.seen_range_deletes = state.range_deletes;
         if self.page.entries.is_empty() && !self.page.is_last {
             self.page = self.fetch_page(&mut state)?;
         }
         let Some((key, value)) = self.page.entries.pop_front() else { return Ok(None) };
+        if self.written_ahead.contains(&key) {
+            return Err(self.refuse(&mut state, "has reached a row that its transaction wrote after the scan began"));
+        }
         self.ahead.pass(&key);
         Ok(Some(Entry { key, value }))
     }

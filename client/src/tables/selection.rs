@@ -1,9 +1,5 @@
 //! A range of a table's keys, as the calls for ranges take it.
 
-use std::collections::BTreeSet;
-use std::sync::Mutex;
-
-use seriatim_types::text::quote;
 use seriatim_types::tuple::{self, Pack};
 
 use seriatim_wire::tables::Range;
@@ -11,11 +7,10 @@ use seriatim_wire::tables::Range;
 use crate::error::Error;
 use crate::tables::attempt::KEY_BYTES_MAX;
 use crate::tables::attempt::check_keys;
-use crate::util::warning::warn;
-
-const WARNED_TABLES_MAX: usize = 1000;
 
 /// Some keys of a table, and their order: `Selection::table("comments").tuple_prefix(("article", 7)).reverse().limit(20)`.
+///
+/// The start and the end are whole keys. A call refuses a selection in which they do not begin with the prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Selection {
@@ -75,34 +70,33 @@ impl Selection {
         &self.table
     }
 
-    /// Whether the caller has given a prefix, a start or an end, even an empty one.
-    pub(super) fn has_bounds(&self) -> bool {
-        self.prefix.is_some() || self.start.is_some() || self.end.is_some()
-    }
-
-    /// Whether the start or the end does not begin with the prefix, as if it were relative to the prefix. An empty start is
-    /// the same as no start.
-    pub(super) fn has_bound_outside_prefix(&self) -> bool {
-        let prefix = self.prefix.as_deref().unwrap_or_default();
-        let start = self.start.iter().filter(|start| !start.is_empty());
-        start.chain(&self.end).any(|bound| !bound.starts_with(prefix))
-    }
-
-    /// Checks the selection of a read. A bound outside the prefix gets only a warning, once for each table, because a program
-    /// may intersect a prefix with a wider range on purpose.
-    pub(super) fn check_for_read(&self) -> Result<(), Error> {
-        static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-        self.check_sizes()?;
-        let is_new = |tables: &mut BTreeSet<_>| tables.len() < WARNED_TABLES_MAX && tables.insert(self.table.clone());
-        // In a forked process the lock may be held for ever. A warning that is left out comes with the next such read.
-        if self.has_bound_outside_prefix() && WARNED.try_lock().is_ok_and(|mut tables| is_new(&mut tables)) {
-            warn(format_args!(
-                "the start or the end of a range in table {} lacks its prefix, and so excludes none or all of the \
-                 prefix's keys: give whole keys, or leave the prefix out",
-                quote(&self.table)
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let [prefix, start, end] =
+            [&self.prefix, &self.start, &self.end].map(|bound| bound.as_deref().unwrap_or_default());
+        check_keys(&self.table, &[prefix, start, end])?;
+        // The caller has probably taken the bound for relative to the prefix, and would get none or all of the prefix's keys.
+        // An empty start is the same as no start.
+        if (!start.is_empty() && !start.starts_with(prefix)) || (self.end.is_some() && !end.starts_with(prefix)) {
+            return Err(Error::InvalidCall(
+                "the start or the end of the range lacks its prefix: give whole keys, or leave the prefix out",
             ));
         }
         Ok(())
+    }
+
+    /// An empty prefix or start, as from an empty form field, must not stand for a whole table.
+    pub(super) fn check_for_delete(&self) -> Result<(), Error> {
+        let problem = match &self.prefix {
+            Some(prefix) if prefix.is_empty() => {
+                "the prefix of delete_range is empty: to delete every key, use Tables::empty_table"
+            }
+            None if self.start.as_ref().is_none_or(Vec::is_empty) && self.end.is_none() => {
+                "delete_range needs a prefix, an end or a start that is not empty: to delete every key, use \
+                 Tables::empty_table"
+            }
+            _ => return self.check(),
+        };
+        Err(Error::InvalidCall(problem))
     }
 
     /// The range on the wire, where a `limit` of 0 stands for all keys.
@@ -115,11 +109,6 @@ impl Selection {
             end: self.end.as_deref().into_iter().chain(self.tuple_end.as_deref()).min(),
             limit: limit as u64,
         }
-    }
-
-    pub(super) fn check_sizes(&self) -> Result<(), Error> {
-        let bounds = [&self.prefix, &self.start, &self.end].map(|bound| bound.as_deref().unwrap_or_default());
-        check_keys(&self.table, &bounds)
     }
 
     pub(super) fn contains(&self, table: &str, key: &[u8]) -> bool {

@@ -126,8 +126,8 @@ impl Tx {
 
     /// Deletes the selected keys, and returns their number. Each key counts as a write of the transaction.
     ///
-    /// The selection must have a prefix, a start or an end. [`Tables::empty_table`](crate::tables::Tables::empty_table)
-    /// deletes a whole table of any size.
+    /// The selection must have a prefix, a start or an end, and an empty prefix is refused.
+    /// [`Tables::empty_table`](crate::tables::Tables::empty_table) deletes a whole table of any size.
     pub fn delete_range(&self, selection: &Selection) -> Result<u64, Error> {
         self.read(Read::delete(selection))
     }
@@ -160,7 +160,7 @@ impl Tx {
         self.write(Write::Emit(topic, payload.as_ref()))
     }
 
-    fn write(&self, write: Write<'_>) -> Result<(), Error> {
+    pub(super) fn write(&self, write: Write<'_>) -> Result<(), Error> {
         self.attempt().lock()?.write(write, None)
     }
 

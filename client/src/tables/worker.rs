@@ -184,6 +184,7 @@ impl Tables {
         options: &WorkOptions,
         abandons: bool,
     ) -> Result<Settings<'q>, Error> {
+        self.refuse_nesting()?;
         check_keys(queue, &[""])?;
         let WorkOptions { lease, attempts_max, idle, run, concurrency, time_limit, retry_pause } = *options;
         let problem = match NonZeroU64::new(whole_ms(lease)) {
@@ -192,12 +193,8 @@ impl Tables {
             Some(_) if time_limit == Some(Duration::ZERO) => {
                 "a time limit cannot be zero: choose a time that is longer than the slowest job"
             }
-            Some(_) if self.idempotency_key.is_some() || self.deadline.is_some() => {
-                "a worker has neither an idempotency key nor a deadline: use a client without them"
-            }
-            Some(_) if self.is_nested() => {
-                "a worker would commit by itself inside the function of a transaction: start it outside the function, \
-                 or use Tables::independent"
+            Some(_) if self.has_options_of_one_run() => {
+                "a worker has no idempotency key, fingerprint or deadline: use a client without them"
             }
             Some(lease_ms) => {
                 // On the wire, 0 stands for the default.

@@ -43,7 +43,7 @@ use crate::tasks::on_thread::on_thread;
 /// // Read what `tx.sees(version)?`, and write under `tx.write_pointer()` to a store that is registered.
 /// match tx.commit(&ChangeSet::of_writes([b"accounts/7".as_slice()])).await {
 ///     Ok(csn) => println!("committed as number {csn}"),
-///     Err(error) if error.outcome() == Outcome::NotCommitted => { /* remove the writes, then */ tx.abort().await?; }
+///     Err(error) if error.outcome() == Outcome::NotCommitted => { /* remove the writes, then */ tx.abort_after_rollback().await?; }
 ///     Err(error) => return Err(error),
 /// }
 /// # Ok(()) }
@@ -300,6 +300,15 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::abort`].
     pub async fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
+        self.invalidate(tx).await?;
+        self.status(tx).await
+    }
+
+    /// As [`Client::abort_after_rollback`].
+    ///
+    /// # Errors
+    /// As [`Client::abort_after_rollback`].
+    pub async fn abort_after_rollback(&self, tx: WritePointer) -> Result<Status, Error> {
         self.ask_about(Op::Abort, tx).await?.status()
     }
 

@@ -181,6 +181,18 @@ impl AsyncTx {
     /// # Errors
     /// As [`Tx::abort`].
     pub async fn abort(&self) -> Result<Status, Error> {
+        if self.tx.may_have_written() {
+            self.invalidate().await?;
+            return self.caller().ask(Call::Name(Op::Status, &[self.id()])).await?.status();
+        }
+        self.abort_after_rollback().await
+    }
+
+    /// As [`Tx::abort_after_rollback`].
+    ///
+    /// # Errors
+    /// As [`Tx::abort_after_rollback`].
+    pub async fn abort_after_rollback(&self) -> Result<Status, Error> {
         self.tx.check_process()?;
         let op = self.tx.start_abort();
         let _ = self.check_reads_at_end().await; // For `run`: afterwards the server could not tell.
@@ -196,7 +208,7 @@ impl AsyncTx {
     pub async fn invalidate(&self) -> Result<bool, Error> {
         self.tx.check_process()?;
         self.tx.leave();
-        let _ = self.check_reads_at_end().await; // As in `abort`.
+        let _ = self.check_reads_at_end().await; // As in `abort_after_rollback`.
         let ended = self.caller().ask(Call::Name(Op::Invalidate, &[self.id()])).await?.ended()?;
         self.tx.set_ended();
         Ok(ended)

@@ -35,6 +35,11 @@ impl Registrations {
         }
     }
 
+    /// Whether the program has registered a store of its own by name, itself or through a participant.
+    pub fn has_named_store(&self) -> bool {
+        self.asked.keys().any(|name| self.is_own_store(name) && name.as_str() != UNREGISTERED_PARTICIPANTS)
+    }
+
     /// A database of `seriatim-kv` on the same client says nothing about the stores of participants.
     fn is_own_store(&self, name: &StoreName) -> bool {
         name.bookmark_text().is_none()

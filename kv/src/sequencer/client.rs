@@ -72,7 +72,7 @@ impl Coordinator for Client {
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        Ok(Client::abort(self, tx)?)
+        Ok(Client::abort_after_rollback(self, tx)?)
     }
 
     fn abandon(&self, tx: WritePointer) {

@@ -79,7 +79,7 @@ impl Coordinator for Embedded {
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        Ok(Embedded::abort(self, tx)?)
+        Ok(Embedded::abort_after_rollback(self, tx)?)
     }
 
     fn abandon(&self, tx: WritePointer) {

@@ -122,7 +122,7 @@ impl TransactionService for EmbeddedService {
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
-        self.sequencer.abort(tx).map_err(|error| convert(error, full))
+        self.sequencer.abort_after_rollback(tx).map_err(|error| convert(error, full))
     }
 
     fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {

@@ -137,7 +137,7 @@ fn commit_after_the_fence_is_waited_for_and_copied() {
         None => {
             let tx = *open.insert(sequencer.begin(&BeginOptions::default()).unwrap().first);
             store.put(&row, tx, Some(b"value")).unwrap();
-            sequencer.abort(earlier).unwrap();
+            sequencer.abort_after_rollback(earlier).unwrap();
         }
     };
     convert::convert(&site.open(), &OPTIONS, at_each_wait).unwrap();

@@ -194,7 +194,7 @@ impl System for Embedded {
     }
 
     fn abort(&self, tx: WritePointer) -> Status {
-        Embedded::abort(self, tx).expect("aborts")
+        Embedded::abort_after_rollback(self, tx).expect("aborts")
     }
 
     fn invalidate(&self, tx: WritePointer) -> bool {

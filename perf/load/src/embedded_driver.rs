@@ -304,7 +304,7 @@ impl<'w> Worker<'w> {
 
 /// Aborts a transaction. If the log has no capacity for that, the transaction is left to expire.
 fn abort(sequencer: &Embedded, tx: WritePointer) -> Result<(), Error> {
-    match sequencer.abort(tx) {
+    match sequencer.abort_after_rollback(tx) {
         Ok(_) | Err(EmbeddedError::Refused(_)) => Ok(()),
         Err(EmbeddedError::Failed(failure)) => Err(failure.into()),
     }

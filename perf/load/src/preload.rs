@@ -93,7 +93,7 @@ pub(crate) fn make_embedded(load: &Load, sequencer: &Embedded) -> Result<(), Err
     while invalid < choice.wanted {
         let (chosen, others) = choice.split(begin(&BEGIN, BLOCK)?, invalid);
         for tx in others {
-            let _: Status = sequencer.abort(tx).map_err(refused)?;
+            let _: Status = sequencer.abort_after_rollback(tx).map_err(refused)?;
         }
         for tx in &chosen {
             sequencer.invalidate(*tx).map_err(refused)?;

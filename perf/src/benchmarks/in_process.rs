@@ -85,7 +85,9 @@ impl<'s> Driver<'s> {
             self.transactions.clear();
             return match sequencer.commit(tx, own) {
                 Ok(_) => Ok(Vec::new()),
-                Err(EmbeddedError::Refused(error)) => sequencer.abort(tx).map(|_| vec![error]).map_err(refused),
+                Err(EmbeddedError::Refused(error)) => {
+                    sequencer.abort_after_rollback(tx).map(|_| vec![error]).map_err(refused)
+                }
                 Err(EmbeddedError::Failed(failure)) => Err(failure.into()),
             };
         }
@@ -95,7 +97,7 @@ impl<'s> Driver<'s> {
         for (tx, outcome) in zip(self.transactions.drain(..), outcomes) {
             if let Err(error) = outcome {
                 errors.push(error);
-                sequencer.abort(tx).map_err(refused)?;
+                sequencer.abort_after_rollback(tx).map_err(refused)?;
             }
         }
         Ok(errors)
@@ -299,7 +301,7 @@ pub(super) fn too_old(pass: &mut Pass<'_>) -> Result<(), Error> {
             too_old += driver.commit()?.iter().filter(|error| matches!(error, CommitError::TooOld { .. })).count();
         }
         for (tx, _) in old {
-            sequencer.abort(tx).map_err(refused)?;
+            sequencer.abort_after_rollback(tx).map_err(refused)?;
         }
         Ok(Round { baseline: TOO_OLD_MAX, product: too_old as f64 / tried as f64 })
     })?;

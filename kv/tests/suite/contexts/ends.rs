@@ -116,6 +116,6 @@ fn withheld_pointer_allows_neither_commit_nor_abort() {
     wait_until("it expires", || client.status(tx.id()).unwrap() == Status::Invalid(InvalidCause::Expired));
     assert!(!client.snapshot().unwrap().is_visible(tx.write_pointer()).unwrap() && tx.write_pointer() != tx.id());
     assert!(matches!(tx.commit(&ChangeSet::default()), Err(Error::Commit(CommitError::Expired { .. }))));
-    assert_eq!(client.abort(tx.write_pointer()).unwrap(), Status::Invalid(InvalidCause::Expired));
-    assert_eq!(tx.abort().unwrap() == Status::Aborted, !wrote);
+    assert_eq!(client.abort_after_rollback(tx.write_pointer()).unwrap(), Status::Invalid(InvalidCause::Expired));
+    assert_eq!(tx.abort_after_rollback().unwrap() == Status::Aborted, !wrote);
 }

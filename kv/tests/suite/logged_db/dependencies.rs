@@ -60,7 +60,7 @@ impl Saved {
         wait_until("the rows are removed", || {
             // The visibility bound moves only while transactions end. A full store makes room once it has refused a step.
             let tx = self.bank.sequencer.begin(&BeginOptions::default()).unwrap().first;
-            self.bank.sequencer.abort(tx).unwrap();
+            self.bank.sequencer.abort_after_rollback(tx).unwrap();
             drop(db.catch_up());
             drop(db.collect_due());
             stores.iter().all(|store| version_count(*store) == 0)
@@ -189,7 +189,7 @@ fn old_transaction_of_a_copy_blocks_no_expiring_table() {
         old = Some(sequencer.begin(&BeginOptions { kind: Kind::Long, ..BeginOptions::default() }).unwrap().first);
         Ok(())
     });
-    saved.bank.sequencer.abort(old.unwrap()).unwrap();
+    saved.bank.sequencer.abort_after_rollback(old.unwrap()).unwrap();
     saved.bank.b.0.refuses_steps.store(true, Ordering::SeqCst);
     saved.await_removal_in(&[&saved.bank.a]);
     saved.bank.b.0.refuses_steps.store(false, Ordering::SeqCst);

@@ -163,7 +163,7 @@ fn commit_waits_for_the_staged_writes_that_fill_the_tail() {
         let small = scope.spawn(|| db.run_with(once(), |tx| tx.put(&db.table("t"), b"key", &[0; 30_000])).map(drop));
         // Each attempt to make room reads the store's headers.
         wait_until("the commit is refused again and again", || reads() > reads_before + 8 || small.is_finished());
-        bank.sequencer.abort(large).unwrap();
+        bank.sequencer.abort_after_rollback(large).unwrap();
         small.join().unwrap().unwrap();
     });
 }
@@ -182,7 +182,7 @@ fn two_staging_commits_do_not_wait_for_each_other() {
     let reads_before = reads();
     assert!(put_large().unwrap_err().is_retryable());
     assert!(reads() - reads_before < 8, "{} reads", reads() - reads_before);
-    bank.sequencer.abort(other).unwrap();
+    bank.sequencer.abort_after_rollback(other).unwrap();
     put_large().unwrap();
 }
 

@@ -96,7 +96,7 @@ fn wait_behind_holder(harness: &Harness, id: ChangeId, dies: bool) -> Result<Dur
     let asked = Instant::now();
     let next = waiter.begin_queued(options, Some("waiter"), id)?;
     let wait = asked.elapsed();
-    next.abort().and_then(|_| waiter.abort(stuck))?;
+    next.abort().and_then(|_| waiter.abort_after_rollback(stuck))?;
     Ok(wait)
 }
 

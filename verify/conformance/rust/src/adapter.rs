@@ -100,7 +100,9 @@ impl Adapter {
             "open_kv" => self.databases.put(&step.client, kv::open(step, connect(step, tasks)?.blocking)?),
             "close" if self.databases.take(&step.client).is_ok() => {}
             _ if let Ok(db) = self.databases.get(&step.client) => return kv::perform(db, step, &self.driver),
-            _ if let Ok(db) = self.tables.get(&step.client) => return tables::perform(&db, step, &self.driver),
+            _ if let Ok(db) = self.tables.get(&step.client) => {
+                return tables::perform(&db, step, &self.driver, &|name| self.tables.get(name));
+            }
             "chain" => self.chains.put(chain, (self.client(step)?.blocking, Next::default())),
             "end_chain" => drop(self.chains.take(chain)?),
             "begin" if step.chain.is_some() => return self.begin_in(chain, step),
@@ -127,6 +129,7 @@ impl Adapter {
             "commit" => return self.last(step, |tx| tx.commit(step, tasks)),
             "record" => self.last(step, |tx| tx.record(step))?,
             "abort" => self.last(step, |tx| tx.abort(tasks))?,
+            "abort_after_rollback" => self.last(step, |tx| tx.abort_after_rollback(tasks))?,
             "invalidate" => self.last(step, |tx| tx.invalidate(tasks))?,
             "end" => self.last(step, Transaction::end)?,
             "run" => self.run(step)?,
@@ -232,6 +235,7 @@ fn client_options(step: &Step) -> Result<ClientOptions, Failed> {
     }
     options.label = step.label.clone().unwrap_or_default();
     options.token = step.token.as_deref().map(Token::from);
+    options.trust_network = step.trust_network;
     if let Some(path) = &step.ca_file {
         let certificates = std::fs::read(path).map_err(Failed::invalid_argument)?;
         options.tls = Some(Tls::trusting(&certificates).map_err(Failed::invalid_argument)?);

@@ -150,6 +150,7 @@ fn of_table_failure(failure: &FailureKind) -> Value {
         FailureKind::Forbidden => kind("forbidden"),
         FailureKind::Unsupported => kind("unsupported"),
         FailureKind::Repeated(result) => json!({"kind": "already-committed", "result": bytes_text(result)}),
+        FailureKind::KeyReused => kind("idempotency-key-reused"),
         FailureKind::Feed(reason, position) => {
             let reason = match reason {
                 FeedReason::Gone => "gone",
@@ -205,6 +206,7 @@ fn of_cause(cause: &Cause) -> Value {
         Cause::Protocol(ProtocolError::PointerWentBack { .. } | ProtocolError::SnapshotWentBack { .. }) => {
             kind("went-back")
         }
+        Cause::TokenInPlainText => kind("untrusted"),
         Cause::Protocol(_) => kind("protocol"),
         _ => kind("unavailable"),
     }

@@ -19,8 +19,8 @@ pub fn perform(db: Db, step: &Step, driver: &Driver) -> Result<Value, Failed> {
     let db = step.label.as_deref().map(|label| db.with_label(label)).unwrap_or(db);
     match step.op.as_str() {
         "table_run" => {
-            let mut options =
-                RunOptions { isolation: step.isolation(), timeout_ms: step.lifetime_ms, ..RunOptions::default() };
+            let mut options = RunOptions { timeout_ms: step.lifetime_ms, ..RunOptions::default() };
+            options.isolation = step.isolation().unwrap_or(options.isolation);
             options.retry.attempts_max = step.attempts.unwrap_or(options.retry.attempts_max);
             db.run_with(options, |tx| operate(Source::Tx(tx), step, driver))?;
         }

@@ -27,6 +27,7 @@ pub struct Step {
     pub reply_timeout_ms: Option<u64>,
     pub token: Option<String>,
     pub ca_file: Option<String>,
+    pub trust_network: bool,
     pub r#async: bool,
 
     pub label: Option<String>,
@@ -55,7 +56,7 @@ pub struct Step {
     /// Names, or the path of a stores file.
     pub stores: Value,
 
-    pub serializable: bool,
+    pub serializable: Option<bool>,
     pub attempts: Option<u32>,
     pub table: String,
     pub keys: Vec<Key>,
@@ -80,6 +81,7 @@ pub struct Step {
     pub packed: Vec<String>,
     pub trace: bool,
     pub idempotency_key: Option<Key>,
+    pub fingerprint: Option<Key>,
     pub deadline_ms: Option<u64>,
     pub done: bool,
     pub r#do: Option<Box<Step>>,
@@ -96,6 +98,7 @@ pub struct Step {
     pub topics: Option<Vec<String>>,
     pub drops: bool,
     pub copy: Option<bool>,
+    pub pieces: bool,
     pub idle_ms: Option<u64>,
     pub batch: Option<u32>,
     pub rebuilds: Option<Vec<String>>,
@@ -125,8 +128,8 @@ impl Step {
         self.timeout_ms.map(Duration::from_millis)
     }
 
-    pub fn isolation(&self) -> Isolation {
-        if self.serializable { Isolation::Serializable } else { Isolation::Snapshot }
+    pub fn isolation(&self) -> Option<Isolation> {
+        self.serializable.map(|is_asked| if is_asked { Isolation::Serializable } else { Isolation::Snapshot })
     }
 
     pub fn repeated_value(&self) -> Vec<u8> {

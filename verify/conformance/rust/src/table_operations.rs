@@ -130,7 +130,7 @@ pub fn in_view<'v>(view: &'v View, scan: &mut Option<Scan<'v>>, op: &Step) -> Re
     }
 }
 
-pub fn in_transaction<'t>(db: &Tables, tx: &'t Tx, scan: &mut Option<Scan<'t>>, op: &Step) -> Result<Value, Failed> {
+pub fn in_transaction<'t>(tx: &'t Tx, scan: &mut Option<Scan<'t>>, op: &Step) -> Result<Value, Failed> {
     let amount = || op.amount.parse().map_err(Failed::invalid_argument);
     match op.op.as_str() {
         "put" if let Some(time) = time_to_live(op)? => {
@@ -146,13 +146,23 @@ pub fn in_transaction<'t>(db: &Tables, tx: &'t Tx, scan: &mut Option<Scan<'t>>, 
         "retry_job" => return Ok(json!({"found": tx.retry_job(&op.table, op.job_id())?})),
         "set_result" => tx.set_result(&op.value),
         "delete_range" => return Ok(json!({"count": tx.delete_range(&selection(op)?)?})),
-        "nested" => match (with_options(db, op), op.call.as_str()) {
-            (db, "put") => db.put(&op.table, &op.key, &op.value),
-            (db, "run") => db.run(|inner| inner.put(&op.table, &op.key, &op.value)),
-            (db, "create_table") => db.create_table(&op.table, TableKind::Plain).map(drop),
-            (_, other) => return Err(Failed::unknown(other)),
-        },
         _ => return in_view(tx, scan, op),
+    }?;
+    Ok(json!({}))
+}
+
+/// Makes a call of the client inside the function of a transaction.
+pub fn nested(db: &Tables, op: &Step) -> Result<Value, Failed> {
+    let db = with_options(db, op);
+    match op.call.as_str() {
+        "put" => db.put(&op.table, &op.key, &op.value),
+        "get" => db.get(&op.table, &op.key).map(drop),
+        "count" => db.count(&Selection::table(&op.table)).map(drop),
+        "create_table" => db.create_table(&op.table, TableKind::Plain).map(drop),
+        "run" => db.run(|inner| inner.put(&op.table, &op.key, &op.value)),
+        "snapshot" => db.snapshot().map(drop),
+        "wait_for_change" => db.wait_for_change(&op.table, &op.key, None, Duration::MAX).map(drop),
+        other => return Err(Failed::unknown(other)),
     }?;
     Ok(json!({}))
 }
@@ -212,6 +222,7 @@ pub fn with_options(db: &Tables, step: &Step) -> Tables {
     let db = step.timeout().map(|timeout| db.with_request_timeout(timeout)).unwrap_or(db);
     let db = step.deadline_ms.map(|ms| db.with_deadline(Duration::from_millis(ms))).unwrap_or(db);
     let db = step.idempotency_key.as_ref().map(|key| db.with_idempotency_key(key)).unwrap_or(db);
+    let db = step.fingerprint.as_ref().map(|request| db.with_fingerprint(request)).unwrap_or(db);
     if step.independent { db.independent() } else { db }
 }
 

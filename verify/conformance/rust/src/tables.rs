@@ -60,15 +60,26 @@ fn attempt(report: &AttemptReport<'_>) -> Value {
     })
 }
 
-pub fn perform(opened: &Opened, step: &Step, driver: &Arc<Driver>) -> Result<Value, Failed> {
+/// `named` finds a client by its name.
+pub fn perform(
+    opened: &Opened,
+    step: &Step,
+    driver: &Arc<Driver>,
+    named: &(dyn Fn(&str) -> Result<Opened, Failed> + Sync),
+) -> Result<Value, Failed> {
     let db = with_options(&opened.db, step);
     let timeout = step.lifetime_ms.map(Duration::from_millis);
     let attempts_max = step.attempts.unwrap_or(RunOptions::default().attempts_max);
-    let options = RunOptions { isolation: step.isolation(), timeout, attempts_max };
+    let isolation = step.isolation().unwrap_or(RunOptions::default().isolation);
+    let options = RunOptions { isolation, timeout, attempts_max };
     let holder = step.holder.as_deref().map(StoreName::new).transpose().map_err(Failed::invalid_argument)?;
     let operate = |tx: &Tx, first: Value| {
         let mut scan = None;
-        driver.operate_with(step.number(), first, |op| table_operations::in_transaction(&opened.db, tx, &mut scan, op))
+        driver.operate_with(step.number(), first, |op| match op.op.as_str() {
+            "nested" if op.client.is_empty() => table_operations::nested(&opened.db, op),
+            "nested" => table_operations::nested(&named(&op.client)?.db, op),
+            _ => table_operations::in_transaction(tx, &mut scan, op),
+        })
     };
     match step.op.as_str() {
         "close" => {
@@ -165,6 +176,7 @@ fn filter(step: &Step) -> Result<Option<FeedFilter>, Failed> {
 fn consume_options(step: &Step) -> ConsumeOptions {
     let options = ConsumeOptions::default().rebuilds(step.rebuilds.iter().flatten());
     let options = if step.copy == Some(false) { options.without_copy() } else { options };
+    let options = if step.pieces { options.pieces() } else { options };
     let options = if let Some(batch) = step.batch { options.batch(batch) } else { options };
     match step.idle_ms {
         Some(ms) => options.until_idle(Duration::from_millis(ms)),

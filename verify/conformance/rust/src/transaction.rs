@@ -117,6 +117,16 @@ impl Transaction {
         Ok(())
     }
 
+    pub fn abort_after_rollback(&mut self, tasks: Tasks<'_>) -> Result<(), Failed> {
+        match &self.form {
+            Form::Blocking(tx) | Form::Chained(tx, _) => _ = tx.abort_after_rollback()?,
+            Form::Async(tx) => _ = tasks.run(tx.abort_after_rollback())??,
+            // A context has only the rollbacks of its participants.
+            Form::Context(..) | Form::Attempt(_) | Form::Snapshot(_) => self.abort(tasks)?,
+        }
+        Ok(())
+    }
+
     pub fn invalidate(&mut self, tasks: Tasks<'_>) -> Result<(), Failed> {
         match &mut self.form {
             Form::Blocking(tx) | Form::Chained(tx, _) => _ = tx.invalidate()?,
