@@ -168,6 +168,14 @@ fn open_transactions_survive_reopening() {
 }
 
 #[test]
+fn abort_hides_the_writes_until_a_rollback_is_promised() {
+    let (embedded, _) = Embedded::over(Box::new(MemoryStorage::new()), &small()).unwrap();
+    let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
+    assert!(matches!(embedded.abort(tx).unwrap(), Status::Invalid(_)));
+    assert_eq!(embedded.abort_after_rollback(tx).unwrap(), Status::Aborted);
+}
+
+#[test]
 fn statistics_and_hot_ids_reflect_the_workload() {
     let directory = tempfile::tempdir().unwrap();
     let (embedded, _) =
