@@ -389,11 +389,21 @@ impl Embedded {
         self.inner.shared.core.turn(commits)
     }
 
-    /// Ends a transaction whose writes were rolled back, and returns its final status. Waits until that is durable.
+    /// [Invalidates](Embedded::invalidate) a transaction, because a write may be left, and returns its final status.
     ///
     /// # Errors
     /// If the log failed or is full.
     pub fn abort(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
+        self.invalidate(tx)?;
+        self.settle(tx)
+    }
+
+    /// Aborts a transaction, and returns its final status. Waits until that is durable. You promise that no store holds any
+    /// of its writes: a write that is left looks committed to every later reader.
+    ///
+    /// # Errors
+    /// If the log failed or is full.
+    pub fn abort_after_rollback(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
         let shared = self.inner.shared.check_process()?;
         let due = match decide::abort(&shared.core, tx).transpose() {
             Some(due) => due,
