@@ -29,6 +29,7 @@ import { Op, type Reader, type Writer } from "./wire.js";
 
 const U32_MAX = 2 ** 32 - 1;
 const LEASE_STORES_MAX = 1024;
+const PARTIAL_BATCHES_MAX = 1 << 16;
 
 /**
  * Connects to a server, or to the leader of a cluster, and resolves once a server has answered.
@@ -44,6 +45,8 @@ export class Client {
   readonly #dispatcher: Dispatcher;
   readonly #runner: Runner;
   readonly #stores: Stores;
+  /** The latest batches of which a lease has returned only some of the unapplied parts, oldest first. */
+  readonly #partialBatches = new Set<bigint>();
 
   /** @internal */
   constructor(dispatcher: Dispatcher) {
@@ -99,7 +102,7 @@ export class Client {
   }
 
   /** The status of a transaction. Here and below, `pointer` is its `id`. */
-  status(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+  async status(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
     checkNames("client.status", options, CALL);
     return this.#askStatus(Op.status, pointer, options);
   }
@@ -115,9 +118,16 @@ export class Client {
     }
   }
 
-  /** Aborts a transaction and returns its final status. None of its writes may remain in any store. */
+  /** Ends a transaction and returns its final status. The client cannot tell whether a write is left, so the transaction becomes invalid. */
   async abort(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
     checkNames("client.abort", options, CALL);
+    await this.invalidate(pointer, options);
+    return await this.#askStatus(Op.status, pointer, options);
+  }
+
+  /** Aborts a transaction, also an invalid one, and returns its final status. You promise that no store has any of its writes. */
+  async abortAfterRollback(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    checkNames("client.abortAfterRollback", options, CALL);
     check.options(options);
     return abort(this.#dispatcher, check.u64("pointer", pointer), Infinity, options);
   }
@@ -176,7 +186,7 @@ export class Client {
       out.varint(count).varint(leaseMs);
       for (const name of names) out.text(name);
     };
-    return this.#ask(Op.leaseBatches, options, write, readBatches);
+    return this.#ask(Op.leaseBatches, options, write, (reader) => readBatches(reader, this.#notePartial));
   }
 
   /** Reports parts of a batch as durably applied. The last part commits the batch. */
@@ -184,6 +194,10 @@ export class Client {
     checkNames("client.batchApplied", options, BATCH_APPLIED);
     check.u64("pointer", pointer);
     check.options(options);
+    if (options.parts === undefined && this.#partialBatches.has(pointer)) {
+      const problem = `batch ${pointer} also has writes for a store that leaseBatches was not asked for, which would be lost`;
+      throw new InvalidArgumentError(`${problem}: pass { parts: batch.parts.map((part) => part.index) }`);
+    }
     let mask = options.parts === undefined ? 2n ** 64n - 1n : 0n;
     for (const index of check.array("parts", options.parts === undefined ? [] : options.parts)) {
       mask |= 1n << BigInt(check.integer("the index of a part", index, 63));
@@ -216,6 +230,13 @@ export class Client {
     return dispatcher
       .submit(new BeginCall(dispatcher, terms), options)
       .then((begun) => new Transaction(dispatcher, this.#stores, terms, begun));
+  };
+
+  readonly #notePartial = (pointer: bigint): void => {
+    const batches = this.#partialBatches;
+    batches.delete(pointer);
+    batches.add(pointer);
+    if (batches.size > PARTIAL_BATCHES_MAX) batches.delete(batches.values().next().value as bigint);
   };
 
   #ask<T>(op: number, options: CallOptions, write: (out: Writer) => void, read: (reader: Reader) => T): Promise<T> {

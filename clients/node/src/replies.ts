@@ -28,6 +28,8 @@ export interface Welcome {
   readonly snapshotAgeMs: number;
   readonly chains: boolean;
   readonly queues: boolean;
+  /** Whether a begin can promise that its stores are registered. */
+  readonly holds: boolean;
   readonly priorities: boolean;
   readonly tables: boolean;
   /** Whether readers can share a turn and a reservation. */
@@ -54,6 +56,7 @@ export function readWelcome(reader: Reader): Welcome {
     snapshotAgeMs,
     chains: (features & 1) !== 0,
     queues: (features & 2) !== 0,
+    holds: (features & 8) !== 0,
     priorities: (features & 16) !== 0,
     tables: (features & 64) !== 0,
     queuedReads: (features & 2048) !== 0,
@@ -226,18 +229,22 @@ export function readStoreResult(reader: Reader): void {
   if (tag !== 0) throw malformed(`the unknown store result ${tag}`);
 }
 
-export function readBatches(reader: Reader): Batch[] {
+/** @param notePartial Gets each batch that also has an unapplied part for a store that the request has not named. */
+export function readBatches(reader: Reader, notePartial: (pointer: bigint) => void): Batch[] {
   const batches: Batch[] = [];
   while (reader.remaining > 0) {
     const parts: BatchPart[] = [];
-    batches.push({ pointer: reader.u64(), version: reader.u64(), parts });
+    const pointer = reader.u64();
+    batches.push({ pointer, version: reader.u64(), parts });
     reader.varint(); // Time recorded.
     reader.varint(); // Failed attempts.
-    reader.skip(9); // Applied parts, and whether it is quarantined.
+    const applied = reader.u64();
+    reader.skip(1); // Whether it is quarantined.
     for (let index = 0, count = reader.u8(); index < count; index++) {
       const store = reader.text();
       const size = reader.varint();
       if (reader.flag()) parts.push({ index, store, writes: reader.bytes(size) });
+      else if (((applied >> BigInt(index)) & 1n) === 0n) notePartial(pointer);
     }
   }
   return batches;
