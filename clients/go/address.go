@@ -72,5 +72,11 @@ func isForeignToNames(r rune) bool {
 	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("._:%-", r)
 }
 
+// isLoopback takes an IP address with a port.
+func isLoopback(socket string) bool {
+	parsed, err := netip.ParseAddrPort(socket)
+	return err == nil && parsed.Addr().Unmap().IsLoopback()
+}
+
 func (a address) isName() bool { return a.socket == "" }
 func (a address) isUnix() bool { return a.host == "" }

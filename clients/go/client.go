@@ -60,6 +60,8 @@ func newClient(ctx context.Context, address string, options []Option, tables boo
 	settings, err := newSettings(options)
 	if err != nil {
 		return nil, err
+	} else if settings.observeAttempt != nil && !tables {
+		return nil, errorf(ErrInvalidArgument, "WithAttemptObserver is for tables: leave it out")
 	}
 	return startClient(ctx, given, settings, tables)
 }
@@ -151,9 +153,18 @@ func (c *Client) Settle(ctx context.Context, id uint64) (Status, error) {
 	return status, nil
 }
 
-// Abort ends a transaction of which no write remains in any store, and returns its final status. [StateCommitted] means that the
-// abort came too late. If [Tx.WritePointer] has withheld its pointer, the caller may have missed writes, and Abort only settles it.
+// Abort ends a transaction, and returns its final status. [StateCommitted] means that the abort came too late. The ID does not show
+// whether a write is left in a store, so the transaction becomes invalid.
 func (c *Client) Abort(ctx context.Context, id uint64) (Status, error) {
+	if _, err := c.Invalidate(ctx, id); err != nil {
+		return Status{}, err
+	}
+	return c.Settle(ctx, id)
+}
+
+// AbortAfterRollback is [Client.Abort] for a caller who has removed all writes of the transaction. A write that remains in a store
+// becomes visible. If [Tx.WritePointer] has withheld its pointer, the caller may have missed writes, and the call only settles it.
+func (c *Client) AbortAfterRollback(ctx context.Context, id uint64) (Status, error) {
 	if c.unremoved.contains(id) {
 		return c.Settle(ctx, id)
 	}

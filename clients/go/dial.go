@@ -11,6 +11,9 @@ import (
 	"time"
 )
 
+var errTokenInPlainText error = errorf(ErrUntrusted, "the token would cross the network in plain text: "+
+	"use TLS with WithCAFile or WithTLS, or pass WithTrustNetwork if nobody else can read that network")
+
 // A silence is the error of a server that did not answer in time.
 type silence string
 
@@ -25,6 +28,8 @@ func (c *Client) open(t turn, expected *SequencerID) (*conn, error) {
 	network := "tcp"
 	if t.target.isUnix() {
 		network = "unix"
+	} else if s := &c.settings; s.token() != "" && s.tls == nil && !s.trustsNetwork && !isLoopback(t.socket) {
+		return nil, errTokenInPlainText
 	}
 	socket, err := new(net.Dialer).DialContext(ctx, network, t.socket)
 	if failed := net.Error(nil); errors.As(err, &failed) && failed.Timeout() {

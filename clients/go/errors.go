@@ -32,6 +32,8 @@ var (
 	ErrUnsupported = finalKind("not supported")
 	// ErrAlreadyCommitted matches an [AlreadyCommittedError].
 	ErrAlreadyCommitted = finalKind("a transaction with this idempotency key has committed before")
+	// ErrIdempotencyKeyReused means that the [IdempotencyKey] has committed with another request. This request has had no effect.
+	ErrIdempotencyKeyReused = finalKind("the idempotency key is reused")
 	// ErrFeed matches a [FeedError].
 	ErrFeed = finalKind("the feed cannot go on")
 	// ErrUnknownOutcome matches an [UnknownOutcomeError].
@@ -44,7 +46,8 @@ var (
 	ErrCommitRefused = finalKind("commit refused")
 	// ErrStoreRefused means that a store is unregistered, reported a bound that was never issued, or is one too many.
 	ErrStoreRefused = finalKind("store request refused")
-	// ErrUntrusted means that the server's certificate has an untrusted issuer, names another host, or has expired.
+	// ErrUntrusted means that the server's certificate has an untrusted issuer, names another host, or has expired. It also
+	// means an address to which the client does not send its token without TLS: see [WithToken].
 	ErrUntrusted = finalKind("the server is not trusted")
 	// ErrUnauthorized matches the [ServerError] for a token that is missing, unknown, or lacks the required role.
 	ErrUnauthorized = finalKind("unauthorized")

@@ -6,12 +6,13 @@ import (
 )
 
 const (
-	protocolVersion = 1
-	featureChained  = 1
-	featureQueued   = 2
-	featurePriority = 16
-	featureTables   = 64
-	featureReads    = 2048
+	protocolVersion   = 1
+	featureChained    = 1
+	featureQueued     = 2
+	featureRegistered = 8
+	featurePriority   = 16
+	featureTables     = 64
+	featureReads      = 2048
 )
 
 // A SequencerID identifies a data directory, or a cluster, for its whole life.

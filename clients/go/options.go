@@ -31,6 +31,7 @@ type settings struct {
 	token          func() string // a function, so that no formatter can print it
 	tls            *tls.Config
 	roots          *x509.CertPool
+	trustsNetwork  bool
 	logger         *slog.Logger
 	observeAttempt func(context.Context, Attempt)
 	lookUp         func(ctx context.Context, host string) ([]net.IPAddr, error)
@@ -115,6 +116,7 @@ func WithSequencerID(id SequencerID) Option {
 }
 
 // WithToken authenticates the client. Surrounding white space and a byte-order mark are removed. No error shows the token.
+// Without TLS, the client sends it only to a loopback address or a Unix socket, and refuses any other address with [ErrUntrusted].
 func WithToken(token string) Option {
 	token = strings.TrimSpace(strings.TrimPrefix(token, "\ufeff"))
 	return func(s *settings) error {
@@ -131,8 +133,16 @@ func WithToken(token string) Option {
 	}
 }
 
+// WithTrustNetwork lets the client send its token without TLS to any address. Whoever can read the network can then use the token.
+func WithTrustNetwork() Option {
+	return func(s *settings) error {
+		s.trustsNetwork = true
+		return nil
+	}
+}
+
 // WithLogger sets where the client reports what it cannot return: a failed rollback in [Client.Run], a panic of an
-// observer, a [DB.Run] that commits inside another, and the failures that [DB.Work] outlasts. The default is [slog.Default].
+// observer, and the failures that [DB.Work] outlasts. The default is [slog.Default].
 func WithLogger(logger *slog.Logger) Option {
 	return func(s *settings) error {
 		s.logger = logger
@@ -145,14 +155,15 @@ type TxOption func(*txOptions) error
 
 type txOptions struct {
 	beginOptions
-	retries      int
-	serializable bool
+	retries    int
+	hasRetries bool
 
 	// Only for tables.
-	idempotencyKey string
-	independent    bool
-	wantsPosition  bool
-	isLoneRead     bool // see runState
+	serializable, snapshotIsolation bool // as asked for
+	claim                           claim
+	independent                     bool
+	wantsPosition                   bool
+	isLoneRead                      bool // see runState
 }
 
 // beginOptions is comparable: equal begins can share a request.
@@ -167,10 +178,10 @@ type beginOptions struct {
 
 func newTxOptions(options []TxOption) (txOptions, error) {
 	o, err := applyTxOptions(txOptions{retries: 10}, options)
-	if o.serializable {
-		err = errorf(ErrInvalidArgument, "Serializable is for tables: with stores of your own, declare the reads with Tx.Read")
-	} else if o.idempotencyKey != "" || o.independent {
-		err = errorf(ErrInvalidArgument, "IdempotencyKey and Independent are for tables: leave them out")
+	if o.serializable || o.snapshotIsolation {
+		err = errorf(ErrInvalidArgument, "Serializable and SnapshotIsolation are for tables: with stores of your own, declare reads with Tx.Read")
+	} else if o.claim != (claim{}) || o.independent {
+		err = errorf(ErrInvalidArgument, "IdempotencyKey, Fingerprint and Independent are for tables: leave them out")
 	}
 	return o, err
 }
@@ -178,6 +189,11 @@ func newTxOptions(options []TxOption) (txOptions, error) {
 func newTableOptions(options []TxOption) (txOptions, error) {
 	o, err := applyTxOptions(txOptions{retries: tableRetries}, options)
 	switch {
+	case err != nil:
+	case o.serializable && o.snapshotIsolation:
+		err = errorf(ErrInvalidArgument, "Serializable and SnapshotIsolation exclude each other: pass one of them")
+	case o.claim.kind == requestFingerprinted && o.claim.key == "":
+		err = errorf(ErrInvalidArgument, "Fingerprint has no effect without an idempotency key: pass IdempotencyKey too")
 	case o.long || o.deferred || o.detached || o.hasQueue:
 		err = errorf(ErrInvalidArgument, "Long, Deferred, Detached and Queue do not apply to tables")
 	case o.hasLifetime && (o.lifetime == 0 || o.lifetime > longLifetime):
@@ -189,8 +205,8 @@ func newTableOptions(options []TxOption) (txOptions, error) {
 // newOptionsWithoutKey is for a method of tables that has no use for an idempotency key.
 func newOptionsWithoutKey(method string, options []TxOption) (txOptions, error) {
 	o, err := newTableOptions(options)
-	if o.idempotencyKey != "" {
-		err = errorf(ErrInvalidArgument, "IdempotencyKey does not apply to %s: leave it out", method)
+	if o.claim != (claim{}) {
+		err = errorf(ErrInvalidArgument, "IdempotencyKey and Fingerprint do not apply to %s: leave them out", method)
 	}
 	return o, err
 }
@@ -233,6 +249,7 @@ func Lifetime(d time.Duration) TxOption {
 }
 
 // Serializable makes the commit of a [DB.Run] fail also if another transaction has changed what it has read or scanned.
+// That is the default.
 func Serializable() TxOption {
 	return func(o *txOptions) error {
 		o.serializable = true
@@ -240,23 +257,18 @@ func Serializable() TxOption {
 	}
 }
 
-// IdempotencyKey makes a [DB.Run] take effect once, although several processes may run it. If a transaction with this key has committed
-// in the last 24 hours, Run returns an [AlreadyCommittedError] without calling its function. A key has 1 to 255 bytes.
-func IdempotencyKey(key string) TxOption {
+// SnapshotIsolation checks only the keys that a [DB.Run] has written. That saves conflicts, but allows write skew: two transactions may
+// each decide on what they have read, and both commit although each has changed what the other has read.
+func SnapshotIsolation() TxOption {
 	return func(o *txOptions) error {
-		if err := checkPacked(key); err != nil {
-			return err
-		} else if key == "" || len(key) > idempotencyKeyBytesMax {
-			return errorf(ErrInvalidArgument, "an idempotency key must have 1 to %d bytes", idempotencyKeyBytesMax)
-		}
-		o.idempotencyKey = key
+		o.snapshotIsolation = true
 		return nil
 	}
 }
 
-// Independent declares that a transaction inside the function of another is meant to read and commit by itself: it stays if the outer
-// one fails, and runs again with each attempt of that. Without this option, such a [DB.Run] or [DB.Snapshot] logs a warning, and a write
-// such as [DB.Put] is refused.
+// Independent declares that a call of a [DB] inside the function of a transaction is meant to read and commit by itself: it stays if
+// the outer transaction fails, and runs again with each attempt of that. Any other call is refused there. For a call without options,
+// use [DB.Independent].
 func Independent() TxOption {
 	return func(o *txOptions) error {
 		o.independent = true
@@ -300,13 +312,13 @@ func QueueID(id uint64) TxOption {
 	}
 }
 
-// Retries sets how often a Run may run its function again. The default is 10, and 31 for [DB.Run]. Begin ignores it.
+// Retries sets how often a Run may run its function again. The default is 10, and 31 for [DB.Run]. Begin refuses it.
 func Retries(n int) TxOption {
 	return func(o *txOptions) error {
 		if n < 0 {
 			return errorf(ErrInvalidArgument, "the number of retries is negative")
 		}
-		o.retries = n
+		o.retries, o.hasRetries = n, true
 		return nil
 	}
 }

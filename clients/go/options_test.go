@@ -1,6 +1,7 @@
 package seriatim
 
 import (
+	"context"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/x509"
@@ -15,10 +16,11 @@ import (
 
 func TestBadArgumentsSendNothing(t *testing.T) {
 	f, client := fakeAndClient(t)
-	for _, option := range []Option{nil, WithTimeout(0), WithReplyTimeout(-1), WithSilenceTimeout(0), WithLabel("\xff")} {
+	observer := WithAttemptObserver(func(context.Context, Attempt) {})
+	for _, option := range []Option{nil, WithTimeout(0), WithReplyTimeout(-1), WithSilenceTimeout(0), WithLabel("\xff"), observer} {
 		is(t, errOf(Connect(ctx, f.address, option)), ErrInvalidArgument)
 	}
-	for _, option := range []TxOption{nil, Lifetime(-1), Retries(-1), Label("\xff")} {
+	for _, option := range []TxOption{nil, Lifetime(-1), Retries(-1), Retries(1), Label("\xff")} {
 		is(t, errOf(client.Begin(ctx, option)), ErrInvalidArgument)
 	}
 	tx := f.begin(client)
@@ -49,6 +51,21 @@ func TestTokensAreTrimmedAndNeverShown(t *testing.T) {
 		shown += err.Error()
 	}
 	equal(t, strings.Contains(shown, "secret"), false)
+}
+
+// The address 0.0.0.0 is no loopback address, and still leads to this machine.
+func TestATokenLeavesLoopbackOnlyOnATrustedNetwork(t *testing.T) {
+	f := newFake(t)
+	address := strings.Replace(f.address, "127.0.0.1", "0.0.0.0", 1)
+	_, err := Connect(ctx, address, WithToken("secret"))
+	is(t, err, ErrUntrusted)
+	mentions(t, err, "TLS", "WithTrustNetwork")
+	equal(t, f.accepted.Load(), 0)
+	connect(t, address, WithToken("secret"), WithTrustNetwork())
+	connect(t, address)
+	for socket, want := range map[string]bool{"127.8.0.1:1": true, "[::1]:1": true, "[::ffff:127.0.0.1]:1": true, "[::]:1": false} {
+		equal(t, isLoopback(socket), want)
+	}
 }
 
 func TestCAFiles(t *testing.T) {

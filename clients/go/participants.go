@@ -211,9 +211,12 @@ func (tx *Tx) leaveAs(ctx context.Context, op opcode) error {
 	return errors.Join(undo, end)
 }
 
-// Abort is [Tx.Rollback] for a caller who has removed the writes that no participant covers. It aborts the transaction unless a
-// flush or a rollback has failed. A write that remains in a store becomes visible.
-func (tx *Tx) Abort(ctx context.Context) error { return tx.leaveAs(ctx, opAbort) }
+// Abort is another name for [Tx.Rollback].
+func (tx *Tx) Abort(ctx context.Context) error { return tx.Rollback(ctx) }
+
+// AbortAfterRollback is [Tx.Rollback] for a caller who has removed the writes that no participant covers. It aborts the transaction
+// unless a flush or a rollback has failed. A write that remains in a store becomes visible.
+func (tx *Tx) AbortAfterRollback(ctx context.Context) error { return tx.leaveAs(ctx, opAbort) }
 
 // Invalidate is [Tx.Rollback] for a caller who cannot be sure that all writes are removed. It always makes the transaction invalid.
 func (tx *Tx) Invalidate(ctx context.Context) error { return tx.leaveAs(ctx, opInvalidate) }

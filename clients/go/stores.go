@@ -3,6 +3,7 @@ package seriatim
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,8 +21,9 @@ type moment struct {
 
 // registrations are the stores that a client has registered. Goroutines may register one name twice, which is harmless.
 type registrations struct {
-	asked     sync.Map // for each name, the moment before the latest request that succeeded
-	byProgram sync.Map // the names given to RegisterStore
+	asked     sync.Map    // for each name, the moment before the latest request that succeeded
+	byProgram sync.Map    // the names given to RegisterStore
+	hasNamed  atomic.Bool // one of the stores is not the placeholder, so begins have flagRegistered
 }
 
 // ensureStore registers the stores that a participant may write to, unless that has just been done.
@@ -59,6 +61,8 @@ type CleanBound struct {
 
 // RegisterStore makes the server keep invalid transactions until this store has cleaned them. Call it before the store's first
 // write. It returns false if the store was already registered.
+//
+// A client that has registered one store, here or through a [StoreNamer], must register every store that it writes to.
 func (c *Client) RegisterStore(ctx context.Context, name string) (isNew bool, err error) {
 	if isNew, err = c.register(ctx, name); err == nil {
 		c.stores.byProgram.Store(name, nil)
@@ -80,6 +84,9 @@ func (c *Client) register(ctx context.Context, name string) (isNew bool, err err
 	}
 	if err = d.endWith(err); err == nil {
 		c.stores.asked.Store(name, asked)
+		if name != placeholderStore {
+			c.stores.hasNamed.Store(true)
+		}
 	}
 	return isNew, err
 }

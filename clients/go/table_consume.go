@@ -23,8 +23,8 @@ const (
 
 var errTooMuchWork error = errorf(ErrLost, "the consumer's work is too much for one transaction: its next attempt gets less")
 
-// A ConsumeOption configures [DB.Consume]. Every [FeedOption] is one, and so are [Serializable], [Lifetime], [Label], [Retries]
-// and [Independent].
+// A ConsumeOption configures [DB.Consume]. Every [FeedOption] is one, and so are [SnapshotIsolation], [Lifetime], [Label],
+// [Retries] and [Independent].
 type ConsumeOption interface {
 	configure(*consumer) error
 	configureWorker(*worker) error // so that UntilIdle is a WorkOption too
@@ -44,6 +44,15 @@ func (o TxOption) configure(c *consumer) error {
 func NoCopy() ConsumeOption {
 	return consumerOption(func(c *consumer) error {
 		c.filter.flags |= followFlagNoCopy
+		return nil
+	})
+}
+
+// Pieces lets a commit that is too much for one transaction arrive in pieces, as [TableTx.Piece] tells. All pieces have the commit's
+// position, and each commits by itself. Without this option, [DB.Consume] fails at such a commit with [ErrInvalidArgument].
+func Pieces() ConsumeOption {
+	return consumerOption(func(c *consumer) error {
+		c.filter.flags |= followFlagPieces
 		return nil
 	})
 }
@@ -143,8 +152,8 @@ func (a *assignment) needsLess(isTooLarge bool) bool {
 
 func (a *assignment) wasTooMuch() bool { return a.isTooLarge.Load() || a.isTooSlow.Load() }
 
-// Piece tells the function of [DB.Consume] whether it has got only some of the changes and messages of a commit, because the commit was
-// too much for one transaction. The pieces of a commit have the same position, and are numbered from 1. Otherwise the number is 0.
+// Piece tells the function of a [DB.Consume] with the option [Pieces] whether it has got only some of the changes and messages of a
+// commit. The pieces of a commit have the same position, and are numbered from 1. Otherwise the number is 0.
 func (tx *TableTx) Piece() (number int, isLast bool) {
 	if tx.run.work == nil {
 		return 0, false
@@ -169,18 +178,18 @@ func startOf(first Commit, p piece) batchStart {
 // Consume calls fn for each commit of the feed, in order. What fn writes commits together with the position of the consumer that has
 // this name, so each commit takes effect exactly once, also across crashes and with several processes. As in [DB.Run], fn may be called
 // again for a commit. A new consumer first gets the existing rows, as commits for which [Commit.IsCopy] is true. A consumer never gets
-// its own commits. It must keep its filter, and starts over after [DB.RemoveHolder] of its name. A commit that has proved too much
-// for one transaction comes in pieces, as [TableTx.Piece] tells.
+// its own commits. It must keep its filter, and starts over after [DB.RemoveHolder] of its name. A commit that is too much
+// for one transaction needs the option [Pieces].
 //
 // Consume outlasts outages of the server. It returns when the context ends, with an error that matches the context's; after [UntilIdle];
 // with an error of fn; with a [*FeedError] if the feed cannot go on and the consumer lacks [Rebuilds]; or when one transaction has failed
-// more often than [Retries] allows. Inside the function of a transaction it fails with [ErrInvalidArgument], unless it is [Independent].
+// more often than [Retries] allows.
 func (db *DB) Consume(ctx context.Context, name string, fn func(tx *TableTx, commit Commit) error, options ...ConsumeOption) error {
 	c := &consumer{idle: Forever, batch: batchDefault, db: db, site: siteOf(fn), handle: fn, cursor: noTicket}
 	if err := c.prepare(name, options); err != nil {
 		return err
-	} else if !c.options.independent && db.nesting.isInside(ctx) {
-		return nestedCallError("Consume", "call it before or after the transaction")
+	} else if err := db.refuseNested(ctx, "Consume", c.options.independent); err != nil {
+		return err
 	}
 	begin, tries := db.newBegin(c.site, c.options), newAttempts(db.client, c.options)
 	outage := backoff(-1)

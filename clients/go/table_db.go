@@ -9,10 +9,19 @@ import (
 
 // A DB is the tables of one database, reached through its table servers. It reconnects by itself, and is safe for concurrent use:
 // all callers share one connection.
+//
+// Inside the function of a transaction on the same database, each call that reads or writes fails with [ErrInvalidArgument], unless it
+// is [Independent].
 type DB struct {
+	*sharedDB
+	isIndependent bool
+}
+
+// A sharedDB is what a DB has in common with its views.
+type sharedDB struct {
 	client  *Client
 	runs    atomic.Uint64
-	nesting nesting
+	nesting *nesting
 
 	working     context.Context // ends at StopWorkers
 	stopWorkers context.CancelFunc
@@ -32,8 +41,8 @@ func OpenTables(ctx context.Context, address string, options ...Option) (*DB, er
 }
 
 func newDB(client *Client) *DB {
-	db := &DB{client: client, takesEnded: make(chan struct{}, 1)}
-	db.nesting.init()
+	db := &DB{sharedDB: &sharedDB{client: client, takesEnded: make(chan struct{}, 1)}}
+	db.nesting = nestingOf(client.conn.Load().server.sequencer)
 	db.working, db.stopWorkers = context.WithCancel(context.Background())
 	return db
 }
@@ -52,11 +61,15 @@ func (db *DB) Close() error {
 // A TableSnapshot reads all tables as of one moment, until it is closed or its [Lifetime] is over.
 type TableSnapshot struct{ TableReader }
 
-// Snapshot returns a snapshot with all commits so far. The options are [Lifetime], [Label] and [Independent]. The context governs
-// only this call.
+// Snapshot returns a snapshot with all commits so far. The options are [Lifetime], [Label], [Retries] and [Independent]. The context
+// governs only this call.
 func (db *DB) Snapshot(ctx context.Context, options ...TxOption) (*TableSnapshot, error) {
 	o, err := newOptionsWithoutKey("Snapshot", options)
 	if err != nil {
+		return nil, err
+	} else if o.serializable || o.snapshotIsolation {
+		return nil, errorf(ErrInvalidArgument, "Serializable and SnapshotIsolation do not apply to Snapshot, which never conflicts: leave them out")
+	} else if err := db.refuseNested(ctx, "Snapshot", o.independent); err != nil {
 		return nil, err
 	}
 	var snapshot *TableSnapshot
@@ -111,6 +124,9 @@ type TableInfo struct {
 
 // Tables lists the tables.
 func (db *DB) Tables(ctx context.Context) (tables []TableInfo, err error) {
+	if err := db.refuseNested(ctx, "Tables", false); err != nil {
+		return nil, err
+	}
 	call := db.client.newCall(ctx)
 	d, _, err := call.askTables(question{op: opTables}, 0)
 	for ; err == nil && len(d.rest) > 0; err = d.err {

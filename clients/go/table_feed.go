@@ -87,6 +87,9 @@ func (db *DB) Follow(ctx context.Context, options FollowOptions) (*Follower, err
 // FollowWith is [DB.Follow] for only some tables, prefixes or topics, or with [Drops]. A follower with a holder may get a commit without
 // changes and messages, so that it acknowledges what was left out.
 func (db *DB) FollowWith(ctx context.Context, options FollowOptions, feedOptions ...FeedOption) (_ *Follower, err error) {
+	if err := db.refuseNested(ctx, "Follow", false); err != nil {
+		return nil, err
+	}
 	f := &Follower{client: db.client, holder: options.Holder}
 	var filter feedFilter
 	for _, option := range feedOptions {
@@ -115,6 +118,8 @@ func checkHolder(holder string) error {
 // RemoveHolder releases the commits that the feed keeps under this name. A [DB.Consume] with this name then starts over.
 func (db *DB) RemoveHolder(ctx context.Context, holder string) error {
 	if err := checkHolder(holder); err != nil {
+		return err
+	} else if err := db.refuseNested(ctx, "RemoveHolder", false); err != nil {
 		return err
 	}
 	f, call := Follower{holder: holder}, db.client.newCall(ctx)
@@ -146,6 +151,8 @@ func (f *Follower) FirstCopy(ctx context.Context, options ...TxOption) (*TableSn
 	o, err := newOptionsWithoutKey("FirstCopy", options)
 	if err != nil {
 		return nil, err
+	} else if o.serializable || o.snapshotIsolation || o.hasLabel || o.hasRetries || o.independent {
+		return nil, errorf(ErrInvalidArgument, "FirstCopy takes only the option Lifetime: leave the others out")
 	} else if !f.turn.lockWithin(ctx) {
 		return nil, f.client.stopped(ctx, nil)
 	}

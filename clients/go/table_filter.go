@@ -9,6 +9,7 @@ const (
 
 	followFlagDrops  = 1
 	followFlagNoCopy = 2
+	followFlagPieces = 4
 )
 
 // A FeedOption chooses what [DB.FollowWith] or [DB.Consume] gets from the feed. The options whose names start with From add up: the

@@ -1,53 +1,43 @@
 package seriatim
 
-// This file finds out whether a caller is inside the function of a transaction of the same DB.
+// This file finds out whether a caller is inside the function of a transaction of the same database.
 //
 // The function gets no context of its own, so a nested call usually has the very context that unrelated goroutines have too. Go has no
 // storage for one goroutine either, except its call stack. A DB therefore calls each function through a sequence of frames that spells
-// the DB's number, and a nested call finds these frames in its own stack. A goroutine that the function has started has another stack,
-// and is recognised only if it uses TableTx.Context.
+// the number of its database, and a nested call finds these frames in its own stack. A goroutine that the function has started has
+// another stack, and is recognised only if it uses TableTx.Context.
 //
-// Searching the stack takes about a microsecond, so calls search only while a function of the DB is running. Every write searches then.
-// A read is too cheap for that: beyond a number of searches in each second, only a sample of the reads searches. The warning about a
-// read is logged once for each place anyway, so a busy program merely gets it later.
+// Searching the stack takes about a microsecond, so calls search only while a function of the database is running.
 
 import (
 	"context"
-	"math/rand"
-	"reflect"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
-const (
-	readSearchesPerSecond = 1000
-	readsPerSample        = 64
+var (
+	nestings           sync.Map // from a SequencerID to its *nesting, so that the clients of one database notice each other's functions
+	lastDatabaseNumber atomic.Uint64
 )
-
-var lastDBNumber atomic.Uint64
 
 type nesting struct {
-	number  uint64       // of the DB, from 1
+	number  uint64       // of the database, from 1
 	frames  []uintptr    // the return addresses that spell the number, innermost first
 	running atomic.Int64 // the functions that are running, in all goroutines
-	warned  sync.Map     // the sites that were reported as nested, and the readPlaces that were reported
-
-	second       atomic.Int64 // in which the readSearches were made, as Unix time
-	readSearches atomic.Int64
 }
 
-// A readPlace is where the program reads outside a transaction.
-type readPlace struct {
-	function, file string
-	line           int
+func nestingOf(database SequencerID) *nesting {
+	shared, isKnown := nestings.Load(database)
+	if !isKnown {
+		shared, _ = nestings.LoadOrStore(database, newNesting())
+	}
+	return shared.(*nesting)
 }
 
-func (n *nesting) init() {
-	n.number = lastDBNumber.Add(1)
+func newNesting() *nesting {
+	n := &nesting{number: lastDatabaseNumber.Add(1)}
 	enterFrames(n.number, nil, func(*TableTx) error {
 		var stack [80]uintptr
 		const inner = 3 // runtime.Callers, this function and leaveFrames
@@ -59,6 +49,7 @@ func (n *nesting) init() {
 		n.frames = slices.Clone(stack[:count])
 		return nil
 	})
+	return n
 }
 
 // call runs the function of a transaction.
@@ -96,23 +87,6 @@ func (n *nesting) isInside(ctx context.Context) bool {
 	return n.running.Load() > 0 && (n.isInContext(ctx) || n.isOnStack())
 }
 
-// isReadInside is isInside for a read that has ended at the given time, and may miss a function on the stack.
-func (n *nesting) isReadInside(ctx context.Context, end time.Time) bool {
-	return n.running.Load() > 0 && (n.isInContext(ctx) || n.allowsSearch(end.Unix()) && n.isOnStack())
-}
-
-func (n *nesting) allowsSearch(second int64) bool {
-	if n.second.Load() != second {
-		n.second.Store(second)
-		n.readSearches.Store(0)
-	}
-	if n.readSearches.Load() >= readSearchesPerSecond {
-		return rand.Intn(readsPerSample) == 0
-	}
-	n.readSearches.Add(1)
-	return true
-}
-
 func (n *nesting) isInContext(ctx context.Context) bool {
 	tx, ok := ctx.Value(n).(*TableTx)
 	return ok && !tx.run.hasReturned.Load()
@@ -134,60 +108,21 @@ func (n *nesting) isOnStack() bool {
 }
 
 // Context returns the context of the run, marked as being inside this transaction until its function returns. Give it to the
-// goroutines that the function starts, so that a call of the [DB] is noticed there as it is in the function's own goroutine.
+// goroutines that the function starts, so that a call of the [DB] is refused there as it is in the function's own goroutine.
 func (tx *TableTx) Context() context.Context {
 	return context.WithValue(tx.run.ctx, tx.run.nesting, tx)
 }
 
-// warnIfNested takes a transaction that has committed writes.
-func (db *DB) warnIfNested(tx *TableTx, site uintptr, o txOptions) {
-	if o.independent || !db.nesting.isInside(tx.run.ctx) {
-		return
-	}
-	if _, wasReported := db.nesting.warned.LoadOrStore(site, true); !wasReported {
-		const message = "seriatim: a transaction inside the function of another has committed by itself, and is neither undone nor " +
-			"kept from repeating with the outer one: pass the outer transaction on, or pass the option Independent"
-		function := runtime.FuncForPC(site)
-		file, line := function.FileLine(site)
-		db.client.settings.log().WarnContext(tx.run.ctx, message, "function", function.Name(), "file", file, "line", line)
-	}
-}
+// Independent returns a view of the database whose calls are all [Independent]. It serves the calls that take no options, as in
+// db.Independent().Get(ctx, table, key). The view shares the connection and needs no closing; closing it closes the database.
+func (db *DB) Independent() *DB { return &DB{sharedDB: db.sharedDB, isIndependent: true} }
 
-// warnIfReadBeside takes the last attempt of a run that has committed no writes. A read that ends after the function around it has
-// returned is not reported, because that function cannot have used it.
-func (db *DB) warnIfReadBeside(tx *TableTx, site uintptr, o txOptions) {
-	if tx.id == 0 || o.independent || !db.nesting.isReadInside(tx.run.ctx, tx.run.functionEnd) {
-		return
+// refuseNested returns the error of a call inside the function of a transaction, unless the call or its view is independent.
+func (db *DB) refuseNested(ctx context.Context, method string, hasOption bool) error {
+	if hasOption || db.isIndependent || !db.nesting.isInside(ctx) {
+		return nil
 	}
-	var place readPlace
-	if tx.run.isLoneRead || tx.outlivesRun {
-		place = callerOfDB()
-	} else {
-		function := runtime.FuncForPC(site)
-		place.function = function.Name()
-		place.file, place.line = function.FileLine(site)
-	}
-	if _, wasReported := db.nesting.warned.LoadOrStore(place, true); !wasReported {
-		const message = "seriatim: a read inside the function of a transaction is not part of that transaction, so it sees another " +
-			"snapshot, and a change of what it has read causes no conflict: read through the transaction, or in a Run or a Snapshot " +
-			"with the option Independent"
-		db.client.settings.log().WarnContext(tx.run.ctx, message, "function", place.function, "file", place.file, "line", place.line)
-	}
-}
-
-// callerOfDB returns the place that has called the methods of DB which are on top of the stack.
-func callerOfDB() readPlace {
-	methods := reflect.TypeOf(readPlace{}).PkgPath() + ".(*DB)."
-	var stack [16]uintptr
-	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
-	for {
-		if frame, more := frames.Next(); !more || !strings.HasPrefix(frame.Function, methods) {
-			return readPlace{frame.Function, frame.File, frame.Line}
-		}
-	}
-}
-
-func nestedCallError(method, remedy string) error {
-	const format = "DB.%s inside the function of a transaction would commit by itself: %s, or pass the option Independent"
-	return errorf(ErrInvalidArgument, format, method, remedy)
+	const format = "DB.%[1]s inside the function of a transaction would be no part of that transaction: use the transaction itself, " +
+		"make the call before or after it, or call db.Independent().%[1]s if a separate call is intended"
+	return errorf(ErrInvalidArgument, format, method)
 }

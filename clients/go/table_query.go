@@ -141,16 +141,20 @@ func (r *Result[T]) after(readErr error) (T, error) { return r.Value, readErr }
 
 // DeleteRange deletes the keys of a range, at most [Limit] of them, and returns their number. Unlike the other writes it takes a
 // round trip. Each key counts towards the limits of the transaction, so use [DB.EmptyTable] for a whole table.
+//
+// The range needs a prefix, a start or an end. An empty prefix is refused, and an empty start is no bound, so that a missing input
+// cannot delete the table.
 func (tx *TableTx) DeleteRange(ctx context.Context, table string, options ...ScanOption) (int, error) {
 	parts := []queryPart{rangePart(partDelete, table, options)}
 	if err := parts[0].err; err != nil {
 		return 0, tx.refuse(err)
-	} else if !parts[0].rest.isBounded {
-		const remedy = `pass Prefix, TuplePrefix, StartAt or EndBefore; to delete all keys, pass Prefix("") or call DB.EmptyTable`
-		return 0, tx.refuse(errorf(ErrInvalidArgument, "DeleteRange has no range in table %q: %s", table, remedy))
-	} else if parts[0].rest.hasBoundOutsidePrefix {
-		const remedy = "pass whole keys, or no prefix"
-		return 0, tx.refuse(errorf(ErrInvalidArgument, "the start or the end of DeleteRange lacks its prefix: %s", remedy))
+	}
+	const remedy = "to delete all keys, call DB.EmptyTable"
+	if r := &parts[0].rest; r.hasPrefix && r.prefix == "" {
+		return 0, tx.refuse(errorf(ErrInvalidArgument, "the prefix of DeleteRange in table %q is empty: pass another or none; %s", table, remedy))
+	} else if !r.hasPrefix && r.start == "" && !r.hasEnd {
+		const format = "DeleteRange has no bound in table %q: pass Prefix, TuplePrefix, EndBefore or a StartAt that is not empty; %s"
+		return 0, tx.refuse(errorf(ErrInvalidArgument, format, table, remedy))
 	}
 	if err := tx.enter(ctx); err != nil {
 		return 0, err
@@ -214,7 +218,6 @@ func (r *TableReader) finishParts(call *call, parts []queryPart) error {
 	open := make([]*queryPart, len(parts))
 	for i := range parts {
 		open[i] = &parts[i]
-		parts[i].rest.warnOfBoundOutsidePrefix(r.client)
 	}
 	for requests := 0; ; requests++ {
 		if open = slices.DeleteFunc(open, (*queryPart).isFinished); len(open) == 0 {

@@ -30,6 +30,8 @@ func TestExtendedCallsRefuseBadArgumentsWithoutARequest(t *testing.T) {
 	for _, unchecked := range []func(tx *TableTx){
 		func(tx *TableTx) { tx.PutExpiring("t", "a", nil, 0) }, func(tx *TableTx) { tx.SetResult(ctx, nil) },
 		func(tx *TableTx) { tx.DeleteRange(ctx, "t", Limit(5)) }, func(tx *TableTx) { tx.DeleteRange(ctx, "t", nil) },
+		func(tx *TableTx) { tx.DeleteRange(ctx, "t", Prefix("")) }, func(tx *TableTx) { tx.DeleteRange(ctx, "t", StartAt("")) },
+		func(tx *TableTx) { tx.DeleteRange(ctx, "t", TuplePrefix(), EndBefore("b")) },
 	} {
 		is(t, db.Run(ctx, func(tx *TableTx) error { defer unchecked(tx); return putOne(tx) }), ErrInvalidArgument)
 	}
@@ -104,6 +106,51 @@ func TestAScanOfKeysShowsADeletedRange(t *testing.T) {
 		equal(t, seen, []Entry{{Key: Key(299)}, {Key: Key(0)}})
 		return scan.Err()
 	}))
+}
+
+func TestAScanFailsOnlyAtARowWrittenAfterItsCreation(t *testing.T) {
+	db := openTables(t, realTableServer(t))
+	// The loop does not check the scan's error. It gets the keys a and b.
+	run := func(table string, write func(tx *TableTx, key string), options ...ScanOption) (seen string, _ error) {
+		err := db.Run(ctx, func(tx *TableTx) error {
+			tx.Scan(table).Next(ctx)
+			check(t, errors.Join(tx.Put(table, "a", nil), tx.Put(table, "b", nil)))
+			for scan := tx.Scan(table, options...); scan.Next(ctx) && len(seen) < 9; {
+				seen += scan.Entry().Key
+				write(tx, scan.Entry().Key)
+			}
+			return nil
+		})
+		return seen, err
+	}
+	moveAhead := func(tx *TableTx, key string) { tx.Delete("t", key); tx.Put("t", "z"+key, nil) }
+	seen, err := run("t", moveAhead)
+	mentions(t, err, "into a list")
+	equal(t, []any{seen, errors.Is(err, ErrInvalidArgument), must(db.Count(ctx, "t"))}, []any{"ab", true, 0})
+	mentions(t, errOf(run("t", func(tx *TableTx, _ string) { tx.Put("t", "a", nil) }, Reverse())), "into a list")
+	mentions(t, errOf(run("t", func(tx *TableTx, _ string) { tx.Enqueue("t", nil) })), "a job")
+
+	equal(t, must(run("t", func(tx *TableTx, key string) { tx.Put("t", key, nil) })), "ab")
+	equal(t, must(run("t", func(tx *TableTx, _ string) { tx.Put("t", "b", nil); tx.Delete("t", "b") })), "a")
+	equal(t, must(run("t", moveAhead, Limit(2))), "ab")
+}
+
+func TestAClaimIdentifiesItsRequest(t *testing.T) {
+	f, db := fakeAndDB(t)
+	key := IdempotencyKey("k")
+	try := func(kind byte, hash uint64, call func() error) {
+		t.Helper()
+		result, request := inBackground(call), f.next(opTransactionExtended)
+		sent, _ := afterBegin(request)
+		equal(t, sent, append(appendU64([]byte{15, 1, 'k', kind}, hash), 0))
+		request.reply(12, 0, 0, 0)
+		err := <-result
+		equal(t, []bool{errors.Is(err, ErrIdempotencyKeyReused), errors.Is(err, ErrAlreadyCommitted)}, []bool{true, false})
+	}
+	try(0, 0, func() error { return db.Run(ctx, putOne, key) })
+	try(1, ChangeID("body"), func() error { return db.Run(ctx, putOne, Fingerprint([]byte("body")), key) })
+	try(2, ChangeID("\x00\x01t\x01a\x01v"), func() error { return db.PutString(ctx, "t", "a", "v", key) })
+	try(2, ChangeID("\x06\x01q\x01p\x05"), func() error { return db.Enqueue(ctx, "q", []byte("p"), Delay(5*time.Millisecond), key) })
 }
 
 func TestAnAbandonedConsumeIsAbortedAtItsReply(t *testing.T) {

@@ -103,8 +103,9 @@ func (db *DB) enqueue(ctx context.Context, method, queue string, payload []byte,
 	} else if err := checkKeys(queue); err != nil { // With an idempotency key, a request would precede the write's own check.
 		return "", err
 	}
-	err = db.writeOnce(ctx, method, e.txOptions, func(tx *TableTx) (err error) {
-		if id, err = tx.EnqueueJob(queue, payload, Delay(e.delay)); err != nil || tx.run.idempotencyKey == "" {
+	encode := func() []byte { return appendWrite(nil, writeEnqueueWithoutID, queue, "", payload, e.delay) }
+	err = db.writeOnce(ctx, method, e.txOptions, encode, func(tx *TableTx) (err error) {
+		if id, err = tx.EnqueueJob(queue, payload, Delay(e.delay)); err != nil || tx.run.claim.key == "" {
 			return err
 		}
 		return tx.SetResult(ctx, []byte(id))
@@ -139,19 +140,27 @@ func (tx *TableTx) changeJob(ctx context.Context, action byte, queue, job string
 			tx.noteRangeWrite(queue)
 			tx.noteRangeWrite(queue + failedJobsSuffix)
 		}
+		if found && action == actionRetry {
+			tx.noteNewJob(queue)
+		}
 	})
 	return found && err == nil, err
 }
 
 // CancelJob is [TableTx.CancelJob] in a transaction of its own, like [DB.Put].
 func (db *DB) CancelJob(ctx context.Context, queue, id string, options ...TxOption) (found bool, _ error) {
-	err := db.writeOnce(ctx, "CancelJob", options, func(tx *TableTx) (err error) { found, err = tx.CancelJob(ctx, queue, id); return err })
-	return found && err == nil, err
+	return db.changeJob(ctx, "CancelJob", actionCancel, queue, id, options)
 }
 
 // RetryJob is [TableTx.RetryJob] in a transaction of its own, like [DB.Put].
 func (db *DB) RetryJob(ctx context.Context, queue, id string, options ...TxOption) (found bool, _ error) {
-	err := db.writeOnce(ctx, "RetryJob", options, func(tx *TableTx) (err error) { found, err = tx.RetryJob(ctx, queue, id); return err })
+	return db.changeJob(ctx, "RetryJob", actionRetry, queue, id, options)
+}
+
+func (db *DB) changeJob(ctx context.Context, method string, action byte, queue, id string, options []TxOption) (found bool, _ error) {
+	encode := func() []byte { return appendText(appendText([]byte{action}, queue), id) }
+	change := func(tx *TableTx) (err error) { found, err = tx.changeJob(ctx, action, queue, id); return err }
+	err := db.writeOnce(ctx, method, options, encode, change)
 	return found && err == nil, err
 }
 
@@ -178,8 +187,8 @@ func (db *DB) FailedJobs(ctx context.Context, queue string, limit int) (jobs []F
 	for cursor := ""; ; {
 		var page []FailedJob
 		fields := appendVarint(appendText(appendText(nil, queue), cursor), uint64(min(limit-len(jobs), failedJobsPage)))
-		err := db.readOnce(ctx, func(tx *TableTx) (err error) { page, cursor, err = tx.readFailedJobs(ctx, fields); return err })
-		if err != nil {
+		read := func(tx *TableTx) (err error) { page, cursor, err = tx.readFailedJobs(ctx, fields); return err }
+		if err := db.readOnce(ctx, "FailedJobs", read); err != nil {
 			return nil, err
 		}
 		if jobs = append(jobs, page...); cursor == "" || len(jobs) >= limit {

@@ -92,6 +92,17 @@ func TestQueuesRefuseBadArgumentsWithoutARequest(t *testing.T) {
 	f.quiet(db.client)
 }
 
+func TestAJobsErrorIsLoggedWithoutControlCharacters(t *testing.T) {
+	option, log := logged()
+	db := openTables(t, realTableServer(t), option)
+	check(t, db.Enqueue(ctx, "q", []byte("\x1b[2J\nforged")))
+	fail := func(_ context.Context, job Job) (func(*TableTx) error, error) {
+		return nil, errors.New(string(job.Payload))
+	}
+	check(t, db.Work(ctx, "q", fail, MaxAttempts(1), UntilIdle(0)))
+	mentions(t, errors.New(log.String()), `\x1b[2J\nforged`)
+}
+
 func TestAnEnqueueSendsTheIDThatItReturns(t *testing.T) {
 	for want, options := range map[string][]EnqueueOption{"\x00": nil, "\x02": {Delay(1001 * time.Microsecond)}} {
 		f, db := fakeAndDB(t)

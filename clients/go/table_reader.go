@@ -13,7 +13,8 @@ var errTableTxDone error = errorf(ErrTxDone, "use a transaction only inside its 
 // a string of any bytes, at most 16 KiB. Concurrent calls take turns.
 //
 // After a call has failed, timed out or been cancelled, all further calls and the commit fail with the same error. Only an argument
-// that the client itself refuses, with [ErrInvalidArgument], has no such effect in a read.
+// that the client itself refuses, with [ErrInvalidArgument], has no such effect in a read. If that read is a [Scan], the function
+// must have asked for its error.
 type TableReader struct {
 	client   *Client
 	writable bool
@@ -23,8 +24,11 @@ type TableReader struct {
 	failure  atomic.Pointer[error] // atomic, because a caller that gives up waiting for its turn sets it
 	calls    atomic.Int32          // those that have the turn or wait for it
 
-	// A scan steps within its page without the turn. This guards the ranges of the scans between such a step and a write.
-	stepping sync.Mutex
+	// A scan steps within its page without the turn. This guards the ranges of the scans between such a step and a write, and the
+	// two fields below.
+	stepping     sync.Mutex
+	written      map[string]*writtenKeys // for each table that has had a scan
+	refusedScans []*Scan
 
 	turn    gate // guards all that follows, and the scans
 	begin   tableBegin
@@ -42,15 +46,15 @@ type TableReader struct {
 
 // A runState is what a transaction knows of the run that it is an attempt of.
 type runState struct {
-	ctx            context.Context
-	nesting        *nesting
-	idempotencyKey string
-	wantsPosition  bool
-	isLoneRead     bool        // a read without a function of the program, which the observer of attempts does not see
-	hasReturned    atomic.Bool // the function has
-	functionEnd    time.Time
-	interrupted    context.Context // of the worker whose save this is, or nil: see contextOfCall
-	work           *assignment     // nil unless the transaction is a consumer's
+	ctx           context.Context
+	nesting       *nesting
+	claim         claim
+	wantsPosition bool
+	isLoneRead    bool        // a read without a function of the program, which the observer of attempts does not see
+	hasReturned   atomic.Bool // the function has
+	functionEnd   time.Time
+	interrupted   context.Context // of the worker whose save this is, or nil: see contextOfCall
+	work          *assignment     // nil unless the transaction is a consumer's
 }
 
 type tableBegin struct {

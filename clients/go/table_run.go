@@ -15,11 +15,10 @@ import (
 // happen several times. For that, fn must return nil or an error that wraps the failure. Run never retries after [ErrUnknownOutcome].
 // A deadline of the context limits all attempts together. [LimitOf] says which limit has ended a Run.
 //
-// A Run inside the function of another reads and commits by itself, and logs a warning: see [Independent].
-//
-// The options are [Serializable], [Lifetime], [Label], [Retries], [IdempotencyKey] and [Independent].
+// The transaction is serializable. The options are [SnapshotIsolation], [Lifetime], [Label], [Retries], [IdempotencyKey], [Fingerprint]
+// and [Independent].
 func (db *DB) Run(ctx context.Context, fn func(tx *TableTx) error, options ...TxOption) error {
-	o, err := newTableOptions(options)
+	o, err := db.prepareRun(ctx, options)
 	if err == nil {
 		_, err = db.run(ctx, siteOf(fn), fn, o)
 	}
@@ -41,7 +40,7 @@ type Done struct {
 
 // Commit is [DB.Run], and also returns the commit's position in the feed.
 func (db *DB) Commit(ctx context.Context, fn func(tx *TableTx) error, options ...TxOption) (Done, error) {
-	o, err := newTableOptions(options)
+	o, err := db.prepareRun(ctx, options)
 	if err != nil {
 		return Done{}, err
 	}
@@ -56,7 +55,7 @@ func CommitValue[T any](ctx context.Context, db *DB, fn func(tx *TableTx) (T, er
 
 func runValue[T any](ctx context.Context, db *DB, fn func(*TableTx) (T, error), options []TxOption, wantsPosition bool) (T, Done, error) {
 	var value, zero T
-	o, err := newTableOptions(options)
+	o, err := db.prepareRun(ctx, options)
 	if err != nil {
 		return zero, Done{}, err
 	}
@@ -66,6 +65,14 @@ func runValue[T any](ctx context.Context, db *DB, fn func(*TableTx) (T, error), 
 		return zero, Done{}, err
 	}
 	return value, done, nil
+}
+
+func (db *DB) prepareRun(ctx context.Context, options []TxOption) (txOptions, error) {
+	o, err := newTableOptions(options)
+	if err == nil {
+		err = db.refuseNested(ctx, "Run", o.independent)
+	}
+	return o, err
 }
 
 // siteOf returns the address of a function's code, by which the server remembers hot keys. It is 0 for nil.
@@ -92,11 +99,6 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 			retries, err = tries.afterRunFailure(tx, err)
 		}
 		db.observe(tx, &tries, err, retries)
-		if err == nil && tx.receipt.hasWrites {
-			db.warnIfNested(tx, site, o)
-		} else if err == nil || !own { // Even an error of the function tells the caller something about what it has read.
-			db.warnIfReadBeside(tx, site, o)
-		}
 		if err == nil {
 			return Done{Position: tx.receipt.position, ID: tx.id, Attempts: tries.made}, nil
 		} else if !retries {
@@ -110,7 +112,7 @@ func (db *DB) newBegin(site uintptr, o txOptions) tableBegin {
 	if o.isLoneRead {
 		return tableBegin{once: true}
 	}
-	begin := tableBegin{serializable: o.serializable, lifetime: o.lifetime, label: o.label, site: uint64(site)}
+	begin := tableBegin{serializable: !o.snapshotIsolation, lifetime: o.lifetime, label: o.label, site: uint64(site)}
 	if o.retries > 0 {
 		begin.run = db.runs.Add(1)
 	}
@@ -119,7 +121,7 @@ func (db *DB) newBegin(site uintptr, o txOptions) tableBegin {
 
 func (db *DB) newTx(ctx context.Context, begin tableBegin, o txOptions) *TableTx {
 	tx := &TableTx{TableReader{client: db.client, begin: begin, writable: true}}
-	tx.run = runState{ctx: ctx, nesting: &db.nesting, idempotencyKey: o.idempotencyKey, wantsPosition: o.wantsPosition, isLoneRead: o.isLoneRead}
+	tx.run = runState{ctx: ctx, nesting: db.nesting, claim: o.claim, wantsPosition: o.wantsPosition, isLoneRead: o.isLoneRead}
 	return tx
 }
 

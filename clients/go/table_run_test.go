@@ -29,6 +29,7 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 	var dbs []*DB
 	for i := 0; i < 9; i++ { // The numbers of some are spelled by a part of the frames of others.
 		dbs = append(dbs, openTables(t, address))
+		dbs[i].nesting = newNesting() // as if each had a database of its own
 	}
 	for _, db := range dbs {
 		put := func(ctx context.Context) error { return db.PutString(ctx, "t", "a", "1") }
@@ -40,7 +41,7 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 			is(t, <-inBackground(func() error { return put(tx.Context()) }), ErrInvalidArgument)
 			check(t, db.PutString(ctx, "t", "a", "1", Independent()))
 			for _, other := range dbs {
-				if other != db { // This goroutine is unrelated, and inside a function of another DB.
+				if other != db { // This goroutine is unrelated, and inside a function of another database.
 					check(t, <-inBackground(func() error { return other.Run(ctx, func(*TableTx) error { return put(ctx) }) }))
 				}
 			}
@@ -51,70 +52,35 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 	}
 }
 
-func TestANestedRunThatWritesIsLoggedOnce(t *testing.T) {
-	option, log := logged()
-	db := openTables(t, realTableServer(t), option)
-	nest := func(inner func(*TableTx) error, options ...TxOption) int {
-		check(t, db.Run(ctx, func(*TableTx) error { return db.Run(ctx, inner, options...) }))
-		return strings.Count(log.String(), "\n")
-	}
-	equal(t, []int{nest(putOne, Independent()), nest(putOne), nest(putOne)}, []int{0, 1, 1})
-	mentions(t, errors.New(log.String()), "Independent", "seriatim.putOne", "table_test.go")
-}
-
-func TestAReadBesideATransactionIsLoggedOnceForItsPlace(t *testing.T) {
-	option, log := logged()
+func TestEveryCallOfADatabaseIsRefusedInsideItsFunction(t *testing.T) {
 	address := realTableServer(t)
-	var db *DB
-	snapshot := func(ctx context.Context, options ...TxOption) error {
-		snapshot, err := db.Snapshot(ctx, options...)
-		if err != nil {
-			return err
+	db, second, foreign := openTables(t, address), openTables(t, address), openTables(t, realTableServer(t))
+	calls := map[string]func(*DB) error{
+		"Get":           func(db *DB) error { return errOf(db.Get(ctx, "t", "a")) },
+		"Counter":       func(db *DB) error { return errOf(db.Counter(ctx, "n", "a")) },
+		"Scan":          func(db *DB) error { return errOf(db.Scan(ctx, "t")) },
+		"Page":          func(db *DB) error { return errOf(db.Page(ctx, "t", "")) },
+		"Snapshot":      func(db *DB) error { return errOf(db.Snapshot(ctx)) },
+		"Run":           func(db *DB) error { return errOf(db.Commit(ctx, getOne)) },
+		"Put":           func(db *DB) error { return db.Put(ctx, "t", "a", nil) },
+		"WaitForChange": func(db *DB) error { return errOf(db.WaitForChange(ctx, "t", "a", nil, 0)) },
+		"Tables":        func(db *DB) error { return errOf(db.Tables(ctx)) },
+		"FailedJobs":    func(db *DB) error { return errOf(db.FailedJobs(ctx, "q", 0)) },
+		"Follow":        func(db *DB) error { return errOf(db.Follow(ctx, FollowOptions{Holder: "h"})) },
+		"RemoveHolder":  func(db *DB) error { return db.RemoveHolder(ctx, "h") },
+	}
+	snapshot, follower := must(db.Snapshot(ctx)), must(db.Follow(ctx, FollowOptions{}))
+	check(t, db.Run(ctx, func(*TableTx) error {
+		for method, call := range calls {
+			is(t, call(db), ErrInvalidArgument)
+			mentions(t, call(second), "db.Independent()."+method)
+			check(t, errors.Join(call(db.Independent()), call(foreign)))
 		}
-		return snapshot.Close()
-	}
-	errSoldOut := errors.New("sold out")
-	refuse := func(tx *TableTx) error { return errors.Join(getOne(tx), errSoldOut) }
-	reads := []func(context.Context) error{
-		func(ctx context.Context) error { return errOf(db.Get(ctx, "t", "a")) },
-		func(ctx context.Context) error { return errOf(db.Get(ctx, "t", "b")) },
-		func(ctx context.Context) error { return errOf(db.GetMany(ctx, "t", "a")) },
-		func(ctx context.Context) error { return errOf(db.Counter(ctx, "n", "a")) },
-		func(ctx context.Context) error { return errOf(db.Scan(ctx, "t")) },
-		func(ctx context.Context) error { return errOf(db.Count(ctx, "t")) },
-		func(ctx context.Context) error { return snapshot(ctx) },
-		func(ctx context.Context) error { return db.Run(ctx, getOne) },
-		func(ctx context.Context) error { is(t, db.Run(ctx, refuse), errSoldOut); return nil },
-	}
-	for _, inGoroutine := range []bool{false, true} {
-		db = openTables(t, address, option)
-		for _, read := range reads {
-			log.Reset()
-			check(t, read(ctx))
-			check(t, db.Run(ctx, func(*TableTx) error { return <-inBackground(func() error { return read(ctx) }) }))
-			equal(t, log.String(), "")
-			for i := 0; i < 2; i++ {
-				check(t, db.Run(ctx, func(tx *TableTx) error {
-					if inGoroutine {
-						return <-inBackground(func() error { return read(tx.Context()) })
-					}
-					return read(ctx)
-				}))
-			}
-			equal(t, strings.Count(log.String(), "\n"), 1)
-			mentions(t, errors.New(log.String()), "a read inside", "Independent", "_test.go")
+		for i := 0; i < 5000; i++ { // A busy program gets no exception.
+			is(t, calls["Get"](db), ErrInvalidArgument)
 		}
-	}
-
-	log.Reset()
-	db = openTables(t, address, option)
-	var outlived context.Context
-	check(t, db.Run(ctx, func(tx *TableTx) error {
-		outlived = tx.Context()
-		return errors.Join(getOne(tx), db.Run(ctx, getOne, Independent()), snapshot(ctx, Independent()))
+		return errors.Join(errOf(snapshot.Get(ctx, "t", "a")), errOf(follower.Poll(ctx, 0)))
 	}))
-	check(t, db.Run(ctx, func(*TableTx) error { return <-inBackground(func() error { return reads[0](outlived) }) }))
-	equal(t, log.String(), "")
 }
 
 func TestConsumeIsRefusedInsideAFunction(t *testing.T) {
@@ -223,36 +189,8 @@ func TestTheObserverSeesAPanicAndCannotCauseOne(t *testing.T) {
 	check(t, db.PutString(ctx, "t", "b", "the panic has left the function"))
 }
 
-func TestOnlyASampleOfManyReadsSearchesTheStack(t *testing.T) {
-	var n nesting
-	searches := func(second int64, reads int) (count int) {
-		for i := 0; i < reads; i++ {
-			count += int(bit(n.allowsSearch(second), 1))
-		}
-		return count
-	}
-	equal(t, searches(1, readSearchesPerSecond), readSearchesPerSecond)
-	sampled := searches(1, 1000*readsPerSample)
-	equal(t, sampled > 500 && sampled < 2000, true)
-	equal(t, searches(2, readSearchesPerSecond), readSearchesPerSecond)
-}
-
-func BenchmarkCheckingAReadForAFunction(b *testing.B) {
-	var n nesting
-	n.init()
-	n.running.Add(1)
-	now := time.Now()
-	atDepth(15, func() error {
-		for i := 0; i < b.N; i++ {
-			n.isReadInside(ctx, now)
-		}
-		return nil
-	})
-}
-
 func BenchmarkSearchingTheStackForAFunction(b *testing.B) {
-	var n nesting
-	n.init()
+	n := newNesting()
 	n.running.Add(1)
 	atDepth(15, func() error {
 		for i := 0; i < b.N; i++ {

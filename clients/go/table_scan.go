@@ -5,14 +5,10 @@ import (
 	"context"
 	"encoding/binary"
 	"strings"
-	"sync"
 	"sync/atomic"
 )
 
-const (
-	firstPageEntries = 128
-	warnedTablesMax  = 1000
-)
+const firstPageEntries = 128
 
 // An Entry is a key with its value.
 type Entry struct {
@@ -33,22 +29,22 @@ type ScanOption func(*scanRange)
 
 // Prefix selects the keys that start with prefix. For keys that are tuples, use [TuplePrefix].
 func Prefix(prefix string) ScanOption {
-	return func(r *scanRange) { r.prefix, r.isTuplePrefix, r.isBounded = prefix, false, true }
+	return func(r *scanRange) { r.prefix, r.isTuplePrefix, r.hasPrefix = prefix, false, true }
 }
 
 // TuplePrefix selects the keys that are tuples and start with these elements. It differs from the [Prefix] of their [Key], which for
 // "a" would also select a tuple that starts with "a\x00b".
 func TuplePrefix(elements ...any) ScanOption {
 	prefix := Key(elements...)
-	return func(r *scanRange) { r.prefix, r.isTuplePrefix, r.isBounded = prefix, true, true }
+	return func(r *scanRange) { r.prefix, r.isTuplePrefix, r.hasPrefix = prefix, true, true }
 }
 
-// StartAt selects this key and those above it, in either direction.
-func StartAt(key string) ScanOption { return func(r *scanRange) { r.start, r.isBounded = key, true } }
+// StartAt selects this key and those above it, in either direction. Beside a prefix, the key must have that prefix.
+func StartAt(key string) ScanOption { return func(r *scanRange) { r.start = key } }
 
-// EndBefore selects the keys below this one, in either direction.
+// EndBefore selects the keys below this one, in either direction. Beside a prefix, the key must have that prefix.
 func EndBefore(key string) ScanOption {
-	return func(r *scanRange) { r.end, r.hasEnd, r.isBounded = key, true, true }
+	return func(r *scanRange) { r.end, r.hasEnd = key, true }
 }
 
 // Limit ends the range after n keys.
@@ -66,9 +62,7 @@ type scanRange struct {
 	started, hasEnd           bool // Once an ascending scan has started, start is its last key. In a reverse scan, end is.
 	limit                     int
 	reverse, keysOnly         bool
-	isTuplePrefix             bool
-	isBounded                 bool // an option has given a prefix, a start or an end
-	hasBoundOutsidePrefix     bool // the caller has probably taken the start or the end for relative to the prefix
+	hasPrefix, isTuplePrefix  bool
 	current                   bool // it has a page, which no write has made stale
 }
 
@@ -88,7 +82,10 @@ func newScanRange(table string, options []ScanOption) (*scanRange, error) {
 	}
 	startLacksPrefix := r.start != "" && !strings.HasPrefix(r.start, r.prefix)
 	endLacksPrefix := r.hasEnd && !strings.HasPrefix(r.end, r.prefix)
-	r.hasBoundOutsidePrefix = startLacksPrefix || endLacksPrefix
+	if startLacksPrefix || endLacksPrefix { // The caller has probably taken it for relative to the prefix.
+		const format = "the start or the end of a range in table %q lacks the range's prefix: pass whole keys, or no prefix"
+		return r, errorf(ErrInvalidArgument, format, table)
+	}
 	// After a packed tuple, the byte FF can only continue the tuple's last element. A prefix of the greatest length has nothing after it.
 	if r.isTuplePrefix && len(r.prefix) < keyBytesMax {
 		if end := r.prefix + "\xff"; !r.hasEnd || end < r.end {
@@ -96,26 +93,6 @@ func newScanRange(table string, options []ScanOption) (*scanRange, error) {
 		}
 	}
 	return r, nil
-}
-
-// warnedTables has the tables in which a range has had a bound outside its prefix.
-var warnedTables struct {
-	names sync.Map
-	count atomic.Int32
-}
-
-// warnOfBoundOutsidePrefix is called for each read. A read is not refused, because a program may intersect a prefix with a wider
-// range on purpose.
-func (r *scanRange) warnOfBoundOutsidePrefix(client *Client) {
-	if !r.hasBoundOutsidePrefix || warnedTables.count.Load() >= warnedTablesMax {
-		return
-	}
-	if _, wasReported := warnedTables.names.LoadOrStore(r.table, true); !wasReported {
-		warnedTables.count.Add(1)
-		const message = "seriatim: the start or the end of a range lacks its prefix, and so excludes none or all of the prefix's keys: " +
-			"pass whole keys, or no prefix"
-		client.settings.log().Warn(message, "table", r.table)
-	}
 }
 
 // appendBounds appends the fields that the action Scan and a selection share.
@@ -160,17 +137,48 @@ type Scan struct {
 	pageSize int
 	entry    Entry
 	err      error
+
+	written      *writtenKeys // nil in a snapshot
+	writesBefore int          // how many of those precede the scan
+	isChecked    atomic.Bool  // Err was called
 }
 
-// Scan returns the entries of a table in ascending order of their keys, or in [Reverse]. It reads nothing before [Scan.Next]. Each step
-// shows the writes that the transaction has made before it.
+// Scan returns the entries of a table in ascending order of their keys, or in [Reverse]. It reads nothing before [Scan.Next].
+//
+// The scan shows the transaction's earlier writes, and skips a key that is deleted meanwhile. If it reaches a key that the transaction
+// has written since this call, or goes on after a new job in its table, it fails the transaction with [ErrInvalidArgument].
 func (r *TableReader) Scan(table string, options ...ScanOption) *Scan {
 	rest, err := newScanRange(table, options)
 	if err != nil {
-		return &Scan{err: err}
+		return r.refuseScan(err)
 	}
-	rest.warnOfBoundOutsidePrefix(r.client)
-	return &Scan{reader: r, rest: rest, err: r.err()}
+	scan := &Scan{reader: r, rest: rest, err: r.err()}
+	if r.writable {
+		scan.written, scan.writesBefore = r.watchWrites(table)
+	}
+	return scan
+}
+
+// refuseScan returns a scan that has only an error. A loop that does not check the error takes the range for empty.
+func (r *TableReader) refuseScan(err error) *Scan {
+	scan := &Scan{err: err}
+	if r.writable {
+		r.stepping.Lock()
+		defer r.stepping.Unlock()
+		r.refusedScans = append(r.refusedScans, scan)
+	}
+	return scan
+}
+
+func (r *TableReader) uncheckedScanError() error {
+	r.stepping.Lock()
+	defer r.stepping.Unlock()
+	for _, scan := range r.refusedScans {
+		if !scan.isChecked.Load() {
+			return scan.err
+		}
+	}
+	return nil
 }
 
 // Next moves to the next entry. It returns false at the end, and after an error.
@@ -197,15 +205,23 @@ func (s *Scan) Next(ctx context.Context) bool {
 	return true
 }
 
-// step moves to the next entry of the page. It returns false if there is none, or if a write has made the page stale.
+// step moves to the next entry of the page. It returns false if there is none, if a write has made the page stale, or if the
+// step has failed the transaction.
 func (s *Scan) step() bool {
 	s.reader.stepping.Lock()
 	defer s.reader.stepping.Unlock()
 	rest := s.rest
-	if !rest.current || rest.limit == 0 || len(s.page.rest) == 0 {
+	if rest.limit > 0 && s.written != nil && s.written.lastJob > s.writesBefore {
+		s.meetsOwnWrite("a job")
+		return false
+	} else if !rest.current || rest.limit == 0 || len(s.page.rest) == 0 {
 		return false
 	}
 	keyBytes := len(s.page.bytes())
+	if key := s.keys[:keyBytes]; s.written != nil && s.written.lastPut[key] > s.writesBefore {
+		s.meetsOwnWrite("the key " + readableKey(key))
+		return false
+	}
 	s.entry, s.keys = Entry{Key: s.keys[:keyBytes], Value: rest.readValue(&s.page)}, s.keys[keyBytes:]
 	if rest.limit--; rest.reverse {
 		rest.end, rest.hasEnd = s.entry.Key, true
@@ -308,7 +324,10 @@ func joinKeys(page decoder, rest *scanRange) (string, error) {
 func (s *Scan) Entry() Entry { return s.entry }
 
 // Err returns the error that has ended the scan, if any.
-func (s *Scan) Err() error { return s.err }
+func (s *Scan) Err() error {
+	s.isChecked.Store(true)
+	return s.err
+}
 
 // All returns the remaining entries as an iterator, for a range loop in Go 1.23 or later. An error is its last element.
 func (s *Scan) All(ctx context.Context) func(yield func(Entry, error) bool) {
@@ -318,8 +337,8 @@ func (s *Scan) All(ctx context.Context) func(yield func(Entry, error) bool) {
 				return
 			}
 		}
-		if s.err != nil {
-			yield(Entry{}, s.err)
+		if err := s.Err(); err != nil {
+			yield(Entry{}, err)
 		}
 	}
 }

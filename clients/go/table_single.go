@@ -8,7 +8,10 @@ import (
 )
 
 // readOnce runs a read in a transaction that the server ends with its reply.
-func (db *DB) readOnce(ctx context.Context, read func(*TableTx) error) error {
+func (db *DB) readOnce(ctx context.Context, method string, read func(*TableTx) error) error {
+	if err := db.refuseNested(ctx, method, false); err != nil {
+		return err
+	}
 	_, err := db.run(ctx, siteOfLoneReads, read, txOptions{retries: tableRetries, isLoneRead: true})
 	return err
 }
@@ -17,16 +20,19 @@ func (db *DB) readOnce(ctx context.Context, read func(*TableTx) error) error {
 // each read to the heap.
 const siteOfLoneReads = 1
 
-// Get is [TableReader.Get] on a new snapshot. It takes one round trip. Inside the function of a transaction it is not part of that
-// transaction, and logs a warning. So do the other reads of a DB.
+// Get is [TableReader.Get] on a new snapshot. It takes one round trip.
 func (db *DB) Get(ctx context.Context, table, key string) ([]byte, error) {
-	return only(db.GetMany(ctx, table, key))
+	return only(db.getMany(ctx, "Get", table, key))
 }
 
 // GetMany is [TableReader.GetMany] on a new snapshot. It takes one round trip for up to 4 096 keys and about 1 MiB.
 func (db *DB) GetMany(ctx context.Context, table string, keys ...string) ([][]byte, error) {
+	return db.getMany(ctx, "GetMany", table, keys...)
+}
+
+func (db *DB) getMany(ctx context.Context, method, table string, keys ...string) ([][]byte, error) {
 	var values [][]byte
-	err := db.readOnce(ctx, func(tx *TableTx) (err error) { values, err = tx.GetMany(ctx, table, keys...); return err })
+	err := db.readOnce(ctx, method, func(tx *TableTx) (err error) { values, err = tx.GetMany(ctx, table, keys...); return err })
 	if err != nil {
 		return nil, err
 	}
@@ -35,13 +41,17 @@ func (db *DB) GetMany(ctx context.Context, table string, keys ...string) ([][]by
 
 // Counter is [TableReader.Counter] on a new snapshot.
 func (db *DB) Counter(ctx context.Context, table, key string) (int64, error) {
-	return only(db.Counters(ctx, table, key))
+	return only(db.counters(ctx, "Counter", table, key))
 }
 
 // Counters is [TableReader.Counters] on a new snapshot.
 func (db *DB) Counters(ctx context.Context, table string, keys ...string) ([]int64, error) {
+	return db.counters(ctx, "Counters", table, keys...)
+}
+
+func (db *DB) counters(ctx context.Context, method, table string, keys ...string) ([]int64, error) {
 	var values []int64
-	err := db.readOnce(ctx, func(tx *TableTx) (err error) { values, err = tx.Counters(ctx, table, keys...); return err })
+	err := db.readOnce(ctx, method, func(tx *TableTx) (err error) { values, err = tx.Counters(ctx, table, keys...); return err })
 	if err != nil {
 		return nil, err
 	}
@@ -49,66 +59,75 @@ func (db *DB) Counters(ctx context.Context, table string, keys ...string) ([]int
 }
 
 // Read is [TableReader.Read] on a new snapshot.
-func (db *DB) Read(ctx context.Context, query *Query) error {
-	return db.readOnce(ctx, func(tx *TableTx) error { return tx.Read(ctx, query) })
+func (db *DB) Read(ctx context.Context, query *Query) error { return db.read(ctx, "Read", query) }
+
+func (db *DB) read(ctx context.Context, method string, query *Query) error {
+	return db.readOnce(ctx, method, func(tx *TableTx) error { return tx.Read(ctx, query) })
 }
 
 // Scan returns all entries of a range from a new snapshot. For a range that is too large for memory, scan a [DB.Snapshot].
 func (db *DB) Scan(ctx context.Context, table string, options ...ScanOption) ([]Entry, error) {
 	var q Query
-	return q.Scan(table, options...).after(db.Read(ctx, &q))
+	return q.Scan(table, options...).after(db.read(ctx, "Scan", &q))
 }
 
 // Keys is [TableReader.Keys] on a new snapshot.
 func (db *DB) Keys(ctx context.Context, table string, options ...ScanOption) ([]string, error) {
 	var q Query
-	return q.Keys(table, options...).after(db.Read(ctx, &q))
+	return q.Keys(table, options...).after(db.read(ctx, "Keys", &q))
 }
 
 // Count is [TableReader.Count] on a new snapshot.
 func (db *DB) Count(ctx context.Context, table string, options ...ScanOption) (int, error) {
 	var q Query
-	return q.Count(table, options...).after(db.Read(ctx, &q))
+	return q.Count(table, options...).after(db.read(ctx, "Count", &q))
 }
 
 // Page is [TableReader.Page] on a new snapshot.
 func (db *DB) Page(ctx context.Context, table, cursor string, options ...ScanOption) (Page, error) {
 	var q Query
-	return q.Page(table, cursor, options...).after(db.Read(ctx, &q))
+	return q.Page(table, cursor, options...).after(db.read(ctx, "Page", &q))
 }
 
-// Put is [TableTx.Put] in a transaction of its own, with the options of [DB.Run]. Inside the function of another transaction it
-// fails with [ErrInvalidArgument], unless it is [Independent]. So do the other writes of a DB, and its calls that manage tables.
+// Put is [TableTx.Put] in a transaction of its own, with the options of [DB.Run] except [Fingerprint].
 func (db *DB) Put(ctx context.Context, table, key string, value []byte, options ...TxOption) error {
-	return db.writeOnce(ctx, "Put", options, func(tx *TableTx) error { return tx.Put(table, key, value) })
+	encode := func() []byte { return appendWrite(nil, writePut, table, key, value, 0) }
+	return db.writeOnce(ctx, "Put", options, encode, func(tx *TableTx) error { return tx.Put(table, key, value) })
 }
 
 // PutString is [DB.Put] for text.
 func (db *DB) PutString(ctx context.Context, table, key, value string, options ...TxOption) error {
-	return db.writeOnce(ctx, "PutString", options, func(tx *TableTx) error { return tx.PutString(table, key, value) })
+	encode := func() []byte { return appendWrite(nil, writePut, table, key, value, 0) }
+	return db.writeOnce(ctx, "PutString", options, encode, func(tx *TableTx) error { return tx.PutString(table, key, value) })
 }
 
 // PutExpiring is [TableTx.PutExpiring] in a transaction of its own, like [DB.Put].
 func (db *DB) PutExpiring(ctx context.Context, table, key string, value []byte, timeToLive time.Duration, options ...TxOption) error {
-	return db.writeOnce(ctx, "PutExpiring", options, func(tx *TableTx) error { return tx.PutExpiring(table, key, value, timeToLive) })
+	encode := func() []byte { return appendWrite(nil, writePutExpiring, table, key, value, timeToLive) }
+	return db.writeOnce(ctx, "PutExpiring", options, encode, func(tx *TableTx) error { return tx.PutExpiring(table, key, value, timeToLive) })
 }
 
 // Delete is [TableTx.Delete] in a transaction of its own, like [DB.Put].
 func (db *DB) Delete(ctx context.Context, table, key string, options ...TxOption) error {
-	return db.writeOnce(ctx, "Delete", options, func(tx *TableTx) error { return tx.Delete(table, key) })
+	encode := func() []byte { return appendWrite(nil, writeDelete, table, key, "", 0) }
+	return db.writeOnce(ctx, "Delete", options, encode, func(tx *TableTx) error { return tx.Delete(table, key) })
 }
 
 // Add is [TableTx.Add] in a transaction of its own, like [DB.Put].
 func (db *DB) Add(ctx context.Context, table, key string, amount int64, options ...TxOption) error {
-	return db.writeOnce(ctx, "Add", options, func(tx *TableTx) error { return tx.Add(table, key, amount) })
+	encode := func() []byte { return appendWrite(nil, writeAdd, table, key, appendU64(nil, uint64(amount)), 0) }
+	return db.writeOnce(ctx, "Add", options, encode, func(tx *TableTx) error { return tx.Add(table, key, amount) })
 }
 
-func (db *DB) writeOnce(ctx context.Context, method string, options []TxOption, write func(*TableTx) error) error {
+// writeOnce runs a write whose encoding identifies it for an idempotency key.
+func (db *DB) writeOnce(ctx context.Context, method string, options []TxOption, encode func() []byte, write func(*TableTx) error) error {
 	o, err := newTableOptions(options)
 	if err != nil {
 		return err
-	} else if !o.independent && db.nesting.isInside(ctx) {
-		return nestedCallError(method, "call the transaction's own "+method)
+	} else if err := db.refuseNested(ctx, method, o.independent); err != nil {
+		return err
+	} else if err := o.claim.identifyWrite(method, encode); err != nil {
+		return err
 	}
 	_, err = db.run(ctx, siteOf(write), write, o)
 	return err
@@ -143,8 +162,8 @@ func (db *DB) manage(ctx context.Context, method string, operation byte, table s
 		return false, err
 	} else if err := checkKeys(table); err != nil {
 		return false, err
-	} else if !o.independent && db.nesting.isInside(ctx) {
-		return false, nestedCallError(method, "call it before or after the transaction")
+	} else if err := db.refuseNested(ctx, method, o.independent); err != nil {
+		return false, err
 	}
 	fields, answer := append(appendText([]byte{operation}, table), kind...), false
 	send := func(tx *TableTx) error {

@@ -54,17 +54,26 @@ func TestTablesRefuseBadArgumentsWithoutARequest(t *testing.T) {
 	check(t, db.Run(ctx, func(tx *TableTx) error {
 		for _, err := range []error{
 			errOf(tx.Get(ctx, "t", long)), tx.Scan("t", Limit(-1)).Err(), tx.Scan("t", nil).Err(), tx.Scan("t", Prefix(long)).Err(),
-			db.Run(ctx, nil), errOf(RunValue[int](ctx, db, nil)), db.Run(ctx, putOne, Long()), errOf(db.Snapshot(ctx, Lifetime(0))),
-			errOf(db.Settle(ctx, 0)), db.RemoveHolder(ctx, ""), errOf(db.Follow(ctx, FollowOptions{After: "\xff"})),
-			errOf(db.client.Begin(ctx, Serializable())), errOf(Entry{}.Counter()),
+			tx.Scan("t", Prefix("user:"), StartAt("7")).Err(), errOf(tx.Count(ctx, "t", TuplePrefix("a"), EndBefore(Key("b")))),
 		} {
 			is(t, err, ErrInvalidArgument)
 		}
 		return nil
 	}))
+	for _, err := range []error{
+		db.Run(ctx, nil), errOf(RunValue[int](ctx, db, nil)), db.Run(ctx, putOne, Long()), errOf(db.Snapshot(ctx, Lifetime(0))),
+		errOf(db.Settle(ctx, 0)), db.RemoveHolder(ctx, ""), errOf(db.Follow(ctx, FollowOptions{After: "\xff"})),
+		errOf(db.client.Begin(ctx, Serializable())), errOf(db.client.Begin(ctx, SnapshotIsolation())), errOf(Entry{}.Counter()),
+		db.Run(ctx, putOne, Serializable(), SnapshotIsolation()), errOf(db.Snapshot(ctx, Serializable())),
+		db.Run(ctx, putOne, Fingerprint("body")), db.Delete(ctx, "t", "a", IdempotencyKey("k"), Fingerprint([]byte("body"))),
+		errOf(f.follow(db).FirstCopy(ctx, Label("ignored"))),
+	} {
+		is(t, err, ErrInvalidArgument)
+	}
 	for _, unchecked := range []func(tx *TableTx){
 		func(tx *TableTx) { tx.Put("\xff", "a", nil) }, func(tx *TableTx) { tx.Emit(long[:256], nil) },
 		func(tx *TableTx) { tx.Delete("t", long) }, func(tx *TableTx) { tx.Put("t", "a", large) },
+		func(tx *TableTx) { tx.Scan("t", Prefix("user:"), StartAt("7")).Next(ctx) },
 	} {
 		is(t, db.Run(ctx, func(tx *TableTx) error { defer unchecked(tx); return putOne(tx) }), ErrInvalidArgument)
 	}

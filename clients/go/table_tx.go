@@ -3,7 +3,6 @@ package seriatim
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 )
 
@@ -48,18 +47,6 @@ func (tx *TableTx) SetCounter(table, key string, value int64) error {
 // Emit adds a message, which each [Follower] gets if the transaction commits.
 func (tx *TableTx) Emit(topic string, payload []byte) error {
 	return buffer(tx, writeEmit, topic, "", payload, 0)
-}
-
-// SetResult stores up to 64 KiB with the transaction's [IdempotencyKey]. A later run with that key gets them in its
-// [AlreadyCommittedError], and can so answer a repeated request as the first was answered. SetResult takes a round trip.
-func (tx *TableTx) SetResult(ctx context.Context, result []byte) error {
-	if tx.run.idempotencyKey == "" {
-		return tx.refuse(errorf(ErrInvalidArgument, "SetResult needs an idempotency key: pass the option IdempotencyKey to Run"))
-	} else if len(result) > resultBytesMax {
-		const format = "the result has %d bytes; the limit is %d: put it into a table, and pass its key"
-		return tx.refuse(errorf(ErrInvalidArgument, format, len(result), resultBytesMax))
-	}
-	return tx.writeNow(ctx, actionClaim, appendText(appendText(nil, tx.run.idempotencyKey), result), func(*decoder) {})
 }
 
 // writeNow sends an action that writes to the transaction, and reads its result.
@@ -118,8 +105,7 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	}
 	defer tx.leave()
 	framing := 10 // at most, for the kind and three lengths
-	hasDuration := kind == writePutExpiring || kind == writeEnqueue
-	if hasDuration {
+	if hasDuration(kind) {
 		framing += 7
 	}
 	w, size, limit := &tx.writes, len(table)+len(key)+len(value), tx.capacity()-framing
@@ -136,43 +122,51 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	if w.last.encoded == nil {
 		w.last.encoded = make([]byte, 0, max(size+framing, 128))
 	}
-	b := appendText(append(w.last.encoded, kind), table)
-	if kind == writeEnqueue { // The server chooses the key, so the job may lie anywhere in a scan of the queue.
-		b, w.last.op = appendText(b, key), opJobTransaction
-		tx.noteRangeWrite(table)
-	} else if kind != writeEmit {
-		b = appendText(b, key)
-		tx.stepping.Lock()
-		tx.scans = slices.DeleteFunc(tx.scans, func(scan *scanRange) bool { return scan.noteWrite(table, key) })
-		tx.stepping.Unlock()
+	switch kind {
+	case writeEmit:
+	case writeEnqueue:
+		w.last.op = opJobTransaction
+		tx.noteNewJob(table)
+	case writePutExpiring:
+		w.last.op = max(w.last.op, opTransactionExtended)
+		fallthrough
+	default:
+		tx.noteWrite(table, key, kind == writeDelete)
 	}
-	if kind == writePut || kind == writeEmit || hasDuration {
-		b = appendVarint(b, uint64(len(value)))
-	}
-	if b = append(b, value...); hasDuration {
-		b, w.last.op = appendVarint(b, milliseconds(duration)), max(w.last.op, opTransactionExtended)
-	}
-	w.last.encoded, w.count, w.bytes, w.used = b, w.count+1, w.bytes+size, true
+	w.last.encoded = appendWrite(w.last.encoded, kind, table, key, value, duration)
+	w.count, w.bytes, w.used = w.count+1, w.bytes+size, true
 	return nil
 }
 
-// noteRangeWrite tells the open scans of a write to a table whose keys the client does not know.
-func (tx *TableTx) noteRangeWrite(table string) {
-	tx.stepping.Lock()
-	defer tx.stepping.Unlock()
-	tx.scans = slices.DeleteFunc(tx.scans, func(scan *scanRange) bool { return scan.noteRangeWrite(table) })
+func hasDuration(kind byte) bool {
+	return kind == writePutExpiring || kind == writeEnqueueWithoutID || kind == writeEnqueue
+}
+
+// appendWrite takes the arguments of buffer.
+func appendWrite[T string | []byte](b []byte, kind byte, table, key string, value T, duration time.Duration) []byte {
+	b = appendText(append(b, kind), table)
+	if kind != writeEmit && kind != writeEnqueueWithoutID {
+		b = appendText(b, key)
+	}
+	if kind == writePut || kind == writeEmit || hasDuration(kind) {
+		b = appendVarint(b, uint64(len(value)))
+	}
+	if b = append(b, value...); hasDuration(kind) {
+		b = appendVarint(b, milliseconds(duration))
+	}
+	return b
 }
 
 // runOnce also reports whether an error is this transaction's own failure, with no doubt about another joined to it.
 func (tx *TableTx) runOnce(fn func(*TableTx) error) (own bool, _ error) {
 	defer tx.end()
-	if tx.run.idempotencyKey != "" {
+	if tx.run.claim.key != "" {
 		if err := tx.SetResult(tx.run.ctx, nil); err != nil {
 			return true, err
 		}
 	}
 	var err error
-	if tx.run.isLoneRead { // No call can nest in it, so concurrent writes need not search their stacks.
+	if tx.run.isLoneRead { // No call can nest in it, so concurrent calls need not search their stacks.
 		err = fn(tx)
 	} else {
 		err = tx.run.nesting.call(tx, fn)
@@ -191,6 +185,9 @@ func (tx *TableTx) commit(ctx context.Context) error {
 	if tx.calls.Load() > 0 { // That goroutine may have more to write, so a commit could be half a transaction.
 		tx.setFailure(errorf(ErrInvalidArgument, "the function returned during another goroutine's call, so nothing was committed: wait for it"))
 		return tx.err()
+	}
+	if err := tx.uncheckedScanError(); err != nil { // The function has taken the scan for empty.
+		tx.setFailure(err)
 	}
 	if err := tx.enter(ctx); err != nil {
 		return err

@@ -17,6 +17,8 @@ func (db *DB) WaitForChange(ctx context.Context, table, key string, seen []byte,
 		return nil, errorf(ErrInvalidArgument, "the wait is negative")
 	} else if err := checkKeys(table, key); err != nil {
 		return nil, err
+	} else if err := db.refuseNested(ctx, "WaitForChange", false); err != nil {
+		return nil, err
 	}
 	watched := append(appendText(appendText(nil, table), key), bit(seen != nil, 1))
 	if seen != nil {

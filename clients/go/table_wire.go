@@ -16,13 +16,14 @@ const (
 	actionAbort
 	actionSettle
 	actionQuery // This action and those after it need the extended operation.
-	actionClaim
+	_
 	actionManage
 	_
 	actionFinish // This action and those after it need the operation for jobs.
 	actionCancel
 	actionRetry
 	actionFailed
+	actionClaim // It needs only the extended operation.
 )
 
 const (
@@ -66,7 +67,7 @@ const (
 	writeSet
 	writeEmit
 	writePutExpiring
-	_
+	writeEnqueueWithoutID // never sent, but it identifies an enqueue for an idempotency key
 	writeEnqueue
 )
 
@@ -92,6 +93,7 @@ const (
 	failureForbidden
 	failureUnsupported
 	failureRepeated
+	failureKeyReused
 )
 
 const (
@@ -150,6 +152,8 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 		err = plain(ErrUnsupported)
 	case failureRepeated:
 		err = &AlreadyCommittedError{Result: d.bytes()}
+	case failureKeyReused:
+		err = plain(ErrIdempotencyKeyReused)
 	default:
 		d.rest, err = nil, plain(ErrStore) // A new kind may have further fields.
 	}
@@ -197,7 +201,7 @@ func explainUnknownOp(op opcode, err error) error {
 
 // opOfAction returns the first operation that has an action. Each later operation accepts all that the earlier ones accept.
 func opOfAction(action byte) opcode {
-	if action >= actionFinish {
+	if action >= actionFinish && action != actionClaim {
 		return opJobTransaction
 	} else if action >= actionQuery {
 		return opTransactionExtended

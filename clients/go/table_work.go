@@ -43,7 +43,7 @@ type Job struct {
 }
 
 // A WorkOption configures [DB.Work]: [Concurrency], [TimeLimit], [MaxAttempts], [RetryPause], [LeaseFor] and [UntilIdle], and for the
-// transaction that saves a job [Serializable], [Lifetime], [Label], [Retries] and [Independent].
+// transaction that saves a job [SnapshotIsolation], [Lifetime], [Label], [Retries] and [Independent].
 type WorkOption interface{ configureWorker(*worker) error }
 
 type workerOption func(*worker) error
@@ -62,7 +62,7 @@ func (o idleOption) configureWorker(w *worker) error { return o.storeIn(&w.idle)
 func (consumerOption) configureWorker(*worker) error { return errOnlyForConsume }
 func (FeedOption) configureWorker(*worker) error     { return errOnlyForConsume }
 
-var errOnlyForConsume error = errorf(ErrInvalidArgument, "filters, Drops, NoCopy, Rebuilds and BatchSize do not apply to Work: leave them out")
+var errOnlyForConsume error = errorf(ErrInvalidArgument, "filters, Drops, NoCopy, Pieces, Rebuilds and BatchSize do not apply to Work: leave them out")
 
 // Concurrency sets how many jobs a call of [DB.Work] performs at a time. The default is 1.
 func Concurrency(n int) WorkOption {
@@ -152,8 +152,6 @@ type worker struct {
 // client or the queue. It also returns when the context ends, with an error that matches the context's, and with [ErrClosed]. Those two
 // cancel the context of perform, but Work still waits for perform and saves a success. That context also ends at the [TimeLimit], and
 // when the worker notices that the job is cancelled.
-//
-// Inside the function of a transaction, Work fails with [ErrInvalidArgument], unless it is [Independent].
 func (db *DB) Work(
 	ctx context.Context, queue string, perform func(ctx context.Context, job Job) (save func(tx *TableTx) error, err error),
 	options ...WorkOption,
@@ -161,8 +159,8 @@ func (db *DB) Work(
 	w := &worker{db: db, queue: queue, perform: perform}
 	if err := w.prepare(options); err != nil {
 		return err
-	} else if !w.options.independent && db.nesting.isInside(ctx) {
-		return nestedCallError("Work", "call it before or after the transaction")
+	} else if err := db.refuseNested(ctx, "Work", w.options.independent); err != nil {
+		return err
 	}
 	return w.run(ctx)
 }

@@ -111,6 +111,8 @@ func (c *Client) Begin(ctx context.Context, options ...TxOption) (*Tx, error) {
 	o, err := newTxOptions(options)
 	if err != nil {
 		return nil, err
+	} else if o.hasRetries {
+		return nil, errorf(ErrInvalidArgument, "Retries does not apply to Begin: call Run, or leave it out")
 	}
 	return c.begin(ctx, &o.beginOptions)
 }

@@ -255,10 +255,25 @@ func TestAWithheldPointerAllowsNeitherCommitNorAbort(t *testing.T) {
 	}
 	refused, byID, byParticipants := withheld(), withheld(new(journal)), withheld(new(journal))
 	is(t, refused.Commit(ctx), ErrExpired)
-	check(t, errors.Join(refused.Abort(ctx), errOf(client.Abort(ctx, byID.ID())), byParticipants.Abort(ctx)))
+	check(t, errors.Join(refused.AbortAfterRollback(ctx), byParticipants.AbortAfterRollback(ctx)))
+	must(client.AbortAfterRollback(ctx, byID.ID()))
 	for _, tx := range []*Tx{refused, byID, byParticipants} {
 		equal(t, must(client.Status(ctx, tx.ID())).State, StateInvalid)
 	}
+}
+
+func TestOnlyAPromisedRollbackAbortsAWriter(t *testing.T) {
+	client := connect(t, realServer(t))
+	stateAfter := func(end func(*Tx) error) State {
+		tx := must(client.Begin(ctx))
+		tx.WritePointer()
+		check(t, end(tx))
+		return must(client.Status(ctx, tx.ID())).State
+	}
+	equal(t, stateAfter(func(tx *Tx) error { return tx.Abort(ctx) }), StateInvalid)
+	equal(t, stateAfter(func(tx *Tx) error { return errOf(client.Abort(ctx, tx.ID())) }), StateInvalid)
+	equal(t, stateAfter(func(tx *Tx) error { return tx.AbortAfterRollback(ctx) }), StateAborted)
+	equal(t, stateAfter(func(tx *Tx) error { return errOf(client.AbortAfterRollback(ctx, tx.ID())) }), StateAborted)
 }
 
 func TestARollbackReportsStaleReads(t *testing.T) {

@@ -43,11 +43,12 @@ const (
 )
 
 const (
-	flagMore     = 1  // of a reply
-	flagChained  = 2  // of a begin
-	flagQueued   = 4  // of a begin
-	flagPriority = 32 // of a queued begin
-	flagReads    = 64 // of a begin with priority
+	flagMore       = 1  // of a reply
+	flagChained    = 2  // of a begin
+	flagQueued     = 4  // of a begin
+	flagRegistered = 16 // of a begin
+	flagPriority   = 32 // of a queued begin
+	flagReads      = 64 // of a begin with priority
 
 	headerBytes   = 16
 	bodyBytesMax  = 16 << 20

@@ -59,7 +59,10 @@ func TestCallsMatchTheProtocol(t *testing.T) {
 		isNew  bool
 		bound  CleanBound
 	)
-	check(t, exchange("abort", "abort reply, aborted", func() (err error) { status, err = client.Abort(ctx, examplePointer); return }))
+	check(t, exchange("abort", "abort reply, aborted", func() (err error) {
+		status, err = client.AbortAfterRollback(ctx, examplePointer)
+		return
+	}))
 	check(t, exchange("register store", "register store reply, new", func() (err error) {
 		isNew, err = client.RegisterStore(ctx, "purses")
 		return

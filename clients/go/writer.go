@@ -106,6 +106,7 @@ func (w *writer) encodeWithBase(req *request) (flags byte) {
 		}
 	}
 	if req.op == opBegin {
+		flags |= bit(w.client.stores.hasNamed.Load() && w.server.features&featureRegistered != 0, flagRegistered)
 		w.body = appendBegin(body, &req.options, int(req.count), base)
 	} else {
 		w.body = appendBase(append(body, bit(base != nil, 1)), base)

@@ -177,7 +177,26 @@ func foundJob(found bool, err error) (object, error) { return object{"found": fo
 
 // callNested uses the database handle inside the function of a transaction, with the context that the run itself has got.
 func callNested(ctx context.Context, db *seriatim.DB, s *step) error {
+	view := db // for the calls without options
+	if s.Independent {
+		view = db.Independent()
+	}
 	switch key, options := s.Key.bytes(), txOptions(s); s.Call {
+	case "get":
+		_, err := view.Get(ctx, s.Table, key)
+		return err
+	case "count":
+		_, err := view.Count(ctx, s.Table)
+		return err
+	case "wait_for_change":
+		_, err := view.WaitForChange(ctx, s.Table, key, nil, seriatim.Forever)
+		return err
+	case "snapshot":
+		snapshot, err := db.Snapshot(ctx, options...)
+		if err != nil {
+			return err
+		}
+		return snapshot.Close()
 	case "put":
 		return db.Put(ctx, s.Table, key, s.value(), options...)
 	case "run":
@@ -221,6 +240,9 @@ func consumeOptions(s *step) (options []seriatim.ConsumeOption) {
 	}
 	if s.Copy != nil && !*s.Copy {
 		options = append(options, seriatim.NoCopy())
+	}
+	if s.Pieces {
+		options = append(options, seriatim.Pieces())
 	}
 	if s.Rebuilds != nil {
 		options = append(options, seriatim.Rebuilds(s.Rebuilds...))

@@ -23,6 +23,7 @@ var kinds = []struct {
 	{seriatim.ErrForbidden, "forbidden"},
 	{seriatim.ErrUnsupported, "unsupported"},
 	{seriatim.ErrAlreadyCommitted, "already-committed"},
+	{seriatim.ErrIdempotencyKeyReused, "idempotency-key-reused"},
 	{seriatim.ErrFeed, "feed"},
 	{seriatim.ErrHeld, "held"},
 	{seriatim.ErrExpired, "expired"},

@@ -60,6 +60,7 @@ type step struct {
 	ReplyTimeoutMS                                        *float64 `json:"reply_timeout_ms"`
 	LifetimeMS                                            *float64 `json:"lifetime_ms"`
 	Async, Keep, Stoppable, Long, Deferred, Detached      bool
+	TrustNetwork                                          bool `json:"trust_network"`
 	CommitAndWrap                                         bool `json:"commit_and_wrap"`
 	Pointer, Bound                                        number
 	Versions                                              []number

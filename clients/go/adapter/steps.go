@@ -73,7 +73,7 @@ func (a *adapter) do(ctx context.Context, s *step) (object, error) {
 	case "checkpoint":
 		pointer, err := tx.Checkpoint(ctx)
 		return object{"pointer": number(pointer)}, err
-	case "commit", "record", "abort", "invalidate", "end":
+	case "commit", "record", "abort", "abort_after_rollback", "invalidate", "end":
 		if !s.Keep {
 			a.named.Delete(s.Tx)
 		}
@@ -155,6 +155,9 @@ func (a *adapter) connect(ctx context.Context, s *step) error {
 	if s.CAFile != nil {
 		options = append(options, seriatim.WithCAFile(*s.CAFile))
 	}
+	if s.TrustNetwork {
+		options = append(options, seriatim.WithTrustNetwork())
+	}
 	if s.Trace {
 		recorded := new(trace)
 		a.named.Store(traceOf(s.Client), recorded)
@@ -186,8 +189,13 @@ func txOptions(s *step) (options []seriatim.TxOption) {
 	if s.Attempts != nil {
 		options = append(options, seriatim.Retries(*s.Attempts-1))
 	}
-	if s.Serializable {
+	if s.Serializable != nil && *s.Serializable {
 		options = append(options, seriatim.Serializable())
+	} else if s.Serializable != nil {
+		options = append(options, seriatim.SnapshotIsolation())
+	}
+	if s.Fingerprint != nil {
+		options = append(options, seriatim.Fingerprint(s.Fingerprint.bytes()))
 	}
 	if s.IdempotencyKey != nil {
 		options = append(options, seriatim.IdempotencyKey(s.IdempotencyKey.bytes()))
@@ -315,6 +323,8 @@ func finish(ctx context.Context, tx *seriatim.Tx, s *step) (object, error) {
 		return nil, record(ctx, tx, s)
 	case "abort":
 		return nil, tx.Abort(ctx)
+	case "abort_after_rollback":
+		return nil, tx.AbortAfterRollback(ctx)
 	case "invalidate":
 		return nil, tx.Invalidate(ctx)
 	}

@@ -26,9 +26,10 @@ type tableFields struct {
 	Prefix, Start, End              *tableKey
 	IdempotencyKey                  *tableKey `json:"idempotency_key"`
 	Attempts, Times, Limit, Batch   *int
-	Serializable, Independent, Done bool
+	Fingerprint                     *tableKey
+	Pieces, Independent, Done       bool
 	Reverse, Counters, Drops, Trace bool
-	Copy, Saves                     *bool
+	Serializable, Copy, Saves       *bool
 	Tables                          []*step
 	Topics, Packed, Rebuilds        []string
 	Tuples                          json.RawMessage // a list in `tuple_pack`, and otherwise a boolean
@@ -93,7 +94,7 @@ func (a *adapter) doWithTables(ctx context.Context, db *seriatim.DB, s *step) (o
 		return nil, err
 	case "table_run":
 		function := func(tx *seriatim.TableTx) error {
-			return a.operate(ctx, s, &operator{db: db, reader: &tx.TableReader, tx: tx})
+			return a.operate(ctx, s, &operator{adapter: a, db: db, reader: &tx.TableReader, tx: tx})
 		}
 		if !s.Done {
 			return nil, db.Run(ctx, function, txOptions(s)...)
@@ -106,7 +107,7 @@ func (a *adapter) doWithTables(ctx context.Context, db *seriatim.DB, s *step) (o
 			if number, isLast := tx.Piece(); number > 0 {
 				described["piece"] = object{"number": number, "is_last": isLast}
 			}
-			return a.operate(ctx, s, &operator{db: db, reader: &tx.TableReader, tx: tx, commit: described})
+			return a.operate(ctx, s, &operator{adapter: a, db: db, reader: &tx.TableReader, tx: tx, commit: described})
 		}, consumeOptions(s)...)
 	case "table_work":
 		return nil, a.work(ctx, db, s)
@@ -155,7 +156,7 @@ func (a *adapter) work(ctx context.Context, db *seriatim.DB, s *step) error {
 			return nil, err
 		}
 		return func(tx *seriatim.TableTx) error {
-			return a.operate(ctx, s, &operator{db: db, reader: &tx.TableReader, tx: tx, performed: job.ID})
+			return a.operate(ctx, s, &operator{adapter: a, db: db, reader: &tx.TableReader, tx: tx, performed: job.ID})
 		}, nil
 	}, workOptions(s)...)
 }
@@ -187,6 +188,7 @@ func (a *adapter) operate(ctx context.Context, s *step, o *operator) (last error
 
 // An operator is a transaction, a snapshot or a follower.
 type operator struct {
+	adapter   *adapter
 	db        *seriatim.DB
 	commit    object // that a consumer's function has got
 	performed string // the ID of the job that a worker's transaction finishes
@@ -221,6 +223,9 @@ func (o *operator) do(ctx context.Context, s *step, format *keyFormat) (object, 
 	case "set_result":
 		return nil, o.tx.SetResult(ctx, s.value())
 	case "nested":
+		if s.Client != "" {
+			return nil, callNested(ctx, lookUp[*seriatim.DB](o.adapter, s.Client), s)
+		}
 		return nil, callNested(ctx, o.db, s)
 	case "scan":
 		o.scan = o.reader.Scan(s.Table, selection(s)...)

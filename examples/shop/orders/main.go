@@ -15,7 +15,7 @@ import (
 
 var errSoldOut = errors.New("sold out")
 
-// order sells one piece. The check of the stock holds, because the transaction also changes what it has read.
+// order sells one piece.
 func order(ctx context.Context, db *seriatim.DB, item string) error {
 	id := fmt.Sprintf("%016x", rand.Uint64())
 	return db.Run(ctx, func(tx *seriatim.TableTx) error {
@@ -23,7 +23,7 @@ func order(ctx context.Context, db *seriatim.DB, item string) error {
 		if err != nil {
 			return err
 		}
-		if left == 0 {
+		if left <= 0 {
 			return errSoldOut
 		}
 		return errors.Join(
