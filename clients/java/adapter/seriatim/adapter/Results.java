@@ -10,6 +10,7 @@ import seriatim.ExpiredException;
 import seriatim.FeedException;
 import seriatim.ForbiddenException;
 import seriatim.HeldException;
+import seriatim.IdempotencyKeyReusedException;
 import seriatim.InvalidRequestException;
 import seriatim.LostException;
 import seriatim.MalformedReplyException;
@@ -54,6 +55,7 @@ final class Results {
                     Map.entry(ForbiddenException.class, "forbidden"),
                     Map.entry(UnsupportedException.class, "unsupported"),
                     Map.entry(AlreadyCommittedException.class, "already-committed"),
+                    Map.entry(IdempotencyKeyReusedException.class, "idempotency-key-reused"),
                     Map.entry(FeedException.class, "feed"),
                     Map.entry(InvalidRequestException.class, "invalid-argument"),
                     Map.entry(NumberFormatException.class, "invalid-argument"),

@@ -120,7 +120,9 @@ final class Steps {
         Object target = named.get(subject);
         if (target instanceof Tables) {
             return step.call(
-                    false, () -> new TableSteps(adapter, step, (Tables) target).execute(), null);
+                    false,
+                    () -> new TableSteps(adapter, step, name -> (Tables) named.get(name)).execute(),
+                    null);
         }
         boolean async = asynchronous.contains(subject);
         if (target instanceof Client) {
@@ -186,7 +188,8 @@ final class Steps {
     }
 
     private static ClientOptions clientOptions(Step step) {
-        ClientOptions options = ClientOptions.defaults();
+        ClientOptions options =
+                ClientOptions.defaults().withTrustNetwork(step.flag("trust_network"));
         options = step.has("label") ? options.withLabel(step.text("label")) : options;
         options = step.has("timeout_ms") ? options.withTimeout(step.millis("timeout_ms")) : options;
         options =
@@ -435,6 +438,9 @@ final class Steps {
                 return NOTHING;
             case "abort":
                 step.call(async, tx::abort, tx::abortAsync);
+                return NOTHING;
+            case "abort_after_rollback":
+                step.call(async, tx::abortAfterRollback, tx::abortAfterRollbackAsync);
                 return NOTHING;
             case "invalidate":
                 step.call(async, tx::invalidate, tx::invalidateAsync);

@@ -7,6 +7,7 @@ import seriatim.FailedJob;
 import seriatim.Follower;
 import seriatim.Job;
 import seriatim.Outcome;
+import seriatim.Range;
 import seriatim.SeriatimException;
 import seriatim.TableEntry;
 import seriatim.TableFunction;
@@ -34,12 +35,15 @@ import java.util.stream.Collectors;
 final class TableSteps {
     private final Adapter adapter;
     private final Step step;
+    private final Function<String, Tables> clients;
     private final Tables db;
     private Iterator<TableEntry> entries;
 
-    TableSteps(Adapter adapter, Step step, Tables client) {
+    TableSteps(Adapter adapter, Step step, Function<String, Tables> clients) {
         this.adapter = adapter;
         this.step = step;
+        this.clients = clients;
+        Tables client = clients.apply(step.text("client"));
         db = step.has("timeout_ms") ? client.withTimeout(step.millis("timeout_ms")) : client;
     }
 
@@ -90,10 +94,13 @@ final class TableSteps {
     }
 
     private static TableOptions options(Step from) {
-        TableOptions options =
-                TableOptions.defaults()
-                        .withSerializable(from.flag("serializable"))
-                        .withIndependent(from.flag("independent"));
+        TableOptions options = TableOptions.defaults().withIndependent(from.flag("independent"));
+        if (from.has("serializable")) {
+            options = options.withSerializable(from.flag("serializable"));
+        }
+        if (from.has("fingerprint")) {
+            options = options.withFingerprint(Step.decode(from.text("fingerprint")));
+        }
         options = from.has("label") ? options.withLabel(from.text("label")) : options;
         options = from.has("attempts") ? options.withAttempts(from.number("attempts")) : options;
         if (from.has("lifetime_ms")) {
@@ -139,6 +146,7 @@ final class TableSteps {
         ConsumerOptions options =
                 ConsumerOptions.defaults()
                         .withFilter(TableFeed.filter(step))
+                        .withPieces(step.flag("pieces"))
                         .withTransaction(options(step));
         options = step.has("copy") ? options.withCopy(step.flag("copy")) : options;
         options = step.has("idle_ms") ? options.withIdle(step.millis("idle_ms")) : options;
@@ -322,8 +330,21 @@ final class TableSteps {
     }
 
     private void nest(Step op) {
-        Tables inner = db.withOptions(options(op));
+        Tables client = op.has("client") ? clients.apply(op.text("client")) : db;
+        Tables inner = client.withOptions(options(op));
         switch (op.text("call")) {
+            case "get":
+                inner.getBytes(op.text("table"), op.text("key"));
+                break;
+            case "count":
+                inner.count(Range.of(op.text("table")));
+                break;
+            case "snapshot":
+                inner.snapshot().close();
+                break;
+            case "wait_for_change":
+                inner.waitForChangeBytes(op.text("table"), op.text("key"), Optional.empty(), null);
+                break;
             case "put":
                 inner.put(op.text("table"), op.text("key"), value(op));
                 break;

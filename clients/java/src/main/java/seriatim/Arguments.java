@@ -6,6 +6,8 @@ import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
 import java.util.Objects;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Future;
 
 /** Checks arguments before anything is sent. */
 final class Arguments {
@@ -172,5 +174,13 @@ final class Arguments {
                 what + " must not be negative");
         require(duration.getSeconds() < Long.MAX_VALUE / 1000, what + " is too long");
         return duration.plusNanos(Time.MILLISECOND - 1).toMillis();
+    }
+
+    /** The commit would come before the work of a future that a function has returned. */
+    static void requireNoFuture(Object result, String remedy) {
+        if (result instanceof Future || result instanceof CompletionStage) {
+            throw new IllegalArgumentException(
+                    "the function returned a future, so nothing was committed: " + remedy);
+        }
     }
 }

@@ -124,7 +124,7 @@ final class AsyncRun<T> {
                     if (error != null) {
                         close(tx, null, error);
                     } else {
-                        then(commit(tx), (csn, refusal) -> close(tx, value, refusal));
+                        then(commit(tx, value), (csn, refusal) -> close(tx, value, refusal));
                     }
                 });
     }
@@ -146,9 +146,9 @@ final class AsyncRun<T> {
         }
     }
 
-    private CompletableFuture<Long> commit(Transaction tx) {
+    private CompletableFuture<Long> commit(Transaction tx, T value) {
         try {
-            return tx.lifecycle().needsCommit()
+            return tx.lifecycle().needsCommit(value)
                     ? cancellable(tx.lifecycle()::commit)
                     : CompletableFuture.completedFuture(null);
         } catch (RuntimeException e) {

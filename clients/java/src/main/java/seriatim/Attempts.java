@@ -80,7 +80,7 @@ final class Attempts {
                 tx.lifecycle().functionFailed(e);
                 throw e;
             }
-            if (tx.lifecycle().needsCommit()) {
+            if (tx.lifecycle().needsCommit(result)) {
                 tx.commit();
             }
         } catch (Exception e) {

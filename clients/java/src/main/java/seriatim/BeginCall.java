@@ -6,6 +6,7 @@ import java.util.List;
 final class BeginCall extends Call<BeginCall.Begun> {
     private static final int CHAINED = 2;
     private static final int QUEUED = 4;
+    private static final int REGISTERED = 16;
     private static final int PRIORITY = 32;
     private static final int READS = 64;
     private static final long QUEUE_WAIT_MAX = 5 * Time.SECOND;
@@ -52,6 +53,12 @@ final class BeginCall extends Call<BeginCall.Begun> {
 
     @Override
     int frameFlags(Welcome server) {
+        boolean isRegistered = server.hasRegisteredBegins() && engine().stores().hasNamed();
+        return orderFlags(server) | (isRegistered ? REGISTERED : 0);
+    }
+
+    /** The flags that say when the server begins it. */
+    private int orderFlags(Welcome server) {
         if (chained) {
             return CHAINED;
         }
@@ -81,7 +88,7 @@ final class BeginCall extends Call<BeginCall.Begun> {
 
     @Override
     void encode(Encoder out, Exchange exchange) {
-        int flags = frameFlags(engine().session().server());
+        int flags = orderFlags(engine().session().server());
         if ((flags & QUEUED) != 0) {
             // The wait ends well before the call, the connection or the transaction would time out.
             long patience =

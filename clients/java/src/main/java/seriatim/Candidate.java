@@ -49,11 +49,14 @@ final class Candidate {
         return result;
     }
 
+    /** Whether a connection to it stays within this machine. */
+    boolean isLocal() {
+        return address.isUnix() || ((InetSocketAddress) target).getAddress().isLoopbackAddress();
+    }
+
     /** "localhost" often stands for ::1 too, where few servers listen. */
     boolean isUnusedLoopback() {
-        return result == Result.NOTHING_LISTENS
-                && isIpv6()
-                && ((InetSocketAddress) target).getAddress().isLoopbackAddress();
+        return result == Result.NOTHING_LISTENS && isIpv6() && isLocal();
     }
 
     private boolean isIpv6() {

@@ -39,6 +39,13 @@ public final class Client implements AutoCloseable {
         requests = new Requests(engine, timeout);
     }
 
+    private static Client start(String addresses, ClientOptions options) {
+        Arguments.require(
+                Objects.requireNonNull(options, "options").attemptListener() == null,
+                "the listener for attempts is for Tables: leave it out");
+        return new Client(Engine.start(addresses, options), new HotKeys(), options.timeout());
+    }
+
     /** Connects with the default options. */
     public static Client connect(String addresses) {
         return connect(addresses, ClientOptions.defaults());
@@ -51,8 +58,7 @@ public final class Client implements AutoCloseable {
      *     slash. For a cluster, its members' addresses, separated by commas
      */
     public static Client connect(String addresses, ClientOptions options) {
-        Client client =
-                new Client(Engine.start(addresses, options), new HotKeys(), options.timeout());
+        Client client = start(addresses, options);
         try {
             client.ping();
             return client;
@@ -69,8 +75,7 @@ public final class Client implements AutoCloseable {
 
     /** As {@link #connect(String, ClientOptions)}, without blocking. */
     public static CompletableFuture<Client> connectAsync(String addresses, ClientOptions options) {
-        Client client =
-                new Client(Engine.start(addresses, options), new HotKeys(), options.timeout());
+        Client client = start(addresses, options);
         CompletableFuture<Client> connected = client.pingAsync().thenApply(pong -> client);
         connected.whenComplete(
                 (result, error) -> {
@@ -101,12 +106,19 @@ public final class Client implements AutoCloseable {
 
     /** Begins a transaction. */
     public Transaction begin(TransactionOptions options) {
-        return beginning(options).await();
+        return beginning(withoutRetries(options)).await();
     }
 
     /** As {@link #begin(TransactionOptions)}, without blocking. */
     public CompletableFuture<Transaction> beginAsync(TransactionOptions options) {
-        return beginning(options).start();
+        return beginning(withoutRetries(options)).start();
+    }
+
+    private static TransactionOptions withoutRetries(TransactionOptions options) {
+        Arguments.require(
+                !Objects.requireNonNull(options, "options").hasRetries(),
+                "a transaction from begin is not retried: call run, or leave withRetries out");
+        return options;
     }
 
     /**
@@ -209,8 +221,8 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Aborts a transaction, and returns its final status. None of its writes may remain in any
-     * store.
+     * Ends a transaction, and returns its final status. The ID does not show whether a write is
+     * left in a store, so the transaction becomes invalid.
      */
     public Status abort(long id) {
         return requests.abort(id).await();
@@ -219,6 +231,19 @@ public final class Client implements AutoCloseable {
     /** As {@link #abort}, without blocking. */
     public CompletableFuture<Status> abortAsync(long id) {
         return requests.abort(id).start();
+    }
+
+    /**
+     * As {@link #abort}, for a caller who has removed all writes of the transaction. A write that
+     * remains in a store becomes visible.
+     */
+    public Status abortAfterRollback(long id) {
+        return requests.abortAfterRollback(id).await();
+    }
+
+    /** As {@link #abortAfterRollback}, without blocking. */
+    public CompletableFuture<Status> abortAfterRollbackAsync(long id) {
+        return requests.abortAfterRollback(id).start();
     }
 
     /**
@@ -255,7 +280,8 @@ public final class Client implements AutoCloseable {
 
     /**
      * Makes the server keep invalid transactions until this store has cleaned them. Returns false
-     * if it was registered already.
+     * if it was registered already. A client that has registered one store, here or through a
+     * participant, must register every store that it writes to.
      */
     public boolean registerStore(String name) {
         return requests.registerStore(name).await();

@@ -21,6 +21,7 @@ public final class ClientOptions {
         private long silenceTimeout = Time.SECOND;
         private byte[] sequencerId;
         private Tls tls;
+        private boolean trustsNetwork;
         private Executor executor;
         private Consumer<TableAttempt> attemptListener;
         private boolean tables;
@@ -46,6 +47,7 @@ public final class ClientOptions {
         copy.silenceTimeout = values.silenceTimeout;
         copy.sequencerId = values.sequencerId;
         copy.tls = values.tls;
+        copy.trustsNetwork = values.trustsNetwork;
         copy.executor = values.executor;
         copy.attemptListener = values.attemptListener;
         copy.tables = values.tables;
@@ -62,10 +64,19 @@ public final class ClientOptions {
 
     /**
      * Authenticates the client. Surrounding whitespace and a byte-order mark are removed. No error
-     * shows it.
+     * shows it. Without TLS, the client sends it only to a loopback address or a Unix socket, and
+     * refuses any other address with an {@link UntrustedException}.
      */
     public ClientOptions withToken(String token) {
         return with(copy -> copy.token = Arguments.token(token));
+    }
+
+    /**
+     * Lets the client send its token without TLS to any address. Whoever can read the network can
+     * then use the token.
+     */
+    public ClientOptions withTrustNetwork(boolean trustsNetwork) {
+        return with(copy -> copy.trustsNetwork = trustsNetwork);
     }
 
     /**
@@ -130,8 +141,9 @@ public final class ClientOptions {
     }
 
     /**
-     * Completes futures and runs the functions and participants of asynchronous calls. The default
-     * is the client's own pool of daemon threads, which grows as needed.
+     * For a {@link Client}: completes futures and runs the functions and participants of
+     * asynchronous calls. The default is the client's own pool of daemon threads, which grows as
+     * needed.
      */
     public ClientOptions withExecutor(Executor executor) {
         return with(copy -> copy.executor = Objects.requireNonNull(executor, "executor"));
@@ -165,6 +177,11 @@ public final class ClientOptions {
 
     String token() {
         return values.token;
+    }
+
+    /** Whether a Hello would show the token to a network that the program does not trust. */
+    boolean needsLocalServer() {
+        return !values.token.isEmpty() && values.tls == null && !values.trustsNetwork;
     }
 
     boolean hasTimeout() {

@@ -166,9 +166,9 @@ public final class Commit {
         label = in.text();
         for (int left = in.count(); left > 0; left--) {
             int kind = in.u8();
-            if (kind == TableTransaction.EMIT) {
+            if (kind == Write.EMIT) {
                 messages.add(new Message(in));
-            } else if (kind <= TableTransaction.ADD) {
+            } else if (kind <= Write.ADD) {
                 changes.add(new Change(Kind.values()[kind], in.text(), in));
             } else {
                 throw Decoder.malformed("a write of kind " + kind);

@@ -59,7 +59,7 @@ final class ConsumerLoop<E extends Exception> {
 
         @Override
         void encode(Encoder out, Exchange exchange) {
-            options.filter().encode(out.u8(CONSUME).text(name).text(cursor), !options.wantsCopy());
+            options.encodeFilter(out.u8(CONSUME).text(name).text(cursor));
             options.transaction().encodeBegin(out, false, run, function.getClass().hashCode());
             out.varint(Time.millisLeft(waitEnd)).varint(options.batch());
             for (byte[] table : options.rebuiltTables()) {

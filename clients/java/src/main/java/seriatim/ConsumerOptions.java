@@ -4,42 +4,33 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
+import java.util.function.Consumer;
 
 /**
  * The options of {@link Tables#consume}. Immutable: each {@code with} method returns a changed
  * copy.
  */
 public final class ConsumerOptions {
-    private static final ConsumerOptions DEFAULTS =
-            new ConsumerOptions(
-                    FeedFilter.defaults(),
-                    true,
-                    Time.FOREVER,
-                    128,
-                    TableOptions.defaults(),
-                    List.of());
+    private static final ConsumerOptions DEFAULTS = new ConsumerOptions(new Values());
     private static final int REBUILT_TABLES_MAX = 256;
+    private static final int SKIPS_COPY = 2;
+    private static final int WANTS_PIECES = 4;
 
-    private final FeedFilter filter;
-    private final boolean copy;
-    private final long idle;
-    private final int batch;
-    private final TableOptions transaction;
-    private final List<byte[]> rebuiltTables;
+    /** Reached only through a final field, so options are safe to publish in any way. */
+    private static final class Values {
+        private FeedFilter filter = FeedFilter.defaults();
+        private boolean wantsCopy = true;
+        private boolean wantsPieces;
+        private long idle = Time.FOREVER;
+        private int batch = 128;
+        private TableOptions transaction = TableOptions.defaults();
+        private List<byte[]> rebuiltTables = List.of();
+    }
 
-    private ConsumerOptions(
-            FeedFilter filter,
-            boolean copy,
-            long idle,
-            int batch,
-            TableOptions transaction,
-            List<byte[]> rebuiltTables) {
-        this.filter = filter;
-        this.copy = copy;
-        this.idle = idle;
-        this.batch = batch;
-        this.transaction = transaction;
-        this.rebuiltTables = rebuiltTables;
+    private final Values values;
+
+    private ConsumerOptions(Values values) {
+        this.values = values;
     }
 
     /** The whole feed after a first copy, without end, in batches of at most 128 commits. */
@@ -47,38 +38,61 @@ public final class ConsumerOptions {
         return DEFAULTS;
     }
 
+    private ConsumerOptions with(Consumer<Values> change) {
+        Values copy = new Values();
+        copy.filter = values.filter;
+        copy.wantsCopy = values.wantsCopy;
+        copy.wantsPieces = values.wantsPieces;
+        copy.idle = values.idle;
+        copy.batch = values.batch;
+        copy.transaction = values.transaction;
+        copy.rebuiltTables = values.rebuiltTables;
+        change.accept(copy);
+        return new ConsumerOptions(copy);
+    }
+
     /** What the consumer gets. It keeps the tables, prefixes and topics of its first start. */
     public ConsumerOptions withFilter(FeedFilter filter) {
         Objects.requireNonNull(filter, "filter");
-        return new ConsumerOptions(filter, copy, idle, batch, transaction, rebuiltTables);
+        return with(copy -> copy.filter = filter);
     }
 
     /** Whether a new consumer first gets the rows that exist. Otherwise it starts at the end. */
     public ConsumerOptions withCopy(boolean copy) {
-        return new ConsumerOptions(filter, copy, idle, batch, transaction, rebuiltTables);
+        return with(changed -> changed.wantsCopy = copy);
+    }
+
+    /**
+     * Lets a commit that is too much for one transaction arrive in {@linkplain Commit#piece
+     * pieces}. All pieces have the commit's position, and each commits by itself. Otherwise the
+     * consumer fails at such a commit with an {@link InvalidRequestException}.
+     */
+    public ConsumerOptions withPieces(boolean pieces) {
+        return with(copy -> copy.wantsPieces = pieces);
     }
 
     /** Returns once nothing has come for this long; with zero, as soon as it has caught up. */
     public ConsumerOptions withIdle(Duration idle) {
         long nanos = Arguments.nanos("the idle time", idle);
-        return new ConsumerOptions(filter, copy, nanos, batch, transaction, rebuiltTables);
+        return with(copy -> copy.idle = nanos);
     }
 
     /** The most commits, or rows of the first copy, in one transaction. */
     public ConsumerOptions withBatch(int batch) {
         Arguments.require(batch >= 1, "the size of a batch must be at least 1");
-        return new ConsumerOptions(filter, copy, idle, batch, transaction, rebuiltTables);
+        return with(copy -> copy.batch = batch);
     }
 
     /** The options of each transaction. Their attempts limit the failures in a row. */
     public ConsumerOptions withTransaction(TableOptions transaction) {
         Arguments.require(
-                transaction.idempotencyKey() == null,
-                "a consumer acts once without an idempotency key: leave the key out");
+                transaction.idempotencyKey() == null && !transaction.hasFingerprint(),
+                "a consumer acts once without an idempotency key: leave the key and the fingerprint"
+                    + " out");
         Arguments.require(
                 transaction.deadlineNanos() == 0,
                 "a consumer has no deadline: use withIdle, or interrupt its thread");
-        return new ConsumerOptions(filter, copy, idle, batch, transaction, rebuiltTables);
+        return with(copy -> copy.transaction = transaction);
     }
 
     /**
@@ -97,30 +111,28 @@ public final class ConsumerOptions {
         for (String table : tables) {
             names.add(Arguments.table(table));
         }
-        return new ConsumerOptions(filter, copy, idle, batch, transaction, names);
+        return with(copy -> copy.rebuiltTables = names);
     }
 
     List<byte[]> rebuiltTables() {
-        return rebuiltTables;
+        return values.rebuiltTables;
     }
 
-    FeedFilter filter() {
-        return filter;
-    }
-
-    boolean wantsCopy() {
-        return copy;
+    /** Writes the flags and the selectors of a Consume. */
+    void encodeFilter(Encoder out) {
+        values.filter.encode(
+                out, (values.wantsCopy ? 0 : SKIPS_COPY) | (values.wantsPieces ? WANTS_PIECES : 0));
     }
 
     long idleNanos() {
-        return idle;
+        return values.idle;
     }
 
     int batch() {
-        return batch;
+        return values.batch;
     }
 
     TableOptions transaction() {
-        return transaction;
+        return values.transaction;
     }
 }

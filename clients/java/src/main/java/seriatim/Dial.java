@@ -23,6 +23,7 @@ final class Dial {
     private final Address address;
     private final SocketAddress target;
     private final Tls tls;
+    private final boolean exposesToken;
     private final byte[] hello;
     private final long deadline;
     private Thread thread;
@@ -37,10 +38,11 @@ final class Dial {
     private Link link;
     private Throwable failure;
 
-    Dial(Candidate candidate, Tls tls, byte[] hello, long deadline) {
+    Dial(Candidate candidate, ClientOptions options, byte[] hello, long deadline) {
         address = candidate.address();
         target = candidate.target();
-        this.tls = address.isUnix() ? null : tls;
+        tls = address.isUnix() ? null : options.tls();
+        exposesToken = options.needsLocalServer() && !candidate.isLocal();
         this.hello = hello;
         this.deadline = deadline;
     }
@@ -105,6 +107,9 @@ final class Dial {
     }
 
     private Link open() throws IOException {
+        if (exposesToken) {
+            throw UntrustedException.ofPlainText();
+        }
         boolean ownCheck = tls != null && !HostNames.runtimeCanCheck(address);
         if (ownCheck && tls.isUsers()) {
             // Its trust manager may have its own idea of names, and then that one counts.

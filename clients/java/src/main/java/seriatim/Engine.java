@@ -685,7 +685,7 @@ final class Engine {
         Candidate next = route.next(now);
         if (next != null) {
             long turnEnd = route.turnEnd();
-            dial = new Dial(next, options.tls(), session.hello(), turnEnd);
+            dial = new Dial(next, options, session.hello(), turnEnd);
             dial.start(threads, this::wakeNow);
             return turnEnd;
         }

@@ -19,7 +19,6 @@ public final class FeedFilter {
     private static final int TOPIC = 2;
     private static final int SELECTORS_MAX = 256;
     private static final int WANTS_DROPS = 1;
-    private static final int SKIPS_COPY = 2;
 
     private final List<byte[]> selectors;
     private final boolean drops;
@@ -99,8 +98,8 @@ public final class FeedFilter {
     }
 
     /** Writes the flags and the selectors of an extended request. */
-    Encoder encode(Encoder out, boolean skipsCopy) {
-        out.u8((drops ? WANTS_DROPS : 0) | (skipsCopy ? SKIPS_COPY : 0)).varint(selectors.size());
+    Encoder encode(Encoder out, int consumerFlags) {
+        out.u8((drops ? WANTS_DROPS : 0) | consumerFlags).varint(selectors.size());
         selectors.forEach(out::bytes);
         return out;
     }

@@ -59,7 +59,7 @@ public final class Follower implements Iterable<Commit> {
         void encode(Encoder out, Exchange exchange) {
             out.u8(action).text(holder).sized(action == OPEN ? new byte[0] : cursor);
             if (op().isExtended()) {
-                filter.encode(out, false);
+                filter.encode(out, 0);
             }
             super.encode(out, exchange);
         }

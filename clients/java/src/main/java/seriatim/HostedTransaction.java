@@ -58,8 +58,8 @@ final class HostedTransaction {
     /** The end of its lifetime, if it has a consumer's work that the server can make smaller. */
     private long workEnd = Time.NEVER;
 
-    /** Set once that work cannot commit any more. */
-    private LostException tooMuchWork;
+    /** The client's own reason why it cannot commit any more, or null. */
+    private SeriatimException refusal;
 
     private boolean tooLarge;
 
@@ -135,14 +135,21 @@ final class HostedTransaction {
         use(
                 () -> {
                     tooLarge = isTooLarge;
-                    tooMuchWork = new LostException(why, true);
-                    throw tooMuchWork;
+                    throw refuse(new LostException(why, true));
                 });
+    }
+
+    /**
+     * Makes all further calls and the commit fail with this error, and returns it. Needs the lock.
+     */
+    SeriatimException refuse(SeriatimException error) {
+        refusal = error;
+        return error;
     }
 
     /** After {@link #close}: whether {@link #checkWork} has failed it. */
     boolean needsLessWork() {
-        return tooMuchWork != null;
+        return refusal instanceof LostException;
     }
 
     /** After {@link #close}: whether the size of its writes was the reason. */
@@ -163,8 +170,8 @@ final class HostedTransaction {
             if (failed != null) {
                 throw failed.error().here();
             }
-            if (tooMuchWork != null) {
-                throw tooMuchWork.here();
+            if (refusal != null) {
+                throw refusal.here();
             }
             if (sending) {
                 throw new IllegalStateException(
@@ -182,17 +189,10 @@ final class HostedTransaction {
         return Math.min(REQUEST_BYTES, frameRoom);
     }
 
-    /**
-     * Buffers a write. An emit has no key, and an enqueue has the ID of its job. The number is that
-     * of a counter, or in milliseconds a value's time to live or a job's delay.
-     */
+    /** Buffers a write, with the arguments of {@link Write#encode}. */
     void write(int kind, String table, byte[] key, byte[] value, Long number) {
         byte[] name = Arguments.table(table);
-        long most =
-                (isExtended(kind) ? 24L : 16L)
-                        + name.length
-                        + (key == null ? 0 : key.length)
-                        + (value == null ? 0 : value.length);
+        long most = Write.sizeMax(kind, name, key, value);
         if (most > frameRoom) {
             throw new IllegalArgumentException(
                     "the write has "
@@ -201,30 +201,19 @@ final class HostedTransaction {
                             + frameRoom
                             + ": split the value");
         }
-        Encoder write = new Encoder((int) most).u8(kind).sized(name);
-        if (key != null) {
-            write.sized(key);
-        }
-        if (value != null) {
-            write.sized(value);
-        }
-        if (isExtended(kind)) {
-            write.varint(number);
-        } else if (number != null) {
-            write.u64(number);
-        }
+        Encoder write = Write.encode(kind, name, key, value, number);
         use(
                 () -> {
                     boolean fits = writtenBytes + write.size() <= WRITTEN_BYTES_MAX;
                     checkWork(!fits);
                     Arguments.require(fits, "a transaction may write at most 64 MiB: split it");
-                    if (lastWritten != null && kind == TableTransaction.ENQUEUE) {
+                    if (lastWritten != null && kind == Write.ENQUEUE) {
                         // The server chooses the key, so it may lie in any scan of the queue.
-                        lastWritten = lastWritten.append(name, null);
+                        lastWritten = lastWritten.append(name, null, false);
                     } else if (lastWritten != null && key != null) {
-                        lastWritten = lastWritten.append(name, key.clone());
+                        lastWritten = lastWritten.append(name, key.clone(), kind == Write.DELETE);
                     }
-                    hasExtendedWrites |= isExtended(kind);
+                    hasExtendedWrites |= Write.isExtended(kind);
                     unsent.add(write);
                     unsentBytes += write.size();
                     writtenBytes += write.size();
@@ -304,7 +293,7 @@ final class HostedTransaction {
                 () -> {
                     hasServerWrites |= !deletion.isFinished();
                     if (lastWritten != null) {
-                        lastWritten = lastWritten.append(range.table(), null);
+                        lastWritten = lastWritten.append(range.table(), null, true);
                     }
                     finish(new Query(List.of(deletion)), false);
                     return deletion.count();
@@ -313,17 +302,27 @@ final class HostedTransaction {
 
     /** Sends a Finish with a receipt, or a Cancel or Retry with an ID. True if it finds the job. */
     boolean changeJob(int change, String queue, byte[] job) {
-        byte[] name = Arguments.table(queue);
+        Encoder action = jobAction(change, queue, job);
         return use(
                 () -> {
                     hasServerWrites = true;
-                    if (lastWritten != null) {
+                    boolean found = request(action, false, Decoder::flag);
+                    if (found && lastWritten != null) {
                         byte[] failedTable = Arguments.utf8("the queue", queue + ".failed");
-                        lastWritten = lastWritten.append(name, null).append(failedTable, null);
+                        lastWritten =
+                                lastWritten
+                                        .append(
+                                                Arguments.table(queue),
+                                                null,
+                                                change != StepCall.RETRY)
+                                        .append(failedTable, null, true);
                     }
-                    Encoder action = new Encoder().u8(change).sized(name).sized(job);
-                    return request(action, false, Decoder::flag);
+                    return found;
                 });
+    }
+
+    static Encoder jobAction(int change, String queue, byte[] job) {
+        return new Encoder().u8(change).sized(Arguments.table(queue)).sized(job);
     }
 
     /** Sends the transaction's only action, whose reply always ends the transaction. */
@@ -349,7 +348,7 @@ final class HostedTransaction {
                 options.idempotencyKey() != null,
                 "only a transaction with an idempotency key can have a result: pass"
                         + " TableOptions.withIdempotencyKey");
-        Encoder action = new Encoder().u8(StepCall.CLAIM).sized(options.idempotencyKey());
+        Encoder action = options.encodeClaim(new Encoder().u8(StepCall.CLAIM));
         writeAtServer(action.sized(result), in -> null);
     }
 
@@ -384,21 +383,18 @@ final class HostedTransaction {
 
     /** The earliest form of a request that is enough, because more servers have it. */
     private Op opFor(Encoder action) {
-        if (action.firstByte() >= StepCall.FINISH || hasUnsent(TableTransaction.ENQUEUE)) {
+        boolean isOfJobs =
+                action.firstByte() >= StepCall.FINISH && action.firstByte() != StepCall.CLAIM;
+        if (isOfJobs || hasUnsent(Write.ENQUEUE)) {
             return Op.TRANSACTION_JOBS;
         }
-        boolean extended =
-                action.firstByte() >= StepCall.QUERY || hasUnsent(TableTransaction.PUT_EXPIRING);
+        boolean extended = action.firstByte() >= StepCall.QUERY || hasUnsent(Write.PUT_EXPIRING);
         return extended ? Op.TRANSACTION_EXTENDED : Op.TRANSACTION;
     }
 
     private boolean hasUnsent(int extendedKind) {
         return hasExtendedWrites
                 && unsent.stream().anyMatch(write -> write.firstByte() == extendedKind);
-    }
-
-    private static boolean isExtended(int kind) {
-        return kind == TableTransaction.PUT_EXPIRING || kind == TableTransaction.ENQUEUE;
     }
 
     private <T> StepCall<T> call(Op op, Encoder action, boolean once, Function<Decoder, T> reader) {

@@ -1,6 +1,9 @@
 package seriatim;
 
-/** The table server refused an argument: it is over a limit, or does not fit the table's kind. */
+/**
+ * A mistake that has ended the transaction: an argument is over a limit of the table server or does
+ * not fit the table's kind, or a {@link Scan} has met a row that its loop has written.
+ */
 public final class InvalidRequestException extends SeriatimException {
     private static final long serialVersionUID = 1L;
 

@@ -292,8 +292,11 @@ final class Lifecycle {
         return decision == null ? null : decision.error();
     }
 
-    /** Whether {@code run} has to commit. It throws a failure that the function has swallowed. */
-    boolean needsCommit() {
+    /**
+     * Whether {@code run} has to commit after a function with this result. It throws a failure that
+     * the function has swallowed.
+     */
+    boolean needsCommit(Object result) {
         if (decision != null) {
             decision.cancel(); // The function may have returned without waiting for it.
         }
@@ -309,6 +312,12 @@ final class Lifecycle {
         if (triedRecord) {
             throw new IllegalStateException(
                     "the record failed, and a commit would lack its writes", badRecord);
+        }
+        try {
+            Arguments.requireNoFuture(result, "wait for it, or make it the stage of runAsync");
+        } catch (IllegalArgumentException e) {
+            noteCutOff(); // The future may still be writing.
+            throw e;
         }
         return true;
     }
@@ -561,16 +570,20 @@ final class Lifecycle {
         }
     }
 
-    private synchronized void chooseAbort(EndCall call, boolean undone, boolean ifUnwritten) {
+    private synchronized void chooseAbort(EndCall call, boolean undone) {
         boolean unwritten = options.isDeferred() && participants.isEmpty() || !pointerWasRead;
-        if (!inFlight && flushFailure == null && (undone || ifUnwritten && unwritten)) {
+        if (!inFlight && flushFailure == null && (undone || unwritten)) {
             aborted = true;
             call.noWritesRemain();
         }
     }
 
-    Operation<Status> abort() {
+    /** With {@code vouched}, the caller has removed the writes that no participant covers. */
+    Operation<Status> abort(boolean vouched) {
         requireEnd();
+        if (!vouched && Thread.currentThread().isInterrupted()) {
+            noteCutOff();
+        }
         EndCall call = new EndCall(engine, timeout, pointer, lifetime);
         AtomicReference<Exception> failure = new AtomicReference<>();
         return new Operation<>(
@@ -588,7 +601,9 @@ final class Lifecycle {
                 .preparedBy(
                         () -> {
                             failure.set(rollBack());
-                            chooseAbort(call, failure.get() == null, false);
+                            if (failure.get() == null) {
+                                chooseAbort(call, vouched || !participants.isEmpty());
+                            }
                             noteStaleReads();
                         });
     }
@@ -618,7 +633,7 @@ final class Lifecycle {
                         })
                 .preparedBy(
                         () -> {
-                            chooseAbort(call, rollBack() == null && !participants.isEmpty(), true);
+                            chooseAbort(call, rollBack() == null && !participants.isEmpty());
                             noteStaleReads();
                         });
     }

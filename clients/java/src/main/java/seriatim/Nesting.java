@@ -1,152 +1,97 @@
 package seriatim;
 
+import java.util.Arrays;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
- * Knows which threads are inside the function of a transaction on one database. A write that such a
- * thread commits by itself stays if the transaction fails, and is repeated with each attempt. A
- * read that it makes outside the transaction is not checked for conflicts.
+ * Knows which threads are inside the function of a transaction on one database, through any of its
+ * clients. A write that such a thread commits by itself stays if the transaction fails, and is
+ * repeated with each attempt. A read that it makes by itself is not checked for conflicts.
  *
- * <p>A thread that the function has started may be that of a pool, or may work in the background.
- * So its writes are never refused, and its reads are warned of only if it has ended before the
- * function does.
+ * <p>A thread that the function has started may be that of a pool, and work for another request. So
+ * its calls are let through. If it ends before the function does, it was part of the function after
+ * all, and the transaction is refused instead.
  */
 final class Nesting {
-    private static final String WAY_OUT = "TableOptions.withIndependent(true)";
+    private static final String WAY_OUT =
+            "use the transaction itself, make the call before or after it, or make it on"
+                    + " db.withOptions(TableOptions.defaults().withIndependent(true)) if a separate"
+                    + " call is intended";
 
-    /** By the class of a function, which stands for its place in the program. */
-    private static final ClassValue<AtomicBoolean> WARNED =
-            new ClassValue<>() {
-                @Override
-                protected AtomicBoolean computeValue(Class<?> function) {
-                    return new AtomicBoolean();
-                }
-            };
+    private static final ThreadLocal<Scope> CURRENT = new InheritableThreadLocal<>();
 
-    /** The classes between the program's call of a read and the search for its place. */
-    private static final Set<String> READERS =
-            Set.of(
-                    Nesting.class.getName(),
-                    TableRunner.class.getName(),
-                    TableReader.class.getName(),
-                    Tables.class.getName());
+    private final byte[] database;
 
-    /** A call of a transaction's function. */
+    /** A call of a transaction's function. A pool's thread keeps an inherited one for ever. */
     private static final class Scope {
-        /** Cleared at the end, because a pool's thread keeps an inherited scope for ever. */
+        private final byte[] database;
+
+        /** For each thread that the function has started, its first call of a client. */
+        private final Map<Thread, String> callsOfOthers = new ConcurrentHashMap<>();
+
+        /** Both are null after the function's end. */
         private volatile Thread owner = Thread.currentThread();
 
-        /** The places at which the threads that the function has started have read, or null. */
-        private volatile Map<Thread, Set<String>> reads;
+        private volatile Scope outer = CURRENT.get();
 
-        synchronized void addRead(String place) {
-            // The function's thread may clear the field at any moment.
-            Map<Thread, Set<String>> noted = reads;
-            if (noted == null) {
-                noted = new ConcurrentHashMap<>();
-                reads = noted;
+        Scope(byte[] database) {
+            this.database = database;
+        }
+
+        void requireNoCallOfAnEndedThread() {
+            for (Map.Entry<Thread, String> call : callsOfOthers.entrySet()) {
+                if (!call.getKey().isAlive()) {
+                    throw new IllegalArgumentException(
+                            String.format(
+                                    "a thread of the function has called Tables.%s, which was no"
+                                            + " part of the transaction, so the transaction has not"
+                                            + " committed: %s",
+                                    call.getValue(), WAY_OUT));
+                }
             }
-            noted.computeIfAbsent(Thread.currentThread(), key -> ConcurrentHashMap.newKeySet())
-                    .add(place);
+        }
+
+        void end() {
+            owner = null;
+            outer = null;
+            callsOfOthers.clear();
         }
     }
 
-    private final ThreadLocal<Scope> current = new InheritableThreadLocal<>();
-    private final Set<String> warnedReads = ConcurrentHashMap.newKeySet();
+    Nesting(byte[] database) {
+        this.database = database;
+    }
 
     /** Calls the function, during which the current thread is inside. */
     <T, E extends Exception> T call(TableFunction<T, E> function, TableTransaction tx) throws E {
-        Scope outer = current.get();
-        Scope scope = new Scope();
-        current.set(scope);
+        Scope scope = new Scope(database);
+        CURRENT.set(scope);
         try {
-            return function.apply(tx);
+            T result = function.apply(tx);
+            scope.requireNoCallOfAnEndedThread();
+            return result;
         } finally {
-            current.set(outer);
-            scope.owner = null;
-            if (scope.reads != null) {
-                warnOfEndedThreads(scope.reads);
-                scope.reads = null;
+            CURRENT.set(scope.outer);
+            scope.end();
+        }
+    }
+
+    /** Refuses a call of a client that is not independent, if the thread is inside. */
+    void refuse(String call) {
+        for (Scope scope = CURRENT.get(); scope != null; scope = scope.outer) {
+            Thread owner = scope.owner;
+            if (owner == null || !Arrays.equals(scope.database, database)) {
+                continue;
             }
-        }
-    }
-
-    private void warnOfEndedThreads(Map<Thread, Set<String>> reads) {
-        for (Map.Entry<Thread, Set<String>> read : reads.entrySet()) {
-            if (!read.getKey().isAlive()) {
-                for (String place : read.getValue()) {
-                    warnOfRead(place);
-                }
+            if (owner == Thread.currentThread()) {
+                throw new IllegalArgumentException(
+                        String.format(
+                                "Tables.%s inside the function of a transaction would be no part of"
+                                        + " that transaction: %s",
+                                call, WAY_OUT));
             }
-        }
-    }
-
-    private boolean isUnnoticed(TableOptions options) {
-        Scope scope = current.get();
-        return !options.isIndependent() && scope != null && scope.owner == Thread.currentThread();
-    }
-
-    /** Refuses a call of the database that commits by itself, if the thread is inside. */
-    void refuse(TableOptions options, String call, String alternative) {
-        if (isUnnoticed(options)) {
-            throw new IllegalArgumentException(
-                    String.format(
-                            "Tables.%s inside the function of a transaction would commit by"
-                                    + " itself: %s, or pass %s if that is intended",
-                            call, alternative, WAY_OUT));
-        }
-    }
-
-    /** Warns of a run that has committed writes, if the thread is inside another's function. */
-    void noteCommit(TableOptions options, Class<?> function) {
-        if (isUnnoticed(options) && !WARNED.get(function).getAndSet(true)) {
-            Log.warn(
-                    "a run inside the function of another transaction has committed by itself, so"
-                            + " its writes stay even if that transaction fails: pass the"
-                            + " transaction on, or pass "
-                            + WAY_OUT
-                            + " if that is intended",
-                    new Throwable("the nested run"));
-        }
-    }
-
-    /** Takes note of a read that is a transaction of its own, or of a run that has only read. */
-    void noteRead(TableOptions options) {
-        Scope scope = current.get();
-        Thread owner = scope == null ? null : scope.owner;
-        if (owner == null || options.isIndependent()) {
-            return;
-        }
-        if (owner == Thread.currentThread()) {
-            warnOfRead(placeOfCall());
-        } else {
-            scope.addRead(placeOfCall());
-        }
-    }
-
-    private static String placeOfCall() {
-        return StackWalker.getInstance()
-                .walk(
-                        frames ->
-                                frames.filter(it -> !READERS.contains(it.getClassName()))
-                                        .findFirst())
-                .map(Object::toString)
-                .orElse("an unknown place");
-    }
-
-    private void warnOfRead(String place) {
-        if (warnedReads.add(place)) {
-            Log.warn(
-                    String.format(
-                            "a read inside the function of a transaction, at %s, is not part of"
-                                + " that transaction, so it sees another snapshot, and a change of"
-                                + " what it has read causes no conflict: read through the"
-                                + " transaction, or pass %s if that is intended",
-                            place, WAY_OUT),
-                    null);
+            scope.callsOfOthers.putIfAbsent(Thread.currentThread(), call);
         }
     }
 }

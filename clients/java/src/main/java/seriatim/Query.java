@@ -111,7 +111,7 @@ final class Query {
             this.range = range;
             this.page = page;
             this.cursor = cursor;
-            range.warnOfBoundOutsidePrefix();
+            range.requireBoundsWithPrefix();
         }
 
         static Selection page(Range range, String cursor) {

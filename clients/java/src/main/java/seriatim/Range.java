@@ -1,11 +1,10 @@
 package seriatim;
 
 import java.util.Arrays;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
 
 /**
  * Keys of one table, in the order of their bytes. Immutable: each method returns a changed copy.
+ * The start and the end are whole keys, so a call refuses them unless they have the range's prefix.
  *
  * <pre>{@code
  * Range newest = Range.of("comments").prefix(Tuple.of(articleId)).reverse().limit(20);
@@ -15,10 +14,6 @@ public final class Range {
     static final long UNLIMITED = Long.MAX_VALUE;
 
     private static final byte[] EMPTY = {};
-    private static final int WARNED_TABLES_MAX = 1000;
-
-    /** The tables in which a range has had a bound outside its prefix. */
-    private static final Set<String> WARNED_TABLES = ConcurrentHashMap.newKeySet();
 
     private final byte[] table;
 
@@ -123,36 +118,31 @@ public final class Range {
         return reverse;
     }
 
-    /** Whether a prefix, a start or an end was given, even an empty one. */
-    boolean hasBounds() {
-        return prefix != null || start != null || end != null;
+    void requireBoundToDelete() {
+        String remedy = "; to delete all keys, call Tables.emptyTable";
+        Arguments.require(
+                prefix == null || prefix.length > 0,
+                "the prefix of the range to delete is empty: give another, or none" + remedy);
+        Arguments.require(
+                prefix != null || hasStart() || end != null,
+                "the range to delete has no bound: give a prefix, an end, or a start that is not"
+                    + " empty"
+                        + remedy);
     }
 
-    /** False if the caller has probably taken the start or the end for relative to the prefix. */
-    boolean boundsHavePrefix() {
-        if (prefix == null) {
-            return true;
-        }
-        boolean startHasPrefix = start == null || start.length == 0 || startsWith(start, prefix);
-        return startHasPrefix && (end == null || startsWith(end, prefix));
+    private boolean hasStart() {
+        return start != null && start.length > 0;
     }
 
-    /**
-     * Called for each read. A read is not refused, because a program may intersect a prefix with a
-     * wider range on purpose.
-     */
-    void warnOfBoundOutsidePrefix() {
-        if (boundsHavePrefix() || WARNED_TABLES.size() >= WARNED_TABLES_MAX) {
-            return;
-        }
-        String name = Text.show(table);
-        if (WARNED_TABLES.add(name)) {
-            Log.warn(
+    /** Otherwise the caller has probably taken the start or the end for relative to the prefix. */
+    void requireBoundsWithPrefix() {
+        if (prefix != null
+                && (hasStart() && !startsWith(start, prefix)
+                        || end != null && !startsWith(end, prefix))) {
+            throw new IllegalArgumentException(
                     "the start or the end of a range in table \""
-                            + name
-                            + "\" lacks its prefix, and so excludes none or all of the prefix's"
-                            + " keys: give whole keys, or no prefix",
-                    null);
+                            + Text.show(table)
+                            + "\" lacks the range's prefix: give whole keys, or no prefix");
         }
     }
 

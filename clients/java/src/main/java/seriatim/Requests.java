@@ -52,6 +52,16 @@ final class Requests {
     }
 
     Operation<Status> abort(long pointer) {
+        EndCall call = new EndCall(engine, timeout, pointer);
+        return new Operation<>(
+                call,
+                () -> {
+                    call.wasOpen();
+                    return settle(pointer).await();
+                });
+    }
+
+    Operation<Status> abortAfterRollback(long pointer) {
         EndCall call = new EndCall(engine, timeout, pointer).noWritesRemain();
         return new Operation<>(call, call::status);
     }

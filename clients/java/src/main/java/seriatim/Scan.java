@@ -8,8 +8,12 @@ import java.util.stream.StreamSupport;
 
 /**
  * The entries of a {@link Range}, ascending by the bytes of their keys unless it is reversed.
- * Immutable: each method that narrows it returns a changed copy. An iteration reads page by page,
- * and each step sees the writes that the transaction has made before it.
+ * Immutable: each method that narrows it returns a changed copy. An iteration reads page by page.
+ *
+ * <p>An iteration shows the transaction's earlier writes, and skips a key that is deleted
+ * meanwhile. If it reaches a key that the transaction has written since the iteration began, or
+ * goes on after a new job in its table, it fails the transaction with an {@link
+ * InvalidRequestException}.
  */
 public final class Scan implements Iterable<TableEntry> {
     private final HostedTransaction tx;

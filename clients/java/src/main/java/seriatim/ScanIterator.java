@@ -5,14 +5,26 @@ import java.util.Arrays;
 import java.util.Iterator;
 import java.util.List;
 import java.util.NoSuchElementException;
+import java.util.Set;
+import java.util.TreeSet;
 
-/** One iteration of a {@link Scan}. The transaction's lock guards it. */
+/**
+ * One iteration of a {@link Scan}. The transaction's lock guards it.
+ *
+ * <p>It fails at a row that was written after its start. A loop that moves each row to a later key
+ * would meet the row again, and a loop that got the old value would overwrite its own update.
+ */
 final class ScanIterator implements Iterator<TableEntry> {
     private static final int FIRST_PAGE = 128;
 
     private final HostedTransaction tx;
     private final Range range;
     private final int kind;
+
+    /** The keys still to come that the transaction has put since the iteration began. */
+    private final Set<byte[]> putAhead = new TreeSet<>(Arrays::compareUnsigned);
+
+    private boolean hasNewJob;
     private ArrayDeque<TableEntry> page = new ArrayDeque<>();
     private int pageSize = FIRST_PAGE;
     private boolean more = true;
@@ -35,12 +47,14 @@ final class ScanIterator implements Iterator<TableEntry> {
          */
         private byte[] key;
 
+        private boolean isDeletion;
         private Written next;
 
-        Written append(byte[] writtenTable, byte[] writtenKey) {
+        Written append(byte[] writtenTable, byte[] writtenKey, boolean deletes) {
             next = new Written();
             next.table = writtenTable;
             next.key = writtenKey;
+            next.isDeletion = deletes;
             return next;
         }
     }
@@ -51,7 +65,8 @@ final class ScanIterator implements Iterator<TableEntry> {
         this.range = range;
         this.kind = kind;
         left = range.mostKeys();
-        range.warnOfBoundOutsidePrefix();
+        range.requireBoundsWithPrefix();
+        seen = tx.use(tx::lastWritten);
     }
 
     @Override
@@ -73,12 +88,10 @@ final class ScanIterator implements Iterator<TableEntry> {
     }
 
     private boolean advance() {
+        noteWrites();
         if (ahead == null && left > 0) {
-            while (seen != null && seen.next != null) {
-                seen = seen.next;
-                if (Arrays.equals(seen.table, range.table()) && isToCome(seen.key)) {
-                    dropFrom(seen.key);
-                }
+            if (hasNewJob) {
+                throw meetsOwnWrite("a job");
             }
             while (page.isEmpty() && more) {
                 fetch();
@@ -87,7 +100,38 @@ final class ScanIterator implements Iterator<TableEntry> {
             left = ahead == null ? 0 : left - 1;
             last = ahead == null ? last : ahead.keyBytes();
         }
+        if (ahead != null && putAhead.contains(last)) {
+            throw meetsOwnWrite("the key " + Text.showKey(last));
+        }
         return ahead != null;
+    }
+
+    private void noteWrites() {
+        while (seen.next != null) {
+            seen = seen.next;
+            if (!Arrays.equals(seen.table, range.table())) {
+                continue;
+            }
+            boolean isToCome = isToCome(seen.key);
+            if (isToCome) {
+                dropFrom(seen.key);
+            }
+            if (seen.key == null) {
+                hasNewJob |= !seen.isDeletion;
+            } else if (!seen.isDeletion && (isToCome || ahead != null)) {
+                putAhead.add(seen.key);
+            }
+        }
+    }
+
+    private SeriatimException meetsOwnWrite(String what) {
+        String message =
+                String.format(
+                        "a scan of table \"%s\" has met %s that its transaction has written since"
+                            + " the scan began: read the scan's entries into a list before the loop"
+                            + " writes",
+                        Text.show(range.table()), what);
+        return tx.refuse(new InvalidRequestException(message, false));
     }
 
     private boolean isToCome(byte[] key) {
@@ -116,7 +160,6 @@ final class ScanIterator implements Iterator<TableEntry> {
             page = tx.request(action, false, this::readQuery);
         }
         pageSize = Math.min(4 * pageSize, HostedTransaction.ITEMS_MAX);
-        seen = tx.lastWritten();
     }
 
     private ArrayDeque<TableEntry> readScan(Decoder in) {

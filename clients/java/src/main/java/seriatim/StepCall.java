@@ -15,7 +15,6 @@ final class StepCall<T> extends TableCall<T> {
     /** This action and the following ones need an extended request. */
     static final int QUERY = 7;
 
-    static final int CLAIM = 8;
     static final int MANAGE = 9;
 
     /** This action and the following ones need a job transaction. */
@@ -24,6 +23,9 @@ final class StepCall<T> extends TableCall<T> {
     static final int CANCEL = 12;
     static final int RETRY = 13;
     static final int FAILED = 14;
+
+    /** It needs only an extended request. */
+    static final int CLAIM = 15;
 
     private long pointer;
     private boolean isAbort;

@@ -20,6 +20,8 @@ final class Stores {
 
     private final Set<String> ofProgram = ConcurrentHashMap.newKeySet();
 
+    private volatile boolean hasNamed;
+
     /** A time in one run of the server. */
     private static final class Moment {
         private final long boot;
@@ -29,6 +31,11 @@ final class Stores {
             Welcome server = engine.session().server();
             boot = server == null ? 0 : server.boot();
         }
+    }
+
+    /** Whether a store other than the placeholder was registered. */
+    boolean hasNamed() {
+        return hasNamed;
     }
 
     /** Waits until the stores of a participant are registered. Its store name may be null. */
@@ -59,6 +66,9 @@ final class Stores {
                         in -> {
                             Refusals.checkStore(in);
                             asked.put(name, now);
+                            if (!name.equals(PLACEHOLDER)) {
+                                hasNamed = true;
+                            }
                             if (byProgram) {
                                 ofProgram.add(name);
                             }

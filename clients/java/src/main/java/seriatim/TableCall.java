@@ -151,6 +151,8 @@ class TableCall<T> extends Call<T> {
                 return new UnsupportedException(message);
             case 11:
                 return new AlreadyCommittedException(message, in);
+            case 12:
+                return new IdempotencyKeyReusedException(message);
             default:
                 return new StoreException(message, retryable);
         }

@@ -11,17 +11,25 @@ import java.util.function.Consumer;
  */
 public final class TableOptions {
     private static final TableOptions DEFAULTS = new TableOptions(new Values());
+    private static final TableOptions READS = DEFAULTS.withSerializable(false);
     private static final long DEFAULT_LIFETIME = 30 * Time.SECOND;
     private static final int IDEMPOTENCY_KEY_BYTES_MAX = 255;
 
+    // The kinds of requests in a claim.
+    private static final int RUN = 0;
+    private static final int FINGERPRINTED = 1;
+    private static final int SINGLE_WRITE = 2;
+
     /** Reached only through a final field, so options are safe to publish in any way. */
     private static final class Values {
-        private boolean serializable;
+        private boolean serializable = true;
         private long lifetimeMillis;
         private String label = "";
         private int attempts = 32;
         private long deadlineNanos;
         private byte[] idempotencyKey;
+        private int requestKind = RUN;
+        private long requestHash;
         private byte[] firstResult = new byte[0];
         private boolean independent;
     }
@@ -32,7 +40,7 @@ public final class TableOptions {
         this.values = values;
     }
 
-    /** Snapshot isolation, a lifetime of 30 s, the client's label, and 32 attempts. */
+    /** Serializable, with a lifetime of 30 s, the client's label, and 32 attempts. */
     public static TableOptions defaults() {
         return DEFAULTS;
     }
@@ -45,13 +53,18 @@ public final class TableOptions {
         copy.attempts = values.attempts;
         copy.deadlineNanos = values.deadlineNanos;
         copy.idempotencyKey = values.idempotencyKey;
+        copy.requestKind = values.requestKind;
+        copy.requestHash = values.requestHash;
         copy.firstResult = values.firstResult;
         copy.independent = values.independent;
         change.accept(copy);
         return new TableOptions(copy);
     }
 
-    /** A serializable transaction also conflicts over the keys and ranges that it has read. */
+    /**
+     * By default a transaction is serializable: it also conflicts over the keys and ranges that it
+     * has read. With false it has snapshot isolation, which saves conflicts but allows write skew.
+     */
     public TableOptions withSerializable(boolean serializable) {
         return with(copy -> copy.serializable = serializable);
     }
@@ -88,6 +101,10 @@ public final class TableOptions {
     /**
      * Lets only one transaction with this key of 1 to 255 bytes commit within 24 h. Any other fails
      * with an {@link AlreadyCommittedException}, even in another process.
+     *
+     * <p>If the key has committed with another request, the error is an {@link
+     * IdempotencyKeyReusedException}. A single write is identified by its arguments, and a run by
+     * its {@linkplain #withFingerprint(String) fingerprint}.
      */
     public TableOptions withIdempotencyKey(String key) {
         return withIdempotencyKey(Arguments.utf8("the idempotency key", key));
@@ -108,9 +125,35 @@ public final class TableOptions {
     }
 
     /**
-     * Says that the transaction is meant to read and commit by itself, even inside the function of
-     * another. Otherwise a run or a read there is logged as a warning, and a single write there is
-     * refused.
+     * Identifies the request of a run with an idempotency key, for example by the request's body.
+     * Only its hash is sent.
+     */
+    public TableOptions withFingerprint(String request) {
+        return withFingerprint(Arguments.utf8("the fingerprint", request));
+    }
+
+    /** As {@link #withFingerprint(String)}. */
+    public TableOptions withFingerprint(byte[] request) {
+        return withRequest(
+                FINGERPRINTED, Xxh3.hash(Objects.requireNonNull(request, "the fingerprint")));
+    }
+
+    /** For a single write with an idempotency key. */
+    TableOptions ofWrite(Encoder write) {
+        return withRequest(SINGLE_WRITE, Xxh3.hash(write.toArray()));
+    }
+
+    private TableOptions withRequest(int kind, long hash) {
+        return with(
+                copy -> {
+                    copy.requestKind = kind;
+                    copy.requestHash = hash;
+                });
+    }
+
+    /**
+     * Says that a call is meant to read and commit by itself, even inside the function of a
+     * transaction. Any other call of {@link Tables} is refused there.
      */
     public TableOptions withIndependent(boolean independent) {
         return with(copy -> copy.independent = independent);
@@ -147,6 +190,15 @@ public final class TableOptions {
         return values.idempotencyKey;
     }
 
+    boolean hasFingerprint() {
+        return values.requestKind == FINGERPRINTED;
+    }
+
+    /** Writes the idempotency key, and what identifies its request. */
+    Encoder encodeClaim(Encoder out) {
+        return out.sized(values.idempotencyKey).u8(values.requestKind).u64(values.requestHash);
+    }
+
     /** For a result that is known before the run, which then needs no request of its own. */
     TableOptions withFirstResult(byte[] result) {
         return with(copy -> copy.firstResult = result);
@@ -169,20 +221,26 @@ public final class TableOptions {
         return with(copy -> copy.lifetimeMillis = Time.millisUntil(deadline));
     }
 
-    /** These options, with the idempotency key and the deadline of a view where they have none. */
+    /**
+     * These options, with the idempotency key, the fingerprint and the deadline of a view where
+     * they have none.
+     */
     TableOptions inheritingFrom(TableOptions view) {
         boolean takesKey = idempotencyKey() == null && view.idempotencyKey() != null;
         boolean takesDeadline = deadlineNanos() == 0 && view.deadlineNanos() != 0;
         TableOptions keyed = takesKey ? withIdempotencyKey(view.idempotencyKey()) : this;
+        if (!hasFingerprint() && view.hasFingerprint()) {
+            keyed = keyed.withRequest(FINGERPRINTED, view.values.requestHash);
+        }
         return takesDeadline ? keyed.withDeadline(Duration.ofNanos(view.deadlineNanos())) : keyed;
     }
 
-    /** The default options with the limits of these, for a read outside a transaction. */
+    /** The options of a read outside a transaction, with the limits of these. */
     TableOptions onlyLimits() {
         if (this == DEFAULTS) {
-            return this;
+            return READS;
         }
-        return DEFAULTS.with(
+        return READS.with(
                 copy -> {
                     copy.attempts = values.attempts;
                     copy.deadlineNanos = values.deadlineNanos;

@@ -23,12 +23,15 @@ public abstract class TableReader {
 
     TableReader() {}
 
-    /** Reads in this reader's transaction, or in new ones until an attempt succeeds. */
-    abstract <T> T perform(Reading<T> reading);
+    /**
+     * Reads in this reader's transaction, or in new ones until an attempt succeeds. The call's name
+     * is for errors.
+     */
+    abstract <T> T perform(String call, Reading<T> reading);
 
     /** The values of checked keys, with null for an absent one. */
     private List<byte[]> values(String table, List<byte[]> keys) {
-        return perform((tx, only) -> tx.get(table, keys, only));
+        return perform("get", (tx, only) -> tx.get(table, keys, only));
     }
 
     /** The value of a key, as text. */
@@ -104,12 +107,12 @@ public abstract class TableReader {
     /** The values of these counters, in their order. Each key is a String, a byte[] or a Tuple. */
     public final List<Long> counters(String table, Collection<?> keys) {
         List<byte[]> checked = Arguments.keys(keys);
-        return perform((tx, only) -> tx.counters(table, checked, only));
+        return perform("counter", (tx, only) -> tx.counters(table, checked, only));
     }
 
     /** The number of keys in a range. The server visits each, up to the range's limit. */
     public final long count(Range range) {
-        return resultOf(Read.count(range));
+        return resultOf("count", Read.count(range));
     }
 
     /** The first page of a range. The range's limit is the page's size, which is 100 by default. */
@@ -123,7 +126,7 @@ public abstract class TableReader {
      * @param cursor the {@link Page#cursor} of the page before, or null for the first page
      */
     public final Page page(Range range, String cursor) {
-        return resultOf(Read.page(range, cursor));
+        return resultOf("page", Read.page(range, cursor));
     }
 
     /** Makes several reads from one snapshot, normally with one round trip. */
@@ -133,7 +136,12 @@ public abstract class TableReader {
 
     /** As {@link #read(Read...)}. */
     public final ReadResults read(Collection<? extends Read<?>> reads) {
-        Map<Read<?>, Read.Started<?>> finished = perform((tx, only) -> query(tx, reads, only));
+        return resultsOf("read", reads);
+    }
+
+    private ReadResults resultsOf(String call, Collection<? extends Read<?>> reads) {
+        Map<Read<?>, Read.Started<?>> finished =
+                perform(call, (tx, only) -> query(tx, reads, only));
         Map<Read<?>, Object> results = new HashMap<>();
         finished.forEach((read, started) -> results.put(read, started.result()));
         return new ReadResults(results);
@@ -149,8 +157,8 @@ public abstract class TableReader {
         return started;
     }
 
-    final <T> T resultOf(Read<T> read) {
-        return read(read).get(read);
+    final <T> T resultOf(String call, Read<T> read) {
+        return resultsOf(call, List.of(read)).get(read);
     }
 
     static List<Optional<String>> asText(List<Optional<byte[]>> values) {

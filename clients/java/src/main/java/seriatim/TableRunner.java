@@ -1,7 +1,5 @@
 package seriatim;
 
-import java.util.concurrent.CompletionStage;
-import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -10,10 +8,11 @@ import java.util.function.Function;
 final class TableRunner {
     private final Engine engine;
     private final AtomicLong runs = new AtomicLong();
-    private final Nesting nesting = new Nesting();
+    private final Nesting nesting;
 
     TableRunner(Engine engine) {
         this.engine = engine;
+        nesting = new Nesting(engine.session().server().sequencerId());
     }
 
     Engine engine() {
@@ -56,10 +55,6 @@ final class TableRunner {
                 boolean again = retries.allowAnotherAfter(tx.sourceOf(e), tx.wasSlow());
                 report(options, retries.attempt(), tx, e, again);
                 if (!again) {
-                    // Even the function's own exception tells something about what it has read.
-                    if (tx.pointer() != 0 && tx.sourceOf(e) == null) {
-                        nesting.noteRead(options);
-                    }
                     retries.giveUp(e);
                     throw e;
                 }
@@ -67,11 +62,6 @@ final class TableRunner {
                 continue;
             }
             report(options, retries.attempt(), tx, null, false);
-            if (tx.hasCommitted()) {
-                nesting.noteCommit(options, function.getClass());
-            } else if (tx.pointer() != 0) {
-                nesting.noteRead(options);
-            }
             return new Done<>(result, tx.position(), tx.pointer(), retries.attempt());
         }
     }
@@ -123,10 +113,7 @@ final class TableRunner {
         } finally {
             tx.noteEndOfFunction();
         }
-        Arguments.require(
-                !(result instanceof Future || result instanceof CompletionStage),
-                "the function returned a future, so nothing was committed: wait for it in the"
-                        + " function");
+        Arguments.requireNoFuture(result, "wait for it in the function");
         tx.commit(isRetry, wantsPosition);
         tx.close();
         return result;

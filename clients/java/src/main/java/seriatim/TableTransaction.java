@@ -8,14 +8,6 @@ import java.util.Objects;
  * key, a message or a job copies its arguments, does no I/O, and returns this transaction.
  */
 public final class TableTransaction extends TableView {
-    static final int PUT = 0;
-    static final int DELETE = 1;
-    static final int ADD = 2;
-    static final int SET = 3;
-    static final int EMIT = 4;
-    static final int PUT_EXPIRING = 5;
-    static final int ENQUEUE = 7;
-
     private static final int RESULT_BYTES_MAX = 64 << 10;
 
     TableTransaction(HostedTransaction hosted) {
@@ -34,7 +26,7 @@ public final class TableTransaction extends TableView {
 
     /** As {@link #put(String, String, String)}. */
     public TableTransaction put(String table, byte[] key, byte[] value) {
-        return write(PUT, table, key, Objects.requireNonNull(value, "the value"), null);
+        return write(Write.PUT, table, key, Objects.requireNonNull(value, "the value"), null);
     }
 
     /** As {@link #put(String, String, String)}. */
@@ -70,7 +62,8 @@ public final class TableTransaction extends TableView {
     /** As {@link #put(String, String, String, Duration)}. */
     public TableTransaction put(String table, byte[] key, byte[] value, Duration timeToLive) {
         long millis = Arguments.timeToLiveMillis(timeToLive);
-        return write(PUT_EXPIRING, table, key, Objects.requireNonNull(value, "the value"), millis);
+        return write(
+                Write.PUT_EXPIRING, table, key, Objects.requireNonNull(value, "the value"), millis);
     }
 
     /** Removes a key, if it exists. */
@@ -80,7 +73,7 @@ public final class TableTransaction extends TableView {
 
     /** As {@link #delete(String, String)}. */
     public TableTransaction delete(String table, byte[] key) {
-        return write(DELETE, table, key, null, null);
+        return write(Write.DELETE, table, key, null, null);
     }
 
     /** As {@link #delete(String, String)}. */
@@ -90,17 +83,11 @@ public final class TableTransaction extends TableView {
 
     /**
      * Removes the keys of a range that this transaction sees, and returns their number. The range
-     * needs a prefix, a start or an end, so that a forgotten bound cannot delete a whole table.
+     * needs a prefix, a start or an end. An empty prefix is refused, and an empty start is no
+     * bound, so that a missing input cannot delete the table.
      */
     public long deleteRange(Range range) {
-        Arguments.require(
-                Objects.requireNonNull(range, "the range").hasBounds(),
-                "the range to delete is the whole table: call Tables.emptyTable, or give a prefix"
-                        + " (even an empty one), a start or an end");
-        Arguments.require(
-                range.boundsHavePrefix(),
-                "the start or the end of the range to delete lacks its prefix: give whole keys, or"
-                        + " no prefix");
+        Objects.requireNonNull(range, "the range").requireBoundToDelete();
         return hosted().deleteRange(range);
     }
 
@@ -113,7 +100,7 @@ public final class TableTransaction extends TableView {
 
     /** As {@link #add(String, String, long)}. */
     public TableTransaction add(String table, byte[] key, long amount) {
-        return write(ADD, table, key, null, amount);
+        return write(Write.ADD, table, key, null, amount);
     }
 
     /** As {@link #add(String, String, long)}. */
@@ -128,7 +115,7 @@ public final class TableTransaction extends TableView {
 
     /** As {@link #setCounter(String, String, long)}. */
     public TableTransaction setCounter(String table, byte[] key, long value) {
-        return write(SET, table, key, null, value);
+        return write(Write.SET, table, key, null, value);
     }
 
     /** As {@link #setCounter(String, String, long)}. */
@@ -143,7 +130,12 @@ public final class TableTransaction extends TableView {
 
     /** As {@link #emit(String, String)}. */
     public TableTransaction emit(String topic, byte[] payload) {
-        hosted().write(EMIT, topic, null, Objects.requireNonNull(payload, "the payload"), null);
+        hosted().write(
+                        Write.EMIT,
+                        topic,
+                        null,
+                        Objects.requireNonNull(payload, "the payload"),
+                        null);
         return this;
     }
 
@@ -191,7 +183,7 @@ public final class TableTransaction extends TableView {
     String enqueueAs(String id, String queue, byte[] payload, Duration delay) {
         long millis = Arguments.millis("the delay", delay);
         Objects.requireNonNull(payload, "the payload");
-        hosted().write(ENQUEUE, queue, Arguments.jobId(id), payload, millis);
+        hosted().write(Write.ENQUEUE, queue, Arguments.jobId(id), payload, millis);
         return id;
     }
 

@@ -19,7 +19,7 @@ public abstract class TableView extends TableReader {
     }
 
     @Override
-    final <T> T perform(Reading<T> reading) {
+    final <T> T perform(String call, Reading<T> reading) {
         return reading.apply(hosted, false);
     }
 

@@ -5,6 +5,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.function.Supplier;
 
 /**
  * The tables of one database, through {@code seriatim tables serve}. Platform and virtual threads
@@ -18,6 +19,10 @@ import java.util.Optional;
  *
  * <p>Each of its own reads sees a new snapshot. Deadlines and interrupts are as for a {@link
  * Client}.
+ *
+ * <p>Inside the function of a transaction on the same database, each call that reads or writes
+ * throws {@link IllegalArgumentException}, unless it is {@linkplain TableOptions#withIndependent
+ * independent}.
  */
 public final class Tables extends TableReader implements AutoCloseable {
     private static final int CREATE = 0;
@@ -89,8 +94,10 @@ public final class Tables extends TableReader implements AutoCloseable {
     }
 
     private static Tables open(String addresses, ClientOptions options, TemporaryServer temporary) {
-        Engine engine =
-                Engine.start(addresses, Objects.requireNonNull(options, "options").forTables());
+        Arguments.require(
+                Objects.requireNonNull(options, "options").executor() == null,
+                "all calls of Tables block, so it has no use for an executor: leave it out");
+        Engine engine = Engine.start(addresses, options.forTables());
         try {
             new Requests(engine, options.timeout()).ping().await();
             return new Tables(engine, temporary);
@@ -111,9 +118,9 @@ public final class Tables extends TableReader implements AutoCloseable {
     /**
      * A view, like that of {@link #withTimeout}, whose single writes, calls that manage tables, and
      * runs without options of their own have these options. A run with options of its own takes
-     * only the idempotency key and the deadline, unless its options set them. The view's reads take
-     * only the attempts, the deadline and the independence, and its snapshots the same without the
-     * deadline.
+     * only the idempotency key, the fingerprint and the deadline, unless its options set them. The
+     * view's reads take only the attempts and the deadline, and its snapshots only the attempts. If
+     * the view is independent, all its calls are.
      *
      * <pre>{@code
      * db.withOptions(TableOptions.defaults().withIdempotencyKey(requestId)).add("likes", "17", 1);
@@ -129,9 +136,9 @@ public final class Tables extends TableReader implements AutoCloseable {
     }
 
     /**
-     * Runs a function in a transaction, commits, and returns the function's result. After a
-     * conflict or a lost transaction, also as the cause of another error, it runs the function
-     * again. A transaction that may have committed is never run again.
+     * Runs a function in a serializable transaction, commits, and returns the function's result.
+     * After a conflict or a lost transaction, also as the cause of another error, it runs the
+     * function again. A transaction that may have committed is never run again.
      *
      * @throws E the function's own exception, unchanged; nothing was written
      * @throws SeriatimException whose outcome is that of the last attempt; see {@link
@@ -161,88 +168,134 @@ public final class Tables extends TableReader implements AutoCloseable {
     private <T, E extends Exception> Done<T> run(
             TableOptions options, TableFunction<T, E> function, boolean wantsPosition) throws E {
         Objects.requireNonNull(function, "function");
-        Objects.requireNonNull(options, "options");
-        return runner.run(timeout, options.inheritingFrom(defaults), function, wantsPosition);
+        refuseNested("run", Objects.requireNonNull(options, "options"));
+        TableOptions all = options.inheritingFrom(defaults);
+        Arguments.require(
+                all.idempotencyKey() != null || !all.hasFingerprint(),
+                "a fingerprint has no effect without an idempotency key: pass"
+                        + " TableOptions.withIdempotencyKey too");
+        return runner.run(timeout, all, function, wantsPosition);
+    }
+
+    private void refuseNested(String call, TableOptions options) {
+        if (!options.isIndependent() && !defaults.isIndependent()) {
+            runner.nesting().refuse(call);
+        }
     }
 
     /** Sets the value of a key, in a transaction of its own. */
     public void put(String table, String key, String value) {
-        write("put", tx -> tx.put(table, key, value));
+        put(table, Arguments.key(key), Arguments.utf8("the value", value));
     }
 
     /** As {@link #put(String, String, String)}. */
     public void put(String table, String key, byte[] value) {
-        write("put", tx -> tx.put(table, key, value));
+        put(table, Arguments.key(key), value);
     }
 
     /** As {@link #put(String, String, String)}. */
     public void put(String table, Tuple key, String value) {
-        write("put", tx -> tx.put(table, key, value));
+        put(table, Arguments.key(key), Arguments.utf8("the value", value));
     }
 
     /** As {@link #put(String, String, String)}. */
     public void put(String table, Tuple key, byte[] value) {
-        write("put", tx -> tx.put(table, key, value));
+        put(table, Arguments.key(key), value);
     }
 
     /** As {@link #put(String, String, String)}. */
     public void put(String table, byte[] key, byte[] value) {
-        write("put", tx -> tx.put(table, key, value));
+        Objects.requireNonNull(value, "the value");
+        write(
+                "put",
+                () ->
+                        Write.encode(
+                                Write.PUT, Arguments.table(table), Arguments.key(key), value, null),
+                tx -> tx.put(table, key, value));
     }
 
     /** Sets a value that expires after a time, in a transaction of its own. */
     public void put(String table, String key, String value, Duration timeToLive) {
-        write("put", tx -> tx.put(table, key, value, timeToLive));
+        put(table, Arguments.key(key), Arguments.utf8("the value", value), timeToLive);
     }
 
     /** As {@link #put(String, String, String, Duration)}. */
     public void put(String table, String key, byte[] value, Duration timeToLive) {
-        write("put", tx -> tx.put(table, key, value, timeToLive));
+        put(table, Arguments.key(key), value, timeToLive);
     }
 
     /** As {@link #put(String, String, String, Duration)}. */
     public void put(String table, Tuple key, String value, Duration timeToLive) {
-        write("put", tx -> tx.put(table, key, value, timeToLive));
+        put(table, Arguments.key(key), Arguments.utf8("the value", value), timeToLive);
     }
 
     /** As {@link #put(String, String, String, Duration)}. */
     public void put(String table, Tuple key, byte[] value, Duration timeToLive) {
-        write("put", tx -> tx.put(table, key, value, timeToLive));
+        put(table, Arguments.key(key), value, timeToLive);
     }
 
     /** As {@link #put(String, String, String, Duration)}. */
     public void put(String table, byte[] key, byte[] value, Duration timeToLive) {
-        write("put", tx -> tx.put(table, key, value, timeToLive));
+        Objects.requireNonNull(value, "the value");
+        long millis = Arguments.timeToLiveMillis(timeToLive);
+        write(
+                "put",
+                () ->
+                        Write.encode(
+                                Write.PUT_EXPIRING,
+                                Arguments.table(table),
+                                Arguments.key(key),
+                                value,
+                                millis),
+                tx -> tx.put(table, key, value, timeToLive));
     }
 
     /** Removes a key, if it exists, in a transaction of its own. */
     public void delete(String table, String key) {
-        write("delete", tx -> tx.delete(table, key));
+        delete(table, Arguments.key(key));
     }
 
     /** As {@link #delete(String, String)}. */
     public void delete(String table, Tuple key) {
-        write("delete", tx -> tx.delete(table, key));
+        delete(table, Arguments.key(key));
     }
 
     /** As {@link #delete(String, String)}. */
     public void delete(String table, byte[] key) {
-        write("delete", tx -> tx.delete(table, key));
+        write(
+                "delete",
+                () ->
+                        Write.encode(
+                                Write.DELETE,
+                                Arguments.table(table),
+                                Arguments.key(key),
+                                null,
+                                null),
+                tx -> tx.delete(table, key));
     }
 
     /** Adds to a counter, in a transaction of its own. */
     public void add(String table, String key, long amount) {
-        write("add", tx -> tx.add(table, key, amount));
+        add(table, Arguments.key(key), amount);
     }
 
     /** As {@link #add(String, String, long)}. */
     public void add(String table, Tuple key, long amount) {
-        write("add", tx -> tx.add(table, key, amount));
+        add(table, Arguments.key(key), amount);
     }
 
     /** As {@link #add(String, String, long)}. */
     public void add(String table, byte[] key, long amount) {
-        write("add", tx -> tx.add(table, key, amount));
+        write(
+                "add",
+                () ->
+                        Write.encode(
+                                Write.ADD,
+                                Arguments.table(table),
+                                Arguments.key(key),
+                                null,
+                                amount),
+                tx -> tx.add(table, key, amount));
     }
 
     /** Adds a job to a queue, in a transaction of its own. */
@@ -287,22 +340,31 @@ public final class Tables extends TableReader implements AutoCloseable {
     /** As {@link #enqueueJob(String, String, Duration)}. */
     public String enqueueJob(String queue, byte[] payload, Duration delay) {
         // An idempotency key is claimed before the function runs and checks its arguments.
-        Arguments.table(queue);
+        byte[] name = Arguments.table(queue);
         Objects.requireNonNull(payload, "the payload");
-        Arguments.millis("the delay", delay);
+        long millis = Arguments.millis("the delay", delay);
         String id = JobIds.next();
         return withOptions(defaults.withFirstResult(Arguments.jobId(id)))
-                .write("enqueue", tx -> tx.enqueueAs(id, queue, payload, delay));
+                .write(
+                        "enqueue",
+                        () -> Write.encode(Write.ENQUEUE_WITHOUT_ID, name, null, payload, millis),
+                        tx -> tx.enqueueAs(id, queue, payload, delay));
     }
 
     /** As {@link TableTransaction#cancelJob}, in a transaction of its own. */
     public boolean cancelJob(String queue, String id) {
-        return write("cancelJob", tx -> tx.cancelJob(queue, id));
+        return write(
+                "cancelJob",
+                () -> HostedTransaction.jobAction(StepCall.CANCEL, queue, Arguments.jobId(id)),
+                tx -> tx.cancelJob(queue, id));
     }
 
     /** As {@link TableTransaction#retryJob}, in a transaction of its own. */
     public boolean retryJob(String queue, String id) {
-        return write("retryJob", tx -> tx.retryJob(queue, id));
+        return write(
+                "retryJob",
+                () -> HostedTransaction.jobAction(StepCall.RETRY, queue, Arguments.jobId(id)),
+                tx -> tx.retryJob(queue, id));
     }
 
     /** As {@link #failedJobs(String, int)}, for the first 1 000 jobs. */
@@ -324,7 +386,8 @@ public final class Tables extends TableReader implements AutoCloseable {
         while (jobs.size() < limit) {
             Encoder action = new Encoder().u8(StepCall.FAILED).sized(name).sized(cursor);
             action.varint(Math.min(limit - jobs.size(), HostedTransaction.ITEMS_MAX));
-            FailedJob.Part part = perform((tx, only) -> tx.readOnce(action, FailedJob.Part::new));
+            FailedJob.Part part =
+                    perform("failedJobs", (tx, only) -> tx.readOnce(action, FailedJob.Part::new));
             jobs.addAll(part.jobs());
             cursor = part.cursor();
             if (cursor.length == 0) {
@@ -334,9 +397,16 @@ public final class Tables extends TableReader implements AutoCloseable {
         return jobs;
     }
 
-    private <T> T write(String call, TableFunction<T, RuntimeException> function) {
-        runner.nesting().refuse(defaults, call, "use the transaction's own " + call);
-        return run(function);
+    /** Runs a write whose encoding identifies it for an idempotency key. */
+    private <T> T write(
+            String call, Supplier<Encoder> encoding, TableFunction<T, RuntimeException> function) {
+        refuseNested(call, defaults);
+        Arguments.require(
+                !defaults.hasFingerprint(),
+                "the arguments of a single write identify its request: leave the fingerprint out");
+        TableOptions options =
+                defaults.idempotencyKey() == null ? defaults : defaults.ofWrite(encoding.get());
+        return runner.run(timeout, options, function, false).result();
     }
 
     /** Creates a table of ordinary values. Returns false if it exists already. */
@@ -368,7 +438,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     }
 
     private boolean manage(String call, Encoder action) {
-        runner.nesting().refuse(defaults, call, "call it before or after the transaction");
+        refuseNested(call, defaults);
         Arguments.require(
                 defaults.idempotencyKey() == null,
                 call + " cannot have an idempotency key: leave the key out");
@@ -376,8 +446,8 @@ public final class Tables extends TableReader implements AutoCloseable {
     }
 
     @Override
-    <T> T perform(Reading<T> reading) {
-        runner.nesting().noteRead(defaults);
+    <T> T perform(String call, Reading<T> reading) {
+        refuseNested(call, defaults);
         return runner.read(
                 timeout,
                 defaults.onlyLimits(),
@@ -390,12 +460,12 @@ public final class Tables extends TableReader implements AutoCloseable {
 
     /** All entries of a range, from one snapshot. For a large range, scan a {@link #snapshot()}. */
     public List<TableEntry> scan(Range range) {
-        return resultOf(Read.scan(range));
+        return resultOf("scan", Read.scan(range));
     }
 
     /** All keys of a range, from one snapshot. */
     public List<TableKey> keys(Range range) {
-        return resultOf(Read.keys(range));
+        return resultOf("keys", Read.keys(range));
     }
 
     /** A read-only view of all tables as they are now, for at most 30 s. Close it after use. */
@@ -409,10 +479,10 @@ public final class Tables extends TableReader implements AutoCloseable {
     }
 
     private TableSnapshot snapshot(TableOptions options) {
-        runner.nesting().noteRead(defaults);
+        refuseNested("snapshot", defaults);
         return runner.read(
                 timeout,
-                options.withAttempts(defaults.attempts()),
+                options.withSerializable(false).withAttempts(defaults.attempts()),
                 tx -> {
                     tx.use(tx::sendWrites);
                     return new TableSnapshot(tx);
@@ -442,12 +512,14 @@ public final class Tables extends TableReader implements AutoCloseable {
     /** As {@link #follow(String, String)}, for a part of the feed. */
     public Follower follow(String holder, String after, FeedFilter filter) {
         Objects.requireNonNull(filter, "filter");
+        refuseNested("follow", defaults);
         String name = holder == null ? "" : Arguments.holder(holder);
         return new Follower(engine, timeout, name, filter).open(after);
     }
 
     /** Lets the feed drop the commits that it keeps for a holder. Its consumer starts over. */
     public void removeHolder(String holder) {
+        refuseNested("removeHolder", defaults);
         new Follower(engine, timeout, Arguments.holder(holder), FeedFilter.defaults())
                 .removeHolder();
     }
@@ -473,8 +545,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     public <E extends Exception> void consume(
             String name, ConsumerOptions options, ConsumerFunction<E> function) throws E {
         Objects.requireNonNull(function, "function");
-        runner.nesting()
-                .refuse(options.transaction(), "consume", "call it outside the transaction");
+        refuseNested("consume", options.transaction());
         new ConsumerLoop<>(engine, runner, timeout, Arguments.consumer(name), options, function)
                 .run();
     }
@@ -529,8 +600,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     }
 
     private void work(WorkPlan<?> plan) {
-        runner.nesting()
-                .refuse(plan.options().transaction(), "work", "call it outside the transaction");
+        refuseNested("work", plan.options().transaction());
         if (engine.isClosed()) {
             throw UnavailableException.closed();
         }
@@ -590,6 +660,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     /** As {@link #waitForChange(String, String, Optional, Duration)}, with bytes. */
     public Optional<byte[]> waitForChangeBytes(
             String table, byte[] key, Optional<byte[]> seen, Duration wait) {
+        refuseNested("waitForChange", defaults);
         long until = wait == null ? Time.NEVER : Time.now() + Arguments.nanos("the wait", wait);
         return Optional.ofNullable(
                 WatchCall.awaitChange(
@@ -598,6 +669,7 @@ public final class Tables extends TableReader implements AutoCloseable {
 
     /** The tables of the database. */
     public List<TableInfo> tables() {
+        refuseNested("tables", defaults);
         return new TableCall<>(engine, timeout, Op.TABLES, out -> {}, in -> in.each(TableInfo::new))
                 .perform();
     }

@@ -30,11 +30,20 @@ final class Text {
                                                 + " whose name ends in Bytes"));
     }
 
-    /** Escapes control characters, which could forge lines in a log. */
+    /** The start of a text, escaped. */
     static String printable(String text) {
+        return escaped(text, SHOWN_MAX);
+    }
+
+    /** Escapes control characters, which could forge lines in a log. */
+    static String escaped(String text) {
+        return escaped(text, text.length());
+    }
+
+    private static String escaped(String text, int most) {
         StringBuilder out = new StringBuilder();
         text.codePoints()
-                .limit(SHOWN_MAX)
+                .limit(most)
                 .forEach(
                         c -> {
                             if (Character.isISOControl(c)) {

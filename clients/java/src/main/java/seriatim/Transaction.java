@@ -233,19 +233,33 @@ public final class Transaction implements AutoCloseable {
     }
 
     /**
-     * Rolls the participants back, aborts, and returns the final status. No other write may remain
-     * in any store, because it would become visible. After a failed flush it invalidates instead.
+     * Ends the transaction as {@link #close} does, and returns the final status: aborted if no
+     * write can be left in a store, and otherwise invalid.
      *
      * @throws ParticipantException if a rollback failed; the transaction is then invalidated
      * @throws IllegalStateException if it has ended, or may have committed
      */
     public Status abort() {
-        return lifecycle.abort().await();
+        return lifecycle.abort(false).await();
     }
 
     /** As {@link #abort}, without blocking. */
     public CompletableFuture<Status> abortAsync() {
-        return lifecycle.abort().start();
+        return lifecycle.abort(false).start();
+    }
+
+    /**
+     * As {@link #abort}, for a caller who has removed the writes that no participant covers. It
+     * aborts unless a flush or a rollback has failed. A write that remains in a store becomes
+     * visible.
+     */
+    public Status abortAfterRollback() {
+        return lifecycle.abort(true).await();
+    }
+
+    /** As {@link #abortAfterRollback}, without blocking. */
+    public CompletableFuture<Status> abortAfterRollbackAsync() {
+        return lifecycle.abort(true).start();
     }
 
     /**

@@ -14,17 +14,21 @@ public final class TransactionOptions {
     private static final int LIFETIME = 8;
     private static final int BASE = 16;
     private static final int LABEL = 32;
-    private static final TransactionOptions DEFAULTS = new TransactionOptions(0, 0, "", null, 10);
+    private static final int DEFAULT_RETRIES = 10;
+    private static final TransactionOptions DEFAULTS = new TransactionOptions(0, 0, "", null, null);
 
     private final int flags;
     private final long lifetimeMillis;
     private final String label;
     private final Long queue;
-    private final int retries;
+
+    /** Null for the default. */
+    private final Integer retries;
+
     private final Priority priority;
 
     private TransactionOptions(
-            int flags, long lifetimeMillis, String label, Long queue, int retries) {
+            int flags, long lifetimeMillis, String label, Long queue, Integer retries) {
         this(flags, lifetimeMillis, label, queue, retries, null);
     }
 
@@ -33,7 +37,7 @@ public final class TransactionOptions {
             long lifetimeMillis,
             String label,
             Long queue,
-            int retries,
+            Integer retries,
             Priority priority) {
         this.priority = priority;
         this.flags = flags;
@@ -140,7 +144,11 @@ public final class TransactionOptions {
     }
 
     int retries() {
-        return retries;
+        return hasRetries() ? retries : DEFAULT_RETRIES;
+    }
+
+    boolean hasRetries() {
+        return retries != null;
     }
 
     /** The lifetime that the server applies, with its defaults. */
@@ -196,7 +204,7 @@ public final class TransactionOptions {
                 + ", queued="
                 + (queue != null)
                 + ", retries="
-                + retries
+                + retries()
                 + "]";
     }
 }

@@ -22,7 +22,7 @@ final class WatchCall extends TableCall<byte[]> {
     static byte[] awaitChange(
             Engine engine, long timeout, String table, byte[] key, byte[] seen, long until) {
         Encoder head = new Encoder().u8(WATCH).text("").text("");
-        FeedFilter.defaults().encode(head, false);
+        FeedFilter.defaults().encode(head, 0);
         head.sized(Arguments.table(table)).sized(key).optional(seen);
         Retries retries = new Retries(TableOptions.defaults(), timeout);
         while (true) {

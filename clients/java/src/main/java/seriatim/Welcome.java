@@ -96,6 +96,11 @@ final class Welcome {
         return (features & 2) != 0;
     }
 
+    /** Whether a begin can promise that its stores are registered. */
+    boolean hasRegisteredBegins() {
+        return (features & 8) != 0;
+    }
+
     boolean hasTables() {
         return (features & 64) != 0;
     }

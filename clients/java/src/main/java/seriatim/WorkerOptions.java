@@ -117,8 +117,9 @@ public final class WorkerOptions {
     /** The options of the transaction that removes a job and saves its result. */
     public WorkerOptions withTransaction(TableOptions transaction) {
         Arguments.require(
-                transaction.idempotencyKey() == null,
-                "a worker saves each result once without an idempotency key: leave the key out");
+                transaction.idempotencyKey() == null && !transaction.hasFingerprint(),
+                "a worker saves each result once without an idempotency key: leave the key and the"
+                    + " fingerprint out");
         Arguments.require(
                 transaction.deadlineNanos() == 0,
                 "a worker has no deadline: use withTimeLimit, withIdle or Tables.stopWorkers");

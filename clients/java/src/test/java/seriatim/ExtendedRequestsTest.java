@@ -77,7 +77,7 @@ public final class ExtendedRequestsTest {
     private static Encoder batch() {
         Encoder reply = new Encoder().text("").u8(0).text("1:1").u64(7);
         reply.text("1:1").u64(5).varint(0).text("").varint(1);
-        return reply.u8(TableTransaction.EMIT).text("topic").text("payload").u8(0);
+        return reply.u8(Write.EMIT).text("topic").text("payload").u8(0);
     }
 
     private Peer.Request expectAction(int action) throws IOException {

@@ -98,6 +98,41 @@ public final class MisuseTest {
         assertEquals(List.of(undone.id()), removed);
     }
 
+    /** The write under its pointer may still be in a store. */
+    @Test
+    public void onlyAPromisedRollbackAbortsAWriter() {
+        assertEquals(Status.State.ABORTED, client.begin().abort().state());
+        assertEquals(Status.State.INVALID, writer().abort().state());
+        assertEquals(Status.State.INVALID, client.abortAsync(writer().id()).join().state());
+        assertEquals(Status.State.ABORTED, writer().abortAfterRollback().state());
+        assertEquals(Status.State.ABORTED, client.abortAfterRollback(writer().id()).state());
+    }
+
+    private Transaction writer() {
+        Transaction tx = client.begin();
+        tx.writePointer();
+        return tx;
+    }
+
+    /** The commit would come before the future's writes, and so might a rollback. */
+    @Test
+    public void functionThatReturnsAFutureDoesNotCommit() {
+        long[] id = {0};
+        TransactionFunction<CompletableFuture<?>, RuntimeException> hasty =
+                tx -> {
+                    id[0] = tx.onRollback(() -> {}).writePointer();
+                    return new CompletableFuture<>();
+                };
+        assertThrows(IllegalArgumentException.class, () -> client.run(hasty));
+        assertEquals(Status.State.INVALID, client.status(id[0]).state());
+        Peer.failure(
+                IllegalArgumentException.class,
+                client.runAsync(tx -> CompletableFuture.completedFuture(hasty.apply(tx))));
+        assertEquals(Status.State.INVALID, client.status(id[0]).state());
+        TransactionOptions retried = TransactionOptions.defaults().withRetries(1);
+        assertThrows(IllegalArgumentException.class, () -> client.begin(retried));
+    }
+
     /** The later participants would write after the abort. */
     @Test
     public void abortInFlushStopsTheOthers() {

@@ -273,7 +273,7 @@ public final class RacesTest {
     public void deniedEndByIdIsSentAgain() throws IOException {
         for (Op op : List.of(Op.ABORT, Op.INVALIDATE)) {
             CompletableFuture<?> end =
-                    op == Op.ABORT ? client.abortAsync(7) : client.invalidateAsync(7);
+                    op == Op.ABORT ? client.abortAfterRollbackAsync(7) : client.invalidateAsync(7);
             peer.refuse(peer.expect(op), ServerException.DISK_FULL);
             Peer.failure(ServerException.class, end);
             Peer.Request again = peer.expect(op);

@@ -6,6 +6,7 @@ import static org.junit.Assert.assertSame;
 import static org.junit.Assert.assertThrows;
 import static org.junit.Assert.assertTrue;
 
+import org.junit.After;
 import org.junit.AfterClass;
 import org.junit.BeforeClass;
 import org.junit.Rule;
@@ -14,6 +15,7 @@ import org.junit.function.ThrowingRunnable;
 import org.junit.rules.Timeout;
 
 import java.io.IOException;
+import java.io.StringWriter;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
@@ -30,6 +32,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
 import java.util.function.Consumer;
 import java.util.logging.Logger;
+import java.util.logging.SimpleFormatter;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 
@@ -40,6 +43,15 @@ public final class TableCallsTest {
     private static Tables db;
 
     @Rule public final Timeout timeout = Timeout.seconds(60);
+
+    /** It starts its thread with the first task. */
+    private final ExecutorService pool = Executors.newSingleThreadExecutor();
+
+    /** Each test has its own pool. */
+    @After
+    public void stopPool() {
+        pool.shutdown();
+    }
 
     /** The tests use tables of their own. */
     @BeforeClass
@@ -107,11 +119,46 @@ public final class TableCallsTest {
                     assertEquals("ca", up.next().key() + down.next().key());
                     return null;
                 });
-        assertEquals(2, (long) db.run(tx -> tx.deleteRange(Range.of("cut").prefix(""))));
-        assertEquals(0, db.count(Range.of("cut")));
+        assertEquals(2, db.count(Range.of("cut")));
     }
 
-    /** Another thread, and the same thread afterwards, are not inside the function. */
+    /** The first four are what an empty form field gives. */
+    @Test
+    public void rangeWithAnEmptyOrRelativeBoundIsRefused() {
+        Range all = Range.of("bounds");
+        for (Range range :
+                List.of(
+                        all.prefix(""),
+                        all.prefix(Tuple.of()),
+                        all.prefix("").end("z"),
+                        all.start(""))) {
+            assertTrue(refused(() -> db.run(tx -> tx.deleteRange(range))).contains("emptyTable"));
+        }
+        Range relative = all.prefix("user:").start("7");
+        assertTrue(refused(() -> db.count(relative)).contains("whole keys"));
+        refused(() -> db.run(tx -> tx.scan(relative).iterator()));
+        refused(() -> db.run(tx -> tx.deleteRange(relative)));
+    }
+
+    /** The iterator has the old value at hand, and catching the error does not help. */
+    @Test
+    public void writeBetweenHasNextAndNextFailsTheTransaction() {
+        TableFunction<?, RuntimeException> function =
+                tx -> {
+                    Scan scan = tx.scan("promised");
+                    Iterator<TableEntry> entries =
+                            tx.put("promised", "a", "old").scan("promised").iterator();
+                    assertEquals(1, scan.stream().count());
+                    assertTrue(entries.hasNext());
+                    tx.put("promised", "a", "new");
+                    return assertThrows(InvalidRequestException.class, entries::next);
+                };
+        Exception error = assertThrows(InvalidRequestException.class, () -> db.run(function));
+        assertTrue(error.getMessage().contains("into a list"));
+        assertEquals(0, db.count(Range.of("promised")));
+    }
+
+    /** A pool's thread, and the same thread afterwards, are not inside the function. */
     @Test
     public void singleWriteInsideAFunctionIsRefused() {
         db.run(
@@ -121,94 +168,105 @@ public final class TableCallsTest {
                     refused(() -> db.consume("inner", (effects, commit) -> {}));
                     db.withOptions(INDEPENDENT).put("inner", "b", "");
                     refused(() -> db.delete("inner", "b"));
-                    return CompletableFuture.runAsync(
-                                    () -> db.put("inner", "c", ""),
-                                    task -> new Thread(task).start())
-                            .join();
+                    return CompletableFuture.runAsync(() -> db.put("inner", "c", ""), pool).join();
                 });
         db.put("inner", "d", "");
         assertEquals("[b, c, d]", db.keys(Range.of("inner")).toString());
     }
 
-    /** A run that says it is independent is no surprise. */
+    /** Also through a second client, but not through that of another database. */
     @Test
-    public void nestedRunThatCommitsWarnsOnceForItsPlace() {
-        TableFunction<?, RuntimeException> harmless =
-                tx -> db.run(INDEPENDENT, inner -> inner.add("nested sums", "n", 1));
-        TableFunction<?, RuntimeException> nests =
-                tx -> db.run(inner -> inner.add("nested sums", "n", 1));
-        assertEquals(List.of(), warningsOf(() -> db.run(harmless)));
-        List<String> warnings = warningsOf(() -> db.run(nests));
-        assertEquals(1, warnings.size());
-        assertTrue(warnings.get(0).contains("withIndependent"));
-        assertEquals(List.of(), warningsOf(() -> db.run(nests)));
-        assertEquals(3, db.counter("nested sums", "n"));
-    }
-
-    /** Each lambda is a place of its own. */
-    @Test
-    public void readBesideATransactionWarnsOnceForItsPlace() {
-        TableFunction<?, RuntimeException> refuses =
-                tx -> {
-                    throw new IllegalArgumentException("sold " + tx.get("beside", "k"));
-                };
-        List<Consumer<Tables>> reads =
+    public void everyCallInsideAFunctionIsRefused() {
+        List<Consumer<Tables>> calls =
                 List.of(
                         view -> view.get("beside", "k"),
-                        view -> view.get("beside", "other"),
                         view -> view.counter("beside sums", "n"),
                         view -> view.scan(Range.of("beside")),
-                        view -> view.count(Range.of("beside")),
                         view -> view.snapshot().close(),
-                        view -> view.run(inner -> inner.get("beside", "k")),
-                        view -> refused(() -> view.run(refuses)));
-        for (Consumer<Tables> read : reads) {
-            Tables independent = db.withOptions(INDEPENDENT);
-            assertEquals(List.of(), warningsOf(() -> read.accept(db)));
-            assertEquals(List.of(), warningsInside(() -> read.accept(independent)));
-            List<String> warnings = warningsInside(() -> read.accept(db));
-            assertEquals(1, warnings.size());
-            assertTrue(warnings.get(0).matches("a read .*TableCallsTest.java.*withIndependent.*"));
-            assertEquals(List.of(), warningsInside(() -> read.accept(db)));
+                        view ->
+                                view.run(
+                                        TableOptions.defaults(), inner -> inner.get("beside", "k")),
+                        view -> view.waitForChange("beside", "k", Optional.empty(), Duration.ZERO),
+                        view -> view.failedJobs("beside"),
+                        view -> view.follow("beside"),
+                        view -> view.removeHolder("beside"),
+                        Tables::tables);
+        try (Tables second = Tables.open(db.addresses(), Peer.PATIENT);
+                Tables foreign = Tables.openTemporary(Peer.PATIENT);
+                TableSnapshot earlier = db.snapshot()) {
+            for (Consumer<Tables> call : calls) {
+                db.run(
+                        tx -> {
+                            assertTrue(refused(() -> call.accept(db)).contains("withIndependent"));
+                            foreign.run(inner -> refused(() -> call.accept(second)));
+                            call.accept(db.withOptions(INDEPENDENT));
+                            call.accept(foreign);
+                            return earlier.get("beside", "k");
+                        });
+            }
         }
     }
 
     /** A thread that is still alive may be that of a pool, or of a task in the background. */
     @Test
-    public void readOfAStartedThreadWarnsIfTheThreadHasEnded() {
-        Runnable read = () -> db.get("beside", "k");
-        ExecutorService pool = Executors.newSingleThreadExecutor();
-        try {
-            assertEquals(
-                    List.of(), warningsInside(() -> CompletableFuture.runAsync(read, pool).join()));
-        } finally {
-            pool.shutdown();
-        }
+    public void callOfAThreadThatHasEndedPreventsTheCommit() {
         TableFunction<?, InterruptedException> waits =
                 tx -> {
-                    Thread thread = new Thread(read);
+                    Thread thread = new Thread(() -> db.get("forked", "k"));
                     thread.start();
                     thread.join();
-                    return null;
+                    return tx.put("forked", "k", "v");
                 };
-        Runnable run =
-                () -> {
-                    try {
-                        db.run(waits);
-                    } catch (InterruptedException e) {
-                        throw new AssertionError(e);
-                    }
-                };
-        assertEquals(1, warningsOf(run).size());
+        assertTrue(refused(() -> db.run(waits)).contains("withIndependent"));
+        assertFalse(db.get("forked", "k").isPresent());
     }
 
-    private List<String> warningsInside(Runnable work) {
-        TableFunction<?, RuntimeException> function =
-                tx -> {
-                    work.run();
-                    return null;
+    /** The view's fingerprint reaches a run with options of its own. */
+    @Test
+    public void keyWithAnotherRequestIsNoRepetition() {
+        TableOptions keyed = TableOptions.defaults().withIdempotencyKey("reused");
+        TableFunction<?, RuntimeException> order = tx -> tx.add("orders", "n", 1);
+        db.run(keyed.withFingerprint("one"), order);
+        Tables view = db.withOptions(keyed.withFingerprint("two"));
+        assertThrows(
+                IdempotencyKeyReusedException.class,
+                () -> view.run(TableOptions.defaults(), order));
+        assertThrows(
+                AlreadyCommittedException.class,
+                () -> view.run(keyed.withFingerprint("one"), order));
+        refused(() -> view.add("orders", "n", 1));
+        refused(() -> db.run(TableOptions.defaults().withFingerprint("one"), order));
+    }
+
+    /** A payload could otherwise forge lines in the log, or command a terminal. */
+    @Test
+    public void errorOfAJobIsLoggedWithoutControlCharacters() {
+        StringWriter printed = new StringWriter();
+        Logger logger = Logger.getLogger("seriatim");
+        db.enqueue("forging", "\033[2J\nforged");
+        logger.setFilter(
+                record -> {
+                    printed.write(new SimpleFormatter().format(record));
+                    return false;
+                });
+        JobAction fails =
+                job -> {
+                    IOException error = new IOException("outer", new Exception(job.payload()));
+                    error.getCause().addSuppressed(error);
+                    error.addSuppressed(new Exception(job.payload()));
+                    throw error;
                 };
-        return warningsOf(() -> db.run(function));
+        try {
+            db.work(
+                    "forging",
+                    fails,
+                    WorkerOptions.defaults().withAttempts(1).withIdle(Duration.ZERO));
+        } finally {
+            logger.setFilter(null);
+        }
+        String log = printed.toString();
+        assertFalse(log, log.contains("\033") || log.contains("\nforged"));
+        assertTrue(log, log.contains("Caused by: java.lang.Exception: \\x1b[2J\\x0aforged"));
     }
 
     /** It runs in the caller's thread, where a tracer keeps the current span. */
@@ -311,8 +369,8 @@ public final class TableCallsTest {
                     (tx, commit) -> {
                         notes.accept(tx, commit);
                         if (losses[0] < 4) {
-                            twin.consume("twins", options, notes);
-                            twin.put("raced", "" + ++losses[0], "");
+                            twin.withOptions(INDEPENDENT).consume("twins", options, notes);
+                            twin.withOptions(INDEPENDENT).put("raced", "" + ++losses[0], "");
                         }
                     });
         }
@@ -352,6 +410,18 @@ public final class TableCallsTest {
         refused(() -> db.consume("c".repeat(56), (tx, commit) -> {}));
         refused(() -> db.page(Range.of("t").limit(0)));
         refused(() -> FeedFilter.defaults().withTopics());
+        refused(() -> Tables.open(db.addresses(), Peer.PATIENT.withExecutor(pool)));
+        refused(() -> Client.connect(db.addresses(), Peer.PATIENT.withAttemptListener(it -> {})));
+    }
+
+    /** The address 0.0.0.0 is no loopback address, and still leads to this machine. */
+    @Test
+    public void tokenStaysOnLoopbackWithoutTls() {
+        String address = db.addresses().replace("127.0.0.1", "0.0.0.0");
+        ClientOptions options = Peer.PATIENT.withToken("secret");
+        Exception error =
+                assertThrows(UntrustedException.class, () -> Tables.open(address, options));
+        assertTrue(error.getMessage().matches(".*TLS.*withTrustNetwork.*"));
     }
 
     /** Its data is its own. */

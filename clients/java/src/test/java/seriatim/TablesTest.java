@@ -138,15 +138,16 @@ public final class TablesTest {
     @Test
     public void failureOfANestedRunIsTheFunctionsOwn() {
         List<TableTransaction> attempts = new ArrayList<>();
+        TableOptions independent = TableOptions.defaults().withIndependent(true);
         TableFunction<?, RuntimeException> loses =
                 tx -> {
                     tx.put("nested", "k", "loser").get("nested", "k");
-                    return db.run(rival -> rival.put("nested", "k", "winner"));
+                    return db.run(independent, rival -> rival.put("nested", "k", "winner"));
                 };
         TableFunction<?, RuntimeException> outer =
                 tx -> {
                     attempts.add(tx);
-                    return db.run(TableOptions.defaults().withAttempts(1), loses);
+                    return db.run(independent.withAttempts(1), loses);
                 };
         assertEquals(
                 Optional.of("k"), assertThrows(ConflictException.class, () -> db.run(outer)).key());

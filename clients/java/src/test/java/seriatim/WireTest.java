@@ -113,7 +113,7 @@ public final class WireTest {
             answer(peer, Op.COMMIT, "commit of a and the empty key", "commit reply, conflict");
             assertEquals(Optional.of("a"), Peer.failure(ConflictException.class, commit).key());
 
-            CompletableFuture<Status> abort = tx.abortAsync();
+            CompletableFuture<Status> abort = tx.abortAfterRollbackAsync();
             answer(peer, Op.ABORT, "abort", "abort reply, aborted");
             assertEquals(Status.State.ABORTED, abort.join().state());
         }

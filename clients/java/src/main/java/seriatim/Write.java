@@ -1,0 +1,53 @@
+package seriatim;
+
+/** The writes of a transaction on tables: see formats/wire/TABLES.md. */
+final class Write {
+    static final int PUT = 0;
+    static final int DELETE = 1;
+    static final int ADD = 2;
+    static final int SET = 3;
+    static final int EMIT = 4;
+
+    /** This write and the following ones need an extended request. */
+    static final int PUT_EXPIRING = 5;
+
+    /** Never sent, but it identifies an enqueue for an idempotency key. */
+    static final int ENQUEUE_WITHOUT_ID = 6;
+
+    static final int ENQUEUE = 7;
+
+    private Write() {}
+
+    static boolean isExtended(int kind) {
+        return kind >= PUT_EXPIRING;
+    }
+
+    /** The most bytes that {@link #encode} gives. */
+    static long sizeMax(int kind, byte[] table, byte[] key, byte[] value) {
+        return (isExtended(kind) ? 24L : 16L)
+                + table.length
+                + (key == null ? 0 : key.length)
+                + (value == null ? 0 : value.length);
+    }
+
+    /**
+     * An emit has no key, and an enqueue has the ID of its job. The number is that of a counter, or
+     * in milliseconds a value's time to live or a job's delay.
+     */
+    static Encoder encode(int kind, byte[] table, byte[] key, byte[] value, Long number) {
+        Encoder write = new Encoder(Math.toIntExact(sizeMax(kind, table, key, value)));
+        write.u8(kind).sized(table);
+        if (key != null) {
+            write.sized(key);
+        }
+        if (value != null) {
+            write.sized(value);
+        }
+        if (isExtended(kind)) {
+            write.varint(number);
+        } else if (number != null) {
+            write.u64(number);
+        }
+        return write;
+    }
+}
