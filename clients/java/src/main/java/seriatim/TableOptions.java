@@ -213,6 +213,11 @@ public final class TableOptions {
         return values.independent;
     }
 
+    /** Whether they would make a transaction differ from the default one. */
+    boolean changeTransaction() {
+        return !ofBegin().equals(DEFAULTS.ofBegin()) || attempts() != DEFAULTS.attempts();
+    }
+
     /** The options of an attempt that starts now, and whose lifetime must end by a deadline. */
     TableOptions endingBy(long deadline) {
         if (deadline == Time.NEVER || deadline - Time.now() >= lifetimeNanos()) {

@@ -26,6 +26,10 @@ final class WorkPlan<T> {
         this.save = save;
         this.options = Objects.requireNonNull(options, "options");
         this.timeout = timeout;
+        Arguments.require(
+                save != null || !options.transaction().changeTransaction(),
+                "a worker without save runs no transaction: pass save, or leave withTransaction"
+                    + " out");
     }
 
     String queue() {

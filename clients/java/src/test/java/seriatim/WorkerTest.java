@@ -144,6 +144,7 @@ public final class WorkerTest {
         refused(() -> UNTIL_IDLE.withConcurrency(0));
         refused(() -> UNTIL_IDLE.withTimeLimit(Duration.ZERO));
         refused(() -> UNTIL_IDLE.withRetryPause(Duration.ZERO));
+        refused(() -> db.work("q", job -> {}, UNTIL_IDLE.withTransaction(plain.withLabel("l"))));
         refused(() -> db.failedJobs("q", -1));
         refused(() -> db.cancelJob("q", "1".repeat(256)));
         refused(() -> UNTIL_IDLE.withIdle(Duration.ofMillis(-1)));
