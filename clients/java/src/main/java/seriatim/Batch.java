@@ -65,20 +65,20 @@ public final class Batch {
         return parts;
     }
 
-    static List<Batch> readAll(Decoder in) {
+    static List<Batch> readAll(Decoder in, PartialLeases partial) {
         List<Batch> batches = new ArrayList<>();
         while (in.remaining() > 0) {
-            batches.add(read(in));
+            batches.add(read(in, partial));
         }
         return Collections.unmodifiableList(batches);
     }
 
-    private static Batch read(Decoder in) {
+    private static Batch read(Decoder in, PartialLeases partial) {
         long pointer = in.u64();
         long version = in.u64();
         in.varint(); // time recorded
         in.varint(); // failed attempts
-        in.u64(); // applied parts
+        long applied = in.u64();
         in.flag(); // quarantined
         int count = in.u8();
         if (count > PARTS_MAX) {
@@ -90,6 +90,8 @@ public final class Batch {
             long length = in.varint();
             if (in.flag()) {
                 parts.add(new Part(index, store, in.bytes(length)));
+            } else if ((applied >>> index & 1) == 0) {
+                partial.add(pointer);
             }
         }
         return new Batch(pointer, version, parts);

@@ -326,14 +326,18 @@ public final class Client implements AutoCloseable {
         return requests.leaseBatches(stores, count, lease).start();
     }
 
-    /** Reports that all parts of a batch are durable in their stores, which commits it. */
+    /**
+     * Reports that all parts of a batch are durable in their stores, which commits it.
+     *
+     * @throws IllegalArgumentException if a lease of this client has left out an unapplied part
+     */
     public Status batchApplied(long id) {
-        return requests.batchApplied(id, -1L).await();
+        return requests.wholeBatchApplied(id).await();
     }
 
     /** As {@link #batchApplied(long)}, without blocking. */
     public CompletableFuture<Status> batchAppliedAsync(long id) {
-        return requests.batchApplied(id, -1L).start();
+        return requests.wholeBatchApplied(id).start();
     }
 
     /**

@@ -88,7 +88,7 @@ public final class ConsumerOptions {
         Arguments.require(
                 transaction.idempotencyKey() == null && !transaction.hasFingerprint(),
                 "a consumer acts once without an idempotency key: leave the key and the fingerprint"
-                    + " out");
+                        + " out");
         Arguments.require(
                 transaction.deadlineNanos() == 0,
                 "a consumer has no deadline: use withIdle, or interrupt its thread");

@@ -50,6 +50,7 @@ final class Engine {
     private final Route route;
     private final Session session;
     private final Stores stores = new Stores();
+    private final PartialLeases partialLeases = new PartialLeases();
     private final Spares spares = new Spares();
     private final Thread thread = threads.daemon("seriatim-io", this::run);
     private final Queue<Call<?>> inbox = new ConcurrentLinkedQueue<>();
@@ -148,6 +149,10 @@ final class Engine {
 
     ClientOptions options() {
         return options;
+    }
+
+    PartialLeases partialLeases() {
+        return partialLeases;
     }
 
     Stores stores() {

@@ -126,7 +126,7 @@ public final class Range {
         Arguments.require(
                 prefix != null || hasStart() || end != null,
                 "the range to delete has no bound: give a prefix, an end, or a start that is not"
-                    + " empty"
+                        + " empty"
                         + remedy);
     }
 

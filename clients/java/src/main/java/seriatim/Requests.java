@@ -95,11 +95,19 @@ final class Requests {
                 stores.size() <= LEASE_STORES_MAX, "a lease can name at most 1,024 stores");
         Encoder body = new Encoder().varint(count).varint(Arguments.millis("the lease", lease));
         stores.forEach(store -> body.text(Arguments.storeName(store)));
-        return simple(Op.LEASE_BATCHES, body, Batch::readAll);
+        return simple(Op.LEASE_BATCHES, body, in -> Batch.readAll(in, engine.partialLeases()));
     }
 
     static long mask(Collection<Batch.Part> parts) {
         return parts.stream().mapToLong(part -> 1L << part.index()).reduce(0, (a, b) -> a | b);
+    }
+
+    Operation<Status> wholeBatchApplied(long pointer) {
+        Arguments.require(
+                !engine.partialLeases().contains(pointer),
+                "the batch has parts for other stores, whose writes would be lost: pass"
+                        + " batch.parts() too");
+        return batchApplied(pointer, -1L);
     }
 
     Operation<Status> batchApplied(long pointer, long parts) {

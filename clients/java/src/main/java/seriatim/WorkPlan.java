@@ -29,7 +29,7 @@ final class WorkPlan<T> {
         Arguments.require(
                 save != null || !options.transaction().changeTransaction(),
                 "a worker without save runs no transaction: pass save, or leave withTransaction"
-                    + " out");
+                        + " out");
     }
 
     String queue() {

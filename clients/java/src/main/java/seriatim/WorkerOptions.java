@@ -119,7 +119,7 @@ public final class WorkerOptions {
         Arguments.require(
                 transaction.idempotencyKey() == null && !transaction.hasFingerprint(),
                 "a worker saves each result once without an idempotency key: leave the key and the"
-                    + " fingerprint out");
+                        + " fingerprint out");
         Arguments.require(
                 transaction.deadlineNanos() == 0,
                 "a worker has no deadline: use withTimeLimit, withIdle or Tables.stopWorkers");

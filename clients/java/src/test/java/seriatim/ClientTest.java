@@ -12,6 +12,7 @@ import org.junit.Test;
 import org.junit.rules.Timeout;
 
 import java.io.IOException;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -106,6 +107,20 @@ public final class ClientTest {
                     Status.State.COMMITTED,
                     client.batchApplied(batch.id(), batch.parts().subList(1, 2)).state());
             assertTrue(client.snapshot().isVisible(batch.version()));
+        }
+    }
+
+    /** The writes for the other store would be lost. */
+    @Test
+    public void applierOfOneStoreCannotReportAllParts() {
+        try (Transaction tx = client.begin(TransactionOptions.defaults().withDeferred(true))) {
+            long id = tx.record(Map.of("oslo", new byte[] {1}, "riga", new byte[] {2})).id();
+            client.batchApplied(id, List.of()); // releases the lease
+            Batch leased = client.leaseBatches(List.of("oslo"), 1, Duration.ofSeconds(30)).get(0);
+            assertThrows(IllegalArgumentException.class, () -> client.batchApplied(id));
+            assertEquals(Status.State.RECORDED, client.batchApplied(id, leased.parts()).state());
+            Batch rest = client.leaseBatches(List.of("riga"), 1, Duration.ofSeconds(30)).get(0);
+            assertEquals(Status.State.COMMITTED, client.batchApplied(id, rest.parts()).state());
         }
     }
 

@@ -208,7 +208,7 @@ public final class WireTest {
                 List.of(
                         in -> View.read(in, null, null),
                         in -> PointerSet.EMPTY.changed(in, 3),
-                        Batch::readAll,
+                        in -> Batch.readAll(in, new PartialLeases()),
                         ServerState::new,
                         Status::read,
                         ServerException::read,
