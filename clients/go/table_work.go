@@ -62,7 +62,8 @@ func (o idleOption) configureWorker(w *worker) error { return o.storeIn(&w.idle)
 func (consumerOption) configureWorker(*worker) error { return errOnlyForConsume }
 func (FeedOption) configureWorker(*worker) error     { return errOnlyForConsume }
 
-var errOnlyForConsume error = errorf(ErrInvalidArgument, "filters, Drops, NoCopy, Pieces, Rebuilds and BatchSize do not apply to Work: leave them out")
+var errOnlyForConsume error = errorf(ErrInvalidArgument,
+	"filters, Drops, NoCopy, Pieces, Rebuilds and BatchSize do not apply to Work: leave them out")
 
 // Concurrency sets how many jobs a call of [DB.Work] performs at a time. The default is 1.
 func Concurrency(n int) WorkOption {
