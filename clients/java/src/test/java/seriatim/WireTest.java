@@ -113,7 +113,7 @@ public final class WireTest {
             answer(peer, Op.COMMIT, "commit of a and the empty key", "commit reply, conflict");
             assertEquals(Optional.of("a"), Peer.failure(ConflictException.class, commit).key());
 
-            CompletableFuture<Status> abort = tx.abortAsync();
+            CompletableFuture<Status> abort = tx.abortAfterRollbackAsync();
             answer(peer, Op.ABORT, "abort", "abort reply, aborted");
             assertEquals(Status.State.ABORTED, abort.join().state());
         }
@@ -208,7 +208,7 @@ public final class WireTest {
                 List.of(
                         in -> View.read(in, null, null),
                         in -> PointerSet.EMPTY.changed(in, 3),
-                        Batch::readAll,
+                        in -> Batch.readAll(in, new PartialLeases()),
                         ServerState::new,
                         Status::read,
                         ServerException::read,
