@@ -228,6 +228,27 @@ fn abort_over_http_requires_an_admin_token() {
 }
 
 #[test]
+fn labels_are_shown_only_to_an_admin_on_loopback() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let (admin, client) = (seriatim_wire::Role::Admin, seriatim_wire::Role::Client);
+    let tokens = [seriatim_net::Tokens::line(admin, "me", "boss"), seriatim_net::Tokens::line(client, "you", "guest")];
+    std::fs::write(&file, tokens.join("\n")).unwrap();
+    let served = Served::start(&["--dev", "--tokens", file.path().to_str().unwrap()]);
+    let options =
+        seriatim_client::ClientOptions { token: Some("guest".into()), label: "payroll".into(), ..Default::default() };
+    let client = seriatim_client::Client::connect(served.address.as_str(), options).unwrap();
+    let [winner, loser, _open] = [(); 3].map(|()| client.begin(BeginOptions::default()).unwrap());
+    winner.commit(&ChangeSet::of_writes([&b"k"[..]])).unwrap();
+    loser.commit(&ChangeSet::of_writes([&b"k"[..]])).unwrap_err();
+    for route in ["GET /transactions", "GET /conflicts"] {
+        let shows_label = |headers: &[&str]| served.http(route, headers).1.contains("payroll");
+        until("an admin sees the label", || shows_label(&["Authorization: Bearer boss"]).then_some(()));
+        assert!(!shows_label(&[]) && !shows_label(&["Authorization: Bearer guest"]), "{route}");
+    }
+    assert_eq!(json(&served, "/status")["access"], "needs_token");
+}
+
+#[test]
 fn readyz_write_probe_commits_and_is_measured() {
     let served = Served::start(&[]);
     for path in ["/caughtupz", "/readyz", "/readyz?write=1", "/readyz?write=1"] {

@@ -99,10 +99,10 @@ fn config_check_reads_referenced_files() {
 
 #[test]
 fn false_overrides_a_switch_and_conflicting_keys_fail() {
-    let switched_on = file("trust-network = true\n");
+    let switched_on = file("no-busy-poll = true\n");
     let path = switched_on.path().to_str().unwrap();
-    run_with(&format!("config show -c {path}"), &[("SERIATIM_TRUST_NETWORK", "false")])
-        .prints(0, "trust-network = false");
+    run_with(&format!("config show -c {path}"), &[("SERIATIM_NO_BUSY_POLL", "false")])
+        .prints(0, "no-busy-poll = false");
     check("dev = true\nstorage = \"disk\"\n").fails(3, "cannot be used with");
 }
 
@@ -116,6 +116,80 @@ fn config_check_refuses_the_same_settings_as_serve() {
         ("cluster-secret = \"/nowhere\"", "/nowhere"),
     ] {
         check(text).fails(3, why);
+    }
+}
+
+#[test]
+fn setting_that_would_be_ignored_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    for (line, ignored) in [
+        ("serve --dev --data d", "--data"),
+        ("serve --storage memory --accept-clock", "--accept-clock"),
+        ("serve --peers 127.0.0.1:0 --rack a", "--peers, --rack"),
+        ("serve --dev --cluster-init --peers 127.0.0.1:0 --two-racks", "--two-racks"),
+        ("tables serve --feed-history-mb 0 --feed-history-secs 9", "--feed-history-secs"),
+        ("serve --dev --cluster-init --peers 127.0.0.1:0 --advertise localhost", "--advertise"),
+        ("serve --dev --tephra-admin", "--tephra-admin"),
+        ("serve --dev --threads 2 --io-threads 1", "--io-threads"),
+        ("tables serve --dev --data d", "--data"),
+        ("tables serve --backup-keep 30d", "--backup-keep"),
+        ("tables serve --accept-volatile", "--accept-volatile"),
+        ("tables serve --threads 2", "--threads"),
+        ("tables serve --connections-max 4000000000", "--connections-max"),
+        ("tables serve --stores s --feed-history-secs 9", "--feed-history-secs"),
+    ] {
+        let ended = Ended::after(command(&format!("{line} --listen 127.0.0.1:0")).current_dir(&directory));
+        ended.fails(1, &format!("{ignored} would be ignored"));
+    }
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+
+    // Only the log shows that this directory is no member's.
+    let standalone = Served::start(&[]).kill();
+    run(&format!("serve --listen 127.0.0.1:0 --rack a --data {}/data", standalone.path().display()))
+        .fails(1, "--rack would be ignored");
+}
+
+#[test]
+fn dev_overrides_no_setting_that_names_lasting_data() {
+    for (settings, words) in [("data = 'd'", "data is from"), ("stores = 's'", "cannot be used with")] {
+        let file = file(settings);
+        run_with(&format!("config tables check {}", file.path().display()), &[("SERIATIM_TABLES_DEV", "true")])
+            .fails(3, words);
+    }
+}
+
+#[test]
+fn variable_that_would_be_ignored_is_refused() {
+    for (config, variable, remedy) in [
+        ("config", "SERIATIM_LISETN", "SERIATIM_LISTEN?"),
+        ("config", "SERIATIM_DATA_DIR", "SERIATIM_DATA?"),
+        ("config", "SERIATIM_CONFLICT_INDEX", "SERIATIM_CONFLICT_INDEX_MB?"),
+        ("config", "SERIATIM_tokens", "SERIATIM_TOKENS?"),
+        ("config", "SERIATIM_BACKUP_TO", "tables serve"),
+        ("config tables", "SERIATIM_TOKENS", "write SERIATIM_TABLES_TOKENS"),
+        ("config tables", "SERIATIM_CONFIG", "write SERIATIM_TABLES_CONFIG"),
+        ("config tables", "SERIATIM_BACKUP", "SERIATIM_TABLES_BACKUP_TO?"),
+        ("config tables", "SERIATIM_TABLES_BACKUP", "SERIATIM_TABLES_BACKUP_TO?"),
+        ("config tables", "SERIATIM_TABLES_ZZZ", "config tables default"),
+    ] {
+        run_with(&format!("{config} show"), &[(variable, "x")]).fails(2, remedy);
+    }
+    run_with("config tables show --tokens own", &[("SERIATIM_TOKENS", "x")]).prints(0, "");
+    run_with("config tables show", &[("SERIATIM_TOKENS", "x"), ("SERIATIM_TABLES_TOKENS", "")]).prints(0, "");
+    run_with("config show", &[("SERIATIM_TABLES_DEV", "true")]).prints(0, "dev = false");
+}
+
+#[test]
+fn variables_of_other_programs_are_left_alone() {
+    let of_clients = "TOKEN TOKEN_FILE TLS_CA ADDR HOST URL";
+    let of_kubernetes = "PORT SERVICE_HOST SERVICE_PORT_CLIENT PORT_7600_TCP_ADDR MEMBERS_PORT_7602_TCP TABLES_PORT \
+                         TABLES_SERVICE_HOST TABLES_MEMBERS_PORT_7651_TCP_PROTO";
+    let of_tests = "BIN ADAPTER CI_CACHE REDIS_SERVER S3_SERVER POSTGRES_PROGRAMS PACKAGES REVISION COMMIT SEED FIRST_SEED \
+                    BLESS PERF LEADER_KILLS DRILL_OBJECTS EVERY_OPCODE TEST_NAMES TEST_ALONE CHILD_ROLE THREADS CONFLICT_INDEX_MB";
+    for config in ["config", "config tables"] {
+        let names = [of_clients, of_kubernetes, of_tests].into_iter().flat_map(str::split_whitespace);
+        let variables = names.map(|name| (format!("SERIATIM_{name}"), "3"));
+        Ended::after(command(&format!("{config} show")).envs(variables)).prints(0, "");
     }
 }
 
@@ -134,7 +208,7 @@ fn server_runs_with_an_unreachable_notify_socket() {
 
 #[test]
 fn server_uses_its_settings_file() {
-    let file = file("storage = \"memory\"\nadmin = \"off\"\n");
+    let file = file("storage = \"lossy\"\nadmin = \"off\"\n");
     let served = Served::start(&["-c", file.path().to_str().unwrap()]);
     assert_eq!(served.admin, None);
     assert!(!served.connect().state().unwrap().durable);

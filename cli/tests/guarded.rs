@@ -1,6 +1,7 @@
 //! Authentication tokens and TLS, as an operator sets them up.
 
 mod inputs;
+mod ports;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

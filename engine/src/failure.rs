@@ -99,32 +99,28 @@ pub enum StartError {
     RestoredImage(#[source] ImageFailed),
     /// The client port is reachable from other machines, and lacks TLS or authentication.
     #[error(
-        "{address} can be reached from other machines: give --tls-cert, --tls-key and --tokens, listen on 127.0.0.1, or pass \
-         --trust-network to give every client full access"
+        "{address} can be reached from other machines: set a certificate and tokens, or trust the network for clients"
     )]
     NotLoopback {
         /// The address.
         address: std::net::SocketAddr,
     },
-    /// The peer port is reachable from other machines, and there is no cluster secret.
-    #[error(
-        "{address} can be reached from other machines: give --cluster-secret, listen for members on 127.0.0.1, or pass \
-         --trust-network to let any host act as a member"
-    )]
+    /// The peer port is reachable from other machines, and lacks TLS or a cluster secret.
+    #[error("{address} can be reached from other machines: set TLS and a secret, or trust the network for members")]
     PeersNotLoopback {
         /// The address.
         address: std::net::SocketAddr,
     },
     /// The port for Tephra's clients, which cannot authenticate, is reachable from other machines.
-    #[error(
-        "{address} can be reached from other machines: pass --trust-network to let any host act as a Tephra client"
-    )]
+    #[error("{address} can be reached from other machines: listen on loopback, or trust the network for Tephra")]
     TephraNotLoopback {
         /// The address.
         address: std::net::SocketAddr,
     },
     /// The admin port, which does not authenticate readers, is reachable from other machines.
-    #[error("{address} can be reached from other machines: pass --trust-network to let any host read the metrics")]
+    #[error(
+        "{address} can be reached from other machines: listen on loopback, or trust the network for the admin port"
+    )]
     AdminNotLoopback {
         /// The address.
         address: std::net::SocketAddr,

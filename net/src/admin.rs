@@ -22,6 +22,7 @@
 //! | file | job |
 //! |---|---|
 //! | `admin.rs`, `admin/tables.rs` | the routes of a sequencer's port, and of a table server's |
+//! | `admin/access.rs` | who sees labels and other names |
 //! | `admin/sequencer.rs` | what both ports tell of a sequencer in their process |
 //! | `admin/starting.rs` | the port of a server that does not serve yet |
 //! | `admin/internal_client.rs` | requests to a server's pipeline |
@@ -29,6 +30,7 @@
 //! | `admin/http.rs`, `admin/json.rs` | the HTTP server, and its replies |
 //! | `admin/page` | the live pages |
 
+mod access;
 mod http;
 mod internal_client;
 mod json;
@@ -48,16 +50,17 @@ use hyper::{Request, StatusCode};
 use prometheus_client::registry::Registry;
 use seriatim_core::WritePointer;
 use seriatim_engine::StartError;
-use seriatim_wire::{Alarm, AlarmInfo};
+use seriatim_wire::{Alarm, AlarmInfo, Role};
 
 use crate::server::{Server, retry_while_in_use};
+use crate::transport::tokens::Authenticator;
+use access::Access;
 pub use http::AdminThread;
 use http::{Page, Reply, Routes, bearer_token, health, text};
 use internal_client::Refused;
 use json::{check_csrf, invalidation, json_or_error};
 use metrics::Process;
 use sequencer::Sequencer;
-use status::Names;
 use volume::Volume;
 
 /// An admin port that is bound but not served yet.
@@ -143,9 +146,9 @@ impl Admin {
         };
         let mut registry = process.registry(revision, server.write_path(), server.is_durable());
         sequencer.register(&mut registry);
-        let site =
-            Site { registry, sequencer, revision, volume: self.volume, on_loopback: self.address.ip().is_loopback() };
-        AdminThread::start(self.listener, site.on_loopback, site)
+        let (tokens, on_loopback) = (server.gate(), self.address.ip().is_loopback());
+        let site = Site { registry, sequencer, tokens, revision, volume: self.volume, on_loopback };
+        AdminThread::start(self.listener, on_loopback, site)
     }
 
     /// As [`Admin::serve`], for a table server. Not a stable API.
@@ -160,6 +163,7 @@ impl Admin {
 struct Site {
     registry: Registry,
     sequencer: Sequencer,
+    tokens: Option<Authenticator>,
     revision: &'static str,
     volume: Volume,
     on_loopback: bool,
@@ -179,12 +183,16 @@ impl Routes for Site {
         if let Some(reply) = PAGE.answer_except(&ROUTES, &request) {
             return reply;
         }
-        let sequencer = &self.sequencer;
+        let (sequencer, access) = (&self.sequencer, Access::of(&request, self.tokens.as_ref(), Role::Admin));
         match request.uri().path() {
             "/metrics" => metrics::reply(&[&self.registry], &request),
-            "/status" => json_or_error(Ok(self.volume.add_to(sequencer.status(self.revision, Names::Shown).await))),
-            "/transactions" => json_or_error(sequencer.transactions(Names::Shown).await),
-            "/conflicts" => json_or_error(Ok(sequencer.conflicts(Names::Shown))),
+            "/status" => {
+                let mut status = sequencer.status(self.revision, access.names()).await;
+                status["access"] = access.name().into();
+                json_or_error(Ok(self.volume.add_to(status)))
+            }
+            "/transactions" => json_or_error(sequencer.transactions(access.names()).await),
+            "/conflicts" => json_or_error(Ok(sequencer.conflicts(access.names()))),
             "/healthz" => health(&sequencer.counts().keeps).await,
             "/readyz" => self.readiness(request.uri().query() == Some("write=1")).await,
             _ => sequencer.caught_up().await,

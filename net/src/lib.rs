@@ -69,7 +69,7 @@ pub use seriatim_engine::{ClusterOptions, ClusterStart, RecoveredMember, force_n
 pub use seriatim_engine::{Slicing, machine, testing};
 #[cfg(feature = "cluster")]
 pub use server::PeerPort;
-pub use server::{Server, ServerOptions, StorageKind};
+pub use server::{Server, ServerOptions, StorageKind, TrustedPorts};
 pub use tephra::TephraOptions;
 pub use transport::connection::OUTPUT_BYTES_MAX;
 pub use transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};

@@ -58,8 +58,8 @@ pub enum StorageKind {
 pub struct ServerOptions {
     /// Where clients connect over TCP; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// Allow listening beyond loopback without encryption or without authentication.
-    pub trust_network: bool,
+    /// The ports that may listen beyond loopback without encryption or without authentication.
+    pub trust_network: TrustedPorts,
     /// The TLS certificate and key for TCP connections. `None`: no encryption.
     #[cfg(feature = "tls")]
     pub identity: Option<Identity>,
@@ -87,6 +87,18 @@ pub struct ServerOptions {
     pub plant: InjectedBug,
 }
 
+/// For each port of a server, whether everybody who can reach it or read its traffic is trusted.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct TrustedPorts {
+    /// The port for clients.
+    pub clients: bool,
+    /// The port for the other members. A member with a certificate then accepts connections with and without TLS, so that a
+    /// cluster can turn TLS on one member at a time.
+    pub members: bool,
+    /// The port for Tephra's clients.
+    pub tephra: bool,
+}
+
 /// Settings of the port for traffic between cluster members.
 #[cfg(feature = "cluster")]
 #[derive(Clone, Debug)]
@@ -104,7 +116,7 @@ impl ServerOptions {
     pub fn new(storage: StorageKind) -> ServerOptions {
         ServerOptions {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
-            trust_network: false,
+            trust_network: TrustedPorts::default(),
             gate: None,
             #[cfg(feature = "tls")]
             identity: None,
@@ -130,7 +142,7 @@ impl ServerOptions {
     /// Those of [`Server::start`].
     pub fn check(&self) -> Result<(), StartError> {
         self.pipeline.limits.check()?;
-        if !self.listen.ip().is_loopback() && !self.is_guarded() && !self.trust_network {
+        if self.is_exposed() && !self.trust_network.clients {
             return Err(StartError::NotLoopback { address: self.listen });
         }
         #[cfg(feature = "cluster")]
@@ -140,13 +152,22 @@ impl ServerOptions {
         Ok(())
     }
 
-    /// Whether client connections are both encrypted and authenticated.
-    fn is_guarded(&self) -> bool {
+    /// Whether other machines can reach the port for clients, although it lacks encryption or authentication.
+    pub fn is_exposed(&self) -> bool {
         #[cfg(feature = "tls")]
         let is_encrypted = self.identity.is_some();
         #[cfg(not(feature = "tls"))]
         let is_encrypted = false;
-        is_encrypted && self.gate.is_some()
+        let is_guarded = is_encrypted && self.gate.is_some();
+        !self.listen.ip().is_loopback() && !is_guarded
+    }
+}
+
+#[cfg(feature = "cluster")]
+impl PeerPort {
+    /// Whether other machines can reach this port, although it lacks encryption or authentication.
+    pub fn is_exposed(&self) -> bool {
+        !self.listen.ip().is_loopback() && !self.options.is_guarded()
     }
 }
 
@@ -161,6 +182,8 @@ pub struct Server {
     member: Option<(MemberId, SocketAddr)>,
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
     internal: InternalAccess,
+    #[cfg(feature = "admin")]
+    gate: Option<Authenticator>,
     pipeline: Box<ServerPipeline>,
     /// Deciding threads.
     threads: usize,
@@ -226,7 +249,7 @@ impl Server {
         tephra: Option<&TephraOptions>,
     ) -> Result<Server, StartError> {
         options.check()?;
-        tephra.map_or(Ok(()), |tephra| tephra.check(options.trust_network))?;
+        tephra.map_or(Ok(()), |tephra| tephra.check(options.trust_network.tephra))?;
         memory_check::warn_of_growth(
             &options.pipeline.limits,
             memory_check::log_bytes(&storage, &options.pipeline.log),
@@ -273,7 +296,9 @@ impl Server {
             }
             None => None,
         };
-        options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
+        if let Some(gate) = &options.gate {
+            pipeline.ask_for_tokens(gate.clone());
+        }
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         pipeline.adapt_waits(cores > 1);
         let threads = match options.io_threads {
@@ -289,6 +314,8 @@ impl Server {
             #[cfg(feature = "cluster")]
             member,
             internal: pipeline.admit_internal(connector),
+            #[cfg(feature = "admin")]
+            gate: options.gate,
             pipeline: Box::new(pipeline),
             threads,
             lending: Lending::WhenBusy,
@@ -352,6 +379,11 @@ impl Server {
     #[cfg(feature = "admin")]
     pub(crate) fn internal(&self) -> InternalAccess {
         self.internal.clone()
+    }
+
+    #[cfg(feature = "admin")]
+    pub(crate) fn gate(&self) -> Option<Authenticator> {
+        self.gate.clone()
     }
 
     /// A function that returns the change IDs with the most conflicts, from any thread while the server runs. See
@@ -464,17 +496,23 @@ fn bind_new_member(
 #[cfg(feature = "cluster")]
 fn listen_for_peers(options: &ServerOptions) -> Result<PeerSockets, StartError> {
     check_peers(options)?;
-    let PeerPort { listen: address, options: peers, .. } = &options.peers;
-    PeerSockets::listen(*address, peers.clone()).map_err(|source| not_listening(*address, source))
+    let (address, peers) = (options.peers.listen, options.peers.options.clone());
+    #[cfg(feature = "tls")]
+    let peers = match &options.identity {
+        Some(identity) if options.trust_network.members => {
+            PeerOptions { accepts_both: Some(identity.clone()), ..peers }
+        }
+        _ => peers,
+    };
+    PeerSockets::listen(address, peers).map_err(|source| not_listening(address, source))
 }
 
 /// Refuses an unprotected peer port beyond loopback.
 #[cfg(feature = "cluster")]
 fn check_peers(options: &ServerOptions) -> Result<(), StartError> {
-    let PeerPort { listen: address, options: peers, .. } = &options.peers;
-    match address.ip().is_loopback() || peers.is_guarded() || options.trust_network {
-        true => Ok(()),
-        false => Err(StartError::PeersNotLoopback { address: *address }),
+    match options.peers.is_exposed() && !options.trust_network.members {
+        true => Err(StartError::PeersNotLoopback { address: options.peers.listen }),
+        false => Ok(()),
     }
 }
 

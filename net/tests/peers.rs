@@ -36,6 +36,8 @@ impl Member {
             secret,
             #[cfg(feature = "tls")]
             tls: None,
+            #[cfg(feature = "tls")]
+            accepts_both: None,
         };
         Member::by(id, store, options, port)
     }
@@ -421,6 +423,27 @@ mod encrypted {
         until([&mut one, &mut two], "all", |[one, two]| one.heard.len() == 500 && two.heard.len() == 2);
         assert!(two.heard == [(1, b"heartbeat".to_vec()), (1, image)]);
         assert!((0..500).zip(&one.heard).all(|(n, (_, heard))| *heard == vec![n as u8; 10 * n]));
+    }
+
+    #[test]
+    fn each_step_from_plain_text_to_tls_fits_the_next() {
+        let identity = Identity::read(&file("first.pem"), &file("key.pem")).unwrap();
+        let tls = Some(PeerTls::new(identity.clone(), &file("first.pem")).unwrap());
+        let (plain, accepts_both) = (PeerOptions::default(), Some(identity));
+        let steps = [
+            plain.clone(),
+            PeerOptions { accepts_both: accepts_both.clone(), ..plain.clone() },
+            PeerOptions { accepts_both, tls: tls.clone(), ..plain.clone() },
+            PeerOptions { tls, ..plain },
+        ];
+        for pair in steps.windows(2) {
+            let [mut one, mut two] = [1, 2].map(|id| Member::by(id, SEQUENCER_ID, pair[id as usize - 1].clone(), 0));
+            one.sockets.set_members(&[two.address()]);
+            two.sockets.set_members(&[one.address()]);
+            connect(&mut one, &mut two);
+            exchange(&mut one, &mut two, b"a record");
+            exchange(&mut two, &mut one, b"its acknowledgement");
+        }
     }
 
     #[test]

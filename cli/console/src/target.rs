@@ -8,7 +8,7 @@ use std::sync::{Once, OnceLock};
 use std::time::{Duration, Instant};
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use seriatim_client::tables::Tables;
 use seriatim_client::{Cause, Client, ClientOptions, Tls, TlsError, Token};
 use seriatim_files::secret::printable;
@@ -51,12 +51,46 @@ pub struct ServerArgs {
     /// /etc/ssl/certs/ca-certificates.crt
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
+    #[command(flatten)]
+    trust_network: TrustFlag,
     /// The content of both files. They may be pipes, which can be read only once.
     #[arg(skip)]
     credentials: OnceLock<Credentials>,
 }
 
 type Credentials = (Option<Token>, Option<Tls>);
+
+/// The flag `--trust-network` of a command that sends a token. A table server has a setting of that name in its place.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct TrustFlag(bool);
+
+impl TrustFlag {
+    const ID: &str = "trust_network";
+}
+
+impl FromArgMatches for TrustFlag {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<TrustFlag, clap::Error> {
+        Ok(TrustFlag(matches!(matches.try_get_one(TrustFlag::ID), Ok(Some(true)))))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        TrustFlag::from_arg_matches(matches).map(|flag| *self = flag)
+    }
+}
+
+impl Args for TrustFlag {
+    fn augment_args(command: Command) -> Command {
+        if command.get_arguments().any(|arg| arg.get_id() == TrustFlag::ID) {
+            return command;
+        }
+        let help = "Send the token without TLS even to another machine, although anyone on the path can read it";
+        command.arg(Arg::new(TrustFlag::ID).long("trust-network").action(ArgAction::SetTrue).help(help))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        TrustFlag::augment_args(command)
+    }
+}
 
 /// The server to talk to.
 #[derive(Args, Debug)]
@@ -163,10 +197,14 @@ impl TargetArgs {
 
     /// Connects to the sequencer of a table server, which must not be another table server. Waits up to the timeout for
     /// a sequencer that is still starting.
-    pub fn connect_patiently(&self) -> Result<Client, Box<dyn Error>> {
+    pub fn connect_patiently(&self, trust_network: bool) -> Result<Client, Box<dyn Error>> {
         let (started, timeout) = (Instant::now(), Duration::from_secs_f64(self.timeout_secs));
         loop {
-            match Client::connect(&self.server.addr, self.server.lasting_options(timeout)?) {
+            let options = ClientOptions { trust_network, ..self.server.lasting_options(timeout)? };
+            match Client::connect(&self.server.addr, options) {
+                Err(seriatim_client::Error::Connect { cause: Cause::TokenInPlainText, .. }) => {
+                    return Err(self.server.token_in_plain_text("add `sequencer` to --trust-network").into());
+                }
                 Err(error) if error.is_retryable() && started.elapsed() < timeout => std::thread::sleep(CONNECT_AGAIN),
                 connected => return connected.map_err(|error| self.server.with_advice(error, SERVE)),
             }
@@ -232,6 +270,9 @@ impl ServerArgs {
             seriatim_client::Error::Connect { cause: Cause::NotTableServer, .. } => Some(format!(
                 "{addr} is a sequencer: give the address of `seriatim tables serve`, by default with port 7650"
             )),
+            seriatim_client::Error::Connect { cause: Cause::TokenInPlainText, .. } => {
+                return self.token_in_plain_text("pass --trust-network").into();
+            }
             seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => self.advice_for(serve, Some(io)),
             seriatim_client::Error::Connect { cause: Cause::Closed, .. } => self.advice_for(serve, None),
             seriatim_client::Error::Connect { cause: Cause::Silent, .. } => {
@@ -250,15 +291,37 @@ impl ServerArgs {
         advice.map_or_else(|| error.into(), Into::into)
     }
 
+    fn token_in_plain_text(&self, how_to_trust: &str) -> String {
+        format!(
+            "the token would cross the network to {} in plain text: connect over TLS with --tls-ca, or {how_to_trust} if \
+             nobody can read this network's traffic",
+            without_passwords(&self.addr)
+        )
+    }
+
     /// The servers at `addr`.
     pub fn new(addr: &str, token_file: Option<PathBuf>, tls_ca: Option<PathBuf>) -> ServerArgs {
-        ServerArgs { addr: addr.to_owned(), token_file, tls_ca, credentials: OnceLock::new() }
+        let (trust_network, credentials) = (TrustFlag::default(), OnceLock::new());
+        ServerArgs { addr: addr.to_owned(), token_file, tls_ca, trust_network, credentials }
+    }
+
+    /// The same servers, with this value of `--trust-network`.
+    #[must_use]
+    pub fn with_trust(self, trust_network: TrustFlag) -> ServerArgs {
+        ServerArgs { trust_network, ..self }
     }
 
     /// The client options, with `timeout` for connecting and for each request.
     pub fn options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {
         let (token, tls) = self.credentials()?;
-        Ok(ClientOptions { connect_timeout: timeout, request_timeout: timeout, token, tls, ..ClientOptions::default() })
+        Ok(ClientOptions {
+            connect_timeout: timeout,
+            request_timeout: timeout,
+            token,
+            tls,
+            trust_network: self.trust_network.0,
+            ..ClientOptions::default()
+        })
     }
 
     /// A message with the next step for a failed connection. The argument is `None` if the server closed it
@@ -334,7 +397,10 @@ impl ServerArgs {
 
     fn token(&self) -> Result<Option<Token>, Box<dyn Error>> {
         let Some(file) = &self.token_file else {
-            return Ok(std::env::var(TOKEN_VARIABLE).ok().map(|token| token.as_str().into()));
+            return Ok(std::env::var(TOKEN_VARIABLE)
+                .ok()
+                .filter(|token| !token.is_empty())
+                .map(|token| token.as_str().into()));
         };
         let token = small_file::read_text(file)
             .map_err(|error| format!("read the token in {}: {error}", printable(file).display()))?;

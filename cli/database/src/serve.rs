@@ -36,14 +36,15 @@ use std::process::ExitCode;
 use clap::Args;
 use seriatim_console::output::{Outcome, chain};
 use seriatim_kv::Mismatch;
-use seriatim_net::Admin;
 use seriatim_net::port::Port;
+use seriatim_net::{Admin, ServerOptions, StorageKind};
 use seriatim_server::entry;
 use seriatim_server::serve::listeners::not_started;
 use seriatim_server::serve::panics;
 use seriatim_server::serve::process::handle_signals;
 use seriatim_server::serve::reload::Reload;
 use seriatim_server::serve::sizes::{EMBEDDED_VOLUME_MIB_MIN, SEQUENCER_VOLUME_MIB_MIN};
+use seriatim_server::serve::trust::{PortName, Trusted};
 use seriatim_server::settings::{Settings, TABLES_PREFIX};
 use seriatim_wire::SequencerId;
 
@@ -72,15 +73,50 @@ pub const EXAMPLES: &str = "Examples:
   seriatim tables serve --stores bank.toml --addr a:7600,b:7600,c:7600
   seriatim tables serve -c /etc/seriatim/tables.toml";
 
+/// The settings of a table server, with the contents of the files that they name.
+struct Checked<'a> {
+    /// The options of the tables' port.
+    options: ServerOptions,
+    trusted: Trusted,
+    stores: Option<Stores>,
+    built_in: Option<BuiltIn<'a>>,
+}
+
 impl TableServerArgs {
-    /// Checks the settings and the files that they name. It does not look into the data directory, which may be in use.
-    pub fn check(&self) -> Result<(), Box<dyn Error>> {
-        let mut reload = Reload::default();
-        let (options, _) = self.read(&mut reload)?;
-        if self.mode() == Mode::BuiltInSequencer {
-            BuiltIn::read(self, LogDirectory::new_in(&self.data), &options, &mut reload)?;
+    /// Reads the files and checks all settings, but starts nothing. `log_in` finds the log of a built-in sequencer.
+    fn read(
+        &self,
+        reload: &mut Reload,
+        log_in: impl FnOnce(&Path) -> Result<LogDirectory, Box<dyn Error>>,
+    ) -> Result<Checked<'_>, Box<dyn Error>> {
+        self.refuse_ignored()?;
+        if self.mode() == Mode::BuiltInSequencer && self.built_in.is_in_memory() {
+            return Err(
+                "the stores would outlive a sequencer in memory: leave out --storage, or use --dev alone".into()
+            );
         }
-        Ok(())
+        let mut options = ServerOptions::new(StorageKind::Memory);
+        self.listeners.describe(&mut options, reload)?;
+        options.pipeline.panicked_ms = self.directory().map_or(0, panics::last_panic_ms);
+        self.backup.check(&self.data)?;
+        self.sequencer.server.credentials()?;
+        let stores = self.stores.as_deref().map(|file| Stores::in_file(file, self.durability)).transpose()?;
+        let mut built_in = match self.mode() {
+            Mode::BuiltInSequencer => Some(BuiltIn::read(self, log_in(&self.data)?, &options, reload)?),
+            _ => None,
+        };
+        let of_built_in = built_in.as_ref().map(BuiltIn::exposed_ports).transpose()?;
+        let trusted = self.listeners.trusted(&options, of_built_in.unwrap_or_default())?;
+        options.trust_network = trusted.ports(PortName::Clients);
+        if let Some(built_in) = &mut built_in {
+            built_in.trust(&trusted)?;
+        }
+        Ok(Checked { options, trusted, stores, built_in })
+    }
+
+    /// Checks the settings and the files that they name. It does not open the data directory, which may be in use.
+    pub fn check(&self) -> Result<(), Box<dyn Error>> {
+        self.read(&mut Reload::default(), |data| Ok(LogDirectory::new_in(data))).map(drop)
     }
 }
 
@@ -89,7 +125,7 @@ pub fn run(args: &mut TableServerArgs) -> Outcome {
     if args.temporary {
         return temporary::run(args);
     }
-    entry::start_server_log(&SETTINGS, args.log_format)?;
+    entry::start_server_log(args.log_format)?;
     fail_on_mismatch(serve(args))
 }
 
@@ -103,19 +139,13 @@ fn serve(args: &TableServerArgs) -> Outcome {
     let volume_mib_min = if args.mode() == Mode::Embedded { EMBEDDED_VOLUME_MIB_MIN } else { SEQUENCER_VOLUME_MIB_MIN };
     args.sizes().check(directory, volume_mib_min)?;
     panics::exit_on_panic(directory.map(Path::to_owned));
-    let (mut options, stores) = args.read(&mut reload)?;
-    options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
-    options.limits.connections_max = args.connections_max();
+    let Checked { mut options, trusted, stores, built_in } = args.read(&mut reload, LogDirectory::inspect)?;
+    options.limits.connections_max = args.connections_max()?;
     args.sizes().fit_waiting_bytes(&mut options.limits);
     // A trial, so that an address in use leaves no new database behind. Keeping the port would make clients wait during a recovery.
-    let admin = args.listeners.bind_admin(directory);
+    let admin = args.listeners.bind_admin(&trusted, directory);
     Port::listen(&options, SequencerId(0)).map_err(|error| not_started(error, "--listen"))?;
     let admin = admin?;
-
-    let built_in = match args.mode() {
-        Mode::BuiltInSequencer => Some(BuiltIn::read(args, LogDirectory::inspect(&args.data)?, &options, &mut reload)?),
-        _ => None,
-    };
 
     let lifecycle = Lifecycle::default();
     let signalled = lifecycle.clone();
@@ -127,7 +157,10 @@ fn serve(args: &TableServerArgs) -> Outcome {
     }
     let opened = match (&stores, built_in) {
         (Some(stores), Some(built_in)) => open_with_built_in(args, built_in, stores, admin.as_ref(), &lifecycle),
-        (Some(stores), None) => Ok((Database::connect(stores, args.sequencer.connect_patiently()?, args)?, None)),
+        (Some(stores), None) => {
+            let client = args.sequencer.connect_patiently(trusted.has(PortName::Sequencer))?;
+            Ok((Database::connect(stores, client, args)?, None))
+        }
         (None, _) => Ok((Database::embedded(args)?, None)),
     };
     let served = opened.and_then(|(database, own_sequencer)| {

@@ -106,7 +106,7 @@ pub struct TxArgs {
     #[arg(long, conflicts_with_all = ["rate", "recorded", "embedded"])]
     pub chain: bool,
     /// Measure an embedded sequencer in this process instead of a server
-    #[arg(long, conflicts_with_all = ["addr", "token_file", "tls_ca"])]
+    #[arg(long, conflicts_with_all = ["addr", "token_file", "tls_ca", "trust_network"])]
     pub embedded: bool,
     /// Storage for the embedded sequencer's log
     #[arg(long, value_enum, default_value_t = Storage::Disk, requires = "embedded")]

@@ -14,6 +14,7 @@ pub mod sequencer;
 pub mod sizes;
 pub mod supervisor;
 pub mod tephra;
+pub mod trust;
 pub mod warnings;
 
 use std::error::Error;
@@ -37,7 +38,8 @@ use seriatim_console::open_files::{OTHER_FILES, connections_beside};
 use seriatim_console::output::{Outcome, OutputArgs};
 use sizes::{SEQUENCER_VOLUME_MIB_MIN, Sizes};
 use supervisor::Progress;
-use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
+use trust::{PortName, Trusted};
+use warnings::{Given, may_have_log};
 
 /// The end of the help of `serve`.
 pub const EXAMPLES: &str = "Examples:
@@ -104,25 +106,28 @@ impl ServeArgs {
     ///
     /// # Errors
     /// If a server would refuse the settings.
-    pub fn options(&self, reload: &mut Reload) -> Result<ServerOptions, Box<dyn Error>> {
+    fn options(&self, reload: &mut Reload) -> Result<(ServerOptions, Trusted), Box<dyn Error>> {
         let mut options = ServerOptions::new(self.storage());
         if options.storage == StorageKind::Memory {
-            self.given.warn_ignored(&DISK_ONLY, "with --dev or --storage memory nothing is written to disk");
+            self.given.refuse_of_disk()?;
         }
+        self.sequencer.refuse_ignored(&self.given)?;
         self.listeners.describe(&mut options, reload)?;
         let open_max = self.sizes().items("open-max", self.open_max, Part::OpenAlone, OPEN_TRANSACTION_BYTES);
         self.sequencer.describe(self.sizes(), open_max, &mut options)?;
-        self.listeners.check_admin()?;
-        Ok(options)
+        // Otherwise a member that has lost its disk would come back as a sequencer of its own.
+        if !self.sequencer.member().asks_for_cluster() && !self.directory().is_some_and(may_have_log) {
+            self.given.refuse_of_member(&[])?;
+        }
+        let trusted = self.listeners.trusted(&options, self.sequencer.exposed_ports(&options)?)?;
+        options.trust_network = trusted.ports(PortName::Clients);
+        options.check()?;
+        Ok((options, trusted))
     }
 
     /// Checks the settings and the files that they name, without starting a server.
     pub fn check(&self) -> Result<(), Box<dyn Error>> {
         self.options(&mut Reload::default())?;
-        if !self.sequencer.member().asks_for_cluster() {
-            let why = "there is no --cluster-init or --join (unless the data directory is a member's already)";
-            self.given.warn_ignored(&MEMBER_ONLY, why);
-        }
         self.sequencer.member().check_join_files()
     }
 }
@@ -138,11 +143,11 @@ pub fn run(args: &ServeArgs) -> Outcome {
     args.sizes().check(directory, SEQUENCER_VOLUME_MIB_MIN)?;
     panics::exit_on_panic(directory.map(Path::to_owned));
     let mut reload = Reload::default();
-    let mut options = args.options(&mut reload)?;
+    let (mut options, trusted) = args.options(&mut reload)?;
     options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
     directory.map_or(Ok(()), |directory| args.sequencer.check_marks(directory))?;
     let joining = args.sequencer.member().join(&mut options, directory)?;
-    let admin = args.listeners.bind_admin(directory)?;
+    let admin = args.listeners.bind_admin(&trusted, directory)?;
     let admin_address = admin.as_ref().map(Admin::address);
     options.limits.connections_max = options.limits.connections_max.min(connections_beside(OTHER_FILES));
     args.sizes().fit_waiting_bytes(&mut options.limits);
@@ -150,7 +155,9 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let stop = server.stop_handle();
     handle_signals(move || stop.stop(), reload)?;
     joining.iter().for_each(membership::Joining::release_signals);
-    let announced = match announce(args, &server, admin) {
+    // Only the log tells whether a directory is a member's.
+    let fits = if server.member().is_some() { Ok(()) } else { args.given.refuse_of_member(&[]) };
+    let announced = match fits.map_err(Into::into).and_then(|()| announce(args, &server, admin)) {
         Ok(announced) => announced,
         Err(error) => {
             // No client was served, but the log is open: shut it down cleanly.

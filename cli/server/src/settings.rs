@@ -10,6 +10,7 @@
 //! | file | `tls-cert = "cert.pem"` |
 
 pub mod arguments;
+mod variables;
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -23,6 +24,7 @@ use clap::{Arg, ArgMatches, Args, Command};
 use seriatim_files::text::NOT_UTF8;
 
 use crate::serve::ServeArgs;
+use crate::serve::warnings::Ignored;
 use arguments::{expanding_paths, local_path, refuse_key};
 use seriatim_console::small_file;
 
@@ -38,8 +40,12 @@ const STORES: &str = "stores";
 const DATA: &str = "data";
 /// The settings of a table server that only its built-in sequencer for external stores has.
 const OF_OWN_PORT: [&str; 4] = ["members", "cluster-init", "join", "sequencer-listen"];
-/// `SERIATIM_*` variables that are not settings: for logging, a client's token, builds and tests.
-const OTHER_VARIABLES: [&str; 8] = [FILE_FLAG, "log", "token", "bin", "revision", "seed", "commit", "bless"];
+/// The setting that names a table server's separate sequencer.
+const ADDR: &str = "addr";
+/// The switch that keeps everything in memory, and the only setting that it overrides. A setting that names lasting data
+/// conflicts with it even from a lower layer, so that a stray variable cannot make a real server forget its commits.
+const DEV: &str = "dev";
+const STORAGE: &str = "storage";
 /// An unknown key of more than 30 bytes is not printed: it is no misspelt setting, and may be a secret.
 const KEY_BYTES_MAX: usize = 30;
 /// Similarity, from 0 to 1, above which a setting is suggested for an unknown name.
@@ -88,16 +94,18 @@ impl Overrides {
         let excludes = |one: &Arg, other: &Arg| {
             command.get_arg_conflicts_with(one).iter().any(|excluded| excluded.get_id() == other.get_id())
         };
-        let is_overridden =
-            |other: &Arg| other.get_id() == arg.get_id() || excludes(arg, other) || excludes(other, arg);
+        let is_overridden = |other: &Arg| {
+            let may_displace = name(other) != DEV || name(arg) == STORAGE;
+            other.get_id() == arg.get_id() || may_displace && (excludes(arg, other) || excludes(other, arg))
+        };
         self.off.contains(name(arg)) || all(command).any(|other| self.on.contains(name(other)) && is_overridden(other))
     }
 
-    /// The setting, `data` or `stores`, that a lower layer with the settings `layer` must give up for the other one.
+    /// The setting, `data` or `stores`, of a lower layer with the settings `layer`, if the other one is set above it.
     ///
-    /// Each of the two names a database by itself, and together they ask for a built-in sequencer. An operator who
-    /// overrides a file's database with a flag does not mean to combine the two.
-    fn displaced_database(&self, layer: &[&str]) -> Option<&'static str> {
+    /// Each of the two names a database by itself, and together they ask for a built-in sequencer. The operator may mean
+    /// to replace the lower one or to combine the two, and a wrong guess would serve another database.
+    fn rival_database(&self, layer: &[&str]) -> Option<&'static str> {
         let has_own_port = OF_OWN_PORT.iter().any(|setting| layer.contains(setting) || self.on.contains(*setting));
         if has_own_port || (layer.contains(&DATA) && layer.contains(&STORES)) {
             return None;
@@ -117,6 +125,9 @@ struct Entry {
     flag: Option<String>,
     origin: Origin,
 }
+
+/// A setting and its value, as the environment or a file has them.
+type Unparsed<'c> = (&'c Arg, String, Origin);
 
 /// The start of a table server's variables. They differ from a sequencer's, because both may run in one environment.
 pub const TABLES_PREFIX: &str = "SERIATIM_TABLES_";
@@ -184,7 +195,7 @@ impl Layers {
     /// Loads the settings that are not overridden by `given`, the arguments after `serve`.
     ///
     /// # Errors
-    /// If the file cannot be read or has an unknown key.
+    /// If the file cannot be read or has an unknown key, or if a variable would be ignored.
     pub fn load(settings: &Settings, given: &[OsString]) -> Result<Layers, Box<dyn Error>> {
         let command = settings.command();
         // Errors in the flags are reported later, when all layers are parsed together.
@@ -214,21 +225,12 @@ impl Layers {
             environment.push((arg, value, Origin::Environment(variable)));
         }
         layers.add(&command, &mut above, environment)?;
-        let Some(file) = file else { return Ok(layers) };
-        let mut entries = Vec::new();
-        for (key, value) in read(&file)? {
-            let arg = setting(settings, &command, &key).map_err(|error| format!("{}: {error}", file.display()))?;
-            let value = match key == STORES && value.is_table() {
-                true => Some(file.display().to_string()),
-                false => text(&value),
-            };
-            let value = value.ok_or_else(|| format!("{}: {key} takes one value", file.display()))?;
-            if value.contains(char::REPLACEMENT_CHARACTER) {
-                return Err(format!("{}: the value of {key} is {NOT_UTF8}", file.display()).into());
-            }
-            entries.push((arg, value, Origin::File(file.clone())));
+        if let Some(file) = &file {
+            layers.add(&command, &mut above, file_entries(settings, &command, file)?)?;
         }
-        layers.add(&command, &mut above, entries)?;
+        variables::refuse_unread(settings, &command, |setting| {
+            above.on.contains(setting) || above.off.contains(setting) || (setting == FILE_FLAG && file.is_some())
+        })?;
         Ok(layers)
     }
 
@@ -238,15 +240,23 @@ impl Layers {
         &mut self,
         command: &Command,
         above: &mut Overrides,
-        entries: Vec<(&Arg, String, Origin)>,
+        entries: Vec<Unparsed<'_>>,
     ) -> Result<(), Box<dyn Error>> {
         let mut here = above.clone();
         let names: Vec<&str> = entries.iter().map(|(arg, ..)| name(arg)).collect();
-        let displaced = above.displaced_database(&names);
+        let rival = above.rival_database(&names);
         for (arg, value, origin) in entries {
             let setting = name(arg).to_owned();
-            if above.overrides(command, arg) || displaced == Some(name(arg)) {
+            // Stores with a separate sequencer cannot be meant for a built-in one, so they are replaced.
+            if above.overrides(command, arg) || (rival == Some(name(arg)) && names.contains(&ADDR)) {
                 continue;
+            }
+            if rival == Some(name(arg)) {
+                return Err(format!(
+                    "{origin}: {setting} would be ignored: for a built-in sequencer give `data` and `stores` in the same \
+                     way, both as flags, as variables or in the file; otherwise remove one of them"
+                )
+                .into());
             }
             refuse_key(&format!("{origin}: {setting}"), &value)?;
             let flag = match (is_switch(arg), value.as_str()) {
@@ -282,6 +292,15 @@ impl Layers {
         origin_notes
     }
 
+    /// Adds the sources to an error about ignored settings, unless they are flags.
+    pub fn with_origins(&self, error: Box<dyn Error>) -> Box<dyn Error> {
+        let Some(ignored) = error.downcast_ref::<Ignored>() else { return error };
+        let named = self.0.iter().filter(|entry| ignored.flags.contains(&format!("--{}", entry.setting)));
+        let origins =
+            Vec::from_iter(named.map(|Entry { setting, origin, .. }| format!(" ({setting} is from {origin})")));
+        format!("{ignored}{}", origins.concat()).into()
+    }
+
     /// Where a setting comes from.
     pub fn origin(&self, setting: &str, id: &str, matches: &ArgMatches) -> Origin {
         let entry = self.0.iter().find(|entry| entry.setting == setting);
@@ -299,6 +318,28 @@ fn file_from_environment(settings: &Settings) -> Result<Option<PathBuf>, String>
     let Some(file) = std::env::var_os(&variable).filter(|file| !file.is_empty()) else { return Ok(None) };
     refuse_key(&variable, &file.to_string_lossy())?;
     local_path(file.into()).map(Some).map_err(|why| format!("{variable}: {why}"))
+}
+
+/// The settings in a file.
+fn file_entries<'c>(
+    settings: &Settings,
+    command: &'c Command,
+    file: &Path,
+) -> Result<Vec<Unparsed<'c>>, Box<dyn Error>> {
+    let mut entries = Vec::new();
+    for (key, value) in read(file)? {
+        let arg = setting(settings, command, &key).map_err(|error| format!("{}: {error}", file.display()))?;
+        let value = match key == STORES && value.is_table() {
+            true => Some(file.display().to_string()),
+            false => text(&value),
+        };
+        let value = value.ok_or_else(|| format!("{}: {key} takes one value", file.display()))?;
+        if value.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(format!("{}: the value of {key} is {NOT_UTF8}", file.display()).into());
+        }
+        entries.push((arg, value, Origin::File(file.to_owned())));
+    }
+    Ok(entries)
 }
 
 /// Parses a settings file.
@@ -340,34 +381,6 @@ fn nearest<'c>(command: &'c Command, key: &str) -> Option<&'c str> {
     nearest.filter(|(alike, _)| *alike > SIMILARITY_MIN).map(|(_, nearest)| nearest)
 }
 
-/// Warns about variables that resemble a setting. They are not errors, because other software may use the same prefix.
-pub fn warn_misspelt_variables(settings: &Settings) {
-    let command = settings.command();
-    for (variable, value) in std::env::vars_os() {
-        let Some(suggested) = variable.to_str().and_then(|variable| suggestion(settings, &command, variable)) else {
-            continue;
-        };
-        if !value.is_empty() {
-            tracing::warn!("{} is not a setting and is ignored; did you mean {suggested}?", variable.display());
-        }
-    }
-}
-
-/// The variable of which `given` may be a misspelling.
-fn suggestion(settings: &Settings, command: &Command, given: &str) -> Option<String> {
-    let key = given.strip_prefix(settings.prefix)?.to_lowercase().replace('_', "-");
-    // Kubernetes sets variables for each service in every container: SERIATIM_SERVICE_HOST, SERIATIM_PORT_7600_TCP and
-    // others.
-    let is_of_a_service = key.contains("service-") || format!("-{key}-").contains("-port-");
-    let is_known = OTHER_VARIABLES.contains(&key.as_str()) || all(command).any(|arg| name(arg) == key);
-    let is_of_another = given.starts_with(TABLES_PREFIX) && settings.prefix != TABLES_PREFIX;
-    if is_known || is_of_a_service || is_of_another {
-        None
-    } else {
-        nearest(command, &key).map(|name| settings.variable(name))
-    }
-}
-
 fn text(value: &toml::Value) -> Option<String> {
     match value {
         toml::Value::String(text) => Some(text.clone()),
@@ -381,29 +394,4 @@ fn text(value: &toml::Value) -> Option<String> {
 /// The flags of `config show` that are server settings.
 pub fn without_origin(flags: &[OsString]) -> Vec<OsString> {
     flags.iter().filter(|flag| *flag != "--origin").cloned().collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_misspelt_variables_get_a_suggestion() {
-        let command = SEQUENCER.command();
-        for (given, suggested) in [
-            ("SERIATIM_LISETN", Some("SERIATIM_LISTEN")),
-            ("SERIATIM_CONFLICT_INDEX", Some("SERIATIM_CONFLICT_INDEX_MB")),
-            ("SERIATIM_LISTEN", None),
-            ("SERIATIM_TOKEN", None),
-            ("SERIATIM_SERVICE_HOST", None),
-            ("SERIATIM_SERVICE_PORT_CLIENTS", None),
-            ("SERIATIM_PORT", None),
-            ("SERIATIM_PORT_7600_TCP_ADDR", None),
-            ("SERIATIM_PEERS_PORT_7602_TCP", None),
-            ("SERIATIM_TABLES_DEV", None),
-            ("HOME", None),
-        ] {
-            assert_eq!(suggestion(&SEQUENCER, &command, given).as_deref(), suggested, "{given}");
-        }
-    }
 }

@@ -108,24 +108,32 @@ fn sample_admin_port(agent: &ureq::Agent, address: &str, target: &TargetArgs) ->
     if status["kind"] == "tables" {
         return sample_of_tables(&status, details(agent, address, target, &status));
     }
-    // A follower cannot list transactions.
-    let oldest = get(agent, address, "/transactions", None).ok().and_then(|list| Transactions::deserialize(list).ok());
+    // Without a token the list lacks only its labels. A follower cannot list transactions.
+    let token = admin_token(address, target, &status).unwrap_or_default();
+    let oldest = get(agent, address, "/transactions", token.as_deref())
+        .ok()
+        .and_then(|list| Transactions::deserialize(list).ok());
     Ok((Status::deserialize(status)?, oldest.unwrap_or_default().transactions))
+}
+
+/// The token with which an admin port shows names, if it needs one. The error tells the user how to see them.
+fn admin_token(address: &str, target: &TargetArgs, status: &Value) -> Result<Option<String>, String> {
+    match status["access"].as_str() {
+        Some("admin") => Ok(None),
+        // The port is not encrypted, so the server's word is not enough for sending it a token.
+        Some("needs_token") if is_loopback(address) => {
+            let (token, _) = target.server.credentials().map_err(|error| error.to_string())?;
+            let token = token.ok_or("only for admins: give an admin token with --token-file")?;
+            Ok(Some(String::from_utf8_lossy(token.bytes()).into_owned()))
+        }
+        Some(_) => Err("not shown beyond loopback: give the table server's address with --addr".to_owned()),
+        None => Err("this table server is too old to report them: upgrade it".to_owned()),
+    }
 }
 
 /// Asks a table server's admin port for its details. The error tells the user how to get them.
 fn details(agent: &ureq::Agent, address: &str, target: &TargetArgs, status: &Value) -> Result<Details, String> {
-    let token = match status["access"].as_str() {
-        Some("admin") => None,
-        // The port is not encrypted, so the server's word is not enough for sending it a token.
-        Some("needs_token") if is_loopback(address) => {
-            let (token, _) = target.server.credentials().map_err(|error| error.to_string())?;
-            Some(token.ok_or("only for admins: give an admin token with --token-file")?)
-        }
-        Some(_) => return Err("not shown beyond loopback: give the table server's address with --addr".to_owned()),
-        None => return Err("this table server is too old to report them: upgrade it".to_owned()),
-    };
-    let token = token.as_ref().map(|token| String::from_utf8_lossy(token.bytes()));
+    let token = admin_token(address, target, status)?;
     let details =
         get(agent, address, "/details", token.as_deref()).map_err(|error| match error.downcast_ref::<ureq::Error>() {
             Some(ureq::Error::StatusCode(401)) => {

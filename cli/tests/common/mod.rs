@@ -156,7 +156,10 @@ impl Served {
 
     /// Like [`Served::start_in`], with the environment and the stderr of `command`.
     pub fn start_by(mut command: Command, directory: tempfile::TempDir, arguments: &[&str]) -> Served {
-        command.args(["serve", "-o", "json", "--data"]).arg(directory.path().join("data")).stdout(Stdio::null());
+        command.args(["serve", "-o", "json"]).stdout(Stdio::null());
+        if !arguments.contains(&"--dev") {
+            command.arg("--data").arg(directory.path().join("data"));
+        }
         // A server touches its whole index when it starts. A flag of the test overrules the variable.
         command.env("SERIATIM_CONFLICT_INDEX_MB", "16");
         let listen = if arguments.contains(&"--listen") { [].as_slice() } else { &["--listen", ANY_PORT] };

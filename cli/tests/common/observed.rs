@@ -89,8 +89,10 @@ pub fn assert_has_whole_sequencer(server: &Observed) {
     assert!(missing.is_empty(), "`tables serve` lacks {missing:?}");
     let mut their_fields = field_names(&sequencer.http("GET /status", &[]).1.parse().unwrap());
     let our_status = server.json("/status", None);
-    // The volume belongs to the process, and not to its sequencer.
-    assert!(their_fields.remove("volume") && field_names(&our_status).contains("volume"));
+    // These belong to the process, and not to its sequencer.
+    for field in ["volume", "access"] {
+        assert!(their_fields.remove(field) && field_names(&our_status).contains(field));
+    }
     assert_eq!(field_names(&our_status["sequencer"]), their_fields);
     let (_, not_found) = sequencer.http("GET /nothing", &[]);
     let routes = not_found.trim_end().split_once("try ").unwrap().1.split(", ");

@@ -43,8 +43,6 @@ const OPENING_A_LOG: Readers = These(&[
 
 /// The start of a path, some words of a message, and the commands whose flags that message must name. The first match counts.
 const SHARED: &[(&str, &str, Readers)] = &[
-    ("engine/src/failure.rs", "--cluster-secret", SEQUENCER),
-    ("engine/src/failure.rs", "can be reached from other machines", SERVERS),
     ("engine/src/recovery/memory_check.rs", "may grow to", SEQUENCER),
     ("engine/", "", OPENING_A_LOG),
     ("wal/", "", OPENING_A_LOG),

@@ -150,7 +150,8 @@ fn settings_are_apart_from_those_of_the_sequencer() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "cache-mb = 1\nbuffer-mb = 1\nopen-max = 1").unwrap();
     let mut show = command("config tables show --open-max 3");
-    show.envs([("SERIATIM_CONFIG", "absent"), ("SERIATIM_LISTEN", "127.0.0.1:1"), ("SERIATIM_TABLES_BUFFER_MB", "2")]);
+    show.envs([("SERIATIM_CONFIG", "absent"), ("SERIATIM_LISTEN", "127.0.0.1:1"), ("SERIATIM_TABLES_LISTEN", "")]);
+    show.env("SERIATIM_TABLES_BUFFER_MB", "2");
     let shown = Ended::after(show.env("SERIATIM_TABLES_CONFIG", file.path()));
     shown.prints(0, "open-max = 3\nbuffer-mb = 2\ncache-mb = 1\n");
     shown.prints(0, "listen = \"127.0.0.1:7650\"");
@@ -161,7 +162,7 @@ fn settings_are_apart_from_those_of_the_sequencer() {
 #[test]
 fn flag_replaces_the_database_of_a_settings_file() {
     for (settings, flags, is_combined) in [
-        ("data = 'd'", "--stores s", false),
+        ("data = 'd'", "--stores s --addr db:7600", false),
         ("stores = 's'\naddr = 'db:7600'", "--data d", false),
         ("stores = 's'\ndata = 'other'", "--data d", true),
         ("stores = 's'\nmembers = 'db'", "--data d", true),
@@ -172,8 +173,11 @@ fn flag_replaces_the_database_of_a_settings_file() {
         let shown = Ended::after(show.env("SERIATIM_TABLES_CONFIG", file.path()));
         let has = |line: &str| shown.out().lines().any(|shown| shown == line);
         let found = [has("data = \"d\""), has("stores = \"s\"")];
-        let expected = [is_combined || flags == "--data d", is_combined || flags == "--stores s"];
+        let expected = [is_combined || flags == "--data d", is_combined || flags.starts_with("--stores s")];
         assert_eq!(found, expected, "{settings} {flags}");
+    }
+    for (settings, flags) in [("data = 'd'", "--stores s"), ("stores = 's'", "--data d")] {
+        feed(&format!("config tables show -c /dev/stdin {flags}"), settings.as_bytes()).fails(2, "would be ignored");
     }
 }
 

@@ -3,11 +3,9 @@
 //! The server lists its metrics once, and `/metrics` and `/status` both show that list. If a sequencer runs in the same
 //! process, the port also has that sequencer's metrics, alarms and routes.
 //!
-//! **Names.** Reading the port needs no token, but only an admin sees the name of a table, a key, a consumer or a
-//! token, or a label. `/details` has those names, and the other routes show `null` in their place. An admin's request
-//! comes from loopback, because tokens would travel unencrypted otherwise. If the server has tokens, the request also
-//! carries an admin token. The only such names in the metrics are those of job queues. Others get these metrics for all
-//! queues together, unless the operator has made the names public.
+//! **Names.** Only an admin (see `access.rs`) gets `/details`, which has the names of tables, keys, consumers and tokens.
+//! The only such names in the metrics are those of job queues. Others get these metrics for all queues together, unless
+//! the operator has made the names public.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,12 +26,13 @@ use seriatim_core::WritePointer;
 use seriatim_engine::{Count, Counts, Embedded, Failure, Histogram};
 use seriatim_wire::{AlarmInfo, Role, SequencerId};
 
-use super::http::{Page, Reply, Routes, bearer_token, health, is_local, text};
+use super::access::Access;
+use super::http::{Page, Reply, Routes, health, text};
 use super::internal_client::Refused;
 use super::json::{check_csrf, invalidation, json_or_error, json_text};
 use super::metrics::{self, Process};
 pub use super::sequencer::Sequencer;
-use super::status::{self, Names};
+use super::status;
 use super::volume::Volume;
 use crate::monitoring::process::ProcessAlarms;
 use crate::server::ServerOptions;
@@ -127,43 +126,6 @@ pub struct Reporter {
     started: Instant,
 }
 
-/// Whether the sender of a request may see names.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Access {
-    Admin,
-    NeedsToken,
-    NeedsLoopback,
-}
-
-impl Access {
-    fn name(self) -> &'static str {
-        match self {
-            Access::Admin => "admin",
-            Access::NeedsToken => "needs_token",
-            Access::NeedsLoopback => "needs_loopback",
-        }
-    }
-
-    fn names(self) -> Names {
-        if self == Access::Admin { Names::Shown } else { Names::Hidden }
-    }
-
-    fn require_admin(self) -> Result<(), Refused> {
-        let (status, why) = match self {
-            Access::Admin => return Ok(()),
-            Access::NeedsToken => {
-                (StatusCode::UNAUTHORIZED, "this needs an admin token: send the header `authorization: Bearer TOKEN`")
-            }
-            Access::NeedsLoopback => (
-                StatusCode::FORBIDDEN,
-                "this is only for admins on the server's own machine: forward the port, or use `seriatim top --addr` or \
-                 `seriatim tx invalidate --addr` with the table server's address",
-            ),
-        };
-        Err(Refused(status, why.to_owned()))
-    }
-}
-
 impl Reporter {
     /// Reports on a table server that was started with these options. Turns on the metrics and alarms of a built-in
     /// sequencer. `role_for_names` is [`Role::Admin`], except in a test that injects a bug.
@@ -207,21 +169,7 @@ impl Reporter {
     }
 
     fn access(&self, request: &Request<Incoming>) -> Access {
-        if !is_local(request) {
-            return Access::NeedsLoopback;
-        }
-        let Some(tokens) = &self.tokens else {
-            // A proxy on this machine connects from loopback on behalf of others.
-            let is_forwarded =
-                ["forwarded", "x-forwarded-for"].iter().any(|name| request.headers().contains_key(*name));
-            return if is_forwarded { Access::NeedsLoopback } else { Access::Admin };
-        };
-        let credentials = bearer_token(request).and_then(|token| tokens.admit(token.as_bytes()));
-        if credentials.is_some_and(|known| known.role >= self.role_for_names) {
-            Access::Admin
-        } else {
-            Access::NeedsToken
-        }
+        Access::of(request, self.tokens.as_ref(), self.role_for_names)
     }
 
     /// The sequencer in this process, for a route that needs it.

@@ -56,7 +56,7 @@ use crate::harness::coordinator::Wrapper;
 use crate::harness::report::{EXAMPLES_MAX, print_report};
 use crate::harness::threads::alongside;
 use seriatim_console::output::{Outcome, OutputArgs, chain, note};
-use seriatim_console::target::ServerArgs;
+use seriatim_console::target::{ServerArgs, TrustFlag};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for all atomic batches to be applied.
@@ -103,6 +103,8 @@ struct SetupArgs {
     /// Connect with TLS, trusting the CA certificates in this PEM file
     #[arg(long, value_name = "FILE", requires = "addr")]
     tls_ca: Option<PathBuf>,
+    #[command(flatten)]
+    trust_network: TrustFlag,
     /// Empty or new directory for the data; it is kept. Default: a temporary directory
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -444,7 +446,7 @@ fn open(
 }
 
 fn connect(address: &str, args: &SetupArgs) -> Result<Client, Box<dyn std::error::Error>> {
-    let server = ServerArgs::new(address, args.token_file.clone(), args.tls_ca.clone());
+    let server = ServerArgs::new(address, args.token_file.clone(), args.tls_ca.clone()).with_trust(args.trust_network);
     Ok(Client::connect(address, server.options(REQUEST_TIMEOUT)?)?)
 }
 

@@ -14,10 +14,12 @@ use seriatim_console::target::describe;
 use seriatim_console::token::random_token;
 use seriatim_kv::Db;
 use seriatim_net::table_admin::Sequencer;
-use seriatim_net::{Authenticator, ClusterStart, Embedded, Options, Server, ServerOptions, Tokens};
+use seriatim_net::{Authenticator, ClusterStart, Embedded, Options, Server, ServerOptions, StartError, Tokens};
 use seriatim_server::serve::listen_address::ListenAddress;
 use seriatim_server::serve::membership::Joining;
 use seriatim_server::serve::reload::Reload;
+use seriatim_server::serve::trust::{ExposedPort, PortName, Trusted};
+use seriatim_server::serve::warnings::may_have_log;
 use seriatim_wire::{MemberRole, Role};
 
 use super::flags::TableServerArgs;
@@ -26,6 +28,7 @@ use super::lifecycle::Lifecycle;
 use super::log_directory::{Content, LogDirectory};
 use super::member_list::{ListedMember, MemberList, OwnMarks, SEQUENCER_PORT};
 use super::waiting::Waiting;
+use crate::directory::log_in;
 use crate::stores::Stores;
 
 /// The flags that choose the sequencer's TCP addresses.
@@ -92,7 +95,6 @@ impl<'a> BuiltIn<'a> {
         };
 
         let mut options = ServerOptions::new(args.built_in.storage(&log.path));
-        options.trust_network = tables.trust_network;
         // The tokens follow below, once the cluster's secret has been read.
         options.gate = tables.gate.as_ref().map(|_| Authenticator::new(Tokens::none()));
         // Otherwise the sequencer keeps a free port on loopback, which only this process has reason to use.
@@ -109,6 +111,12 @@ impl<'a> BuiltIn<'a> {
         options.limits.connections_max = options.limits.connections_max.min(connections_beside(OTHER_FILES));
         if let Some(listed) = listed {
             listed.describe(args, &mut options)?;
+        }
+        // A check of the settings does not open the log, which may be a member's.
+        let is_unopened = log.content == Content::Nothing && may_have_log(&log_in(&args.data));
+        if !is_member && !is_unopened {
+            // The tables verify their sequencer's certificate with it.
+            args.given.refuse_of_member(if options.identity.is_some() { &["cluster-ca"] } else { &[] })?;
         }
 
         let mut client_options = member.client_options(args.sequencer.client_options()?.request_timeout)?;
@@ -131,6 +139,19 @@ impl<'a> BuiltIn<'a> {
         options.gate = reload.admins_and(Tokens::parse(&Tokens::line(Role::Admin, "member", &own_token))?);
         client_options.token.get_or_insert_with(|| own_token.as_str().into());
         Ok(BuiltIn { args, log, options, client_options, listed, is_member })
+    }
+
+    /// The sequencer's ports that other machines could reach without protection.
+    pub fn exposed_ports(&self) -> Result<Vec<ExposedPort>, String> {
+        let for_clients = self.options.is_exposed().then_some((PortName::Sequencer, self.options.listen));
+        Ok(for_clients.into_iter().chain(self.args.built_in.exposed_ports(&self.options)?).collect())
+    }
+
+    /// Applies `--trust-network` to the sequencer's ports, and to the token that goes to the other members.
+    pub fn trust(&mut self, trusted: &Trusted) -> Result<(), StartError> {
+        self.options.trust_network = trusted.ports(PortName::Sequencer);
+        self.client_options.trust_network = trusted.has(PortName::Sequencer);
+        self.options.check()
     }
 
     /// Starts the sequencer, and connects to it. A member first waits for its cluster, and then for a leader.
@@ -303,6 +324,6 @@ impl Listed<'_> {
             cluster.clients = self.own.sequencer_address();
             cluster.peers = self.own.peer_address();
         }
-        Ok(options.check()?)
+        Ok(())
     }
 }

@@ -1,6 +1,5 @@
 //! The flags of `tables serve`, and the settings that they make for its parts.
 
-use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, Args, value_parser};
@@ -10,20 +9,19 @@ use seriatim_console::output::OutputArgs;
 use seriatim_console::target::{TABLE_SERVER_ADDRESS, TargetArgs};
 use seriatim_core::Limits;
 use seriatim_kv::store::fjall::{CACHE_BYTES_DEFAULT, beside_log};
+use seriatim_net::Options;
 use seriatim_net::machine::{OPEN_TRANSACTION_BYTES, Part};
-use seriatim_net::{Options, ServerOptions, StorageKind};
 use seriatim_server::serve::listen_address::ListenAddress;
 use seriatim_server::serve::listeners::ListenArgs;
-use seriatim_server::serve::reload::Reload;
 use seriatim_server::serve::sequencer::{SequencerArgs, names_of};
 use seriatim_server::serve::sizes::Sizes;
-use seriatim_server::serve::warnings::{DISK_ONLY, Given};
+use seriatim_server::serve::warnings::{Given, Ignored};
 use seriatim_tables::TableLimits;
 
 use super::member_list::MemberList;
 use super::monitoring::MonitoringArgs;
 use crate::backup::background::BackgroundArgs;
-use crate::stores::{DurabilityArgs, Stores};
+use crate::stores::DurabilityArgs;
 
 /// The default address of a table server.
 pub const ADDRESS: &str = TABLE_SERVER_ADDRESS;
@@ -79,13 +77,14 @@ pub struct TableServerArgs {
     /// --data or --members, and otherwise at --addr. A settings file may list the stores itself, under `[stores]`
     #[arg(long, value_name = "FILE", conflicts_with = "dev")]
     pub(super) stores: Option<PathBuf>,
+    // Before the sequencer's flags, which would add a `--trust-network` of their own.
+    #[command(flatten)]
+    pub(super) listeners: ListenArgs,
     #[command(flatten)]
     pub(super) sequencer: TargetArgs,
     #[command(flatten)]
-    durability: DurabilityArgs,
-    #[command(flatten)]
-    pub(super) listeners: ListenArgs,
-    /// Maximum number of client connections, as far as the limit of open files allows
+    pub(super) durability: DurabilityArgs,
+    /// Maximum number of client connections. The default shrinks to what the limit of open files allows
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = value_parser!(u32).range(1..))]
     connections_max: u32,
     /// Maximum number of open transactions; one connection may have half of them. Further begins wait. The default
@@ -209,58 +208,54 @@ impl TableServerArgs {
         self.mode() != Mode::InMemory && !self.temporary
     }
 
-    /// Warns about each given setting that has no effect in this mode.
-    fn warn_ignored(&self) {
+    /// Refuses the given settings that would have no effect in this mode.
+    pub(super) fn refuse_ignored(&self) -> Result<(), Ignored> {
         let (given, mode) = (&self.given, self.mode());
         if mode == Mode::InMemory {
-            given.warn_ignored(&DISK_ONLY, "with --dev or --storage memory nothing is written to disk");
+            given.refuse_of_disk()?;
         }
         if mode != Mode::Embedded {
-            given.warn_ignored(
-                &["store-cache-mb"],
-                "with --dev, --storage memory or --stores there is no embedded store",
-            );
+            let why = "with --dev, --storage memory or --stores there is no embedded store; leave that size out";
+            given.refuse_ignored(&["store-cache-mb"], why)?;
         }
+        if self.backup.location().is_none() {
+            given.refuse_ignored(
+                &["backup-keep", "backup-lag"],
+                "no backup is kept; leave that out, or add --backup-to",
+            )?;
+        }
+        if !self.listeners.has_admin() {
+            given.refuse_ignored(
+                &["public-queue-names"],
+                "there are no metrics; leave that out, or give --admin an address",
+            )?;
+        }
+        self.built_in.refuse_ignored(given)?;
         match mode {
             Mode::InMemory | Mode::Embedded => {
-                given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
-                SequencerArgs::warn_ignored_by_embedded(given);
+                given.refuse_ignored(&["timeout-secs", "accept-volatile"], "leave that out, or add --stores")?;
+                SequencerArgs::refuse_ignored_by_embedded(given)
             }
-            Mode::BuiltInSequencer => {}
+            Mode::BuiltInSequencer => Ok(()),
             Mode::SeparateSequencer => {
                 let mut of_sequencer = names_of::<SequencerArgs>();
                 // The tables have a loop of their own.
                 of_sequencer.retain(|name| name != "no-busy-poll");
-                given.warn_ignored(&of_sequencer, "the sequencer is at --addr; set it there");
+                given.refuse_ignored(&of_sequencer, "the sequencer is at --addr; set that there, and leave it out here")
             }
         }
     }
 
-    /// Reads the files and checks the settings of the tables' port, but starts nothing.
-    pub(super) fn read(&self, reload: &mut Reload) -> Result<(ServerOptions, Option<Stores>), Box<dyn Error>> {
-        self.warn_ignored();
-        if self.mode() == Mode::BuiltInSequencer && self.built_in.is_in_memory() {
-            return Err(
-                "the stores would outlive a sequencer in memory: leave out --storage, or use --dev alone".into()
-            );
-        }
-        let mut options = ServerOptions::new(StorageKind::Memory);
-        self.listeners.describe(&mut options, reload)?;
-        options.check()?;
-        self.listeners.check_admin()?;
-        self.backup.check(&self.data)?;
-        self.sequencer.server.credentials()?;
-        Ok((options, self.stores.as_deref().map(|file| Stores::in_file(file, self.durability)).transpose()?))
-    }
-
-    pub(super) fn connections_max(&self) -> usize {
+    pub(super) fn connections_max(&self) -> Result<usize, Ignored> {
         let asked = self.connections_max as usize;
         let possible = connections_beside(OTHER_FILES + STORE_FILES.min(raise_limit() / 2));
         if possible < asked {
-            let why = format!("the limit of open files allows {possible} connections; raise it with `ulimit -n`");
-            self.given.warn_ignored(&["connections-max"], &why);
+            let why = format!(
+                "the limit of open files allows {possible} connections; ask for no more, or raise the limit with `ulimit -n`"
+            );
+            self.given.refuse_ignored(&["connections-max"], &why)?;
         }
-        asked.min(possible)
+        Ok(asked.min(possible))
     }
 
     /// The open transactions for which the built-in sequencer has room. A cluster's leader has those of all members.

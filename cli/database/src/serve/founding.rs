@@ -202,6 +202,10 @@ fn explain(error: &seriatim_client::Error) -> String {
         {
             "refuses this server: give all members the same --cluster-secret".to_owned()
         }
+        seriatim_client::Error::Connect { cause: Cause::TokenInPlainText, .. } => {
+            "would get this server's token in plain text: give --tls-cert and --cluster-ca, or add `sequencer` to --trust-network"
+                .to_owned()
+        }
         error => format!("cannot be reached ({})", describe(error)),
     }
 }
@@ -258,7 +262,8 @@ impl WaitingRoom {
     fn open(member: &ServerOptions, content: Content) -> Result<WaitingRoom, Box<dyn Error>> {
         let mut options = ServerOptions::new(StorageKind::Memory);
         options.listen = member.peers.listen;
-        options.trust_network = member.trust_network;
+        // The room is on the port for members, with the credentials of the port for clients. It tells nothing secret.
+        options.trust_network.clients = member.trust_network.clients || member.trust_network.members;
         options.identity = member.identity.clone();
         options.gate = member.gate.clone();
         options.pipeline = tiny_sequencer();

@@ -12,6 +12,7 @@ use seriatim_net::{Admin, ServerOptions, StartError};
 
 use super::listen_address::ListenAddress;
 use super::reload::Reload;
+use super::trust::{ExposedPort, PortName, TrustNetwork, Trusted};
 
 /// The flags for them.
 #[derive(Args)]
@@ -29,10 +30,10 @@ pub struct ListenArgs {
     /// Write the bound addresses to this file as JSON, atomically, once the server listens
     #[arg(long, value_name = "FILE")]
     ports_file: Option<PathBuf>,
-    /// Allow non-loopback addresses without TLS and tokens. Without tokens, every client that reaches the port has full
-    /// access
-    #[arg(long)]
-    trust_network: bool,
+    /// Let other machines reach these ports without TLS and authentication: clients, members, admin, tephra, and at a
+    /// table server its sequencer. Without a name, or as "true", the only port that needs it
+    #[arg(long, value_name = "PORT,PORT", num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    trust_network: TrustNetwork,
     /// Require a token from every client. The file has lines of `role name sha256` from `seriatim token new`. Reloaded
     /// on SIGHUP
     #[arg(long, value_name = "FILE")]
@@ -64,12 +65,16 @@ impl ListenArgs {
     pub fn describe(&self, options: &mut ServerOptions, reload: &mut Reload) -> Result<(), Box<dyn Error>> {
         options.listen = self.listen.resolve()?;
         options.unix = self.unix.clone();
-        options.trust_network = self.trust_network;
         options.gate = self.tokens.as_deref().map(|file| reload.tokens(file)).transpose()?;
         if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {
             options.identity = Some(reload.identity(certificate, key)?);
         }
         Ok(())
+    }
+
+    /// Whether the server has an admin port.
+    pub fn has_admin(&self) -> bool {
+        !matches!(self.admin, Some(AdminAt::Off))
     }
 
     /// The address of the admin port, unless it is off.
@@ -87,15 +92,21 @@ impl ListenArgs {
         })
     }
 
-    /// Checks that the admin port may have its address.
-    pub fn check_admin(&self) -> Result<(), Box<dyn Error>> {
-        Ok(self.admin()?.map_or(Ok(()), |admin| Admin::check(admin, self.trust_network))?)
+    /// Holds the server's ports against `--trust-network`: the port for clients in `options`, the admin port, and `further`.
+    ///
+    /// # Errors
+    /// If other machines could reach an unprotected port that the operator has not named.
+    pub fn trusted(&self, options: &ServerOptions, further: Vec<ExposedPort>) -> Result<Trusted, String> {
+        let clients = options.is_exposed().then_some((PortName::Clients, options.listen));
+        let admin = self.admin()?.filter(|&address| Admin::check(address, false).is_err());
+        let exposed = clients.into_iter().chain(further).chain(admin.map(|address| (PortName::Admin, address)));
+        self.trust_network.resolve(&Vec::from_iter(exposed))
     }
 
     /// Binds the admin port, unless it is off.
-    pub fn bind_admin(&self, directory: Option<&Path>) -> Result<Option<Admin>, String> {
+    pub fn bind_admin(&self, trusted: &Trusted, directory: Option<&Path>) -> Result<Option<Admin>, String> {
         let Some(address) = self.admin()? else { return Ok(None) };
-        let admin = Admin::listen(address, self.trust_network).map_err(|error| {
+        let admin = Admin::listen(address, trusted.has(PortName::Admin)).map_err(|error| {
             format!(
                 "{}: is another server running? Choose another address with --admin ADDR, or use --admin off. \
                  By default the admin port follows that of --listen",

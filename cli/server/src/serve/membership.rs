@@ -161,7 +161,9 @@ impl MemberArgs {
             _ => ClusterStart::None,
         };
         if self.cluster_init && self.advertise.is_some() && [self.peers.port(), options.listen.port()].contains(&0) {
-            tracing::warn!("--advertise is ignored for an address with port 0: give --listen and --peers fixed ports");
+            return Err(
+                "--advertise would be ignored for an address with port 0: give --listen and --peers fixed ports".into(),
+            );
         }
         let reached = |port: u16| match &self.advertise {
             Some(host) if port != 0 => format!("{host}:{port}"),
@@ -191,7 +193,10 @@ impl MemberArgs {
         directory: Option<&Path>,
     ) -> Result<Option<Joining>, Box<dyn Error>> {
         let Some(servers) = self.servers_to_join() else { return Ok(None) };
-        let mut joining = self.joining(&servers.addr, servers.options(JOIN_TIMEOUT)?);
+        // The token goes to the other members' ports for clients, which are protected as this server's is.
+        let trust_network = options.trust_network.clients;
+        let mut joining =
+            self.joining(&servers.addr, ClientOptions { trust_network, ..servers.options(JOIN_TIMEOUT)? });
         let is_restart = directory.is_some_and(|directory| directory.join("identity").exists());
         if !is_restart {
             for signal in [SIGTERM, SIGINT] {
@@ -247,6 +252,11 @@ fn with_hint(error: &ClientError) -> String {
         },
         ClientError::Connect { cause: Cause::Io(io), .. } if explain_io(io).is_some() => {
             "check --join-tls-ca, and the host names in --join"
+        }
+        ClientError::Connect { cause: Cause::TokenInPlainText, .. } => {
+            return "the token would cross the network in plain text: give --join-tls-ca, or add `clients` to \
+                    --trust-network, or `sequencer` at a table server"
+                .to_owned();
         }
         ClientError::Connect { cause: Cause::Closed, .. } => {
             "--join takes a member's --listen address, and needs --join-tls-ca if that member uses TLS"

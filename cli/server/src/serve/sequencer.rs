@@ -20,7 +20,8 @@ use super::listeners::not_started;
 use super::membership::MemberArgs;
 use super::sizes::Sizes;
 use super::tephra::{self, TephraArgs};
-use super::warnings::{self, Given, MEMBER_ONLY};
+use super::trust::{ExposedPort, PortName};
+use super::warnings::{self, Given, Ignored, MEMBER_ONLY};
 
 /// The settings that only the event loop of a [`Server`] has, besides those of clusters and of Tephra.
 const EVENT_LOOP_ONLY: [&str; 5] = ["threads", "always-use-workers", "spin-us", "io-threads", "inject-bug"];
@@ -214,13 +215,46 @@ impl SequencerArgs {
         Ok(())
     }
 
-    /// Warns about each given setting that an embedded sequencer cannot have.
-    pub fn warn_ignored_by_embedded(given: &Given) {
-        let why = "the sequencer of an embedded database has no event loop and no port";
-        given.warn_ignored(&EVENT_LOOP_ONLY, why);
-        given.warn_ignored(&names_of::<DiskFaultArgs>(), why);
-        given.warn_ignored(&names_of::<TephraArgs>(), why);
-        given.warn_ignored(&MEMBER_ONLY, why);
+    /// Refuses a setting that another one leaves without effect, in any sequencer.
+    ///
+    /// # Errors
+    /// If such a setting is given.
+    pub fn refuse_ignored(&self, given: &Given) -> Result<(), Ignored> {
+        if !self.has_history() {
+            given.refuse_ignored(
+                &["feed-history-secs"],
+                "--feed-history-mb 0 keeps no history; leave out one of the two",
+            )?;
+        }
+        if !given.has("rack") {
+            given.refuse_ignored(&["two-racks"], "this server names no rack; leave that out, or add --rack")?;
+        }
+        if self.io_threads > 0 && self.threads > 0 {
+            given.refuse_ignored(&["io-threads"], "--threads sets the number of threads; keep only that")?;
+        }
+        Ok(())
+    }
+
+    /// Refuses the settings that an embedded sequencer cannot have.
+    ///
+    /// # Errors
+    /// If one of them is given.
+    pub fn refuse_ignored_by_embedded(given: &Given) -> Result<(), Ignored> {
+        let why = "the sequencer of an embedded database has no event loop and no port; leave that out";
+        given.refuse_ignored(&EVENT_LOOP_ONLY, why)?;
+        given.refuse_ignored(&names_of::<DiskFaultArgs>(), why)?;
+        given.refuse_ignored(&names_of::<TephraArgs>(), why)?;
+        given.refuse_ignored(&MEMBER_ONLY, why)
+    }
+
+    /// The ports for members and for Tephra, as far as other machines could reach them without protection.
+    ///
+    /// # Errors
+    /// If an address does not resolve.
+    pub fn exposed_ports(&self, options: &ServerOptions) -> Result<Vec<ExposedPort>, String> {
+        let members = options.peers.is_exposed().then_some((PortName::Members, options.peers.listen));
+        let tephra = self.tephra.options()?.filter(|tephra| tephra.check(false).is_err());
+        Ok(members.into_iter().chain(tephra.map(|tephra| (PortName::Tephra, tephra.listen))).collect())
     }
 
     /// Completes the options of a server, which must have its storage, its address and its credentials already. Reads
@@ -235,13 +269,9 @@ impl SequencerArgs {
         options.pipeline.limits.large_pages = matches!(options.storage, StorageKind::Disk(_));
         options.spin = Duration::from_micros(self.spin_us.into());
         options.io_threads = self.io_threads.into();
-        if self.io_threads > 0 && self.threads > 0 {
-            given.warn_ignored(&["io-threads"], "--threads sets the number of threads");
-        }
         self.member.describe(options)?;
         self.inject_bug.inspect(|bug| bug.configure(options));
-        options.check()?;
-        self.tephra.check(given, options.trust_network, options.gate.is_some())
+        self.tephra.check(given, options.gate.is_some())
     }
 
     /// Refuses a data directory that a server with these settings must not open.
@@ -289,9 +319,7 @@ impl SequencerArgs {
                  uncommitted writes become visible"
             );
         }
-        if server.member().is_none() {
-            sizes.given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
-        } else if directory.is_none() {
+        if server.member().is_some() && directory.is_none() {
             tracing::warn!(
                 "this member has no disk, but counts towards a majority: its cluster can lose acknowledged commits"
             );

@@ -70,12 +70,11 @@ impl TephraArgs {
     }
 
     /// Checks the settings without starting anything.
-    pub fn check(&self, given: &Given, trust_network: bool, has_tokens: bool) -> Result<(), Box<dyn Error>> {
+    pub fn check(&self, given: &Given, has_tokens: bool) -> Result<(), Box<dyn Error>> {
         let Some(options) = self.options()? else {
-            given.warn_ignored(&[TEPHRA_ONLY.as_slice(), &ZOOKEEPER_ONLY].concat(), "there is no --tephra");
-            return Ok(());
+            let settings = [TEPHRA_ONLY.as_slice(), &ZOOKEEPER_ONLY].concat();
+            return Ok(given.refuse_ignored(&settings, "leave that out, or add --tephra")?);
         };
-        options.check(trust_network)?;
         if has_tokens {
             tracing::warn!("--tokens does not protect {}: Tephra's clients cannot send a token", options.listen);
         }
@@ -87,7 +86,7 @@ impl TephraArgs {
         // The port and the ID are not known yet.
         match self.announcement(SocketAddr::new(options.listen.ip(), 1), SequencerId(0)) {
             Some(settings) => settings.check()?,
-            None => given.warn_ignored(&ZOOKEEPER_ONLY, "there is no --tephra-zookeeper"),
+            None => given.refuse_ignored(&ZOOKEEPER_ONLY, "leave that out, or add --tephra-zookeeper")?,
         }
         Ok(())
     }

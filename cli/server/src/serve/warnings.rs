@@ -1,5 +1,6 @@
-//! Warnings about settings that do not do what they seem to. None is an error: one settings file may serve several modes.
+//! Settings that do not do what they seem to. One that would have no effect is refused, because its operator relies on it.
 
+use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 /// Settings that only a server with a data directory uses.
-pub const DISK_ONLY: [&str; 4] = ["data", "accept-clock", "feed-history-secs", "feed-history-mb"];
+const DISK_ONLY: [&str; 4] = ["data", "accept-clock", "feed-history-secs", "feed-history-mb"];
 /// Settings that only a cluster member uses.
 pub const MEMBER_ONLY: [&str; 7] =
     ["peers", "advertise", "rack", "two-racks", "strict-begins", "cluster-secret", "cluster-ca"];
@@ -21,13 +22,59 @@ impl Given {
         self.0.iter().any(|given| given == setting)
     }
 
-    /// Warns about each of `settings` that is set.
-    pub fn warn_ignored(&self, settings: &[impl AsRef<str>], why: &str) {
-        let is_listed = |given: &str| settings.iter().any(|setting| setting.as_ref() == given);
-        for setting in self.0.iter().filter(|given| is_listed(given)) {
-            tracing::warn!("--{setting} is ignored: {why}");
-        }
+    /// Fails if one of `settings` is set. `why` ends with the way out.
+    ///
+    /// # Errors
+    /// With all of them that are set.
+    pub fn refuse_ignored(&self, settings: &[impl AsRef<str>], why: &str) -> Result<(), Ignored> {
+        let set = settings.iter().map(AsRef::as_ref).filter(|setting| self.has(setting));
+        let flags = Vec::from_iter(set.map(|setting| format!("--{setting}")));
+        if flags.is_empty() { Ok(()) } else { Err(Ignored { flags, why: why.to_owned() }) }
     }
+
+    /// Fails if a setting is set that only a server with a data directory uses.
+    ///
+    /// # Errors
+    /// As [`Given::refuse_ignored`].
+    pub fn refuse_of_disk(&self) -> Result<(), Ignored> {
+        self.refuse_ignored(
+            &DISK_ONLY,
+            "with --dev or --storage memory nothing is written to disk; leave out one of the two",
+        )
+    }
+
+    /// Fails if a setting of a cluster's member is set, other than those that this standalone server `uses` too.
+    ///
+    /// # Errors
+    /// As [`Given::refuse_ignored`].
+    pub fn refuse_of_member(&self, uses: &[&str]) -> Result<(), Ignored> {
+        let unused = Vec::from_iter(MEMBER_ONLY.into_iter().filter(|setting| !uses.contains(setting)));
+        self.refuse_ignored(
+            &unused,
+            "this server is in no cluster; leave that out, or add --join or, for a new cluster, --cluster-init",
+        )
+    }
+}
+
+/// Settings that are given, and would have no effect.
+#[derive(Debug)]
+pub struct Ignored {
+    /// The settings, as flags.
+    pub flags: Vec<String>,
+    why: String,
+}
+
+impl fmt::Display for Ignored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} would be ignored: {}", self.flags.join(", "), self.why)
+    }
+}
+
+impl std::error::Error for Ignored {}
+
+/// False only if there is certainly no log in `directory`, so that it cannot be a member's.
+pub fn may_have_log(directory: &Path) -> bool {
+    directory.join("identity").try_exists().unwrap_or(true)
 }
 
 impl FromArgMatches for Given {

@@ -274,6 +274,41 @@ function showCluster(cluster) {
   fillTable(byId("cluster"), cluster.members, MEMBERS);
 }
 
+// ---- The admin's token ----
+
+/** It is in no storage, no address and no element of the page. */
+let adminToken = null;
+
+const withToken = (token) => (token === null ? {} : { headers: { authorization: `Bearer ${token}` } });
+
+/** @param {"admin" | "needs_token" | "needs_loopback"} access */
+function showAccess(access) {
+  byId("locked").hidden = access === "admin";
+  byId("unlock").hidden = access !== "needs_token";
+  byId("remote").hidden = access !== "needs_loopback";
+  for (const section of document.querySelectorAll(".named")) {
+    section.hidden = access !== "admin";
+    // A token that was revoked leaves no names behind.
+    if (section.hidden) section.querySelector("tbody").replaceChildren();
+  }
+}
+
+/** @param {SubmitEvent} event */
+async function unlock(event) {
+  event.preventDefault();
+  const input = byId("unlock").querySelector("input");
+  const token = input.value.trim();
+  input.value = "";
+  try {
+    // A header cannot carry other characters, and no token has them.
+    const isAdmin = /^[ -~]+$/.test(token) && (await ask("/status", withToken(token))).access === "admin";
+    if (isAdmin) adminToken = token;
+    setText(byId("unlock-error"), isAdmin ? "" : "That is no admin token of this server.");
+  } catch (error) {
+    setText(byId("unlock-error"), error.message);
+  }
+}
+
 // ---- The page ----
 
 const moments = [];
@@ -332,10 +367,11 @@ function showSilence(isSilent) {
 async function poll(page) {
   const from = performance.now();
   try {
-    const status = await ask("/status", page.requestOptions?.()).catch(() => null);
+    const status = await ask("/status", withToken(adminToken)).catch(() => null);
     if (status) {
       showFacts(status);
       showAlarms(status.alarms);
+      showAccess(status.access);
       const moment = page.measure(before, status);
       showMoment(moment);
       before = status;
@@ -352,13 +388,11 @@ async function poll(page) {
   }
 }
 
-/**
- * Runs a page: `measure` makes a data point for its `charts` from two responses, and `show` fills in the rest.
- * `requestOptions`, if there, gives the options for fetching the status.
- */
+/** Runs a page: `measure` makes a data point for its `charts` from two responses, and `show` fills in the rest. */
 function start(page) {
   charts = page.charts.map((description) => new Chart(description));
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => charts.forEach(({ plot }) => plot.redraw()));
+  byId("unlock").addEventListener("submit", unlock);
   poll(page);
 }
 

@@ -74,8 +74,8 @@ const STORES = {
 };
 
 const HOLDERS = {
-  key: ({ feed, name }) => `${feed} ${name}`,
-  texts: ({ name, feed, bytes, lag_ms, ...rest }) => [name, feed, holderState(rest), bytesText(bytes), lag_ms > 0 ? span(lag_ms) : "–"],
+  key: ({ feed, name, place }) => `${feed} ${name ?? place}`,
+  texts: ({ name, feed, bytes, lag_ms, ...rest }) => [name ?? "–", feed, holderState(rest), bytesText(bytes), lag_ms > 0 ? span(lag_ms) : "–"],
 };
 
 function holderState({ kind, replicas, absent_replicas, repaired_to, released, alarms }) {
@@ -137,7 +137,7 @@ function showFeeds(feeds) {
   const onDisk = sum(feeds.map(({ history_bytes }) => history_bytes));
   const history = onDisk > 0 ? `, history ${bytesText(onDisk)}` : "";
   setText(byId("tails"), `${kept} kept${share}, fullest tail at ${Math.floor(fullest * 100)} %${history}`);
-  const holders = feeds.flatMap(({ id, holders }) => holders.map((holder) => ({ ...holder, feed: id })));
+  const holders = feeds.flatMap(({ id, holders }) => holders.map((holder, place) => ({ ...holder, feed: id, place })));
   holders.sort((one, other) => other.alarms.length - one.alarms.length || other.bytes - one.bytes);
   showList(byId("feeds"), holders, HOLDERS, "No feed has a holder.");
 }
@@ -147,7 +147,7 @@ async function showTransactions(cluster) {
   const show = (transactions, none) => showList(byId("transactions"), transactions, TRANSACTIONS, none);
   if (cluster && !cluster.leads) return show([], "Only the leader lists open transactions.");
   try {
-    const { transactions } = await ask("/transactions");
+    const { transactions } = await ask("/transactions", withToken(adminToken));
     show(transactions, "No transaction is open.");
   } catch (error) {
     show([], `Unavailable: ${error.message}.`);
@@ -155,7 +155,7 @@ async function showTransactions(cluster) {
 }
 
 async function showConflicts() {
-  const { change_ids } = await ask("/conflicts");
+  const { change_ids } = await ask("/conflicts", withToken(adminToken));
   showList(byId("conflicts"), change_ids, CONFLICTS, "No recent conflicts.");
 }
 

@@ -208,41 +208,6 @@ function showDetails(details, status) {
   setText(byId("consumer-count"), all > listed ? `the ${listed} of ${whole(all)} that lag most` : "of the change feed");
 }
 
-// ---- The admin's token ----
-
-/** It is in no storage, no address and no element of the page. */
-let adminToken = null;
-
-const withToken = (token) => (token === null ? {} : { headers: { authorization: `Bearer ${token}` } });
-
-/** @param {"admin" | "needs_token" | "needs_loopback"} access */
-function showAccess(access) {
-  byId("locked").hidden = access === "admin";
-  byId("unlock").hidden = access !== "needs_token";
-  byId("remote").hidden = access !== "needs_loopback";
-  for (const section of document.querySelectorAll(".named")) {
-    section.hidden = access !== "admin";
-    // A token that was revoked leaves no names behind.
-    if (section.hidden) section.querySelector("tbody").replaceChildren();
-  }
-}
-
-/** @param {SubmitEvent} event */
-async function unlock(event) {
-  event.preventDefault();
-  const input = byId("unlock").querySelector("input");
-  const token = input.value.trim();
-  input.value = "";
-  try {
-    // A header cannot carry other characters, and no token has them.
-    const isAdmin = /^[ -~]+$/.test(token) && (await ask("/status", withToken(token))).access === "admin";
-    if (isAdmin) adminToken = token;
-    setText(byId("unlock-error"), isAdmin ? "" : "That is no admin token of this server.");
-  } catch (error) {
-    setText(byId("unlock-error"), error.message);
-  }
-}
-
 // ---- The page ----
 
 function showRequests({ counters, histograms }, moment) {
@@ -260,12 +225,10 @@ async function show(status, moment) {
   showCluster(cluster);
   showDatabase(status);
   showRequests(status, moment);
-  showAccess(status.access);
   // Asking has the server measure its tables, which a tab in the background does not need.
   if (status.access !== "admin" || document.hidden) return;
   const details = await ask("/details", withToken(adminToken)).catch(() => null);
   if (details) showDetails(details, status);
 }
 
-byId("unlock").addEventListener("submit", unlock);
-start({ charts: CHARTS, measure, show, requestOptions: () => withToken(adminToken) });
+start({ charts: CHARTS, measure, show });

@@ -9,7 +9,7 @@ use rustix::net::sockopt;
 use socket2::SockRef;
 
 #[cfg(feature = "tls")]
-use crate::transport::tls::TlsStream;
+use crate::transport::tls::{Identity, TlsStream};
 
 /// TCP user timeout for unacknowledged data and keepalive probes: 2 s. A member that reads nothing for this long is
 /// also disconnected, and then dialled again.
@@ -20,6 +20,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KERNEL_UNSENT_MAX: u32 = 128 << 10;
 /// Maximum capacity that an empty buffer keeps: 512 KiB.
 const KEPT_BYTES: usize = 512 << 10;
+/// The first byte of a TLS handshake. A member's hello in plain text starts with a letter.
+#[cfg(feature = "tls")]
+const TLS_HANDSHAKE: u8 = 22;
 
 /// A socket with its buffers and readiness.
 pub(super) struct Channel {
@@ -117,6 +120,21 @@ pub(super) enum Socket {
     Accepted(Box<TlsStream>),
     #[cfg(feature = "tls")]
     Dialled(Box<rustls::StreamOwned<rustls::ClientConnection, TcpStream>>),
+    /// An accepted socket whose first byte will tell whether the caller uses TLS. `None` after a failure to start TLS.
+    #[cfg(feature = "tls")]
+    Undecided(Option<(TcpStream, Identity)>),
+}
+
+/// Chooses between plain text and TLS. Fails with `WouldBlock` until the caller has sent a byte.
+#[cfg(feature = "tls")]
+fn decide(undecided: &mut Option<(TcpStream, Identity)>) -> io::Result<Socket> {
+    let mut first = [0];
+    undecided.as_ref().ok_or(io::ErrorKind::NotConnected)?.0.peek(&mut first)?;
+    let (socket, identity) = undecided.take().expect("it was just peeked at");
+    match first {
+        [TLS_HANDSHAKE] => identity.accept(socket).map(Box::new).map(Socket::Accepted),
+        _ => Ok(Socket::Plain(socket)),
+    }
 }
 
 impl Read for Socket {
@@ -127,6 +145,11 @@ impl Read for Socket {
             Socket::Accepted(socket) => socket.read(into),
             #[cfg(feature = "tls")]
             Socket::Dialled(socket) => socket.read(into),
+            #[cfg(feature = "tls")]
+            Socket::Undecided(undecided) => {
+                *self = decide(undecided)?;
+                self.read(into)
+            }
         }
     }
 }
@@ -139,6 +162,9 @@ impl Write for Socket {
             Socket::Accepted(socket) => socket.write(bytes),
             #[cfg(feature = "tls")]
             Socket::Dialled(socket) => socket.write(bytes),
+            // The caller speaks first, so nothing is ever written here.
+            #[cfg(feature = "tls")]
+            Socket::Undecided(_) => Err(io::ErrorKind::NotConnected.into()),
         }
     }
 
@@ -149,6 +175,8 @@ impl Write for Socket {
             Socket::Accepted(socket) => socket.flush(),
             #[cfg(feature = "tls")]
             Socket::Dialled(socket) => socket.flush(),
+            #[cfg(feature = "tls")]
+            Socket::Undecided(_) => Ok(()),
         }
     }
 }

@@ -256,7 +256,10 @@ fn launch(
 ) -> Result<(Process, Ports), CheckError> {
     let mut command = child_process::command(&setup.restrictions).map_err(doing("start the server"))?;
     command.args(setup.serves_tables.then_some("tables"));
-    command.args(["serve", "--listen", listen, "--storage", &value_name(setup.storage), "--data"]).arg(&setup.data);
+    command.args(["serve", "--listen", listen, "--storage", &value_name(setup.storage)]);
+    if setup.storage != StorageKind::Memory {
+        command.arg("--data").arg(&setup.data);
+    }
     if let Some(peers) = peers {
         command.args(["--peers", peers]);
     }

@@ -72,7 +72,7 @@ impl Servers {
                 let host = network.host(number);
                 (setup.listen, setup.peers) = (format!("{host}:{CLIENT_PORT}"), Some(format!("{host}:{PEER_PORT}")));
                 setup.restrictions.network = Some(network.process(number));
-                setup.arguments.push("--trust-network".into());
+                setup.arguments.push("--trust-network=clients,members".into());
             }
             all.push(Server::start(setup)?);
         }

@@ -41,7 +41,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
         CheckError::Impossible("this system does not allow network namespaces, or lacks `ip` or `unshare` (Debian packages iproute2 and util-linux)")
     })?;
     let listen = format!("{}:0", network::address(0));
-    let arguments = vec!["--trust-network".into()];
+    let arguments = vec!["--trust-network=clients".into()];
     let server = Server::start(ServerSetup { listen, arguments, ..ServerSetup::within(&context.directory) })?;
     let client = Client::connect(server.address(), ClientOptions::default())?;
 

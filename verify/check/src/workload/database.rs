@@ -10,7 +10,7 @@ use std::{fmt, fs, io};
 use clap::{Args, ValueEnum};
 use seriatim_client::ClientOptions;
 use seriatim_console::output::note;
-use seriatim_console::target::ServerArgs;
+use seriatim_console::target::{ServerArgs, TrustFlag};
 use seriatim_core::CommitNumber;
 use seriatim_kit::TIMEOUT;
 use seriatim_kv::{AnyStore, Coordinator, Db, Durability, RunOptions, Table};
@@ -51,6 +51,8 @@ pub struct DatabaseArgs {
     /// Connect with TLS, trusting the CA certificates in this PEM file
     #[arg(long, value_name = "FILE", requires = "addr")]
     tls_ca: Option<PathBuf>,
+    #[command(flatten)]
+    trust_network: TrustFlag,
     /// Snapshot age of the sequencer that the run starts. Old versions stay for so long, and each turn waits for their removal
     /// [default: 1; in a soak 60, as for `serve`]
     #[arg(long, value_name = "S", conflicts_with = "addr", value_parser = clap::value_parser!(u32).range(1..=86_400))]
@@ -146,7 +148,8 @@ impl Database {
         } else {
             let connected = match &args.addr {
                 Some(address) => {
-                    let server = ServerArgs::new(address, args.token_file.clone(), args.tls_ca.clone());
+                    let server = ServerArgs::new(address, args.token_file.clone(), args.tls_ca.clone())
+                        .with_trust(args.trust_network);
                     let options =
                         server.options(REQUEST_TIMEOUT).map_err(|error| CheckError::Unsuitable(error.to_string()))?;
                     seriatim_client::Client::connect(address.as_str(), options)?
