@@ -23,8 +23,8 @@ RUN groupadd --gid 7600 seriatim \
 COPY --from=build /usr/bin/seriatim /usr/bin/seriatim
 
 # A container's loopback is unreachable from outside, so the server listens on all addresses. It then requires tokens
-# and TLS, or SERIATIM_TRUST_NETWORK=true, which gives full access to every client that reaches the port. These settings
-# are in a file because variables would override a mounted settings file.
+# and TLS, or SERIATIM_TRUST_NETWORK=clients, which gives full access to every client that reaches the port. These
+# settings are in a file because variables would override a mounted settings file.
 RUN install --directory /etc/seriatim \
     && printf '%s\n' 'data = "/var/lib/seriatim"' 'listen = "0.0.0.0:7600"' >/etc/seriatim/seriatim.toml \
     && printf '%s\n' 'data = "/var/lib/seriatim"' 'listen = "0.0.0.0:7650"' 'admin = "127.0.0.1:7601"' >/etc/seriatim/tables.toml

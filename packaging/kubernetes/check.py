@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Plays seriatim.yaml and the steps of README.md through with real servers. Needs PyYAML and a C compiler.
+"""Plays seriatim.yaml and the steps of README.md through with real servers. Needs PyYAML, OpenSSL and a C compiler.
 
 SERIATIM_BIN names the binary, which has to be called `seriatim`. Exits with 1 at the first failure, and prints the pods' logs.
 """
@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import re
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -23,8 +25,8 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path[1:1] = [str(ROOT / "clients/python"), str(ROOT / "verify/conformance")]
 
 from conformance.adapter import Failure  # noqa: E402
-from conformance.servers import until  # noqa: E402
-from kubelet import Pod, StatefulSet  # noqa: E402
+from conformance.servers import BINARY, until  # noqa: E402
+from kubelet import NAMESPACE, Pod, StatefulSet  # noqa: E402
 
 import seriatim  # noqa: E402
 
@@ -56,10 +58,23 @@ async def answers(pod: Pod, words: str) -> None:
 
 
 class Play:
-    def __init__(self, cluster: StatefulSet) -> None:
-        self.cluster, self.pods = cluster, cluster.pods
+    def __init__(self, cluster: StatefulSet, directory: Path) -> None:
+        self.cluster, self.pods, self.directory = cluster, cluster.pods, directory
         self.address = documented(r"Clients connect to `(\S+)`")
         self.committed: list[int] = []
+
+    def create_secret(self) -> None:
+        """Runs the page's commands up to `kubectl create secret`, which a link plays."""
+        secret, source = documented(r"^\$ kubectl create secret generic (\S+ --from-file=\S+)$").split(" --from-file=")
+        commands = documented(r"^\$ (mkdir [\s\S]*?)^\$ kubectl create secret").replace("\n$ ", "\n")
+        script = f"{commands.replace('.default.', f'.{NAMESPACE}.')}ln -s {source} {secret}"
+        environment = {**os.environ, "PATH": f"{Path(BINARY).resolve().parent}:{os.environ['PATH']}"}
+        subprocess.run(["bash", "-ec", script], cwd=self.directory, env=environment, check=True)
+
+    def connect(self, address: str) -> seriatim.Client:
+        files = self.pods[0].mounts["/etc/seriatim"]
+        token = (files / "app.token").read_text().strip()
+        return seriatim.connect(address, token=token, tls=str(files / "cert.pem"), timeout=30)
 
     async def execute(self, start: str, *more: str, member: str = "") -> str:
         """Runs the `kubectl exec` line of the page whose command starts so."""
@@ -78,7 +93,7 @@ class Play:
         done = threading.Event()
 
         def commit() -> None:
-            with seriatim.connect(self.address, timeout=30) as client:
+            with self.connect(self.address) as client:
                 while not done.wait(0.002):
                     self.committed.append(client.run(write))
 
@@ -106,7 +121,7 @@ class Play:
     def verify(self) -> None:
         """Each pod leads a client to a sequencer that has every acknowledged commit."""
         for pod in self.pods:
-            with seriatim.connect(f"{pod.host_name}:{pod.port('client')}", timeout=30) as client:
+            with self.connect(f"{pod.host_name}:{pod.port('client')}") as client:
                 snapshot, sample = client.snapshot(), self.committed[-20:]
                 lost = [tx for tx in self.committed if not snapshot.is_visible(tx)]
                 lost += [tx for tx in sample if client.status(tx).state.name != "COMMITTED"]
@@ -171,7 +186,8 @@ class Play:
 async def main(directory: Path) -> int:
     cluster = StatefulSet(Path(__file__).with_name("seriatim.yaml"), directory)
     cluster.answer_lookups()
-    play = Play(cluster)
+    play = Play(cluster, directory)
+    play.create_secret()
     try:
         for step in (play.first_start, play.rolling_restart, play.all_pods_at_once, play.first_pod_loses_its_volume):
             started = time.monotonic()

@@ -123,8 +123,8 @@ class Pod:
         return False
 
     async def execute(self, *words: str) -> str:
-        """`kubectl exec`. The pod's own loopback address is its IP here."""
-        own = ["--addr", f"{self.ip}:{self.port('client')}"] if words[0] == "seriatim" else []
+        """`kubectl exec`. The pod's name stands for its own loopback address here."""
+        own = ["--addr", f"{self.host_name}:{self.port('client')}"] if words[0] == "seriatim" else []
         process = await asyncio.create_subprocess_exec(
             *map(self._local, words), *own, env=self._environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
         )

@@ -33,7 +33,7 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: seriatim}
 ---
-# The servers ask for no tokens, so this policy decides who has access.
+# A second barrier beside the tokens.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -71,7 +71,6 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: seriatim}
     spec:
-      # The server would take variables such as SERIATIM_PORT for misspelt settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
       # The server stops within 8 s. A leader hands over first.
@@ -104,9 +103,15 @@ spec:
             # Below the volume's root, which may hold lost+found.
             - {name: SERIATIM_DATA, value: /var/lib/seriatim/data}
             - {name: SERIATIM_LISTEN, value: "0.0.0.0:7600"}
-            - {name: SERIATIM_ADMIN, value: "0.0.0.0:7601"}
             - {name: SERIATIM_PEERS, value: "0.0.0.0:7602"}
-            - {name: SERIATIM_TRUST_NETWORK, value: "true"}
+            - {name: SERIATIM_TOKENS, value: /etc/seriatim/tokens}
+            - {name: SERIATIM_TLS_CERT, value: /etc/seriatim/cert.pem}
+            - {name: SERIATIM_TLS_KEY, value: /etc/seriatim/key.pem}
+            - {name: SERIATIM_CLUSTER_CA, value: /etc/seriatim/cert.pem}
+            - {name: SERIATIM_CLUSTER_SECRET, value: /etc/seriatim/cluster-secret}
+            # For probes and metrics. Only this port works without TLS and tokens, and it is read-only.
+            - {name: SERIATIM_ADMIN, value: "0.0.0.0:7601"}
+            - {name: SERIATIM_TRUST_NETWORK, value: admin}
           command:
             - bash
             - -euc
@@ -134,7 +139,8 @@ spec:
                       sleep 0.5
                   done
               fi
-              exec seriatim serve --join "$(IFS=,; echo "${others[*]}")"
+              exec seriatim serve --join "$(IFS=,; echo "${others[*]}")" \
+                  --join-token-file /etc/seriatim/admin.token --join-tls-ca /etc/seriatim/cert.pem
           ports:
             - {name: client, containerPort: 7600}
             - {name: admin, containerPort: 7601}
@@ -166,6 +172,11 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/seriatim}
+            - {name: credentials, mountPath: /etc/seriatim, readOnly: true}
+      volumes:
+        # The files that README.md creates.
+        - name: credentials
+          secret: {secretName: seriatim, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:
         name: data

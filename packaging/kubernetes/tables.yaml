@@ -50,7 +50,6 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: seriatim-tables}
     spec:
-      # The server would take variables such as SERIATIM_TABLES_PORT for misspelt settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
       # The server stops within 8 s. A leader hands over first.
@@ -87,7 +86,7 @@ spec:
             - {name: SERIATIM_TABLES_LISTEN, value: "0.0.0.0:7650"}
             # For probes and metrics. Only this port works without TLS and tokens, and it is read-only.
             - {name: SERIATIM_TABLES_ADMIN, value: "0.0.0.0:7651"}
-            - {name: SERIATIM_TABLES_TRUST_NETWORK, value: "true"}
+            - {name: SERIATIM_TABLES_TRUST_NETWORK, value: admin}
           ports:
             - {name: sequencer, containerPort: 7600}
             - {name: peers, containerPort: 7602}
