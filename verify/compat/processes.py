@@ -100,7 +100,9 @@ class Server(kit.Server):
 
     def start_as(self, binary: Path, *options: str) -> None:
         self.binary = binary
-        self.start(*(f"--{name}={self.ports.get(name) or kit.reserved_address()}" for name in ("admin", "peers")), *options)
+        is_member = "peers" in self.ports or "--join" in options or "--cluster-init" in options
+        names = ("admin", "peers") if is_member else ("admin",)
+        self.start(*(f"--{name}={self.ports.get(name) or kit.reserved_address()}" for name in names), *options)
 
 
 class Killer:
