@@ -113,8 +113,8 @@ fn failure_of_consumer(host: &Host, error: &Error) -> Failure {
     if has_lost_position(error) {
         failure.message = format!(
             "the feed cannot go on from the consumer's stored position: {error}. Call remove_holder with the \
-             consumer's name and clear its effects; it then starts over with a first copy. If it starts with the \
-             option `rebuilds`, the server does that by itself next time"
+             consumer's name and clear its effects; it then starts over with the history's messages and a first \
+             copy. If it starts with the option `rebuilds`, the server does that by itself next time"
         );
         if let FailureKind::Feed(reason @ FeedReason::Other, _) = &mut failure.kind {
             *reason = FeedReason::Restored;

@@ -223,12 +223,12 @@ impl Request<'_> {
         Limited::of(self.grant.as_deref(), self.skipped_check)
     }
 
-    /// The set of idempotency keys that the client uses.
+    /// The client as the owner of its idempotency keys.
     pub fn owner_of_keys(&self) -> KeyOwner<'_> {
         let name = self.grant.as_deref().map_or("", |grant| &grant.name);
         match self.limited() {
-            Some(limited) if limited.shares_idempotency_keys() => KeyOwner { name: "", sees_unowned: true },
-            limited => KeyOwner { name, sees_unowned: limited.is_none() },
+            Some(limited) if limited.shares_idempotency_keys() => KeyOwner { name: "", is_limited: false },
+            limited => KeyOwner { name, is_limited: limited.is_some() },
         }
     }
 

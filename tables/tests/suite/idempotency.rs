@@ -1,7 +1,7 @@
 //! Which claims of an idempotency key count as the same request.
 
 use seriatim_core::WritePointer;
-use seriatim_kv::MemoryStore;
+use seriatim_kv::{MemoryStore, Table};
 use seriatim_net::{Authenticator, ServerOptions, Tokens};
 use seriatim_tables::TableLimits;
 use seriatim_wire::tables::extended::Fingerprint::{self, AnyRun, Run, Write};
@@ -61,6 +61,10 @@ fn each_token_name_has_its_own_keys() {
     commit_key(&mut shop, "17", Some(AnyRun), "ordered").unwrap();
     assert_eq!(commit_key(&mut payroll, "17", Some(AnyRun), ""), repeated("paid"));
     assert_eq!(commit_key(&mut renewed_shop, "17", Some(AnyRun), ""), repeated("ordered"));
+
+    // A server that looks only at the common row, as during a rolling upgrade, still finds the first claim.
+    let common = served.db.run(|tx| tx.get(&Table::new("seriatim.idempotency"), b"\x0017")).unwrap();
+    assert_eq!(common.as_deref(), Some(&b"paid"[..]));
 
     commit_key(&mut without_tokens.connect(), "18", None, "without an owner").unwrap();
     assert_eq!(commit_key(&mut shop, "18", Some(Run(1)), ""), repeated("without an owner"));
