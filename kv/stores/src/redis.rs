@@ -19,7 +19,7 @@
 //!
 //! | file in `redis/` | job |
 //! |---|---|
-//! | `address.rs` | the forms and options of an address |
+//! | `address.rs` | the forms and options of an address; `address/correction.rs` writes the address that a refusal names |
 //! | `servers.rs`, `sentinel.rs`, `cluster.rs`, `cluster/` | finding the primary for a call, also after a failover |
 //! | `session.rs`, `settings.rs` | refusing replicas and unsafe settings; the meaning of a server's errors |
 //! | `transport.rs`, `reply.rs` | connecting, TLS, logging in, and the Redis protocol |
@@ -160,9 +160,6 @@ impl RedisStore {
     pub fn connect(address: &str, durability: Durability) -> Result<RedisStore, StoreError> {
         let refused = |source| StoreError::Refused { action: "connect", source };
         let address = Address::parse(address).map_err(|why| refused(why.into()))?;
-        for warning in &address.warnings {
-            tracing::warn!("{warning}");
-        }
         let servers = Servers::connect(address, durability).map_err(refused)?;
         let Address { hosts, database, service, .. } = &*servers.terms.dialer.address;
         let names = service.iter().map(|service| &*service.name).chain([servers.terms.keys.own_prefix()]);

@@ -1,7 +1,7 @@
 //! Interprets the options of a PostgreSQL address: those of libpq, PostgreSQL's own client, and those that frameworks
 //! and hosting providers add.
 //!
-//! An option is ignored only if the connection is no less secure without it. Other unsupported options are refused.
+//! An option takes effect or is refused.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -35,20 +35,11 @@ const USED: &str = "host hostaddr port dbname=database user=username password op
     target_session_attrs unix_sock schema search_path=currentSchema pgbouncer connection_limit=pool_max_conns
     sslmode ssl requiressl sslaccept sslfactory sslrootcert sslcert sslkey sslcertmode sslsni sslnegotiation
     channel_binding sslcrl sslcrldir ssl_min_protocol_version ssl_max_protocol_version gssencmode";
-/// The names of the options that are accepted but have no effect. `docs/addresses.md` lists them too.
-const IGNORED: &str = "client_encoding gssdelegation gsslib keepalives_count keepalives_retries krbsrvname
-    sslcompression sslpassword tcp_user_timeout
-    assumeMinServerVersion binaryTransfer defaultRowFetchSize loginTimeout preparedStatementCacheQueries
-    prepareThreshold reWriteBatchedInserts socketTimeout stringtype targetServerType tcpKeepAlive
-    max_connection_lifetime max_idle_connection_lifetime pool_timeout statement_cache_size
-    default_query_exec_mode description_cache_capacity pool_health_check_period pool_max_conn_idle_time
-    pool_max_conn_lifetime pool_max_conn_lifetime_jitter pool_min_conns pool_min_idle_conns statement_cache_capacity
-    charset encoding idle_in_transaction_session_timeout pool pool_mode pool_size prepared_statement_cache_size
-    prepared_statements serverVersion statement_timeout supa TimeZone uselibpqcompat workaround";
-/// The options that are refused, because they are not implemented and cannot be ignored. Each entry has the names of
+/// The refused options that an address cannot simply do without. Each entry has the names of
 /// some options, and the advice that the error message gives for them.
-const UNSUPPORTED: [(&str, &str); 4] = [
+const UNSUPPORTED: [(&str, &str); 5] = [
     ("passfile service", "put its settings into the address"),
+    ("sslpassword", "use a key without a passphrase"),
     ("sslidentity", "use sslcert and sslkey, with PEM files"),
     ("require_auth requirepeer", "use sslmode=verify-full or channel_binding=require"),
     ("cloudSqlInstance socketFactory", "use the Cloud SQL Auth Proxy, and its socket or port"),
@@ -87,10 +78,33 @@ impl Address {
         address.map_err(|why| Failure::unavailable(format!("invalid address: {why}")))
     }
 
-    fn of(parts: Parts) -> Result<Address, String> {
+    fn of(mut parts: Parts) -> Result<Address, String> {
+        let Some(at) = parts.options.iter().position(|given| known(&given.name).is_none()) else {
+            return Address::of_known(&parts);
+        };
+        if !parts.options[at].is_quotable {
+            // The unknown name may be a part of the password, so the message names the option before it.
+            let previous = at.checked_sub(1).and_then(|previous| known(&parts.options[previous].name));
+            return Err(format!(
+                "the option after `{}` is unknown, or a part of the password: \
+                 remove it, or percent-encode or quote the password",
+                previous.unwrap_or("?")
+            ));
+        }
+        let name = parts.options[at].name.clone();
+        parts.options.retain(|given| known(&given.name).is_some());
+        let corrected = parts.shown().filter(|_| Address::of_known(&parts).is_ok());
+        let remedy = corrected.map_or("remove it".into(), |address| format!("use {address}"));
+        Err(format!("the option `{name}` is unknown, or would have no effect: correct it, or {remedy}"))
+    }
+
+    fn of_known(parts: &Parts) -> Result<Address, String> {
         let options = Options::new(&parts.options)?;
-        let (servers, place) = options.servers(&parts)?;
+        let (servers, place) = options.servers(parts)?;
         let schemas = match options.text("schema")? {
+            Some(_) if !options.all("search_path").is_empty() => {
+                return Err("the option `search_path` has no effect beside `schema`: remove it".into());
+            }
             Some(schema) => vec![schema.to_owned()],
             None => syntax::schemas(options.text("search_path")?.unwrap_or_default()),
         };
@@ -117,11 +131,10 @@ fn is_same(left: &str, right: &str) -> bool {
     letters(left) == letters(right)
 }
 
-/// The canonical name of an option that is used, ignored or unsupported. For an alias such as `database`, that is
+/// The canonical name of an option that is used or unsupported. For an alias such as `database`, that is
 /// `dbname`. Returns `None` for an unknown option.
 fn known(name: &str) -> Option<&'static str> {
-    let mut all =
-        [USED, IGNORED].into_iter().chain(UNSUPPORTED.map(|(names, _)| names)).flat_map(str::split_whitespace);
+    let mut all = [USED].into_iter().chain(UNSUPPORTED.map(|(names, _)| names)).flat_map(str::split_whitespace);
     let aliases = all.find(|aliases| aliases.split('=').any(|alias| is_same(alias, name)))?;
     aliases.split('=').next()
 }
@@ -168,19 +181,8 @@ struct Options<'a>(HashMap<&'static str, Vec<&'a [u8]>>);
 impl<'a> Options<'a> {
     fn new(given: &'a [Given]) -> Result<Options<'a>, String> {
         let mut values = HashMap::<_, Vec<_>>::new();
-        for (at, Given { name, value, is_quotable }) in given.iter().enumerate() {
-            let Some(name) = known(name) else {
-                if *is_quotable {
-                    return Err(format!("the option `{name}` is unknown: correct or remove it"));
-                }
-                // The unknown name may be a part of the password, so the message names the option before it.
-                let previous = at.checked_sub(1).and_then(|previous| known(&given[previous].name));
-                return Err(format!(
-                    "the option after `{}` is unknown, or a part of the password: \
-                     remove it, or percent-encode or quote the password",
-                    previous.unwrap_or("?")
-                ));
-            };
+        for Given { name, value, .. } in given {
+            let name = known(name).expect("unknown options were refused");
             // An empty value often comes from an unset variable in a template. For a security option, treating it as
             // absent would silently lower the protection, so it is an error.
             if value.is_empty() && ["sslmode", "ssl", "requiressl", "sslaccept", "channel_binding"].contains(&name) {
@@ -289,7 +291,7 @@ impl<'a> Options<'a> {
         let names: Vec<_> = names.chain(ips.iter().map(IpAddr::to_string)).collect();
         let place = format!("{}:{}", names.join(","), port(0));
         // The host before the URL's path may be a mere placeholder, which is not tried. Prisma needs a host there even
-        // if an option names a Unix socket, so its users write `localhost`. Earlier releases tried that host first, so
+        // if an option names a Unix socket, so its users write `localhost`. That host may also be meant, so
         // `localhost` counts as a placeholder only before a socket of Cloud SQL.
         let has_placeholder = match (&parts.authority[..], hosts.get(1)) {
             ([only], Some(Host::Unix(directory))) if only.host == b"localhost" => directory.starts_with("/cloudsql"),
@@ -322,10 +324,8 @@ impl<'a> Options<'a> {
             ("require", ChannelBinding::Require),
         ];
         let orders = [("disable false", LoadBalanceHosts::Disable), ("random true", LoadBalanceHosts::Random)];
-        let targets = [
-            ("any primary read-only standby prefer-standby", TargetSessionAttrs::Any),
-            ("read-write", TargetSessionAttrs::ReadWrite),
-        ];
+        let targets =
+            [("any primary prefer-standby", TargetSessionAttrs::Any), ("read-write", TargetSessionAttrs::ReadWrite)];
         if let Some(user) = self.text("user")? {
             config.user(user);
         }
@@ -379,11 +379,12 @@ impl<'a> Options<'a> {
             ("verify-ca", GivenMode::of(Mode::VerifyCa)),
             ("verify-full", GivenMode::of(Mode::VerifyFull)),
         ];
-        // The option `ssl` takes a mode or a boolean. JDBC gives the booleans other meanings than other clients do.
-        let on = if is_jdbc { Mode::VerifyFull } else { Mode::Require };
+        // The option `ssl` takes a mode or a boolean. To JDBC, false only means that TLS is not required.
         let off = if is_jdbc { Mode::Prefer } else { Mode::Disable };
-        let switch = [&[("true 1", GivenMode::of(on)), ("false 0", GivenMode::of(off))], &modes[..]].concat();
-        let given = self.choice("sslmode", &modes)?.or(self.choice("ssl", &switch)?);
+        let switch =
+            [&[("true 1", GivenMode::of(Mode::VerifyFull)), ("false 0", GivenMode::of(off))], &modes[..]].concat();
+        let (by_mode, by_switch) = (self.choice("sslmode", &modes)?, self.choice("ssl", &switch)?);
+        let given = by_mode.or(by_switch);
         let factories = [
             ("org.postgresql.ssl.LibPQFactory", None),
             ("org.postgresql.ssl.DefaultJavaSSLFactory", Some(Roots::System)),
@@ -406,6 +407,7 @@ impl<'a> Options<'a> {
             (Some(file), _) => Roots::File(file),
             (None, roots) => roots.unwrap_or(Roots::Default),
         };
+        let is_required = self.flag("requiressl")? == Some(true);
         let mode = match given.map(|given| given.mode) {
             Some(Mode::Disable) => Mode::Disable,
             _ if is_strict == Some(true) => Mode::VerifyFull,
@@ -414,9 +416,14 @@ impl<'a> Options<'a> {
             }
             Some(mode) => mode,
             None if roots == Roots::System => Mode::VerifyFull,
-            None if self.flag("requiressl")? == Some(true) => Mode::Require,
+            None if is_required => Mode::Require,
             None => Mode::Prefer,
         };
+        let demands_tls =
+            is_required || is_strict == Some(true) || by_switch.is_some_and(|it| it.mode >= Mode::Require);
+        if demands_tls && mode < Mode::Require {
+            return Err("one option demands TLS, and another permits plain text: remove one of them".into());
+        }
         let versions = [("TLSv1 TLSv1.1 TLSv1.2", false), ("TLSv1.3", true)];
         let ssl = Ssl {
             mode,

@@ -17,7 +17,7 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::{AsyncMessage, Client, Config, Error};
 
 use super::address::{Address, Server};
-use super::ssl::{Mode, Secured, Stream};
+use super::ssl::{Mode, Secured, Ssl, Stream};
 use crate::BoxError;
 use crate::connections::{Failure, Fault};
 use crate::socket::{self, TIMEOUT};
@@ -36,18 +36,17 @@ pub(super) struct Login {
     pub unconfirmed: Arc<AtomicBool>,
 }
 
-/// Logs in at one socket address of a server. With `sslmode=prefer` a failed attempt with TLS is followed by an attempt
-/// without TLS, and with `allow` it is the other way round. As in libpq, a Unix socket never uses TLS.
+/// Logs in at one socket address of a server. On loopback with `sslmode=prefer`, a login that the server refuses with
+/// TLS is followed by an attempt without TLS, and with `allow` it is the other way round.
 pub(super) fn log_in(address: &Address, server: &Server, at: &SockAddr) -> Result<Login, Failure> {
-    let ssl = &address.ssl;
+    let ssl = &address.ssl.towards(at.as_socket().map(|at| at.ip()));
     let host = match &server.host {
         Host::Tcp(name) => name.clone(),
         Host::Unix(_) => server.ip.map(|ip| ip.to_string()).unwrap_or_default(),
     };
-    let mode = if at.is_unix() { Mode::Disable } else { ssl.mode };
     // Whether a failure of the first attempt is followed by a second attempt, with TLS if the first had none and vice
     // versa. The first attempt clears this flag if a second attempt is pointless or unwanted.
-    let mut may_fall_back = matches!(mode, Mode::Allow | Mode::Prefer);
+    let mut may_fall_back = matches!(ssl.mode, Mode::Allow | Mode::Prefer);
     let attempt = |asks_for_tls: bool, may_fall_back: &mut bool| {
         let socket = match connect(&address.config, at) {
             Ok(socket) => socket,
@@ -60,7 +59,7 @@ pub(super) fn log_in(address: &Address, server: &Server, at: &SockAddr) -> Resul
             return open(socket, address, None, may_fall_back);
         }
         match ssl.config() {
-            Ok(config) => open(socket, address, Some((config, &*host)), may_fall_back),
+            Ok(config) => open(socket, address, Some((ssl, config, &*host)), may_fall_back),
             Err(error) => {
                 // If the address names TLS files and TLS cannot be set up, report that instead of connecting without
                 // TLS.
@@ -69,7 +68,7 @@ pub(super) fn log_in(address: &Address, server: &Server, at: &SockAddr) -> Resul
             }
         }
     };
-    let tls_first = mode >= Mode::Prefer;
+    let tls_first = ssl.mode >= Mode::Prefer;
     let first = match attempt(tls_first, &mut may_fall_back) {
         Err(failure) if may_fall_back && failure.fault != Fault::TimedOut && !is_crowded(&failure) => failure,
         done => return done,
@@ -77,14 +76,6 @@ pub(super) fn log_in(address: &Address, server: &Server, at: &SockAddr) -> Resul
     let second = attempt(!tls_first, &mut false);
     let why = with_causes(first.source.as_ref());
     match second {
-        // TLS has failed, and the connection without TLS works. Warn the operator, unless the server itself refused the
-        // login with TLS, which is a deliberate setting, and the address names no TLS files.
-        Ok(_) if tls_first && (ssl.names_files() || !first.source.is::<DbError>()) => {
-            tracing::warn!(
-                "the connection to PostgreSQL is not encrypted: use sslmode=verify-full to forbid that ({why})"
-            );
-            second
-        }
         Err(second) if !is_crowded(&second) && with_causes(second.source.as_ref()) != why => {
             let other = if tls_first { "without" } else { "with" };
             Err(Failure::new(first.fault, format!("{why}; and {other} TLS: {}", with_causes(second.source.as_ref()))))
@@ -119,14 +110,15 @@ fn connect(config: &Config, address: &SockAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Logs in on a connected socket. If `tls` has a configuration and the host's name, TLS is started first.
+/// Logs in on a connected socket. If `tls` has the settings, their configuration and the host's name, TLS is started first.
 ///
 /// If the server turns out to have no TLS, the login goes on without it and `may_fall_back` is cleared, because a
-/// second attempt without TLS would be the same.
+/// second attempt without TLS would be the same. A failed handshake clears it too: a server whose certificate has
+/// failed the check must not get the password.
 fn open(
     socket: Socket,
     address: &Address,
-    tls: Option<(ClientConfig, &str)>,
+    tls: Option<(&Ssl, ClientConfig, &str)>,
     may_fall_back: &mut bool,
 ) -> Result<Login, Failure> {
     let driver = Driver(Some(Builder::new_current_thread().enable_all().build()?));
@@ -139,9 +131,10 @@ fn open(
             Box::new(TcpStream::from_std(socket.try_clone()?.into())?)
         };
         let mut secured = Secured::default();
-        if let Some((config, host)) = tls {
-            (stream, secured) = address.ssl.start(stream, config, host).await.map_err(failed_handshake)?;
-            *may_fall_back &= secured.is_tls;
+        if let Some((ssl, config, host)) = tls {
+            let started = ssl.start(stream, config, host).await;
+            *may_fall_back &= started.as_ref().is_ok_and(|(_, secured)| secured.is_tls);
+            (stream, secured) = started.map_err(|error| failed_handshake(error, address.ssl.mode))?;
         }
         let (client, mut connection) = address.config.connect_raw(stream, secured).await?;
         tokio::spawn(async move {
@@ -164,8 +157,12 @@ fn open(
     Ok(Login { driver, client, socket, unconfirmed })
 }
 
-fn failed_handshake(error: BoxError) -> Failure {
+fn failed_handshake(error: BoxError, given: Mode) -> Failure {
     match tls::explain(error.as_ref()) {
+        Some(why) if given < Mode::Require => Failure::unavailable(format!(
+            "{why}; name the server's authority with sslrootcert=FILE, or give up the check with sslmode=no-verify, \
+             or TLS with sslmode=disable"
+        )),
         Some(why) => Failure::unavailable(why),
         None if error.is::<io::Error>() => Failure::new(Fault::Lost, error),
         None => Failure::unavailable(error),

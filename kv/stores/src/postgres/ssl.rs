@@ -5,6 +5,7 @@
 
 use std::future::{Ready, ready};
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ pub(super) enum Roots {
 }
 
 /// The TLS settings in a PostgreSQL address.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Ssl {
     pub mode: Mode,
     pub roots: Roots,
@@ -90,9 +91,32 @@ impl Ssl {
         }
     }
 
-    /// Whether the address names a CA file, a client certificate or a key, which shows that the operator expects TLS.
+    /// The settings for a connection to this IP address, or for `None` to a Unix socket, which never uses TLS.
+    ///
+    /// With `allow` and `prefer`, whoever is on the network could choose plain text, or pose as the server. So these
+    /// modes hold only on loopback.
+    pub fn towards(&self, ip: Option<IpAddr>) -> Ssl {
+        let mode = match (ip, self.mode) {
+            (None, _) => Mode::Disable,
+            (Some(ip), Mode::Allow | Mode::Prefer) if !ip.to_canonical().is_loopback() => {
+                if self.roots == Roots::Unused { Mode::Require } else { Mode::VerifyFull }
+            }
+            (Some(_), mode) => mode,
+        };
+        Ssl { mode, ..self.clone() }
+    }
+
+    /// Whether the address names a CA file, a client certificate, a key or revocation lists, which shows that the
+    /// operator expects TLS.
     pub fn names_files(&self) -> bool {
-        matches!(self.roots, Roots::File(_)) || self.certificate.is_some() || self.key.is_some()
+        matches!(self.roots, Roots::File(_))
+            || self.certificate.is_some()
+            || self.key.is_some()
+            || self.names_revocations()
+    }
+
+    fn names_revocations(&self) -> bool {
+        self.revocation_file.is_some() || self.revocation_directory.is_some()
     }
 
     /// Builds the rustls configuration for one connection. It reads the files that the address names, or else libpq's
@@ -109,6 +133,11 @@ impl Ssl {
             (Mode::VerifyCa, None) => {
                 return Err(
                     "sslmode=verify-ca has no CA file for TLS: name one with sslrootcert, or use verify-full".into()
+                );
+            }
+            (_, None) if self.names_revocations() => {
+                return Err(
+                    "the TLS revocation lists have no CA file: name one with sslrootcert, or remove them".into()
                 );
             }
             (_, None) => Verify::Nothing,

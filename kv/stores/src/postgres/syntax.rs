@@ -1,7 +1,7 @@
 //! Splits a PostgreSQL address into its options. The address is a URL, or has libpq's `key=value` form.
 //!
 //! If a password is badly escaped, pieces of it can end up in any part of the address. So error messages never quote a
-//! value, nor an option's name that may be the rest of a password.
+//! single value, nor an option's name that may be the rest of a password, and show an address only if it is well formed.
 
 use percent_encoding::percent_decode_str;
 
@@ -14,6 +14,8 @@ pub(super) struct Given {
     /// Whether an error message may show the option's name. False if the name may be a part of a badly escaped
     /// password.
     pub is_quotable: bool,
+    /// `NAME=VALUE` as the address has it, but without a password. `None` if a URL gives the option by its position.
+    shown: Option<String>,
 }
 
 /// An address that is split into hosts and options, but not yet interpreted.
@@ -24,6 +26,8 @@ pub(super) struct Parts {
     pub options: Vec<Given>,
     pub is_url: bool,
     pub is_jdbc: bool,
+    /// A URL up to its options, without the password.
+    shown_start: String,
 }
 
 /// One of the hosts before the path of a URL.
@@ -69,12 +73,14 @@ pub(super) fn split(text: &str, is_option: fn(&str) -> bool) -> Result<Parts, &'
     };
     parts.is_url = true;
     parts.is_jdbc = is_jdbc;
+    parts.shown_start = format!("{}//", &text[..text.len() - rest.len()]);
     let rest = match rest.strip_prefix("//") {
         Some(rest) => parts.add_login(rest, is_option),
         None if is_jdbc => &format!("localhost/{}", rest.trim_start_matches('/')),
         None => return Err("the scheme must be followed by //"),
     };
     let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+    parts.shown_start += place;
     let (hosts, database) = place.split_once('/').unwrap_or((place, ""));
     for host in hosts.split(',').filter(|_| !hosts.is_empty()) {
         let (host, port) = match host.strip_prefix('[').map(|rest| rest.split_once(']')) {
@@ -87,14 +93,14 @@ pub(super) fn split(text: &str, is_option: fn(&str) -> bool) -> Result<Parts, &'
     }
     parts.add("dbname", decode(database));
     let mut is_quotable = !query.contains('@');
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+    for written in query.split('&').filter(|pair| !pair.is_empty()) {
         // JDBC encodes options like an HTML form, where `+` stands for a space. Its drivers also take `ssl` without a
         // value for `ssl=true`.
-        let pair = if is_jdbc { pair.replace('+', " ") } else { pair.into() };
+        let pair = if is_jdbc { written.replace('+', " ") } else { written.into() };
         let flag = (is_jdbc && matches!(&*pair, "ssl" | "ssl=")).then_some(("ssl", "true"));
         let (name, value) = flag.or(pair.split_once('=')).ok_or("each option must have the form NAME=VALUE")?;
         let name = percent_decode_str(name).decode_utf8_lossy();
-        parts.add_written(&name, decode(value), is_quotable);
+        parts.add_written(&name, decode(value), written, is_quotable);
         is_quotable = !is_password(&name) && !query.contains('@');
     }
     Ok(parts)
@@ -112,14 +118,27 @@ impl Parts {
     /// Adds an option that a URL gives by its position, such as the user. The name does not come from the address, so
     /// an error message may show it.
     fn add(&mut self, name: &'static str, value: Vec<u8>) {
-        self.options.push(Given { name: name.into(), value, is_quotable: true });
+        self.options.push(Given { name: name.into(), value, is_quotable: true, shown: None });
     }
 
     /// Adds an option whose name is written in the address. An error message may show the name only if `is_quotable` is
     /// true, and the name looks like that of an option.
-    fn add_written(&mut self, name: &str, value: Vec<u8>, is_quotable: bool) {
+    fn add_written(&mut self, name: &str, value: Vec<u8>, written: &str, is_quotable: bool) {
         let is_quotable = is_quotable && name.len() <= 64 && name.chars().all(is_in_name);
-        self.options.push(Given { name: name.into(), value, is_quotable });
+        let shown = Some(if is_password(name) { format!("{name}=PASSWORD") } else { written.into() });
+        self.options.push(Given { name: name.into(), value, is_quotable, shown });
+    }
+
+    /// The address without its password. `None` if it has signs of a password that has spilled into other parts.
+    pub fn shown(&self) -> Option<String> {
+        let options = Vec::from_iter(self.options.iter().filter_map(|given| given.shown.as_deref()));
+        let after_login = self.shown_start.split_once(":PASSWORD@").map_or("", |(_, rest)| rest);
+        let has_spilled = after_login.contains('@') || options.iter().any(|option| option.contains([';', '@']));
+        (!has_spilled).then(|| match (self.is_url, options.is_empty()) {
+            (true, true) => self.shown_start.clone(),
+            (true, false) => format!("{}?{}", self.shown_start, options.join("&")),
+            (false, _) => options.join(" "),
+        })
     }
 
     /// Takes `USER:PASSWORD@` from the start of `text`, if it is there, and returns the rest.
@@ -140,6 +159,7 @@ impl Parts {
             Some((user, password)) => (user, Some(password)),
             None => (login, None),
         };
+        self.shown_start += &format!("{user}{}@", password.map_or("", |_| ":PASSWORD"));
         self.add("user", decode(user));
         if let Some(password) = password {
             self.add("password", decode(password));
@@ -169,7 +189,8 @@ impl Parts {
                     Some(c) => value.push(c),
                 }
             }
-            self.add_written(name, value.into(), is_quotable);
+            let written = text[..text.len() - chars.as_str().len()].trim_end();
+            self.add_written(name, value.into(), written, is_quotable);
             text = chars.as_str().trim_start();
             // After a password without quotes, the next name may be the rest of a password that contains a space.
             is_quotable = is_quoted || !is_password(name);

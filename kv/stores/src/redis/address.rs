@@ -1,14 +1,16 @@
 //! Parses the address of a Redis store, in the forms that providers and frameworks hand out.
 //!
-//! Earlier releases passed the address to the `redis` crate, which ignores options that it does not know. An address
-//! that the `redis` crate accepts must therefore keep its meaning: an unknown option in it causes only a warning. In
-//! any other form of address, an unknown option is an error. No message quotes text that may be a part of a password.
+//! An option takes effect or is refused, and the refusal has the address to use. No message quotes text that may be a
+//! part of a password.
+
+mod correction;
 
 use std::fmt;
 use std::path::PathBuf;
 
 use redis::{ConnectionAddr, ConnectionInfo, parse_redis_url};
 
+use self::correction::Correction;
 use crate::tls::{Tls, Verify};
 use crate::unquoted;
 
@@ -17,11 +19,6 @@ const INVALID: &str = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB, 
                        and percent-encode the password";
 pub(super) const DEFAULT_USER: &str = "default";
 const SENTINEL_PORT: u16 = 26379;
-/// The options that other Redis clients use for tuning, in lower case and without separators. They are ignored without
-/// a warning, because they affect neither what is stored nor how it is protected.
-const TUNING: &str = "clientname connectiontimeout connecttimeout decoderesponses dialtimeout encoding family \
-                      healthcheckinterval maxretries minidleconns pooltimeout protocol readtimeout \
-                      retryontimeout socketconnecttimeout socketkeepalive sockettimeout timeout writetimeout";
 
 /// Where a server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +55,6 @@ pub(super) struct Address {
     pub replicas_sync: bool,
     /// The maximum number of connections to one server, if the address sets a limit.
     pub pool_size: Option<usize>,
-    pub warnings: Vec<String>,
 }
 
 /// The meaning of an address's scheme, such as `rediss+sentinel`.
@@ -93,20 +89,26 @@ impl Address {
         let text = unquoted(text);
         let (scheme, rest) = text.split_once(':').ok_or(INVALID)?;
         let Scheme { has_tls, kind } = parse_scheme(scheme).ok_or(INVALID)?;
-        // `earlier` is the address as the `redis` crate, and so earlier releases, understood it. The crate's error is
-        // dropped, because it may quote the password. The crate mistakes some lists of hosts for one host name, so a
-        // result with a comma in the host is dropped too.
-        let earlier = text.parse::<ConnectionInfo>().ok();
-        let earlier = earlier.filter(|info| kind == "unix" || !info.addr().to_string().contains(','));
+        // The `redis` crate reads the address of a single server. Its error is dropped, because it may quote the
+        // password. The crate mistakes some lists of hosts for one host name, so a result with a comma in the host is
+        // dropped too.
+        let single = text.parse::<ConnectionInfo>().ok();
+        let single = single.filter(|info| kind == "unix" || !info.addr().to_string().contains(','));
         let mut address = Address {
-            tls: has_tls.then_some(Tls { verify: Verify::Host, roots: None, revocations: None, identity: None }),
+            tls: has_tls.then(verified_tls),
             service: (kind == "sentinel").then(Service::default),
             ..Address::default()
         };
         let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let separator = format!(";{scheme}:");
-        match &earlier {
+        match &single {
+            Some(_) if kind == "unix" && rest.split('/').nth(2).is_some_and(|host| host.contains('@')) => {
+                return Err(
+                    "invalid address: give the login of a socket as in redis+unix:///PATH?user=USER&pass=PASSWORD"
+                        .into(),
+                );
+            }
             Some(info) => address.add_server(info),
             None if kind == "unix" => return Err(INVALID.into()),
             None if [query, fragment].iter().any(|end| end.contains(&separator)) => {
@@ -119,22 +121,22 @@ impl Address {
                 }
             }
         }
-        address.set_options(query, earlier.is_some())?;
+        // If a password has an unescaped `#`, the rest of the password and the hosts look like a fragment.
+        let correction = (!fragment.contains('@')).then(|| Correction::of(scheme, rest, fragment));
+        address.set_options(query, single.is_some(), correction)?;
         let last_login = rest.rsplit(separator.as_str()).find_map(|listed| listed.rsplit_once('@'));
         let has_single_word = last_login.is_some_and(|(login, _)| !login.contains(':'));
         if has_single_word && kind != "unix" && address.login.password.is_none() {
             // The login is a single word without a colon, as in `redis://WORD@HOST`. redis-cli takes that word for the
-            // password, and so does this parser. Earlier releases sent no login then, which suits a server without a
-            // password. Such a server still admits the client, because it accepts any password that comes with the name
-            // of its default user.
+            // password, and so does this parser. A server without a password admits the client too, because it accepts
+            // any password that comes with the name of its default user.
             address.login = Login { password: address.login.user.take(), user: Some(DEFAULT_USER.into()) };
         }
         match (fragment, &mut address.tls, &mut address.service) {
             ("", ..) => {}
             ("insecure", Some(tls), _) => tls.verify = Verify::Nothing,
             (name, _, Some(service)) if service.name.is_empty() => service.name = decode(name),
-            _ if earlier.is_some() => {}
-            _ => return Err("invalid address: only #insecure may end it; percent-encode a # in the password".into()),
+            _ => return Err("invalid address: only #insecure may end it, and only with TLS: remove the end, or percent-encode a # in the password".into()),
         }
         if address.service.as_ref().is_some_and(|service| service.name.is_empty()) {
             return Err("invalid address: it lacks the Sentinels' name for the primary, as in \
@@ -185,35 +187,64 @@ impl Address {
         if has_port || self.service.is_none() { host.into() } else { format!("{host}:{SENTINEL_PORT}") }
     }
 
-    /// Applies the options that follow the `?` of an address. `is_earlier` is true if earlier releases accepted the
-    /// address. Most faulty options then cause only a warning, so that the address keeps working.
-    fn set_options(&mut self, query: &str, is_earlier: bool) -> Result<(), String> {
-        let url = parse_redis_url(&format!("redis://host?{query}")).ok_or(INVALID)?;
+    /// Applies the options that follow the `?` of an address. `is_single` is true if the `redis` crate has read the
+    /// address. `correction` is `None` if the address must not be shown.
+    fn set_options(&mut self, query: &str, is_single: bool, mut correction: Option<Correction>) -> Result<(), String> {
+        let is_unix = matches!(self.hosts[0], Endpoint::Unix(_));
         // If a password has an unescaped `?` or `&`, the rest of the password looks like an option. Messages must not
-        // quote the name of such an option.
-        let mut may_be_secret = query.split('&').any(|option| option.split('=').next().unwrap_or("").contains('@'));
-        for (name, value) in url.query_pairs() {
+        // quote such an option.
+        let mut may_be_secret =
+            correction.is_none() || query.split('&').any(|option| option.split('=').next().unwrap_or("").contains('@'));
+        let mut first_fault = None;
+        for written in query.split('&').filter(|written| !written.is_empty()) {
+            let url = parse_redis_url(&format!("redis://host?{written}")).ok_or(INVALID)?;
+            let (name, value) = url.query_pairs().next().ok_or(INVALID)?;
             let key = name.to_ascii_lowercase().replace(['_', '-'], "");
-            let is_secret = may_be_secret || (value.contains('@') && !key.contains("pass") && !key.contains("user"));
-            let shown = if is_secret { "that may be a part of the password".into() } else { format!("{name:?}") };
-            may_be_secret |= key.contains("pass");
-            let why = match self.set_option(&name, &key, &value, is_earlier) {
-                Ok(true) => continue,
-                Err(wanted) if !is_earlier || name == "key-prefix" || self.tls.is_some() => {
-                    return Err(format!("invalid address: the option {name:?} takes {wanted}"));
-                }
-                Err(wanted) => format!("the option {name:?} takes {wanted}"),
-                Ok(false) if TUNING.split(' ').any(|known| known == key) => continue,
-                Ok(false) if self.tls.is_none() && (key.starts_with("ssl") || key.starts_with("tls")) => {
-                    format!("the option {shown} does not turn TLS on: start the address with rediss")
-                }
-                Ok(false) if key.contains("prefix") => format!("the option {shown} is unknown: use key-prefix"),
-                Ok(false) => format!("the option {shown} is unknown: remove it, or percent-encode the password"),
-            };
-            if !is_earlier {
-                return Err(format!("invalid address: {why}"));
+            let is_password = key.contains("pass");
+            let ends_login = value.contains('@') && !is_password && !key.contains("user");
+            let is_secret = may_be_secret || ends_login;
+            may_be_secret |= is_password;
+            let has_effect = self
+                .set_option(&name, &key, &value, is_single)
+                .map_err(|wanted| format!("invalid address: the option {name:?} takes {wanted}"))?;
+            correction.take_if(|_| ends_login || (is_secret && !has_effect));
+            if has_effect {
+                correction.iter_mut().for_each(|correction| correction.keep(written, is_password));
+                continue;
             }
-            self.warnings.push(format!("a part of a Redis address is ignored: {why}"));
+            let Some(correction) = &mut correction else {
+                return Err(match first_fault {
+                    Some(fault) => format!("invalid address: {fault}: correct or remove it"),
+                    None if is_secret => "invalid address: an option that may be a part of the password would have no \
+                                          effect: remove it, or percent-encode the password"
+                        .into(),
+                    None => format!("invalid address: the option {name:?} would have no effect: correct or remove it"),
+                });
+            };
+            let fault = match &*key {
+                _ if self.tls.is_none() && !is_unix && is_tls_option(&key) => {
+                    correction.use_tls();
+                    if !["ssl", "tls"].contains(&&*key) && set_tls_option(&mut verified_tls(), &key, &value) == Ok(true)
+                    {
+                        correction.keep(written, is_password);
+                    }
+                    "does not turn TLS on"
+                }
+                "db" | "database" => {
+                    correction.use_database(value.parse().map_err(|_| INVALID)?, is_unix);
+                    "does not choose the database of this form of address"
+                }
+                _ if key.contains("prefix") => {
+                    correction.use_prefix(written);
+                    "is not key-prefix"
+                }
+                _ => "is unknown, or would have no effect",
+            };
+            first_fault.get_or_insert(format!("the option {name:?} {fault}"));
+        }
+        if let Some(fault) = first_fault {
+            let advice = correction.map_or("correct or remove it".into(), |correction| correction.advice());
+            return Err(format!("invalid address: {fault}: {advice}"));
         }
         match self.tls.as_ref().and_then(|tls| tls.identity.as_ref()) {
             Some((certificate, _)) if certificate.as_os_str().is_empty() => {
@@ -223,10 +254,10 @@ impl Address {
         }
     }
 
-    /// Applies one option of the address, and returns false if this parser has no option of that name. `key` is the
+    /// Applies one option of the address, and returns false if it would have no effect. `key` is the
     /// option's `name` in lower case and without separators. If the value is invalid, the error describes the valid
     /// values.
-    fn set_option(&mut self, name: &str, key: &str, value: &str, is_earlier: bool) -> Result<bool, &'static str> {
+    fn set_option(&mut self, name: &str, key: &str, value: &str, is_single: bool) -> Result<bool, &'static str> {
         let is_unix = matches!(self.hosts[0], Endpoint::Unix(_));
         match (key, &mut self.service) {
             _ if name == "key-prefix" && (value.is_empty() || value.contains(['{', '}'])) => {
@@ -235,18 +266,19 @@ impl Address {
             _ if name == "key-prefix" => self.prefix = Some(value.into()),
             _ if is_unix && ["db", "user", "pass"].contains(&name) => {}
             // Other Redis clients take a pool size of 0 or below for "no limit", so this parser does the same.
-            ("poolsize" | "maxconnections", _) => self.pool_size = value.parse().ok().filter(|size| *size > 0),
+            ("poolsize" | "maxconnections", _) => {
+                let size: i64 = value.parse().map_err(|_| "a number")?;
+                self.pool_size = usize::try_from(size).ok().filter(|size| *size > 0);
+            }
             ("replicaappendfsync", _) if value == "always" => self.replicas_sync = true,
             ("replicaappendfsync", _) => return Err("only always"),
-            ("db" | "database", _) if !is_earlier => self.database = value.parse().map_err(|_| "a number")?,
-            // From here on the address is one that earlier releases accepted, and they ignored the option `db`. Old and
-            // new programs must choose the same database, so the option is still ignored. Few old programs could use a
-            // TLS address, so there an option that contradicts the path is an error instead of a silent surprise.
-            ("db" | "database", _) if self.tls.is_some() && value.parse() != Ok(self.database) => {
-                return Err("only the number in the path: write rediss://HOST/DB");
-            }
-            ("username" | "user", _) if !is_earlier => self.login.user = Some(value.into()),
-            ("password" | "pass", _) if !is_earlier => self.login.password = Some(value.into()),
+            ("db" | "database", _) if !is_single => self.database = value.parse().map_err(|_| "a number")?,
+            // A database that was created with such an address has its rows under the number in the path. Following the
+            // option would open another, empty database.
+            ("db" | "database", _) => return Ok(value.parse::<i64>().map_err(|_| "a number")? == self.database),
+            ("username" | "user", _) => self.login.user = Some(value.into()),
+            ("password" | "pass", _) => self.login.password = Some(value.into()),
+            ("ssl" | "tls", _) if self.tls.is_none() => return Ok(flag(value) == Ok(false)),
             ("addr" | "node", _) if !is_unix => {
                 let info = format!("redis://{}", self.with_port(value)).parse().map_err(|_| "HOST:PORT")?;
                 self.hosts.extend(Endpoint::of(&info));
@@ -262,15 +294,27 @@ impl Address {
     }
 }
 
-fn set_tls_option(tls: &mut Tls, key: &str, value: &str) -> Result<bool, &'static str> {
-    let word = value.to_ascii_lowercase();
-    let flag = || match &*word {
+fn verified_tls() -> Tls {
+    Tls { verify: Verify::Host, roots: None, revocations: None, identity: None }
+}
+
+/// Whether an option shows that the operator expects TLS.
+fn is_tls_option(key: &str) -> bool {
+    key.contains("ssl") || key.contains("tls") || set_tls_option(&mut verified_tls(), key, "") != Ok(false)
+}
+
+fn flag(value: &str) -> Result<bool, &'static str> {
+    match &*value.to_ascii_lowercase() {
         "true" | "yes" | "1" | "" => Ok(true),
         "false" | "no" | "0" => Ok(false),
         _ => Err("true or false"),
-    };
+    }
+}
+
+fn set_tls_option(tls: &mut Tls, key: &str, value: &str) -> Result<bool, &'static str> {
+    let word = value.to_ascii_lowercase();
     match key.strip_prefix("ssl").or(key.strip_prefix("tls")).unwrap_or(key) {
-        "" if flag()? => {}
+        "" if flag(value)? => {}
         "" => return Err("only true, because the scheme asks for TLS"),
         "cacerts" | "cacert" | "cacertfile" | "cafile" | "rootcert" => tls.roots = Some(value.into()),
         "certfile" | "cert" => {
@@ -289,8 +333,10 @@ fn set_tls_option(tls: &mut Tls, key: &str, value: &str) -> Result<bool, &'stati
             "required" | "optional" | "full" | "true" | "1" | "2" => {}
             _ => return Err("required or none"),
         },
-        "checkhostname" if !flag()? && matches!(tls.verify, Verify::Host) => tls.verify = Verify::Authority,
-        "insecure" | "skipverify" | "insecureskipverify" if !word.is_empty() && flag()? => tls.verify = Verify::Nothing,
+        "checkhostname" if !flag(value)? && matches!(tls.verify, Verify::Host) => tls.verify = Verify::Authority,
+        "insecure" | "skipverify" | "insecureskipverify" if !word.is_empty() && flag(value)? => {
+            tls.verify = Verify::Nothing
+        }
         "checkhostname" | "insecure" | "skipverify" | "insecureskipverify" => {}
         _ => return Ok(false),
     }
@@ -342,7 +388,7 @@ mod tests {
     use crate::logins::HasLogin;
 
     fn summary(text: &str) -> String {
-        let Address { hosts, login, database, prefix, tls, service, warnings, .. } = Address::parse(text).unwrap();
+        let Address { hosts, login, database, prefix, tls, service, .. } = Address::parse(text).unwrap();
         let show = |Login { user, password }| format!("{}:{}", user.unwrap_or_default(), password.unwrap_or_default());
         let hosts: Vec<_> = hosts.iter().map(Endpoint::to_string).collect();
         let mut parts = vec![format!("{}@{}/{database}", show(login), hosts.join(","))];
@@ -352,22 +398,22 @@ mod tests {
             parts.push(format!("{verify:?}"));
             parts.extend(files.map(|file| file.display().to_string()));
         }
-        parts.into_iter().chain(prefix).chain(warnings.iter().map(|_| "warns".into())).collect::<Vec<_>>().join(" ")
+        parts.into_iter().chain(prefix).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn addresses_of_providers_and_frameworks_are_understood() {
         for (address, expected) in [
-            ("valkey://a?key-prefix=shop:&protocol=3", ":@a:6379/0 shop:"),
+            ("valkey://a?key-prefix=shop:", ":@a:6379/0 shop:"),
             ("redis+unix:///run/r?db=2&user=u&pass=p", "u:p@/run/r/2"),
-            ("redis://a/1?db=2&ssl=true&prefix=p", ":@a:6379/1 warns warns warns"),
+            ("redis://a/1?db=1&ssl=false&username=u&password=p", "u:p@a:6379/1"),
             ("redis://u:p%40,@a:1,[::1],b:3?addr=c:4", "u:p@,@a:1,::1:6379,b:3,c:4/0"),
             ("redis://p%3A@a/1", "default:p:@a:6379/1"),
             ("redis+sentinel://p@a,b/m", "default:p@a:26379,b:26379/0 m :"),
             ("redis://u:@a", "u:@a:6379/0"),
             ("redis://u@a,b?password=p", "u:p@a:6379,b:6379/0"),
             ("redis://a,b", ":@a:6379,b:6379/0"),
-            ("rediss://default:p@a:6380?ssl_cert_reqs=CERT_REQUIRED&socket_timeout=5", "default:p@a:6380/0 Host"),
+            ("rediss://default:p@a:6380?ssl_cert_reqs=CERT_REQUIRED", "default:p@a:6380/0 Host"),
             ("'rediss://a?skip_verify='", ":@a:6379/0 Host"),
             ("sentinel://a/2;sentinel://b?master_name=m", ":@a:26379,b:26379/2 m :"),
             ("valkeys://a/3#insecure", ":@a:6379/3 Nothing"),
@@ -381,6 +427,27 @@ mod tests {
             ("sentinel://:p@a:1/2;sentinel://:p@b:1/2?master_name=m", ":p@a:1,b:1/2 m :"),
         ] {
             assert_eq!(summary(address), expected, "{address}");
+        }
+    }
+
+    #[test]
+    fn option_without_effect_is_refused_with_the_address_to_use() {
+        for (address, to_use) in [
+            ("redis://u:hunter2@a:1/2?db=3", &["redis://u:PASSWORD@a:1/3", "redis://u:PASSWORD@a:1/2"][..]),
+            ("redis://hunter2@a?ssl=true", &["rediss://PASSWORD@a"]),
+            ("valkey://a?ssl_ca_certs=c&timeout=1&pass=hunter2", &["rediss://a?ssl_ca_certs=c&pass=PASSWORD"]),
+            ("redis://a?key_prefix=x:&pool_size=3", &["redis://a?key-prefix=x:&pool_size=3", "redis://a?pool_size=3"]),
+            ("redis+unix:///r@1?database=2", &["redis+unix:///r@1?db=2", "redis+unix:///r@1"]),
+            ("rediss://:hunter2@a?protocol=3#insecure", &["rediss://:PASSWORD@a#insecure"]),
+            (
+                "sentinel://:hunter2@a;sentinel://:hunter2@b?master_name=m&tls",
+                &["rediss+sentinel://:PASSWORD@a;rediss+sentinel://:PASSWORD@b?master_name=m"],
+            ),
+        ] {
+            let error = Address::parse(address).err().expect(address);
+            let shown = error.split(' ').filter(|word| word.contains("://")).map(|word| word.trim_end_matches('.'));
+            assert_eq!(Vec::from_iter(shown), to_use, "{error}");
+            to_use.iter().for_each(|address| drop(summary(address)));
         }
     }
 
@@ -402,7 +469,11 @@ mod tests {
     fn errors_name_the_option_and_never_a_password() {
         for (address, expected) in [
             ("rediss://a?ssl_ca_crets=x", "\"ssl_ca_crets\" is unknown"),
-            ("rediss://a?keyPrefix=x", "use key-prefix"),
+            ("redis://a?pool_size=many", "takes a number"),
+            ("redis://a#insecure", "only with TLS"),
+            ("redis+unix://u:hunter2@localhost/r", "user=USER"),
+            ("redis://u:1?hunter2=x#y@a", "a part of the password"),
+            ("redis://a?ssl&password=a&hunter2", "does not turn TLS on"),
             ("rediss://a?ssl_cert_reqs=hunter2", "takes required or none"),
             ("rediss://a?ssl=false", "only true"),
             ("rediss://a?ssl_keyfile=k", "add ssl_certfile"),

@@ -113,9 +113,6 @@ pub fn plain_keys<E>(
 ) -> Result<Result<(), E>, StoreError> {
     let refused = |source| StoreError::Refused { action: "connect", source };
     let address = Address::parse(address).map_err(|why| refused(why.into()))?;
-    for warning in &address.warnings {
-        tracing::warn!("{warning}");
-    }
     let servers = Servers::connect(address, Durability::Process).map_err(refused)?;
     let mut stores = Stores { servers: &servers, known: HashMap::new() };
     for mut session in servers.take_sessions().map_err(|failure| refused(failure.source))? {

@@ -13,7 +13,6 @@ use seriatim_kv::{RedisStore, Store, StoreError};
 use super::{assert_refused, connect, put, read};
 use crate::shared::partitions::{self, create, entry, header, header_of, pointers, removal, step};
 use crate::support::redis::RedisServer;
-use crate::support::warnings_of;
 
 crate::on_any_redis!(logged_store_without_config_is_proved_by_waitaof);
 
@@ -64,13 +63,13 @@ fn prefixes_share_a_server_and_touch_no_other_key() {
 }
 
 #[test]
-fn earlier_address_with_unknown_option_warns_and_works() {
+fn refusal_of_an_option_names_the_address_of_the_rows() {
     let server = RedisServer::start();
     put(&server.store(), 1).unwrap();
     let address = format!("valkey://127.0.0.1:{}?prefix=app", server.listen());
-    let warnings = warnings_of(|| assert_eq!(read(&RedisStore::connect(&address, Process).unwrap()).unwrap(), [1]));
-    assert!(warnings.contains("\"prefix\" is unknown: use key-prefix"), "{warnings}");
-    connect(&address, Process).unwrap();
+    let refusal = seriatim_core::text::with_causes(&connect(&address, Process).unwrap_err());
+    let (_, reached) = refusal.split_once("its rows are at ").expect(&refusal);
+    assert_eq!(read(&RedisStore::connect(reached, Process).unwrap()).unwrap(), [1]);
 }
 
 fn logged_store_without_config_is_proved_by_waitaof() {

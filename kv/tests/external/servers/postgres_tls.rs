@@ -13,7 +13,6 @@ use seriatim_kv::{PostgresStore, StoreError};
 use super::{assert_refused, connect, put, read};
 use crate::shared::partitions::{create, entry, pointers};
 use crate::support::postgres::Server;
-use crate::support::warnings_of;
 
 const RULES: &str = "host all either all trust\nhostssl all secure all trust\nhostnossl all plain all trust
 hostssl all scram all scram-sha-256\nhostssl all tester all cert";
@@ -98,8 +97,8 @@ fn each_sslmode_means_what_it_does_in_libpq() {
     ] {
         assert_eq!(it.has_tls(role, options), has_tls, "{role} {options}");
     }
-    let warnings = warnings_of(|| assert!(!it.has_tls("either", "sslmode=prefer&sslrootcert=~/other-ca.pem")));
-    assert!(warnings.contains("not encrypted") && warnings.contains("unknown issuer"), "{warnings}");
+    it.refuses("either", "sslmode=prefer&sslrootcert=~/other-ca.pem", "unknown issuer");
+    it.refuses("either", "sslmode=require&sslcrl=~/missing.crl", "have no CA file");
     it.refuses("secure", "sslmode=disable", "no encryption");
     it.refuses("plain", "sslmode=require", "SSL encryption");
     it.refuses("scram", "password=wrong", "password authentication failed");
@@ -114,6 +113,23 @@ fn each_sslmode_means_what_it_does_in_libpq() {
     assert!(!it.has_tls("either", ""));
     it.refuses("either", "sslmode=require", "the server has no TLS");
     connect(&format!("{}?sslmode=verify-full", it.server.address("either")), Process).unwrap();
+}
+
+/// A connection to 0.0.0.0 reaches this machine, but does not count as one over loopback.
+#[test]
+fn remote_host_gets_no_login_without_verified_tls() {
+    let it = Harness::start();
+    let remote =
+        |role: &str, options: &str| connect(&it.address(role, options).replace("127.0.0.1", "0.0.0.0"), Process);
+    for options in ["", "sslmode=allow", "sslmode=prefer&sslrootcert=~/other-ca.pem"] {
+        assert_refused(remote("either", options), "TLS");
+    }
+    assert_refused(remote("plain", "sslrootcert=~/ca.pem"), "SSL encryption");
+    for options in ["sslrootcert=~/ca.pem", "sslmode=no-verify", "sslmode=disable"] {
+        remote("either", options).unwrap();
+    }
+    it.server.set("ssl", "off");
+    assert_refused(remote("either", "sslrootcert=~/ca.pem"), "the server has no TLS");
 }
 
 #[test]
@@ -171,8 +187,7 @@ fn certificates_that_libpq_accepts_are_accepted() {
     it.server.set("ssl_ecdh_curve", "secp256k1");
     it.present("server", "server.key");
     it.server.set("ssl_max_protocol_version", "TLSv1.3");
-    let warnings = warnings_of(|| assert!(!it.has_tls("either", "")));
-    assert!(warnings.contains("not encrypted"), "{warnings}");
+    it.refuses("either", "", "sslmode=disable");
 }
 
 #[test]

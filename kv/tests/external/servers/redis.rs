@@ -102,7 +102,7 @@ fn managed_server_works_without_admin_commands() {
 #[test]
 fn documented_permissions_are_enough() {
     let server = RedisServer::as_documented();
-    let address = format!("redis://app:p%40ss@127.0.0.1:{}/3?protocol=resp3", server.listen());
+    let address = format!("redis://app:p%40ss@127.0.0.1:{}/3", server.listen());
     let store = RedisStore::connect(&address, Process).unwrap();
     put(&store, 1).and(remove(&store, 1)).unwrap();
     server.run("ACL SETUSER app -eval -exists");

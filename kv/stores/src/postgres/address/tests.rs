@@ -30,15 +30,15 @@ fn addresses_of_providers_and_frameworks_are_understood() {
             u p /cloudsql/project:region:instance:5432 d Prefer Default [] 16
         postgresql+pg8000://u:p@/d?unix_sock=/cloudsql/a:b:c/.s.PGSQL.5433
             u p /cloudsql/a:b:c:5433 d Prefer Default [] 16
-        postgresql://u:p@localhost/d?host=/cloudsql/a:b:c&schema=Shop&connection_limit=3&pool_timeout=0
+        postgresql://u:p@localhost/d?host=/cloudsql/a:b:c&schema=Shop&connection_limit=3
             u p /cloudsql/a:b:c:5432 d Prefer Default ["Shop"] 3
         'postgresql://u:p@ep-1-pooler.aws.neon.tech/d?sslmode=require&channel_binding=require&options=endpoint%3Dep-1'
             u p ep-1-pooler.aws.neon.tech:5432 d Require Default [] 16
-        "postgres://postgres.ref:p@aws-0.pooler.supabase.com:6543/postgres?sslmode=require&pgbouncer=true&supa=base-pooler.x"
+        "postgres://postgres.ref:p@aws-0.pooler.supabase.com:6543/postgres?sslmode=require&pgbouncer=true"
             postgres.ref p aws-0.pooler.supabase.com:6543 postgres Require Default [] 16
         postgres://u@srv:p@ss@srv.postgres.database.azure.com/d?ssl=true
-            u@srv p@ss srv.postgres.database.azure.com:5432 d Require Default [] 16
-        jdbc:postgresql://h:25060/d?user=u@srv&password=a+b%2B&ssl=true&currentSchema=One,"Two"&ApplicationName=x&tcpKeepAlive=true
+            u@srv p@ss srv.postgres.database.azure.com:5432 d VerifyFull Default [] 16
+        jdbc:postgresql://h:25060/d?user=u@srv&password=a+b%2B&ssl=true&currentSchema=One,"Two"&ApplicationName=x
             u@srv a b+ h:25060 d VerifyFull Default ["one", "Two"] 16
         jdbc:postgresql://h/d?ssl&sslfactory=org.postgresql.ssl.NonValidatingFactory
             - - h:5432 d Require Unused [] 16
@@ -46,7 +46,7 @@ fn addresses_of_providers_and_frameworks_are_understood() {
             - - h:5432 d VerifyFull Default [] 16
         jdbc:postgresql:d
             - - localhost:5432 d Prefer Default [] 16
-        postgresql+asyncpg://u:a+b@h/d?ssl=verify-ca&prepared_statement_cache_size=0
+        postgresql+asyncpg://u:a+b@h/d?ssl=verify-ca
             u a+b h:5432 d VerifyCa Default [] 16
         postgresql+psycopg://u@/d?host=a:1&host=b:2
             u - a:1,b:2 d Prefer Default [] 16
@@ -54,9 +54,9 @@ fn addresses_of_providers_and_frameworks_are_understood() {
             u p ::1:6432 d Require Unused [] 16
         postgres://h/d?sslaccept=strict&sslcert=ca.pem&connection_limit=1
             - - h:5432 d VerifyFull File("ca.pem") [] 2
-        postgres://h/d?pool_max_conns=10&pool_max_conn_lifetime=1h30m&sslrootcert=system&search_path=app
+        postgres://h/d?pool_max_conns=10&sslrootcert=system&search_path=app
             - - h:5432 d VerifyFull System ["app"] 10
-        host = a,b port=1,2 dbname=d user=u password='a \' b' sslmode=allow TimeZone=Asia/Shanghai sslrootcert=''
+        host = a,b port=1,2 dbname=d user=u password='a \' b' sslmode=allow sslrootcert=''
             u a ' b a:1,b:2 d Allow Default [] 16"#;
     let lines: Vec<_> = cases.trim().lines().collect();
     for case in lines.chunks(2) {
@@ -71,8 +71,8 @@ fn earlier_addresses_keep_their_meaning() {
     for text in [
         "postgres://u:p%2F%ff@h",
         "postgresql://u:p/a?s:s#@a:1,[::1],b:/d%20b?application_name=x@y&options=-c%20a%3Db+c",
-        "postgres://u:@%2Ftmp%2Fa@b:7/d?connect_timeout=-1&keepalives=0&tcp_user_timeout=1",
-        "postgres://a:1/d?host=/x,y&port=2&dbname=e&user=u&target_session_attrs=read-only",
+        "postgres://u:@%2Ftmp%2Fa@b:7/d?connect_timeout=-1&keepalives=0",
+        "postgres://a:1/d?host=/x,y&port=2&dbname=e&user=u&target_session_attrs=read-write",
         "postgres://localhost/d?host=/x",
         "postgres://:7/d?host=/x",
         "postgres:///?hostaddr=10.0.0.1,10.0.0.2&load_balance_hosts=random&keepalives_idle=3",
@@ -111,6 +111,13 @@ fn errors_name_the_option_but_never_a_password() {
         ("postgres://h/d?connection_limit=-1", "`connection_limit` must be a whole number"),
         ("postgres://h/d?sslmode=", "`sslmode` is empty"),
         ("host=h channel_binding=''", "`channel_binding` is empty"),
+        ("postgres://h/d?sslmode=disable&ssl=true", "another permits plain text"),
+        ("postgres://h/d?sslmode=prefer&requiressl=1", "another permits plain text"),
+        ("postgres://h/d?schema=a&search_path=b", "no effect beside `schema`"),
+        ("postgres://h/d?target_session_attrs=standby", "must be one of"),
+        ("postgres://u:a@b/hunter2@h/d?colour=red", "or remove it"),
+        ("postgres://u:hunter2/d?colour=red", "or remove it"),
+        ("host=h user=u;password=hunter2 colour=red", "or remove it"),
         ("postgres://h/d?passfile=x", "`passfile` is not supported"),
         ("postgres://h/d?gssencmode=require", "`gssencmode` must be one of"),
         ("postgres://h/d?sslnegotiation=direct", "cannot do without TLS"),
@@ -138,13 +145,33 @@ fn user_that_names_the_database_is_not_rotated() {
 }
 
 #[test]
-fn options_without_an_effect_are_documented() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/addresses.md")).unwrap();
-    let table = page.split_once("have no effect:").unwrap().1.split("\n#").next().unwrap();
-    let mut listed: Vec<_> = table.split('`').skip(1).step_by(2).filter_map(known).collect();
-    let mut ignored: Vec<_> = IGNORED.split_whitespace().collect();
-    listed.sort();
-    listed.dedup();
-    ignored.sort();
-    assert_eq!(listed, ignored);
+fn option_without_effect_is_refused_with_the_address_to_use() {
+    for (text, to_use) in [
+        ("postgres://u:hunter2@h/d?statement_timeout=5&schema=a%20b", "postgres://u:PASSWORD@h/d?schema=a%20b"),
+        ("postgresql+asyncpg://u@h:1?pool_timeout=0&supa=x", "postgresql+asyncpg://u@h:1"),
+        ("jdbc:postgresql://h/d?tcpKeepAlive=true&password=hunter2&ssl", "jdbc:postgresql://h/d?password=PASSWORD&ssl"),
+        ("host = h password='hunter2 x' TimeZone=UTC user='a b'", "host = h password=PASSWORD user='a b'"),
+    ] {
+        let error = Address::parse(text).err().expect(text).source.to_string();
+        assert_eq!(error.split_once("or use ").map(|(_, address)| address), Some(to_use), "{error}");
+        assert_eq!(parse(to_use).servers[0].host, Host::Tcp("h".into()));
+    }
+}
+
+#[test]
+fn remote_host_needs_verified_tls_unless_told_otherwise() {
+    for (options, local, remote) in [
+        ("", Mode::Prefer, Mode::VerifyFull),
+        ("sslmode=allow", Mode::Allow, Mode::VerifyFull),
+        ("sslmode=prefer&sslrootcert=ca.pem", Mode::Prefer, Mode::VerifyFull),
+        ("sslaccept=accept_invalid_certs", Mode::Prefer, Mode::Require),
+        ("sslmode=require", Mode::Require, Mode::Require),
+        ("sslmode=disable", Mode::Disable, Mode::Disable),
+    ] {
+        let ssl = parse(&format!("postgres://h/d?{options}")).ssl;
+        let towards = |ip: &str| ssl.towards(ip.parse().ok()).mode;
+        assert_eq!(["127.0.0.2", "::1", "::ffff:127.0.0.1"].map(towards), [local; 3], "{options}");
+        assert_eq!(["192.0.2.1", "2001:db8::1"].map(towards), [remote; 2], "{options}");
+        assert_eq!(ssl.towards(None).mode, Mode::Disable);
+    }
 }
