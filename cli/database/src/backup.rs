@@ -11,7 +11,7 @@
 //! | `backup/writer.rs`, `backup/copy_files.rs` | making a step, and merging small files; the files of a copy |
 //! | `backup/retention.rs`, `backup/pauses.rs` | when a new copy is due, and what is pruned; how far the clock is trusted |
 //! | `backup/sweep.rs` | noticing missing files, and removing unneeded ones |
-//! | `backup/ownership.rs` | which database may write a backup |
+//! | `backup/ownership.rs`, `backup/claim.rs` | which database may write a backup; which of its processes does |
 //! | `backup/appender.rs`, `backup/copying.rs` | appending the feed's entries; taking a copy meanwhile |
 //! | `backup/settings.rs`, `backup/requests.rs` | how a backup is kept; what a command asks of another writer |
 //! | `backup/update.rs`, `backup/report.rs` | bringing a backup up to date once, and the dry run; the command's output |
@@ -24,6 +24,7 @@ mod appender;
 pub(crate) mod background;
 mod blocks;
 pub mod catalog;
+mod claim;
 mod copy_files;
 pub mod copying;
 pub mod follow;
@@ -56,5 +57,5 @@ pub use self::moment::Moment;
 pub use self::reader::{Backup, Source};
 pub use self::saved_feed::SavedFeed;
 pub use self::update::bring_up_to_date;
-pub use self::writer::check_location;
+pub use self::writer::{check_location, check_outside_data};
 pub use crate::files::Damaged;

@@ -102,6 +102,20 @@ pub fn once_created(path: &Path) -> PathBuf {
     resolved
 }
 
+/// As [`once_created`], but absolute and without symbolic links.
+pub fn resolved(path: &Path) -> PathBuf {
+    let path = once_created(path);
+    let from_existing = |start: &Path| Some(start.canonicalize().ok()?.join(path.strip_prefix(start).ok()?));
+    path.ancestors().find_map(from_existing).unwrap_or(path.clone())
+}
+
+/// The data directory in which a path lies, if there is one.
+pub fn data_directory_around(path: &Path) -> Option<PathBuf> {
+    // An archive has an identity too, but only the start of a sequencer writes `origin`.
+    let is_log = |log: PathBuf| log.join(FileName::Identity.to_string()).is_file() && log.join("origin").is_file();
+    resolved(path).ancestors().skip(1).filter(|above| is_log(log_in(above))).last().map(Path::to_owned)
+}
+
 /// Whether `tables restore` has begun to fill a directory, and has not put the sequencer's identity file into place.
 pub fn has_unfinished_restore(directory: &Path) -> bool {
     let has = |file: &str| directory.join(file).exists() || directory.join(EMBEDDED_LOG).join(file).exists();

@@ -20,7 +20,7 @@ use seriatim_database::backup::follow::Follower;
 use seriatim_database::backup::report::Report;
 use seriatim_database::backup::retention::Age;
 use seriatim_database::backup::settings::{LAG_DEFAULT, Settings};
-use seriatim_database::backup::{Backup, Location, check_location, update};
+use seriatim_database::backup::{Backup, Location, check_location, check_outside_data, update};
 use seriatim_kv::Db;
 
 use super::holder::DeadlineArgs;
@@ -111,6 +111,7 @@ impl BackupArgs {
 pub fn run(args: &BackupArgs) -> Outcome {
     let BackupArgs { to, stores, common, .. } = args;
     if let Some(to) = args.directory_for_image() {
+        check_outside_data(&args.to)?;
         if args.dry_run {
             return Err("the older kind of backup has no dry run: leave out --dry-run, or add --keep 7d".into());
         }

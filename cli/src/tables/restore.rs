@@ -145,7 +145,8 @@ fn restore(args: &RestoreArgs) -> Outcome {
         replaces: args.replace && original.served_id.is_some(),
         written: target.is_some(),
     };
-    args.output.finish(&report, |report, out| report.write(args, out))
+    args.output.print(&report, |report, out| report.write(args, out))?;
+    Ok(if report.lost_holders.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
 impl Report {
@@ -166,7 +167,8 @@ impl Report {
             )?;
         }
         let Some(to) = args.to.as_deref().filter(|_| self.written) else {
-            return writeln!(out, "no damage found; nothing was written");
+            let verdict = if self.lost_holders.is_empty() { "no damage found" } else { "the rows are intact" };
+            return writeln!(out, "{verdict}; nothing was written");
         };
         let standing = match (args.replace, self.replaces) {
             (_, true) => "it replaces the original, which must not run again: running clients and the backup go on",

@@ -67,14 +67,16 @@ fn command_copies_once_and_then_appends() {
     assert!(follower.wait().unwrap().success());
 
     run(home, "backups backup --verify").prints(0, "all checksums are right");
-    let copy = home.join("backup/copy-00000001");
+    let name = run(home, "backups backup -o json").ok()["copies"][0]["file"].as_str().unwrap().to_owned();
+    let copy = home.join("backup").join(&name);
     fs::write(&copy, vec![0; fs::read(&copy).unwrap().len()]).unwrap();
-    run(home, "backups backup --verify").prints(3, "damaged: copy-00000001");
+    run(home, "backups backup --verify").prints(3, &format!("damaged: {name}"));
     run(home, &format!("{backup} --new-copy")).prints(0, "it was asked for");
     assert_has(home, "end", "fourth");
 
     run(home, &format!("{backup} --keep 7")).fails(2, "such as 7d");
     run(home, &format!("backup --to data --addr {}", served.address)).fails(1, "is not empty");
+    run(home, &format!("backup --to data/backup --addr {}", served.address)).fails(1, "inside the data directory");
     run(home, "backups data").fails(1, "has no backup.json");
 }
 
@@ -85,6 +87,7 @@ fn server_keeps_its_backup_through_restores() {
     fs::write(home.join("other"), "").unwrap();
     run(home, "serve --data data --backup-to . --listen 127.0.0.1:0").fails(1, "backup-to: . is not empty");
     run(home, "serve --data data --backup-to other --listen 127.0.0.1:0").fails(1, "other is a file");
+    run(home, "serve --data data --backup-to data/backup --listen 127.0.0.1:0").fails(1, "inside the data directory");
     let served = serve(home, "--data data --backup-to backup");
     wait_until("the first copy is there", || !ranges(home).is_empty());
     put(&served, "first");

@@ -16,12 +16,12 @@ use seriatim_kv::Db;
 use seriatim_kv::backup::{Tap, database_id};
 use seriatim_kv::logged::Pieces;
 
-use super::catalog::{Cause, Stretch};
+use super::catalog::{Blocks, Cause, Stretch};
 use super::head::Head;
 use super::health::Health;
 use super::holders::Holders;
-use super::location::Location;
-use super::names::FileName;
+use super::location::{Location, LocationError};
+use super::names::{FileName, StepId};
 use super::ownership;
 use super::retention::{self, Reason};
 use super::settings::Settings;
@@ -49,8 +49,10 @@ pub struct Claimant {
     pub id: u64,
     /// Whether the process keeps the backup up to date until it is stopped.
     pub stays: bool,
-    /// If the backup's last step has this number, its writer counts as dead.
-    pub displaces: Option<u64>,
+    /// If this is the backup's last step, its writer counts as dead, and so does the writer of a later claim.
+    pub displaces: Option<StepId>,
+    /// Whether another writer has displaced the process. In a directory, that shows a lock that keeps nobody out.
+    pub was_displaced: bool,
     pub health: Arc<Health>,
 }
 
@@ -133,7 +135,8 @@ pub fn next_after(tap: &Tap, position: FeedPosition, skip: u32) -> Result<Next, 
 
 impl Claimant {
     pub fn new(settings: &Settings, stays: bool) -> Claimant {
-        Claimant { id: fastrand::u64(..), stays, displaces: None, health: Arc::new(Health::new(settings.lag_max)) }
+        let health = Arc::new(Health::new(settings.lag_max));
+        Claimant { id: fastrand::u64(..), stays, displaces: None, was_displaced: false, health }
     }
 
     /// Whether a bucket's writer has to be left alone. A database that takes the backup over does not wait for the
@@ -141,7 +144,11 @@ impl Claimant {
     fn yields_to(&self, head: &Head, database: u64, end: FeedPosition) -> bool {
         let is_of_same_feed = |last: &Stretch| last.origin.database == database && last.timeline == end.timeline.0;
         let is_first_copy = head.catalog.restorable().next().is_none();
-        head.writer.is_some_and(|writer| writer != self.id)
+        let has_other_writer = match head.later_claim {
+            Some(term) => !term.is_of(self.id),
+            None => head.writer.is_some_and(|writer| writer != self.id),
+        };
+        has_other_writer
             && self.displaces != Some(head.step)
             && (is_first_copy || head.catalog.stretches.last().is_some_and(is_of_same_feed))
     }
@@ -156,14 +163,16 @@ impl Appender {
         if let Some(head) = &head {
             ownership::check(&tap, database, (location, &head.catalog), settings.takes_over)?;
         }
-        if location.is_bucket() && head.as_ref().is_some_and(|head| claimant.yields_to(head, database, end)) {
+        let lacks_lock = location.is_bucket() || claimant.was_displaced;
+        if lacks_lock && head.as_ref().is_some_and(|head| claimant.yields_to(head, database, end)) {
             return Ok(Opened::Locked(head.map(Box::new)));
         }
-        let (checked_step, unreadable) = head.as_ref().map_or((0, vec![]), |head| (head.step, head.unreadable.clone()));
-        let Some(writer) = Writer::open(location, head)? else {
+        let checked_step = head.as_ref().map(|head| head.step);
+        let unreadable = head.map(|head| head.unreadable).unwrap_or_default();
+        let Some(writer) = Writer::open(location, checked_step, Some(Tap::new(db, database)), claimant.id)? else {
             return Ok(Opened::Locked(Head::load(location)?.map(Box::new)));
         };
-        if writer.step() != checked_step {
+        if Some(writer.step()) != checked_step {
             ownership::check(&tap, database, (location, &writer.catalog), settings.takes_over)?;
         }
         let mut appender = Appender {
@@ -188,12 +197,9 @@ impl Appender {
         if !(claimant.stays && location.is_bucket()) {
             appender.check_files()?;
         }
-        if !location.is_bucket() {
-            // The remains of a killed writer may have filled the disk. In a bucket, their writer may be alive until
-            // this one has made a step.
-            // A file that cannot be removed is reported later, and must not keep the entries from being appended.
-            let _ = appender.sweeper.remove(&appender.writer, || true);
-        }
+        // The remains of a killed writer may have filled the disk. A file that cannot be removed is reported later, and
+        // must not keep the entries from being appended.
+        let _ = appender.sweeper.remove(&appender.writer, || true);
         Ok(Opened::Own(Box::new(appender)))
     }
 
@@ -315,6 +321,8 @@ impl Appender {
         let mut pointer = if is_lead_due { self.tap.new_pointer() } else { None };
         let now_ms = self.read_clock()?;
         if self.must_end.is_some() {
+            // The new copy may need the space.
+            self.prune(now_ms)?;
             return Ok(self.must_end);
         }
         if !is_lead_due && self.lead_measured_at.is_none() {
@@ -471,9 +479,18 @@ impl Appender {
         }
         self.writer.end_file_as_it_is();
         let pruned = retention::prune(&mut self.writer.catalog, oldest_ms);
-        self.writer.save()?;
+        match self.writer.save() {
+            // The new catalog needs space, which only the expired files can give. If the writer dies in between, the
+            // catalog lists missing files of expired moments, until the next writer prunes them again.
+            Err(error) if LocationError::is_lack_of_space(&*error) => {
+                self.sweeper.discard(pruned.iter().flat_map(Blocks::files));
+                self.sweeper.remove(&self.writer, || true)?;
+                self.writer.save()?;
+            }
+            saved => saved?,
+        }
         self.pruned_bytes += pruned.iter().map(|blocks| blocks.bytes).sum::<u64>();
-        self.sweeper.discard(pruned.into_iter().flat_map(|blocks| blocks.files()));
+        self.sweeper.discard(pruned.iter().flat_map(Blocks::files));
         // A bucket does not fill up, and its many requests can wait until the entries are appended.
         self.sweeper.remove(&self.writer, || !self.settings.location.is_bucket())
     }

@@ -4,7 +4,7 @@
 //! stopped before the database closes.
 
 use std::error::Error;
-use std::path::{self, Path};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,7 +22,8 @@ use super::health::Health;
 use super::location::{Location, LocationError};
 use super::retention::Age;
 use super::settings::{LAG_DEFAULT, Settings};
-use super::writer::check_location;
+use super::writer::{check_location, inside_data_directory};
+use crate::directory::resolved;
 
 /// How long a start waits for the directory of a backup, before it goes on without having checked the directory.
 const CHECK_WITHIN: Duration = Duration::from_secs(2);
@@ -74,14 +75,16 @@ impl BackgroundArgs {
         self.backup_to.as_ref()
     }
 
-    /// Refuses a file, and a directory with other files. A directory that cannot be read may be on a disk that comes
-    /// back, and does not keep the server from starting. Neither does any trouble with a bucket.
+    /// Refuses a file, a directory with other files, and one inside `data`. A directory that cannot be read may be on a
+    /// disk that comes back, and does not keep the server from starting. Neither does any trouble with a bucket.
     pub fn check(&self, data: &Path) -> Result<(), Box<dyn Error>> {
-        let Some(location @ Location::Directory(directory)) = &self.backup_to else { return Ok(()) };
-        if path::absolute(directory)?.starts_with(path::absolute(data)?) {
-            tracing::warn!("backup-to is inside the data directory, and may be lost with it: choose another disk");
-        }
-        let find_mistake = |location: &Location| match check_location(location) {
+        let Some(location @ Location::Directory(_)) = &self.backup_to else { return Ok(()) };
+        // The data directory may not exist yet, and `check_location` then cannot recognise it.
+        let data = resolved(data);
+        let find_mistake = move |location: &Location| match check_location(location) {
+            _ if location.directory().is_some_and(|path| resolved(path).starts_with(&data)) => {
+                Some(inside_data_directory(location, &data))
+            }
             _ if location.directory().is_some_and(|path| path.is_file()) => {
                 Some(format!("{location} is a file: name a directory"))
             }

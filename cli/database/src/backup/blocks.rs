@@ -23,8 +23,8 @@ use seriatim_kv::{BoxError, Version};
 use super::catalog::{Blocks, Stored, decode_line};
 use super::head::Header;
 use super::holders::Holders;
-use super::location::Location;
-use super::names::FileName;
+use super::location::{Location, Names};
+use super::names::{FileName, Term};
 use crate::files;
 
 const HEADER_BYTES: usize = 12;
@@ -169,8 +169,8 @@ pub struct BlockReader {
 }
 
 impl BlockReader {
-    pub fn new(location: &Location, listed: Blocks) -> BlockReader {
-        let (location, crc32c) = (location.clone(), listed.seed);
+    pub fn new(location: &Location, listed: &Blocks) -> BlockReader {
+        let (location, crc32c, listed) = (location.clone(), listed.seed, listed.clone());
         BlockReader { location, listed, offset: 0, crc32c, file: 0, next_read: Some(0), buffer: vec![], consumed: 0 }
     }
 
@@ -213,7 +213,7 @@ impl BlockReader {
         if offset == 0 && matches!(name, FileName::Step(_)) {
             let (header, length) = decode_line::<Header>(&bytes).ok_or_else(|| self.damaged())?;
             // The chain would show these faults too, but only in a later file.
-            if header.step != name.number() || bytes.len() != READ_BYTES.min(length + header.bytes) {
+            if FileName::Step(header.id()) != name || bytes.len() != READ_BYTES.min(length + header.bytes) {
                 return Err(self.damaged());
             }
             self.consumed = length;
@@ -228,12 +228,14 @@ impl BlockReader {
 
     /// A writer may have merged the steps since the catalog was read. The merged file begins with the same blocks.
     fn go_on_in_merged_file(&mut self) -> Result<(), BoxError> {
-        let merged = Blocks { stored: Stored::Merged, ..self.listed };
-        let is_of_steps = matches!(self.listed.stored, Stored::Steps(_));
-        if !is_of_steps || self.location.read(&merged.file(0).to_string(), 0, 1)?.is_none() {
+        if !matches!(self.listed.stored, Stored::Steps(_)) {
             return Err(self.damaged());
         }
-        self.listed = merged;
+        // Any later term may have merged them. The checksums refuse the file of a term whose steps were other ones.
+        let prefix = self.listed.merged_in(Term::NONE).file(0).to_string();
+        let files = self.location.list(Names { prefix: &prefix, after: "" })?;
+        let term = files.iter().filter_map(|file| Some(FileName::parse(&file.name)?.term())).max();
+        self.listed = self.listed.merged_in(term.ok_or_else(|| self.damaged())?);
         self.file = 0;
         self.next_read = Some(self.offset + self.buffer.len() as u64);
         Ok(())

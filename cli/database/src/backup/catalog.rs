@@ -12,19 +12,19 @@ use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_wire::SequencerId;
 
 use super::holders::Holders;
-use super::names::FileName;
+use super::names::{FileName, StepId, Term};
 use super::pauses::Pauses;
 use crate::lead::Leads;
 
 /// The older format of `files.rs` has the number 1.
-pub const FORMAT: u64 = 3;
+pub const FORMAT: u64 = 4;
 
 /// The files that are known to be damaged, by name. A file of entries has its last intact entry, if that is known.
 pub type Damage = BTreeMap<String, Option<Point>>;
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub struct Catalog {
-    format: u64,
+    pub format: u64,
     /// The name under which the sequencer keeps the backup's place in the feed.
     pub holder: String,
     /// The databases from which another database has taken this backup over.
@@ -108,11 +108,14 @@ pub struct Point {
 }
 
 /// A chain of blocks, which may lie in several files.
-#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Blocks {
     /// The number in the name of the first file.
     pub number: u64,
     pub stored: Stored,
+    /// The terms of the files, each with the number from which it holds. Only steps can be of several terms.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub terms: Vec<(u64, Term)>,
     /// The random start of the chain of checksums.
     pub seed: u32,
     /// The checksum of the last block.
@@ -151,7 +154,7 @@ pub struct CopyFile {
     pub holders: Option<Holders>,
 }
 
-#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub struct EntriesFile {
     pub blocks: Blocks,
     pub first: Point,
@@ -177,9 +180,9 @@ impl Origin {
 
 impl Blocks {
     /// A chain without blocks.
-    pub fn empty(number: u64, stored: Stored) -> Blocks {
+    pub fn empty(number: u64, stored: Stored, term: Term) -> Blocks {
         let seed = fastrand::u32(..);
-        Blocks { number, stored, seed, crc32c: seed, bytes: 0, raw_bytes: 0, records: 0 }
+        Blocks { number, stored, terms: vec![(number, term)], seed, crc32c: seed, bytes: 0, raw_bytes: 0, records: 0 }
     }
 
     pub fn file_count(&self) -> u64 {
@@ -190,16 +193,23 @@ impl Blocks {
     }
 
     pub fn file(&self, index: u64) -> FileName {
+        let number = if let Stored::Steps(_) = self.stored { self.number + index } else { self.number };
+        let term = self.terms.iter().rfind(|(from, _)| *from <= number).map_or(Term::NONE, |(_, term)| *term);
         match self.stored {
-            Stored::Copy(_) => FileName::Copy { number: self.number, part: index },
-            Stored::Steps(_) => FileName::Step(self.number + index),
-            Stored::Merged => FileName::Merged(self.number),
-            Stored::OldEntries => FileName::OldEntries(self.number),
+            Stored::Copy(_) => FileName::Copy { number, term, part: index },
+            Stored::Steps(_) => FileName::Step(StepId { term, number }),
+            Stored::Merged => FileName::Merged { number, term },
+            Stored::OldEntries => FileName::OldEntries(number),
         }
     }
 
-    pub fn files(self) -> impl Iterator<Item = FileName> {
-        (0..self.file_count()).map(move |index| self.file(index))
+    pub fn files(&self) -> impl Iterator<Item = FileName> {
+        (0..self.file_count()).map(|index| self.file(index))
+    }
+
+    /// The same blocks in one file, which a writer of this term has merged.
+    pub fn merged_in(&self, term: Term) -> Blocks {
+        Blocks { stored: Stored::Merged, terms: vec![(self.number, term)], ..*self }
     }
 
     pub fn has(&self, file: FileName) -> bool {
@@ -274,14 +284,14 @@ impl Stretch {
     /// Whether a copy, and the entries up to its end, are free of known damage.
     pub fn has_whole(&self, copy: &CopyFile, damage: &Damage) -> bool {
         let completing = self.entries_after(copy).iter().take_while(|file| file.first.commit <= copy.of.commit);
-        let mut chains = completing.map(|file| file.blocks).chain([copy.blocks]);
+        let mut chains = completing.map(|file| &file.blocks).chain([&copy.blocks]);
         chains.all(|blocks| blocks.damage_in(damage).is_none())
     }
 
     /// Whether the newest copy, or a file of the entries since, is known to be damaged.
     pub fn lacks_file(&self, damage: &Damage) -> bool {
         let Some(copy) = self.copies.last() else { return false };
-        let mut chains = self.entries_after(copy).iter().map(|file| file.blocks).chain([copy.blocks]);
+        let mut chains = self.entries_after(copy).iter().map(|file| &file.blocks).chain([&copy.blocks]);
         chains.any(|blocks| blocks.damage_in(damage).is_some())
     }
 
@@ -292,8 +302,8 @@ impl Stretch {
     }
 
     /// The blocks of the copies and of the entries.
-    pub fn chains(&self) -> impl Iterator<Item = Blocks> {
-        self.copies.iter().map(|copy| copy.blocks).chain(self.entries.iter().map(|file| file.blocks))
+    pub fn chains(&self) -> impl Iterator<Item = &Blocks> {
+        self.copies.iter().map(|copy| &copy.blocks).chain(self.entries.iter().map(|file| &file.blocks))
     }
 }
 
@@ -321,7 +331,7 @@ impl Catalog {
         self.stretches.last().is_some_and(|last| !last.copies.is_empty() && !last.lacks_file(&self.damage))
     }
 
-    pub fn chains(&self) -> impl Iterator<Item = Blocks> {
+    pub fn chains(&self) -> impl Iterator<Item = &Blocks> {
         self.stretches.iter().flat_map(Stretch::chains)
     }
 

@@ -11,7 +11,7 @@ use seriatim_net::{Clock, SystemClock};
 use seriatim_wire::SequencerId;
 
 use super::blocks::BlockWriter;
-use super::catalog::{Blocks, Cause, CopyFile, Origin, Point, Stored, Stretch};
+use super::catalog::{Blocks, Catalog, Cause, CopyFile, Origin, Point, Stored, Stretch};
 use super::head::Head;
 use super::location::{Location, LocationError};
 use super::sweep::Sweeper;
@@ -26,12 +26,12 @@ pub struct CopyFiles {
 }
 
 impl CopyFiles {
-    /// Makes the step that announces a copy. No other writer then takes the copy's number, or removes its files.
+    /// Makes the step that announces a copy. No sweep of this writer then removes its files.
     pub fn begin(writer: &mut Writer) -> Result<CopyFiles, Box<dyn Error>> {
-        let number = writer.step() + 1;
+        let number = writer.step().number + 1;
         writer.catalog.copying = Some(number);
         writer.save()?;
-        let blocks = BlockWriter::after(Blocks::empty(number, Stored::Copy(0)));
+        let blocks = BlockWriter::after(Blocks::empty(number, Stored::Copy(0), writer.term()));
         Ok(CopyFiles { location: writer.location.clone(), blocks, creating: None })
     }
 
@@ -77,7 +77,7 @@ impl CopyFiles {
     pub fn finish(&mut self) -> Result<Blocks, Box<dyn Error>> {
         self.write_file()?;
         self.wait()?;
-        Ok(self.blocks.written)
+        Ok(self.blocks.written.clone())
     }
 
     /// Removes the files of a copy that has failed, because they may have filled the disk. A later sweep removes any
@@ -99,10 +99,16 @@ pub struct CopyWriter {
 impl CopyWriter {
     /// The location must be missing or empty, or have only an unfinished copy.
     pub fn create(location: &Location) -> Result<CopyWriter, Box<dyn Error>> {
-        let mut writer = Writer::open(location, Head::load(location)?)?.ok_or_else(|| Locked::of(location))?;
-        if writer.catalog.restorable().next().is_some() {
-            return Err(format!("{location} has a backup already: choose a new directory").into());
-        }
+        let check_is_new = |catalog: &Catalog| match catalog.restorable().next() {
+            Some(_) => Err(format!("{location} has a backup already: choose a new directory")),
+            None => Ok(()),
+        };
+        // Opening the writer displaces the writer of a bucket, so the check also comes before.
+        let head = Head::load(location)?;
+        head.iter().try_for_each(|head| check_is_new(&head.catalog))?;
+        let opened = Writer::open(location, head.map(|head| head.step), None, fastrand::u64(..))?;
+        let mut writer = opened.ok_or_else(|| Locked::of(location))?;
+        check_is_new(&writer.catalog)?;
         if !writer.catalog.stretches.is_empty() {
             writer.remove_last_stretch();
         }

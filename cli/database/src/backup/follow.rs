@@ -149,7 +149,8 @@ impl Follower {
         // The next writer need not wait for this one.
         appender.writer.id = None;
         let broken = appender.catch_up(&|| began.elapsed() > LAST_ROUND_MAX)?;
-        if broken.is_some() || (began.elapsed() > LAST_ROUND_MAX && appender.is_behind()?) {
+        let is_whole = broken.is_none() && appender.writer.catalog.is_whole();
+        if !is_whole || (began.elapsed() > LAST_ROUND_MAX && appender.is_behind()?) {
             return Err(self.incomplete());
         }
         Ok(())
@@ -194,6 +195,7 @@ impl Follower {
                     self.role = Role::Closed;
                 }
                 if error.is::<Locked>() {
+                    self.claimant.was_displaced = true;
                     self.lost_copies += u32::from(std::mem::take(&mut self.failures.is_copy_failing));
                 } else if !error.is::<Interrupted>() {
                     self.note_failure(&*error, is_append_failing);

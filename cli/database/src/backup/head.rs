@@ -1,8 +1,8 @@
 //! Finds the newest state of a backup.
 //!
 //! A backup advances in numbered *steps*, and each step is one new file. Creating that file is the only way to change
-//! the backup, so of two writers only one makes a step. The step's header names a file with the whole catalog, and has
-//! the few values that have changed since that file was written. The new entries follow the header.
+//! the backup, and the last step of the highest term counts. The step's header names a file with the whole catalog, and
+//! has the few values that have changed since that file was written. The new entries follow the header.
 //!
 //! The catalog is written again only when a file of entries ends, a copy begins or ends, or something is pruned or
 //! damaged. No other file can be read without the catalog, so each catalog has a spare.
@@ -13,9 +13,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, EntriesFile, FORMAT, Point, Stored, decode_line};
+use super::claim;
 use super::holders::Holders;
 use super::location::{Location, Names};
-use super::names::{CATALOG_PREFIX, CatalogId, ENTRIES_PREFIX, FORMAT_FILE, FileName, OLD_SPARE_CATALOG};
+use super::names::{CATALOG_PREFIX, CatalogId, ENTRIES_PREFIX, FORMAT_FILE, FileName, OLD_SPARE_CATALOG, StepId, Term};
 use super::pauses::Pauses;
 use crate::lead::Leads;
 
@@ -28,12 +29,23 @@ const CATALOG_BYTES_MAX: usize = 256 << 20;
 #[derive(Serialize, Deserialize)]
 pub struct Header {
     pub step: u64,
+    #[serde(default)]
+    pub term: Term,
+    /// Whether the step only ends format 3, and has no state.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fence: bool,
     /// The size of the blocks that follow the header.
     pub bytes: usize,
     pub catalog: CatalogId,
     /// The random ID of the writer, if the writer means to make further steps.
     pub writer: Option<u64>,
     pub changes: Changes,
+}
+
+impl Header {
+    pub fn id(&self) -> StepId {
+        StepId { term: self.term, number: self.step }
+    }
 }
 
 /// The content of a catalog's file.
@@ -89,8 +101,10 @@ impl Changes {
 #[derive(Debug)]
 pub struct Head {
     pub catalog: Catalog,
-    /// The number of the newest step, whether that step can be read or not.
-    pub step: u64,
+    /// The newest step, whether that step can be read or not.
+    pub step: StepId,
+    /// The claim of a later term, whose writer has made no step yet.
+    pub later_claim: Option<Term>,
     /// The file of the catalog. `None` in format 2, and if no step can be read.
     pub catalog_id: Option<CatalogId>,
     pub has_open_file: bool,
@@ -118,18 +132,23 @@ impl Head {
                 catalogs.push(id);
             }
         }
-        let Some(oldest) = catalogs.first() else { return load_without_catalogs(location) };
-        let steps = steps_after(location, oldest.step.saturating_sub(1))?;
-        let newest = steps.last().copied();
+        catalogs.sort_unstable_by_key(|id| (id.term, id.step));
+        let Some(oldest) = catalogs.iter().map(|id| id.step).min() else { return load_without_catalogs(location) };
+        let steps = steps_from(location, oldest)?;
         // The writer of the first step after format 2 may have died before that step.
-        if newest.is_none()
+        if steps.is_empty()
             && let Some(head) = read_format_2(location)?
         {
             return Ok(Some(head));
         }
-        let mut unreadable = Vec::new();
+        let (mut newest, mut unreadable) = (None, Vec::new());
         for &step in steps.iter().rev() {
-            let Some(header) = read_header(location, step)? else {
+            let header = read_header(location, step)?;
+            if header.as_ref().is_some_and(|header| header.is_fence) {
+                continue;
+            }
+            let newest = *newest.get_or_insert(step);
+            let Some(header) = header else {
                 unreadable.push(FileName::Step(step).to_string());
                 continue;
             };
@@ -141,28 +160,43 @@ impl Head {
                 unreadable.extend([file, spare]);
                 continue;
             };
+            // A catalog is written after the step before its own, which proves that the newest steps are lost.
+            let lost = catalogs.iter().rfind(|id| id.term == newest.term && id.step > newest.number + 1);
+            unreadable.extend(lost.map(|id| FileName::Step(StepId { number: id.step - 1, ..newest }).to_string()));
+            // A writer of format 3 ignores claims, and may go on for good.
+            let later_claim =
+                Some(claim::newest(location)?).filter(|term| *term > newest.term && !newest.term.is_none());
             let (catalog_id, has_open_file) = (Some(header.catalog), header.changes.open_file.is_some());
             header.changes.apply_to(&mut catalog);
-            let step = newest.unwrap_or(step);
-            return Ok(Some(Head {
-                catalog_id,
-                has_open_file,
-                writer: header.writer,
-                ..Head::of(catalog, step, unreadable)
-            }));
+            let head = Head::of(catalog, newest, unreadable);
+            return Ok(Some(Head { later_claim, catalog_id, has_open_file, writer: header.writer, ..head }));
         }
         // No step can be read. A catalog is the whole state as of its own step.
         for id in catalogs.iter().rev() {
             let [file, spare] = id.files().map(|file| file.to_string());
             if let Some(catalog) = read_either(location, [&file, &spare])? {
-                return Ok(Some(Head::of(catalog, newest.unwrap_or(0).max(id.step), unreadable)));
+                let own = StepId { term: id.term, number: id.step };
+                // Only the first catalog of a backup is ever without any step, and that catalog has no copy.
+                if unreadable.is_empty() && catalog.restorable().next().is_some() {
+                    unreadable.push(FileName::Step(own).to_string());
+                }
+                return Ok(Some(Head::of(catalog, newest.unwrap_or(own).max(own), unreadable)));
             }
         }
         Err(location.damaged(&catalogs[catalogs.len() - 1].files()[0].to_string()).into())
     }
 
-    fn of(catalog: Catalog, step: u64, unreadable: Vec<String>) -> Head {
-        Head { catalog, step, catalog_id: None, has_open_file: false, writer: None, unreadable, is_of_format_2: false }
+    fn of(catalog: Catalog, step: StepId, unreadable: Vec<String>) -> Head {
+        Head {
+            catalog,
+            step,
+            later_claim: None,
+            catalog_id: None,
+            has_open_file: false,
+            writer: None,
+            unreadable,
+            is_of_format_2: false,
+        }
     }
 
     /// Whether a catalog, or the header of a step, can be read.
@@ -191,19 +225,23 @@ impl Head {
 }
 
 /// `None` if the step is missing, or its header is damaged.
-fn read_header(location: &Location, step: u64) -> Result<Option<Header>, Box<dyn Error>> {
+fn read_header(location: &Location, step: StepId) -> Result<Option<Header>, Box<dyn Error>> {
     let start = location.read(&FileName::Step(step).to_string(), 0, HEADER_BYTES_MAX)?.unwrap_or_default();
-    Ok(decode_line::<Header>(&start).map(|(header, _)| header).filter(|header| header.step == step))
+    Ok(decode_line::<Header>(&start).map(|(header, _)| header).filter(|header| header.id() == step))
 }
 
-/// The numbers of the steps after this one, in order.
-pub fn steps_after(location: &Location, step: u64) -> Result<Vec<u64>, Box<dyn Error>> {
+/// The steps of all terms from this number on, in the order in which they count.
+fn steps_from(location: &Location, number: u64) -> Result<Vec<StepId>, Box<dyn Error>> {
+    let before = FileName::Step(StepId { term: Term::NONE, number: number.saturating_sub(1) }).to_string();
     let mut steps = Vec::new();
-    for file in location.list(Names { prefix: ENTRIES_PREFIX, after: &FileName::Step(step).to_string() })? {
-        if let Some(FileName::Step(number)) = FileName::parse(&file.name) {
-            steps.push(number);
+    for file in location.list(Names { prefix: ENTRIES_PREFIX, after: &before })? {
+        if let Some(FileName::Step(step)) = FileName::parse(&file.name)
+            && step.number >= number
+        {
+            steps.push(step);
         }
     }
+    steps.sort_unstable();
     Ok(steps)
 }
 
@@ -243,7 +281,8 @@ fn load_without_catalogs(location: &Location) -> Result<Option<Head>, Box<dyn Er
     if let Some(head) = read_format_2(location)? {
         return Ok(Some(head));
     }
-    let files = location.list(Names::default())?;
+    let mut files = location.list(Names::default())?;
+    files.retain(|file| !matches!(FileName::parse(&file.name), Some(FileName::Claim(_))));
     let has_remains = files.iter().any(|file| file.name == OLD_SPARE_CATALOG || FileName::parse(&file.name).is_some());
     let has_steps = files.iter().any(|file| matches!(FileName::parse(&file.name), Some(FileName::Step(_))));
     match files.iter().any(|file| file.name.starts_with(CATALOG_PREFIX) && FileName::parse(&file.name).is_some()) {
@@ -256,7 +295,7 @@ fn load_without_catalogs(location: &Location) -> Result<Option<Head>, Box<dyn Er
 }
 
 fn convert_format_2(mut json: Value) -> Option<Head> {
-    let step = json["next_file"].as_u64()?.checked_sub(1)?;
+    let step = StepId { term: Term::NONE, number: json["next_file"].as_u64()?.checked_sub(1)? };
     let origin = json!({ "database": json["database"], "partitions": json["partitions"] });
     json["format"] = FORMAT.into();
     for stretch in json["stretches"].as_array_mut()? {

@@ -1,18 +1,22 @@
 //! Where a backup is kept: a directory, or a prefix in a bucket.
 //!
 //! A backup asks of its location only what every object store and every mount of one can do: to list files, to read
-//! one, to create one whole, and to remove one. No file is ever changed.
+//! one, to create one whole, and to remove one. No file is ever changed. A list may come in any order.
 //!
 //! | file | job |
 //! |---|---|
 //! | `location/directory.rs` | the files of a directory, and the locks of its writer and its readers |
 //! | `location/bucket.rs` | the requests to S3, and their retries |
 //! | `location/access.rs` | the endpoint, the credentials and the trusted authorities, from the `AWS_` variables |
+//! | `location/imitation.rs` | for tests, a store that has no conditional writes, and lists in any order |
 
 mod access;
 mod bucket;
 mod directory;
+#[cfg(test)]
+pub mod imitation;
 
+use std::error::Error;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -25,6 +29,9 @@ use self::bucket::Bucket;
 pub use self::directory::{ReadersLock, WritersLock};
 use crate::files::Damaged;
 
+/// A store counts as one that lists in the order of the names once this many have come in that order.
+const ORDERED_NAMES_MIN: usize = 100;
+
 /// The location of a backup. Clones share their connections.
 #[derive(Clone)]
 pub enum Location {
@@ -34,8 +41,19 @@ pub enum Location {
 
 /// A location has failed a call. The text names the operation and the file.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct LocationError(pub String);
+pub enum LocationError {
+    /// The disk of a directory is full, or its quota is used up.
+    #[error("{0}: free some space there, or keep the backup for less long")]
+    Full(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl LocationError {
+    pub fn is_lack_of_space(error: &(dyn Error + 'static)) -> bool {
+        matches!(error.downcast_ref(), Some(LocationError::Full(_)))
+    }
+}
 
 /// A file in a list.
 #[derive(Clone, Debug)]
@@ -46,7 +64,7 @@ pub struct Listed {
     pub written_at: SystemTime,
 }
 
-/// A part of a list, in the order of the names.
+/// A part of a list. A store may list in any order.
 pub struct Page {
     pub files: Vec<Listed>,
     /// The token with which the list goes on, unless it is complete.
@@ -131,10 +149,30 @@ impl Location {
         }
     }
 
-    /// Lists all files with these names, in order.
+    /// Lists all files with these names, in any order.
     pub fn list(&self, names: Names<'_>) -> Result<Vec<Listed>, LocationError> {
+        // A store that lists in another order may take `after` for a place in that order, and leave later names out.
+        let mut can_skip = false;
+        let mut files = self.list_until(Names { after: "", ..names }, |files| {
+            let is_before = files.last().is_some_and(|last| last.name.as_str() <= names.after);
+            can_skip = is_before && files.len() >= ORDERED_NAMES_MIN && files.is_sorted_by_key(|file| &file.name);
+            can_skip
+        })?;
+        if can_skip {
+            files = self.list_until(names, |_| false)?;
+        }
+        files.retain(|file| file.name.as_str() > names.after);
+        Ok(files)
+    }
+
+    /// Lists page after page. Before each further page, `is_enough` sees the files so far, and may end the list.
+    pub fn list_until(
+        &self,
+        names: Names<'_>,
+        mut is_enough: impl FnMut(&[Listed]) -> bool,
+    ) -> Result<Vec<Listed>, LocationError> {
         let mut all = self.list_page(names, None)?;
-        while let Some(next) = all.next.take() {
+        while let Some(next) = all.next.take().filter(|_| !is_enough(&all.files)) {
             let page = self.list_page(names, Some(&next))?;
             all.files.extend(page.files);
             all.next = page.next;
@@ -150,8 +188,8 @@ impl Location {
         }
     }
 
-    /// Creates a file durably, and so that no reader sees only a part of it. Returns false, and changes nothing, if
-    /// another file has the name. After an error the file may exist.
+    /// Creates a file durably, and so that no reader sees only a part of it. Returns false if another file has the
+    /// name, and the location can tell. After an error the file may exist, or appear at any later time.
     pub fn create(&self, name: &str, content: &[u8]) -> Result<bool, LocationError> {
         match self {
             Location::Directory(directory) => directory::create(directory, name, content),

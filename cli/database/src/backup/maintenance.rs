@@ -11,7 +11,7 @@ use super::appender::Appender;
 use super::blocks::BlockReader;
 use super::catalog::Blocks;
 use super::location::Location;
-use super::names::{FORMAT_FILE, FileName};
+use super::names::{FORMAT_FILE, FileName, StepId};
 use crate::files::Damaged;
 
 /// The time that each kind of work may take between two rounds. The last request may take longer.
@@ -42,7 +42,7 @@ pub struct Maintenance {
     pace: &'static Pace,
     list_from: Instant,
     /// The writer's step at the last list, and the time that the present list has taken so far.
-    listed_step: Option<u64>,
+    listed_step: Option<StepId>,
     listing_time: Duration,
     /// No pass begins before this time.
     read_from: Instant,
@@ -102,7 +102,7 @@ impl Maintenance {
     pub fn begin_pass(&mut self, appender: &mut Appender) -> Result<(), Box<dyn Error>> {
         let pause = Duration::from_secs(appender.writer.catalog.bytes() / self.pace.read_bytes_per_second);
         self.read_from = Instant::now() + pause.max(self.pace.read_every);
-        self.unread = appender.writer.catalog.chains().collect();
+        self.unread = appender.writer.catalog.chains().cloned().collect();
         self.unread.sort_unstable_by_key(|blocks| blocks.number);
         appender.check_head()
     }
@@ -110,7 +110,7 @@ impl Maintenance {
     fn read(&mut self, appender: &mut Appender) -> Result<(), Box<dyn Error>> {
         let began = Instant::now();
         while began.elapsed() < SLICE
-            && let Some(&chain) = self.unread.last()
+            && let Some(chain) = self.unread.last()
         {
             // After an error the reader is of no further use.
             let mut reader = self.reader.take().unwrap_or_else(|| BlockReader::new(&appender.writer.location, chain));

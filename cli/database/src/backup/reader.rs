@@ -179,18 +179,18 @@ impl Backup {
         let _lock = self.lock();
         let listed = self.location.list(Names::default())?.into_iter();
         let sizes = BTreeMap::from_iter(listed.filter_map(|file| Some((FileName::parse(&file.name)?, file.bytes))));
-        let is_suspect = |blocks: Blocks| {
+        let is_suspect = |blocks: &Blocks| {
             reads_all || blocks.lacking_in(&sizes).is_some() || blocks.damage_in(&self.catalog().damage).is_some()
         };
         let mut damage = Damage::new();
         let mut progress = Progress::new();
         for stretch in self.catalog().restorable() {
-            for copy in stretch.copies.iter().filter(|copy| is_suspect(copy.blocks)) {
+            for copy in stretch.copies.iter().filter(|copy| is_suspect(&copy.blocks)) {
                 unless_damaged(self.verify_copy(copy, &mut progress), &mut damage, None)?;
             }
-            for listed in stretch.entries.iter().filter(|file| is_suspect(file.blocks)) {
+            for listed in stretch.entries.iter().filter(|file| is_suspect(&file.blocks)) {
                 let mut last_intact = None;
-                let read = BlockReader::new(&self.location, listed.blocks).read_records(&mut |record| {
+                let read = BlockReader::new(&self.location, &listed.blocks).read_records(&mut |record| {
                     let Record::Entry(entry) = record else { return Ok(true) };
                     last_intact = Some(Point { commit: entry.csn.0, at_ms: entry.at_ms });
                     if progress.is_due() {
@@ -274,8 +274,8 @@ impl Backup {
 
     /// Verifies all checksums of a copy, without decompressing anything.
     fn verify_copy(&self, copy: &CopyFile, progress: &mut Progress) -> Result<(), BoxError> {
-        let (Blocks { records, bytes, .. }, step) = (copy.blocks, format!("verifying {}", copy.name()));
-        let mut reader = BlockReader::new(&self.location, copy.blocks);
+        let (&Blocks { records, bytes, .. }, step) = (&copy.blocks, format!("verifying {}", copy.name()));
+        let mut reader = BlockReader::new(&self.location, &copy.blocks);
         while reader.next_block()?.is_some() {
             let rows = (u128::from(records) * u128::from(reader.offset()) / u128::from(bytes)) as u64;
             progress.bar(&step, rows, || Some((reader.offset(), bytes)));
@@ -299,7 +299,7 @@ impl Backup {
         let is_needed = |entry: Point| entry.commit <= copy.of.commit || limit.includes(entry);
         for listed in stretch.entries_after(copy).iter().take_while(|listed| is_needed(listed.first)) {
             let mut last_intact = None;
-            let read = BlockReader::new(&self.location, listed.blocks).read_records(&mut |record| {
+            let read = BlockReader::new(&self.location, &listed.blocks).read_records(&mut |record| {
                 let entry = match record {
                     Record::Entry(entry) => entry,
                     Record::Holders(later) => {
@@ -458,7 +458,7 @@ impl BackupSource for Source {
     }
 
     fn read_rows(&mut self, each: EachRow<'_>) -> Result<(), BoxError> {
-        BlockReader::new(&self.location, self.copy.blocks).read_rows(each)
+        BlockReader::new(&self.location, &self.copy.blocks).read_rows(each)
     }
 
     fn read_entries(&mut self, each: EachEntry<'_>) -> Result<(), BoxError> {
@@ -468,7 +468,7 @@ impl BackupSource for Source {
             if left == 0 {
                 break;
             }
-            BlockReader::new(&self.location, file.blocks).read_records(&mut |record| {
+            BlockReader::new(&self.location, &file.blocks).read_records(&mut |record| {
                 if let Record::Entry(entry) = record
                     && entry.csn.0 > self.copy.start_commit
                 {

@@ -107,7 +107,7 @@ pub fn prune(catalog: &mut Catalog, oldest_ms: u64) -> Vec<Blocks> {
     let has_whole_copy = |stretch: &Stretch| stretch.copies.iter().any(|copy| stretch.has_whole(copy, damage));
     let Some(newest) = stretches.iter().rposition(has_whole_copy) else { return Vec::new() };
     let expired = stretches[..newest].iter().take_while(|stretch| stretch.end.at_ms < oldest_ms).count();
-    let mut pruned = Vec::from_iter(stretches[..expired].iter().flat_map(Stretch::chains));
+    let mut pruned = Vec::from_iter(stretches[..expired].iter().flat_map(Stretch::chains).cloned());
     stretches.drain(..expired);
     for stretch in stretches {
         let is_base = |copy: &CopyFile| copy.of.at_ms <= oldest_ms && stretch.has_whole(copy, damage);

@@ -40,13 +40,13 @@ impl SavedFeed {
             if file.last.commit <= start {
                 break;
             }
-            match BlockReader::new(location, file.blocks).read_records(&mut |_| Ok(true)) {
+            match BlockReader::new(location, &file.blocks).read_records(&mut |_| Ok(true)) {
                 Err(error) if error.is::<Damaged>() => start = file.last.commit,
                 read => drop(read?),
             }
         }
         let files = stretch.entries.iter().filter(|file| file.last.commit > start && file.first.commit <= end);
-        let (location, files) = (location.clone(), files.copied().collect());
+        let (location, files) = (location.clone(), files.cloned().collect());
         Ok(SavedFeed { location, start: stretch.position(start), end, files, holders })
     }
 
@@ -91,7 +91,7 @@ impl SavedFeed {
     /// Passes the entries to `each`, in order.
     pub fn read(&self, each: &mut dyn FnMut(&FeedPiece)) -> Result<(), BoxError> {
         for file in &self.files {
-            BlockReader::new(&self.location, file.blocks).read_records(&mut |record| {
+            BlockReader::new(&self.location, &file.blocks).read_records(&mut |record| {
                 let Record::Entry(entry) = record else { return Ok(true) };
                 if entry.csn > self.start.csn && entry.csn.0 <= self.end {
                     each(&entry);

@@ -12,6 +12,7 @@ use seriatim_kv::{Db, Error};
 
 use super::head::Head;
 use super::health::Health;
+use super::names::StepId;
 use super::requests::Request;
 
 /// The writer of an idle backup reports every 10 s. After this time without a report, the backup counts as abandoned.
@@ -22,7 +23,8 @@ const REPORT_CHECK_EVERY: Duration = Duration::from_secs(20);
 const LATE_AFTER: Duration = Duration::from_secs(1);
 /// How long a writer may take to answer a probe. A writer looks for requests every second, whatever its lag.
 const PROBE_LASTS: Duration = Duration::from_secs(2);
-/// The same during a copy, which would be lost with its writer, and whose uploads slow the steps down.
+/// The same during a copy, which would be lost with its writer, and whose uploads slow the steps down. A
+/// writer that has yet to make its first step gets this time too, or else slow writers would displace each other for good.
 const PROBE_OF_COPY_LASTS: Duration = Duration::from_secs(15);
 
 pub struct Standby {
@@ -36,7 +38,7 @@ pub struct Standby {
     /// Whether the end of the backup could be restored at the last look.
     is_whole: bool,
     /// When the present probe ends, and the backup's step at its start.
-    probe: Option<(Instant, u64)>,
+    probe: Option<(Instant, StepId)>,
 }
 
 impl Standby {
@@ -55,7 +57,8 @@ impl Standby {
         self.is_whole = head.catalog.is_whole();
         if self.probe.take().is_none() {
             let of_copy = PROBE_OF_COPY_LASTS * 2_u32.pow(lost_copies.min(5));
-            let time = if head.catalog.copying.is_some() { of_copy } else { PROBE_LASTS };
+            let is_busy = head.catalog.copying.is_some() || head.later_claim.is_some();
+            let time = if is_busy { of_copy } else { PROBE_LASTS };
             Request::Round.ask(&self.tap, &head.catalog)?;
             self.probe = Some((Instant::now() + time, head.step));
         }
@@ -63,7 +66,7 @@ impl Standby {
     }
 
     /// The step after which the probed writer has to make another.
-    pub fn probed_step(&self) -> Option<u64> {
+    pub fn probed_step(&self) -> Option<StepId> {
         self.probe.map(|(_, step)| step)
     }
 

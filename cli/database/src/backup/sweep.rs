@@ -51,7 +51,7 @@ impl Sweeper {
     pub fn list_page(&mut self, writer: &Writer) -> Result<Option<Vec<FileName>>, Box<dyn Error>> {
         writer.check_lock()?;
         let mut listing = self.listing.take().unwrap_or_else(|| Listing {
-            expected: writer.catalog.chains().collect(),
+            expected: writer.catalog.chains().cloned().collect(),
             expected_head: writer.head_files(),
             next_page: None,
             sizes: BTreeMap::new(),
@@ -60,7 +60,7 @@ impl Sweeper {
         let page = writer.location.list_page(Names::default(), listing.next_page.as_deref())?;
         for listed in page.files {
             let Some(file) = FileName::parse(&listed.name) else { continue };
-            if matches!(file, FileName::Step(step) if step > writer.step()) {
+            if file.term() > writer.term() {
                 return Err(Locked::of(&writer.location).into());
             }
             listing.sizes.insert(file, listed.bytes);
@@ -86,19 +86,18 @@ impl Sweeper {
         }
     }
 
-    /// Removes files for as long as `goes_on` returns true, unless a process reads the directory.
+    /// Removes files for as long as `goes_on` returns true, if the writer may remove any.
     pub fn remove(&mut self, writer: &Writer, mut goes_on: impl FnMut() -> bool) -> Result<(), Box<dyn Error>> {
-        if self.trash.is_empty() || writer.has_readers() {
+        if self.trash.is_empty() || !writer.may_remove() {
             return Ok(());
         }
         writer.check_lock()?;
         while goes_on()
             && let Some(file) = self.trash.pop_first()
         {
-            // A merge may have adopted the file of a killed writer since it was listed.
-            if !writer.catalog.chains().any(|blocks| blocks.has(file)) {
-                writer.location.remove(&file.to_string())?;
-            }
+            debug_assert!(file.term() <= writer.term(), "{file} is of a later term");
+            debug_assert!(!writer.catalog.chains().any(|blocks| blocks.has(file)), "{file} is listed");
+            writer.location.remove(&file.to_string())?;
         }
         Ok(())
     }
@@ -124,12 +123,13 @@ impl Listing {
         let needed = BTreeSet::from_iter(writer.catalog.chains().flat_map(Blocks::files).chain(head));
         let may_go = |file: FileName, written_at: &SystemTime| match file {
             _ if needed.contains(&file) => false,
-            // The catalog of a step that has failed. In a bucket, another writer may be about to make that step.
-            _ if file.number() > writer.step() => is_catalog(&file) && !writer.location.is_bucket(),
+            FileName::Claim(term) => term < writer.term(),
+            // A step that has failed or come too late. Its catalog could fill a disk if each attempt left one.
+            _ if file.number() > writer.step().number => is_catalog(&file) && !file.term().is_none(),
             // The newest state could not be read, or is not saved yet, and may need any file.
             _ if !writer.has_saved_catalog() => false,
             FileName::Copy { number, .. } => writer.catalog.copying != Some(number),
-            FileName::Step(step) if writer.may_need_step(step) => false,
+            FileName::Step(step) if writer.may_need_step(step.number) => false,
             // Each catalog ends the open chain. So the first catalog after a file has merged or replaced that file.
             _ if file.number() < uploaded => true,
             // A step without entries since the present catalog, which the next step has replaced.

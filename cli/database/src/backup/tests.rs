@@ -1,6 +1,7 @@
 //! Backups of a database in memory: their moments, damaged files, killed writers, gaps and pruning.
 
 mod steps;
+mod writers;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use super::appender::{Appender, Claimant, Opened};
 use super::catalog::{Blocks, Catalog, Cause, CopyFile, EntriesFile, Origin, Point, Stored, Stretch};
 use super::follow::Follower;
 use super::head::Head;
-use super::names::FileName;
+use super::names::{FileName, Term};
 use super::ranges::ranges_of;
 use super::report::Report;
 use super::retention::{self, Age, Reason};
@@ -39,6 +40,8 @@ struct Site {
     sequencer: Embedded,
     db: Db,
     home: tempfile::TempDir,
+    /// The bucket, if the backup is not in the directory.
+    bucket: Option<Location>,
     model: BTreeMap<u64, Contents>,
 }
 
@@ -49,7 +52,7 @@ impl Site {
         let sequencer = Embedded::in_memory(&options).unwrap();
         let db = Db::new(MemoryStore::new(), sequencer.clone());
         db.init_logged().unwrap();
-        Site { sequencer, db, home: tempfile::tempdir().unwrap(), model: BTreeMap::new() }
+        Site { sequencer, db, home: tempfile::tempdir().unwrap(), bucket: None, model: BTreeMap::new() }
     }
 
     fn directory(&self) -> PathBuf {
@@ -57,7 +60,7 @@ impl Site {
     }
 
     fn location(&self) -> Location {
-        Location::Directory(self.directory())
+        self.bucket.clone().unwrap_or_else(|| Location::Directory(self.directory()))
     }
 
     fn path(&self, file: FileName) -> PathBuf {
@@ -314,11 +317,13 @@ fn clock_that_goes_back_costs_one_copy_and_no_moment() {
 fn next_writer_clears_away_what_a_killed_one_left() {
     let mut site = site_with_two_copies();
     let mut appender = site.appender();
-    let number = appender.writer.step() + 1;
+    let number = appender.writer.step().number + 1;
+    let term = appender.writer.term();
     appender.writer.catalog.copying = Some(number);
     appender.writer.save().unwrap();
     drop(appender);
-    let unfinished = [site.path(FileName::Copy { number, part: 0 }), site.directory().join("entries-000000000099.new")];
+    let unfinished =
+        [site.path(FileName::Copy { number, term, part: 0 }), site.directory().join("entries-000000000099.new")];
     unfinished.iter().for_each(|file| fs::write(file, b"half").unwrap());
     assert!(site.verify().is_empty());
 
@@ -444,7 +449,7 @@ fn thrown_away_backups_do_not_use_up_the_holders() {
 /// number of its commit.
 fn stretch(copied_at: &[u64], end: u64, entries_mb: u64) -> Stretch {
     let point = |at| Point { commit: at, at_ms: at };
-    let blocks = |number, stored, mb: u64| Blocks { raw_bytes: mb << 20, ..Blocks::empty(number, stored) };
+    let blocks = |number, stored, mb: u64| Blocks { raw_bytes: mb << 20, ..Blocks::empty(number, stored, Term::NONE) };
     let copies = copied_at
         .iter()
         .map(|at| CopyFile {
@@ -479,7 +484,8 @@ fn pruning_keeps_every_moment_within_the_age() {
         let mut catalog = Catalog::new(String::new());
         catalog.stretches = vec![stretch(&[10], 20, 1), stretch(&[30, 40, 50], 60, 1)];
         let damaged = [30, 40, 50].into_iter().filter(|number| *number >= damaged_from);
-        catalog.damage = damaged.map(|number| (FileName::Copy { number, part: 0 }.to_string(), None)).collect();
+        catalog.damage =
+            damaged.map(|number| (FileName::Copy { number, term: Term::NONE, part: 0 }.to_string(), None)).collect();
         retention::prune(&mut catalog, now_ms - 100);
         assert!(catalog.stretches.iter().all(|stretch| stretch.entries.len() == stretch.copies.len()));
         Vec::from_iter(catalog.stretches.iter().flat_map(|stretch| &stretch.copies).map(|copy| copy.of.at_ms))

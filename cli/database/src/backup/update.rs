@@ -30,7 +30,7 @@ use crate::progress::Progress;
 const OTHER_WRITER_WAIT: Duration = Duration::from_secs(15);
 const LOOK_AT_DIRECTORY_EVERY: Duration = Duration::from_millis(50);
 const LOOK_AT_BUCKET_EVERY: Duration = Duration::from_millis(500);
-/// How often a command starts over because another writer has made a step in its place.
+/// How often a command starts over because another writer has displaced it.
 const DISPLACEMENTS_MAX: u32 = 20;
 
 /// Who brings a backup up to date.
@@ -82,7 +82,7 @@ pub fn bring_up_to_date(db: &Db, location: &Location) -> Result<(), Box<dyn Erro
     }
 }
 
-/// Repeats work on a backup while the work loses a step to another writer.
+/// Repeats work on a backup while the work is displaced by another writer.
 fn unless_displaced<T>(mut work: impl FnMut() -> Result<T, Box<dyn Error>>) -> Result<T, Box<dyn Error>> {
     for _ in 0..DISPLACEMENTS_MAX {
         match work() {
@@ -121,7 +121,10 @@ fn take_turn(
             return Err(locked());
         }
         match &goal {
-            Some(goal) if goal.is_reached_by(catalog) => return Ok(Turn::Done(Box::new(head.catalog))),
+            // A later term may not continue the step.
+            Some(goal) if goal.is_reached_by(catalog) && head.later_claim.is_none() => {
+                return Ok(Turn::Done(Box::new(head.catalog)));
+            }
             Some(_) if !has_stepped => {}
             Some(goal) => {
                 // Idle rounds do not bring a copy nearer, and neither do the rounds of a backup that cannot heal.

@@ -4,33 +4,31 @@
 //! to. Files are removed only after a step without them. So a kill or a power cut leaves the old state or the new one,
 //! each with all its files.
 //!
-//! **Concurrency.** In a directory, a writer holds a lock. A bucket has no locks: there, the writer that fails to create
-//! the next step has been displaced, and stops. The name of a removed step is free again, so a writer that
-//! has paused for half of `sweep::GRACE` also looks for later steps. So does each sweep, which covers pruned steps.
+//! **Concurrency.** In a directory, a writer holds a lock. A bucket has no locks: there, a writer that finds a later
+//! term has been displaced, and stops. `claim.rs` says why that is safe.
 //!
 //! **Merging.** The entries of up to [`STEPS_PER_FILE`] steps form one chain of blocks. When the chain ends and is small,
 //! it is written again as one file, so that a restore needs few requests.
 
 use std::error::Error;
-use std::time::{Duration, Instant, SystemTime};
+use std::path::Path;
 
 use serde_json::json;
 use seriatim_core::feed::FeedPiece;
-use seriatim_kv::backup::HOLDER_PREFIX;
+use seriatim_kv::backup::{HOLDER_PREFIX, Tap};
 
 use super::blocks::{BlockReader, BlockWriter, FILE_BYTES};
 use super::catalog::{Blocks, Catalog, EntriesFile, FORMAT, Point, Stored, Stretch, encode_line};
-use super::head::{CatalogFile, Changes, Head, Header, read_json, steps_after};
+use super::claim::Claim;
+use super::head::{CatalogFile, Changes, Head, Header, read_json};
 use super::holders::Holders;
 use super::location::{Location, LocationError, Names, WritersLock};
-use super::names::{CatalogId, FORMAT_FILE, FileName, OLD_SPARE_CATALOG};
-use crate::directory::check_empty_except;
+use super::names::{CatalogId, FORMAT_FILE, FileName, OLD_SPARE_CATALOG, StepId, Term};
+use crate::directory::{check_empty_except, data_directory_around};
 use crate::files::MANIFEST;
 
 /// A file of entries ends after this many steps. With a step every second, a week has about 2 000 such files.
 pub const STEPS_PER_FILE: u64 = 300;
-/// A step that ends this long after the start of the step before may have taken the name of a removed step.
-const UNCHECKED_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The most characters of the location's name that go into the name of the backup's holder.
 const NAME_CHARACTERS_MAX: usize = 32;
 
@@ -49,14 +47,15 @@ impl Locked {
 pub struct Writer {
     pub location: Location,
     lock: Option<WritersLock>,
+    claim: Claim,
     /// The catalog that [`Writer::save`] writes.
     pub catalog: Catalog,
     /// The ID that the steps show. `None` tells other writers that they need not wait for this one.
     pub id: Option<u64>,
-    /// The number of the last step.
-    step: u64,
-    /// When the last step began, by both clocks: one stands still in a suspended machine, and the other may be set.
-    stepped_at: (Instant, SystemTime),
+    /// The last step, which is of an earlier term until this writer has confirmed one.
+    step: StepId,
+    /// Whether a writer of format 3 could still add to the backup.
+    needs_fence: bool,
     /// The catalog in the newest catalog's file, without its [`Changes`].
     saved: Option<(CatalogId, Catalog)>,
     open_file: Option<OpenFile>,
@@ -70,10 +69,11 @@ struct OpenFile {
     all_blocks: Option<Vec<u8>>,
 }
 
-/// Refuses a location that has anything but a backup, or the first files of one.
+/// Refuses a location inside a data directory, and one that has anything but a backup or the first files of one.
 pub fn check_location(location: &Location) -> Result<(), Box<dyn Error>> {
+    check_outside_data(location)?;
     let is_of_backup = |name: &str| [FORMAT_FILE, OLD_SPARE_CATALOG].contains(&name) || FileName::parse(name).is_some();
-    let files = location.list_page(Names::default(), None)?.files;
+    let files = location.list_until(Names::default(), |files| files.iter().any(|file| is_of_backup(&file.name)))?;
     if files.iter().any(|file| is_of_backup(&file.name)) {
         return Ok(());
     }
@@ -88,6 +88,20 @@ pub fn check_location(location: &Location) -> Result<(), Box<dyn Error>> {
     }
 }
 
+/// Refuses a directory that lies in the data directory of any server.
+pub fn check_outside_data(location: &Location) -> Result<(), String> {
+    let data = location.directory().and_then(data_directory_around);
+    data.map_or(Ok(()), |data| Err(inside_data_directory(location, &data)))
+}
+
+pub fn inside_data_directory(location: &Location, data: &Path) -> String {
+    format!(
+        "{location} is inside the data directory {}, and would be lost with it: choose a directory on another disk or \
+         a bucket, and move any backup that exists there",
+        data.display()
+    )
+}
+
 fn new_holder_name(location: &Location) -> String {
     let name = location.last_name();
     let plain = name.chars().filter(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(*letter));
@@ -95,26 +109,42 @@ fn new_holder_name(location: &Location) -> String {
 }
 
 impl Writer {
-    /// Opens a backup, which the first step creates if the location is missing or empty. `head` is what the caller has
-    /// loaded from the location. Returns `None` if another process has the lock of a directory.
-    pub fn open(location: &Location, head: Option<Head>) -> Result<Option<Writer>, Box<dyn Error>> {
-        if head.is_none() {
+    /// Begins a term in a backup, which the first step creates if the location is missing or empty. `newest` is the step
+    /// that the caller has found there, and `process` the caller's random ID. Returns `None` if another process has the
+    /// lock of a directory, or has overtaken this one.
+    pub fn open(
+        location: &Location,
+        newest: Option<StepId>,
+        tap: Option<Tap>,
+        process: u64,
+    ) -> Result<Option<Writer>, Box<dyn Error>> {
+        if newest.is_none() {
             check_location(location)?;
         }
-        let Some(directory) = location.directory() else { return Ok(Some(Writer::after(location, None, head))) };
-        let Some(lock) = WritersLock::take(directory)? else { return Ok(None) };
-        // The holder of the lock may have made further steps meanwhile.
-        Ok(Some(Writer::after(location, Some(lock), Head::load(location)?)))
+        let lock = match location.directory().map(WritersLock::take).transpose()? {
+            Some(None) => return Ok(None),
+            taken => taken.flatten(),
+        };
+        let mut claim = Claim::new(location, tap, process, newest.unwrap_or_default().term)?;
+        match claim.announce() {
+            // The lock keeps others out until pruning has made room, and the first step announces the claim.
+            Err(error) if LocationError::is_lack_of_space(&*error) => {}
+            announced => announced?,
+        }
+        let head = Head::load(location)?;
+        let is_overtaken = head.as_ref().is_some_and(|head| head.step.term >= claim.term);
+        Ok((!is_overtaken).then(|| Writer::after(location, lock, claim, head)))
     }
 
-    fn after(location: &Location, lock: Option<WritersLock>, head: Option<Head>) -> Writer {
+    fn after(location: &Location, lock: Option<WritersLock>, claim: Claim, head: Option<Head>) -> Writer {
         let mut writer = Writer {
             location: location.clone(),
             lock,
+            claim,
             catalog: Catalog::new(new_holder_name(location)),
             id: None,
-            step: 0,
-            stepped_at: (Instant::now(), SystemTime::UNIX_EPOCH),
+            step: StepId::default(),
+            needs_fence: false,
             saved: None,
             open_file: None,
             has_format_file: false,
@@ -122,19 +152,32 @@ impl Writer {
         let Some(head) = head else { return writer };
         writer.catalog = head.catalog;
         writer.step = head.step;
+        writer.needs_fence = head.step.term.is_none() && !head.is_of_format_2;
         // After steps that cannot be read, the entries begin a new file, and the catalog is written anew.
         if let Some(id) = head.catalog_id.filter(|_| head.unreadable.is_empty()) {
             if head.has_open_file {
-                let listed = writer.last_file().blocks;
+                let listed = writer.last_file().blocks.clone();
                 writer.open_file = Some(OpenFile { blocks: BlockWriter::after(listed), all_blocks: None });
             }
             writer.saved = Some((id, writer.split_catalog().0));
         }
+        // A catalog of format 3 then differs from the saved one, and so is written anew.
+        writer.catalog.format = FORMAT;
         writer
     }
 
-    pub fn step(&self) -> u64 {
+    pub fn step(&self) -> StepId {
         self.step
+    }
+
+    pub fn term(&self) -> Term {
+        self.claim.term
+    }
+
+    /// Whether files that the state does not need may go now. In a bucket, the step of an earlier writer may yet land
+    /// and need them, until this writer has made a step. In a directory, a process may be reading them.
+    pub fn may_remove(&self) -> bool {
+        self.lock.as_ref().map_or(self.step.term == self.term(), |lock| !lock.has_readers())
     }
 
     /// The files from which a reader finds the present state. There are none while the catalog has to be written.
@@ -149,7 +192,7 @@ impl Writer {
     /// Whether a reader may need the file with this name to find the present state, or a coming one.
     pub fn may_have_in_head(&self, name: &str) -> bool {
         match FileName::parse(name) {
-            Some(FileName::Step(step)) if self.may_need_step(step) => true,
+            Some(FileName::Step(step)) if self.may_need_step(step.number) => true,
             Some(file) => self.saved.is_none() || self.head_files().contains(&file),
             None => false,
         }
@@ -169,11 +212,6 @@ impl Writer {
     /// Fails if the directory is no longer the one that was locked.
     pub fn check_lock(&self) -> Result<(), LocationError> {
         self.lock.as_ref().map_or(Ok(()), WritersLock::check)
-    }
-
-    /// Whether a process reads the directory, so that no file should be removed.
-    pub fn has_readers(&self) -> bool {
-        self.lock.as_ref().is_some_and(WritersLock::has_readers)
     }
 
     pub fn stretch_mut(&mut self) -> &mut Stretch {
@@ -204,8 +242,9 @@ impl Writer {
     pub fn append(&mut self, holders: Option<&Holders>, entry: &FeedPiece) {
         let point = Point { commit: entry.csn.0, at_ms: entry.at_ms };
         if self.open_file.is_none() {
-            let blocks = Blocks::empty(self.step + 1, Stored::Steps(0));
-            self.open_file = Some(OpenFile { blocks: BlockWriter::after(blocks), all_blocks: Some(Vec::new()) });
+            let blocks = Blocks::empty(self.step.number + 1, Stored::Steps(0), self.term());
+            self.open_file =
+                Some(OpenFile { blocks: BlockWriter::after(blocks.clone()), all_blocks: Some(Vec::new()) });
             self.stretch_mut().entries.push(EntriesFile { blocks, first: point, last: point });
         }
         let blocks = &mut self.open_file.as_mut().expect("it was opened above").blocks;
@@ -238,8 +277,9 @@ impl Writer {
     /// Makes a step, and with it the appended entries and the catalog durable. The error may be [`Locked`].
     pub fn save(&mut self) -> Result<(), Box<dyn Error>> {
         self.check_lock()?;
-        let began = (Instant::now(), SystemTime::now());
-        let step = self.step + 1;
+        self.claim.announce()?;
+        self.fence_format_3()?;
+        let (step, term) = (self.step.number + 1, self.term());
         let mut blocks = self.take_blocks(step);
         let is_file_due =
             self.open_file.as_ref().is_some_and(|open| step + 1 >= open.blocks.written.number + STEPS_PER_FILE);
@@ -254,15 +294,35 @@ impl Writer {
                 self.write_catalog(step)?
             }
         };
-        let header = encode_line(&Header { step, bytes: blocks.len(), catalog, writer: self.id, changes });
-        self.create(FileName::Step(step), &[header.as_bytes(), &blocks].concat())?;
-        self.step = step;
-        let (before, before_by_date) = std::mem::replace(&mut self.stepped_at, began);
-        let pause = before.elapsed().max(before_by_date.elapsed().unwrap_or(Duration::MAX));
-        if self.lock.is_none() && pause > UNCHECKED_PAUSE_MAX && !steps_after(&self.location, step)?.is_empty() {
-            return Err(Locked::of(&self.location).into());
-        }
+        let header = Header { step, term, is_fence: false, bytes: blocks.len(), catalog, writer: self.id, changes };
+        self.create(FileName::Step(header.id()), &[encode_line(&header).as_bytes(), &blocks].concat())?;
+        // The success of a last step is reported to an operator, and a new catalog lets files go.
+        self.claim.confirm(self.id.is_none() || catalog.step == step)?;
+        self.step = header.id();
         self.write_format_file()
+    }
+
+    /// Takes the name of the next step of format 3, and refers there to a catalog of the present format. Writers of
+    /// format 3 know no terms, and stop only at that. The bytes depend on nothing but the number, so a late upload of
+    /// them does no harm.
+    fn fence_format_3(&mut self) -> Result<(), Box<dyn Error>> {
+        if !self.needs_fence {
+            return Ok(());
+        }
+        let (step, term) = (self.step.number + 1, Term::NONE);
+        let catalog = CatalogId { step, random: 0, term };
+        let line = encode_line(&json!({ "format": FORMAT, "id": catalog }));
+        self.location.create(&catalog.files()[0].to_string(), line.as_bytes())?;
+        let header =
+            Header { step, term, is_fence: true, bytes: 0, catalog, writer: None, changes: Changes::default() };
+        let (name, line) = (FileName::Step(header.id()).to_string(), encode_line(&header).into_bytes());
+        match self.location.read(&name, 0, line.len() + 1)? {
+            Some(present) if present == line => {}
+            Some(_) => return Err(Locked::of(&self.location).into()),
+            None => self.create(FileName::Step(header.id()), &line)?,
+        }
+        self.needs_fence = false;
+        Ok(())
     }
 
     /// Takes the blocks for a step, and lists them in the catalog.
@@ -272,7 +332,11 @@ impl Writer {
         if !blocks.is_empty() {
             open.blocks.written.stored = Stored::Steps(step + 1 - open.blocks.written.number);
         }
-        let written = open.blocks.written;
+        let terms = &mut open.blocks.written.terms;
+        if terms.last().is_none_or(|(_, term)| *term != self.claim.term) {
+            terms.push((step, self.claim.term));
+        }
+        let written = open.blocks.written.clone();
         open.all_blocks.take_if(|_| written.bytes > FILE_BYTES as u64);
         if let Some(all_blocks) = &mut open.all_blocks {
             all_blocks.extend_from_slice(&blocks);
@@ -300,18 +364,19 @@ impl Writer {
         }
         // Hundreds of requests would hold up a writer that others wait for.
         let may_read_back = self.id.is_none() || !self.location.is_bucket();
-        let all_blocks = all_blocks.or_else(|| may_read_back.then(|| self.read_back(listed, last_blocks))?);
-        // The steps stay as they are if the disk is nearly full, or if a killed writer has left a file of this name.
-        let name = FileName::Merged(listed.number).to_string();
+        let all_blocks = all_blocks.or_else(|| may_read_back.then(|| self.read_back(&listed, last_blocks))?);
+        // The steps stay as they are if the disk is nearly full.
+        let merged = listed.merged_in(self.term());
+        let name = merged.file(0).to_string();
         let is_merged = all_blocks.is_some_and(|all| self.location.create(&name, &all).unwrap_or(false));
         if is_merged {
-            self.last_file().blocks.stored = Stored::Merged;
+            self.last_file().blocks = merged;
         }
         is_merged
     }
 
     /// The blocks of a chain, of which `last_blocks` are in no step yet. `None` if they cannot be read.
-    fn read_back(&self, listed: Blocks, last_blocks: &[u8]) -> Option<Vec<u8>> {
+    fn read_back(&self, listed: &Blocks, last_blocks: &[u8]) -> Option<Vec<u8>> {
         let (mut reader, mut blocks) = (BlockReader::new(&self.location, listed), Vec::new());
         while ((blocks.len() + last_blocks.len()) as u64) < listed.bytes {
             blocks.extend_from_slice(reader.next_block().ok()??);
@@ -324,7 +389,12 @@ impl Writer {
         let mut damage = std::mem::take(&mut self.catalog.damage);
         damage.retain(|name, _| self.catalog.lists(name));
         self.catalog.damage = damage;
-        let id = CatalogId { step, random: fastrand::u32(..) };
+        // Terms that have only made steps without entries have added nothing to the chain that ends here.
+        if let Some(file) = self.catalog.stretches.last_mut().and_then(|stretch| stretch.entries.last_mut()) {
+            let end = file.blocks.number + file.blocks.file_count();
+            file.blocks.terms.retain(|(from, _)| *from < end);
+        }
+        let id = CatalogId { step, random: fastrand::u32(..), term: self.term() };
         let line = encode_line(&CatalogFile { id, catalog: &self.catalog });
         for file in id.files() {
             self.create(file, line.as_bytes())?;

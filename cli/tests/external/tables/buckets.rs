@@ -161,8 +161,9 @@ fn server_takes_the_copy_that_a_command_asks_for() {
     let cloud = Cloud::start();
     cloud.write_order(Some("open"));
     let server = cloud.serve_with_backup();
-    cloud.store.lose("shop/copy-00000001").unwrap();
-    cloud.run(&format!("backups {BACKUP}")).prints(3, "damaged: copy-00000001");
+    let copy = cloud.store.objects("shop").into_iter().find(|name| name.starts_with("copy-")).unwrap();
+    cloud.store.lose(&format!("shop/{copy}")).unwrap();
+    cloud.run(&format!("backups {BACKUP}")).prints(3, &format!("damaged: {copy}"));
     server.open(None).put("orders", "1", "paid").unwrap();
     let report = cloud.run(&format!("backup --to {BACKUP} --new-copy --addr {} -o json", server.address)).ok();
     assert_eq!((&report["kept_by_another_process"], &report["copy"]["reason"]), (&true.into(), &"asked".into()));

@@ -220,3 +220,21 @@ fn volume_that_is_too_small_is_refused_with_the_size_needed() {
         Ended::after(&mut on_volume(home.path(), 32, serve)).fails(1, needed);
     }
 }
+
+#[test]
+fn backup_on_a_full_volume_is_pruned_and_goes_on() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start_by(home.path(), "--data data", |serve| on_volume(home.path(), 1, serve));
+    let (tables, backup) = (server.open(None), neighbour_of(&server).with_file_name("backup"));
+    let back_up =
+        |flags: &str| server.run(&format!("tables backup --to {} --addr {} {flags}", backup.display(), server.address));
+    tables.put("t", "large", Vec::from_iter(std::iter::repeat_with(|| fastrand::u8(..)).take(VALUE_BYTES))).unwrap();
+    (0..2).for_each(|_| drop(back_up("--keep 7d --new-copy").prints(0, "")));
+    io::copy(&mut io::repeat(0), &mut File::create(neighbour_of(&server)).unwrap()).unwrap_err();
+    tables.put("t", "later", "row").unwrap();
+    back_up("--keep 7d").fails(1, "keep the backup for less long");
+
+    wait_until("the older copy has expired", || back_up("--keep 1s").out().contains("pruned"));
+    server.run(&format!("tables backups {} --verify", backup.display())).prints(0, "all checksums are right");
+    server.run(&format!("tables export --backup {} --key later --table t", backup.display())).prints(0, "row");
+}

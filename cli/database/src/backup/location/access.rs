@@ -27,6 +27,8 @@ fn variable(names: &[&str]) -> Option<String> {
 pub struct Access {
     pub bucket: rusty_s3::Bucket,
     pub agent: Agent,
+    /// Gives the credentials for the next request.
+    pub credentials: fn() -> Result<Credentials, String>,
 }
 
 impl Access {
@@ -57,7 +59,7 @@ impl Access {
             .timeout_connect(Some(STALL_MAX))
             .timeout_per_write(Some(STALL_MAX))
             .timeout_global(Some(REQUEST_MAX));
-        Ok(Access { bucket, agent: config.build().new_agent() })
+        Ok(Access { bucket, agent: config.build().new_agent(), credentials })
     }
 }
 
@@ -82,8 +84,7 @@ fn trusted_authorities() -> Result<Vec<Certificate<'static>>, String> {
     Ok(authorities)
 }
 
-/// The credentials for the next request.
-pub fn credentials() -> Result<Credentials, String> {
+fn credentials() -> Result<Credentials, String> {
     if let Some(credentials) = credentials_from(|key| variable(&[&key.to_ascii_uppercase()])) {
         return Ok(credentials);
     }

@@ -3,14 +3,15 @@
 //! **Parts.** A backup splits its large files itself, so each object is one `PutObject` with its MD5. Multipart uploads
 //! would need a second format for directories, and a killed writer would leave parts that no list shows.
 //!
-//! **Conditional writes.** Each object is created with `If-None-Match: *`, so of two writers only one gets a name. If the
-//! reply to a successful attempt is lost, the next attempt is refused. The object is then read, and counts as created if
-//! it has the same bytes.
+//! **Conditional writes.** No two terms use the same name, so a store need not have conditional writes. Where it has
+//! them, `If-None-Match: *` also settles the race with a writer of format 3. If the reply to a successful attempt is
+//! lost, the next attempt is refused. The object is then read, and counts as created if it has the same bytes.
 //!
 //! **Retries.** A request is repeated after a broken connection, a timeout, and the statuses that S3 documents as
 //! temporary, with growing random pauses.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, io, thread};
 
@@ -22,7 +23,7 @@ use rusty_s3::{Credentials, S3Action};
 use seriatim_console::output::escape;
 use ureq::http::{Method, Request, StatusCode};
 
-use super::access::{Access, credentials};
+use super::access::Access;
 use super::{Listed, LocationError, Names, Page};
 
 pub const SCHEME: &str = "s3://";
@@ -49,8 +50,8 @@ pub struct Bucket {
     prefix: String,
     /// Set up for the first request, so that a command can show its settings without credentials.
     access: OnceLock<Result<Access, String>>,
-    /// Whether the store refuses to create an object that exists. The first creation finds that out.
-    has_conditions: OnceLock<bool>,
+    /// Whether the store has called conditional writes not implemented. A stale value only costs a request.
+    refuses_conditions: AtomicBool,
 }
 
 /// One request, which may be sent several times.
@@ -104,7 +105,17 @@ impl Bucket {
             return Err("the path in a bucket may have no empty part, no . and no ..: write it as in s3://BUCKET/shop");
         }
         let prefix = if path.is_empty() { String::new() } else { format!("{path}/") };
-        Ok(Bucket { name: name.to_owned(), prefix, access: OnceLock::new(), has_conditions: OnceLock::new() })
+        Ok(Bucket {
+            name: name.to_owned(),
+            prefix,
+            access: OnceLock::new(),
+            refuses_conditions: AtomicBool::new(false),
+        })
+    }
+
+    #[cfg(test)]
+    pub fn with_access(self, access: Access) -> Bucket {
+        Bucket { access: OnceLock::from(Ok(access)), ..self }
     }
 
     fn key(&self, name: &str) -> String {
@@ -163,35 +174,7 @@ impl Bucket {
     }
 
     pub fn create(&self, name: &str, content: &[u8]) -> Result<bool, LocationError> {
-        let is_created = match self.has_conditions.get() {
-            Some(true) => self.put(name, content, true)? == Put::Done,
-            Some(false) => self.put_unless_present(name, content)?,
-            None => self.create_first(name, content)?,
-        };
-        Ok(is_created || self.read(name, 0, content.len() + 1)?.as_deref() == Some(content))
-    }
-
-    /// Creates an object, and then tries to create it again, to learn whether the store honours the condition.
-    fn create_first(&self, name: &str, content: &[u8]) -> Result<bool, LocationError> {
-        if self.read(name, 0, 1)?.is_some() {
-            return Ok(false);
-        }
-        let first = self.put(name, content, true)?;
-        let last = if first == Put::Done { self.put(name, content, true)? } else { first };
-        if self.has_conditions.set(last == Put::Exists).is_ok() && last != Put::Exists {
-            tracing::warn!(
-                "the store of {self} has no conditional writes, so two processes that write this backup at once could \
-                 damage it: give each server a backup of its own"
-            );
-        }
-        if first == Put::Unsupported { self.put_unless_present(name, content) } else { Ok(first == Put::Done) }
-    }
-
-    fn put_unless_present(&self, name: &str, content: &[u8]) -> Result<bool, LocationError> {
-        Ok(self.read(name, 0, 1)?.is_none() && self.put(name, content, false)? == Put::Done)
-    }
-
-    fn put(&self, name: &str, content: &[u8], is_conditional: bool) -> Result<Put, LocationError> {
+        let is_conditional = !self.refuses_conditions.load(Ordering::Relaxed);
         let mut call = Call { body: content, ..Call::new("write", Method::PUT, name) };
         call.headers.push(("content-md5", BASE64_STANDARD.encode(Md5::digest(content))));
         if is_conditional {
@@ -199,11 +182,18 @@ impl Bucket {
         }
         let key = self.key(name);
         let reply = self.send(&call, |bucket, credentials| call.sign(bucket.put_object(Some(credentials), &key)))?;
+        let is_unsupported =
+            reply.status == StatusCode::NOT_IMPLEMENTED || reply.element("Code") == Some("NotImplemented");
         match reply.status {
-            StatusCode::OK => Ok(Put::Done),
+            StatusCode::OK => Ok(true),
             // Older releases of MinIO answer as they would to a read.
-            StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED => Ok(Put::Exists),
-            StatusCode::NOT_IMPLEMENTED if is_conditional => Ok(Put::Unsupported),
+            StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED => {
+                Ok(self.read(name, 0, content.len() + 1)?.as_deref() == Some(content))
+            }
+            _ if is_conditional && is_unsupported => {
+                self.refuses_conditions.store(true, Ordering::Relaxed);
+                self.create(name, content)
+            }
             _ => Err(self.refusal(&call, &reply)),
         }
     }
@@ -226,7 +216,7 @@ impl Bucket {
         let began = Instant::now();
         let mut pause_max = PAUSE_FIRST;
         for attempt in 1.. {
-            let credentials = credentials().map_err(|why| self.failure(call, &why))?;
+            let credentials = (access.credentials)().map_err(|why| self.failure(call, &why))?;
             let sent = send_once(access, call, &sign(&access.bucket, &credentials));
             let is_temporary = sent.as_ref().map_or_else(may_pass, Reply::is_temporary);
             if !is_temporary || attempt == ATTEMPTS_MAX || (attempt > 1 && began.elapsed() > RETRIES_FOR) {
@@ -242,7 +232,7 @@ impl Bucket {
     }
 
     fn failure(&self, call: &Call<'_>, why: &str) -> LocationError {
-        LocationError(format!("{} {self}/{}: {why}", call.verb, call.file))
+        LocationError::Failed(format!("{} {self}/{}: {why}", call.verb, call.file))
     }
 
     fn refusal(&self, call: &Call<'_>, reply: &Reply) -> LocationError {
@@ -261,15 +251,6 @@ impl Bucket {
         let why = format!("the store answers {} {code}{message}: {advice}", reply.status.as_u16());
         self.failure(call, &escape(&why))
     }
-}
-
-/// The outcome of a `PutObject`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Put {
-    Done,
-    Exists,
-    /// The store has refused the condition.
-    Unsupported,
 }
 
 fn send_once(access: &Access, call: &Call<'_>, url: &str) -> Result<Reply, ureq::Error> {

@@ -23,17 +23,15 @@ const TEMPORARY_SUFFIX: &str = ".new";
 const OF_BAD_FILES: [Errno; 4] = [Errno::IO, Errno::BADMSG, Errno::UCLEAN, Errno::ISDIR];
 
 fn read_error(path: &Path, error: &io::Error) -> LocationError {
-    LocationError(format!("read {}: {error}", path.display()))
+    LocationError::Failed(format!("read {}: {error}", path.display()))
 }
 
 fn write_error(path: &Path, error: &io::Error) -> LocationError {
-    let advice = match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            ": free some space there, or keep the backup for less long"
-        }
-        _ => "",
-    };
-    LocationError(format!("write {}: {error}{advice}", path.display()))
+    let text = format!("write {}: {error}", path.display());
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => LocationError::Full(text),
+        _ => LocationError::Failed(text),
+    }
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -56,7 +54,6 @@ pub fn list(directory: &Path, names: Names<'_>) -> Result<Vec<Listed>, LocationE
             files.push(Listed { name, bytes: file.len(), written_at: file.modified().map_err(named)? });
         }
     }
-    files.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     Ok(files)
 }
 
@@ -99,7 +96,7 @@ fn rename_unless_taken(from: &Path, to: &Path) -> io::Result<bool> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(true),
         Err(Errno::EXIST) => Ok(false),
-        // Network and FUSE file systems lack the flag. There, only the lock keeps a second writer out.
+        // Network and FUSE file systems lack the flag. No two terms use the same name anyway.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) if to.try_exists()? => Ok(false),
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => fs::rename(from, to).map(|()| true),
         Err(error) => Err(error.into()),
@@ -123,7 +120,8 @@ pub struct WritersLock {
 impl WritersLock {
     /// Whether a writer may leave a file of this name in a directory that has no backup yet.
     pub fn may_leave(name: &str) -> bool {
-        let is_of_backup = ["backup", "catalog-", "copy-", "entries-", "merged-"].iter().any(|of| name.starts_with(of));
+        let is_of_backup =
+            ["backup", "catalog-", "claim-", "copy-", "entries-", "merged-"].iter().any(|of| name.starts_with(of));
         name == LOCK || (is_of_backup && name.ends_with(TEMPORARY_SUFFIX))
     }
 
@@ -158,7 +156,9 @@ impl WritersLock {
             return Ok(());
         }
         let directory = self.directory.display();
-        Err(LocationError(format!("the backup in {directory} was moved or removed, or its disk is gone: put it back")))
+        Err(LocationError::Failed(format!(
+            "the backup in {directory} was moved or removed, or its disk is gone: put it back"
+        )))
     }
 
     /// Whether a process holds a [`ReadersLock`].

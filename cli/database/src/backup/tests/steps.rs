@@ -14,7 +14,7 @@ use crate::backup::catalog::Stored;
 use crate::backup::copying::Copying;
 use crate::backup::follow::Follower;
 use crate::backup::maintenance::Maintenance;
-use crate::backup::names::FileName;
+use crate::backup::names::{FileName, StepId, Term};
 use crate::backup::retention::{Age, Reason};
 use crate::backup::settings::Settings;
 use crate::backup::writer::STEPS_PER_FILE;
@@ -25,7 +25,7 @@ const DAY_MS: u64 = 86_400_000;
 
 impl Site {
     /// The contents of all files, by name.
-    fn files(&self) -> BTreeMap<String, Vec<u8>> {
+    pub(super) fn files(&self) -> BTreeMap<String, Vec<u8>> {
         let entries = fs::read_dir(self.directory()).unwrap().map(Result::unwrap);
         entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap())).collect()
     }
@@ -64,7 +64,7 @@ fn no_file_is_ever_changed() {
     assert_eq!(site.files().len(), before.len() + 1, "a round is one file");
     site.take_copy();
     let after = site.files();
-    assert!(before.iter().all(|(name, bytes)| after[name] == *bytes));
+    assert!(before.iter().all(|(name, bytes)| name.starts_with("claim-") || after[name] == *bytes));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn large_copy_and_large_round_have_several_files() {
     let stored = Vec::from_iter(site.catalog().chains().map(|blocks| blocks.stored));
     assert!(matches!(stored[..], [Stored::Copy(2), Stored::Steps(2..)]), "{stored:?}");
     site.assert_restores(*site.model.keys().next_back().unwrap());
-    let second_part = FileName::Copy { number: 1, part: 1 };
+    let second_part = site.catalog().stretches[0].copies[0].blocks.file(1);
     fs::remove_file(site.path(second_part)).unwrap();
     assert_eq!(site.verify(), [second_part.to_string()]);
 }
@@ -259,7 +259,8 @@ fn unreadable_newest_step_costs_no_earlier_moment() {
 fn catalogs_of_a_failed_step_do_not_pile_up() {
     let mut site = site_with_two_copies();
     let mut appender = site.appender();
-    let blocked = site.directory().join(format!("{}.new", FileName::Step(appender.writer.step() + 1)));
+    let next = StepId { term: appender.writer.term(), number: appender.writer.step().number + 1 };
+    let blocked = site.directory().join(format!("{}.new", FileName::Step(next)));
     fs::create_dir(&blocked).unwrap();
     site.put(5, b"later");
     appender.writer.forget_saved_catalog();
@@ -282,8 +283,8 @@ fn catalogs_of_a_failed_step_do_not_pile_up() {
 fn merge_that_fails_leaves_the_steps() {
     let mut site = site_with_two_copies();
     let mut appender = site.appender();
-    let open = site.catalog().stretches[0].entries[1].blocks;
-    fs::create_dir(site.directory().join(format!("{}.new", FileName::Merged(open.number)))).unwrap();
+    let open = site.catalog().stretches[0].entries[1].blocks.clone();
+    fs::create_dir(site.directory().join(format!("{}.new", open.merged_in(appender.writer.term()).file(0)))).unwrap();
     appender.writer.close_file().unwrap();
     let last = site.put(5, b"later");
     appender.catch_up(&|| false).unwrap();
@@ -332,7 +333,7 @@ fn failing_removal_does_not_stop_the_search_for_damage() {
     appender.catch_up(&|| false).unwrap();
     let copy = site.directory().join(site.catalog().stretches[0].copies[1].name());
     fs::write(&copy, vec![0; fs::read(&copy).unwrap().len()]).unwrap();
-    let unremovable = FileName::Merged(0);
+    let unremovable = FileName::Merged { number: 0, term: Term::NONE };
     fs::create_dir(site.path(unremovable)).unwrap();
     let mut maintenance = Maintenance::new(&site.location());
     maintenance.begin_pass(&mut appender).unwrap();
