@@ -40,12 +40,22 @@ use seriatim_kv::backup::Tap;
 
 use super::location::{Location, LocationError, Names};
 use super::names::{CLAIM_PREFIX, FileName, Term};
-use super::writer::Locked;
 
 /// The name of the count of terms. All backups of a database share it, since a needless list of the claims is cheap.
 const COUNT: &str = "terms";
 /// For how long a list of the claims serves while the count stays the same.
 const LIST_EVERY: Duration = Duration::from_secs(5);
+
+/// Another process writes a backup.
+#[derive(Debug, thiserror::Error)]
+#[error("another process is writing the backup in {0}: leave the backup to it, or stop it first")]
+pub struct Locked(String);
+
+impl Locked {
+    pub fn of(location: &Location) -> Locked {
+        Locked(location.to_string())
+    }
+}
 
 /// A writer's term.
 pub struct Claim {

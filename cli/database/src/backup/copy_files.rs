@@ -12,10 +12,11 @@ use seriatim_wire::SequencerId;
 
 use super::blocks::BlockWriter;
 use super::catalog::{Blocks, Catalog, Cause, CopyFile, Origin, Point, Stored, Stretch};
+use super::claim::Locked;
 use super::head::Head;
 use super::location::{Location, LocationError};
 use super::sweep::Sweeper;
-use super::writer::{Locked, Writer};
+use super::writer::Writer;
 
 /// The files of a copy that is under way.
 pub struct CopyFiles {

@@ -14,6 +14,7 @@ use seriatim_kv::backup::{Tap, database_id};
 use seriatim_values::format::size;
 
 use super::appender::{Appender, Claimant, IsStopping, Opened, identify};
+use super::claim::Locked;
 use super::copying::{Copying, Interrupted};
 use super::health::Health;
 use super::maintenance::Maintenance;
@@ -21,7 +22,6 @@ use super::requests::Request;
 use super::retention::Reason;
 use super::settings::Settings;
 use super::standby::Standby;
-use super::writer::Locked;
 
 /// The longest time between two looks at the sequencer.
 const TURN_EVERY_MAX: Duration = Duration::from_secs(1);

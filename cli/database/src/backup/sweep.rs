@@ -13,9 +13,10 @@ use std::error::Error;
 use std::time::{Duration, SystemTime};
 
 use super::catalog::Blocks;
+use super::claim::Locked;
 use super::location::Names;
 use super::names::FileName;
-use super::writer::{Locked, Writer};
+use super::writer::Writer;
 
 /// For how long a step or a catalog stays after it was replaced. The location's own clock measures that time.
 const GRACE: Duration = Duration::from_secs(60);

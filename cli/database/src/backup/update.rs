@@ -14,6 +14,7 @@ use seriatim_net::{Clock, SystemClock};
 
 use super::appender::{Appender, Claimant, IsStopping, Next, Opened, identify, next_after};
 use super::catalog::Catalog;
+use super::claim::Locked;
 use super::copying::{Copied, Copying, Interrupted};
 use super::head::Head;
 use super::location::Location;
@@ -23,7 +24,6 @@ use super::report::Report;
 use super::requests::Request;
 use super::retention::{self, Reason};
 use super::settings::Settings;
-use super::writer::Locked;
 use crate::progress::Progress;
 
 /// How long to wait for another writer that gets no further. The writer of a bucket then counts as dead.

@@ -19,7 +19,7 @@ use seriatim_kv::backup::{HOLDER_PREFIX, Tap};
 
 use super::blocks::{BlockReader, BlockWriter, FILE_BYTES};
 use super::catalog::{Blocks, Catalog, EntriesFile, FORMAT, Point, Stored, Stretch, encode_line};
-use super::claim::Claim;
+use super::claim::{Claim, Locked};
 use super::head::{CatalogFile, Changes, Head, Header, read_json};
 use super::holders::Holders;
 use super::location::{Location, LocationError, Names, WritersLock};
@@ -31,17 +31,6 @@ use crate::files::MANIFEST;
 pub const STEPS_PER_FILE: u64 = 300;
 /// The most characters of the location's name that go into the name of the backup's holder.
 const NAME_CHARACTERS_MAX: usize = 32;
-
-/// Another process writes a backup.
-#[derive(Debug, thiserror::Error)]
-#[error("another process is writing the backup in {0}: leave the backup to it, or stop it first")]
-pub struct Locked(String);
-
-impl Locked {
-    pub fn of(location: &Location) -> Locked {
-        Locked(location.to_string())
-    }
-}
 
 /// The writer of a backup. After any failure it must be dropped, because its catalog may be ahead of the files.
 pub struct Writer {

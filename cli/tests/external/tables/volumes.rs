@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn on_volume(home: &Path, mebibytes: u32, inner: Command) -> Command {
     let script = format!("mount -t tmpfs -o size={mebibytes}m tmpfs volume && exec \"$@\"");
     let mut outer = Command::new("unshare");
     outer.args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"]).current_dir(home);
-    outer.arg(inner.get_program()).args(inner.get_args()).stderr(std::process::Stdio::piped());
+    outer.arg(inner.get_program()).args(inner.get_args()).stderr(Stdio::piped());
     outer
 }
 
@@ -225,16 +225,28 @@ fn volume_that_is_too_small_is_refused_with_the_size_needed() {
 fn backup_on_a_full_volume_is_pruned_and_goes_on() {
     let home = tempfile::tempdir().unwrap();
     let server = Observed::start_by(home.path(), "--data data", |serve| on_volume(home.path(), 1, serve));
-    let (tables, backup) = (server.open(None), neighbour_of(&server).with_file_name("backup"));
-    let back_up =
-        |flags: &str| server.run(&format!("tables backup --to {} --addr {} {flags}", backup.display(), server.address));
+    let tables = server.open(None);
+    let run = |line: &str| {
+        let (inner, mut beside) = (command(&format!("tables {line}")), Command::new("nsenter"));
+        beside.args([
+            "--user",
+            "--mount",
+            "--wd",
+            "--preserve-credentials",
+            "--target",
+            &server.process.id().to_string(),
+        ]);
+        beside.arg(inner.get_program()).args(inner.get_args());
+        Ended::after(beside.stdout(Stdio::piped()).stderr(Stdio::piped()))
+    };
+    let back_up = |flags: &str| run(&format!("backup --to volume/backup --addr {} {flags}", server.address));
     tables.put("t", "large", Vec::from_iter(std::iter::repeat_with(|| fastrand::u8(..)).take(VALUE_BYTES))).unwrap();
-    (0..2).for_each(|_| drop(back_up("--keep 7d --new-copy").prints(0, "")));
+    (0..4).for_each(|_| drop(back_up("--keep 7d --new-copy").prints(0, "")));
     io::copy(&mut io::repeat(0), &mut File::create(neighbour_of(&server)).unwrap()).unwrap_err();
     tables.put("t", "later", "row").unwrap();
     back_up("--keep 7d").fails(1, "keep the backup for less long");
 
-    wait_until("the older copy has expired", || back_up("--keep 1s").out().contains("pruned"));
-    server.run(&format!("tables backups {} --verify", backup.display())).prints(0, "all checksums are right");
-    server.run(&format!("tables export --backup {} --key later --table t", backup.display())).prints(0, "row");
+    wait_until("the older copies have expired", || back_up("--keep 1s").code == 0);
+    run("backups volume/backup --verify").prints(0, "all checksums are right");
+    run("export --backup volume/backup --table t --key later --temp-dir .").prints(0, r#""value":"row""#);
 }

@@ -8,13 +8,12 @@ use seriatim_kv::backup::{BackupSource, Tap, database_id};
 use super::{Site, contents, site_with_two_copies};
 use crate::backup::appender::{Appender, Claimant, Opened};
 use crate::backup::catalog::{decode_line, encode_line};
-use crate::backup::claim::Claim;
+use crate::backup::claim::{Claim, Locked};
 use crate::backup::location::Names;
 use crate::backup::location::imitation::Imitation;
 use crate::backup::names::{FileName, StepId};
 use crate::backup::retention::Age;
 use crate::backup::settings::Settings;
-use crate::backup::writer::Locked;
 use crate::backup::{Damaged, Location, Moment, check_location};
 
 /// A database whose backup is in the imitation, and has a copy.

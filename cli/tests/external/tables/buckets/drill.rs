@@ -1,6 +1,6 @@
 //! The loss of all machines under load. The database comes back from the bucket alone, and the same clients go on.
 //!
-//! The load runs until the bucket has [`OBJECTS_DEFAULT`] objects, or as many as `SERIATIM_DRILL_OBJECTS` says.
+//! The load runs until one writer has [`OBJECTS_DEFAULT`] objects in the bucket, or as many as `SERIATIM_DRILL_OBJECTS` says.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -168,6 +168,13 @@ fn stated_lag(machines: &dyn Machines) -> Duration {
     machines.admin_addresses().iter().map(|admin| Duration::from_secs_f64(lag_of(admin))).min().unwrap()
 }
 
+/// Members that start together each make a first step, which does not bring the backup forward.
+fn objects_of_newest_term(cloud: &Cloud) -> usize {
+    let names = cloud.store.objects("shop");
+    let term = names.iter().rev().find_map(|name| name.strip_prefix("claim-"));
+    names.iter().filter(|name| term.is_some_and(|term| name.contains(term))).count()
+}
+
 fn drill(cloud: &Cloud, machines: &mut dyn Machines) {
     let objects = env::var("SERIATIM_DRILL_OBJECTS").map_or(OBJECTS_DEFAULT, |count| count.parse().unwrap());
     machines.start();
@@ -178,7 +185,7 @@ fn drill(cloud: &Cloud, machines: &mut dyn Machines) {
         let closing = Closing(&shop, &billing);
         let customers = [(); CUSTOMERS].map(|()| scope.spawn(|| shop.place_orders(&db)));
         let consumer = scope.spawn(|| shop.bill(&billing, ConsumeOptions::default()));
-        let has_enough = || (cloud.store.objects("shop").len() >= objects).then_some(());
+        let has_enough = || (objects_of_newest_term(cloud) >= objects).then_some(());
         poll(Duration::from_secs(60 + 2 * objects as u64), Duration::from_millis(50), has_enough)
             .expect("enough objects");
         // The loss is not to follow a step at once.
