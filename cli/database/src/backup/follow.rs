@@ -14,6 +14,7 @@ use seriatim_kv::backup::{Tap, database_id};
 use seriatim_values::format::size;
 
 use super::appender::{Appender, Claimant, IsStopping, Opened, identify};
+use super::claim::Locked;
 use super::copying::{Copying, Interrupted};
 use super::health::Health;
 use super::maintenance::Maintenance;
@@ -21,7 +22,6 @@ use super::requests::Request;
 use super::retention::Reason;
 use super::settings::Settings;
 use super::standby::Standby;
-use super::writer::Locked;
 
 /// The longest time between two looks at the sequencer.
 const TURN_EVERY_MAX: Duration = Duration::from_secs(1);
@@ -149,7 +149,8 @@ impl Follower {
         // The next writer need not wait for this one.
         appender.writer.id = None;
         let broken = appender.catch_up(&|| began.elapsed() > LAST_ROUND_MAX)?;
-        if broken.is_some() || (began.elapsed() > LAST_ROUND_MAX && appender.is_behind()?) {
+        let is_whole = broken.is_none() && appender.writer.catalog.is_whole();
+        if !is_whole || (began.elapsed() > LAST_ROUND_MAX && appender.is_behind()?) {
             return Err(self.incomplete());
         }
         Ok(())
@@ -194,6 +195,7 @@ impl Follower {
                     self.role = Role::Closed;
                 }
                 if error.is::<Locked>() {
+                    self.claimant.was_displaced = true;
                     self.lost_copies += u32::from(std::mem::take(&mut self.failures.is_copy_failing));
                 } else if !error.is::<Interrupted>() {
                     self.note_failure(&*error, is_append_failing);
