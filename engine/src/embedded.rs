@@ -28,7 +28,6 @@ mod queues;
 mod rest;
 mod sliced;
 pub(crate) mod statistics;
-mod sync;
 mod tracked;
 mod wait_queue;
 

@@ -33,8 +33,10 @@ mod queues;
 mod random;
 mod recovery;
 mod replay;
+mod round_board;
 mod run;
 mod slicing;
+mod sync;
 #[doc(hidden)]
 pub mod testing;
 mod transaction_info;
@@ -87,6 +89,7 @@ pub mod driver {
     pub use crate::recovery::injected_bugs::recover_with_bugs;
     pub use crate::recovery::memory_check::check_tables;
     pub use crate::recovery::{Ready, memory_check, recover};
+    pub use crate::round_board::RoundBoard;
     pub use crate::run::StartMark;
     pub use crate::testing::{BugFlags, Bugs, Injector};
     pub use crate::transaction_info::describe_open;

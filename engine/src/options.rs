@@ -160,8 +160,9 @@ pub struct ClusterOptions {
     /// An injected bug, for testing the simulation's checkers.
     #[doc(hidden)]
     pub plant: Option<RaftBug>,
-    /// Confirm leadership with a majority before each begin instead of relying on clocks. Costs a round trip.
-    pub strict: bool,
+    /// As leader, answer begins and queries on a lease instead of asking a majority. That saves a round trip, but a leader whose
+    /// clock stands still, as in a paused virtual machine, then hands out snapshots that lack acknowledged commits.
+    pub leader_lease: bool,
 }
 
 /// How to initialise a data directory that belongs to no cluster.

@@ -4,12 +4,16 @@
 //! `Shared::maintain_until_stopped`, with a log that makes every ticket durable at once. No sleep here has a timeout, so loom
 //! reports a lost wake-up as a deadlock.
 //!
+//! The last model is that of a leader's round board, with loops that follow a server's event loop and workers.
+//!
 //! Run by `.ci/loom`; nothing of this is compiled otherwise.
 #![cfg(loom)]
 #![allow(dead_code, reason = "the models need only a part of the shipped files")]
 
 #[path = "../src/embedded/hand_over.rs"]
 mod hand_over;
+#[path = "../src/round_board.rs"]
+mod round_board;
 #[path = "../src/embedded/wait_queue.rs"]
 mod wait_queue;
 
@@ -18,8 +22,9 @@ use std::time::Duration;
 
 use hand_over::HandOver;
 use loom::thread;
-use seriatim_core::Ticket;
-use sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
+use round_board::RoundBoard;
+use seriatim_core::{Doorbell, Ticket};
+use sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, Parker};
 use wait_queue::WaitQueue;
 
 mod sync {
@@ -192,4 +197,70 @@ fn hand_over_that_begins_at_any_moment_serves_every_caller() {
 #[test]
 fn callers_write_again_once_the_hand_over_ends() {
     model(Shared::take_log, Shared::give_log_back);
+}
+
+/// A leader's event loop and one worker.
+#[derive(Default)]
+struct Leader {
+    board: RoundBoard,
+    /// The last round that was sent. The lock stands for the sockets, which order a send before a later read.
+    sent: Mutex<u64>,
+    event_loop: Parker,
+    bell: Doorbell,
+    worker: Parker,
+    is_stopping: AtomicBool,
+}
+
+impl Leader {
+    /// Starts round 1 unasked, as a heartbeat does, and then the wanted rounds. Each is confirmed in the next turn.
+    fn run_event_loop(&self) {
+        let (mut last, mut confirmed) = (0, 0);
+        while !self.is_stopping.load(Ordering::Acquire) {
+            last = self.board.wanted().max(1).max(last);
+            if self.board.post(last + 1, confirmed) && self.bell.ring() {
+                self.worker.unpark();
+            }
+            *self.sent.lock().unwrap() = last;
+            if std::mem::replace(&mut confirmed, last) == last {
+                self.event_loop.park_timeout(Duration::MAX);
+            }
+        }
+    }
+
+    fn answer_request(&self) {
+        self.bell.clear();
+        let sent_before_read = *self.sent.lock().unwrap();
+        let round = self.board.next_round();
+        assert!(round > sent_before_read, "a request relies on an earlier round");
+        let mut is_confirmed = self.board.confirmed() >= round;
+        if self.board.want(round) {
+            self.event_loop.unpark();
+        }
+        while !is_confirmed {
+            if self.bell.may_sleep() {
+                self.worker.park_timeout(Duration::MAX);
+            }
+            self.bell.clear();
+            is_confirmed = self.board.confirmed() >= round;
+        }
+    }
+}
+
+#[test]
+fn worker_gets_a_round_that_starts_after_its_read() {
+    let mut builder = loom::model::Builder::new();
+    builder.preemption_bound = Some(3);
+    builder.check(|| {
+        let leader = Arc::new(Leader::default());
+        // Workers get connections only after the first post.
+        assert!(!leader.board.post(1, 0));
+        let event_loop = thread::spawn({
+            let leader = Arc::clone(&leader);
+            move || leader.run_event_loop()
+        });
+        leader.answer_request();
+        leader.is_stopping.store(true, Ordering::Release);
+        leader.event_loop.unpark();
+        event_loop.join().unwrap();
+    });
 }

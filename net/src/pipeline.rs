@@ -10,7 +10,8 @@
 //! ```
 //!
 //! Invariants between the steps:
-//! - A begin loads its snapshot after its request was read, so it sees every commit acknowledged before it was sent.
+//! - A begin loads its snapshot after its request was read, so it sees every commit acknowledged before it was sent. In a
+//!   cluster, a majority first confirms that no other member leads (`request_handler/confirmation.rs`).
 //! - A begin enters the event ring before its reply is sent, but the reply does not wait for the disk. Only the first
 //!   begin after a rest waits, for a new window (`pipeline/rest.rs`).
 //! - Begins and commits are collected across connections and decided together, before any other request.
@@ -207,7 +208,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.step(Self::submit, Self::around_submit)?;
             self.workers.iter_mut().for_each(|workers| workers.note_unannounced_write());
         }
-        self.send_to_members();
+        self.send_group_and_round();
         if self.reply() {
             // The next wait then ends when their group is due.
             self.handler.group_commit.append()?;
@@ -302,6 +303,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Decides every complete frame, connection by connection, in the order sent.
     fn decide(&mut self) {
+        self.note_reads();
         self.tick();
         self.large.begin_turn();
         self.update_turn_sizes();
@@ -318,13 +320,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             if !is_paused && !connection.has_ended {
                 self.buffers.reserve(&mut connection, self.limits.waiting_bytes_max);
             }
-            connection.reading.set_paused(is_paused);
-            if is_paused || !connection.may_read() {
+            if pause == Some(Pause::Confirmation) {
+                // A busy connection pauses after every read, and its unread input must still count as a sign of overload.
+                connection.reading.note_if_drained();
+            } else if is_paused || !connection.may_read() {
                 connection.reading.stop_waiting();
             }
-            if pause != Some(Pause::Confirmation) {
-                connection.round = None;
-            }
+            connection.reading.set_paused(is_paused);
             // If the output buffer is full, `reply` resumes the connection once it has drained.
             if connection.has_ended && !is_paused && connection.may_read() {
                 self.end(&mut connection);
@@ -334,7 +336,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     _ if connection.phase == Phase::New => self.admission.mark_readable(id),
                     Some(Pause::Large | Pause::Reply) => {}
                     Some(Pause::Window) => self.waking.connections.push(id),
-                    Some(Pause::Confirmation) => self.await_confirmation(id),
+                    Some(Pause::Confirmation) => self.handler.confirmation.pause(&connection),
                     Some(Pause::Scan) if had_scanned => self.connections.schedule([id]),
                     Some(Pause::Scan | Pause::Queued) => later.push(id),
                     None => self.buffers.queue_read(&connection),
@@ -370,7 +372,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     break;
                 }
                 // Before the scans: one that waits for a majority must not use up this turn's scan.
-                Ok(Some(frame)) if self.needs_confirmation(connection, frame.op) => {
+                Ok(Some(frame)) if self.handler.confirmation.holds_up(connection, frame.op, frame.flags) => {
                     pause = Some(Pause::Confirmation);
                     break;
                 }
@@ -462,7 +464,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.end(connection);
             return None;
         }
-        if self.needs_confirmation(connection, call.native_op() as u8) {
+        if self.handler.confirmation.holds_up(connection, call.native_op() as u8, 0) {
             return Some(Pause::Confirmation);
         }
         if call.is_scan() && !self.large.may_scan() {

@@ -7,12 +7,15 @@
 //! A *refused* commit is a logged, final decision, such as a conflict. A *denied* request changes nothing and is not logged.
 //! The metrics count a commit that the sequencer denies among the refused ones.
 //!
+//! In a cluster, a request or its reply also waits until the leader is confirmed (`request_handler/confirmation.rs`).
+//!
 //! Workers have handlers too. They run the parts that need only a [`LogView`].
 
 mod admin;
 mod any_request;
 mod begins;
 mod commits;
+mod confirmation;
 mod feeds;
 mod held;
 mod images;
@@ -27,6 +30,7 @@ mod sliced;
 mod turn;
 
 pub(crate) use any_request::AnyRequest;
+pub(crate) use confirmation::{Confirmation, NO_ROUND};
 pub(crate) use held::Cost;
 pub(crate) use log_view::LogView;
 pub(crate) use origin::Origin;
@@ -66,6 +70,7 @@ pub(crate) struct Handler<L> {
     /// Begin requests answered in this turn.
     pub begins: u64,
     run: Run,
+    pub confirmation: Confirmation,
     /// The limit for [`Self::waiting_bytes`].
     waiting_bytes_max: usize,
     pub decider: Decider,
@@ -120,6 +125,7 @@ impl<L> Handler<L> {
             counts,
             begins: 0,
             run: Run::default(),
+            confirmation: Confirmation::default(),
             waiting_bytes_max,
             decider: Decider::default(),
             commits: CommitList::default(),
@@ -139,6 +145,7 @@ impl<L> Handler<L> {
             counts: self.counts,
             begins: self.begins,
             run: self.run,
+            confirmation: self.confirmation,
             waiting_bytes_max: self.waiting_bytes_max,
             decider: self.decider,
             commits: self.commits,
@@ -157,9 +164,9 @@ impl<L> Handler<L> {
         &self.run.begin_queue
     }
 
-    /// Whether any reply or chained begin waits for the log.
+    /// Whether any reply or chained begin waits for the log, or anything for a round.
     pub fn is_waiting(&self) -> bool {
-        !self.run.held.is_empty()
+        !self.run.held.is_empty() || self.confirmation.has_paused()
     }
 }
 
@@ -185,12 +192,14 @@ impl<L: LogView> Handler<L> {
     }
 
     pub fn answer_with_cost(&mut self, origin: Origin<'_>, due: Due<PendingReply>, cost: Cost) {
-        self.run.held.answer(&mut self.group_commit, origin, due, cost);
+        self.run.held.answer((&mut self.group_commit, &mut self.confirmation), origin, due, cost);
     }
 
     /// Calls `deliver` for each reply whose ticket is released, with its connection and a function that encodes it.
     pub fn release_held(&mut self, now: Now, deliver: &mut impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
-        while let Some(HeldReply { connection, reply, cost, .. }) = self.run.held.next_reply(&self.group_commit) {
+        while let Some(HeldReply { connection, reply, cost, .. }) =
+            self.run.held.next_reply(&self.group_commit, &self.confirmation)
+        {
             if let Some(at) = cost.received_at {
                 self.note_commit_time(now.monotonic.saturating_sub(at), now);
             }
@@ -214,6 +223,7 @@ impl<L: LogView> Handler<L> {
     /// Removes the held replies and waiting begins of the connections that move.
     pub fn take_replies(&mut self, moves: impl Fn(ConnectionId) -> bool) -> Replies {
         let unpublished = if L::HAS_PUBLISHED { Default::default() } else { std::mem::take(&mut self.run.unpublished) };
+        self.confirmation.forget(&moves);
         Replies {
             held: self.run.held.split_off(&moves),
             uncredited: self.run.begin_queue.split_off(moves),
@@ -225,7 +235,7 @@ impl<L: LogView> Handler<L> {
     pub fn put_replies(&mut self, replies: Replies) {
         self.run.unpublished.merge(replies.unpublished, self.group_commit.released_to());
         self.run.begin_queue.merge(replies.uncredited);
-        self.run.held.merge(replies.held, &mut self.group_commit);
+        self.run.held.merge(replies.held, &mut self.group_commit, &mut self.confirmation);
     }
 }
 
@@ -420,7 +430,7 @@ impl<S: Storage> RequestHandler<S> {
     /// Drops the requests of the previous run.
     #[cfg(feature = "cluster")]
     pub fn begin_run(&mut self) {
-        self.run = Run::default();
+        (self.run, self.confirmation) = Default::default();
         self.queue_counts.waiting.set(0);
     }
 

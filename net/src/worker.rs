@@ -3,7 +3,7 @@
 //! The event loop lends it busy connections (`worker/pool.rs`). The worker reads them, decides their begins, commits
 //! and aborts on the shared sequencer, and holds the replies until the event loop has published their tickets. At any
 //! request or trouble beyond that, it returns the connection with its held replies, and the event loop continues at that
-//! frame. So limits, errors, sessions and leadership have one implementation.
+//! frame. So limits, errors, sessions and redirects have one implementation.
 //!
 //! ```text
 //!  worker:      read ──▶ decide ──▶ hold                       reply
@@ -11,7 +11,8 @@
 //!  event loop:             └──▶ append ──▶ submit ┄┄▶ publish ───┘
 //! ```
 //!
-//! `worker/link.rs` has the shared state and its orderings.
+//! In a cluster, a connection that waits for the leader's confirmation stays with its worker, which asks the event loop for
+//! the round. `worker/link.rs` has the shared state and its orderings.
 
 pub(crate) mod balance;
 mod link;
@@ -22,11 +23,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashSet;
-use seriatim_core::Sequencer;
+use seriatim_core::{Sequencer, Ticket};
 use seriatim_engine::{Clock, Counts, Now};
 use seriatim_wire::FrameBuffer;
 
-use crate::request_handler::{Handler, Replies, Senders, Taken, Turn};
+use crate::request_handler::{Handler, NO_ROUND, Replies, Senders, Taken, Turn};
 use crate::transport::backlog::Backlog;
 use crate::transport::connection::{Connection, Connections, SMALL_BYTES};
 use crate::transport::network::{ConnectionId, Detached, Network};
@@ -65,6 +66,8 @@ struct Serving {
     swept_at: Duration,
     /// The sequencer's next ticket after this worker's last decision.
     announced: u64,
+    /// The last round that this worker has asked for.
+    asked_round: u64,
 }
 
 impl Worker {
@@ -97,6 +100,7 @@ impl Worker {
                 touched: FxHashSet::default(),
                 swept_at: Duration::ZERO,
                 announced: 0,
+                asked_round: NO_ROUND,
             })
         });
         for (mut connection, socket) in handover.connections {
@@ -158,7 +162,7 @@ impl Worker {
         self.serving.iter_mut().for_each(|serving| serving.idle += idle);
     }
 
-    /// Whether replies wait for the event loop to publish.
+    /// Whether anything waits for the event loop to publish, or to have a round confirmed.
     pub fn is_waiting(&self) -> bool {
         self.serving.as_ref().is_some_and(|serving| serving.handler.is_waiting())
     }
@@ -172,11 +176,11 @@ impl Worker {
         serving.release(now);
         let mut wakes = serving.send(shared, network);
         serving.read(network, now);
-        // The lease must hold at a moment after the read.
+        // The lead must be proved for a moment after the read.
         let (view, now, may_decide) = serving.look(shared, clock);
         serving.decide(now, may_decide);
         serving.sweep(now);
-        wakes |= serving.announce(shared, &view);
+        wakes |= serving.announce(shared, &view) | serving.ask_for_round(shared);
         if let begins @ 1.. = std::mem::take(&mut serving.handler.begins) {
             let took = view.anchor.look(clock).0.monotonic.saturating_sub(now.monotonic);
             serving.handler.counts.begin_time.note_all(took.as_micros() as u64, begins);
@@ -194,17 +198,23 @@ impl Worker {
 }
 
 impl Serving {
-    /// Catches up with the event loop. Also returns the time, and whether it may decide: no clock has stepped, the
-    /// window reaches the present, and no other member can be the leader now.
+    /// Catches up with the event loop. Also returns the time, and whether it may decide: no clock has stepped, and the
+    /// window reaches the present.
     fn look(&mut self, shared: &Shared, clock: &dyn Clock) -> (View, Now, bool) {
         let view = shared.view();
         let lease_until = shared.lease_until();
         let (now, is_steady) = view.anchor.look(clock);
         self.handler.group_commit.released_to = view.released_to;
+        let is_certain = lease_until.is_none_or(|until| now.monotonic < until);
+        let round = if is_certain { NO_ROUND } else { shared.rounds.next_round() };
+        // The counter of tickets is contended, so it is loaded only where it is needed.
+        let next_ticket = if is_certain { Ticket(0) } else { self.handler.group_commit.core.next_ticket() };
+        self.handler.confirmation.note_reads(round, next_ticket);
+        self.handler.confirmation.note_confirmed(shared.rounds.confirmed());
         self.turn.set_sizes(view.excluded, view.large_ids);
         // A tick stops at the window's end. If the next window arrived before the begin, its pointer would be as old as that end.
         let has_window = now.wall_ms < self.handler.group_commit.core.window_end().ms_since_epoch();
-        (view, now, is_steady && has_window && lease_until.is_none_or(|until| now.monotonic < until))
+        (view, now, is_steady && has_window)
     }
 
     fn release(&mut self, now: Now) {
@@ -238,6 +248,7 @@ impl Serving {
 
     fn decide(&mut self, now: Now, may_decide: bool) {
         let Serving { handler, connections, turn, ready, touched, .. } = self;
+        ready.extend(handler.confirmation.take_resumed());
         for id in ready.iter() {
             touched.insert(*id);
             loop {
@@ -250,7 +261,7 @@ impl Serving {
             }
         }
         handler.decide_turn(turn, &mut Senders::of(connections), now);
-        ready.retain(|id| connections[id].reading.has_more());
+        ready.retain(|id| connections[id].reading.has_more() && !connections[id].reading.is_paused());
     }
 
     /// Marks the idle connections for their return.
@@ -277,6 +288,12 @@ impl Serving {
         // While a group is in flight the event loop does not listen, but the ring must not fill meanwhile.
         let is_filling = next.saturating_sub(view.drained_to) > u64::from(log.core.limits().event_ring_slots) / 8;
         shared.announce(awaited) || is_filling
+    }
+
+    /// Asks for the round that this worker's requests wait for. Returns true if the event loop must be woken.
+    fn ask_for_round(&mut self, shared: &Shared) -> bool {
+        let wanted = self.handler.confirmation.wanted();
+        std::mem::replace(&mut self.asked_round, wanted) != wanted && shared.rounds.want(wanted)
     }
 
     /// Sends the output, and returns the connections that need the event loop. True if there were any.
@@ -316,9 +333,16 @@ fn offer_frames(handler: &mut Handler<RemoteLog>, turn: &mut Turn, connection: &
     // Frames are decoded in place, so the buffer is moved out of the connection meanwhile.
     let mut input = std::mem::replace(&mut connection.input, FrameBuffer::new(0));
     let (mut frames, mut consumed, mut count) = (input.frames(), 0, 0);
+    let mut is_held_up = false;
     let taken = loop {
         let taken = match frames.next() {
             _ if connection.must_return || !connection.may_read() => Taken::No,
+            Ok(Some(frame))
+                if Turn::takes(frame.op) && handler.confirmation.holds_up(connection, frame.op, frame.flags) =>
+            {
+                is_held_up = true;
+                break Taken::Yes;
+            }
             Ok(Some(frame)) => handler.offer(turn, connection, &frame, now),
             Ok(None) => break Taken::Yes,
             Err(_) => Taken::No,
@@ -329,6 +353,11 @@ fn offer_frames(handler: &mut Handler<RemoteLog>, turn: &mut Turn, connection: &
         (consumed, count) = (frames.taken(), count + 1);
     };
     input.consume(consumed);
+    if is_held_up {
+        connection.reading.note_if_drained();
+        handler.confirmation.pause(connection);
+    }
+    connection.reading.set_paused(is_held_up);
     handler.group_commit.requests.add(count);
     // A large frame needs a reservation of buffer space.
     connection.must_return |= taken == Taken::No || input.announced().is_some_and(|bytes| bytes > SMALL_BYTES);

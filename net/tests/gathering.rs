@@ -8,7 +8,7 @@ use crate::common::cluster::Cluster;
 
 #[test]
 fn commit_after_a_large_group_waits_one_millisecond() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_leader_lease();
     let (client, changes) = (cluster.leader().connect(1), ChangeSet::default());
     let transactions: Vec<_> = (0..200).map(|_| cluster.leader().begin(client).0).collect();
     cluster.pass_ms(30);

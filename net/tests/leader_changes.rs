@@ -124,8 +124,8 @@ fn step_down_closes_a_connection_that_was_already_ending() {
 }
 
 #[test]
-fn concurrent_scans_are_answered_by_a_strict_leader() {
-    let mut cluster = Cluster::with_strict_begins(true);
+fn concurrent_scans_share_a_confirmation() {
+    let mut cluster = Cluster::of_three();
     let page = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 10 };
     let clients = [1, 2].map(|session| cluster.leader().connect(session));
     let asked = clients.map(|client| (client, cluster.leader().send(client, |out, id| request::list(out, id, &page))));

@@ -130,7 +130,7 @@ fn lone_caller_logs_no_owner() {
 #[cfg(feature = "cluster")]
 #[test]
 fn new_leader_ends_the_orphans_of_the_old_one() {
-    let mut cluster = crate::common::cluster::Cluster::of_three();
+    let mut cluster = crate::common::cluster::Cluster::with_leader_lease();
     let open = begin_all(cluster.leader());
     cluster.pass_ms(30);
     cluster.transfer_to(1);

@@ -6,6 +6,8 @@ mod batches;
 mod chained;
 mod clock_steps;
 mod common;
+#[cfg(feature = "cluster")]
+mod confirmation;
 mod conformance;
 mod conformance_manager;
 mod conformance_stores;

@@ -39,6 +39,7 @@ mod offers;
 mod peers;
 mod persistent_state;
 mod receive;
+mod rounds;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -76,6 +77,7 @@ use membership::Membership;
 use message::PeerMessage;
 use peers::Peers;
 use persistent_state::{Ballot, Section};
+use rounds::Rounds;
 
 /// Interval of the core's logical clock: 50 ms.
 pub const TICK: Duration = Duration::from_millis(50);
@@ -130,6 +132,7 @@ pub struct Raft<S: Storage> {
     deliveries: Deliveries,
     membership: Membership,
     peers: Peers,
+    rounds: Rounds,
     lease: Lease,
     election: Election,
     handover: Handover,
@@ -187,6 +190,7 @@ impl<S: Storage> Raft<S> {
             deliveries: Deliveries::new(&section),
             membership: Membership::new(section.members, options.two_racks),
             peers: Peers::default(),
+            rounds: Rounds::default(),
             lease: Lease::default(),
             handover: Handover::default(),
             catch_up: CatchUp::default(),
@@ -289,10 +293,10 @@ impl<S: Storage> Raft<S> {
         self.work()
     }
 
-    /// How long until [`Raft::drive`] has something to do, if nothing happens.
+    /// How long until [`Raft::drive`] or [`Raft::start_round`] has something to do, if nothing happens.
     pub fn due_in(&self, now: Duration) -> Duration {
-        let tick = (self.ticked + TICK).saturating_sub(now);
-        self.disk.closing_at().map_or(tick, |at| tick.min(at.saturating_sub(now)))
+        let timers = [self.disk.closing_at(), self.rounds.due_at().filter(|_| self.awaits_round())];
+        timers.into_iter().flatten().fold(self.ticked + TICK, Duration::min).saturating_sub(now)
     }
 
     /// Passes the outgoing messages to `send`, which returns false if a message is certainly lost.
@@ -331,6 +335,7 @@ impl<S: Storage> Raft<S> {
             (self.prepared, self.open) = Default::default();
             (self.handover, self.catch_up) = Default::default();
             if seen.1 == StateRole::Leader {
+                self.rounds.begin();
                 self.lease.begin();
                 self.inject_bug(After::Election);
                 tracing::info!("member {} was elected leader, term {}", self.id, seen.0);
@@ -344,7 +349,7 @@ impl<S: Storage> Raft<S> {
         self.core.raft.set_randomized_election_timeout(self.election.ticks());
     }
 
-    /// Whether no other member can be the leader at `now`. If so, requests read before `now` may be answered locally.
+    /// Whether no other member can be the leader at `now`, provided that the clocks run at about the same rate.
     pub fn holds_lease(&self, now: Duration) -> bool {
         now < self.lease_until()
     }
@@ -353,7 +358,7 @@ impl<S: Storage> Raft<S> {
     pub fn lease_until(&self) -> Duration {
         match self.core.raft.state {
             // A sole voter needs no lease.
-            StateRole::Leader if self.membership.is_sole_voter(self.id) => Duration::MAX,
+            StateRole::Leader if self.is_sole_voter() => Duration::MAX,
             StateRole::Leader => self.lease.until(),
             _ => Duration::ZERO,
         }
@@ -364,25 +369,9 @@ impl<S: Storage> Raft<S> {
         self.lease.interrupt();
     }
 
-    /// Starts a round of leadership confirmation and returns its number. [`Raft::confirmed`] reaches that number when a
-    /// majority has answered.
-    pub fn ask_who_leads(&mut self) -> u64 {
-        let is_under_way = self.lease.confirmed() < self.lease.last_round();
-        if is_under_way && self.peers.has_unsent_round() {
-            return self.lease.last_round();
-        }
-        let round = self.lease.send(self.now, false);
-        let term = self.core.raft.term;
-        for voter in self.membership.voters().iter().filter(|voter| **voter != self.id) {
-            self.peers.push(*voter, PeerMessage::ConfirmLeader { term, round });
-        }
-        self.lease.count(self.membership.voters(), self.id);
-        round
-    }
-
-    /// The last round that a majority has answered.
-    pub fn confirmed(&self) -> u64 {
-        if self.core.raft.state == StateRole::Leader { self.lease.confirmed() } else { 0 }
+    /// Whether no other member votes, so that no other member can become the leader without this one.
+    pub fn is_sole_voter(&self) -> bool {
+        self.membership.is_sole_voter(self.id)
     }
 
     /// Takes the core's `Ready`, starts writes and handles completed ones, until there is no more progress.
@@ -455,7 +444,8 @@ impl<S: Storage> Raft<S> {
             }
             let is_heartbeat = message.msg_type == MessageType::MsgHeartbeat;
             if is_heartbeat && round == 0 {
-                round = self.lease.send(now, true);
+                round = self.rounds.start();
+                self.lease.send(round, now);
             }
             if is_heartbeat {
                 // For the follower's measurement of its lag: see `catch_up`.

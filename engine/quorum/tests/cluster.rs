@@ -238,9 +238,9 @@ fn failed_transfer_ends_the_lease_but_not_confirmation() {
         cluster.step();
         assert!(!cluster.has_lease(old));
     }
-    let round = cluster.raft(old).ask_who_leads();
-    assert!(cluster.raft(old).confirmed() < round);
-    cluster.until("a majority has answered", |cluster| cluster.raft(old).confirmed() >= round);
+    let round = cluster.raft(old).next_round();
+    assert!(cluster.raft(old).confirmed_round() < round);
+    cluster.until("a majority has answered", |cluster| cluster.raft(old).confirmed_round() >= round);
     cluster.cut.clear();
     cluster.commit(b"a");
     cluster.until_all_have(b"a");

@@ -21,7 +21,7 @@ use std::time::Duration;
 use seriatim_core::Ticket;
 
 use super::bell::Bell;
-use super::sync::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
 /// The hand-over stays on for this long after a caller has last found a write in flight.
 const STAYS_ON_FOR: Duration = Duration::from_secs(1);

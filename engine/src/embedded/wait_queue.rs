@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use seriatim_core::Ticket;
 
-use super::sync::{Mutex, MutexGuard, Parker, Unparker};
+use crate::sync::{Mutex, MutexGuard, Parker, Unparker};
 
 /// With more woken threads than this, the processors are the limit, and not the disk.
 const WAKING_FEW: usize = 4;

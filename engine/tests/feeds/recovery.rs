@@ -128,7 +128,7 @@ fn forced_cluster_starts_a_timeline_beyond_a_rest() {
     let [peers, clients, rack] = Default::default();
     let birth = ClusterStart::Founder;
     node.options.cluster =
-        Some(ClusterOptions { birth, peers, clients, rack, two_racks: false, plant: None, strict: false });
+        Some(ClusterOptions { birth, peers, clients, rack, two_racks: false, plant: None, leader_lease: false });
     let mut member = node.crash();
     assert_eq!(member.info().timeline, at(0).timeline, "founding a cluster loses no commit");
     assert_eq!(member.ask(release("store", at(1))), Err(FeedError::Overloaded(Full::EventRing)), "a follower");

@@ -1,4 +1,4 @@
-//! The role of a cluster member, its leader lease, and how it leaves.
+//! The role of a cluster member, and how it leaves.
 //!
 //! ```text
 //! follower ──elected──▶ taking over ──start mark committed──▶ leader ──another member elected──▶ follower
@@ -6,8 +6,7 @@
 //! A member that becomes leader or steps down closes all client connections, like a server that stops. Unanswered
 //! commits are then in doubt, and the new leader can settle them.
 //!
-//! A leader answers begins and queries only if no other member can be leader at some moment after the request was read.
-//! Its lease proves that; without a lease it asks a majority.
+//! A leader may have been replaced without knowing it. `request_handler/confirmation.rs` keeps it from answering then.
 
 mod injected_bugs;
 
@@ -18,8 +17,6 @@ use seriatim_engine::{Clock, ClusterStart, Failure, Now, Options};
 use seriatim_quorum::Term;
 use seriatim_quorum::raft::{MemberId, Raft, Standing};
 use seriatim_wal::Storage;
-use seriatim_wire::Op;
-use seriatim_wire::feed::FeedOp;
 
 use super::changes::Changes;
 use super::first_time;
@@ -27,8 +24,6 @@ use super::messenger::Messenger;
 use super::monitor::Monitor;
 use super::peers::Peers;
 use crate::loop_clock::LoopClock;
-use crate::transport::connection::{Connection, Phase};
-use crate::transport::network::ConnectionId;
 use crate::transport::table::ConnectionTable;
 
 /// Time that a stopping leader waits in each step, for its decisions to commit and for a successor: 2 s.
@@ -42,12 +37,10 @@ pub(crate) struct Leadership {
     pub changes: Changes,
     pub monitor: Monitor,
     options: Options,
-    strict: bool,
+    leader_lease: bool,
     role: Role,
     /// While the server stops and accepts no new work: the current step, and when it began.
     leaving: Option<(Leaving, Duration)>,
-    /// Connections that wait for a majority to confirm this leader.
-    unconfirmed: Vec<ConnectionId>,
     /// When a leader without disk space next tries to transfer leadership.
     next_handover_at: Duration,
     /// The last term in which this member was ready to log its start mark, and since when.
@@ -96,10 +89,9 @@ impl Leadership {
             changes: Changes::default(),
             monitor: Monitor::new(),
             options: options.clone(),
-            strict: cluster.strict,
+            leader_lease: cluster.leader_lease,
             role: Role::Follower,
             leaving: None,
-            unconfirmed: Vec::new(),
             next_handover_at: Duration::ZERO,
             ready: None,
         }
@@ -123,9 +115,9 @@ impl Leadership {
         self.term().is_some() && !self.is_leaving()
     }
 
-    /// Whether workers may answer requests for as long as the lease holds.
-    pub fn may_share_lease(&self) -> bool {
-        self.is_serving() && !self.strict
+    /// Until when this leader answers without asking a majority.
+    pub fn certain_until<S: Storage>(&self, member: &Raft<S>) -> Duration {
+        if self.leader_lease || member.is_sole_voter() { member.lease_until() } else { Duration::ZERO }
     }
 
     /// Brings the role in line with Raft's.
@@ -232,46 +224,10 @@ impl Leadership {
         true
     }
 
-    /// Whether a request must wait until a majority confirms that this member is still the leader.
-    pub fn needs_confirmation<S: Storage>(
-        &self,
-        group_commit: &mut GroupCommit<S>,
-        clock: &mut LoopClock<impl Clock>,
-        connection: &mut Connection,
-        op: u8,
-    ) -> bool {
-        if connection.phase != Phase::Open || !matches!(self.role, Role::Leader(_)) || needs_no_lease(op) {
-            return false;
-        }
-        let now = clock.monotonic();
-        let member = group_commit.member_mut();
-        let is_sure = member.holds_lease(now) && (!self.strict || waits_for_members(op));
-        if is_sure {
-            return false;
-        }
-        match connection.round {
-            // The connection was not read meanwhile, so all its frames arrived before the round began.
-            Some(round) if member.confirmed() >= round => false,
-            Some(_) => true,
-            None => {
-                connection.round = Some(member.ask_who_leads());
-                member.confirmed() < connection.round.unwrap_or_default()
-            }
-        }
-    }
-
-    /// Parks a connection until the next Raft step.
-    pub fn await_confirmation(&mut self, id: ConnectionId) {
-        self.unconfirmed.push(id);
-    }
-
     /// Resumes the requests that waited for Raft.
     pub fn resume<S: Storage>(&mut self, member: &mut Raft<S>, connections: &mut ConnectionTable, now: Duration) {
         self.changes.admit_candidates(member, |id| self.messenger.replays_log(id));
         self.changes.answer(member, connections, now);
-        if !self.unconfirmed.is_empty() && !matches!(member.standing(), Standing::Elected) {
-            connections.schedule(self.unconfirmed.drain(..));
-        }
     }
 
     /// Advances a stop: a leader commits and answers all decisions, then transfers leadership. Each step has a timeout,
@@ -338,16 +294,4 @@ pub(crate) fn address_of_leader<S: Storage>(member: &Raft<S>) -> String {
 
 pub(crate) fn address_of<S: Storage>(member: &Raft<S>, id: MemberId) -> String {
     member.members().get(id).map_or_else(String::new, |member| member.clients.clone())
-}
-
-/// Requests that every member answers.
-fn needs_no_lease(op: u8) -> bool {
-    [Op::Ping, Op::State, Op::Members, Op::ChangeMembers].iter().any(|known| *known as u8 == op)
-}
-
-/// Requests whose replies mostly wait for a majority anyway. The exception is a transaction unknown to this server,
-/// which another leader may have begun meanwhile.
-fn waits_for_members(op: u8) -> bool {
-    [Op::Commit, Op::Abort, Op::Invalidate, Op::Settle].iter().any(|known| *known as u8 == op)
-        || op == FeedOp::Commit as u8
 }

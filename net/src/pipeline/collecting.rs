@@ -5,8 +5,7 @@
 //! limits, queues and redirects find the same state as if each request had been decided on its own.
 //!
 //! Nothing stays collected beyond the step `decide`. While requests are collected, the log is not written, the role of
-//! a member does not change, and no sender leaves the event loop. A leader checks its lease before it collects
-//! a frame.
+//! a member does not change, and no sender leaves the event loop.
 
 use seriatim_engine::Clock;
 use seriatim_wal::Storage;

@@ -13,9 +13,9 @@ use crate::cluster::leadership::{
 };
 use crate::cluster::monitor::members;
 use crate::cluster::peers::Peers;
-use crate::request_handler::AnyRequest;
+use crate::request_handler::{AnyRequest, NO_ROUND};
 use crate::transport::connection::{Connection, Phase};
-use crate::transport::network::{ConnectionId, Network};
+use crate::transport::network::Network;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Attaches the transport to the other members. Until then a cluster member takes no part in Raft.
@@ -56,14 +56,30 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn step_cluster(&mut self) -> Result<(), Failure> {
         let Some(cluster) = &mut self.cluster else { return Ok(()) };
         cluster.messenger.drive_raft(&mut self.handler.group_commit, &mut self.clock)?;
+        if cluster.term().is_none() && self.handler.group_commit.member().owes_answer() {
+            // The leader's clients wait for this answer, and applying a group takes a while.
+            self.send_to_members();
+        }
         self.step(|this| hand_over_if_stalled(this.handler.group_commit.member_mut()), Self::around_handover);
         self.step(Self::update_role, Self::around_role)?;
         self.handler.group_commit.offer_state();
         if let Some(cluster) = &mut self.cluster {
             cluster.resume(self.handler.group_commit.member_mut(), &mut self.connections, self.clock.now().monotonic);
         }
+        self.resume_confirmed();
         self.send_to_members();
         Ok(())
+    }
+
+    /// Has the requests decided in this turn whose rounds are confirmed.
+    fn resume_confirmed(&mut self) {
+        self.handler.confirmation.note_confirmed(self.handler.group_commit.member().confirmed_round());
+        for id in self.handler.confirmation.take_resumed() {
+            if let Some(connection) = self.connections.get_mut(id) {
+                connection.reading.start_waiting(self.clock.now().monotonic);
+                self.connections.schedule([id]);
+            }
+        }
     }
 
     fn update_role(&mut self) -> Result<(), Failure> {
@@ -124,29 +140,46 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// Passes Raft's outgoing messages to the transport.
-    pub(super) fn send_to_members(&mut self) {
-        let Some(cluster) = &mut self.cluster else { return };
-        // A message may hand leadership over, so the workers must know first that the lease is given up.
-        self.workers.iter().for_each(|workers| workers.set_lease(self.handler.group_commit.member().lease_until()));
-        cluster.messenger.send(&mut self.handler.group_commit, cluster.changes.candidates());
+    /// Determines how this member proves its lead for the requests that were just read.
+    #[inline]
+    pub(super) fn note_reads(&mut self) {
+        let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.term().is_some()) else { return };
+        let (member, core) = (self.handler.group_commit.member(), self.handler.group_commit.core());
+        let is_certain = cluster.certain_until(member) > self.clock.monotonic();
+        let round = if is_certain { NO_ROUND } else { member.next_round() };
+        self.handler.confirmation.note_reads(round, core.next_ticket());
     }
 
-    pub(super) fn needs_confirmation(&mut self, connection: &mut Connection, op: u8) -> bool {
-        let Some(cluster) = &self.cluster else { return false };
-        cluster.needs_confirmation(&mut self.handler.group_commit, &mut self.clock, connection, op)
+    /// After a turn's decisions: starts the round that requests wait for, so that it leaves together with the turn's group.
+    #[inline]
+    pub(super) fn send_group_and_round(&mut self) {
+        if self.cluster.is_none() {
+            return;
+        }
+        let of_workers = self.workers.as_ref().map_or(NO_ROUND, |workers| workers.wanted_round());
+        let member = self.handler.group_commit.member_mut();
+        member.want_round(self.handler.confirmation.wanted().max(of_workers));
+        if member.awaits_round() {
+            member.start_round(self.clock.monotonic());
+        }
+        self.send_to_members();
+    }
+
+    /// Passes Raft's outgoing messages to the transport.
+    fn send_to_members(&mut self) {
+        let Some(cluster) = &mut self.cluster else { return };
+        let member = self.handler.group_commit.member();
+        let next_round = member.next_round();
+        // A message may start a round or hand leadership over, so the workers must know that first.
+        if let Some(workers) = &self.workers {
+            workers.share_lead(cluster.certain_until(member), next_round, member.confirmed_round());
+        }
+        cluster.messenger.send(&mut self.handler.group_commit, cluster.changes.candidates());
+        debug_assert_eq!(self.handler.group_commit.member().next_round(), next_round, "workers missed a round");
     }
 
     pub(super) fn is_serving(&self) -> bool {
         self.cluster.as_deref().is_none_or(Leadership::is_serving)
-    }
-
-    pub(super) fn may_share_lease(&self) -> bool {
-        self.cluster.as_deref().is_none_or(Leadership::may_share_lease)
-    }
-
-    pub(super) fn await_confirmation(&mut self, id: ConnectionId) {
-        self.cluster.iter_mut().for_each(|cluster| cluster.await_confirmation(id));
     }
 
     /// Redirects a request that needs the leader if this member is not serving as leader. Returns true if it did.

@@ -7,7 +7,7 @@ use seriatim_wire::{Members, MembersChange, MembersRefusal, reply};
 use super::Pipeline;
 use crate::request_handler::AnyRequest;
 use crate::transport::connection::Connection;
-use crate::transport::network::{ConnectionId, Network};
+use crate::transport::network::Network;
 
 pub(super) struct Leadership;
 
@@ -16,25 +16,17 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    pub(super) fn send_to_members(&mut self) {}
+    pub(super) fn note_reads(&mut self) {}
+
+    pub(super) fn send_group_and_round(&mut self) {}
 
     pub(super) fn awaits_members(&self) -> bool {
-        false
-    }
-
-    pub(super) fn needs_confirmation(&mut self, _: &mut Connection, _: u8) -> bool {
         false
     }
 
     pub(super) fn is_serving(&self) -> bool {
         true
     }
-
-    pub(super) fn may_share_lease(&self) -> bool {
-        true
-    }
-
-    pub(super) fn await_confirmation(&mut self, _: ConnectionId) {}
 
     pub(super) fn redirect_to_leader(&mut self, _: &mut Connection, _: u64, _: &AnyRequest<'_>) -> bool {
         false

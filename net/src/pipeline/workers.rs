@@ -74,7 +74,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     pub(super) fn lend(&mut self) {
         // Only the event loop can wait for the first window after a rest.
-        let may_decide = self.may_share_lease() && !self.is_at_rest();
+        let may_decide = self.is_serving() && !self.is_at_rest();
         self.with_workers(|workers, lender| workers.lend(lender, may_decide));
     }
 

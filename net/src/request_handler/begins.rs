@@ -4,8 +4,8 @@
 //! snapshot includes the commit, and the two replies normally leave in one write. Until then it has no pointer and nothing is
 //! logged: a connection that closes leaves no transaction behind.
 //!
-//! In a cluster, the leader's lease is checked when the request is read, as for any begin. A later snapshot of the same
-//! run only includes more, and the end of the run drops the waiting begins.
+//! In a cluster, the majority that stores the commit also confirms the leader for the begin (`confirmation.rs`). The end of the
+//! run drops the waiting begins.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -17,6 +17,8 @@ use seriatim_engine::driver::{Entrant, Exit, GroupCommit, Queues};
 use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, ErrorCode, ErrorReply, Queue, reply};
 
+use super::confirmation::NO_ROUND;
+use super::held::Wait;
 use super::{Cost, Handler, LogView, Origin, PendingReply, RequestHandler, WaitingBegin};
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
 use crate::transport::table::ConnectionTable;
@@ -128,22 +130,24 @@ impl<L: LogView> Handler<L> {
 
     /// Queues a chained begin, or returns it if its connection waits for nothing.
     pub(super) fn defer(&mut self, connection: &mut Connection, begin: WaitingBegin) -> Option<WaitingBegin> {
-        let Some(ticket) = connection.awaited.filter(|ticket| !self.group_commit.is_released(*ticket)) else {
+        let ticket = connection.awaited.filter(|ticket| !self.group_commit.is_released(*ticket));
+        let round = self.confirmation.round_of_chained(connection);
+        if ticket.is_none() && round == NO_ROUND {
             return Some(begin);
-        };
+        }
         if connection.chained >= CHAINED_MAX || self.waiting_bytes() > 2 * self.waiting_bytes_max {
             self.answer_begin(connection, begin.id, None, Err(BeginError::Overloaded(Full::EventRing)));
             return None;
         }
         connection.waiting += 1;
         connection.chained += 1;
-        self.run.held.chain(ticket, begin);
+        self.run.held.chain(Wait { ticket, round }, begin);
         None
     }
 
-    /// Removes the next begin whose ticket is released.
+    /// Removes the next chained begin that is due.
     pub fn next_chained(&mut self) -> Option<WaitingBegin> {
-        self.run.held.next_chained(&self.group_commit)
+        self.run.held.next_chained(&self.group_commit, &self.confirmation)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Requests about feeds other than commits, and the follows that wait.
 //!
 //! A follow reads only the published state, so it waits in a list of its own and delays no other reply. The list is checked in
-//! the turn that publishes. In a cluster, the lease is checked when the follow is read: a later page of the same run only has
-//! more, and the end of the run drops the list.
+//! the turn that publishes. In a cluster, the leader is confirmed before the follow enters the list: a later page of the same
+//! run only has more, and the end of the run drops the list.
 //!
 //! One entry can wake thousands of follows. So a page is built only while there is space for it: in its connection's output, in
 //! the total of unread replies, and in the share of this pass. The others stay in the list, oldest first.

@@ -1,4 +1,4 @@
-//! Replies and chained begins that wait for their tickets, and their move to another handler along with a connection.
+//! Replies and chained begins that wait for their tickets and rounds, and their move to another handler along with a connection.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use seriatim_core::Ticket;
 use seriatim_engine::driver::decide::Due;
 use seriatim_wire::FLAG_DEFER_SYNC;
 
+use super::confirmation::{Confirmation, NO_ROUND};
 use super::{LogView, Origin, PendingReply, WaitingBegin};
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
@@ -20,9 +21,24 @@ pub(crate) struct Cost {
     pub received_at: Option<Duration>,
 }
 
-/// A reply that waits for its ticket.
+/// What a reply or a chained begin waits for.
+#[derive(Clone, Copy)]
+pub(super) struct Wait {
+    pub ticket: Option<Ticket>,
+    /// The round that must confirm the leader.
+    pub round: u64,
+}
+
+impl Wait {
+    #[inline]
+    fn is_over(&self, log: &impl LogView, confirmation: &Confirmation) -> bool {
+        self.ticket.is_none_or(|ticket| log.is_released(ticket)) && confirmation.is_confirmed(self.round)
+    }
+}
+
+/// A reply that is not due yet.
 pub(super) struct HeldReply {
-    ticket: Ticket,
+    wait: Wait,
     pub connection: ConnectionId,
     pub reply: PendingReply,
     pub cost: Cost,
@@ -32,7 +48,7 @@ pub(super) struct HeldReply {
 #[derive(Default)]
 pub(super) struct Held {
     replies: VecDeque<HeldReply>,
-    chained: VecDeque<(Ticket, WaitingBegin)>,
+    chained: VecDeque<(Wait, WaitingBegin)>,
     bytes: usize,
 }
 
@@ -47,11 +63,17 @@ impl Held {
 
     /// The ticket of the last reply.
     pub fn last_ticket(&self) -> Option<Ticket> {
-        self.replies.back().map(|last| last.ticket)
+        self.replies.back().and_then(|last| last.wait.ticket)
     }
 
-    /// Writes a reply now, or holds it until its ticket is released.
-    pub fn answer<L: LogView>(&mut self, log: &mut L, origin: Origin<'_>, due: Due<PendingReply>, cost: Cost) {
+    /// Writes a reply now, or holds it until its ticket is released and the leader is confirmed.
+    pub fn answer<L: LogView>(
+        &mut self,
+        (log, confirmation): (&mut L, &mut Confirmation),
+        origin: Origin<'_>,
+        due: Due<PendingReply>,
+        cost: Cost,
+    ) {
         let (defers_sync, connection, reply) = (origin.has(FLAG_DEFER_SYNC), origin.connection, due.answer);
         let mut ticket = due.ticket.filter(|ticket| !log.is_released(*ticket));
         if !L::HAS_PUBLISHED && reply.has_lookup() {
@@ -59,30 +81,38 @@ impl Held {
             connection.must_return = true;
             ticket = ticket.or(Some(Ticket(0)));
         }
-        let Some(ticket) = ticket else { return reply.write(log, &mut connection.output) };
-        if !defers_sync {
+        let round = confirmation.round_of_reply(connection, &reply, ticket, !defers_sync);
+        if ticket.is_none() {
+            if round == NO_ROUND {
+                return reply.write(log, &mut connection.output);
+            }
+            ticket = self.last_ticket();
+        }
+        if let Some(ticket) = ticket.filter(|_| !defers_sync) {
             // A reply with an older ticket (another request ended the transaction) still waits behind the last one.
             log.request_sync_to(self.last_ticket().map_or(ticket, |last| last.max(ticket)));
             connection.awaited = connection.awaited.max(Some(ticket));
         }
         connection.waiting += 1;
         self.bytes += cost.bytes;
-        self.replies.push_back(HeldReply { ticket, connection: connection.id, reply, cost });
+        self.replies.push_back(HeldReply { wait: Wait { ticket, round }, connection: connection.id, reply, cost });
     }
 
-    /// Removes the first reply if its ticket is released.
-    pub fn next_reply(&mut self, log: &impl LogView) -> Option<HeldReply> {
-        self.replies.pop_front_if(|first| log.is_released(first.ticket)).inspect(|held| self.bytes -= held.cost.bytes)
+    /// Removes the first reply if it is due.
+    pub fn next_reply(&mut self, log: &impl LogView, confirmation: &Confirmation) -> Option<HeldReply> {
+        let held = self.replies.pop_front_if(|first| first.wait.is_over(log, confirmation))?;
+        self.bytes -= held.cost.bytes;
+        Some(held)
     }
 
-    pub fn chain(&mut self, ticket: Ticket, begin: WaitingBegin) {
+    pub fn chain(&mut self, wait: Wait, begin: WaitingBegin) {
         self.bytes += size_of::<WaitingBegin>();
-        self.chained.push_back((ticket, begin));
+        self.chained.push_back((wait, begin));
     }
 
-    /// Removes the first chained begin if its ticket is released.
-    pub fn next_chained(&mut self, log: &impl LogView) -> Option<WaitingBegin> {
-        let (_, begin) = self.chained.pop_front_if(|(ticket, _)| log.is_released(*ticket))?;
+    /// Removes the first chained begin if it is due.
+    pub fn next_chained(&mut self, log: &impl LogView, confirmation: &Confirmation) -> Option<WaitingBegin> {
+        let (_, begin) = self.chained.pop_front_if(|(wait, _)| wait.is_over(log, confirmation))?;
         self.bytes -= size_of::<WaitingBegin>();
         Some(begin)
     }
@@ -106,18 +136,22 @@ impl Held {
     }
 
     /// Takes over from [`Self::split_off`].
-    pub fn merge(&mut self, moved: Held, log: &mut impl LogView) {
+    pub fn merge(&mut self, moved: Held, log: &mut impl LogView, confirmation: &mut Confirmation) {
         if moved.is_empty() {
             return;
         }
         self.bytes += moved.bytes;
         self.replies.extend(moved.replies);
         // They wait behind those queued before, whose sync may have been deferred.
-        let tickets =
-            self.replies.iter().map(|held| held.ticket).chain(moved.chained.iter().map(|(ticket, _)| *ticket));
-        let last = tickets.max().expect("there is a reply");
-        log.request_sync_to(last);
-        self.chained.extend(moved.chained.into_iter().map(|(_, begin)| (last, begin)));
+        let mut ticket = None;
+        for wait in self.replies.iter().map(|held| &held.wait).chain(moved.chained.iter().map(|(wait, _)| wait)) {
+            ticket = ticket.max(wait.ticket);
+            confirmation.want(wait.round);
+        }
+        if let Some(last) = ticket {
+            log.request_sync_to(last);
+        }
+        self.chained.extend(moved.chained.into_iter().map(|(wait, begin)| (Wait { ticket, ..wait }, begin)));
     }
 
     /// For injected bugs: the number of replies.

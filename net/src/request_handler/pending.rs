@@ -65,6 +65,18 @@ impl PendingReply {
         }
     }
 
+    /// Whether its ticket is certainly that of an event. A reply that waits for all decisions so far may have a ticket without
+    /// an event, which is released without a group.
+    pub(super) fn waits_for_events(&self) -> bool {
+        match self {
+            PendingReply::Commit(_, all) | PendingReply::CommitWithWrites(_, all) => {
+                all.iter().all(|one| matches!(one, CommitAnswers::Bulk(_) | CommitAnswers::One(Answer::Known(_))))
+            }
+            PendingReply::Statuses(..) => !self.has_lookup(),
+            _ => false,
+        }
+    }
+
     pub(super) fn write(self, log: &impl LogView, output: &mut Vec<u8>) {
         match self {
             PendingReply::Ready(bytes) => output.extend_from_slice(&bytes),

@@ -55,7 +55,7 @@ impl<'f> TephraCall<'f> {
     /// The native request that needs the same proof of leadership.
     pub fn native_op(&self) -> Op {
         match self.call {
-            // Their replies mostly wait for a majority anyway.
+            // Their replies wait for the disk, and the leader is confirmed meanwhile.
             Call::Start(_) | Call::Commit(_) | Call::Abort(_) | Call::Invalidate(_) => Op::Commit,
             _ => Op::CanCommit,
         }

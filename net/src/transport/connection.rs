@@ -66,8 +66,7 @@ pub(crate) struct Connection {
     pub follows: usize,
     /// The latest ticket that an urgent reply has waited for. A chained begin waits for it too.
     pub awaited: Option<Ticket>,
-    /// The round of leadership confirmation that must complete before its requests are answered.
-    pub round: Option<u64>,
+    pub proof: Proof,
     pub history: History,
     pub last_snapshot: LastSnapshot,
     /// Its place among the connections whose begins wait for credit.
@@ -80,11 +79,22 @@ pub(crate) struct Connection {
     pub must_return: bool,
 }
 
+/// How a leader proves that it still led after a connection's last read; see `request_handler/confirmation.rs`.
+#[derive(Debug, Default)]
+pub(crate) struct Proof {
+    /// A round that starts after that read.
+    pub round: Option<u64>,
+    /// The connection awaits an event that was decided after that read.
+    pub awaits_event: bool,
+}
+
 /// Whether a connection is due to be read.
 #[derive(Debug, Default)]
 pub(crate) struct Reading {
     has_more: bool,
     is_paused: bool,
+    /// It has more only in its buffer, so no read is due once its pause is over.
+    is_drained: bool,
     is_active: bool,
     /// Its place among the connections that wait to be read.
     pub usage: Usage,
@@ -100,6 +110,7 @@ impl Reading {
 
     /// Notes that there may be input. Returns false if that was known, so that the connection is queued already.
     pub fn mark_ready(&mut self) -> bool {
+        self.is_drained = false;
         !std::mem::replace(&mut self.has_more, true)
     }
 
@@ -110,7 +121,20 @@ impl Reading {
 
     pub fn set_paused(&mut self, is_paused: bool) {
         self.is_paused = is_paused;
-        self.has_more |= is_paused;
+        self.has_more = is_paused || (self.has_more && !self.is_drained);
+    }
+
+    /// Call it before a pause that is too frequent to be followed by a read that finds nothing.
+    pub fn note_if_drained(&mut self) {
+        self.is_drained |= !self.has_more;
+    }
+
+    /// Input that has arrived during a pause waits for the server from now on.
+    #[cfg(feature = "cluster")]
+    pub fn start_waiting(&mut self, now: Duration) {
+        if !self.is_drained {
+            self.waits_since.get_or_insert(now);
+        }
     }
 
     /// The time until the next read is not a wait for the server.
@@ -238,7 +262,7 @@ impl Connection {
             chained: 0,
             follows: 0,
             awaited: None,
-            round: None,
+            proof: Proof::default(),
             history: History { opened_at, large_at: None, plain_frames: 0 },
             last_snapshot: LastSnapshot::default(),
             begun: Usage::default(),
@@ -272,6 +296,7 @@ impl Connection {
     pub fn read(&mut self, network: &mut (impl Network + ?Sized), max: usize) -> usize {
         let before = self.input.len();
         let outcome = network.read(self.id, &mut self.input, max);
+        self.proof = Proof::default();
         self.reading.has_more &= outcome == ReadOutcome::More;
         self.reading.waits_since.take_if(|_| outcome != ReadOutcome::More);
         self.has_ended |= outcome == ReadOutcome::Closed;

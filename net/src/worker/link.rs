@@ -5,6 +5,7 @@
 //! | `view` | the event loop, after it has swapped in the snapshot | workers | SeqCst: a released reply implies its snapshot |
 //! | `bases` | the event loop, before `view` | workers | the same |
 //! | `lease_us` | the event loop, before it sends to other members | workers, after their read and after `view` | SeqCst |
+//! | `rounds` | both | both | see [`RoundBoard`] |
 //! | `awaited_to` | workers, before they ring | the event loop, after it clears its bell | Relaxed: ordered by the bell |
 //! | `returned` | workers | the event loop | its lock; a wake-up always follows |
 //! | `Link::slot` | its worker for a turn; the event loop to lend, pause or recall | the same | its lock |
@@ -20,8 +21,8 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam_utils::CachePadded;
 use mio::Waker;
 use seriatim_core::{Doorbell, Published, Sequencer, Snapshot, SnapshotId, Status, Ticket, WritePointer};
-use seriatim_engine::driver::Anchor;
 use seriatim_engine::driver::decide::Progress;
+use seriatim_engine::driver::{Anchor, RoundBoard};
 use seriatim_engine::{Count, Counts, Now};
 
 use super::{Handover, Worker};
@@ -52,7 +53,9 @@ pub(crate) struct Shared {
     view: ArcSwap<View>,
     /// The recent snapshots, by their number.
     bases: Box<[ArcSwapOption<Snapshot>]>,
+    /// Until when the leader answers without a round.
     lease_us: AtomicU64,
+    pub rounds: CachePadded<RoundBoard>,
     awaited_to: CachePadded<AtomicU64>,
     pub bell: Doorbell,
     returned: Mutex<Vec<Handover>>,
@@ -79,6 +82,7 @@ impl Shared {
             view: ArcSwap::from_pointee(view),
             bases: (0..bases).map(|_| ArcSwapOption::empty()).collect(),
             lease_us: AtomicU64::new(NO_LEASE_NEEDED),
+            rounds: CachePadded::default(),
             awaited_to: CachePadded::default(),
             bell: Doorbell::default(),
             returned: Mutex::default(),
@@ -111,7 +115,7 @@ impl Shared {
         &self.bases[(id.number % self.bases.len() as u64) as usize]
     }
 
-    /// The end of the leader's lease; `None` if it needs none.
+    /// The time from which requests need a round; `None` if no other member can ever be the leader.
     pub fn lease_until(&self) -> Option<Duration> {
         Some(self.lease_us.load(Ordering::SeqCst)).filter(|us| *us != NO_LEASE_NEEDED).map(Duration::from_micros)
     }

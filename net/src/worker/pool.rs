@@ -56,8 +56,7 @@ impl<S: Storage> Lender<'_, S> {
     /// Whether nothing but plain requests is under way on a connection.
     fn may_lend(&self, connection: &Connection) -> bool {
         let is_open = connection.phase == Phase::Open && !connection.has_ended && !connection.is_broken();
-        let is_held_up =
-            connection.reading.is_paused() || connection.reservation.is_waiting() || connection.round.is_some();
+        let is_held_up = connection.reading.is_paused() || connection.reservation.is_waiting();
         let has_large = connection.queued > 0 || connection.reservation.bytes() > 0 || connection.unsent() > 0;
         let has_room = self.handler.waiting_bytes() <= self.waiting_bytes_max / 4;
         is_open && !is_held_up && !has_large && has_room && self.handler.may_lend(connection)
@@ -144,9 +143,24 @@ impl Workers {
         self.lent
     }
 
+    /// Tells the workers how this member's lead is proved, and wakes those that wait for the confirmed round.
     #[cfg(feature = "cluster")]
-    pub fn set_lease(&self, until: Duration) {
-        self.shared.set_lease(until);
+    pub fn share_lead(&self, certain_until: Duration, next_round: u64, confirmed_round: u64) {
+        self.shared.set_lease(certain_until);
+        if self.shared.rounds.post(next_round, confirmed_round) {
+            self.ring();
+        }
+    }
+
+    /// The last round that a worker waits for.
+    #[cfg(feature = "cluster")]
+    pub fn wanted_round(&self) -> u64 {
+        self.shared.rounds.wanted()
+    }
+
+    /// Wakes the workers that wait for the event loop.
+    fn ring(&self) {
+        self.links.iter().filter(|link| link.bell.ring()).for_each(|link| link.wake());
     }
 
     /// How long the event loop may sleep as far as the workers are concerned. They wake it only if it could start a write.
@@ -208,7 +222,7 @@ impl Workers {
         let view = lender.view();
         self.shared.set_view(view, lender.handler.group_commit.recent_snapshots());
         if std::mem::replace(&mut self.rung_to, view.released_to) != view.released_to {
-            self.links.iter().filter(|link| link.bell.ring()).for_each(|link| link.wake());
+            self.ring();
         }
     }
 
@@ -255,6 +269,7 @@ impl Workers {
                 }
                 connection.note_return(lender.now);
                 connection.reading.mark_ready();
+                connection.reading.set_paused(false);
                 lender.connections.schedule([connection.id]);
                 lender.connections.put_back(connection);
             }

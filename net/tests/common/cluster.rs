@@ -10,13 +10,14 @@ use seriatim_net::{BugHooks, ClusterOptions, ClusterStart, MemberId, Peers};
 use seriatim_wal::{MemoryHistory, SequencerId};
 use seriatim_wire::{MembersChange, request};
 
+use super::SHORT;
 use super::harness::{Harness, Machine};
 
 /// The network between members.
 #[derive(Default)]
 pub struct Links {
     /// Sender, receiver and bytes.
-    messages: Vec<(MemberId, MemberId, Vec<u8>)>,
+    pub messages: Vec<(MemberId, MemberId, Vec<u8>)>,
     /// Messages from and to this member are lost.
     pub cut_off: Option<MemberId>,
     /// One member runs the first release.
@@ -91,7 +92,7 @@ impl Machine {
         let mut machine = Machine::new();
         let (peers, clients, rack) = ("member:1".to_owned(), "member:2".to_owned(), String::new());
         machine.options.cluster =
-            Some(ClusterOptions { birth, peers, clients, rack, two_racks: false, plant: None, strict: false });
+            Some(ClusterOptions { birth, peers, clients, rack, two_racks: false, plant: None, leader_lease: false });
         machine
     }
 
@@ -117,11 +118,12 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn of_three() -> Cluster {
-        Cluster::with_strict_begins(false)
+        Cluster::start(false, &[])
     }
 
-    pub fn with_strict_begins(strict: bool) -> Cluster {
-        Cluster::start(strict, &[])
+    /// Its leader answers begins and queries within its own turn, as the calls of a single [`Harness`] expect.
+    pub fn with_leader_lease() -> Cluster {
+        Cluster::start(true, &[])
     }
 
     /// Members whose feeds keep their histories in these folders.
@@ -129,11 +131,11 @@ impl Cluster {
         Cluster::start(false, folders)
     }
 
-    fn start(strict: bool, histories: &[MemoryHistory]) -> Cluster {
+    fn start(leader_lease: bool, histories: &[MemoryHistory]) -> Cluster {
         let links = Arc::default();
         let start = |(place, birth): (usize, _)| {
             let mut machine = Machine::of_member(birth);
-            machine.options.cluster.as_mut().unwrap().strict = strict;
+            machine.options.cluster.as_mut().unwrap().leader_lease = leader_lease;
             machine.options.log.store = Some(SequencerId(7));
             machine.options.limits.conflict_index_bytes = 16 << 20;
             // Member IDs come from the storage's random number generator, which must differ between members.
@@ -184,9 +186,9 @@ impl Cluster {
     /// Begins a transaction at the leader and waits until all members know it.
     pub fn begin(&mut self) -> WritePointer {
         let client = self.leader().connect(1);
-        let (tx, _) = self.leader().begin(client);
-        self.pass_ms(30);
-        tx
+        let id = self.leader().send_begin(client, SHORT, 1);
+        self.pass_ms(34);
+        self.leader().begun(client, id).expect("it begins")
     }
 
     pub fn commit(&mut self, tx: WritePointer, changes: &ChangeSet) -> Result<CommitNumber, CommitError> {

@@ -55,7 +55,7 @@ fn election_keeps_entries_and_drops_unreplicated_ones() {
 
 #[test]
 fn lagging_voter_holds_the_short_bound_for_the_snapshot_age() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_leader_lease();
     let absent = cluster.id(2);
     let client = cluster.leader().connect(2);
     for comes_back in [true, false] {
@@ -83,7 +83,7 @@ fn lagging_voter_holds_the_short_bound_for_the_snapshot_age() {
 
 #[test]
 fn hold_on_the_short_bound_outlasts_an_election() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_leader_lease();
     let seen = cluster.begin();
     cluster.commit(seen, &change_set(&["a"])).unwrap();
     cluster.feed(FeedRequest::HoldShortBound { hold: 7, at: Some(seen) }).unwrap();
@@ -99,7 +99,7 @@ fn hold_on_the_short_bound_outlasts_an_election() {
 
 #[test]
 fn leader_that_cannot_confirm_itself_answers_no_follow() {
-    let mut cluster = Cluster::with_strict_begins(true);
+    let mut cluster = Cluster::of_three();
     cluster.feed(create()).unwrap();
     let (client, leader) = (cluster.leader().connect(1), cluster.id(0));
     cluster.links.lock().unwrap().cut(leader);
@@ -199,8 +199,8 @@ fn new_leader_keeps_an_unapplied_feed_from_an_old_member() {
 }
 
 #[test]
-fn strict_leader_commits_writes_and_confirms_a_chained_begin() {
-    let mut cluster = Cluster::with_strict_begins(true);
+fn leader_commits_writes_and_confirms_a_chained_begin() {
+    let mut cluster = Cluster::of_three();
     cluster.feed(create()).unwrap();
     let client = cluster.leader().connect(1);
     let begin = |cluster: &mut Cluster| {

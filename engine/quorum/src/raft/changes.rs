@@ -182,7 +182,8 @@ impl<S: Storage> Raft<S> {
         // The offered image lists the old membership, and a member that is not listed rejects it.
         self.core.mut_store().withdraw_offer();
         self.membership.replace(members);
-        self.lease.count(self.membership.voters(), self.id);
+        self.rounds.count(self.membership.voters(), self.id);
+        self.lease.count(self.membership.voters());
         self.membership.assign_racks(&mut self.core);
     }
 

@@ -41,6 +41,8 @@ pub enum RaftBug {
     LastEntryForgotten,
     /// Counts learners towards the majority for its lease.
     LearnersCount,
+    /// Confirms a request by a round that is under way, and so was started before the request arrived.
+    EarlierRound,
 }
 
 /// The step that a member has just completed correctly.
@@ -86,6 +88,12 @@ impl<S: Storage> Raft<S> {
             (RaftBug::StateNotSaved, After::Write) => self.disk.install_unsaved(),
             _ => {}
         }
+    }
+
+    /// Hook for the round that a request must wait for.
+    #[inline]
+    pub(super) fn tamper_with_round(&self, next: u64) -> u64 {
+        next - u64::from(self.bug == Some(RaftBug::EarlierRound) && self.confirmed_round() + 1 < next)
     }
 
     /// Hook for a received message. Returns the message unless the bug has handled it.

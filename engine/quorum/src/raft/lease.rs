@@ -1,6 +1,7 @@
 //! The leader lease, and the followers' promises that back it.
 //!
-//! While its lease holds, a leader answers begins and queries without contacting other members. *Safety*: a member that
+//! A leader that trusts the clocks answers begins and queries without a round (`rounds.rs`) while its lease holds. That is
+//! wrong if its clock stands still, as in a paused virtual machine. *Safety* with clocks that run: a member that
 //! reads a heartbeat promises not to vote for [`PROMISE`] from then on, by its own clock. The leader counts from before
 //! it sent the heartbeat, and only for [`LEASE`], which ends first even if both clocks drift by 10 %. Any two
 //! majorities intersect, so every lease has expired before another leader can be elected.
@@ -16,43 +17,41 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::members::MemberId;
+use super::rounds::reached_by_majority;
 
 /// How long a member refuses to vote after a heartbeat: 500 ms.
 pub const PROMISE: Duration = Duration::from_millis(500);
 /// How long a leader relies on that promise: 400 ms.
 pub const LEASE: Duration = Duration::from_millis(400);
 
-/// Maximum number of tracked rounds. Answers to older rounds do not extend the lease.
-const ROUNDS_MAX: usize = 16;
+/// Maximum number of tracked heartbeats. Answers to older ones do not extend the lease.
+const HEARTBEATS_MAX: usize = 16;
 
-/// The leader's record of sent and answered rounds.
+/// The leader's record of sent and answered heartbeats.
 #[derive(Default, Debug)]
 pub(super) struct Lease {
-    /// Send times of the latest heartbeat rounds.
-    rounds: VecDeque<Round>,
-    last_round: u64,
-    /// The last round that each member has answered.
-    answered: BTreeMap<MemberId, u64>,
+    /// The latest heartbeats.
+    heartbeats: VecDeque<Heartbeat>,
+    /// For each member, until when the last heartbeat that it has answered is relied on.
+    promised: BTreeMap<MemberId, Duration>,
     /// Expiry of the lease.
     until: Duration,
-    /// A majority has answered this round.
-    confirmed: u64,
     /// The lease is given up for the rest of this term.
     pub is_over: bool,
-    /// How long an answered round is relied on: [`LEASE`].
+    /// How long an answered heartbeat is relied on: [`LEASE`].
     pub length: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Round {
-    number: u64,
+struct Heartbeat {
+    round: u64,
     sent: Duration,
 }
 
 impl Lease {
-    /// Starts a term without any promises. Round numbers continue.
+    /// Starts a term without any promises.
     pub fn begin(&mut self) {
-        *self = Lease { last_round: self.last_round, confirmed: self.last_round, length: LEASE, ..Lease::default() };
+        *self = Lease { length: LEASE, ..Lease::default() };
     }
 
     /// Gives up the lease for the rest of this term.
@@ -62,63 +61,44 @@ impl Lease {
 
     /// Discards all promises received so far.
     pub fn interrupt(&mut self) {
-        self.rounds.clear();
+        self.heartbeats.clear();
+        self.promised.clear();
         self.until = Duration::ZERO;
     }
 
-    /// Starts a round and returns its number. `now` must be read before the round is sent.
-    pub fn send(&mut self, now: Duration, promises: bool) -> u64 {
-        self.last_round += 1;
-        if promises {
-            if self.rounds.len() == ROUNDS_MAX {
-                self.rounds.pop_front();
-            }
-            self.rounds.push_back(Round { number: self.last_round, sent: now });
+    /// Notes the round of a heartbeat. `now` must be read before the heartbeat is sent.
+    pub fn send(&mut self, round: u64, now: Duration) {
+        if self.heartbeats.len() == HEARTBEATS_MAX {
+            self.heartbeats.pop_front();
         }
-        self.last_round
+        self.heartbeats.push_back(Heartbeat { round, sent: now });
     }
 
     /// For an injected bug.
-    pub fn sent_at(&mut self, number: u64, at: Duration) {
-        self.rounds.iter_mut().filter(|round| round.number == number).for_each(|round| round.sent = at);
+    pub fn sent_at(&mut self, round: u64, at: Duration) {
+        self.heartbeats.iter_mut().filter(|one| one.round == round).for_each(|one| one.sent = at);
     }
 
-    /// Records a member's answer. `voters` includes `me`.
+    /// Records a member's answer. `voters` includes `me`. Only the answer to a heartbeat is a promise: a member that answers
+    /// another round may have missed the heartbeats before it.
     pub fn answered(&mut self, from: MemberId, round: u64, voters: &[MemberId], me: MemberId) {
-        if round > self.last_round {
-            return;
+        let Some(heartbeat) = self.heartbeats.iter().find(|heartbeat| heartbeat.round == round) else { return };
+        let until = heartbeat.sent + self.length;
+        for member in [from, me] {
+            self.promised.entry(member).and_modify(|last| *last = until.max(*last)).or_insert(until);
         }
-        self.answered.entry(from).and_modify(|last| *last = round.max(*last)).or_insert(round);
-        self.count(voters, me);
+        self.count(voters);
     }
 
     /// Recomputes the lease from the answers. Also needed after a membership change.
-    pub fn count(&mut self, voters: &[MemberId], me: MemberId) {
-        let answered = |voter| if voter == me { self.last_round } else { *self.answered.get(&voter).unwrap_or(&0) };
-        let mut rounds: Vec<u64> = voters.iter().map(|voter| answered(*voter)).collect();
-        rounds.sort_unstable_by(|a, b| b.cmp(a));
-        // The greatest round that a majority has answered.
-        let Some(&majority) = rounds.get(voters.len() / 2) else { return };
-        self.confirmed = self.confirmed.max(majority);
-        let promised = self.rounds.iter().rev().find(|round| round.number <= majority);
-        if let Some(round) = promised {
-            self.until = self.until.max(round.sent + self.length);
-        }
+    pub fn count(&mut self, voters: &[MemberId]) {
+        let promised = |voter| self.promised.get(&voter).copied().unwrap_or_default();
+        self.until = self.until.max(reached_by_majority(voters, promised));
     }
 
     /// No other member can be the leader before this time.
     pub fn until(&self) -> Duration {
         if self.is_over { Duration::ZERO } else { self.until }
-    }
-
-    /// The last round that a majority has answered.
-    pub fn confirmed(&self) -> u64 {
-        self.confirmed
-    }
-
-    /// The last round that was sent.
-    pub fn last_round(&self) -> u64 {
-        self.last_round
     }
 }
 
@@ -135,36 +115,25 @@ mod tests {
         let mut lease = Lease::default();
         lease.begin();
         let voters = [1, 2, 3, 4, 5];
-        let first = lease.send(ms(100), true);
-        let second = lease.send(ms(200), true);
-        lease.answered(2, second, &voters, 1);
-        assert!(ms(201) >= lease.until());
-        lease.answered(3, first, &voters, 1);
-        assert!(ms(499) < lease.until() && ms(500) >= lease.until());
-        assert_eq!(lease.confirmed(), first);
-        lease.answered(4, second, &voters, 1);
-        assert!(ms(599) < lease.until() && ms(600) >= lease.until());
+        lease.send(1, ms(100));
+        lease.send(2, ms(200));
+        lease.answered(2, 2, &voters, 1);
+        assert_eq!(lease.until(), ms(0));
+        lease.answered(3, 1, &voters, 1);
+        assert_eq!(lease.until(), ms(500));
+        lease.answered(4, 2, &voters, 1);
+        assert_eq!(lease.until(), ms(600));
         lease.end();
-        assert!(ms(300) >= lease.until());
+        assert_eq!(lease.until(), ms(0));
     }
 
     #[test]
-    fn a_round_without_promises_confirms_and_gives_no_lease() {
+    fn round_after_a_lost_heartbeat_gives_no_lease() {
         let mut lease = Lease::default();
         lease.begin();
-        let round = lease.send(ms(100), false);
-        lease.answered(2, round, &[1, 2, 3], 1);
-        assert_eq!(lease.confirmed(), round);
-        assert!(ms(101) >= lease.until());
-    }
-
-    #[test]
-    fn sole_voter_holds_the_lease_without_answers() {
-        let mut lease = Lease::default();
-        lease.begin();
-        lease.send(ms(100), true);
-        lease.count(&[1], 1);
-        assert!(ms(101) < lease.until());
+        lease.send(1, ms(100));
+        lease.answered(2, 2, &[1, 2, 3], 1);
+        assert_eq!(lease.until(), ms(0));
     }
 
     #[test]

@@ -36,7 +36,7 @@ const KINDS: [(MessageType, u8); 10] = [
 /// A message between members.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum PeerMessage {
-    /// A message of the consensus core. `round` is 0 unless it is a heartbeat.
+    /// A message of the consensus core. A heartbeat has a `round`, an append may have one, and otherwise it is 0.
     Core { message: Box<Message>, round: u64 },
     /// Acknowledges a heartbeat or confirmation round.
     RoundAck { term: u64, round: u64 },

@@ -37,9 +37,22 @@ impl Peers {
         self.outbox.push((to, message));
     }
 
-    /// Whether a round of leadership confirmation has not been sent yet.
-    pub fn has_unsent_round(&self) -> bool {
-        self.outbox.iter().any(|(_, message)| matches!(message, PeerMessage::ConfirmLeader { .. }))
+    /// Whether an append to this member has not been sent yet.
+    pub fn has_append(&self, to: MemberId) -> bool {
+        self.outbox.iter().any(|(member, message)| *member == to && is_append(message))
+    }
+
+    /// Lets a round ride on the first unsent append to this member. Returns false if there is none.
+    pub fn add_round_to_append(&mut self, to: MemberId, number: u64) -> bool {
+        let first = self.outbox.iter_mut().find(|(member, message)| *member == to && is_append(message));
+        let Some((_, PeerMessage::Core { round, .. })) = first else { return false };
+        *round = number;
+        true
+    }
+
+    /// Whether the answer to a round has not been sent yet.
+    pub fn has_round_ack(&self) -> bool {
+        self.outbox.iter().any(|(_, message)| matches!(message, PeerMessage::RoundAck { .. }))
     }
 
     /// Empties the outbox, and reports lost messages to the core.
@@ -124,4 +137,8 @@ impl Peers {
     pub fn announced_leader(&self) -> Option<&(MemberId, String)> {
         self.leader.as_ref()
     }
+}
+
+fn is_append(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Core { message, .. } if message.msg_type == MessageType::MsgAppend)
 }

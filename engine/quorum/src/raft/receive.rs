@@ -31,8 +31,15 @@ impl<S: Storage> Raft<S> {
         self.peers.note_heard(from, self.now);
         let Some(peer_message) = self.tamper_with_message(from, peer_message) else { return };
         match peer_message {
-            PeerMessage::Core { message, round } => self.step(from, *message, round),
+            PeerMessage::Core { message, round } => {
+                // Whatever becomes of the entries.
+                if round != 0 && message.msg_type == MessageType::MsgAppend && self.follows(from, message.term) {
+                    self.peers.push(from, PeerMessage::RoundAck { term: message.term, round });
+                }
+                self.step(from, *message, round);
+            }
             PeerMessage::RoundAck { term, round } if term == self.core.raft.term => {
+                self.rounds.answered(from, round, self.membership.voters(), self.id);
                 self.lease.answered(from, round, self.membership.voters(), self.id);
             }
             PeerMessage::ConfirmLeader { term, round } if self.follows(from, term) => {

@@ -9,6 +9,7 @@ use seriatim_wal::Storage;
 
 use super::{Leadership, Role, RoleChange};
 use crate::loop_clock::LoopClock;
+use crate::request_handler::NO_ROUND;
 use crate::transport::table::ConnectionTable;
 
 impl Leadership {
@@ -64,12 +65,11 @@ impl Leadership {
     ) -> impl FnOnce(&mut Leadership) + use<S> {
         let member = group_commit.member();
         let pretends = on.follower_answers && self.term().is_none();
-        let had_lease = on.old_look && !self.strict && member.holds_lease(now);
+        let had_lease = on.old_look && self.leader_lease && member.holds_lease(now);
         if pretends || had_lease || on.lease_ignored {
             for place in 0..connections.ready().len() {
                 if let Some(connection) = connections.get_mut(connections.ready()[place]) {
-                    // Round 0 always counts as confirmed.
-                    connection.round = Some(0);
+                    connection.proof.round = Some(NO_ROUND);
                 }
             }
         }
