@@ -1,10 +1,13 @@
 //! Virtual time. The event queue advances it, and faults step the wall clock.
 
-use std::sync::Arc;
+use std::ops::Range;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_net::Clock;
+
+use crate::mutex::lock;
 
 /// The wall clock at virtual time 0.
 pub(crate) const EPOCH_MS: i64 = 1_800_000_000_000;
@@ -61,7 +64,7 @@ impl Clock for SimClock {
     }
 }
 
-/// A machine's clock, shared by its clones. It may drift, and the process may pause between any two reads.
+/// A machine's clock, shared by its clones. It may drift or stand still, and the process may pause between any two reads.
 #[derive(Clone)]
 pub(crate) struct NodeClock(Arc<Drift>);
 
@@ -76,12 +79,14 @@ struct Drift {
     /// Clock reads left until the time jumps to `wakes_us`. Relaxed, here and below: there is one thread.
     clock_reads: AtomicU64,
     wakes_us: AtomicU64,
+    /// The true times in which both clocks stand still.
+    stops: Mutex<Vec<Range<u64>>>,
 }
 
 impl NodeClock {
     pub fn new(process_time: SimClock, rate: u64, first_us: u64) -> NodeClock {
         let (clock_reads, wakes_us) = (AtomicU64::new(0), AtomicU64::new(0));
-        NodeClock(Arc::new(Drift { process_time, rate, first_us, clock_reads, wakes_us }))
+        NodeClock(Arc::new(Drift { process_time, rate, first_us, clock_reads, wakes_us, stops: Mutex::default() }))
     }
 
     /// The true time that the process has reached.
@@ -93,6 +98,20 @@ impl NodeClock {
     pub fn pause_after(&self, clock_reads: u64, wakes_us: u64) {
         self.0.clock_reads.store(clock_reads, Ordering::Relaxed);
         self.0.wakes_us.store(wakes_us, Ordering::Relaxed);
+    }
+
+    /// Stops both clocks for a true time that begins after all earlier stops.
+    pub fn stop_during(&self, true_us: Range<u64>) {
+        let mut stops = lock(&self.0.stops);
+        // A process that was restarted during a stop may run before its end.
+        let start = stops.last().map_or(0, |last| last.end).max(true_us.start);
+        stops.push(start..true_us.end.max(start));
+    }
+
+    /// The true time that the clocks have missed so far.
+    fn stopped_us(&self) -> u64 {
+        let now_us = self.0.process_time.now_us();
+        lock(&self.0.stops).iter().map(|stop| now_us.clamp(stop.start, stop.end) - stop.start).sum()
     }
 
     /// Converts a duration on this clock to true µs.
@@ -117,11 +136,13 @@ impl NodeClock {
 impl Clock for NodeClock {
     fn wall_ms(&self) -> u64 {
         self.count_read();
-        self.0.process_time.wall_ms()
+        let running_ms = (self.0.process_time.now_us() - self.stopped_us()) / 1_000;
+        (EPOCH_MS + running_ms as i64 + self.0.process_time.stepped_ms()) as u64
     }
 
     fn monotonic(&self) -> Duration {
         self.count_read();
-        Duration::from_micros(self.0.first_us + self.0.process_time.now_us() * self.0.rate / 1_000)
+        let running_us = self.0.process_time.now_us() - self.stopped_us();
+        Duration::from_micros(self.0.first_us + running_us * self.0.rate / 1_000)
     }
 }

@@ -160,6 +160,8 @@ bugs! {
             "a leader's lease outlasts its followers' promises",
         LeaseKeptOnTransfer, "lease-kept-on-transfer", raft = LeaseKeptOnTransfer:
             "a leader keeps its lease during a leadership transfer",
+        EarlierRound, "earlier-round", raft = EarlierRound:
+            "a leader relies on a confirmation that was started before the request arrived",
         StateNotSaved, "state-not-saved", raft = StateNotSaved:
             "a member does not wait until a transferred state is on disk",
         LastEntryForgotten, "last-entry-forgotten", raft = LastEntryForgotten:
@@ -171,7 +173,7 @@ bugs! {
         OldLook, "old-look", hook = old_look:
             "a leader checks its lease against the time at which its turn began",
         LeaseIgnored, "lease-ignored", hook = lease_ignored:
-            "a leader replies without a lease",
+            "a leader replies without a confirmation or a lease",
         FollowerAnswers, "follower-answers", hook = follower_answers:
             "a follower serves requests instead of redirecting them",
         FollowerPublishes, "follower-publishes", hook = follower_publishes:

@@ -126,6 +126,8 @@ pub(crate) enum Fault {
     Partition,
     /// A member pauses in the middle of a turn.
     PauseInTurn,
+    /// A leader pauses together with its clocks.
+    Freeze,
     /// A data directory is lost permanently.
     LoseDirectory,
     /// The writes or the background jobs of a disk hang for seconds.
@@ -328,7 +330,11 @@ impl Knobs {
             rack: String::new(),
             two_racks: false,
             plant: run.plant.and_then(Bug::in_raft),
-            strict: rng.u8(..8) == 0,
+            leader_lease: match run.plant {
+                Some(Bug::LeaseTooLong | Bug::LeaseKeptOnTransfer | Bug::OldLook) => true,
+                Some(Bug::EarlierRound) => false,
+                _ => rng.u8(..4) == 0,
+            },
         });
         // The reaction to a stalled disk is timed by a new client, for which there must be room.
         (options.limits.open_max, limits.connections_max) = (256, 1_000);
@@ -402,6 +408,7 @@ fn draw_cluster_faults(rng: &mut fastrand::Rng) -> Vec<(Fault, u32)> {
         (Fault::Partition, 12),
         (Fault::Pause, 5),
         (Fault::PauseInTurn, 10),
+        (Fault::Freeze, 6),
         (Fault::Stall, 4),
         (Fault::Fill, 2),
         (Fault::Fail, 1),

@@ -2,10 +2,11 @@
 //!
 //! Messages are lost, duplicated, delayed and reordered (`peer_network.rs`), or cut off (`partition.rs`). An operator
 //! adds and removes members and transfers leadership through the real protocol (`operator.rs`). Every run bootstraps,
-//! grows and shrinks its cluster (`lifecycle.rs`) and ends with a hung or slow disk (`stalls.rs`). After each turn of a
-//! member, `agreement.rs` compares it with the others.
+//! grows and shrinks its cluster (`lifecycle.rs`) and ends with a hung or slow disk (`stalls.rs`). A leader may be paused
+//! together with its clocks (`freeze.rs`). After each turn of a member, `agreement.rs` compares it with the others.
 
 mod agreement;
+mod freeze;
 mod lifecycle;
 mod operator;
 mod partition;
@@ -18,6 +19,7 @@ use crate::knobs::Knobs;
 use crate::world::World;
 use crate::world::node::Node;
 use agreement::Agreement;
+use freeze::Freeze;
 use lifecycle::Lifecycle;
 use partition::Partition;
 
@@ -29,6 +31,7 @@ pub(crate) const REDUNDANT: usize = 3;
 pub(crate) struct Cluster {
     pub partition: Partition,
     agreement: Agreement,
+    freeze: Freeze,
     lifecycle: Lifecycle,
     /// The removal of a healthy member may be in progress.
     is_removing: bool,

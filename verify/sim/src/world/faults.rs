@@ -78,6 +78,7 @@ impl World {
                 self.disturbances.extend_to(to_us);
                 self.probes.hit_if(leads && to_us - now > 1_000_000, Probe::LeaderSleptLong);
             }
+            Fault::Freeze => self.plan_freeze(node),
             Fault::Stall => {
                 // Less than one pointer window, or several.
                 let longest_us = if self.once_in(4) { 5_000_000 } else { 300_000 };
@@ -129,18 +130,23 @@ impl World {
         }
     }
 
-    /// Returns the clock read at which the node pauses. A leader is left with readers, whose requests arrive meanwhile.
+    /// Returns the clock read at which the node pauses.
     fn prepare_pause_in_turn(&mut self, node: usize, to_us: u64) -> u64 {
         if self.nodes[node].leads.is_some() {
-            self.block_clients(node, |role| role == Role::Writer);
-            self.heal_partition_at(to_us);
-            self.nodes[node].clock.process_time().advance_to(self.now());
-            self.ping_from_readers(node, to_us);
+            self.leave_leader_with_readers(node, to_us);
             self.probes.hit(Probe::LeaderSlept);
         }
         let reads_max = if self.once_in(3) { 16 } else { 4 };
         // Only one point in a turn exposes this bug, and a random pause would hit it one time in four.
         if is_injected(Bug::OldLook) { CLOCK_READS_BEFORE_REQUESTS } else { self.rng.u64(1..reads_max) }
+    }
+
+    /// Keeps the writers from a leader that is about to pause until `to_us`. The readers' requests arrive meanwhile.
+    pub fn leave_leader_with_readers(&mut self, node: usize, to_us: u64) {
+        self.block_clients(node, |role| role == Role::Writer);
+        self.heal_partition_at(to_us);
+        self.nodes[node].clock.process_time().advance_to(self.now());
+        self.ping_from_readers(node, to_us);
     }
 
     /// Suspends all processes while the clocks advance. Store writes in flight complete first.

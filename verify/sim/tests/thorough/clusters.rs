@@ -48,6 +48,13 @@ fn leader_that_believes_its_own_clock_is_found() {
 }
 
 #[test]
+fn confirmation_from_before_the_request_is_found() {
+    let mut campaign = campaign(1, 400, 3);
+    campaign.run.plant = Some(Bug::EarlierRound);
+    assert_found("cluster EarlierRound", campaign, "acknowledged commits are visible", Campaign::run);
+}
+
+#[test]
 fn same_seed_gives_the_same_run() {
     assert_passes(Campaign { twice: true, ..campaign(1_000, 1, 3) }.run());
 }

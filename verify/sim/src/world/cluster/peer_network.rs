@@ -18,6 +18,8 @@ impl World {
     /// Schedules the delivery of a member's messages.
     pub fn send_to_peers(&mut self, from: usize, sent: Vec<(MemberId, Vec<u8>)>, at_us: u64) {
         let sender = self.nodes[from].id;
+        let has_round = sent.iter().any(|(_, bytes)| bytes.get(TAG_AT) == Some(&ASKS_WHO_LEADS));
+        self.probes.hit_if(has_round, Probe::AskedWhoLeads);
         for (to, bytes) in sent {
             self.trace.mix_bytes(&bytes);
             let kind = bytes.get(KIND_AT).filter(|_| bytes.get(TAG_AT) == Some(&1)).copied();
@@ -26,7 +28,6 @@ impl World {
                 self.crash_shortly(from);
             }
             let is_state = kind == Some(STATE);
-            self.probes.hit_if(bytes.get(TAG_AT) == Some(&ASKS_WHO_LEADS), Probe::AskedWhoLeads);
             let Some(node) = self.nodes.iter().position(|node| node.id == to) else { continue };
             if is_state {
                 self.note("state sent", &[("from", from as u64), ("to", node as u64), ("bytes", bytes.len() as u64)]);
@@ -42,9 +43,12 @@ impl World {
             let is_duplicated = self.rng.u8(..) < self.knobs.net.duplicated;
             self.probes.hit_if(is_duplicated, Probe::Doubled);
             for _ in 0..1 + usize::from(is_duplicated) {
-                let at = at_us + self.net_delay();
+                let at = at_us + self.net_delay() + self.cluster.freeze.delay_us(node, at_us);
                 self.queue.push(at, Event::Message { node, to, from: sender, bytes: bytes.clone() });
             }
+        }
+        if has_round {
+            self.freeze_if_planned(from, at_us);
         }
     }
 
