@@ -47,11 +47,12 @@ fn leader_that_believes_its_own_clock_is_found() {
     assert_found("cluster OwnClockBelieved", campaign, "logged time has jumped", Campaign::run);
 }
 
+/// The stale begin shows in its pointer or in its snapshot, and both messages speak of the request.
 #[test]
 fn confirmation_from_before_the_request_is_found() {
     let mut campaign = campaign(1, 400, 3);
     campaign.run.plant = Some(Bug::EarlierRound);
-    assert_found("cluster EarlierRound", campaign, "acknowledged commits are visible", Campaign::run);
+    assert_found("cluster EarlierRound", campaign, "request", Campaign::run);
 }
 
 #[test]
