@@ -531,7 +531,7 @@ mod tests {
                 rack: String::new(),
                 two_racks: false,
                 plant: None,
-                strict: false,
+                leader_lease: false,
             });
             Server::start(options).unwrap().member().unwrap().0
         };

@@ -58,8 +58,11 @@ pub struct MemberArgs {
     /// Commit only after members in two racks have synced. Commits stop while only one rack is reachable
     #[arg(long, help_heading = "Cluster")]
     two_racks: bool,
-    /// Confirm leadership with a majority before each begin instead of relying on a clock-based lease; adds a round
-    /// trip
+    /// As leader, rely on a clock-based lease instead of confirming leadership with a majority. Saves reads a round trip,
+    /// but a paused virtual machine may then hand out stale snapshots
+    #[arg(long, conflicts_with = "strict_begins", help_heading = "Cluster")]
+    leader_lease: bool,
+    /// Confirm leadership with a majority, as is done without --leader-lease
     #[arg(long, help_heading = "Cluster")]
     strict_begins: bool,
     /// Stay a learner: replicate the log but never vote
@@ -174,7 +177,7 @@ impl MemberArgs {
             rack: self.rack.clone(),
             two_racks: self.two_racks,
             plant: None,
-            strict: self.strict_begins,
+            leader_lease: self.leader_lease,
         });
         options.peers.listen = self.peers.resolve()?;
         options.peers.options.secret = self.cluster_secret.as_deref().map(read_secret).transpose()?;

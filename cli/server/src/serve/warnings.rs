@@ -9,8 +9,8 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 /// Settings that only a server with a data directory uses.
 pub const DISK_ONLY: [&str; 4] = ["data", "accept-clock", "feed-history-secs", "feed-history-mb"];
 /// Settings that only a cluster member uses.
-pub const MEMBER_ONLY: [&str; 7] =
-    ["peers", "advertise", "rack", "two-racks", "strict-begins", "cluster-secret", "cluster-ca"];
+pub const MEMBER_ONLY: [&str; 8] =
+    ["peers", "advertise", "rack", "two-racks", "leader-lease", "strict-begins", "cluster-secret", "cluster-ca"];
 
 /// The names of the settings that a flag, the environment or the file has set.
 pub struct Given(Vec<String>);
