@@ -47,6 +47,14 @@ fn leader_that_believes_its_own_clock_is_found() {
     assert_found("cluster OwnClockBelieved", campaign, "logged time has jumped", Campaign::run);
 }
 
+/// The stale begin shows in its pointer or in its snapshot, and both messages speak of the request.
+#[test]
+fn confirmation_from_before_the_request_is_found() {
+    let mut campaign = campaign(1, 400, 3);
+    campaign.run.plant = Some(Bug::EarlierRound);
+    assert_found("cluster EarlierRound", campaign, "request", Campaign::run);
+}
+
 #[test]
 fn same_seed_gives_the_same_run() {
     assert_passes(Campaign { twice: true, ..campaign(1_000, 1, 3) }.run());
