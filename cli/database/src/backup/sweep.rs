@@ -122,8 +122,11 @@ impl Listing {
         let head = writer.head_files();
         let is_present_catalog_uploaded = head.iter().any(|file| is_catalog(file) && file.number() <= uploaded);
         let needed = BTreeSet::from_iter(writer.catalog.chains().flat_map(Blocks::files).chain(head));
+        // The last step without a term is the fence, at which a paused writer of format 3 stops whenever it wakes.
+        let fence = self.written_at.keys().filter(|file| matches!(file, FileName::Step(step) if step.term.is_none()));
+        let fence = fence.copied().max_by_key(|file| file.number());
         let may_go = |file: FileName, written_at: &SystemTime| match file {
-            _ if needed.contains(&file) => false,
+            _ if needed.contains(&file) || Some(file) == fence => false,
             FileName::Claim(term) => term < writer.term(),
             // A step that has failed or come too late. Its catalog could fill a disk if each attempt left one.
             _ if file.number() > writer.step().number => is_catalog(&file) && !file.term().is_none(),

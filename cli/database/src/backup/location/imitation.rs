@@ -27,6 +27,8 @@ pub struct State {
     pub in_doubt: Vec<(String, Vec<u8>)>,
     /// Whether a list is in the order of the names, and not in the opposite one.
     pub lists_in_order: bool,
+    /// The objects whose names start so are listed as much newer than all others.
+    pub newest: Option<&'static str>,
     pub page_size: usize,
     pub lists: usize,
 }
@@ -122,7 +124,9 @@ impl State {
             xml += &format!("<NextContinuationToken>{last}</NextContinuationToken>");
         }
         for (name, content) in found {
-            xml += &format!("<Contents><Key>{name}</Key><Size>{}</Size></Contents>", content.len());
+            let is_newest = self.newest.is_some_and(|prefix| name.starts_with(prefix));
+            let modified = format!("<LastModified>{}-01-01T00:00:00Z</LastModified>", 2020 + u32::from(is_newest));
+            xml += &format!("<Contents><Key>{name}</Key><Size>{}</Size>{modified}</Contents>", content.len());
         }
         format!("<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{xml}</ListBucketResult>")
     }

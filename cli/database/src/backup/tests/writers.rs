@@ -14,6 +14,7 @@ use crate::backup::location::imitation::Imitation;
 use crate::backup::names::{FileName, StepId};
 use crate::backup::retention::Age;
 use crate::backup::settings::Settings;
+use crate::backup::sweep::Sweeper;
 use crate::backup::{Damaged, Location, Moment, check_location};
 
 /// A database whose backup is in the imitation, and has a copy.
@@ -231,4 +232,23 @@ fn format_3_goes_on_behind_a_fence() {
     assert!(site.back_up().copy.is_none());
     site.assert_whole();
     site.model.keys().for_each(|commit| site.assert_restores(*commit));
+}
+
+#[test]
+fn sweep_leaves_the_fence_of_format_3() {
+    let store = Imitation::start();
+    let mut site = site_in(&store);
+    rewrite_in_format_3(&store);
+    let last = site.head().step;
+    let fence = FileName::Step(StepId { number: last.number + 1, ..last }).to_string();
+    site.put(1, b"in format 4");
+    site.take_copy();
+    let mut appender = site.displacing_writer();
+    site.append_with(&mut appender, "later").unwrap();
+    store.state().newest = Some("claim");
+    Sweeper::default().sweep_all(&appender.writer).unwrap();
+    let names = Vec::from_iter(store.state().objects.keys().filter_map(|name| FileName::parse(name)));
+    assert!(!names.iter().any(|file| matches!(file, FileName::Catalog { .. }) && file.term().is_none()), "{names:?}");
+    assert!(store.state().objects.contains_key(&fence));
+    site.assert_whole();
 }
