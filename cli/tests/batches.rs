@@ -102,7 +102,7 @@ fn workloads_pass_their_consistency_checks() {
         "ycsb a --records 200",
         "ycsb d --records 200",
         "ycsb e --records 200 --recorded",
-        "tpcc --warehouses 1 --serializable",
+        "tpcc --warehouses 1 --snapshot-isolation",
     ] {
         let report = served.run(&format!("check {workload} --secs 1 -o json")).ok();
         assert!(report["transactions"].as_u64().unwrap() > 0, "{workload}: {report}");

@@ -31,6 +31,7 @@
 //! | `fold.rs` | computes the plain version that replaces old adds |
 //! | `horizon.rs` | the pointer up to which a table's adds are gone, so that readers ignore leftovers |
 //! | `many.rs` | reads many counters with shared calls to the stores |
+//! | `range.rs` | sums beyond 64 bits: their stored form, and the refusal to read them |
 //! | `rows.rs` | the encoding of the rows of adds and totals |
 //! | `scan.rs` | scans a range of counters |
 //! | `stock.rs` | a quantity that never goes below zero, built from several counters |
@@ -39,6 +40,7 @@
 pub(crate) mod fold;
 pub(crate) mod horizon;
 mod many;
+pub(crate) mod range;
 pub(crate) mod rows;
 pub(crate) mod scan;
 pub(crate) mod stock;
@@ -74,7 +76,7 @@ struct Plain {
 /// A counter's value, and the greatest write pointer that has changed the value.
 #[derive(Clone, Copy)]
 struct Sum {
-    value: i64,
+    value: i128,
     version: WritePointer,
 }
 
@@ -117,7 +119,7 @@ impl Adds {
     fn added_to(&self, mut sum: Option<Sum>) -> Option<Sum> {
         for add in &self.visible {
             let before = sum.unwrap_or(Sum { value: 0, version: add.pointer });
-            sum = Some(Sum { value: before.value.wrapping_add(add.amount), version: before.version.max(add.pointer) });
+            sum = Some(Sum { value: before.value + i128::from(add.amount), version: before.version.max(add.pointer) });
         }
         sum
     }
@@ -130,19 +132,28 @@ fn kind_and_version(found: &Row) -> Option<(Kind, &Version)> {
 
 /// Decodes the value in a counter's row as a number. Returns `None` if the counter is absent or deleted, which an empty
 /// value records. `row` serves only to name the key in an error.
-pub(crate) fn decode(row: &[u8], value: Option<&[u8]>) -> Result<Option<i64>, Error> {
+pub(crate) fn decode(row: &[u8], value: Option<&[u8]>) -> Result<Option<i128>, Error> {
     let Some(value) = value.filter(|value| !value.is_empty()) else { return Ok(None) };
-    let Ok(bytes) = value.try_into() else {
+    let Some(sum) = range::decode(value) else {
         let (table, key) = row::split(row)?;
         return Err(Error::NotACounter { table, key, len: value.len() });
     };
-    Ok(Some(i64::from_be_bytes(bytes)))
+    Ok(Some(sum))
+}
+
+/// Decodes the value in a counter's row as an application gets it. An absent counter has the value 0.
+fn narrow(row: &[u8], value: Option<&[u8]>) -> Result<i64, Error> {
+    let sum = decode(row, value)?.unwrap_or(0);
+    sum.try_into().or_else(|_| {
+        let (table, key) = row::split(row)?;
+        range::narrow(&table, &key, sum)
+    })
 }
 
 /// Decodes the entry of a counter as a number. A counter without an entry has the value 0. `row` serves only to name
 /// the key in an error.
 pub(crate) fn number(row: &[u8], entry: Option<Entry>) -> Result<i64, Error> {
-    Ok(decode(row, entry.as_ref().map(|entry| &entry.value[..]))?.unwrap_or(0))
+    narrow(row, entry.as_ref().map(|entry| &entry.value[..]))
 }
 
 /// Decodes the values that were read for these keys of a table as numbers. An absent counter has the value 0.
@@ -151,8 +162,7 @@ pub(crate) fn numbers<K: AsRef<[u8]>>(
     keys: &[K],
     values: Vec<Option<Vec<u8>>>,
 ) -> Result<Vec<i64>, Error> {
-    let number =
-        |(key, value): (&K, Option<Vec<u8>>)| Ok(decode(&table.row(key.as_ref())?, value.as_deref())?.unwrap_or(0));
+    let number = |(key, value): (&K, Option<Vec<u8>>)| narrow(&table.row(key.as_ref())?, value.as_deref());
     keys.iter().zip(values).map(number).collect()
 }
 
@@ -162,8 +172,8 @@ pub(crate) fn amount(value: Option<&[u8]>) -> Result<i64, StoreError> {
     bytes.try_into().map(i64::from_be_bytes).map_err(|_| StoreError::Corrupt { what: "add", bytes: bytes.to_vec() })
 }
 
-fn entry(key: &[u8], value: i64, version: Option<WritePointer>) -> Entry {
-    Entry { key: key.to_vec(), value: value.to_be_bytes().to_vec(), version }
+fn entry(key: &[u8], value: i128, version: Option<WritePointer>) -> Entry {
+    Entry { key: key.to_vec(), value: range::encode(value), version }
 }
 
 /// The entry of a counter with the `stored` value, plus the amount that the write buffer `own` adds to the counter.
@@ -174,7 +184,7 @@ fn with_own_add(key: &[u8], row: &[u8], stored: Option<Sum>, own: &Buffer) -> Re
     };
     let stored_value = stored.map_or(0, |sum| sum.value);
     let own_amount = amount(own_add)?;
-    Ok(Some(entry(key, stored_value.wrapping_add(own_amount), None)))
+    Ok(Some(entry(key, stored_value + i128::from(own_amount), None)))
 }
 
 impl<S: Source> Reader<'_, S> {
@@ -204,7 +214,7 @@ impl<S: Source> Reader<'_, S> {
             }
             let sum = match &adds.total {
                 Some(total) if adds.changed_gaps.first().is_none_or(|gap| gap.first > base) => {
-                    Some(Sum { value: total.value, version: total.pointer })
+                    Some(Sum { value: total.value.into(), version: total.pointer })
                 }
                 // A transaction at or below the plain version was open when the total was computed, and may have
                 // committed since. That transaction may have written the plain version, or a cleaner may have summed

@@ -21,7 +21,7 @@
 //! | `cleaner.rs` | the thread of [`Db::clean_in_background`], and its pauses between passes |
 //! | `halves.rs` | opening the store and the log of an embedded database, and checking that they match |
 //! | `manage.rs` | creating, emptying and dropping tables |
-//! | `nested.rs` | the warning about a run or a snapshot inside the closure of a transaction |
+//! | `nested.rs` | refuses a call inside the closure of a transaction |
 
 pub(crate) mod backend;
 pub(crate) mod cleaned;
@@ -354,7 +354,7 @@ impl Db {
 
     /// Returns a clone whose transactions are meant to read and commit by themselves, even inside the closure of another
     /// transaction. Such a commit stays if the outer transaction fails, and is repeated with the outer closure. Without
-    /// this call, the first such run or snapshot from each place in the program logs a warning.
+    /// this call, a run, a snapshot or any other read or write of tables fails there with [`Error::Argument`].
     #[must_use]
     pub fn independent(&self) -> Db {
         Db { is_independent: true, ..self.clone() }
@@ -391,7 +391,7 @@ impl Db {
         Table::new(name)
     }
 
-    /// Runs a transaction: the closure reads at a snapshot and buffers writes, which are then committed together.
+    /// Runs a serializable transaction: the closure reads at a snapshot and buffers writes, which are then committed together.
     ///
     /// After a conflict or a transient failure, the closure runs again on a new snapshot. So the closure should have no
     /// effects outside `tx`. If the closure fails or panics, the transaction is aborted and writes nothing. `Ok` means
@@ -422,12 +422,12 @@ impl Db {
         mut closure: impl FnMut(&mut Tx<'_>) -> Result<T, Error>,
     ) -> Result<Done<T>, Error> {
         let backend = &*self.backend;
-        self.warn_if_nested();
         let mut contest = Contest::new(CallSite::Local(Location::caller()), None);
         loop {
             // The attempt's reads and writes. After a conflict they decide how the next attempt queues, and what it reserves.
             let mut committed = None;
             let result = backend.mode().and_then(|mode| {
+                self.refuse_nested(mode)?;
                 // A deferred transaction promises that no write reaches a store before its commit is decided.
                 let deferred = options.recorded || mode.is_logged();
                 let begin = BeginOptions { timeout_ms: options.timeout_ms, deferred, ..BeginOptions::default() };
@@ -440,7 +440,7 @@ impl Db {
                 };
                 let attempt = beginning.attempt(&mut contest)?;
                 let mut tx = Tx::new(&backend.store, mode, Origin::Borrowed(&attempt), options.isolation);
-                let value = match nesting::inside(self.nesting_id(), || closure(&mut tx)) {
+                let value = match nesting::inside(self.nesting_id(mode), || closure(&mut tx)) {
                     Ok(value) => value,
                     Err(error) => return Err(attempt.fail(error, &mut contest)),
                 };
@@ -479,10 +479,10 @@ impl Db {
     /// A read-only view of everything committed so far.
     ///
     /// # Errors
-    /// If the sequencer does not answer, or does not [belong](Error::Mismatch) to the stores.
-    #[track_caller]
+    /// If the sequencer does not answer, or does not [belong](Error::Mismatch) to the stores. Inside the closure of a
+    /// transaction the call needs [`Db::independent`].
     pub fn snapshot(&self) -> Result<View, Error> {
-        self.warn_if_nested();
+        self.refuse_nested(self.backend.mode()?)?;
         self.view(Purpose::Rows)
     }
 
@@ -722,6 +722,7 @@ impl Db {
     /// # Errors
     /// If the first store does not answer, or as for [`Db::snapshot`].
     pub fn tables(&self) -> Result<Vec<Table>, Error> {
+        self.refuse_nested(self.backend.mode()?)?;
         let view = self.view(Purpose::Settings)?;
         let stored = self.backend.known_mode().tables(view.snapshot())?;
         let mut tables = Vec::from_iter(stored.iter().map(Table::without_generation));

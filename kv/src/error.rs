@@ -391,6 +391,21 @@ pub enum Error {
         /// The length of the value, in bytes. A counter has 8 bytes.
         len: usize,
     },
+    /// The adds to a counter sum up to more than an `i64` holds. No add is lost, and a later add, put or delete can bring
+    /// the counter back into its range.
+    #[error(
+        "counter {} of table {} comes to {sum}, which is beyond 64 bits: set it, or add an amount that brings it back",
+        quote_key(key),
+        quote(table)
+    )]
+    CounterOutOfRange {
+        /// The name of the table.
+        table: String,
+        /// The key of the counter.
+        key: Vec<u8>,
+        /// The exact sum, in decimal.
+        sum: String,
+    },
     /// A transaction's buffered writes, or the reads that it has to remember, exceed
     /// [`TX_BYTES_MAX`](crate::TX_BYTES_MAX).
     #[error("the transaction's writes or recorded reads take {bytes} bytes, over the limit of {max}: split it")]

@@ -1,8 +1,8 @@
 //! Transactional key-value tables, with MVCC over fjall, Redis, PostgreSQL or memory.
 //!
 //! A [`Store`] keeps versions of rows and knows nothing of transactions. A [`Coordinator`] is the interface to the
-//! sequencer, which orders transactions and detects their conflicts. A [`Db`] puts the two together, and gives snapshot
-//! isolation across keys, tables and machines.
+//! sequencer, which orders transactions and detects their conflicts. A [`Db`] puts the two together, and gives serializable
+//! transactions across keys, tables and machines.
 //!
 //! ```text
 //!  Db::run(|tx| …) ── begin ──▶ Coordinator            a write pointer and a snapshot
@@ -42,11 +42,11 @@
 //!
 //! # Trade-offs
 //!
-//! - Under [`Isolation::Snapshot`], the default, two transactions that each read what the other writes may both commit
-//!   (write skew). [`Isolation::Serializable`] refuses one of the two. It checks each key that was read, present or
-//!   not, and the part of a range that each scan has covered, against all later commits.
-//! - A direct database tracks a range only by the first 0, 4, 8, 16 or 32 bytes that all its keys share, and checks it only
-//!   against serializable writers. So make all writers of a scanned table serializable there.
+//! - By default a commit checks each key that was read, present or not, and the part of a range that each scan has covered,
+//!   against all later commits. [`Isolation::Snapshot`] checks only the written keys. It retries less, but two transactions
+//!   that each read what the other writes may then both commit (write skew).
+//! - A direct database tracks a range only by the first 0, 4, 8, 16 or 32 bytes that all its keys share. A scan there also
+//!   conflicts with a write that only has the same prefix.
 //! - In a logged database the sequencer's log, saved states and backups hold keys and values, so protect them as you do
 //!   the stores. Every `Db` also receives every write of the database.
 //! - In a direct database, obsolete versions and those of clients that died stay until they are cleaned, by

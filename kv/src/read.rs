@@ -108,7 +108,7 @@ pub(crate) struct Lifetime<'a> {
 pub(crate) struct Holder<'a> {
     pub coordinator: &'a dyn Coordinator,
     pub tx: WritePointer,
-    /// The time by which values expire for the transaction. It is `tx`, if the sequencer has issued that pointer.
+    /// The time of the transaction's begin. It is `tx`, if the sequencer has issued that pointer.
     pub time: WritePointer,
     pub timeout: Duration,
     /// True if a read has ended after the maximum snapshot age, and the sequencer has not answered since that the
@@ -411,14 +411,18 @@ impl<S: Source> Reader<'_, S> {
         Ok(page)
     }
 
-    /// The versions below this pointer have expired for every reader of the snapshot. The reader's own time may be later.
+    /// The values whose life has started below this pointer have expired for every reader of the snapshot. The reader's own time may be later.
     pub(crate) fn oldest_unexpired(&self, table: &Table) -> WritePointer {
-        table.oldest_unexpired(self.snapshot.settled())
+        if table.expires() {
+            table.oldest_unexpired(expiry::expiry_time(self.snapshot, self.snapshot.settled()))
+        } else {
+            WritePointer(0)
+        }
     }
 
     /// Chooses the newest version of a row that the snapshot sees. The search starts with `versions`, and fetches older
     /// versions from the source if none of them is visible. Returns `None` if no version is visible, or if the visible
-    /// version is below `oldest_unexpired` and so has expired.
+    /// version's life has started below `oldest_unexpired`, so that it has expired.
     pub(crate) async fn choose(
         &self,
         row: &[u8],
@@ -442,10 +446,12 @@ impl<S: Source> Reader<'_, S> {
         let oldest = versions.newest.last().map(|version| version.pointer);
         let visible = |version: &Version| self.snapshot.is_visible(version.pointer);
         if let Some(version) = versions.newest.into_iter().find(visible) {
-            return Choice::Made((version.pointer >= oldest_unexpired).then_some(version));
+            let is_alive = version.pointer >= oldest_unexpired
+                || envelope::start_of_life(version.pointer, version.value.as_deref()) >= oldest_unexpired;
+            return Choice::Made(is_alive.then_some(version));
         }
         match oldest {
-            Some(oldest) if versions.more && oldest > oldest_unexpired => {
+            Some(oldest) if versions.more && oldest > WritePointer(0) => {
                 Choice::NeedsOlder { at_most: WritePointer(oldest.0 - 1) }
             }
             _ => Choice::Made(None),

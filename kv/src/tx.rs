@@ -23,13 +23,13 @@
 //! | `attempt.rs` | begins one attempt, and moves it into the queue of a hot key |
 //! | `contest.rs` | chooses the queue and the reservation of a run's next attempt |
 //! | `deletes.rs` | deletes in a table without a stored kind, which decide nothing about that kind |
-//! | `expiring.rs` | the put of a value that has a time to live of its own |
+//! | `expiring.rs` | the put of a value that has a time to live, and the start of that time |
 //! | `expiry_marks.rs` | makes an expiry conflict with the serializable readers of the value |
 //! | `finish.rs` | the end that both kinds of database share: the change set, the outcome, settling and aborting |
 //! | `hot_keys.rs` | remembers the keys over which transactions have lately lost conflicts |
 //! | `manage.rs` | creates, empties and drops a table; changes its owner; finds the generation of a table's rows |
 //! | `options.rs`, `retry.rs` | the options of a transaction, and the limits of its retries |
-//! | `predicate.rs` | represents scanned ranges as key prefixes, for direct databases and earlier releases |
+//! | `predicate.rs` | represents scanned ranges as key prefixes, for direct databases |
 //! | `ranges.rs` | reverse scans, counts and deletions of ranges of keys |
 //! | `scan.rs` | the iterator that a scan returns |
 //! | `scanned.rs` | the parts of their ranges that a serializable transaction's scans have covered |
@@ -62,19 +62,22 @@ use std::sync::Arc;
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
 use crate::counter;
+use crate::counter::range;
 use crate::counter::rows::{self, Kind};
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::shards::Shards;
+use crate::logged::expiry::has_indexed_time_to_live;
 use crate::read::envelope;
+use crate::read::expiry::expiry_time;
 use crate::read::key_range::KeyRange;
 use crate::read::row::{self, Table};
 use crate::read::source::Stores;
-use crate::read::{Buffer, Entry, Reader, ready, values};
+use crate::read::{Buffer, Entry, Reader, ready};
 use crate::store::DynStore;
 use crate::tx::attempt::{Origin, Started};
 use crate::tx::expiry_marks::ExpiryMarks;
-use crate::tx::predicate::{Predicate, mark, mark_rows};
+use crate::tx::predicate::{Predicate, mark};
 use crate::tx::scan::Scan;
 use crate::tx::scanned::{ScanNote, Scans};
 use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
@@ -126,10 +129,8 @@ pub struct Tx<'a> {
     checkpoints: Vec<CheckpointState>,
     /// The number of the checkpoint that was set last. Numbers are not reused, so a discarded checkpoint is recognised.
     last_checkpoint: u64,
-    /// The change IDs of the prefixes of all written keys, if the transaction [marks them](Tx::marks_prefixes).
+    /// See [`Touched::marks`].
     marks: BTreeSet<ChangeId>,
-    /// Whether each write adds to `marks`, for the scans that know only prefixes.
-    marks_prefixes: bool,
     /// The values that can expire which a serializable transaction has met. `None` at the other isolation level.
     expiry_marks: Option<ExpiryMarks>,
     reads: RefCell<Reads>,
@@ -141,6 +142,8 @@ pub struct Tx<'a> {
     /// The time from the begin to the latest [`Tx::put_expiring`]. The deadlines in `writes` count from the begin, and the
     /// commit postpones them all by this time.
     expiry_delay_ms: u64,
+    /// The time from the begin to the latest put into a table with a time to live.
+    table_delay_ms: u64,
     /// See [`Touched::moved_rows`].
     pub(crate) moved_rows: u32,
 }
@@ -153,14 +156,6 @@ type NotedScan = (Range<Vec<u8>>, Option<Arc<ScanNote>>);
 pub struct Checkpoint {
     tx: WritePointer,
     number: u64,
-}
-
-/// Whether the database is logged, and its sequencer and its only store are in this process. No program of an earlier release
-/// can open such a database, so its writers need not mark predicates.
-#[inline]
-fn is_wholly_embedded(store: &Shards, mode: Mode<'_>) -> bool {
-    // The process reaches any other store through its connector, which a move to external stores sets before its first step.
-    mode.is_logged() && store.owns_sequencer && store.connector.get().is_none()
 }
 
 impl<'a> Tx<'a> {
@@ -178,12 +173,12 @@ impl<'a> Tx<'a> {
             checkpoints: Vec::new(),
             last_checkpoint: 0,
             marks: BTreeSet::new(),
-            marks_prefixes: isolation == Isolation::Serializable && !is_wholly_embedded(store, mode),
             expiry_marks: (isolation == Isolation::Serializable).then(ExpiryMarks::default),
             reads: RefCell::default(),
             tables: WrittenTables::new(),
             last_generation: Cell::new(None),
             expiry_delay_ms: 0,
+            table_delay_ms: 0,
             moved_rows: 0,
         }
     }
@@ -224,7 +219,7 @@ impl<'a> Tx<'a> {
         self.source.started()
     }
 
-    /// The time by which values expire and jobs become due for this transaction.
+    /// The time of the begin, by which jobs become due for this transaction, and from which its deadlines count.
     pub(crate) fn time(&self) -> WritePointer {
         self.source.started().holder.time
     }
@@ -232,7 +227,17 @@ impl<'a> Tx<'a> {
     /// The present by the sequencer's clock, in ms since the Unix epoch: [`Tx::time`] plus the time since the begin was
     /// answered. It is for times that count from a call, because the transaction may be much older than that call.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.time().ms_since_epoch() + self.source.started().answered.elapsed().as_millis() as u64
+        self.time().ms_since_epoch() + self.age_ms()
+    }
+
+    fn age_ms(&self) -> u64 {
+        self.source.started().answered.elapsed().as_millis() as u64
+    }
+
+    /// The time by which values expire for this transaction.
+    #[inline]
+    pub(crate) fn expiry_time(&self) -> WritePointer {
+        expiry_time(self.snapshot(), self.time())
     }
 
     /// The transaction's ID, and the version of its writes.
@@ -249,7 +254,7 @@ impl<'a> Tx<'a> {
     /// it is the value in the snapshot.
     ///
     /// # Errors
-    /// If the key is too long or the store fails.
+    /// If the key is too long, the store fails, or the key is a [counter beyond 64 bits](Error::CounterOutOfRange).
     pub fn get(&self, table: &Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.entry(table, key)?.map(|entry| entry.value))
     }
@@ -267,7 +272,7 @@ impl<'a> Tx<'a> {
         }
         let table = &*resolved;
         self.note_read(table, &row)?;
-        ready(self.reader(started, table)?.entry(table, key, &row, &self.writes))
+        range::checked(table, ready(self.reader(started, table)?.entry(table, key, &row, &self.writes))?)
     }
 
     /// The values of several keys, in the order of `keys`. A logged database reads all the keys with one round trip to
@@ -294,7 +299,7 @@ impl<'a> Tx<'a> {
         for key in keys {
             self.note_read(table, &table.row(key.as_ref())?)?;
         }
-        ready(self.reader(started, table)?.get_many(table, keys, &self.writes)).map(values)
+        range::checked_values(table, ready(self.reader(started, table)?.get_many(table, keys, &self.writes))?)
     }
 
     /// Adds a row to the read set, as far as the commit has to check the row for conflicts. A row that the transaction
@@ -389,7 +394,8 @@ impl<'a> Tx<'a> {
         self.write(table, key, Some(value))
     }
 
-    /// Adds to a counter in a table [with adds](Table::with_adds). An absent counter starts at 0, and sums wrap around.
+    /// Adds to a counter in a table [with adds](Table::with_adds). An absent counter starts at 0. While the sum is
+    /// beyond the range of an `i64`, reads of the counter fail with [`Error::CounterOutOfRange`].
     ///
     /// Adds do not conflict with each other, but they conflict with every put and delete of the key. If the transaction
     /// also reads the counter, before or after the add, it conflicts with other adds as well. So a limit that the
@@ -406,7 +412,8 @@ impl<'a> Tx<'a> {
     /// ```
     ///
     /// # Errors
-    /// If the table has no adds, or the key or the transaction exceeds its size limit. The add then has no effect.
+    /// If the table has no adds, the key or the transaction exceeds its size limit, or this transaction's own changes of
+    /// the counter sum up to more than 64 bits. The add then has no effect.
     pub fn add(&mut self, table: &Table, key: &[u8], amount: i64) -> Result<(), Error> {
         if !table.has_adds()? {
             return Err(Error::NoAdds { table: table.name().to_owned() });
@@ -419,7 +426,8 @@ impl<'a> Tx<'a> {
             row = rows::of(&row, self.write_pointer(), Kind::Add);
         }
         let before = counter::decode(&row, self.writes.get(&row).flatten())?.unwrap_or(0);
-        self.buffer(table, key, &row, Some(&before.wrapping_add(amount).to_be_bytes()))
+        let sum = range::narrow(table.name(), key, before + i128::from(amount))?;
+        self.buffer(table, key, &row, Some(&sum.to_be_bytes()))
     }
 
     /// Deletes a key, whether it is there or not. A delete neither creates a table nor decides its kind.
@@ -520,7 +528,11 @@ impl<'a> Tx<'a> {
         if table.has_adds()? {
             self.reads.get_mut().check_adds(&row)?;
         }
-        self.buffer(table, key, &row, value)
+        self.buffer(table, key, &row, value)?;
+        if value.is_some() && has_indexed_time_to_live(table) && self.mode.is_logged() {
+            self.table_delay_ms = self.age_ms();
+        }
+        Ok(())
     }
 
     /// Enters a write into the buffer. Fails without effect if the row is too long for the stores, or the transaction
@@ -531,7 +543,8 @@ impl<'a> Tx<'a> {
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
-        if self.marks_prefixes {
+        // A direct database checks a scan against these marks, so every writer sets them, whatever its isolation level.
+        if !self.mode.is_logged() {
             mark(table, key, &mut self.marks)?;
         }
         if self.mode.needs_table(table)
@@ -554,11 +567,7 @@ impl<'a> Tx<'a> {
     /// Ends the reading and writing, and returns everything that the commit needs.
     #[inline(always)]
     pub(crate) fn into_touched(mut self) -> Touched {
-        // The database may have moved to external stores since the transaction's begin.
-        if self.is_serializable() && !self.marks_prefixes && !is_wholly_embedded(self.store, self.mode) {
-            mark_rows(&self.writes, &mut self.marks);
-        }
-        if self.expiry_delay_ms > 0 {
+        if self.expiry_delay_ms > 0 || self.table_delay_ms > 0 {
             self.postpone_deadlines();
         }
         let mut reads = self.reads.into_inner();

@@ -122,7 +122,8 @@ fn export(args: &ExportArgs) -> Outcome {
     let all = choose_tables(transfer::all_tables(&db)?, &selection, owner)?;
     // An export of some keys does not tell whether a table is empty.
     let empty = if selection.keys == Keys::All { empty_with_kind(&view, &all)? } else { Vec::new() };
-    let may_have_expiring_keys = transfer::may_have_expiring_keys(&db, &view)?;
+    let may_have_expiring_keys =
+        all.iter().any(|table| table.time_to_live().is_some()) || transfer::may_have_expiring_keys(&db, &view)?;
     let lead = match &unpacked {
         _ if !may_have_expiring_keys => Lead::default(),
         Some(unpacked) => args.clock.choose_lead(unpacked.lead, unpacked.date_lead)?,
@@ -211,7 +212,7 @@ impl Report {
 fn empty_with_kind(view: &View, all: &[Table]) -> Result<Vec<usize>, seriatim_kv::Error> {
     let mut empty = Vec::new();
     for (at, table) in all.iter().enumerate().filter(|(_, table)| Kind::of(table) != Kind::Plain) {
-        if view.scan(table, ..)?.next().transpose()?.is_none() {
+        if transfer::is_empty(view, table)? {
             empty.push(at);
         }
     }
@@ -242,7 +243,7 @@ struct Line<'a> {
 }
 
 impl Tables {
-    /// Whether any row has a time to live of its own. The header of a CSV file depends on that, so this may take a pass
+    /// Whether any row expires. The header of a CSV file depends on that, so this may take a pass
     /// over all rows.
     fn has_deadlines(&self) -> Result<bool, Box<dyn Error>> {
         let mut has_deadlines = false;
@@ -268,12 +269,12 @@ impl Tables {
             // Without a kind, a row with a blank name could pass for an empty line.
             let kind_text =
                 if kind == Kind::Plain && !name.trim().is_empty() { String::new() } else { kind.to_string() };
-            scan_keys(&self.view, table, &self.keys, |Entry { key, mut value, .. }, expires_ms| {
-                if let (Kind::Counters, Ok(number)) = (kind, value[..].try_into()) {
-                    value = i64::from_be_bytes(number).to_string().into();
+            scan_keys(&self.view, table, &self.keys, |Entry { key, mut value, .. }, life| {
+                if let (Kind::Counters, Some(sum)) = (kind, transfer::sum_of(&value)) {
+                    value = sum.to_string().into();
                 }
+                let expires_ms = life.end_ms(table).map(|ms| self.lead.real_time(ms));
                 let (table, kind) = (name.as_bytes(), kind_text.as_bytes());
-                let expires_ms = expires_ms.map(|ms| self.lead.real_time(ms));
                 each(at, &Line { table, kind, key: &key, value: &value, is_empty_table: false, expires_ms })?;
                 rows += 1;
                 if progress.is_due() {

@@ -144,6 +144,9 @@ pub fn run(args: &PutBackArgs) -> Outcome {
 }
 
 fn put_back(args: &PutBackArgs) -> Outcome {
+    if args.keys.has_empty_prefix() {
+        return Err("an empty prefix would put back all rows of the table: leave the flag out if that is meant".into());
+    }
     let place = args.database.place()?;
     // A cache would answer the comparison in place of the stores.
     let open = || place.open(History::unless_dry_run(args.dry_run)).inspect(|db| db.set_cache_bytes(0));
@@ -280,14 +283,17 @@ fn read_wanted(
         let table = present_kind(earlier, &present_tables)?;
         transfer::check_unowned(db, table.name())?;
         let mut count = 0;
-        scan_keys(&view, earlier, &selection.keys, |entry, expires_ms| {
+        scan_keys(&view, earlier, &selection.keys, |entry, life| {
             // A counter of which the history has only some adds has a wrong sum here.
             if !is_proven(index, &entry.key)? {
                 return Ok(());
             }
+            transfer::check_value(earlier, &entry.key, &entry.value)
+                .map_err(|error| format!("at that moment, {error}"))?;
+            let expires_ms = life.own_end_ms();
             let lead = if expires_ms.is_some() || table.time_to_live().is_some() { lead? } else { Lead::default() };
             let now_in_backup = WritePointer::at_ms(lead.database_time(now.ms_since_epoch()));
-            let is_too_old = entry.version.is_some_and(|version| transfer::has_expired(&table, version, now_in_backup));
+            let is_too_old = life.has_outlived(&table, now_in_backup);
             let expires_ms = expires_ms.map(|ms| lead.real_time(ms));
             if is_too_old || expires_ms.is_some_and(|ms| transfer::is_past(ms, now)) {
                 wanted.expired.add(|| name(&table, &entry.key));

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use seriatim_core::text::quote;
 use seriatim_core::tuple::{self, Tuple};
-use seriatim_kv::transfer::{self, Keys, Selection};
+use seriatim_kv::transfer::{self, Keys, Life, Selection};
 use seriatim_kv::{Entry, Table, View};
 use seriatim_values::bytes::from_hex;
 
@@ -45,6 +45,13 @@ fn hex_key(text: &str) -> Result<HexKey, String> {
 }
 
 impl KeysArgs {
+    /// Whether a prefix is given that every key has, as from an empty variable of a script.
+    pub fn has_empty_prefix(&self) -> bool {
+        self.prefix.as_ref().is_some_and(|prefix| prefix.is_empty())
+            || self.prefix_hex.as_ref().is_some_and(|prefix| prefix.0.is_empty())
+            || self.prefix_tuple.as_ref().is_some_and(|prefix| tuple::pack(prefix).is_empty())
+    }
+
     /// These keys in the named tables, or in all tables if none is named.
     pub fn in_tables(&self, tables: &[String]) -> Selection {
         let given = |text: &OsString| text.as_bytes().to_vec();
@@ -73,13 +80,12 @@ pub fn choose_tables(all: Vec<Table>, selection: &Selection, owner: &str) -> Res
     Ok(all.into_iter().filter(|table| selection.has_table(table.name())).collect())
 }
 
-/// Passes the selected entries of a table to `each`, in the order of their keys. `each` also gets the time in ms at
-/// which a key's own time to live ends.
+/// Passes the selected entries of a table to `each`, in the order of their keys.
 pub fn scan_keys(
     view: &View,
     table: &Table,
     keys: &Keys,
-    mut each: impl FnMut(Entry, Option<u64>) -> Result<(), Box<dyn Error>>,
+    mut each: impl FnMut(Entry, Life) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
     for range in keys.ranges() {
         transfer::scan(view, table, range, &mut each)?;

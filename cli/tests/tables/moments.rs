@@ -162,7 +162,19 @@ fn export_and_put_back_judge_expiry_then_and_now() {
 
     let export = |flags: &str| shop.run(&format!("export --backup backup --at commit:{moment} --format csv {flags}"));
     let rows = |ended: Ended| Vec::from_iter(ended.prints(0, "table,").lines().skip(1).map(str::to_owned));
-    assert_eq!(rows(export("--key f81d --key home")), ["sessions,ttl=2s,f81d,,alice,", "visits,counters,home,,7,"]);
+    let then = rows(export("--key f81d --key home"));
+    assert!(
+        then[0].starts_with("sessions,ttl=2s,f81d,,alice,,,,1") && then[1] == "visits,counters,home,,7,,,,",
+        "{then:?}"
+    );
+    shop.run(&format!("export --backup backup --at commit:{moment} --table sessions --to then.csv"))
+        .prints(0, "1 rows");
+    shop.open("logged").init_logged().unwrap();
+    shop.open("direct").verify().unwrap();
+    for data in ["logged", "direct"] {
+        shop.run(&format!("import then.csv --data {data}")).prints(0, "1 rows have expired already");
+        assert_eq!(shop.open(data).run(|tx| tx.get(&sessions, b"f81d")).unwrap(), None);
+    }
     assert_eq!(rows(export("--table visits --prefix-hex ff")), ["visits,counters,,ff,5,"]);
     export("--table orders").fails(1, "there is no table");
     shop.run(&format!("export --data shop --at commit:{moment}")).fails(1, "give --backup");
@@ -182,15 +194,40 @@ fn put_back_makes_no_expiring_value_permanent() {
     let sessions = Table::new("sessions").with_time_to_live(Duration::from_secs(3_600));
     let moment = commit(&db, |tx| tx.put(&sessions, b"f81d", b"alice"));
     db.drop_table("sessions").unwrap();
+    db.create_table(&Table::new("sessions")).unwrap();
     commit(&db, |tx| tx.put(&Table::new("sessions"), b"after the drop", b""));
     drop(db);
     shop.back_up();
     let put_back =
         || shop.run(&format!("put-back --backup backup --at commit:{moment} --table sessions --data shop -o json"));
     put_back().fails(1, "create it with its earlier kind");
+    shop.run(&format!("put-back --at commit:{moment} --table sessions --prefix= --data shop")).fails(1, "empty prefix");
     shop.run("drop sessions --yes --data shop -o json").ok();
     shop.run("create sessions --kind ttl=1h --data shop -o json").ok();
     assert_eq!(count(&put_back().ok(), "put_back"), 1);
+}
+
+#[test]
+fn export_has_the_ends_of_values_and_the_exact_sums() {
+    let shop = Shop::new();
+    let db = shop.open("shop");
+    let (sessions, visits) =
+        (Table::new("sessions").with_time_to_live(Duration::from_secs(3_600)), Table::new("visits").with_adds());
+    commit(&db, |tx| tx.put(&sessions, b"f81d", b"alice").and_then(|()| tx.add(&visits, b"home", i64::MAX)));
+    commit(&db, |tx| tx.add(&visits, b"home", i64::MAX));
+    drop(db);
+    shop.back_up();
+    shop.run("restore backup --to restored -o json").ok();
+    shop.run("export --data restored --table visits").prints(0, r#""value":"18446744073709551614""#);
+
+    let export = |data: &str| shop.run(&format!("export --data {data} --table sessions")).prints(0, "expires_ms");
+    fs::write(shop.path("sessions.jsonl"), export("shop")).unwrap();
+    shop.open("copy").init_logged().unwrap();
+    shop.run("import sessions.jsonl --data copy").prints(0, "1 new");
+    for data in ["shop", "copy"] {
+        shop.run(&format!("import sessions.jsonl --data {data}")).prints(0, "0 new");
+    }
+    assert_eq!(export("copy"), export("shop"));
 }
 
 #[test]

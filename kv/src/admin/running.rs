@@ -11,7 +11,7 @@ use seriatim_client::tables::Tables;
 use seriatim_core::StoreName;
 use seriatim_core::text::quote_key;
 
-use super::transfer::all_tables;
+use super::transfer::{all_tables, keys};
 use crate::db::Db;
 use crate::error::Error;
 use crate::logged::blocking::io::Blocking;
@@ -154,10 +154,7 @@ fn check_keys(db: &Db, row_bytes_max: usize, progress: &mut dyn FnMut(u64)) -> R
         let table = db.in_current_generation(&table)?;
         let mut after = Bound::Unbounded;
         loop {
-            let mut keys = db.run(|tx| {
-                let entries = tx.scan(&table, (after.clone(), Bound::Unbounded))?.take(KEYS_PER_PAGE);
-                entries.map(|entry| entry.map(|entry| entry.key)).collect::<Result<Vec<_>, _>>()
-            })?;
+            let mut keys = db.run(|tx| keys(tx, &table, (after.clone(), Bound::Unbounded), KEYS_PER_PAGE))?;
             for key in &keys {
                 if let Err(too_long) = table.check_row(key, &table.row(key)?, row_bytes_max) {
                     let key = quote_key(key);

@@ -4,6 +4,7 @@ use seriatim_core::text::quote;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 pub use crate::admin::selection::{Bounds, Keys, Selection};
+use crate::counter::range;
 use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
@@ -12,6 +13,7 @@ use crate::jobs::plain_rows::{ApparentJob, ProvenJob, has_mark, job_of, proven_j
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
 use crate::read::catalog;
+pub use crate::read::expiry::expiry_time;
 use crate::read::internal::is_internal_table;
 use crate::read::row::{GENERATION_BYTES_MAX, Table};
 use crate::read::source::Stores;
@@ -20,31 +22,45 @@ use crate::store::DynStore;
 use crate::tx::Tx;
 use crate::tx::view::View;
 
-/// A value, with the end of its own time to live if it has one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Timed {
-    /// The value as an application reads it.
-    pub value: Vec<u8>,
-    /// The time at which the value expires, by the sequencer's clock, in ms since the Unix epoch.
-    pub expires_ms: Option<u64>,
+/// The times that decide when a value expires, by the sequencer's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Life {
+    /// The time from which a time to live of the value's table counts. `None` for a write that has not committed.
+    start: Option<WritePointer>,
+    own_end: Option<WritePointer>,
 }
 
-impl Timed {
-    /// Takes apart a value that was read from a logged database with its envelope.
-    fn of_stored(stored: Vec<u8>) -> Timed {
-        if !envelope::is_envelope(&stored) {
-            return Timed::lasting(stored);
-        }
-        let opened = envelope::open(&stored);
-        Timed { value: opened.value.to_vec(), expires_ms: opened.deadline.map(|deadline| deadline.ms_since_epoch()) }
+impl Life {
+    /// The end of the value's own time to live, in ms since the Unix epoch.
+    pub fn own_end_ms(self) -> Option<u64> {
+        self.own_end.map(WritePointer::ms_since_epoch)
     }
 
-    fn lasting(value: Vec<u8>) -> Timed {
-        Timed { value, expires_ms: None }
+    /// The time at which the value expires in this table, for either reason, in ms since the Unix epoch.
+    pub fn end_ms(self, table: &Table) -> Option<u64> {
+        let end = self.start.map_or(self.own_end, |start| table.deadline_of(start, self.own_end));
+        end.filter(|end| *end < WritePointer::MAX).map(WritePointer::ms_since_epoch)
+    }
+
+    /// Whether the time to live of this table is over for a transaction with the ID `now`.
+    pub fn has_outlived(self, table: &Table, now: WritePointer) -> bool {
+        self.start.is_some_and(|start| start < table.oldest_unexpired(now))
     }
 }
 
-/// Calls `each` with the entries of a range of keys, and with the time at which each expires by its own time to live.
+/// Takes apart an entry that was read from a logged database with its envelope, or from a direct database.
+fn open(mut entry: Entry, is_logged: bool) -> (Entry, Life) {
+    if !(is_logged && envelope::is_envelope(&entry.value)) {
+        let life = Life { start: entry.version, own_end: None };
+        return (entry, life);
+    }
+    let start = entry.version.map(|version| envelope::start_of_life(version, Some(&entry.value)));
+    let life = Life { start, own_end: envelope::open(&entry.value).deadline };
+    entry.value.drain(..envelope::HEADER_BYTES);
+    (entry, life)
+}
+
+/// Calls `each` with the entries of a range of keys. A counter may be beyond 64 bits, and so needs [`sum_of`].
 ///
 /// # Errors
 /// As for [`View::scan`], or the error of `each`.
@@ -52,26 +68,52 @@ pub fn scan<E: From<Error>>(
     view: &View,
     table: &Table,
     range: Bounds,
-    each: &mut impl FnMut(Entry, Option<u64>) -> Result<(), E>,
+    each: &mut impl FnMut(Entry, Life) -> Result<(), E>,
 ) -> Result<(), E> {
     let with_envelopes = view.keeping_envelopes();
-    let open = if with_envelopes.is_some() { Timed::of_stored } else { Timed::lasting };
-    for entry in with_envelopes.as_ref().unwrap_or(view).scan(table, range)? {
-        let Entry { key, value, version } = entry?;
-        let Timed { value, expires_ms } = open(value);
-        each(Entry { key, value, version }, expires_ms)?;
+    for entry in with_envelopes.as_ref().unwrap_or(view).scan(table, range)?.with_wide_sums() {
+        let (entry, life) = open(entry?, with_envelopes.is_some());
+        each(entry, life)?;
     }
     Ok(())
 }
 
-/// Reads keys as [`Tx::get_many`] does, with the ends of their own times to live.
+/// The exact sum in the value of a counter from [`scan`]. `None` if the value is not a number.
+pub fn sum_of(value: &[u8]) -> Option<i128> {
+    range::decode(value)
+}
+
+/// Fails if a value from [`scan`] is a counter beyond 64 bits, which no put can write.
+///
+/// # Errors
+/// [`Error::CounterOutOfRange`].
+pub fn check_value(table: &Table, key: &[u8], value: &[u8]) -> Result<(), Error> {
+    range::check(table, key, value)
+}
+
+/// The first `limit` keys of a range.
+///
+/// # Errors
+/// As for [`Tx::scan`].
+pub fn keys(tx: &Tx<'_>, table: &Table, range: Bounds, limit: usize) -> Result<Vec<Vec<u8>>, Error> {
+    tx.scan(table, range)?.with_wide_sums().take(limit).map(|entry| Ok(entry?.key)).collect()
+}
+
+/// Whether a table has no key.
+///
+/// # Errors
+/// As for [`View::scan`].
+pub fn is_empty(view: &View, table: &Table) -> Result<bool, Error> {
+    Ok(view.scan(table, ..)?.with_wide_sums().next().transpose()?.is_none())
+}
+
+/// Reads keys as [`Tx::get_many`] does, with values as [`scan`] returns them.
 ///
 /// # Errors
 /// As for [`Tx::get_many`].
-pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option<Timed>>, Error> {
-    let open = if tx.is_logged() { Timed::of_stored } else { Timed::lasting };
+pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option<(Entry, Life)>>, Error> {
     let entries = tx.get_many_in_envelopes(table, keys)?;
-    Ok(entries.into_iter().map(|entry| entry.map(|entry| open(entry.value))).collect())
+    Ok(entries.into_iter().map(|entry| entry.map(|entry| open(entry, tx.is_logged()))).collect())
 }
 
 /// Sets a value that expires at `expires_ms`, or a value without a time to live of its own for `None`.
@@ -249,11 +291,6 @@ pub fn all_tables(db: &Db) -> Result<Vec<Table>, Error> {
         }
     }
     Ok(tables)
-}
-
-/// Whether a value of this table that was written under `version` has expired for a transaction with the ID `now`.
-pub fn has_expired(table: &Table, version: WritePointer, now: WritePointer) -> bool {
-    version < table.oldest_unexpired(now)
 }
 
 /// Checks that a key is short enough for the table and the database's stores, as a write would, but writes nothing.

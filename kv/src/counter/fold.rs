@@ -97,13 +97,13 @@ impl<S: Source> Reader<'_, S> {
             let adds =
                 page.rows.iter().filter(|add| rows::kind(&add.row) == Kind::Add).flat_map(|add| &add.versions.newest);
             for add in adds.filter(|add| self.snapshot.is_visible(add.pointer)) {
-                sum = sum.wrapping_add(amount(add.value.as_deref())?);
+                sum += i128::from(amount(add.value.as_deref())?);
                 newest = newest.max(add.pointer);
                 oldest = oldest.min(add.pointer);
             }
             next = page.next;
         }
-        let folded = (newest > base).then(|| Version { pointer: newest, value: Some(sum.to_be_bytes().to_vec()) });
+        let folded = (newest > base).then(|| Version { pointer: newest, value: Some(super::range::encode(sum)) });
         Ok(Summed::Complete(folded))
     }
 }

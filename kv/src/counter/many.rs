@@ -1,7 +1,7 @@
 //! Reads many counters together. Each counter is summed as if it were read alone, but the reads share their calls to the
 //! stores: usually one call for the adds of all counters, and then another for their plain versions.
 
-use super::{Sum, decode, entry, with_own_add};
+use super::{Sum, decode, entry, range, with_own_add};
 use crate::error::Error;
 use crate::read::row::Table;
 use crate::read::{Buffer, Entry, Reader, Source};
@@ -39,7 +39,7 @@ impl<S: Source> Reader<'_, S> {
     /// The value of a counter at the snapshot, as a version under the greatest write pointer that has changed the value.
     pub(crate) async fn sum_as_version(&self, row: &[u8]) -> Result<Option<Version>, Error> {
         let sum = self.sum(row).await?;
-        Ok(sum.map(|sum| Version { pointer: sum.version, value: Some(sum.value.to_be_bytes().to_vec()) }))
+        Ok(sum.map(|sum| Version { pointer: sum.version, value: Some(range::encode(sum.value)) }))
     }
 }
 

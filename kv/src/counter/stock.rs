@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use seriatim_core::ChangeId;
 
-use super::numbers;
+use super::{numbers, range};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::read::row::Table;
@@ -109,7 +109,7 @@ impl Stock {
     pub fn count(&self, tx: &Tx<'_>) -> Result<i64, Error> {
         self.check_shares(tx.scan(&shares_table(), self.more_shares())?)?;
         let keys = Vec::from_iter(self.keys());
-        Ok(numbers(&self.table, &keys, tx.get_many(&self.table, &keys)?)?.into_iter().sum())
+        self.sum_of(numbers(&self.table, &keys, tx.get_many(&self.table, &keys)?)?)
     }
 
     /// The quantity in the stock, as a view sees it.
@@ -119,7 +119,11 @@ impl Stock {
     pub fn count_in(&self, view: &View) -> Result<i64, Error> {
         self.check_shares(view.scan(&shares_table(), self.more_shares())?)?;
         let keys = Vec::from_iter(self.keys());
-        Ok(numbers(&self.table, &keys, view.get_many(&self.table, &keys)?)?.into_iter().sum())
+        self.sum_of(numbers(&self.table, &keys, view.get_many(&self.table, &keys)?)?)
+    }
+
+    fn sum_of(&self, shares: Vec<i64>) -> Result<i64, Error> {
+        range::narrow(self.table.name(), &self.key, shares.into_iter().map(i128::from).sum())
     }
 
     /// The key in [`shares_table`] which records that this stock was filled with `shares` shares: a hash of the stock's

@@ -66,7 +66,7 @@ impl Total {
     /// Computes the running total that a read should leave for later readers, or `None` if a total would spare them too
     /// few rows. The read has found the counter's `value` at `snapshot`, from `adds` and from the plain version (the
     /// value in the key's own row) with the pointer `base`.
-    pub fn of(snapshot: &Snapshot, base: WritePointer, value: i64, adds: &Adds) -> Option<Total> {
+    pub fn of(snapshot: &Snapshot, base: WritePointer, value: i128, adds: &Adds) -> Option<Total> {
         let older = adds.total.as_ref();
         let rows_min = ROWS_MIN.max(older.map_or(0, |older| older.gaps.len() / GAPS_PER_ROW));
         let spared_up_to = |end: WritePointer| {
@@ -113,7 +113,8 @@ impl Total {
             });
         }
         let left_out = adds.visible.iter().filter(|add| add.pointer > pointer);
-        let value = left_out.fold(value, |value, add| value.wrapping_sub(add.amount));
+        // A total has 64 bits. A counter beyond them is read from its adds.
+        let value = left_out.fold(value, |value, add| value - i128::from(add.amount)).try_into().ok()?;
         Some(Total { pointer, value, boot: snapshot.id.boot, csn: snapshot.csn.0, gaps })
     }
 

@@ -64,7 +64,8 @@ impl Db {
     }
 
     /// Removes a table with its keys and its kind, as [`Db::empty_table`] removes the keys, and returns true. Returns
-    /// false if there is no such table. A later put or add creates the table again, with any kind.
+    /// false if there is no such table. A later put or add creates the table again, with any kind. But if the table had a
+    /// time to live, only [`Db::create_table`] creates it again without one.
     ///
     /// # Errors
     /// As for [`Db::empty_table`].

@@ -1,42 +1,39 @@
-//! The warning about a run or a snapshot inside the closure of a transaction.
+//! Refuses a call of a [`Db`] inside the closure of a transaction on the same database.
 //!
-//! Such a call is not atomic with the outer transaction, which is rarely what the program means. It is not refused,
-//! because programs written for earlier releases may rely on it.
+//! Such a call is not part of the transaction. What it reads causes no conflict there, and what it writes commits by itself,
+//! in each attempt, even if the transaction fails.
 
-use std::collections::BTreeSet;
-use std::panic::Location;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use seriatim_core::nesting;
 
 use crate::db::Db;
+use crate::db::backend::Mode;
+use crate::error::Error;
 
 impl Db {
-    /// The number by which [`nesting`] knows this database, which all clones share.
-    pub(super) fn nesting_id(&self) -> u64 {
-        Arc::as_ptr(&self.backend).addr() as u64
+    /// The number by which [`nesting`] knows this database. Each `Db` of a logged database has the same number, and so
+    /// have the clones of any `Db`.
+    #[inline]
+    pub(super) fn nesting_id(&self, mode: Mode<'_>) -> u64 {
+        match mode {
+            Mode::Logged(driver) => driver.feed().0,
+            Mode::Direct(_) => Arc::as_ptr(&self.backend).addr() as u64,
+        }
     }
 
-    /// Called before a run or a snapshot.
+    /// Fails if this thread is in the closure of a transaction on this database, unless the `Db` is independent.
     #[inline]
-    #[track_caller]
-    pub(super) fn warn_if_nested(&self) {
-        if !self.is_independent && nesting::is_inside(self.nesting_id()) {
-            warn_of_nested_call(Location::caller());
-        }
+    pub(super) fn refuse_nested(&self, mode: Mode<'_>) -> Result<(), Error> {
+        if !self.is_independent && nesting::is_inside(self.nesting_id(mode)) { Err(nested_call()) } else { Ok(()) }
     }
 }
 
-/// Logs the warning, once for each `place`, which is the inner call.
 #[cold]
-fn warn_of_nested_call(place: &'static Location<'static>) {
-    static WARNED: Mutex<BTreeSet<&Location<'static>>> = Mutex::new(BTreeSet::new());
-    // In a forked process the lock may be held for ever. A warning that is left out comes with the next such call.
-    if WARNED.try_lock().is_ok_and(|mut places| places.insert(place)) {
-        tracing::warn!(
-            "the call at {place} is inside the closure of a transaction, but not part of that transaction, so a change of \
-             what it reads causes no conflict there, and what it writes commits by itself, again in each attempt: pass \
-             the outer transaction on, or use Db::independent"
-        );
-    }
+fn nested_call() -> Error {
+    Error::argument(
+        "a call of the Db inside the closure of a transaction would not be part of that transaction: use the closure's Tx, \
+         or make the call on Db::independent if it is meant to read or commit by itself"
+            .to_owned(),
+    )
 }

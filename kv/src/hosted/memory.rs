@@ -194,7 +194,8 @@ impl Misses {
 
 /// Whether a version is older than its table's time to live at the begin of `tx`. Only transactions read such tables.
 fn has_outlived(table: &Table, version: &Version, tx: Option<&Tx<'_>>) -> bool {
-    table.expires() && tx.is_some_and(|tx| version.pointer < table.oldest_unexpired(tx.time()))
+    let start = || envelope::start_of_life(version.pointer, version.value.as_deref());
+    table.expires() && tx.is_some_and(|tx| start() < table.oldest_unexpired(tx.expiry_time()))
 }
 
 /// Whether the transaction's commit has to mark the expired values that it meets. Only the ordinary reads note them.
@@ -318,7 +319,8 @@ impl<'h> Memory<'h> {
                         _ => None,
                     },
                     Some(Gathered::Found(Some(Version { pointer, value: Some(value) }))) => {
-                        note_alive(tx, table, key, table.deadline_of(*pointer, None))?;
+                        let start = envelope::start_of_life(*pointer, Some(value));
+                        note_alive(tx, table, key, table.deadline_of(start, None))?;
                         Some(&value[..])
                     }
                     Some(Gathered::Found(_)) => None,
@@ -335,7 +337,7 @@ impl<'h> Memory<'h> {
             let value = match value {
                 Some(stored) if envelope::is_envelope(stored) => match tx {
                     // A transaction's own write has a deadline that is not before the transaction's pointer.
-                    Some(tx) => match envelope::open(stored).alive_at(tx.time()) {
+                    Some(tx) => match envelope::open(stored).alive_at(tx.expiry_time()) {
                         None if must_note_expiries(tx) => return Ok(Recalled::NeedsThread),
                         alive => {
                             note_alive(Some(tx), table, key, envelope::open(stored).deadline)?;
@@ -397,7 +399,7 @@ impl<'h> Memory<'h> {
             Err(outcome) => return outcome,
         };
         let key = &mut context.scratch;
-        let now = tx.time();
+        let now = tx.expiry_time();
         let mut count = 0;
         result.begin_page();
         let reached = mirror.cache.spans.scan(rows, result.order(), self.snapshot.csn, |row, _, stored| {

@@ -290,6 +290,7 @@ impl Held<'_> {
                 tx.note_counters_in(&known.table, &bounds)?;
             }
             let scan = if is_reverse { tx.scan_reverse(&known.table, bounds)? } else { tx.scan(&known.table, bounds)? };
+            let scan = if keep == Keep::Entries { scan } else { scan.with_wide_sums() };
             let mut scan =
                 scan.starting_with(ahead.take_page(known)).expecting(limit + usize::from(budget.looks_ahead));
             let mut taken = Taken::default();

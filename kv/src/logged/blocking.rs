@@ -117,8 +117,6 @@ pub(crate) struct Driver {
     timeline: AtomicU64,
     /// Whether all stores exist only in this process's memory, so that the data ends when the driver is dropped.
     is_temporary: bool,
-    /// Whether a commit has had to declare its scans by prefixes. It only limits a warning, so accesses are relaxed.
-    has_used_predicates: AtomicBool,
 }
 
 /// The state of the database that belongs to one operating system process. A forked child creates its own.
@@ -205,7 +203,6 @@ impl Driver {
             second: AtomicU64::new(0),
             timeline: AtomicU64::new(0),
             is_temporary: shards.is_temporary(),
-            has_used_predicates: AtomicBool::new(false),
         }))
     }
 

@@ -136,7 +136,8 @@ pub(crate) fn has_indexed_time_to_live(table: &Table) -> bool {
 /// The last time at which a stored value is alive, or `None` if the value never expires.
 fn deadline_of(table: &Table, version: WritePointer, stored: &[u8]) -> Option<WritePointer> {
     let time_to_live = table.time_to_live().filter(|_| has_indexed_time_to_live(table));
-    let of_table = time_to_live.and_then(|time| version.0.checked_add(pointers_in(time))).map(WritePointer);
+    let start = envelope::start_of_life(version, Some(stored));
+    let of_table = time_to_live.and_then(|time| start.0.checked_add(pointers_in(time))).map(WritePointer);
     of_table.into_iter().chain(envelope::open(stored).deadline).min()
 }
 

@@ -79,6 +79,7 @@ use super::Settings;
 use super::feed::entry::{Kind, Write};
 use crate::counter::rows;
 use crate::identity::records;
+use crate::read::envelope;
 use crate::read::row::table_end;
 use crate::store::partitions::{GARBAGE_TAGS, Header, Layout, Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};
@@ -206,6 +207,8 @@ pub(crate) struct Garbage<'a> {
 struct UnfinishedRecord {
     /// The newest transaction that wrote one of the versions listed so far.
     due: WritePointer,
+    /// The time in the record's row. It is after `due` if the life of an expiring value has started after its version.
+    sorts_at: WritePointer,
     /// The encoded list of versions.
     value: Vec<u8>,
 }
@@ -249,23 +252,27 @@ impl<'a> Garbage<'a> {
             && matches!(kind, Listed::Fold | Listed::Counter)
             && write.value.is_some_and(<[u8]>::is_empty);
         let fields = ItemFields { kind, csn, version: write.version, writer, is_deletion };
-        self.list_in(None, write.row, fields);
+        self.list_in(None, write.row, fields, writer);
         if write.kind == Kind::Expiring {
             let table_prefix = table_end(write.row).map(|end| &write.row[..=end]);
-            self.list_in(table_prefix, write.row, fields);
+            self.list_in(table_prefix, write.row, fields, envelope::start_of_life(writer, write.value));
         }
     }
 
-    fn list_in(&mut self, table: Option<&'a [u8]>, row: &[u8], fields: ItemFields) {
+    fn list_in(&mut self, table: Option<&'a [u8]>, row: &[u8], fields: ItemFields, sorts_at: WritePointer) {
         let record = self.records.entry(table).or_default();
         record.due = record.due.max(fields.writer);
+        record.sorts_at = record.sorts_at.max(sorts_at);
         put_item(&mut record.value, row, fields);
     }
 
     /// Finishes the records of a write that takes its partition from the position `from` to the position `to`.
     pub fn encode(self, from: Position, to: Position) -> Vec<Encoded> {
-        let encode =
-            |(table, UnfinishedRecord { due, value })| Encoded { row: record_row(table, due, from, to), due, value };
+        let encode = |(table, UnfinishedRecord { due, sorts_at, value })| Encoded {
+            row: record_row(table, sorts_at, from, to),
+            due,
+            value,
+        };
         self.records.into_iter().map(encode).collect()
     }
 }

@@ -8,6 +8,7 @@
 //! FF×8 'c' escaped(table) 00 01      the new generation u64, big-endian · 01 if the table is dropped, else 00
 //! the kind of the old generation     a tombstone, which tells `garbage/cleared.rs` to remove the old rows
 //! the kind of the new generation     only if the table is emptied
+//! the row of `former_expiry.rs`      only if a table with a time to live is dropped
 //! ```
 //!
 //! The first row is the table's *generation record*. It stays for ever, because a failover may bring old rows back.
@@ -28,6 +29,7 @@
 //! has already removed old rows has a bound at or above the drop, and is refused.
 
 pub(crate) mod clearing;
+pub(crate) mod former_expiry;
 pub(crate) mod record;
 
 use std::sync::LazyLock;

@@ -109,8 +109,6 @@ pub enum LoggedBug {
     StoppedScanUnnoted,
     /// A serializable scan that stops early counts as having read its whole range.
     StoppedScanCoversAll,
-    /// A serializable writer does not mark the prefixes that the scans of earlier releases read.
-    PrefixesUnmarked,
     /// A validation against the feed overlooks the rows in its ranges.
     FeedRangesUnchecked,
     /// A validation against the feed overlooks the keys that it has written or read.
@@ -251,10 +249,6 @@ impl Hooks {
 
     pub fn notes_stopped_scans(self) -> bool {
         !self.has(LoggedBug::StoppedScanUnnoted)
-    }
-
-    pub fn marks_prefixes(self) -> bool {
-        !self.has(LoggedBug::PrefixesUnmarked)
     }
 
     pub fn checks_ranges_in_feed(self) -> bool {

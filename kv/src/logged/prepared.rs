@@ -14,7 +14,6 @@ use crate::counter::rows::is_in;
 use crate::error::Error;
 use crate::read::row::Table;
 use crate::tx::finish::changes_of;
-use crate::tx::predicate::Predicate;
 use crate::tx::touched::{FirstExpiry, Reads, Touched};
 
 static PLAIN_VALIDATION: LazyLock<Validation> = LazyLock::new(Validation::default);
@@ -102,23 +101,6 @@ impl Prepared {
             None => FeedWrites { staged: FeedWrites::IS_VALIDATING, ..writes },
         };
         (&self.changes, writes)
-    }
-
-    /// Rewrites the commit for a sequencer of an earlier release, which knows only change IDs. Each scan becomes a read of
-    /// a prefix, which only serializable writers mark. Returns false if the commit needs no rewriting.
-    pub(crate) fn use_predicates(&mut self, reads: &mut Reads) -> Result<bool, Error> {
-        if self.checks.take().is_none_or(|checks| checks.validation.is_plain()) {
-            return Ok(false);
-        }
-        for scan in std::mem::take(&mut reads.scans).notes() {
-            let predicate = Predicate::marked_within(&scan.asked.table, &scan.asked.prefix);
-            for id in predicate.logged_ids()? {
-                if reads.predicates.insert(id, predicate.clone()).is_none() {
-                    self.changes.reads.push(id);
-                }
-            }
-        }
-        Ok(true)
     }
 }
 

@@ -1,10 +1,10 @@
 //! The writes of a transaction, for a driver that cannot block and so cannot use [`Tx`](crate::Tx).
 //!
 //! The simulator builds its commits here. Every decision about a commit's rows and conflicts is made by the code that
-//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs`, `tx/scanned.rs` and `tx/predicate.rs`. This file has none of the limits and
+//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs` and `tx/scanned.rs`. This file has none of the limits and
 //! savepoints of `Tx`, and does not compare a table with its stored kind.
 
-use seriatim_core::{Isolation, Snapshot, WritePointer};
+use seriatim_core::{Snapshot, WritePointer};
 
 use super::expiry::{INDEX, has_indexed_time_to_live};
 use super::prepared::Prepared;
@@ -14,7 +14,6 @@ use crate::read::envelope;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
 use crate::store::partitions::Order;
-use crate::tx::predicate::mark;
 use crate::tx::touched::Touched;
 
 /// Collects the writes and the scanned ranges of one transaction. Each table must have the generation that
@@ -24,15 +23,14 @@ pub struct Transaction<'a, I> {
     io: &'a I,
     tx: WritePointer,
     snapshot: &'a Snapshot,
-    isolation: Isolation,
     has_deadlines: bool,
     touched: Touched,
 }
 
 impl<'a, I: Io> Transaction<'a, I> {
     /// Starts collecting for the open transaction `tx`.
-    pub fn new(db: &'a Logged, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot, isolation: Isolation) -> Self {
-        Transaction { db, io, tx, snapshot, isolation, has_deadlines: false, touched: Touched::default() }
+    pub fn new(db: &'a Logged, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot) -> Self {
+        Transaction { db, io, tx, snapshot, has_deadlines: false, touched: Touched::default() }
     }
 
     /// Makes the commit conflict with concurrent writes into a scanned range of a table without counters. If the scan has
@@ -75,7 +73,8 @@ impl<'a, I: Io> Transaction<'a, I> {
 
     /// Adds to a counter.
     pub fn add(&mut self, table: &Table, key: &[u8], amount: i64) -> Result<(), Error> {
-        self.buffer(table, key, &add_row(table, key, self.tx)?, Some(&amount.to_be_bytes()))
+        self.buffer(table, &add_row(table, key, self.tx)?, Some(&amount.to_be_bytes()));
+        Ok(())
     }
 
     /// Adds a message for the feed's consumers.
@@ -96,9 +95,8 @@ impl<'a, I: Io> Transaction<'a, I> {
         Ok(true)
     }
 
-    /// Returns the contents of the commit. With `has_ranges` false, scans are declared by their prefixes, as a program of an
-    /// earlier release declares them.
-    pub async fn prepare(self, has_ranges: bool) -> Result<Prepared, Error> {
+    /// Returns the contents of the commit.
+    pub async fn prepare(self) -> Result<Prepared, Error> {
         let Transaction { db, io, tx, snapshot, has_deadlines, mut touched, .. } = self;
         let may_expire = has_deadlines || touched.tables.iter().any(has_indexed_time_to_live);
         if may_expire && db.has_second_layout(io).await? {
@@ -110,11 +108,7 @@ impl<'a, I: Io> Transaction<'a, I> {
                 new_kinds.push(table.clone());
             }
         }
-        let mut prepared = Prepared::new(tx, &mut touched, &new_kinds)?;
-        if !has_ranges {
-            prepared.use_predicates(&mut touched.reads)?;
-        }
-        Ok(prepared)
+        Prepared::new(tx, &mut touched, &new_kinds)
     }
 
     fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
@@ -122,17 +116,14 @@ impl<'a, I: Io> Transaction<'a, I> {
         if table.is_counters() {
             self.touched.reads.check_adds(&row)?;
         }
-        self.buffer(table, key, &row, value)
+        self.buffer(table, &row, value);
+        Ok(())
     }
 
-    fn buffer(&mut self, table: &Table, key: &[u8], row: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
-        if self.isolation == Isolation::Serializable && self.db.hooks().marks_prefixes() {
-            mark(table, key, &mut self.touched.marks)?;
-        }
+    fn buffer(&mut self, table: &Table, row: &[u8], value: Option<&[u8]>) {
         if !self.touched.tables.contains(table) {
             self.touched.tables.push(table.clone());
         }
         self.touched.writes.insert(row, value);
-        Ok(())
     }
 }

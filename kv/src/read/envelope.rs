@@ -1,14 +1,18 @@
-//! The *envelope*, in which a value of a logged database carries its own deadline.
+//! The *envelope*, in which a value of a logged database carries its own deadline, or its delay.
 //!
 //! ```text
 //! envelope = marker, 16 fixed bytes · deadline u64, big-endian · the application's value
+//!          | marker · FF FE · delay u48, big-endian · the application's value
 //! ```
 //!
 //! The deadline is a write pointer, and the value has expired for every reader whose time is above it. Stores, the
 //! feed, caches, moves and backups treat an envelope as any other value. Only the code that hands values to an
 //! application opens it: a [`Reader`](super::Reader), a table server's reads from memory, and the feed's consumers.
 //!
-//! A value without a deadline is stored as it is, unless it would pass for an envelope. Such a value is put into an
+//! A table's time to live counts from a value's version, which is the begin of its writer, plus the value's *delay*: the
+//! pointers that have passed between that begin and the put.
+//!
+//! A value without either is stored as it is, unless it would pass for an envelope. Such a value is put into an
 //! envelope whose deadline is [`NEVER`], so an application can store any bytes.
 
 use std::borrow::Cow;
@@ -21,6 +25,10 @@ const MARKER: [u8; 16] = *b"\xf9\x5e\xc1\x7a\x93\x2d\xe8\x46\xb7\x0c\xd4\x61\x8f
 pub(crate) const HEADER_BYTES: usize = MARKER.len() + size_of::<u64>();
 /// The stored deadline of a value that has none.
 const NEVER: u64 = u64::MAX;
+/// The stored form of the delay 0. As a deadline, it would be in the year 2554.
+const DELAY_BASE: u64 = 0xfffe << 48;
+/// The longest delay: 78 hours, which is more than any transaction lasts.
+const DELAY_MAX: u64 = (1 << 48) - 1;
 
 /// The contents of a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +37,8 @@ pub(crate) struct Opened<'a> {
     pub value: &'a [u8],
     /// The last time at which the value is alive, if the value has a time to live of its own.
     pub deadline: Option<WritePointer>,
+    /// The pointers by which the time to live of the value's table starts after the value's version.
+    pub delay: u64,
 }
 
 impl<'a> Opened<'a> {
@@ -48,11 +58,30 @@ pub(crate) fn is_envelope(stored: &[u8]) -> bool {
 #[inline]
 pub(crate) fn open(stored: &[u8]) -> Opened<'_> {
     if !is_envelope(stored) {
-        return Opened { value: stored, deadline: None };
+        return Opened { value: stored, deadline: None, delay: 0 };
     }
     let (header, value) = stored.split_at(HEADER_BYTES);
-    let deadline = u64::from_be_bytes(*header.last_chunk().expect("a header ends with the deadline"));
-    Opened { value, deadline: (deadline != NEVER).then_some(WritePointer(deadline)) }
+    match u64::from_be_bytes(*header.last_chunk().expect("a header ends with the deadline")) {
+        deadline @ ..DELAY_BASE => Opened { value, deadline: Some(WritePointer(deadline)), delay: 0 },
+        delayed if delayed - DELAY_BASE <= DELAY_MAX => Opened { value, deadline: None, delay: delayed - DELAY_BASE },
+        _ => Opened { value, deadline: None, delay: 0 },
+    }
+}
+
+/// The time from which the time to live of its table counts for a stored value with this version.
+#[inline]
+pub(crate) fn start_of_life(version: WritePointer, stored: Option<&[u8]>) -> WritePointer {
+    WritePointer(version.0.saturating_add(stored.map_or(0, |stored| open(stored).delay)))
+}
+
+/// The bytes that are stored for a value with this delay.
+pub(crate) fn seal_delayed(value: &[u8], delay: u64) -> Vec<u8> {
+    [&MARKER[..], &(DELAY_BASE + delay.min(DELAY_MAX)).to_be_bytes(), value].concat()
+}
+
+/// The stored form of a deadline. A deadline that is centuries away must not pass for a delay.
+fn encode(deadline: u64) -> [u8; 8] {
+    if deadline < DELAY_BASE { deadline } else { NEVER }.to_be_bytes()
 }
 
 /// The bytes that are stored for a value with this deadline.
@@ -62,13 +91,13 @@ pub(crate) fn seal(value: &[u8], deadline: Option<WritePointer>) -> Cow<'_, [u8]
         return Cow::Borrowed(value);
     }
     let deadline = deadline.map_or(NEVER, |deadline| deadline.0);
-    Cow::Owned([&MARKER[..], &deadline.to_be_bytes(), value].concat())
+    Cow::Owned([&MARKER[..], &encode(deadline), value].concat())
 }
 
 /// Moves the deadline of a stored value, if it has one, to a later time.
 pub(crate) fn postpone(stored: &mut [u8], pointers: u64) {
     if let Some(deadline) = open(stored).deadline {
-        stored[MARKER.len()..HEADER_BYTES].copy_from_slice(&deadline.0.saturating_add(pointers).to_be_bytes());
+        stored[MARKER.len()..HEADER_BYTES].copy_from_slice(&encode(deadline.0.saturating_add(pointers)));
     }
 }
 
@@ -81,8 +110,10 @@ mod tests {
         let nested = seal(b"inner", Some(WritePointer(3))).into_owned();
         for value in [&b""[..], b"plain", &MARKER, &nested[..HEADER_BYTES], &nested] {
             for deadline in [None, Some(WritePointer(0)), Some(WritePointer(7))] {
-                assert_eq!(open(&seal(value, deadline)), Opened { value, deadline });
+                assert_eq!(open(&seal(value, deadline)), Opened { value, deadline, delay: 0 });
             }
+            assert_eq!(open(&seal_delayed(value, 9)), Opened { value, deadline: None, delay: 9 });
+            assert_eq!(open(&seal(value, Some(WritePointer(DELAY_BASE + 9)))).delay, 0);
         }
     }
 }

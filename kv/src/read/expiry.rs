@@ -1,13 +1,15 @@
 //! Decides whether a value has expired for a reader.
 //!
-//! A value ends at its own deadline (`envelope.rs`), or when its table's time to live has passed since the begin of its
-//! writer, whichever is earlier. Times are write pointers, which follow the sequencer's clock and never go back. Each
+//! A value ends at its own deadline (`envelope.rs`), or when its table's time to live has passed since its
+//! put, whichever is earlier. Times are write pointers, which follow the sequencer's clock and never go back. Each
 //! reader of a logged database has one fixed time, that of its begin. So its reads are repeatable, and it sees all or
 //! none of the values that one commit has written with one time to live.
 //!
 //! - A transaction's time is its write pointer. On a full disk, a table server's transaction has the [`machine_time`].
 //! - A view has no pointer. It finds out its time when it first meets a value that can expire ([`ViewClock`]).
 //! - A table server's single read leaves such a value to a transaction.
+//!
+//! A crash or a failover makes pointers skip ahead of the clock, so every such time is corrected by [`expiry_time`].
 //!
 //! No reader's time is below the settled pointer of its snapshot, and garbage collection goes by a bound that is at most
 //! that pointer. So the stores remove only what every reader takes for expired. The merged view leaves out the values
@@ -17,7 +19,7 @@
 use std::sync::OnceLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use seriatim_core::{BeginOptions, Snapshot, WritePointer};
+use seriatim_core::{BeginOptions, POINTERS_PER_MS, Snapshot, WritePointer};
 
 use super::envelope::{self, HEADER_BYTES};
 use super::row::{Table, pointers_in};
@@ -35,6 +37,30 @@ pub enum Envelopes {
     Opened,
     /// The reader leaves out the values whose deadline has passed, and its caller opens the other envelopes.
     Kept,
+}
+
+/// The most pointers that a crash skips: 30 s, the longest window of a sequencer.
+const SKIP_MAX: u64 = 30_000 * POINTERS_PER_MS;
+/// Pointers that wait for the clock advance only by their use, which in that time takes fewer than this many.
+const USED_WHILE_WAITING_MAX: u64 = 20 * POINTERS_PER_MS;
+
+/// The time that has certainly passed when the sequencer issues `pointer`, as far as `snapshot` shows.
+///
+/// After a crash or a failover, pointers go on from the end of the lost window, and wait there for the clock. Meanwhile the
+/// present lies somewhere in the skipped interval, so values expire by the interval's start: late is safe, and early is not.
+/// The result never decreases as `pointer` grows, and so orders readers as their pointers do.
+#[inline]
+pub fn expiry_time(snapshot: &Snapshot, pointer: WritePointer) -> WritePointer {
+    let mut time = pointer.0;
+    // A further crash during the wait skips on from there, so the intervals are followed backwards.
+    for &(first, end) in snapshot.invalid.intervals.iter().rev() {
+        if time >= end.saturating_add(USED_WHILE_WAITING_MAX) {
+            break;
+        }
+        // The interval of a restore reaches back to the restore point, however long ago that was.
+        time = time.min(first.max(end.saturating_sub(SKIP_MAX)));
+    }
+    WritePointer(time)
 }
 
 /// The present by this machine's clock, for a reader that cannot get a pointer from the sequencer.
@@ -113,9 +139,10 @@ impl<S: Source> Reader<'_, S> {
     fn judge(&self, table: &Table, key: &[u8], version: WritePointer, stored: &mut Vec<u8>) -> Result<bool, Error> {
         let envelopes = self.source.envelopes();
         let is_in_envelope = envelopes != Envelopes::Ignored && envelope::is_envelope(stored);
-        let deadline = if is_in_envelope { envelope::open(stored).deadline } else { None };
-        if let Some(deadline) = table.deadline_of(version, deadline) {
-            let has_expired_at = |time| deadline < time;
+        let opened = if is_in_envelope { envelope::open(stored) } else { envelope::open(&[]) };
+        let start = WritePointer(version.0.saturating_add(opened.delay));
+        if let Some(deadline) = table.deadline_of(start, opened.deadline) {
+            let has_expired_at = |pointer| deadline < expiry_time(self.snapshot, pointer);
             if has_expired_at(self.snapshot.settled()) {
                 return Ok(false);
             }
@@ -139,5 +166,30 @@ impl<S: Source> Reader<'_, S> {
             Envelopes::Opened => envelope::open(buffered).value.to_vec(),
             Envelopes::Ignored | Envelopes::Kept => buffered.to_vec(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use seriatim_core::InvalidSet;
+
+    use super::*;
+
+    #[test]
+    fn time_stands_until_the_clock_has_passed_skipped_pointers() {
+        let time_ms = |intervals_ms: &[(u64, u64)], pointer_ms| {
+            let pointers = |(first, end): &(u64, u64)| (first * POINTERS_PER_MS, end * POINTERS_PER_MS);
+            let invalid =
+                InvalidSet { intervals: intervals_ms.iter().map(pointers).collect(), ..InvalidSet::default() };
+            let snapshot = Snapshot { invalid: Arc::new(invalid), ..Snapshot::default() };
+            expiry_time(&snapshot, WritePointer::at_ms(pointer_ms)).ms_since_epoch()
+        };
+        let pointers_ms = [500, 2_000, 3_001, 3_020, 5_001, 5_020];
+        assert_eq!(pointers_ms.map(|ms| time_ms(&[(1_000, 3_000)], ms)), [500, 1_000, 1_000, 3_020, 5_001, 5_020]);
+        let twice = [(1_000, 3_000), (3_001, 5_000)];
+        assert_eq!(pointers_ms.map(|ms| time_ms(&twice, ms)), [500, 1_000, 1_000, 1_000, 1_000, 5_020]);
+        assert_eq!(time_ms(&[(1_000, 900_000)], 900_000), 870_000, "a restore does not turn the time back by days");
     }
 }

@@ -216,9 +216,10 @@ impl Table {
         self.time_to_live.map_or(WritePointer(0), |time| WritePointer(now.0.saturating_sub(pointers_in(time))))
     }
 
-    /// The last time at which a value with this version and this deadline of its own is alive. `None` if it never expires.
-    pub(crate) fn deadline_of(&self, version: WritePointer, own: Option<WritePointer>) -> Option<WritePointer> {
-        let of_table = self.time_to_live.map(|time| WritePointer(version.0.saturating_add(pointers_in(time))));
+    /// The last time at which a value is alive whose [life has started](super::envelope::start_of_life) at `start`, and
+    /// which has this deadline of its own. `None` if it never expires.
+    pub(crate) fn deadline_of(&self, start: WritePointer, own: Option<WritePointer>) -> Option<WritePointer> {
+        let of_table = self.time_to_live.map(|time| WritePointer(start.0.saturating_add(pointers_in(time))));
         of_table.into_iter().chain(own).min()
     }
 

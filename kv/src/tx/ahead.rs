@@ -1,5 +1,6 @@
 //! Reads of a transaction that are made ahead of their turn (`read/ahead.rs`).
 
+use crate::counter::range;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::read::ahead::{Ahead, Planned};
@@ -35,6 +36,6 @@ impl Tx<'_> {
         let row = table.row(key)?;
         self.note_read(table, &row)?;
         let entry = self.reader(self.started(), table)?.entry_from(table, key, &row, &self.writes, stored)?;
-        Ok(entry.map(|entry| entry.value))
+        Ok(range::checked(table, entry)?.map(|entry| entry.value))
     }
 }

@@ -1,4 +1,4 @@
-//! The put of a value that has a time to live of its own.
+//! The put of a value that has a time to live of its own, and the start of every time to live at its put.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use seriatim_core::{POINTERS_PER_MS, WritePointer};
 use super::{Tx, VALUE_BYTES_MAX};
 use crate::error::Error;
 use crate::jobs::plain_rows::check_may_expire;
-use crate::logged::expiry::{INDEX, is_index};
+use crate::logged::expiry::{INDEX, has_indexed_time_to_live, is_index};
 use crate::read::row::{Table, pointers_in};
 use crate::read::{Entry, envelope, ready};
 
@@ -45,7 +45,7 @@ impl Tx<'_> {
     ) -> Result<(), Error> {
         let deadline = WritePointer(self.time().0.saturating_add(pointers_in(time_to_live)));
         self.put_until(table, key, value, deadline)?;
-        self.expiry_delay_ms = self.now_ms() - self.time().ms_since_epoch();
+        self.expiry_delay_ms = self.age_ms();
         Ok(())
     }
 
@@ -54,11 +54,37 @@ impl Tx<'_> {
         WritePointer(self.time().0 + self.expiry_delay_ms * POINTERS_PER_MS)
     }
 
-    /// Makes the buffered deadlines count from [`Tx::expiry_start`] instead of the begin.
+    /// Makes the times to live of the buffered values count from their puts instead of the begin.
     #[cold]
     pub(super) fn postpone_deadlines(&mut self) {
         let pointers = self.expiry_delay_ms * POINTERS_PER_MS;
         self.writes.change_values(|stored| envelope::postpone(stored, pointers));
+        let mut delayed = Vec::new();
+        for table in self.tables.iter().filter(|table| has_indexed_time_to_live(table)) {
+            let (start, end) = table.rows(&..).expect("a write has checked the table");
+            for (row, stored) in self.writes.range(&start, &end) {
+                let Some(opened) = stored.map(envelope::open) else { continue };
+                let delay = self.delay_of(table, opened.deadline);
+                if delay > 0 {
+                    delayed.push((row.to_vec(), envelope::seal_delayed(opened.value, delay)));
+                }
+            }
+        }
+        for (row, stored) in delayed {
+            self.writes.insert(&row, Some(&stored));
+        }
+    }
+
+    /// The delay that a value with this deadline of its own needs in a table with a time to live. An envelope has room
+    /// for only one of the two, so the delay makes the value end at the earlier of both ends.
+    fn delay_of(&self, table: &Table, own: Option<WritePointer>) -> u64 {
+        let of_table = self.table_delay_ms * POINTERS_PER_MS;
+        match own.zip(table.deadline_of(self.time(), None)) {
+            None => of_table,
+            // The value was put at the begin, or has a fixed deadline from `put_until`.
+            Some(_) if self.expiry_delay_ms == 0 => 0,
+            Some((own, undelayed)) => of_table.min(own.0.saturating_sub(undelayed.0)),
+        }
     }
 
     /// As [`Tx::put_expiring`], with the last time at which the value is alive. A transaction must not use both calls,

@@ -3,8 +3,8 @@
 //! A value expires without any commit. So the holder of a lease may have read the lease as alive, while a younger
 //! transaction reads the lease as absent and acts on that. If the younger transaction commits first, the holder must not
 //! commit. A serializable transaction that has met an expired value therefore *marks* the change ID of the key. The
-//! holder reads that ID, even if it has found the value in a scan, because a mark is no row in any range. The key's
-//! prefixes are marked too, for the scans of earlier releases.
+//! holder reads that ID, even if it has found the value in a scan, because a mark is no row in any range. The table's
+//! empty prefix is marked too, for a holder that has read more values than its commit can name.
 //!
 //! A value needs no marks if it had expired at the snapshot's settled pointer. Every transaction that can have read the
 //! value as alive has a lower pointer, and so has ended.
@@ -17,7 +17,7 @@ use std::sync::{Mutex, PoisonError};
 
 use seriatim_core::{ChangeId, WritePointer};
 
-use super::predicate::{Predicate, mark};
+use super::predicate::Predicate;
 use super::touched::{FirstExpiry, Touched};
 use crate::error::Error;
 use crate::lock;
@@ -59,8 +59,8 @@ impl ExpiryMarks {
             marks.insert(whole_table_id(table));
             return Ok(());
         }
-        marks.insert(table.change_id(key)?);
-        mark(table, key, marks)
+        marks.extend([table.change_id(key)?, table.predicate_id(&[])?]);
+        Ok(())
     }
 
     /// Notes that the value of this key is alive, and that `deadline` is the last time at which it is.
@@ -99,7 +99,7 @@ impl ExpiryMarks {
         for (table, lacks_rows) in met.tables {
             // Every expired value of the table marks the empty prefix.
             let all_keys = Predicate { table, prefix: Vec::new() };
-            let of_prefix = all_keys.logged_ids().into_iter().flatten().filter(|_| lacks_rows);
+            let of_prefix = all_keys.id().into_iter().filter(|_| lacks_rows);
             for id in of_prefix.chain([whole_table_id(&all_keys.table)]) {
                 reads.predicates.insert(id, all_keys.clone());
             }

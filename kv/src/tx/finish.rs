@@ -275,7 +275,6 @@ pub(crate) fn conclude<'a>(
 /// IDs than one commit may carry.
 pub(crate) fn changes_of(writes: &Buffer, marks: &BTreeSet<ChangeId>, reads: &Reads) -> Result<ChangeSet, Error> {
     let mut changes = ChangeSet::default();
-    // Only a serializable transaction has any of these.
     if reads.has_any() || !marks.is_empty() {
         // A written row is checked anyway.
         changes.reads.extend(reads.rows.rows().filter(|row| !writes.contains(row)).map(row::change_id));

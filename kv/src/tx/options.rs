@@ -5,11 +5,10 @@ use seriatim_core::Isolation;
 use crate::tx::retry::RetryPolicy;
 
 /// The options of one transaction, for [`Db::run_with`](crate::Db::run_with).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunOptions {
-    /// The isolation level. The default is [`Isolation::Snapshot`]. With [`Isolation::Serializable`], the commit also
-    /// checks the keys and the ranges that the transaction has read. See the
-    /// [crate documentation](crate).
+    /// The isolation level. With the default, [`Isolation::Serializable`], the commit checks the keys and the ranges that
+    /// the transaction has read. [`Isolation::Snapshot`] checks only the written keys, and so allows write skew.
     pub isolation: Isolation,
     /// The time within which each attempt must commit, in milliseconds and at most 24 h. `None` means the sequencer's
     /// default, 30 s.
@@ -26,4 +25,16 @@ pub struct RunOptions {
     /// probe, so this only makes pending batches rarer. The default is false. The option changes nothing in a logged
     /// database.
     pub if_available: bool,
+}
+
+impl Default for RunOptions {
+    fn default() -> RunOptions {
+        RunOptions {
+            isolation: Isolation::Serializable,
+            timeout_ms: None,
+            retry: RetryPolicy::default(),
+            recorded: false,
+            if_available: false,
+        }
+    }
 }

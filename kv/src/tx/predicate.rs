@@ -1,8 +1,8 @@
-//! Prefix predicates, which represent key ranges where the conflict check compares only change IDs: in a direct database,
-//! and beside the programs and sequencers of earlier releases. Otherwise ranges are exact (`scanned.rs`).
+//! Prefix predicates, which represent key ranges where the conflict check compares only change IDs, that is, in a direct
+//! database. In a logged database ranges are exact (`scanned.rs`).
 //!
-//! A *predicate* stands for all keys of a table that start with one prefix, and has a change ID like a key. A
-//! serializable writer *marks* the predicates of its keys. Marks do not conflict with each other, but they conflict with
+//! A *predicate* stands for all keys of a table that start with one prefix, and has a change ID like a key. Every
+//! writer *marks* the predicates of its keys. Marks do not conflict with each other, but they conflict with
 //! a concurrent read of the same predicate. A serializable scan reads a predicate that covers every possible key in its
 //! range, which prevents phantoms. A write outside the range that has the same prefix is a false conflict, and costs one
 //! retry.
@@ -18,11 +18,9 @@ use std::ops::Bound;
 
 use seriatim_core::ChangeId;
 
-use crate::counter::rows::{is_of_a_table, key_row};
 use crate::error::Error;
-use crate::read::Buffer;
 use crate::read::key_range::KeyRange;
-use crate::read::row::{Table, split};
+use crate::read::row::Table;
 
 /// The lengths of the prefixes that have predicates. All readers and writers of a table must agree on them.
 const PREFIX_BYTES: [usize; 5] = [0, 4, 8, 16, 32];
@@ -42,15 +40,11 @@ pub(crate) struct Predicate {
 impl Predicate {
     /// The marked predicate with the longest prefix that every key of the range starts with.
     pub fn covering(table: &Table, range: &impl KeyRange) -> Predicate {
-        Predicate::marked_within(table, shared_prefix(range.bounds()))
-    }
-
-    /// The marked predicate with the longest prefix that `prefix` starts with.
-    pub fn marked_within(table: &Table, prefix: &[u8]) -> Predicate {
+        let prefix = shared_prefix(range.bounds());
         Predicate { table: table.clone(), prefix: marked_prefixes(prefix).next_back().unwrap_or_default().to_vec() }
     }
 
-    /// Finds the predicate with the change ID `id` among those that a serializable writer of `key` marks. Returns
+    /// Finds the predicate with the change ID `id` among those that a writer of `key` marks. Returns
     /// `None` if no prefix of the key has that ID.
     pub fn of_mark(table: &Table, key: &[u8], id: ChangeId) -> Option<Predicate> {
         let prefix = marked_prefixes(key).find(|prefix| table.predicate_id(prefix).is_ok_and(|marked| marked == id))?;
@@ -61,13 +55,6 @@ impl Predicate {
     pub fn id(&self) -> Result<ChangeId, Error> {
         self.table.predicate_id(&self.prefix)
     }
-
-    /// The change IDs that a reader of this predicate has to read in a logged database. A writer of release `d8ee047b`
-    /// may mark the second ID in place of the first.
-    pub fn logged_ids(&self) -> Result<[ChangeId; 2], Error> {
-        let id = self.id()?;
-        Ok([id, ChangeId::of(&[&b"\xfffine"[..], &id.0.to_be_bytes()].concat())])
-    }
 }
 
 /// Adds to `marks` the change IDs of all predicates that a written key matches.
@@ -76,15 +63,6 @@ pub(crate) fn mark(table: &Table, key: &[u8], marks: &mut BTreeSet<ChangeId>) ->
         marks.insert(table.predicate_id(prefix)?);
     }
     Ok(())
-}
-
-/// Does [`mark`] for the key of each written row of a table.
-#[cold]
-pub(crate) fn mark_rows(writes: &Buffer, marks: &mut BTreeSet<ChangeId>) {
-    for row in writes.rows().filter(|row| is_of_a_table(row)) {
-        let (table, key) = split(key_row(row).as_deref().unwrap_or(row)).expect("a table has encoded the row");
-        mark(&Table::new(&table), &key, marks).expect("the write has checked the table and the key");
-    }
 }
 
 /// Returns a prefix that every key within the bounds starts with. The prefix is empty if the range is unbounded on
@@ -106,16 +84,6 @@ pub(crate) fn shared_prefix<'k>((start, end): (Bound<&'k [u8]>, Bound<&'k [u8]>)
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn rows_get_the_marks_of_their_keys_and_reserved_rows_none() {
-        let table = Table::new("t");
-        let (mut of_key, mut of_rows) = (BTreeSet::new(), BTreeSet::new());
-        mark(&table, b"comments/1", &mut of_key).unwrap();
-        let rows = [table.row(b"comments/1").unwrap(), vec![0xff; 12]];
-        mark_rows(&Buffer::from_iter(rows.map(|row| (row, None))), &mut of_rows);
-        assert_eq!((of_rows.len(), of_rows), (3, of_key));
-    }
 
     fn covering(range: impl KeyRange) -> Vec<u8> {
         Predicate::covering(&Table::new("t"), &range).prefix

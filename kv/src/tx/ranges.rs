@@ -4,9 +4,10 @@
 //! deletion for each key that it sees. So the commit, the stores and the feed's consumers handle nothing new. In
 //! return, the size of a transaction limits the range that it can delete.
 
-use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use seriatim_core::CHANGE_IDS_MAX;
+use seriatim_core::text::quote;
 
 use crate::db::backend::Mode;
 use crate::error::Error;
@@ -14,7 +15,6 @@ use crate::read::SCAN_IN_REVERSE;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
 use crate::store::DynStore;
-use crate::tx::predicate::mark;
 use crate::tx::scan::Scan;
 use crate::tx::touched::TX_BYTES_MAX;
 use crate::tx::{Tx, entry_bytes};
@@ -24,6 +24,19 @@ pub(super) const COUNT: &str = "count the keys of a range";
 
 pub(super) fn require_logged(mode: Mode<'_>, action: &'static str) -> Result<(), Error> {
     if mode.is_logged() { Ok(()) } else { Err(Error::NotLogged { action }) }
+}
+
+/// Fails for the ranges that an empty text or tuple makes by accident, and that would take all keys of a table.
+fn check_bounded(table: &Table, range: &impl KeyRange) -> Result<(), Error> {
+    match range.bounds() {
+        (Bound::Included([]) | Bound::Excluded([]), Bound::Unbounded | Bound::Excluded([0xff])) => {
+            Err(Error::argument(format!(
+                "cannot delete a range of table {} by an empty start or prefix: to delete all its keys, call Db::empty_table",
+                quote(table.name())
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Tx<'_> {
@@ -62,14 +75,16 @@ impl Tx<'_> {
     /// Deletes the keys that this transaction sees in a range, and returns their number. The feed shows one deletion
     /// for each key.
     ///
-    /// A key that a concurrent transaction inserts into the range is not deleted. If this transaction is
-    /// [serializable](crate::Isolation::Serializable), such an insert is a conflict, because the range counts as read.
+    /// The range counts as read, so a concurrent insert into it is a conflict. Under
+    /// [snapshot isolation](crate::Isolation::Snapshot), the inserted key stays.
     ///
     /// # Errors
-    /// As for [`Tx::count`], and [`Error::RangeTooLarge`] if the deletions would exceed the transaction's limits. The
-    /// call then deletes nothing.
+    /// As for [`Tx::count`], and [`Error::RangeTooLarge`] if the deletions would exceed the transaction's limits.
+    /// [`Error::Argument`] if the range is that of an empty prefix, or its only bound is an empty start: write `..` for all
+    /// keys. The call then deletes nothing.
     pub fn delete_range(&mut self, table: &Table, range: impl KeyRange) -> Result<u64, Error> {
         require_logged(self.mode, "delete a range")?;
+        check_bounded(table, &range)?;
         let table = &*self.resolve(table)?;
         let keys = self.deletable_keys(table, range)?;
         for key in self.mode.hooks().deleted_of_range(&keys) {
@@ -81,12 +96,11 @@ impl Tx<'_> {
     /// Lists the keys of a range, and checks that [`Tx::delete`] will accept all of them and that the commit can carry
     /// them. The scan stops at the first key that does not fit, so a huge range takes bounded time and memory.
     fn deletable_keys(&self, table: &Table, range: impl KeyRange) -> Result<Vec<Vec<u8>>, Error> {
-        let scan = self.scan(table, range)?.expecting(usize::MAX);
+        let scan = self.scan(table, range)?.with_wide_sums().expecting(usize::MAX);
         let reads = self.reads.borrow();
         let mut write_bytes = self.writes_bytes + self.undo_bytes;
         let mut read_bytes = reads.bytes;
         let mut change_ids = self.writes.len() + reads.rows.len() + reads.predicates.len() + reads.adds.len();
-        let mut marks = BTreeSet::new();
         let mut keys = Vec::new();
         for entry in scan {
             let key = entry?.key;
@@ -104,13 +118,10 @@ impl Tx<'_> {
                 read_bytes += row.len();
                 change_ids += 1;
             }
-            if self.marks_prefixes {
-                mark(table, &key, &mut marks)?;
-            }
 
             let expiry_marks = self.expiry_marks.as_ref().map_or(0, |marks| marks.count());
             let has_room = write_bytes.max(read_bytes) <= TX_BYTES_MAX
-                && change_ids + self.marks.len() + marks.len() + expiry_marks <= CHANGE_IDS_MAX;
+                && change_ids + self.marks.len() + expiry_marks <= CHANGE_IDS_MAX;
             if !has_room {
                 return Err(Error::RangeTooLarge { table: table.name().to_owned(), room: keys.len() as u64 });
             }

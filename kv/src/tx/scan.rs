@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::counter::range;
 use crate::error::Error;
 use crate::read::range::Entries;
 use crate::read::row::Table;
@@ -20,6 +21,8 @@ pub struct Scan<'a> {
     /// Set if the commit checks the part of the range that the scan has covered.
     note: Option<Arc<ScanNote>>,
     order: Order,
+    /// The table, if it has counters and the scan fails at a [wide sum](crate::counter::range).
+    checked_counters: Option<Table>,
 }
 
 impl<'a> Scan<'a> {
@@ -31,7 +34,14 @@ impl<'a> Scan<'a> {
         own: &'a Buffer,
         rows: Range<Vec<u8>>,
     ) -> Result<Scan<'a>, Error> {
-        Ok(Scan { entries: Some(Entries::new(reader, table, own, rows)?), note: None, order: Order::Ascending })
+        let entries = Some(Entries::new(reader, table, own, rows)?);
+        let checked_counters = table.is_counters().then(|| table.clone());
+        Ok(Scan { entries, note: None, order: Order::Ascending, checked_counters })
+    }
+
+    /// Makes the scan return a wide sum in its stored form, for a caller that hands no values to an application.
+    pub(crate) fn with_wide_sums(self) -> Scan<'a> {
+        Scan { checked_counters: None, ..self }
     }
 
     /// Makes a new scan tell `note` how far it has come.
@@ -47,7 +57,7 @@ impl<'a> Scan<'a> {
 
     /// Reads the scan to its end, and returns the number of its entries.
     pub(super) fn count_entries(self) -> Result<u64, Error> {
-        self.expecting(usize::MAX).try_fold(0, |count, entry| entry.map(|_| count + 1))
+        self.with_wide_sums().expecting(usize::MAX).try_fold(0, |count, entry| entry.map(|_| count + 1))
     }
 
     /// Gives a new scan its first page, if that was read ahead for the same range and order.
@@ -96,6 +106,12 @@ impl Iterator for Scan<'_> {
         let result = self.advance();
         if let (Ok(Some(entry)), Some(note)) = (&result, &self.note) {
             note.reach(&entry.key, self.order);
+        }
+        if let (Ok(Some(entry)), Some(table)) = (&result, &self.checked_counters)
+            && let Err(error) = range::check(table, &entry.key, &entry.value)
+        {
+            self.entries = None;
+            return Some(Err(error));
         }
         result.transpose()
     }

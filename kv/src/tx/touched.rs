@@ -25,7 +25,7 @@ pub(crate) type WrittenTables = SmallVec<[Table; 1]>;
 /// The reads that a commit has to check for conflicts. Keys and ranges are noted only by serializable transactions, and
 /// counters at every isolation level.
 ///
-/// Most transactions note nothing. The sets are allocated at the first note, because even empty sets take time to move
+/// Many transactions note nothing. The sets are allocated at the first note, because even empty sets take time to move
 /// and to drop.
 #[derive(Default)]
 pub(crate) struct Reads(Option<Box<NotedReads>>);
@@ -97,7 +97,8 @@ pub(crate) struct NotedReads {
 #[derive(Default)]
 pub(crate) struct Touched {
     pub writes: Buffer,
-    /// The change IDs that the commit changes besides its keys: of prefixes, of expired values, or of a dropped table.
+    /// The change IDs that the commit changes besides its keys: of prefixes in a direct database, of expired values,
+    /// or of a dropped table.
     pub marks: BTreeSet<ChangeId>,
     pub reads: Reads,
     /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use seriatim_core::Snapshot;
 
-use crate::counter;
+use crate::counter::{self, range};
 use crate::db::backend::{Backend, Mode};
 use crate::error::Error;
 use crate::logged::blocking::holds::{HeldSnapshot, Hold};
@@ -13,7 +13,7 @@ use crate::read::expiry::ViewClock;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
 use crate::read::source::Stores;
-use crate::read::{Entry, Lifetime, NO_WRITES, Reader, SCAN_IN_REVERSE, ready, values};
+use crate::read::{Entry, Lifetime, NO_WRITES, Reader, SCAN_IN_REVERSE, ready};
 use crate::tx::ranges::{COUNT, require_logged};
 use crate::tx::scan::Scan;
 
@@ -78,7 +78,8 @@ impl View {
     /// The value of a key.
     ///
     /// # Errors
-    /// If the view is too old (see [`crate::SNAPSHOT_AGE_MAX`]), the key is too long, or the store fails.
+    /// If the view is too old (see [`crate::SNAPSHOT_AGE_MAX`]), the key is too long, the store fails, or the key is a
+    /// [counter beyond 64 bits](Error::CounterOutOfRange).
     pub fn get(&self, table: &Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.entry(table, key)?.map(|entry| entry.value))
     }
@@ -89,7 +90,7 @@ impl View {
     /// As for [`View::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
         let table = &*self.resolve(table)?;
-        ready(self.reader(table)?.get(table, key, &NO_WRITES))
+        range::checked(table, ready(self.reader(table)?.get(table, key, &NO_WRITES))?)
     }
 
     /// The values of several keys, as [`Tx::get_many`](crate::Tx::get_many) reads them.
@@ -98,7 +99,7 @@ impl View {
     /// As for [`View::get`].
     pub fn get_many<K: AsRef<[u8]>>(&self, table: &Table, keys: &[K]) -> Result<Vec<Option<Vec<u8>>>, Error> {
         let table = &*self.resolve(table)?;
-        ready(self.reader(table)?.get_many(table, keys, &NO_WRITES)).map(values)
+        range::checked_values(table, ready(self.reader(table)?.get_many(table, keys, &NO_WRITES))?)
     }
 
     /// The value of a counter; 0 if the key is absent.

@@ -7,6 +7,7 @@ use crate::support::{Harness, IS_LOGGED, Op, once};
 crate::on_every_store!(
     only_adds_pass_each_other,
     own_adds_writes_and_savepoints_combine,
+    sum_beyond_64_bits_fails_reads_until_it_is_back,
     scan_finds_keys_with_adds_versions_or_both,
     deleted_counter_stays_deleted_after_cleaning;
     // They leave an invalid add in the store, or fail the flush of a fold. A logged fold is a commit.
@@ -85,8 +86,38 @@ fn own_adds_writes_and_savepoints_combine(store: impl Store) {
     assert_eq!((seen.unwrap(), now(&db)), (vec![13, 4], 11));
     db.run(|tx| tx.add(&table(), b"n", 1).and_then(|()| put(tx, i64::MAX))).unwrap();
     assert_eq!(now(&db), i64::MAX);
-    add(&db, b"n", 1);
-    assert_eq!(now(&db), i64::MIN);
+}
+
+fn sum_beyond_64_bits_fails_reads_until_it_is_back(store: impl Store) {
+    let harness = Harness::new(store);
+    let db = &harness.db;
+    let is_refused = |read: Result<(), Error>| matches!(read, Err(Error::CounterOutOfRange { key, .. }) if key == b"n");
+    let assert_out_of_range = || {
+        let view = db.snapshot().unwrap();
+        assert!(is_refused(view.counter(&table(), b"n").map(drop)));
+        assert!(is_refused(view.get_many(&table(), &["a", "n"]).map(drop)));
+        assert!(is_refused(db.run(|tx| tx.get(&table(), b"n").map(drop))));
+        assert!(is_refused(db.run(|tx| tx.get_many(&table(), &["a", "n"]).map(drop))));
+        let mut scan = view.scan(&table(), ..).unwrap();
+        assert_eq!(scan.next().unwrap().unwrap().key, b"a", "other counters stay readable");
+        assert!(is_refused(scan.next().unwrap().map(drop)));
+        assert!(!IS_LOGGED.get() || view.count(&table(), ..).unwrap() == 2);
+    };
+    add(db, b"a", 1);
+    // These are enough adds for a running total.
+    (0..40).for_each(|_| add(db, b"n", i64::MAX));
+    (0..2).for_each(|_| assert_out_of_range());
+    (0..3).for_each(|_| _ = clean(db).unwrap());
+    assert_eq!(harness.versions(), 2, "the adds are folded");
+    assert_out_of_range();
+    (0..39).for_each(|_| add(db, b"n", -i64::MAX));
+    assert_eq!(now(db), i64::MAX);
+    assert!(is_refused(db.run(|tx| tx.add(&table(), b"n", 1).and_then(|()| tx.counter(&table(), b"n").map(drop)))));
+    assert!(is_refused(db.run(|tx| (0..2).try_for_each(|_| tx.add(&table(), b"n", i64::MIN)))));
+    add(db, b"n", 1);
+    assert_out_of_range();
+    db.run(|tx| put(tx, 7)).unwrap();
+    assert_eq!(now(db), 7);
 }
 
 fn scan_finds_keys_with_adds_versions_or_both(store: impl Store) {

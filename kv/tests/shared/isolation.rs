@@ -15,7 +15,7 @@ crate::on_every_store!(
     a_conflict_names_table_key_and_winner,
     write_skew_is_possible_under_snapshot_isolation,
     write_skew_is_refused_where_both_are_serializable,
-    a_serializable_scan_refuses_phantoms,
+    scan_conflicts_with_the_insert_of_any_writer,
     a_transaction_reads_its_own_writes_and_one_snapshot,
     a_scan_merges_own_writes_and_the_snapshot,
     view_is_stable_during_commits,
@@ -80,14 +80,14 @@ fn write_skew_is_refused_where_both_are_serializable(store: impl Store) {
     skew::key_write_skew_is_refused_if_serializable(&Harness::new(store).db);
 }
 
-fn a_serializable_scan_refuses_phantoms(store: impl Store) {
+fn scan_conflicts_with_the_insert_of_any_writer(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
-    let options = RunOptions { isolation: Isolation::Serializable, ..once() };
+    let (options, of_writer) = (once(), skew::options(Isolation::Snapshot));
     let refused = harness.db.run_with(options, |tx| {
         tx.put(&table, b"own", b"")?;
         assert_eq!(tx.scan(&table, ..)?.count(), 1);
-        harness.db.run_with(options, |other| other.put(&table, b"phantom", b"")).map(drop)
+        harness.db.run_with(of_writer, |other| other.put(&table, b"phantom", b"")).map(drop)
     });
     assert!(matches!(last_error(refused), Error::RangeConflict { prefix, .. } if prefix.is_empty()));
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (1, 0), "what was refused was taken back");
@@ -152,7 +152,7 @@ fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Store) {
     let table = Table::new("t");
     harness.set(&table, b"theirs", b"1");
     harness.set(&table, b"mine", b"1");
-    let done = harness.db.run(|tx| {
+    let done = harness.db.run_with(skew::options(Isolation::Snapshot), |tx| {
         harness.set(&table, b"theirs", b"2");
         harness.set(&table, b"new", b"2");
         assert_eq!(tx.get(&table, b"theirs")?.as_deref(), Some(&b"1"[..]), "a snapshot stands still");
@@ -180,7 +180,7 @@ fn a_scan_merges_own_writes_and_the_snapshot(store: impl Store) {
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         scan.map(|entry| entry.unwrap()).map(|e| format!("{}={}", text(e.key), text(e.value))).collect()
     };
-    let done = harness.db.run(|tx| {
+    let done = harness.db.run_with(skew::options(Isolation::Snapshot), |tx| {
         for key in ["a", "d", "e", "g"] {
             tx.put(&table, key.as_bytes(), b"own")?;
         }

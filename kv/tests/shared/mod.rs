@@ -10,6 +10,7 @@ pub mod cleaning;
 pub mod conversion;
 pub mod counters;
 pub mod endings;
+pub mod hermitage;
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub mod identity;
 pub mod isolation;

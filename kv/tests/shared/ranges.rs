@@ -50,7 +50,7 @@ impl<S: Store> Site<S> {
 
     /// As a new process opens the database, with an empty cache.
     pub fn open(&self) -> Db {
-        Db::new(Arc::clone(&self.store), Arc::clone(&self.sequencer))
+        Db::new(Arc::clone(&self.store), Arc::clone(&self.sequencer)).independent()
     }
 
     /// A view whose versions stay in the store.

@@ -23,7 +23,7 @@ pub fn overlapping(
 ) -> Result<(), Error> {
     let done = db.run_with(options(isolation), |tx| {
         first(tx)?;
-        db.run_with(options(isolation), &second).map(drop).expect("the first to commit commits");
+        db.independent().run_with(options(isolation), &second).map(drop).expect("the first to commit commits");
         Ok(())
     });
     done.map(drop).map_err(|error| match error {

@@ -52,7 +52,7 @@ fn cleared_tables_lose_their_rows_and_their_space(store: impl Store) {
     let neighbour = Table::new("t\0");
     h.set(&neighbour, b"k", b"stays");
     let seven = Some(7_i64.to_be_bytes().to_vec());
-    for table in [counters(), plain(), expiring(), counters()] {
+    for table in [counters(), plain(), counters(), expiring()] {
         h.db.run(|tx| (0..40).try_for_each(|key| write_seven(tx, &table, &[key]))).unwrap();
         let before = h.db.snapshot().unwrap();
         h.sequencer.add_reader(before.snapshot());

@@ -26,7 +26,7 @@ impl Interceptor for Calls {
 fn total_keeps_reads_short_beside_a_long_transaction() {
     let store = Arc::new(Intercepted::<_, Calls>::new(MemoryStore::new(), Calls::default()));
     let sequencer = Arc::new(Sequencer::default());
-    let db = Db::new(store.clone(), sequencer.clone());
+    let db = Db::new(store.clone(), sequencer.clone()).independent();
     let calls_of = |read: &dyn Fn() -> i64| {
         store.0.store(0, Ordering::Relaxed);
         (read(), store.0.load(Ordering::Relaxed))

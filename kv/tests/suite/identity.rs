@@ -246,7 +246,7 @@ fn add_of_an_open_transaction_keeps_its_table_unchanged() {
             tx.counter(&views, b"other")?;
             tx.add(&views, b"home", 3)?;
             let alter = scope.spawn(|| db.alter_table(&Table::new("views")));
-            wait_until("the kind is changed", || db.tables().unwrap() == [Table::new("views")]);
+            wait_until("the kind is changed", || db.independent().tables().unwrap() == [Table::new("views")]);
             Ok(alter)
         });
         assert!(matches!(alter.unwrap().value.join().unwrap(), Err(Error::UnfoldedAdds { .. })));
@@ -337,7 +337,7 @@ fn report_of_an_earlier_cleaner_prunes_nothing() {
 #[test]
 fn read_of_an_ended_transaction_fails_as_too_old() {
     let sequencer = Embedded::in_memory(&without_delays()).unwrap();
-    let db = Db::new(Own::default(), sequencer.clone());
+    let db = Db::new(Own::default(), sequencer.clone()).independent();
     set(&db, 1).unwrap();
     let report = db.run_with(RunOptions { timeout_ms: Some(3_600_000), ..once() }, |tx| {
         let started = std::time::Instant::now();

@@ -45,7 +45,7 @@ fn conflict_names_table_key_winner_and_label_after_retries() {
             let (table, mut expected) = (db.table("accounts"), String::new());
             let result = db.with_label("loser").run_with(options, |tx| {
                 tx.scan(&table, range.clone())?;
-                let won = db.run_with(options, |other| other.put(&table, b"alice", b"1"))?;
+                let won = db.independent().run_with(options, |other| other.put(&table, b"alice", b"1"))?;
                 let winner = format!(r#"commit {} (transaction {}, label "orders")"#, won.csn.unwrap(), won.tx);
                 expected = format!("transaction {} conflicts on {place} with {winner}", tx.write_pointer());
                 tx.put(&table, key.as_bytes(), b"2")

@@ -1,36 +1,46 @@
-//! A transaction inside the closure of another transaction.
+//! A call of the database inside the closure of a transaction.
 
-use seriatim_kv::{Db, MemoryStore};
+use std::sync::Arc;
+
+use seriatim_kv::{Db, Error, MemoryStore, Table};
 
 use crate::support::serving::embedded;
-use crate::support::warnings_of;
+
+type Call = fn(&Db) -> Result<(), Error>;
 
 #[test]
-fn only_an_unasked_nested_commit_is_warned_of() {
-    let (db, other) = (Db::new(MemoryStore::new(), embedded()), Db::new(MemoryStore::new(), embedded()));
-    let table = db.table("t");
-    let put_inside = |inner: &Db| warnings_of(|| db.run(|_| inner.run(|tx| tx.put(&table, b"k", b"v"))).unwrap());
-    assert_eq!(put_inside(&db.independent()), "");
-    assert_eq!(put_inside(&other), "");
-
-    let warning = put_inside(&db);
-    assert!(warning.contains("nesting.rs") && warning.contains("Db::independent"), "{warning}");
-    assert_eq!(put_inside(&db), "", "the same place is warned of once");
+fn call_inside_a_closure_needs_an_independent_db() {
+    let (store, sequencer) = (Arc::new(MemoryStore::new()), embedded());
+    let db = Db::new(store.clone(), sequencer.clone());
+    db.init_logged().unwrap();
+    let (same_database, other_database) = (Db::new(store, sequencer), Db::new(MemoryStore::new(), embedded()));
+    other_database.init_logged().unwrap();
+    let calls: [Call; 6] = [
+        |db| db.run(|tx| tx.put(&Table::new("t"), b"k", b"v")),
+        |db| db.run(|tx| tx.get(&Table::new("t"), b"k").map(drop)),
+        |db| db.snapshot().map(drop),
+        |db| db.tables().map(drop),
+        |db| db.create_table(&Table::new("u")).map(drop),
+        |db| db.drop_table("t").map(drop),
+    ];
+    for call in calls {
+        let before = db.snapshot().unwrap();
+        for inner in [&db, &same_database] {
+            let refusal = db.run(|_| call(inner)).unwrap_err();
+            assert!(
+                matches!(&refusal, Error::Argument { message } if message.contains("Db::independent")),
+                "{refusal}"
+            );
+        }
+        assert_eq!(db.snapshot().unwrap().snapshot().csn, before.snapshot().csn);
+        db.run(|_| call(&db.independent())).unwrap();
+        db.run(|_| call(&other_database)).unwrap();
+        db.run(|_| before.get(&Table::new("t"), b"k")).expect("an earlier view stays usable");
+    }
 }
 
 #[test]
-fn read_beside_a_transaction_is_warned_of_once() {
+fn direct_database_refuses_a_nested_run() {
     let db = Db::new(MemoryStore::new(), embedded());
-    let table = db.table("t");
-    let run = |inner: &Db| inner.run(|tx| tx.get(&table, b"k"));
-    let snapshot = |inner: &Db| inner.snapshot()?.get(&table, b"k");
-    for read in [&run as &dyn Fn(&Db) -> _, &snapshot] {
-        let read_inside = |inner: &Db| warnings_of(|| db.run(|_| read(inner)).unwrap());
-        assert_eq!(warnings_of(|| read(&db).unwrap()), "");
-        assert_eq!(read_inside(&db.independent()), "");
-
-        let warning = read_inside(&db);
-        assert!(warning.contains("nesting.rs") && warning.contains("Db::independent"), "{warning}");
-        assert_eq!(read_inside(&db), "", "the same place is warned of once");
-    }
+    assert!(matches!(db.run(|_| db.clone().run(|_| Ok(()))), Err(Error::Argument { .. })));
 }

@@ -105,7 +105,7 @@ fn only_an_unused_transaction_moves_into_a_queue() {
 #[test]
 fn function_that_only_reads_a_key_never_queues_for_it() {
     let server = Serving::start();
-    let (db, admin) = (Db::new(MemoryStore::new(), server.client()), server.client());
+    let (db, admin) = (Db::new(MemoryStore::new(), server.client()).independent(), server.client());
     let serializable = RunOptions { isolation: seriatim_kv::core::Isolation::Serializable, ..once() };
     let read_and = |meanwhile: &dyn Fn()| {
         db.run_with(serializable, |tx| {
@@ -255,7 +255,7 @@ fn slow_reader_commits_beside_adds_and_inserts() {
 
 #[test]
 fn reserved_range_refuses_only_the_writers_inside_it() {
-    let db = Db::in_memory().unwrap();
+    let db = Db::in_memory().unwrap().independent();
     db.init_logged().unwrap();
     let (rows, mut passed) = (db.table("rows"), [true; 2]);
     let serializable = RunOptions { isolation: seriatim_kv::core::Isolation::Serializable, ..RunOptions::default() };

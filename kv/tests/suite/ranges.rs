@@ -58,7 +58,7 @@ fn insert_into_a_deleted_range_conflicts_if_serializable() {
 fn deleted_range_of_counters_conflicts_with_an_add() {
     let table = Table::new("t").with_adds();
     let db = with_keys(&table, &["a", "b"]);
-    let deleted = db.run_with(once(), |tx| {
+    let deleted = db.run_with(RunOptions { isolation: Isolation::Snapshot, ..once() }, |tx| {
         assert_eq!(tx.delete_range(&table, ..)?, 2);
         db.run(|other| other.add(&table, b"b", 1))
     });

@@ -75,7 +75,7 @@ fn check_conflict_names_key_and_aborts(db: &Db, coordinator: &impl Coordinator) 
 /// deadlines expire.
 fn clean_all(coordinator: impl Coordinator + Clone) {
     let store = Arc::new(hooked(MemoryStore::new()));
-    let db = Db::new(store.clone(), coordinator.clone());
+    let db = Db::new(store.clone(), coordinator.clone()).independent();
     let (table, name) = (Table::new("t"), StoreName::new("t").unwrap());
     for value in [b"1", b"2", b"3"] {
         db.run(|tx| tx.put(&table, b"a", value)).unwrap();

@@ -48,7 +48,7 @@ on_every_sequencer!(
     a_key_that_was_not_there_is_checked_against_every_writer,
     every_kind_of_write_into_a_scanned_range_is_refused,
     writes_outside_range_conflict_only_on_same_prefix,
-    only_a_logged_range_is_checked_against_every_writer,
+    range_is_checked_against_every_writer,
     empty_and_read_only_scans_never_conflict,
     a_refused_scan_is_run_again_and_sees_what_it_missed,
     concurrent_count_then_insert_is_serial,
@@ -160,14 +160,14 @@ fn writes_outside_range_conflict_only_on_same_prefix(db: &Db) {
     assert_eq!(against(b"accounts/8/1", &table), IS_LOGGED.get(), "beside it, with the same first eight bytes");
 }
 
-fn only_a_logged_range_is_checked_against_every_writer(db: &Db) {
+fn range_is_checked_against_every_writer(db: &Db) {
     let table = Table::new("t");
     let done = db.run_with(options(Isolation::Serializable), |tx| {
         tx.scan(&table, ..)?.count();
-        db.run(|other| other.put(&table, b"k", b"of one that marks nothing"))?;
+        db.run_with(options(Isolation::Snapshot), |other| other.put(&table, b"k", b""))?;
         tx.put(&table, b"sum", b"")
     });
-    assert_eq!(done.map(drop).map_err(|error| error.is_conflict()), if IS_LOGGED.get() { Err(true) } else { Ok(()) });
+    assert_eq!(done.map(drop).map_err(|error| error.is_conflict()), Err(true));
 }
 
 fn empty_and_read_only_scans_never_conflict(db: &Db) {

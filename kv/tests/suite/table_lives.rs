@@ -42,6 +42,37 @@ fn calls_on_ranges_see_only_the_rows_after_an_empty() {
 }
 
 #[test]
+fn empty_start_or_prefix_deletes_nothing() {
+    let h = logged();
+    h.set(&plain(), b"k", b"v");
+    for refused in [
+        h.db.run(|tx| tx.delete_range(&plain(), ""..)),
+        h.db.run(|tx| tx.delete_range(&plain(), seriatim_kv::tuple::range(()))),
+    ] {
+        assert!(matches!(&refused, Err(Error::Argument { message }) if message.contains("empty_table")), "{refused:?}");
+    }
+    assert_eq!(h.db.run(|tx| tx.delete_range(&plain(), "".."l")).unwrap(), 1);
+}
+
+#[test]
+fn put_makes_no_lasting_table_of_a_dropped_expiring_one() {
+    let db = logged().db;
+    let put = |table: &Table| db.run(|tx| tx.put(table, b"k", b"v"));
+    for create in [&(|| put(&expiring())) as &dyn Fn() -> _, &|| db.create_table(&expiring()).map(drop)] {
+        create().unwrap();
+        assert!(db.drop_table("t").unwrap());
+        let refusal = put(&plain()).unwrap_err();
+        assert!(matches!(&refusal, Error::Argument { message } if message.contains("create_table")), "{refusal}");
+        db.run(|tx| tx.delete(&plain(), b"k")).unwrap();
+        assert_eq!(db.tables().unwrap(), []);
+    }
+    assert!(db.create_table(&plain()).unwrap());
+    put(&plain()).unwrap();
+    assert!(db.drop_table("t").unwrap());
+    put(&plain()).expect("the last table had no time to live");
+}
+
+#[test]
 fn create_fixes_the_kind_and_can_be_repeated() {
     let db = logged().db;
     assert_eq!([(); 2].map(|()| db.create_table(&counters()).unwrap()), [true, false]);

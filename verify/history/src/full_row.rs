@@ -35,6 +35,10 @@ pub struct FullRow {
     /// The deadlines of the written values that expire.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expiries: Vec<Expiry>,
+    /// The time by which values expire for the transaction, if that is not its write pointer. For a row without a write
+    /// pointer it is the earliest possible time, if that is not its read pointer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<u64>,
     /// The number of the commit to which the transaction has lost a conflict, if the store reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_to: Option<u64>,
@@ -86,7 +90,7 @@ pub struct RangeDelete {
 pub struct Expiry {
     /// The key, which the row must have written.
     pub key: String,
-    /// The greatest write pointer of a transaction that still reads the value.
+    /// The latest time of a transaction that still reads the value.
     #[serde(deserialize_with = "number::required")]
     pub deadline: u64,
 }
@@ -123,6 +127,7 @@ impl<'de> Visitor<'de> for RowVisitor {
             range_deletes: further.range_deletes.unwrap_or_default(),
             clears: further.clears.unwrap_or_default(),
             expiries: further.expiries.unwrap_or_default(),
+            time: further.time.flatten().map(|time| time.0),
             lost_to: further.lost_to.flatten().map(|csn| csn.0),
         })
     }
@@ -136,6 +141,7 @@ struct FurtherFields {
     range_deletes: Option<Vec<RangeDelete>>,
     clears: Option<Vec<KeyRange>>,
     expiries: Option<Vec<Expiry>>,
+    time: Option<Option<Number>>,
     lost_to: Option<Option<Number>>,
 }
 
@@ -160,6 +166,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for RowFields<'_, A> {
                 "range_deletes" => keep(fields, "range_deletes", &mut further.range_deletes)?,
                 "clears" => keep(fields, "clears", &mut further.clears)?,
                 "expiries" => keep(fields, "expiries", &mut further.expiries)?,
+                "time" => keep(fields, "time", &mut further.time)?,
                 "lost_to" => keep(fields, "lost_to", &mut further.lost_to)?,
                 _ => return seed.deserialize(StrDeserializer::new(&name)).map(Some),
             }

@@ -105,6 +105,8 @@ pub enum RowError {
 #[derive(Clone, Debug)]
 pub(crate) struct Transaction {
     pub pointer: Option<u64>,
+    /// The time by which values expire for the transaction. Without a write pointer, the true time may be later.
+    pub earliest_time: Option<u64>,
     pub session: Option<u64>,
     pub label: Option<Box<str>>,
     pub isolation: Isolation,
@@ -115,6 +117,13 @@ pub(crate) struct Transaction {
     pub csn: Option<u64>,
     reads: Range<u32>,
     writes: Range<u32>,
+}
+
+impl Transaction {
+    /// The time by which values expire for the transaction. It is known only if the transaction has a write pointer.
+    pub fn time(&self) -> Option<u64> {
+        self.pointer.and(self.earliest_time)
+    }
 }
 
 /// A read.
@@ -218,7 +227,7 @@ impl History {
     /// As for [`History::push`].
     pub fn push_full(&mut self, full: FullRow) -> Result<(), RowError> {
         self.validate(&full)?;
-        let FullRow { row, counters, scans, range_deletes, clears, expiries, lost_to } = full;
+        let FullRow { row, counters, scans, range_deletes, clears, expiries, time, lost_to } = full;
         let number = self.transactions.len() as u32;
         self.losses.extend(lost_to.map(|csn| (number, csn)));
         for CounterUse { key, read, set, add } in counters {
@@ -255,6 +264,7 @@ impl History {
         }
         self.transactions.push(Transaction {
             pointer: row.tx,
+            earliest_time: time.or(row.tx).or(row.snapshot.and_then(|snapshot| snapshot.read_pointer)),
             session: row.session,
             label: row.label.map(String::into_boxed_str),
             isolation: row.isolation,

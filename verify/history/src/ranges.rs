@@ -70,7 +70,7 @@ pub fn check(history: &History, findings: &mut Findings<'_>) -> Reduced {
         expired_reads: ExpiredReads::default(),
     };
     for event in events(history) {
-        replay.state.forget_expired_before(event.oldest_pointer);
+        replay.state.forget_expired_before(event.oldest_time);
         match event.step {
             Step::Commit => replay.commit(event.tx, event.csn),
             Step::Snapshot => replay.snapshot(event.tx),
@@ -91,25 +91,25 @@ struct Event {
     csn: u64,
     step: Step,
     tx: u32,
-    /// The smallest write pointer of this event and of all later events.
-    oldest_pointer: u64,
+    /// The earliest time, for expiry, of this event and of all later events.
+    oldest_time: u64,
 }
 
 /// The snapshots and the commits of all transactions, in order. A snapshot without a number comes first.
 fn events(history: &History) -> Vec<Event> {
     let mut events = Vec::new();
     for (tx, transaction) in history.transactions() {
-        let oldest_pointer = transaction.pointer.unwrap_or(u64::MAX);
-        events.push(Event { csn: transaction.snapshot.csn.unwrap_or(0), step: Step::Snapshot, tx, oldest_pointer });
+        let oldest_time = transaction.time().unwrap_or(u64::MAX);
+        events.push(Event { csn: transaction.snapshot.csn.unwrap_or(0), step: Step::Snapshot, tx, oldest_time });
         if let Some(csn) = transaction.csn {
-            events.push(Event { csn, step: Step::Commit, tx, oldest_pointer });
+            events.push(Event { csn, step: Step::Commit, tx, oldest_time });
         }
     }
     events.sort_by_key(|event| (event.csn, event.step));
-    let mut oldest_pointer = u64::MAX;
+    let mut oldest_time = u64::MAX;
     for event in events.iter_mut().rev() {
-        oldest_pointer = oldest_pointer.min(event.oldest_pointer);
-        event.oldest_pointer = oldest_pointer;
+        oldest_time = oldest_time.min(event.oldest_time);
+        event.oldest_time = oldest_time;
     }
     events
 }
@@ -165,7 +165,7 @@ impl Replay<'_, '_> {
     fn must_read(&mut self, reader: u32, key: u32, version: Version) -> bool {
         let Some(deadline) = version.deadline else { return true };
         // A reader without a write pointer has no known time.
-        let Some(now) = self.history.transaction(reader).pointer else { return false };
+        let Some(now) = self.history.transaction(reader).time() else { return false };
         if deadline < now {
             self.expired_reads.note(self.history, reader, key, version.writer);
         }

@@ -350,6 +350,21 @@ fn snapshot_must_match_commit_and_begin_times() {
 }
 
 #[test]
+fn serializable_read_must_see_what_was_acknowledged_before() {
+    let history = |sent: u64, csn: u64| {
+        format!(
+            r#"{{"tx":1,"isolation":"serializable","writes":["k"],"outcome":"committed","csn":1,"end":[10,20]}}
+               {{"tx":2,"isolation":"serializable","writes":["k"],"outcome":"committed","csn":2,"end":[100,200]}}
+               {{"tx":3,"isolation":"serializable","begin":[{sent},300],"snapshot":{{"csn":{csn}}},"reads":[{{"key":"k","writer":1}}],"outcome":"committed"}}"#
+        )
+    };
+    // The order 1, 3, 2 is serial in each case, and only real time rules it out.
+    assert_clean(&history(150, 1));
+    assert_found(&history(201, 1), &[Kind::StaleSnapshot]);
+    assert_found(&history(201, 2), &[Kind::StaleRead]);
+}
+
+#[test]
 fn numbers_must_follow_real_time_order() {
     let two = |first: &str, second: &str| {
         format!("{{\"tx\":1,{first},\"outcome\":\"committed\"}}\n{{\"tx\":2,{second},\"outcome\":\"committed\"}}")

@@ -280,7 +280,6 @@ probes_of_kind! {
     InsertBesideScan: "a serializable scan committed after a write under another prefix",
     InsertBeyondStop: "a serializable scan committed after a write into the part of its range that it had not covered",
     PhantomOfAnyWriter: "a serializable scan lost to a write that was not serializable",
-    PhantomByPrefix: "a scan of an earlier release lost to a write into its range",
     IdsForgotten: "a Db validated a commit because the conflict index had forgotten",
     RowsForgotten: "a Db validated a commit because the sequencer lacked the rows for its ranges",
     LostInValidation: "a Db found a conflict in the feed",

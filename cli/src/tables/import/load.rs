@@ -12,8 +12,8 @@ use clap::ValueEnum;
 use seriatim_console::output::{chain, escape};
 use seriatim_database::progress::Progress;
 use seriatim_kv::jobs::JobId;
-use seriatim_kv::transfer::{self, Keys, KnownJob};
-use seriatim_kv::{BoxError, Db, RetryPolicy, RunOptions, Table, Tx};
+use seriatim_kv::transfer::{self, Keys, KnownJob, Life};
+use seriatim_kv::{BoxError, Db, Isolation, RetryPolicy, RunOptions, Table, Tx};
 
 use super::report::{Found, Named};
 use super::spool::{Item, Sorted, Spool};
@@ -60,7 +60,8 @@ pub enum Step {
 /// The command that loads the rows.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Command {
-    /// It also writes the expiring values that a table has already, so that all times to live count from the import.
+    /// It also writes the values without a deadline that a table with a time to live has already, so that their times
+    /// count from the import.
     Import,
     PutBack,
 }
@@ -123,6 +124,11 @@ impl Load<'_> {
             Step::Write => "writing",
             Step::Compare(_) => "comparing",
         };
+        let keeps_deadlines = match transfer::check_expiring_keys(self.db) {
+            Err(seriatim_kv::Error::NotLogged { .. } | seriatim_kv::Error::NeedsUpgrade { .. }) => false,
+            checked => checked.map(|()| true)?,
+        };
+        let look_up = |tx: &mut Tx<'_>, part: &[Item]| self.look_up(tx, step, keeps_deadlines, part);
         let (sorted, progress) = (self.rows.sorted(), Progress::new());
         let pass = Mutex::new(Pass { sorted, progress, done: 0, found: Found::default(), failure: None });
         let (lock, has_warned) = (|| pass.lock().unwrap_or_else(PoisonError::into_inner), AtomicBool::new(false));
@@ -132,7 +138,7 @@ impl Load<'_> {
                 if batch.is_empty() {
                     return Ok(());
                 }
-                let found = self.transact_in_parts(&batch, &has_warned, &|tx, part| self.look_up(tx, step, part))?;
+                let found = self.transact_in_parts(&batch, &has_warned, &look_up)?;
                 let pass = &mut *lock();
                 pass.found.merge(found);
                 pass.done += batch.len() as u64;
@@ -209,9 +215,7 @@ impl Load<'_> {
                 loop {
                     // A snapshot for each page, so that none gets too old.
                     let (page, is_job) = self.db.run(|tx| {
-                        let entries = tx.scan(table, (start.clone(), end.clone()))?.take(BATCH_ROWS);
-                        let page =
-                            entries.map(|entry| Ok(entry?.key)).collect::<Result<Vec<_>, seriatim_kv::Error>>()?;
+                        let page = transfer::keys(tx, table, (start.clone(), end.clone()), BATCH_ROWS)?;
                         let jobs = transfer::known_jobs(tx, table, &Vec::from_iter(page.iter().map(Vec::as_slice)))?;
                         Ok((page, Vec::from_iter(jobs.iter().map(Option::is_some))))
                     })?;
@@ -303,8 +307,10 @@ impl Load<'_> {
         let db = self.db.with_label(format!("seriatim tables {command}"));
         // The first attempt is alone, so that a wait is reported at once.
         let mut retry = RetryPolicy::once();
+        // Each row is decided by its own key, so a batch need not lose to a write of a key that it leaves alone.
+        let isolation = Isolation::Snapshot;
         loop {
-            match db.run_with(RunOptions { retry, ..RunOptions::default() }, &work) {
+            match db.run_with(RunOptions { isolation, retry, ..RunOptions::default() }, &work) {
                 Err(RetriesExhausted { last, .. }) if let Some(pause) = last.retry_after() => {
                     if !has_warned.swap(true, Ordering::Relaxed) {
                         let why = chain(&last);
@@ -319,7 +325,14 @@ impl Load<'_> {
         }
     }
 
-    fn look_up(&self, tx: &mut Tx<'_>, step: Step, batch: &[Item]) -> Result<Found, seriatim_kv::Error> {
+    /// `keeps_deadlines` says whether a key of the database can have a time to live of its own.
+    fn look_up(
+        &self,
+        tx: &mut Tx<'_>,
+        step: Step,
+        keeps_deadlines: bool,
+        batch: &[Item],
+    ) -> Result<Found, seriatim_kv::Error> {
         let mut found = Found::default();
         for rows in batch.chunk_by(|one, next| one.table == next.table) {
             let table = &self.tables[rows[0].table];
@@ -331,6 +344,9 @@ impl Load<'_> {
             for ((row, value), known_job) in rows.iter().zip(values).zip(known_jobs) {
                 let has_expired = row.expires_ms.is_some_and(|ms| transfer::is_past(ms, tx.write_pointer()));
                 let can_expire = table.time_to_live().is_some() || row.expires_ms.is_some();
+                let expires_ms = row.expires_ms.filter(|_| keeps_deadlines);
+                // An export does not say whether a deadline is the key's own or follows from its table.
+                let has_same_end = |life: Life| life.own_end_ms() == expires_ms || life.end_ms(table) == row.expires_ms;
                 let is_to_write = match value {
                     // A row whose own time is over is left out, and does not replace what the table has.
                     _ if has_expired => {
@@ -355,21 +371,21 @@ impl Load<'_> {
                         found.missing_expiring += u64::from(can_expire);
                         true
                     }
-                    Some(present) if present.value == row.value && present.expires_ms == row.expires_ms => {
+                    Some((present, life)) if present.value == row.value && has_same_end(life) => {
                         found.equal += 1;
                         found.equal_expiring += u64::from(can_expire);
-                        self.command == Command::Import && table.time_to_live().is_some()
+                        self.command == Command::Import && table.time_to_live().is_some() && row.expires_ms.is_none()
                     }
-                    Some(present) => {
+                    Some((_, life)) => {
                         found.different.add(|| name(table, &row.key));
-                        found.different_expiring += u64::from(can_expire || present.expires_ms.is_some());
+                        found.different_expiring += u64::from(can_expire || life.own_end_ms().is_some());
                         self.existing == Existing::Overwrite
                     }
                 };
                 if is_to_write && step == Step::Write {
                     match known_job {
-                        Some(job) => job.put(tx, table, &row.key, &row.value, row.expires_ms)?,
-                        None => transfer::put(tx, table, &row.key, &row.value, row.expires_ms)?,
+                        Some(job) => job.put(tx, table, &row.key, &row.value, expires_ms)?,
+                        None => transfer::put(tx, table, &row.key, &row.value, expires_ms)?,
                     }
                 }
             }
@@ -405,7 +421,7 @@ mod tests {
             part.iter().try_for_each(|key| tx.put(&orders, &[*key], b"old"))?;
             // The application is faster than any transaction with several rows.
             if part.len() > 1 && part.contains(&BUSY) {
-                db.run(|application| application.put(&orders, &[BUSY], b"new"))?;
+                db.independent().run(|application| application.put(&orders, &[BUSY], b"new"))?;
             }
             Ok(Found { equal: part.len() as u64, ..Found::default() })
         });

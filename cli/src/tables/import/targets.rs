@@ -112,7 +112,8 @@ impl<'a> Targets<'a> {
         if self.tables[at].is_counters() {
             return Err("a counter cannot expire: leave this out".to_owned());
         }
-        if !self.takes_expiring_keys {
+        // A database without such keys still leaves out the expired rows, and the table's time to live ends the others.
+        if !self.takes_expiring_keys && self.tables[at].time_to_live().is_none() {
             transfer::check_expiring_keys(self.db).map_err(|error| error.to_string())?;
             self.takes_expiring_keys = true;
         }

@@ -6,11 +6,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 
-use seriatim_client::tables::{ChangeKind, FollowOptions, Follower, RunOptions, Tables};
-use seriatim_client::{Client, ClientOptions};
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Isolation};
+use seriatim_client::ClientOptions;
+use seriatim_client::tables::{ChangeKind, FollowOptions, Follower, Tables};
 use seriatim_kit::wait_until;
-use seriatim_kv::Coordinator;
 use seriatim_net::{Embedded, Options};
 
 use super::moves::last;
@@ -169,35 +167,6 @@ fn database_moves_to_stores_under_a_writer_and_a_consumer() {
     assert_eq!(read_last().unwrap(), Some(count.to_string().into_bytes()));
     fs::remove_file(&kept_file).unwrap();
     assert!(read_last().unwrap_err().to_string().contains("which is not listed"));
-}
-
-/// After the move, a program of an earlier release can open the stores. Its scan reads the change ID of a prefix.
-#[test]
-fn writers_across_a_move_conflict_with_an_earlier_release() {
-    let site = Site::start();
-    site.run("init --data data --partitions 1").ok();
-    site.list("bank.toml", "redis", &BANK[..1]);
-    let served = serve(&site.directory);
-    let db = client_of(&served);
-    let sequencer = Client::connect_via_tables(served.address.as_str(), ClientOptions::default()).unwrap();
-    let options = RunOptions {
-        isolation: Isolation::Serializable,
-        timeout: Some(Duration::from_secs(600)),
-        ..RunOptions::default()
-    };
-    append(&db, 0);
-    for writer in ["open during the move", "begun after the move"] {
-        let written = db.run_with(options, |tx| {
-            tx.put("log", "comments/1", "")?;
-            tx.get("log", "sends the write")?;
-            last(site.run(&format!("move-to-stores --stores bank.toml --addr {}", served.address)));
-            Ok::<_, seriatim_client::Error>(Coordinator::begin(&sequencer, BeginOptions::default()).unwrap().tx)
-        });
-        let mut changes = ChangeSet::of_writes([b"summary".as_slice()]);
-        changes.reads.push(ChangeId::of(b"log\0\x01comments\0\x03"));
-        let scanned = Coordinator::commit(&sequencer, written.unwrap().value, changes);
-        assert!(scanned.is_err_and(|error| error.to_string().contains("conflict")), "a writer {writer}");
-    }
 }
 
 #[test]

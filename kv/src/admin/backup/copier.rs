@@ -122,6 +122,7 @@ impl Copier {
         let horizons = read_reserved(reader, horizon::TAG)?;
         reserved.extend(read_reserved(reader, generations::TAG)?);
         reserved.extend(read_reserved(reader, owners::TAG)?);
+        reserved.extend(read_reserved(reader, generations::former_expiry::TAG)?);
         end_if_still_open(transaction)?;
 
         let (tables, _) = ready(all_tables(reader, stored_tables))?;

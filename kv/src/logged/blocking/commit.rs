@@ -23,8 +23,8 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::shards::kinds::{self, KindStore};
 use crate::logged::garbage::retired::retire_adds;
-use crate::logged::generations::all_clearing_ids;
 use crate::logged::generations::clearing::{Clearing, ClearingCommit};
+use crate::logged::generations::{all_clearing_ids, former_expiry};
 use crate::logged::io::Io;
 use crate::logged::moves::marker_id;
 use crate::logged::prepared::Prepared;
@@ -173,7 +173,7 @@ impl Driver {
                     built_in.commit_to_feed(tx, &prepared.changes, feed, &prepared.entry, Some(prepared.validation()));
             }
             let answer = match outcome {
-                Err(WritesFailure::Feed(refusal @ (FeedError::NeedsValidation { .. } | FeedError::Unsupported))) => {
+                Err(WritesFailure::Feed(refusal @ FeedError::NeedsValidation { .. })) => {
                     let prepared = preparation.take().expect("it is still in its place")?;
                     let postponed = Postponed { commit, prepared, refusal: refusal.clone() };
                     note(index, Setback::Postponed(Box::new(postponed)));
@@ -272,6 +272,7 @@ impl Driver {
         let mut new_kinds = Vec::new();
         for table in &touched.tables {
             if !self.check_kind(table, snapshot)? {
+                self.check_kind_is_meant(table, touched, snapshot)?;
                 new_kinds.push(table.clone());
             }
         }
@@ -281,6 +282,17 @@ impl Driver {
             return Err(Mismatch::TableKind { stored, used }.into());
         }
         Ok(new_kinds)
+    }
+
+    /// Fails if a put or an add would create a table without a time to live, in place of a dropped table that had one.
+    #[cold]
+    fn check_kind_is_meant(&self, table: &Table, touched: &Touched, snapshot: &Snapshot) -> Result<(), Error> {
+        let is_created_by_call = touched.writes.contains(&kinds::row_of(table));
+        if table.generation() == 0 || table.expires() || is_created_by_call || touched.has_only_deletes(table)? {
+            return Ok(());
+        }
+        let Process { core, io, .. } = self.process();
+        ready(former_expiry::check(core.reader(io, snapshot), table))
     }
 
     /// Encodes a commit as [`Prepared::new`] does. Fails if a key is too long for a store.
@@ -339,17 +351,6 @@ impl Driver {
         Ok(())
     }
 
-    /// Tells the operator once that scans are not checked against every writer.
-    #[cold]
-    fn warn_of_predicates(&self) {
-        if !self.has_used_predicates.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                "the sequencer cannot check ranges, so a serializable scan conflicts only with serializable writers: \
-                 upgrade the sequencer, and give the database its client without a wrapper"
-            );
-        }
-    }
-
     /// Has the stores take entries from the full tail, after which the caller sends its commit again. Returns whether the
     /// commit may call this once more.
     ///
@@ -397,9 +398,6 @@ impl Driver {
                         open.may_linger = false;
                         return Err(refused(lost, &touched.writes, &touched.reads));
                     }
-                }
-                Some(FeedError::Unsupported) if prepared.use_predicates(&mut touched.reads)? => {
-                    self.warn_of_predicates()
                 }
                 Some(FeedError::TailFull { cause, bytes_max }) if tail_wait != TailWait::Over => {
                     tail_wait = self.make_room_in_tail(tail_wait, &prepared.entry, &cause, open.time_left() / 2);

@@ -1,6 +1,6 @@
 //! The reaper: works through the reminders that are due, a batch in each transaction.
 //!
-//! **Safety.** The reaper deletes a value only if the value has expired at the pointer of the reaper's transaction. Every
+//! **Safety.** The reaper deletes a value only if the value has expired at the time of the reaper's transaction. Every
 //! reader that sees the delete began later, and so would not have read the value anyway. The delete conflicts with a
 //! concurrent write of the key, and the transaction conflicts with a change of the table's kind. So a value that was
 //! renewed is never deleted. Reapers of several processes conflict over the reminders, and only one commits a batch. A
@@ -14,23 +14,23 @@
 //! whether an application has deleted the key, and commits the delete in any case. The visibility bound starts low
 //! in each run of the sequencer, so the reaper also allows for the bounds that earlier runs may have reached.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::time::Duration;
 
 use seriatim_core::feed::FeedWrites;
-use seriatim_core::{ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
 
 use super::{INDEX, Reminder, deadline_of, due_after, has_indexed_time_to_live, index_row};
 use crate::error::Error;
 use crate::logged::{self, Io, Logged, Merged, kind_conflicts};
+use crate::read::expiry::expiry_time;
 use crate::read::internal::EXPIRY;
 use crate::read::range::Entries;
 use crate::read::row::{self, Table, change_id, pointers_in};
 use crate::read::{Buffer, NO_WRITES, Reader, Source};
 use crate::sequencer::Begun;
 use crate::store::Version;
-use crate::tx::predicate::mark;
 
 /// The most reminders, or rows of a search, in one transaction.
 const BATCH_ROWS_MAX: usize = 1_000;
@@ -91,10 +91,11 @@ impl Reaper {
             return Ok(Some(wait));
         }
         let begun = io.begin_labeled(EXPIRY).await?;
-        self.reading = Some(ClockReading { pointer: begun.tx, boot: begun.snapshot.id.boot, at: io.now() });
-        if begun.tx < first_due {
+        let now = time_of(&begun);
+        self.reading = Some(ClockReading { pointer: now, boot: begun.snapshot.id.boot, at: io.now() });
+        if now < first_due {
             io.abort(begun.tx).await?;
-            return Ok(Some(Duration::from_nanos(first_due.0 - begun.tx.0)));
+            return Ok(Some(Duration::from_nanos(first_due.0 - now.0)));
         }
         let run = self.note_run(&begun.snapshot);
         let committed = Batch::new(db, io, &begun, run).commit(self.batch_rows).await;
@@ -145,6 +146,11 @@ impl Reaper {
     }
 }
 
+/// The time by which values expire, and reminders are due, for this transaction.
+fn time_of(begun: &Begun) -> WritePointer {
+    expiry_time(&begun.snapshot, begun.tx)
+}
+
 async fn read_first_due(db: &Logged, io: &impl Io, snapshot: &Snapshot) -> Result<Option<WritePointer>, Error> {
     // The cache has the kind, so a database without an index makes no call to a store here.
     if db.kind(io, snapshot, &INDEX).await?.is_none() {
@@ -184,7 +190,6 @@ struct Batch<'a, I> {
     tables: HashMap<Vec<u8>, Option<Table>>,
     writes: Buffer,
     changes: ChangeSet,
-    marks: BTreeSet<ChangeId>,
 }
 
 impl<'a, I: Io> Batch<'a, I> {
@@ -200,7 +205,6 @@ impl<'a, I: Io> Batch<'a, I> {
             tables: HashMap::new(),
             writes: Buffer::new(),
             changes: ChangeSet::default(),
-            marks: BTreeSet::new(),
         }
     }
 
@@ -213,8 +217,7 @@ impl<'a, I: Io> Batch<'a, I> {
         if self.writes.is_empty() {
             return Ok(false);
         }
-        let Batch { db, io, begun, writes, mut changes, marks, .. } = self;
-        changes.marks.extend(marks);
+        let Batch { db, io, begun, writes, mut changes, .. } = self;
         let declared = writes.rows().filter(|row| INDEX.holds(row) || db.hooks().reaper_declares_deletes());
         changes.writes.extend(declared.map(change_id));
         let bytes = logged::encode(&writes, &[], &[]);
@@ -227,7 +230,7 @@ impl<'a, I: Io> Batch<'a, I> {
     /// Deletes the first reminders that are due, and returns their rows by table. A search is carried out at once, and
     /// ends the batch.
     async fn take_reminders(&mut self, rows_max: usize) -> Result<RemindedByTable, Error> {
-        let not_due = (self.begun.tx.0 + 1).to_be_bytes().to_vec();
+        let not_due = (time_of(self.begun).0 + 1).to_be_bytes().to_vec();
         let mut due = self.reader.range(&INDEX, ..not_due, &NO_WRITES)?;
         due.expect(rows_max);
         let mut by_table = RemindedByTable::new();
@@ -337,12 +340,8 @@ impl<'a, I: Io> Batch<'a, I> {
         stored: &[u8],
     ) -> Result<(), Error> {
         match deadline_of(table, version, stored) {
-            Some(deadline) if deadline < self.db.hooks().reaper_time(self.begun.tx) => {
-                self.writes.insert(row, None);
-                // An older transaction of an earlier release may have scanned the value as alive (`tx/predicate.rs`).
-                if deadline >= self.begun.snapshot.settled() {
-                    mark(table, &table.key(row)?, &mut self.marks)?;
-                }
+            Some(deadline) if deadline < self.db.hooks().reaper_time(time_of(self.begun)) => {
+                self.writes.insert(row, None)
             }
             Some(deadline) if self.db.hooks().renews_reminders() => {
                 let reminder = Reminder::Row { row: row.to_vec(), version, value_bytes: stored.len() };

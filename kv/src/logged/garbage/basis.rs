@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::logged::io::Io;
 use crate::logged::reads::merged::{StoredKind, stored_kinds};
 use crate::logged::{Logged, Settings};
+use crate::read::expiry::expiry_time;
 use crate::store::partitions::{Header, Partition, Position, Removal, Step};
 
 /// An atomic write of removals is this many times smaller than an atomic write of new entries. Readers have to wait for
@@ -23,6 +24,8 @@ pub(crate) struct Basis {
     /// The write pointers up to which the sequencer allows cleaning. Of a row's versions up to `bounds.visible`,
     /// readers need only the newest.
     pub bounds: CleanBound,
+    /// The time by which values have expired for every reader.
+    pub expiry_time: WritePointer,
     /// The feed's timeline when the bounds were read. A restore of the sequencer begins another timeline, on which the
     /// bounds do not hold, so every removal names this timeline and a partition on another refuses it.
     pub timeline: Timeline,
@@ -39,7 +42,7 @@ impl Basis {
         bounds.visible = bounds.visible.min(snapshot.settled());
         let timeline = db.cover(io, &snapshot).await?;
         let kinds = stored_kinds(db.reader(io, &snapshot)).await?;
-        Ok(Basis { bounds, timeline, kinds })
+        Ok(Basis { bounds, expiry_time: expiry_time(&snapshot, bounds.visible), timeline, kinds })
     }
 
     /// An atomic write that only removes versions, and leaves the partition's position as it is. The store refuses the

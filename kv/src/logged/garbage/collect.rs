@@ -353,7 +353,7 @@ impl<'a, I: Io> Collection<'a, I> {
             let prefix = Some(kind.table.prefix());
             if kind.table.expires() {
                 if self.basis.may_expire_by(kind) {
-                    let expired = super::range(prefix, kind.table.oldest_unexpired(visible));
+                    let expired = super::range(prefix, kind.table.oldest_unexpired(self.basis.expiry_time));
                     add_range(Purpose::Expired { table: index }, expired);
                 }
             } else if extent == Extent::Sweep {

@@ -181,6 +181,8 @@ fn counter_ranges(kinds: &[StoredKind], with_main_rows: bool) -> Result<Vec<Rang
 
 /// The newest version of a row that every snapshot sees. No reader needs the versions below it.
 struct NewestVisible {
+    /// The time from which a time to live of the row's table counts.
+    start_of_life: WritePointer,
     version: WritePointer,
     is_tombstone: bool,
     /// Whether the version has an empty value, which in a table of counters is a deletion.
@@ -252,11 +254,13 @@ impl<I: Io> Sweep<'_, I> {
                 }
                 continue;
             }
-            let Some(NewestVisible { version, is_tombstone, is_empty, hidden }) = newest else { continue };
+            let Some(NewestVisible { version, start_of_life, is_tombstone, is_empty, hidden }) = newest else {
+                continue;
+            };
             if is_empty && self.removes_deletion_of(row) {
                 deletions.insert(row.clone(), version);
             }
-            if self.has_expired(row, version) {
+            if self.has_expired(row, start_of_life) {
                 let removal = Removal { row, version, reach: Reach::UpTo };
                 cover_removals.push(CoverRemoval { removal, bound: visible, versions: hidden + 1 });
             } else if is_tombstone {
@@ -382,10 +386,10 @@ impl<I: Io> Sweep<'_, I> {
         Ok(all_newest)
     }
 
-    /// Whether this version of a row is older than its table's time to live, and may be removed for that reason.
-    fn has_expired(&self, row: &[u8], version: WritePointer) -> bool {
+    /// Whether a value of this row is older than its table's time to live, and may be removed for that reason.
+    fn has_expired(&self, row: &[u8], start_of_life: WritePointer) -> bool {
         let Some(kind) = self.basis.kinds.iter().find(|kind| kind.table.holds(row)) else { return false };
-        self.basis.may_expire_by(kind) && version < kind.table.oldest_unexpired(self.basis.bounds.visible)
+        self.basis.may_expire_by(kind) && start_of_life < kind.table.oldest_unexpired(self.basis.expiry_time)
     }
 
     /// Fails if a failover or a restore has taken the partition with this header back since the sweep began.
@@ -403,7 +407,9 @@ fn tally(newest: &mut Option<NewestVisible>, versions: &Versions, visible: Write
             None => {
                 let is_tombstone = version.value.is_none();
                 let is_empty = version.value.as_ref().is_some_and(Vec::is_empty);
-                *newest = Some(NewestVisible { version: version.pointer, is_tombstone, is_empty, hidden: 0 });
+                let start_of_life = crate::read::envelope::start_of_life(version.pointer, version.value.as_deref());
+                *newest =
+                    Some(NewestVisible { version: version.pointer, start_of_life, is_tombstone, is_empty, hidden: 0 });
             }
         }
     }

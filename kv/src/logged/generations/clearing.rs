@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use seriatim_core::ChangeId;
 
-use super::{Generation, all_clearing_ids};
+use super::{Generation, all_clearing_ids, former_expiry};
 use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::logged::{Io, Logged, kind_conflicts, kind_write};
@@ -17,7 +17,7 @@ use crate::read::{Buffer, Reader, Source};
 pub enum Clearing {
     /// The table stays, with its kind.
     Empty,
-    /// The table is gone, and its next write may give it any kind.
+    /// The table is gone, and may be created again with any kind.
     Drop,
 }
 
@@ -59,9 +59,13 @@ impl Logged {
         let mut writes = Buffer::new();
         writes.insert(&Generation::row(old), Some(&Generation::encode(generation, clearing == Clearing::Drop)));
         writes.insert(&kinds::row_of(old), None);
-        if let Some(stored) = stored.filter(|_| clearing == Clearing::Empty) {
-            let (row, kind) = kind_write(&stored.in_generation(generation));
-            writes.insert(&row, kind.as_deref());
+        match (stored, clearing) {
+            (Some(stored), Clearing::Empty) => {
+                let (row, kind) = kind_write(&stored.in_generation(generation));
+                writes.insert(&row, kind.as_deref());
+            }
+            (Some(stored), Clearing::Drop) if stored.expires() => former_expiry::note(&mut writes, old, generation),
+            _ => {}
         }
         let mut marks = BTreeSet::from_iter(kind_conflicts::marks_of_removal(old));
         if self.hooks().clearing_refuses_writers() {

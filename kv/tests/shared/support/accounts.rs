@@ -6,7 +6,7 @@ use seriatim_net::Embedded;
 use super::name;
 
 pub fn sharded(sequencer: &Embedded, stores: &[(&str, &(impl Store + Clone))]) -> Db {
-    Db::sharded(stores.iter().map(|&(listed, store)| (name(listed), store.clone())), sequencer.clone())
+    Db::sharded(stores.iter().map(|&(listed, store)| (name(listed), store.clone())), sequencer.clone()).independent()
 }
 
 pub fn accounts() -> Table {

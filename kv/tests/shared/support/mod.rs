@@ -45,7 +45,11 @@ impl<S: Store> Harness<S> {
         let value = read(&self.db);
         if IS_LOGGED.get() {
             self.db.catch_up().unwrap();
-            assert_eq!(read(&Db::new(self.store.clone(), self.sequencer.clone())), value, "from the store alone");
+            assert_eq!(
+                read(&Db::new(self.store.clone(), self.sequencer.clone()).independent()),
+                value,
+                "from the store alone"
+            );
         }
         value
     }
@@ -101,10 +105,11 @@ pub fn versions_after_catch_up(db: &Db, store: &impl Store) -> usize {
     version_count(store)
 }
 
-/// Makes a new database of the kind that this thread tests.
+/// Makes a new database of the kind that this thread tests. It is independent, so that a test can make one transaction
+/// overlap another by running it inside the closure of the other.
 pub fn of_this_kind(db: Db) -> Db {
     IS_LOGGED.get().then(|| db.init_logged().unwrap());
-    db
+    db.independent()
 }
 
 /// Whether this is the background thread of a logged database, which scripted faults leave alone.

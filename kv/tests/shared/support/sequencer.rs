@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use seriatim_kit::TestSequencer;
-use seriatim_kv::core::feed::{FeedId, FeedReply, FeedRequest};
+use seriatim_kv::core::feed::validation::Validation;
+use seriatim_kv::core::feed::{FeedError, FeedId, FeedReply, FeedRequest};
 use seriatim_kv::core::{
     BatchPart, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, Snapshot, Status,
     StoreName, WritePointer,
@@ -44,6 +45,8 @@ pub struct Script {
     pub drops_store_reports: bool,
     /// Replaces the default maximum age of a snapshot.
     pub snapshot_age: Option<Duration>,
+    /// The intervals of pointers that snapshots show as lost in a crash.
+    skipped: Vec<(u64, u64)>,
 }
 
 pub struct Sequencer {
@@ -89,6 +92,20 @@ impl Sequencer {
         readers.remove(at);
     }
 
+    /// Skips pointers as a crash does. They then stand still until the test lets time pass.
+    pub fn crash_skipping_ms(&self, ms: u64) {
+        let first = WritePointer(self.sequencer.last().0 + 1);
+        self.sequencer.pass_ms(ms);
+        self.script().skipped.push((first.0, WritePointer::at_ms(first.ms_since_epoch() + ms).0));
+    }
+
+    fn with_skipped(&self, mut snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
+        for interval in &self.script().skipped {
+            Arc::make_mut(&mut Arc::make_mut(&mut snapshot).invalid).intervals.push(*interval);
+        }
+        snapshot
+    }
+
     /// The invalid transactions.
     pub fn invalid(&self) -> Vec<WritePointer> {
         self.sequencer.snapshot().invalid.pointers.iter().collect()
@@ -105,11 +122,25 @@ impl Sequencer {
         &self,
         commit: impl FnOnce(&TestSequencer) -> Result<CommitNumber, CommitError>,
     ) -> Result<CommitNumber, CommitFailure> {
+        self.send_in(self.arrive()?, commit)
+    }
+
+    /// Lets a commit arrive. No other commit is made while the script is locked.
+    fn arrive(&self) -> Result<MutexGuard<'_, Script>, CommitFailure> {
         let before_commit = self.script().before_commit.take();
         if let Some(act) = before_commit {
             act();
         }
-        let (sequencer, mut script) = (self.reach().map_err(CommitFailure::Transport)?, self.script());
+        self.reach().map_err(CommitFailure::Transport)?;
+        Ok(self.script())
+    }
+
+    fn send_in(
+        &self,
+        mut script: MutexGuard<'_, Script>,
+        commit: impl FnOnce(&TestSequencer) -> Result<CommitNumber, CommitError>,
+    ) -> Result<CommitNumber, CommitFailure> {
+        let sequencer = &self.sequencer;
         script.unreachable |= script.disconnects_after_commit;
         match script.faults.pop_front() {
             None => Ok(commit(sequencer)?),
@@ -148,7 +179,7 @@ impl Coordinator for Sequencer {
     /// Ignores the options, so that a transaction may begin past its deadline.
     fn begin(&self, _: BeginOptions) -> Result<Begun, BeginFailure> {
         let begun = self.reach()?.begin(BeginOptions::default(), 1, None)?;
-        Ok(Begun { tx: begun.first, snapshot: begun.snapshot })
+        Ok(Begun { tx: begun.first, snapshot: self.with_skipped(begun.snapshot) })
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
@@ -163,6 +194,22 @@ impl Coordinator for Sequencer {
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure> {
         Ok(self.send(|sequencer| sequencer.commit_with_writes(tx, &changes, feed, writes))?)
+    }
+
+    /// Keeps no rows, and so leaves every range to the committing process.
+    fn commit_validating(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: &Validation,
+    ) -> Result<CommitNumber, WritesFailure> {
+        let script = self.arrive()?;
+        if !validation.is_plain() && validation.ranges_validated_to < self.sequencer.snapshot().csn {
+            return Err(FeedError::NeedsValidation { needs_ids: false }.into());
+        }
+        Ok(self.send_in(script, |sequencer| sequencer.commit_with_writes(tx, changes, feed, writes))?)
     }
 
     fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
@@ -182,7 +229,7 @@ impl Coordinator for Sequencer {
     }
 
     fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
-        Ok(self.reach()?.snapshot())
+        Ok(self.with_skipped(self.reach()?.snapshot()))
     }
 
     fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {

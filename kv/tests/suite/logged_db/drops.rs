@@ -74,7 +74,7 @@ fn dropped_table_leaves_only_its_generation_record() {
 
     assert!(db.drop_table("visits").unwrap() && db.drop_table("sessions").unwrap());
     collect_until_empty(&db, &site.node, 0);
-    assert_eq!(site.reserved_tags(), b"cct");
+    assert_eq!(site.reserved_tags(), b"cctx", "the last row remembers the time to live");
 }
 
 #[test]

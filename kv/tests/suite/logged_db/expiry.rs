@@ -33,7 +33,7 @@ impl Clocked {
     fn new() -> Clocked {
         let (sequencer, node) = (Arc::<Sequencer>::default(), Node::default());
         node.stop_appliers();
-        let db = Db::sharded([(name("a"), node.clone())], Arc::clone(&sequencer));
+        let db = Db::sharded([(name("a"), node.clone())], Arc::clone(&sequencer)).independent();
         db.init_logged().unwrap();
         Clocked { sequencer, node, db }
     }
@@ -119,6 +119,50 @@ fn values_expire_while_idle_and_beside_an_open_transaction() {
         it.pass(2);
         assert_eq!(it.keys(&table), "b");
         it.pass(59);
+        assert_eq!(it.keys(&table), "");
+    }
+}
+
+#[test]
+fn time_to_live_of_a_table_counts_from_the_put() {
+    const SLOW_MS: u64 = 50;
+    for (own_time, life_ms) in
+        [(None, 60_000), (Some(2 * MINUTE), 60_000), (Some(Duration::from_millis(59_990)), 59_990)]
+    {
+        let it = Clocked::new();
+        let put = it.db.run(|tx| {
+            // The delay is measured by this process's clock.
+            std::thread::sleep(Duration::from_millis(SLOW_MS));
+            it.sequencer.pass_ms(SLOW_MS);
+            match own_time {
+                Some(time) => tx.put_expiring(&passing(), b"a", b"value", time),
+                None => tx.put(&passing(), b"a", b"value"),
+            }
+        });
+        put.unwrap();
+        it.sequencer.pass_ms(life_ms - 10);
+        it.put(&plain(), "tick", None);
+        it.reap();
+        assert_eq!(it.keys(&passing()), "a", "{own_time:?}");
+        it.pass(60);
+        assert_eq!(it.keys(&passing()), "");
+        (0..2).for_each(|_| it.reap());
+        assert_eq!(version_count_where(&it.node, |row| passing().key_of(row).is_some()), 0);
+    }
+}
+
+#[test]
+fn pointers_that_a_crash_skips_expire_nothing() {
+    for (table, own_time) in [(plain(), Some(MINUTE)), (passing(), None)] {
+        let it = Clocked::new();
+        it.put(&table, "a", own_time);
+        it.pass(59);
+        it.put(&Table::new("other"), "before", None);
+        it.sequencer.crash_skipping_ms(2_000);
+        it.put(&Table::new("other"), "after", None);
+        it.reap();
+        assert_eq!(it.keys(&table), "a");
+        it.pass(1);
         assert_eq!(it.keys(&table), "");
     }
 }
@@ -217,8 +261,11 @@ fn expiry_of_other_keys_is_no_conflict() {
 fn scan_of_many_expired_values_conflicts_in_a_small_commit() {
     let it = with_lease(&plain(), Some(MINUTE / 6));
     let mut earlier_keys = (0..66_000).map(|number| format!("a/0{number}"));
-    let put =
-        it.db.run(|tx| earlier_keys.try_for_each(|key| tx.put_expiring(&plain(), key.as_bytes(), b"", MINUTE / 6)));
+    // The deadline is fixed, because a time to live would count from the last of these many puts.
+    let put = it.db.run(|tx| {
+        let end_ms = Some(tx.write_pointer().ms_since_epoch() + 10_000);
+        earlier_keys.try_for_each(|key| transfer::put(tx, &plain(), key.as_bytes(), b"", end_ms))
+    });
     put.unwrap();
     let used = use_lease(&it, &plain(), FINDS[0], || act_on_expiry(&it, &plain(), FINDS[3]));
     let Err(Error::RetriesExhausted { last, .. }) = used else { panic!("{used:?}") };
@@ -256,7 +303,7 @@ fn times_of_a_long_transaction_count_from_its_last_put() {
     });
     let earliest_ms = began.unwrap().ms_since_epoch() + (pause + MINUTE).as_millis() as u64;
     let found = it.db.run(|tx| transfer::get_many(tx, &plain(), &[b"a", b"b", b"c", b"d"])).unwrap();
-    let ends: Vec<_> = found.into_iter().map(|timed| timed.unwrap().expires_ms).collect();
+    let ends: Vec<_> = found.into_iter().map(|timed| timed.unwrap().1.own_end_ms()).collect();
     assert!(ends[1] >= Some(earliest_ms), "{ends:?} against {earliest_ms}");
     assert_eq!(ends, [ends[1], ends[1], None, None]);
     it.pass(120);

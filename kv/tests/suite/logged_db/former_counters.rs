@@ -106,7 +106,7 @@ impl Database {
 
     /// Opens the database as a new process does, which has no entry of the feed in its memory.
     fn open(&self) -> Db {
-        Db::new(self.node.clone(), Arc::clone(&self.sequencer))
+        Db::new(self.node.clone(), Arc::clone(&self.sequencer)).independent()
     }
 
     /// Collects the key's tombstone. The record that lists the add and the put stays, because its fold fails.

@@ -74,7 +74,7 @@ fn search_keeps_the_rows_that_an_open_transaction_reads() {
     observer.maintain_for(&db, 30);
     let count = observer.other_process().run(|tx| {
         tx.get(&accounts(), b"")?;
-        observer.other_process().drop_table("accounts")?;
+        observer.other_process().independent().drop_table("accounts")?;
         observer.maintain_for(&db, HOUR);
         Ok::<_, seriatim_kv::Error>(tx.scan(&accounts(), ..)?.map(Result::unwrap).count())
     });

@@ -88,7 +88,7 @@ struct Original {
 impl Original {
     fn new(clears_tables: bool) -> Original {
         let sequencer = Arc::new(Sequencer::default());
-        let db = Db::new(MemoryStore::new(), sequencer.clone());
+        let db = Db::new(MemoryStore::new(), sequencer.clone()).independent();
         db.init_logged_with(1).unwrap();
         // This holder keeps all entries.
         let start = db.follow(FollowOptions { holder: Some(name("backup")), ..Default::default() }).unwrap().position();
@@ -125,7 +125,9 @@ impl Original {
                         model.add(index, key, number, version);
                     }
                     _ => {
-                        tx.put(&table, key, &number.to_be_bytes())?;
+                        // With a fixed deadline, the table's time counts from the version, however slow this machine is.
+                        let far_end_ms = table.time_to_live().map(|_| u64::from(u32::MAX));
+                        transfer::put(tx, &table, key, &number.to_be_bytes(), far_end_ms)?;
                         model.values.insert((index, key.to_vec()), Value { number, version });
                     }
                 }

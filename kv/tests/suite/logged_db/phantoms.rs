@@ -1,19 +1,15 @@
 //! A serializable scan conflicts with every change of the part of its range that it has read, and with no other.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use seriatim_core::feed::FeedError;
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, WritePointer};
 use seriatim_kit::wait_until;
-use seriatim_kv::testing::{CoordinatorInterceptor, InterceptedCoordinator};
-use seriatim_kv::{Coordinator, Db, Error, Isolation, MemoryStore, RunOptions, Table, Tx, WritesFailure};
+use seriatim_kv::{Db, Error, Isolation, MemoryStore, RunOptions, Table, Tx};
 
 use super::Bank;
+use crate::support::once;
 use crate::support::serving::{Serving, embedded};
-use crate::support::{once, warnings_of};
 
 pub type Work<'a> = &'a dyn Fn(&mut Tx<'_>) -> Result<(), Error>;
 
@@ -31,9 +27,9 @@ pub fn loss(db: &Db, work: Work<'_>, meanwhile: &dyn Fn()) -> Option<Error> {
     outcome.err().map(|error| if let Error::RetriesExhausted { last, .. } = error { *last } else { error })
 }
 
-/// Whether `scan` loses to a concurrent transaction of the default isolation that does `change`.
+/// Whether `scan` loses to a concurrent transaction that does `change`.
 fn loses(db: &Db, scan: Work<'_>, change: Work<'_>) -> bool {
-    match loss(db, scan, &|| db.run(change).unwrap()) {
+    match loss(db, scan, &|| db.independent().run(change).unwrap()) {
         None => false,
         Some(Error::RangeConflict { .. }) => true,
         Some(error) => panic!("{error}"),
@@ -110,7 +106,7 @@ fn scan_of_counters_conflicts_with_adds_in_its_range() {
 fn add_conflicts_with_adds_only_if_a_scan_has_reached_it() {
     let (db, counters) = (Bank::new().open(), Table::new("counters").with_adds());
     db.run(|tx| (0..4).try_for_each(|number| tx.add(&counters, &key(number), 1))).unwrap();
-    for options in [once(), serializable()] {
+    for options in [RunOptions { isolation: Isolation::Snapshot, ..once() }, serializable()] {
         let loses_over = |number: &u32| {
             let outcome = db.run_with(options, |tx| {
                 tx.scan(&counters, ..)?.take(2).try_for_each(|entry| entry.map(drop))?;
@@ -154,46 +150,4 @@ fn scan_loses_to_a_commit_that_has_seen_its_value_expire() {
     let lost = std::iter::repeat_with(|| loss_of(&hold)).find(|_| has_held.load(Ordering::SeqCst)).unwrap();
     assert!(lost.is_some_and(|error| error.is_conflict()));
     assert!(loss_of(&|tx| scan(tx, &rows(), 2..9)).is_none(), "the lease is outside this range");
-}
-
-/// A scan of an earlier release reads the change ID of a prefix.
-#[test]
-fn serializable_writer_conflicts_with_an_earlier_release() {
-    let bank = Bank::new();
-    let old_scan = Coordinator::begin(&bank.sequencer, BeginOptions::default()).unwrap().tx;
-    bank.open().run_with(serializable(), |tx| tx.put(&rows(), b"comments/1", b"")).unwrap();
-    let mut changes = ChangeSet::of_writes([b"summary".as_slice()]);
-    changes.reads.push(ChangeId::of(b"rows\0\x01comments\0\x03"));
-    assert!(matches!(bank.sequencer.commit(old_scan, &changes), Err(error) if error.to_string().contains("conflict")));
-}
-
-/// Refuses the next commit, as the client of a sequencer without validating commits does.
-struct WithoutRanges(Arc<AtomicBool>);
-
-impl CoordinatorInterceptor for WithoutRanges {
-    fn commit(
-        &self,
-        _: WritePointer,
-        changes: ChangeSet,
-        forward: impl FnOnce(ChangeSet) -> Result<CommitNumber, WritesFailure>,
-    ) -> Result<CommitNumber, WritesFailure> {
-        if self.0.swap(false, Ordering::SeqCst) { Err(FeedError::Unsupported.into()) } else { forward(changes) }
-    }
-}
-
-#[test]
-fn earlier_sequencer_checks_a_scan_by_its_prefix() {
-    let refuses = Arc::new(AtomicBool::new(false));
-    let db = Db::new(MemoryStore::new(), InterceptedCoordinator::new(embedded(), WithoutRanges(refuses.clone())));
-    db.init_logged().unwrap();
-    let lost_to = |written: &str| {
-        let insert = || {
-            db.run_with(serializable(), |tx| tx.put(&rows(), written.as_bytes(), b"")).unwrap();
-            refuses.store(true, Ordering::SeqCst);
-        };
-        let lost = loss(&db, &|tx| tx.count(&rows(), b"comments/".to_vec()..b"comments0".to_vec()).map(drop), &insert);
-        lost.inspect(|error| assert!(matches!(error, Error::RangeConflict { .. }), "{error}")).is_some()
-    };
-    let warnings = warnings_of(|| assert_eq!(["comments/1", "likes/1"].map(lost_to), [true, false]));
-    assert!(warnings.contains("upgrade the sequencer"), "{warnings}");
 }

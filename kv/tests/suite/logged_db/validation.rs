@@ -107,7 +107,7 @@ fn reader_loses_to_a_new_time_to_live_of_its_table() {
 #[test]
 fn large_transaction_is_validated_through_a_server() {
     let server = Serving::with(forgetful());
-    let db = Db::new(MemoryStore::new(), server.client());
+    let db = Db::new(MemoryStore::new(), server.client()).independent();
     db.init_logged().unwrap();
     // Without a history, a consumer keeps the entries in the tail.
     let _holder =

@@ -10,7 +10,7 @@
 //! The checker only uses the writer of each version that was read, so the values are placeholders.
 
 use seriatim_history::{Isolation, Outcome, Overwrite, Read, Row};
-use seriatim_kv::{Entry, Error, RunOptions, Table};
+use seriatim_kv::{Entry, Error, Table};
 
 use crate::clients::record;
 use crate::clients::{ClientArgs, Message, Worker};
@@ -77,7 +77,7 @@ fn write(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
         Isolation::Snapshot => seriatim_kv::Isolation::Snapshot,
         Isolation::Serializable => seriatim_kv::Isolation::Serializable,
     };
-    let done = worker.db.run_with(RunOptions { isolation, ..worker.options }, |tx| {
+    let done = worker.db.run_with(worker.options_for(isolation), |tx| {
         let mut reads = Vec::new();
         for key in &plan.reads {
             reads.push(read(key, tx.entry(table, key.as_bytes())?.as_ref()));

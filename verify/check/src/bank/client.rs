@@ -1,7 +1,7 @@
 //! A client of the bank: it moves money until it is told to quit, or killed.
 
 use seriatim_console::output::Outcome;
-use seriatim_history::Row;
+use seriatim_history::{Isolation, Row};
 use seriatim_kv::{Error, Tx};
 
 use super::accounts::{ACCOUNTS_MIN, Bank, Transfer, TransferId};
@@ -40,6 +40,7 @@ pub fn transfer(
         let moved = bank.transfer(tx, id, plan)?;
         more(tx, moved.transfer)?;
         worker.recorder.moves(tx.write_pointer(), || Row {
+            isolation: Isolation::Serializable,
             reads: moved.read.iter().map(|(account, version)| rows::read(*account, *version)).collect(),
             writes: vec![
                 rows::account_key(moved.transfer.from),

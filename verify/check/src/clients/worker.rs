@@ -15,7 +15,8 @@ use seriatim_kv::testing::{
     CoordinatorInterceptor, HiddenFeatures, Intercepted, InterceptedCoordinator, Interceptor, StoreCall,
 };
 use seriatim_kv::{
-    BeginFailure, Begun, CommitFailure, Db, Error, RetryPolicy, RunOptions, StoreError, TransportError, WritesFailure,
+    BeginFailure, Begun, CommitFailure, Db, Error, Isolation, RetryPolicy, RunOptions, StoreError, TransportError,
+    WritesFailure,
 };
 
 use super::history_recorder::HistoryRecorder;
@@ -76,6 +77,15 @@ pub struct Worker {
 }
 
 impl Worker {
+    /// The options of a transaction that the history records with this isolation level. A serializable transaction asks
+    /// for nothing, so that the check holds the library's default to that level.
+    pub fn options_for(&self, isolation: Isolation) -> RunOptions {
+        match isolation {
+            Isolation::Serializable => self.options,
+            Isolation::Snapshot => RunOptions { isolation, ..self.options },
+        }
+    }
+
     /// Connects to the server and the store.
     ///
     /// # Errors

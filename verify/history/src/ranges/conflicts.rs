@@ -169,7 +169,7 @@ impl<'a> Commits<'a> {
 
     /// Whether a value that the loser has used had expired for the winner. An expiry counts like a delete.
     fn has_expired_for(&self, winner: u32, loser: u32, used: &Ranks) -> bool {
-        let (history, now) = (self.history, self.history.transaction(winner).pointer.unwrap_or(u64::MAX));
+        let (history, now) = (self.history, self.history.transaction(winner).time().unwrap_or(u64::MAX));
         let loser_reads = &history.reads()[history.read_range(loser)];
         let read_by_winner = self.read_by(winner);
         self.expiring.iter().filter(|value| value.deadline < now).any(|value| {

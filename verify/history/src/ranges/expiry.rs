@@ -17,8 +17,7 @@ pub(super) struct Committed {
 /// Reports each read of a value whose deadline had passed when the reader began.
 pub fn check_deadlines(history: &History, findings: &mut Findings<'_>) {
     for (reader, tx) in history.transactions() {
-        // A reader without a write pointer began after its read pointer was issued.
-        let Some(now) = tx.pointer.or(tx.snapshot.read_pointer) else { continue };
+        let Some(now) = tx.earliest_time else { continue };
         for read in &history.reads()[history.read_range(reader)] {
             let Some(writer) = read.writer.and_then(|pointer| history.with_pointer(pointer)) else { continue };
             let Some(deadline) = history.deadline(writer, read.key) else { continue };

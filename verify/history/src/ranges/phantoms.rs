@@ -96,7 +96,7 @@ fn live_reads<'a>(history: &History, expired: &'a ExpiredReads) -> Vec<LiveRead<
             let expired_for = expired.of(read.key, version);
             let deadline = history.with_pointer(version).and_then(|writer| history.deadline(writer, read.key));
             // In a reduced history, a read that found the value expired names the version too.
-            let was_alive = tx.pointer.zip(deadline).is_some_and(|(now, deadline)| now <= deadline);
+            let was_alive = tx.time().zip(deadline).is_some_and(|(now, deadline)| now <= deadline);
             if was_alive && !expired_for.is_empty() {
                 live_reads.push(LiveRead { reader, expired_for });
             }

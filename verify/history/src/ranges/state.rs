@@ -73,10 +73,10 @@ impl State<'_> {
         certain.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// Stops listing the versions that have expired for every transaction with at least this write pointer.
-    pub fn forget_expired_before(&mut self, pointer: u64) {
+    /// Stops listing the versions that have expired for every transaction from this time on.
+    pub fn forget_expired_before(&mut self, time: u64) {
         while let Some(&Reverse((deadline, key))) = self.deadlines.peek()
-            && deadline < pointer
+            && deadline < time
         {
             self.deadlines.pop();
             if self.newest(key).is_some_and(|version| version.deadline == Some(deadline)) {

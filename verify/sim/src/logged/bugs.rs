@@ -95,8 +95,6 @@ logged_bugs! {
         "a serializable scan that stops early counts as having read nothing",
     StoppedScanCoversAll, "stopped-scan-covers-all", core = StoppedScanCoversAll:
         "a serializable scan that stops early counts as having read its whole range",
-    PrefixesUnmarked, "prefixes-unmarked", core = PrefixesUnmarked:
-        "a serializable writer does not conflict with the scans of earlier releases",
     FeedRangesUnchecked, "feed-ranges-unchecked", core = FeedRangesUnchecked:
         "a validation against the feed overlooks the rows in a scanned range",
     FeedIdsUnchecked, "feed-ids-unchecked", core = FeedIdsUnchecked:
@@ -161,7 +159,7 @@ impl LoggedBug {
         match self {
             DropUnmarked | DropSeenEarly | DroppedRowsStay | FeedDropsUnchecked => Some(Work::Clear),
             ExpiryBySnapshot | ReaperUnchecked | ReaperEarly | ReminderNotRenewed => Some(Work::Renew),
-            ScanUnnoted | StoppedScanUnnoted | StoppedScanCoversAll | PrefixesUnmarked => Some(Work::Comment),
+            ScanUnnoted | StoppedScanUnnoted | StoppedScanCoversAll => Some(Work::Comment),
             FeedRangesUnchecked | FeedIdsUnchecked | ValidationOverstated => Some(Work::Comment),
             _ => None,
         }

@@ -21,9 +21,6 @@ use crate::violation::{CheckResult, ensure};
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Intent {
     pub is_serializable: bool,
-    /// Whether the transaction declares its scan by a prefix, as programs of earlier releases do. It then conflicts only with
-    /// serializable writers, and also with some that write beside its range.
-    pub scans_by_prefix: bool,
     /// The keys that a serializable transaction has asked a scan for.
     pub asked: Range<Key>,
     /// The last key that the transaction has taken from that scan, if it has stopped early, and the scan's order.
@@ -86,7 +83,7 @@ impl Reference {
 
     /// A caller's transaction may lose only to a commit that has changed what it wrote or, if it is serializable, what it read.
     pub fn check_loss(&self, tx: WritePointer, csn: u64) -> CheckResult {
-        let is_exact = |intent: &&Intent| !intent.scans_by_prefix && !intent.is_reaper && intent.clearing.is_none();
+        let is_exact = |intent: &&Intent| !intent.is_reaper && intent.clearing.is_none();
         let Some((intent, known)) = self.tables.intents.get(&tx).filter(is_exact).zip(self.transactions.get(&tx))
         else {
             return Ok(());
@@ -123,10 +120,7 @@ impl Reference {
                 format!("{tx} began on commit {snapshot} and used key {key}, whose table commit {cleared:?} cleared")
             })?;
         }
-        let is_serializable = |write: &&Committed| self.tables.intents[&write.version.pointer].is_serializable;
-        let mut phantoms = self.writes_after(intent.scanned.clone(), snapshot);
-        let phantom = phantoms.find(|write| !intent.scans_by_prefix || is_serializable(write));
-        drop(phantoms);
+        let phantom = self.writes_after(intent.scanned.clone(), snapshot).next();
         ensure(phantom.is_none(), invariants::PHANTOM, || {
             format!("{tx} scanned keys {:?} at commit {snapshot}, and committed after {phantom:?}", intent.scanned)
         })?;

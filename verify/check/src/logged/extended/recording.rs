@@ -86,7 +86,9 @@ pub struct Recording<'t, 'a> {
 
 impl<'t, 'a> Recording<'t, 'a> {
     pub fn new(tx: &'t mut Tx<'a>, label: &str) -> Recording<'t, 'a> {
-        Recording { tx, full: Row { label: Some(label.into()), ..Row::default() }.into() }
+        let mut full = FullRow::from(Row { label: Some(label.into()), ..Row::default() });
+        full.time = Some(transfer::expiry_time(tx.snapshot(), tx.write_pointer()).0);
+        Recording { tx, full }
     }
 
     pub fn relabel(&mut self, label: &str) {

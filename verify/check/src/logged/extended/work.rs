@@ -16,7 +16,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use seriatim_history::{self as history, FullRow, Outcome, Row};
 use seriatim_kv::tuple::pack;
-use seriatim_kv::{Error, Isolation, RunOptions};
+use seriatim_kv::{Error, Isolation, transfer};
 
 use super::recording::{Direction, Keys, Recording, scan_view};
 use crate::clients::{Message, Worker, record};
@@ -81,7 +81,7 @@ fn transact(
     label: &str,
     mut calls: impl FnMut(&mut Recording<'_, '_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let done = worker.db.run_with(RunOptions { isolation, ..worker.options }, |tx| {
+    let done = worker.db.run_with(worker.options_for(isolation), |tx| {
         let pointer = tx.write_pointer();
         let mut recording = Recording::new(tx, label);
         calls(&mut recording)?;
@@ -150,6 +150,7 @@ fn page_in_view(worker: &Worker, random: &mut Rng) -> Result<(), Error> {
     let (begin, snapshot) = (record::since(sent), Some(record::point(view.snapshot())));
     let row = Row { label: Some("view".into()), begin, snapshot, outcome: Outcome::Committed, ..Row::default() };
     let mut full = FullRow::from(row);
+    full.time = Some(transfer::expiry_time(view.snapshot(), view.snapshot().read_pointer).0);
     think(random);
     full.scans.push(scan_view(&view, &most_events(random), any_direction(random), any_limit(random, EVENT_KEYS))?);
     Message::Closed(Box::new(full)).send();

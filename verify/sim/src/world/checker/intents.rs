@@ -34,7 +34,7 @@ impl World {
             let mut beside = reference.writes_after(twin_article_of(intent.scanned.start), known.snapshot);
             probes.hit_logged(LoggedProbe::InsertBesideScan, beside.any(|write| write.csn < csn));
             let mut asked = reference.writes_after(intent.asked.clone(), known.snapshot);
-            let is_beyond_stop = !intent.scans_by_prefix && asked.any(|write| write.csn < csn);
+            let is_beyond_stop = asked.any(|write| write.csn < csn);
             probes.hit_logged(LoggedProbe::InsertBeyondStop, is_beyond_stop);
         }
     }
@@ -50,7 +50,6 @@ impl World {
         probes.hit_logged(LoggedProbe::LostToClearing, winner.clearing.is_some() && loser.clearing.is_none());
         probes.hit_logged(LoggedProbe::ReaperLostToWriter, loser.is_reaper && !winner.is_reaper);
         probes.hit_logged(LoggedProbe::PhantomOfAnyWriter, is_phantom && !winner.is_serializable);
-        probes.hit_logged(LoggedProbe::PhantomByPrefix, is_phantom && loser.scans_by_prefix);
     }
 
     /// Counts the dead values in the primary of a store.

@@ -10,6 +10,7 @@ use seriatim_core::feed::{
 use seriatim_core::{CommitError, CommitNumber, Snapshot, StoreName, StoreRefusal, WritePointer};
 use seriatim_kv::logged::MOVE_HOLDER;
 use seriatim_kv::store::partitions::{Header, Partition};
+use seriatim_kv::transfer::expiry_time;
 use seriatim_kv::{Entry, Error, Mismatch, MoveError, StoreError, Table};
 
 use crate::call::CallContext;
@@ -52,9 +53,10 @@ impl Expected {
 
 impl World {
     pub fn expect(&self, snapshot: &Snapshot, tx: Option<WritePointer>, asked_us: u64) -> Expected {
-        let (csn, oldest) = (snapshot.csn, snapshot.settled().0.saturating_sub(TIME_TO_LIVE.as_nanos() as u64));
+        let settled_time = expiry_time(snapshot, snapshot.settled());
+        let (csn, oldest) = (snapshot.csn, settled_time.0.saturating_sub(TIME_TO_LIVE.as_nanos() as u64));
         // A transaction judges expiry by its own pointer.
-        let now = tx.unwrap_or(snapshot.settled());
+        let now = tx.map_or(settled_time, |tx| expiry_time(snapshot, tx));
         let version = |key: Key| match self.reference.expected(key, csn.0, false) {
             _ if COUNTERS.contains(&key) => {
                 self.reference.counter(key, csn.0).map(|value| Version { pointer: WritePointer(0), value })

@@ -123,7 +123,9 @@ impl<'a> View<'a> {
         for (key, gathered) in keys.iter().zip(self.db.gather(self.io, &wanted).await?) {
             let Gathered::Found(version) = gathered else { return Ok(None) };
             // The table server applies the transaction's time to what it has gathered.
-            let has_expired = |version| self.expected.tx.is_some_and(|tx| transfer::has_expired(table, version, tx));
+            let now = self.expected.tx.map(|tx| transfer::expiry_time(&self.snapshot, tx)).zip(table.time_to_live());
+            let has_expired =
+                |version: WritePointer| now.is_some_and(|(now, life)| version.0 + (life.as_nanos() as u64) < now.0);
             if let Some(seriatim_kv::Version { pointer, value: Some(value) }) = version
                 && !has_expired(pointer)
             {
@@ -317,7 +319,6 @@ async fn choose_writes(
             let mut found = Vec::new();
             intent.is_serializable = rng.u8(..5) > 0;
             if intent.is_serializable && rng.u8(..6) > 0 {
-                intent.scans_by_prefix = rng.u8(..4) == 0;
                 intent.asked = if rng.u8(..4) == 0 { COMMENTS } else { article_of(rng.usize(COMMENTS)) };
                 let Some(keys) = view.scan(intent.asked.clone()).await? else { return Ok(None) };
                 found = keys;
@@ -408,8 +409,9 @@ pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> Check
             view.end().await?;
             // Pointers stand nearly still while the sequencer's clock is behind them, and later deadlines then do not pass.
             let pointer = view.expected.tx.expect("it has a label");
+            let time = transfer::expiry_time(&view.snapshot, pointer);
             let is_time_running = pointer.0 - last_pointer.0 >= 10 * POINTERS_PER_MS;
-            horizon = if is_time_running { WritePointer::MAX } else { pointer };
+            horizon = if is_time_running && time == pointer { WritePointer::MAX } else { time };
             last_pointer = pointer;
             newest = Some(view.expected);
         }

@@ -1,7 +1,7 @@
 //! Builds the commit of a caller's transaction, tells the model what the commit must do, and sends it.
 
 use seriatim_core::feed::FeedError;
-use seriatim_core::{ChangeSet, CommitError, Isolation, Snapshot, WritePointer};
+use seriatim_core::{ChangeSet, CommitError, Snapshot, WritePointer};
 use seriatim_kv::Error;
 use seriatim_kv::logged::{self, Buffer, Change, Clearing, Logged, Prepared, Transaction};
 
@@ -45,12 +45,12 @@ impl Commit<'_> {
         io.world.with(move |world| world.reference.tables.intents.insert(tx, intent)).await;
         let written: Vec<_> =
             self.writes.iter().map(|&(key, value)| Write { key, version: Version { pointer: tx, value } }).collect();
-        let is_validating = is_current_release && !self.intent.scans_by_prefix;
         let (mut has_made_room, mut has_validated) = (false, false);
         let csn = loop {
             let attempt = async {
                 let (last, mut buffer) = (db.stage(io, tx, &prepared.entry).await?, Vec::new());
-                let last = if is_validating { last.with_validation(prepared.validation(), &mut buffer) } else { last };
+                let last =
+                    if is_current_release { last.with_validation(prepared.validation(), &mut buffer) } else { last };
                 io.commit_as(tx, &prepared.changes, written.clone(), last).await
             };
             match attempt.await {
@@ -68,7 +68,7 @@ impl Commit<'_> {
                     }
                     has_validated = true;
                 }
-                Err(Error::Refused(too_old @ CommitError::TooOld { .. })) if is_validating => {
+                Err(Error::Refused(too_old @ CommitError::TooOld { .. })) if is_current_release => {
                     panic!("the sequencer did not leave a validating commit to its client: {too_old}")
                 }
                 outcome => break outcome?,
@@ -87,14 +87,13 @@ impl Commit<'_> {
     /// Has the product build the change set and the entry. Returns `None` if there is no table to clear.
     async fn build(&self) -> Result<Option<Prepared>, Error> {
         let Commit { io, db, snapshot, tx, writes, ref intent, .. } = *self;
-        let isolation = if intent.is_serializable { Isolation::Serializable } else { Isolation::Snapshot };
-        let mut transaction = Transaction::new(db, io, tx, snapshot, isolation);
+        let mut transaction = Transaction::new(db, io, tx, snapshot);
         let table = &db.resolve(io, snapshot, &table_of(writes[0].0)).await?;
         if let Some(clearing) = intent.clearing {
             if !transaction.clear(table, clearing).await? {
                 return Ok(None);
             }
-            return transaction.prepare(!intent.scans_by_prefix).await.map(Some);
+            return transaction.prepare().await.map(Some);
         }
         if !intent.scanned.is_empty() {
             let scanned_table = db.resolve(io, snapshot, &table_of(intent.scanned.start)).await?;
@@ -113,7 +112,7 @@ impl Commit<'_> {
         if let Some((topic, payload)) = self.message() {
             transaction.emit(&topic, &payload);
         }
-        transaction.prepare(!intent.scans_by_prefix).await.map(Some)
+        transaction.prepare().await.map(Some)
     }
 
     /// Builds a change set and an entry without the conflicts of drops, and without reminders.
