@@ -40,8 +40,7 @@ pub struct NameArgs {
 pub struct RegisterArgs {
     #[command(flatten)]
     store: NameArgs,
-    /// Let it vouch for no writer that may also use other stores: their invalid transactions are held until you release them.
-    /// This is permanent for the name
+    /// Let the store vouch for no writer that has not registered it, which is the default
     #[arg(long)]
     strict: bool,
 }

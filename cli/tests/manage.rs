@@ -83,7 +83,7 @@ fn labels_follow_the_retention_setting() {
 #[test]
 fn store_can_be_registered_acknowledged_and_removed() {
     let served = Served::start(&["--write-delay-secs", "0"]);
-    let client = served.connect();
+    let client = served.connect().with_registered_stores();
     served.run("store ls").prints(0, "no store is registered");
     for changed in [true, false] {
         let (code, report) = served.json(&["store", "register", "purses"]);

@@ -26,7 +26,7 @@ pub(crate) mod fences;
 mod follower;
 mod gathering;
 mod history;
-mod holds;
+pub(crate) mod holds;
 mod injected_bugs;
 mod maintenance;
 mod owners;
@@ -121,6 +121,7 @@ struct Settings {
     invalid_max: u64,
     delays: Delays,
     feeds: FeedSettings,
+    trusts_all_writers: bool,
 }
 
 /// The parts that end with a run. An election or a step-down replaces them as a whole.
@@ -171,7 +172,7 @@ impl RunState {
             history: HistoryWatch::default(),
         };
         if run.following.is_none() {
-            run.start_holds(published);
+            run.start_holds(published, settings.trusts_all_writers);
             run.publisher.resume_feeds(published);
             run.publisher.resume_owners(published);
         }
@@ -212,8 +213,9 @@ impl<S: Storage> GroupCommit<S> {
     /// Keeps `snapshots_max` snapshots, at least 1, as bases for deltas.
     pub fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> GroupCommit<S> {
         let Ready { history, run, published, log, store, shadow_replay, had_large_tails, .. } = ready;
-        let (invalid_max, delays, feeds) = (options.invalid_max, Delays::new(options), FeedSettings::default());
-        let settings = Settings { shadow_replay, snapshots_max, invalid_max, delays, feeds };
+        let Options { invalid_max, trusts_all_writers, .. } = *options;
+        let (delays, feeds) = (Delays::new(options), FeedSettings::default());
+        let settings = Settings { shadow_replay, snapshots_max, invalid_max, delays, feeds, trusts_all_writers };
         let mut group_commit = GroupCommit {
             history,
             #[cfg(feature = "cluster")]

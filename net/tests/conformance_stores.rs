@@ -11,8 +11,8 @@ use seriatim_wire::{
 };
 
 cases! {
-    // No time is allowed for late writes after a transaction's deadline.
-    Options { write_delay_ms: 0, ..small() }; given:
+    // No time is allowed for late writes after a transaction's deadline. `holds.rs` has the cases of unregistered writers.
+    Options { write_delay_ms: 0, trusts_all_writers: true, ..small() }; given:
     store_registration_and_removal_are_idempotent
     store_over_the_limit_is_refused
     open_transaction_holds_the_clean_bound

@@ -65,7 +65,7 @@ fn repeated_registrations_count_once_towards_the_limit() {
 fn pruning_waits_for_possible_late_writes() {
     let (mut harness, client) = Machine::new().start_connected();
     register(&mut harness, client, "a");
-    let zombie = harness.begin_as(client, timeout(20_000)).0;
+    let zombie = harness.begin_registered(client, timeout(20_000));
     harness.invalidate(client, zombie);
     harness.finish(client, &[]);
     let before = WritePointer(zombie.0 - 1);
@@ -116,7 +116,9 @@ fn clean_bound_stays_below_every_possible_writer() {
 /// default timeout, and no client's abort can clear them.
 #[test]
 fn crash_interval_is_pruned_by_bounds_but_not_by_id() {
-    let machine = Machine::new();
+    let mut machine = Machine::new();
+    // `holds.rs` has the crashes that may have lost a begin of an unregistered writer.
+    machine.options.trusts_all_writers = true;
     let (mut harness, client) = machine.start_connected();
     harness.finish(client, &[]);
     let (lost, _) = harness.begin(client);
@@ -222,8 +224,8 @@ fn pruning_and_stores_recover_from_log_or_image() {
         };
         register(&mut harness, client, "a");
         register(&mut harness, client, "b");
-        let gone = harness.begin_as(client, timeout(1)).0;
-        let kept = harness.begin_as(client, timeout(1_000)).0;
+        let gone = harness.begin_registered(client, timeout(1));
+        let kept = harness.begin_registered(client, timeout(1_000));
         harness.pass(302 * SECOND);
         let finished = harness.finish(client, &[]);
         may_save(&mut harness);
@@ -257,7 +259,7 @@ fn pruning_and_stores_recover_from_log_or_image() {
 fn pruning_waits_for_a_durable_acknowledgement() {
     let (mut harness, client) = Machine::new().start_connected();
     register(&mut harness, client, "a");
-    let gone = harness.begin_as(client, timeout(1)).0;
+    let gone = harness.begin_registered(client, timeout(1));
     harness.pass(302 * SECOND);
     let finished = harness.finish(client, &[]);
     assert_eq!(harness.clean_bound(client).clean, finished);

@@ -59,8 +59,8 @@ impl Published {
 
     /// As [`Published::first_unregistered`], unless a registered store stands for these writers.
     ///
-    /// A begin does not name its stores, and programs of earlier releases may leave the registration to a cleaner. So a store
-    /// that is registered as they do it has to stand for every plain writer.
+    /// A store without its alias bookmark stands for every plain writer, so that each log replays as it was decided. A leader
+    /// logs that bookmark before the store, and at the start of its run for a store that lacks it.
     pub fn first_held(&self, writers: Unregistered, is_cleared: impl Fn(WritePointer) -> bool) -> Option<WritePointer> {
         let is_by_hand = |name: &StoreName| {
             !self.has_registered_writers(name)

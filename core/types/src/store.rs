@@ -86,8 +86,7 @@ impl StoreName {
         Some((StoreName::bookmark(text).ok()?, u64::from_str_radix(boot, 16).ok()?))
     }
 
-    /// The bookmark which says that this store stands for no plain writer, as another name of a `seriatim-kv` database does
-    /// not. Register it before the store.
+    /// The bookmark which says that this store stands for no plain writer. It enters the log before the store.
     pub fn alias_bookmark(&self) -> StoreName {
         StoreName(format!("\0alias/{:016x}", xxh3_64(self.0.as_bytes())).into())
     }

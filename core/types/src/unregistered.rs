@@ -5,7 +5,7 @@ use crate::store::{StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS};
 /// Writers whose stores may not be registered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unregistered {
-    /// Their begins do not say that their stores are registered. A store that was registered by hand stands for them.
+    /// Their begins do not say that their stores are registered.
     Plain,
     /// The clients of Apache Tephra, which cannot register.
     Tephra,
@@ -41,8 +41,9 @@ impl StoreName {
     pub fn next_step(&self) -> &'static str {
         match Unregistered::named(self.as_str()) {
             Some(Unregistered::Plain) => {
-                "an invalid transaction, or a crash, may have left writes in stores that are not registered: register all of \
-                 them and then clean them, or, if no such writes remain, run `seriatim store remove 'unregistered writers'`"
+                "a client that had registered no store, or a crash, may have left writes in stores that are not registered: make \
+                 each program register its stores, and clean them. Once no such writes remain, run \
+                 `seriatim store remove 'unregistered writers'`"
             }
             Some(Unregistered::Tephra) => {
                 "Tephra's clients may have left writes: remove them from all tables, then use `seriatim invalid truncate --force` \

@@ -85,11 +85,21 @@ impl Embedded {
     /// Registers a store, which then reports how far it has cleaned. While it is registered, no invalid transaction
     /// that it may still hold is forgotten. Returns false if it was already registered. Waits until that is durable.
     ///
-    /// The store stands for all plain writers, unless its [`StoreName::alias_bookmark`] is registered first.
+    /// Register every store that the program writes to, at each start. The invalid transactions of a program that has
+    /// registered none are [held](seriatim_core::Unregistered::Plain).
     ///
     /// # Errors
     /// See [`StoreReportError`].
     pub fn register_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {
+        let is_new = self.register_for_tables(name)?;
+        self.inner.own_stores.set_registered(name, true);
+        Ok(is_new)
+    }
+
+    /// As [`Embedded::register_store`], for a name of a database, which says nothing about the program's own stores. Not a
+    /// stable API.
+    #[doc(hidden)]
+    pub fn register_for_tables(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {
         self.decide_change(|log, now| log.register_store(name.clone(), now))?.map_err(store_refused)
     }
 
@@ -99,6 +109,7 @@ impl Embedded {
     /// # Errors
     /// See [`StoreReportError`].
     pub fn remove_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {
+        self.inner.own_stores.set_registered(name, false);
         self.decide_change(|log, now| log.remove_store(name.clone(), now))
     }
 

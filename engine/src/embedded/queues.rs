@@ -66,7 +66,7 @@ impl Embedded {
         label: Option<&str>,
         id: ChangeId,
     ) -> Result<Begun, EmbeddedError<BeginError>> {
-        self.begin_in_queue(options, Writer::Plain, label, id)
+        self.begin_in_queue(options, self.writer(), label, id)
     }
 
     /// As [`Embedded::begin_queued`], with a place in the queue by age, and perhaps a longer lease and reserved IDs. `None` if it

@@ -451,7 +451,7 @@ impl<S: Storage> GroupCommit<S> {
         if len + self.run.bounds.registering_beside(&name, self.run.writer.released_to()) >= max {
             return Ok(Due::now(Err(StoreRefusal::TooMany { max: max as u64 })));
         }
-        self.run.prepare_registration(&self.published, &name, now)?;
+        self.run.prepare_registration(&self.published, &name, self.settings.trusts_all_writers, now)?;
         let ticket = self.push(Event::StoreRegistered { name: name.clone(), at_ms: now.wall_ms })?;
         self.run.bounds.note_registration(ticket, name);
         Ok(Due::after(ticket, Ok(true)))
@@ -469,7 +469,12 @@ impl<S: Storage> GroupCommit<S> {
         for name in self.published.stores().bookmarks_of(&name) {
             self.run.publisher.push(Event::StoreRemoved { name: name.clone() })?;
         }
-        Ok(Due::after(self.push(Event::StoreRemoved { name })?, true))
+        let alias = Some(name.alias_bookmark()).filter(|alias| self.published.stores().get(alias.as_str()).is_some());
+        let ticket = self.push(Event::StoreRemoved { name })?;
+        // Without its bookmark the store would stand for all plain writers, so the bookmark goes last. If the ring is full, it
+        // stays behind, which does no harm.
+        let last = alias.and_then(|name| self.push(Event::StoreRemoved { name }).ok());
+        Ok(Due::after(last.unwrap_or(ticket), true))
     }
 
     /// Records that a store has cleaned up to `bound`. Invalid transactions that every store has cleaned are then

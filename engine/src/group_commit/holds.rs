@@ -5,7 +5,11 @@
 
 use std::time::Duration;
 
-use seriatim_core::{Full, Published, RegisteredStore, StoreName, Ticket, Unregistered, WritePointer};
+use seriatim_core::event::Event;
+use seriatim_core::{
+    Full, Published, RegisteredStore, StoreName, TABLES_PREFIX, Ticket, UNREGISTERED_PARTICIPANTS, Unregistered,
+    WritePointer,
+};
 
 use super::RunState;
 use crate::clock::Now;
@@ -56,10 +60,28 @@ impl Holds {
     }
 }
 
+/// Whether this names a store of a program's own, as opposed to a database of tables, a hold or a bookmark.
+pub(crate) fn is_own_store(name: &StoreName) -> bool {
+    name.bookmark_text().is_none()
+        && !name.as_str().starts_with(TABLES_PREFIX)
+        && name.as_str() != UNREGISTERED_PARTICIPANTS
+        && Unregistered::named(name.as_str()).is_none()
+}
+
+/// The event which says that this store stands for no plain writer.
+fn alias_event(store: &StoreName, at_ms: u64) -> Event {
+    Event::StoreRegistered { name: store.alias_bookmark(), at_ms }
+}
+
 impl RunState {
     /// Call it before a run's first begin.
-    pub(super) fn start_holds(&mut self, published: &Published) {
+    pub(super) fn start_holds(&mut self, published: &Published, trusts_all_writers: bool) {
         self.publisher.start_admission(published);
+        if !trusts_all_writers {
+            let names = published.stores().iter().map(|(name, _)| name);
+            let unmarked = names.filter(|name| is_own_store(name) && !published.has_registered_writers(name));
+            self.appender.log_ahead(unmarked.map(|name| alias_event(name, self.first.ms_since_epoch())).collect());
+        }
         // The next plain begin reopens the range, which must not take in what the last crash has left.
         let plain = Unregistered::Plain;
         let until = published.unregistered(plain).map_or(WritePointer::MAX, |range| *range.end());
@@ -74,14 +96,19 @@ impl RunState {
         }
     }
 
-    /// Ends plain begins before a store of registered writers is added, so that even a crash right after it holds nothing.
+    /// Logs that a new store stands for no plain writer. Also ends plain begins, so that even a crash right after the
+    /// registration holds nothing.
     pub(super) fn prepare_registration(
         &mut self,
         published: &Published,
         name: &StoreName,
+        trusts_all_writers: bool,
         now: Now,
     ) -> Result<(), Full> {
-        if !published.has_registered_writers(name) {
+        if is_own_store(name) && !trusts_all_writers {
+            // The published state may still have the bookmark, while its removal with an earlier store is on its way.
+            self.publisher.push(alias_event(name, now.wall_ms))?;
+        } else if !published.has_registered_writers(name) {
             return Ok(());
         }
         self.publisher.sample_plain_begins(self.writer.released_to());

@@ -263,7 +263,8 @@ fn cleaning_other_stores_never_forgets_tephras_invalid() {
     let machine = Machine::new();
     let (mut server, client) = gateway(&machine);
     let native = server.connect(7);
-    let (other, _) = server.begin(native);
+    server.ask_store(native, seriatim_wire::StoreRequest::Register { name: "by hand" });
+    let other = server.begin_registered(native, seriatim_core::BeginOptions::default());
     server.settle_down();
     server.clock_only(Duration::from_millis(5));
     let tx = WritePointer(server.invalidated(client) as u64);

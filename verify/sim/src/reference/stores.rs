@@ -67,7 +67,7 @@ impl Reference {
     /// Validates and applies a store event or a truncation.
     pub(super) fn maintenance_event(&mut self, event: &Event<IdBytes<'_>>, effects: &mut GroupEffects) -> CheckResult {
         match event {
-            // The bookmarks of the sequencer and of a restore. Every store here is registered by hand, so they hold nothing.
+            // The bookmarks of the sequencer and of a restore. The sequencer trusts all writers here, so they hold nothing.
             Event::StoreRegistered { name, .. } | Event::StoreCleaned { name, .. } | Event::StoreRemoved { name }
                 if name.as_str().starts_with('\0') => {}
             Event::TruncateBefore { bound } => {
