@@ -39,8 +39,9 @@ pub enum Envelopes {
     Kept,
 }
 
-/// The most pointers that a crash skips: 30 s, the longest window of a sequencer.
-const SKIP_MAX: u64 = 30_000 * POINTERS_PER_MS;
+/// The longest interval that a crash leaves: 50 s, which is the longest window and the pause between its renewals. A restore
+/// leaves at least a minute.
+const CRASH_INTERVAL_MAX: u64 = 50_000 * POINTERS_PER_MS;
 /// Pointers that wait for the clock advance only by their use, which in that time takes fewer than this many.
 const USED_WHILE_WAITING_MAX: u64 = 20 * POINTERS_PER_MS;
 
@@ -54,11 +55,11 @@ pub fn expiry_time(snapshot: &Snapshot, pointer: WritePointer) -> WritePointer {
     let mut time = pointer.0;
     // A further crash during the wait skips on from there, so the intervals are followed backwards.
     for &(first, end) in snapshot.invalid.intervals.iter().rev() {
-        if time >= end.saturating_add(USED_WHILE_WAITING_MAX) {
+        // Before a restore, the stores may have removed values by any time in the interval, so that time must not go back.
+        if time >= end.saturating_add(USED_WHILE_WAITING_MAX) || end - first > CRASH_INTERVAL_MAX {
             break;
         }
-        // The interval of a restore reaches back to the restore point, however long ago that was.
-        time = time.min(first.max(end.saturating_sub(SKIP_MAX)));
+        time = time.min(first);
     }
     WritePointer(time)
 }
@@ -190,6 +191,6 @@ mod tests {
         assert_eq!(pointers_ms.map(|ms| time_ms(&[(1_000, 3_000)], ms)), [500, 1_000, 1_000, 3_020, 5_001, 5_020]);
         let twice = [(1_000, 3_000), (3_001, 5_000)];
         assert_eq!(pointers_ms.map(|ms| time_ms(&twice, ms)), [500, 1_000, 1_000, 1_000, 1_000, 5_020]);
-        assert_eq!(time_ms(&[(1_000, 900_000)], 900_000), 870_000, "a restore does not turn the time back by days");
+        assert_eq!(time_ms(&[(1_000, 900_000)], 900_000), 900_000, "a restore does not turn the time back");
     }
 }
