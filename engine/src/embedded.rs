@@ -23,6 +23,7 @@ pub(crate) mod lending;
 mod log_writer;
 mod maintenance;
 mod monitoring;
+mod own_stores;
 mod pointer_clock;
 mod queues;
 mod rest;
@@ -90,6 +91,7 @@ pub struct Embedded {
 struct Inner {
     shared: Arc<Shared>,
     maintenance: Option<JoinHandle<()>>,
+    own_stores: own_stores::OwnStores,
 }
 
 struct Shared {
@@ -234,7 +236,12 @@ impl Embedded {
         let maintenance =
             std::thread::Builder::new().name("seriatim-maint".to_owned()).spawn(move || for_thread.maintain());
         let maintenance = maintenance.map_err(|source| StartError::Thread { source })?;
-        Ok((Embedded { inner: Arc::new(Inner { shared, maintenance: Some(maintenance) }) }, report))
+        Ok((
+            Embedded {
+                inner: Arc::new(Inner { shared, maintenance: Some(maintenance), own_stores: Default::default() }),
+            },
+            report,
+        ))
     }
 
     /// Begins a transaction. Waits for the disk only if its timeout is longer than the default one of SHORT transactions,
@@ -252,7 +259,7 @@ impl Embedded {
     /// # Errors
     /// See [`BeginError`].
     pub fn begin_many(&self, options: &BeginOptions, count: u32) -> Result<Begun, EmbeddedError<BeginError>> {
-        self.begin_for(options, Writer::Plain, count, Owner::default())
+        self.begin_for(options, self.writer(), count, Owner::default())
     }
 
     /// As [`Embedded::begin`], with a label: shown where it is listed, and where it wins a conflict.
@@ -261,12 +268,12 @@ impl Embedded {
     /// See [`BeginError`].
     pub fn begin_as(&self, options: &BeginOptions, label: &str) -> Result<Begun, EmbeddedError<BeginError>> {
         let label = self.inner.shared.check_process()?.core.label_id(label);
-        self.begin_for(options, Writer::Plain, 1, Owner { session: 0, label })
+        self.begin_for(options, self.writer(), 1, Owner { session: 0, label })
     }
 
     /// Begins a transaction that writes only to stores that are [registered](Embedded::register_store) by then, in the
     /// [queue](Embedded::begin_queued) of a change ID if one is given. If it becomes invalid, it is forgotten as soon as the
-    /// registered stores have cleaned it. Any other is kept for the sake of stores that the sequencer does not know.
+    /// registered stores have cleaned it. The other calls make the same promise once the program has registered a store.
     ///
     /// # Errors
     /// See [`BeginError`].

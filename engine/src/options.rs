@@ -60,6 +60,10 @@ pub struct Options {
     /// power cut would. It is meant for crash tests, and is not a stable API. Default false.
     #[doc(hidden)]
     pub lossy_log: bool,
+    /// Let a registered store stand for all writers, so that nothing is held. It is meant for the simulator, whose model has no
+    /// holds, and is not a stable API. Default false.
+    #[doc(hidden)]
+    pub trusts_all_writers: bool,
 }
 
 impl Default for Options {
@@ -81,6 +85,7 @@ impl Default for Options {
             on_replay: |_| (),
             read_only_history: false,
             lossy_log: false,
+            trusts_all_writers: false,
         }
     }
 }

@@ -62,17 +62,30 @@ fn plain_transaction_is_held_until_it_is_released() {
 }
 
 #[test]
-fn only_a_store_registered_by_hand_covers_plain_writers() {
+fn no_registered_store_covers_plain_writers() {
     let (mut server, client) = Machine::new().start_connected();
     let plain = plain_invalid(&mut server, client);
-    let alias = StoreName::new("alias").unwrap().alias_bookmark();
-    server.ask_store(client, StoreRequest::Register { name: alias.as_str() });
-    for name in ["alias", TABLES, UNREGISTERED_PARTICIPANTS] {
-        clean_late(&mut server, client, name);
+    for name in ["orders", TABLES, UNREGISTERED_PARTICIPANTS] {
+        assert!(clean_late(&mut server, client, name).contains(&name.to_owned()));
         assert!(is_invalid(&mut server, client, plain), "{name}");
     }
-    assert!(!clean_late(&mut server, client, "by hand").contains(&HOLD.to_owned()));
-    assert!(!is_invalid(&mut server, client, plain));
+    assert_eq!(server.ask_store(client, StoreRequest::Remove { name: "orders" }), StoreReply::Removed(true));
+    assert!(clean_late(&mut server, client, "orders").contains(&HOLD.to_owned()));
+}
+
+#[test]
+fn store_without_its_bookmark_gets_it_in_the_next_run() {
+    let (mut server, client) = Machine::new().start_connected();
+    let alias = StoreName::new("orders").unwrap().alias_bookmark();
+    server.ask_store(client, StoreRequest::Register { name: "orders" });
+    assert_eq!(server.ask_store(client, StoreRequest::Remove { name: alias.as_str() }), StoreReply::Removed(true));
+    let pruned = plain_invalid(&mut server, client);
+    assert_eq!(clean_late(&mut server, client, "orders"), ["orders"]);
+    server.stop();
+    let (mut server, client) = server.restart();
+    let held = plain_invalid(&mut server, client);
+    assert_eq!(clean_late(&mut server, client, "orders"), ["orders", HOLD]);
+    assert_eq!([pruned, held].map(|tx| is_invalid(&mut server, client, tx)), [false, true], "replay prunes as before");
 }
 
 #[test]
@@ -110,17 +123,15 @@ fn tables_alone_resume_pruning_after_a_crash() {
 }
 
 #[test]
-fn strict_store_resumes_pruning_after_a_crash() {
+fn registered_store_resumes_pruning_after_a_crash() {
     for has_plain_begin in [false, true] {
         let (mut server, client) = Machine::new().start_connected();
-        let mark = StoreName::new("orders").unwrap().alias_bookmark();
-        for name in [mark.as_str(), "orders"] {
-            server.ask_store(client, StoreRequest::Register { name });
-        }
+        server.ask_store(client, StoreRequest::Register { name: "orders" });
         if has_plain_begin {
             server.finish(client, &[]);
             server.pass(3 * SECOND);
         }
+        registered_invalid(&mut server, client);
         let (mut server, client) = server.restart();
         assert_eq!(clean_late(&mut server, client, "orders"), ["orders"]);
         assert_eq!(server.pruning(client).invalid, 0);
@@ -155,7 +166,7 @@ fn log_of_an_earlier_release_is_held() {
     let invalid = server.pruning(client).invalid;
     assert_eq!(clean_late(&mut server, client, TABLES), [TABLES, HOLD]);
     assert!(invalid > 0 && server.pruning(client).invalid == invalid);
-    clean_late(&mut server, client, "by hand");
+    assert_eq!(server.ask_store(client, StoreRequest::Remove { name: HOLD }), StoreReply::Removed(true));
     assert_eq!(server.pruning(client).invalid, 0);
 }
 

@@ -61,12 +61,12 @@ fn new_database_of_tables_is_not_listed_as_behind() {
 
 #[test]
 fn strict_store_vouches_for_no_plain_writer() {
-    for by_operator in [false, true] {
+    for command in [None, Some("store register bern"), Some("store register bern --strict")] {
         let served = Served::start(&["--dev", "--write-delay-secs", "0"]);
         let (first, second) = (served.connect().with_registered_stores(), served.connect());
         let bern = StoreName::new("bern").unwrap();
-        if by_operator {
-            assert_eq!(ask(&served, "store register bern --strict").0, 0);
+        if let Some(command) = command {
+            assert_eq!(ask(&served, command).0, 0);
         } else {
             first.register_store(&bern).unwrap();
         }

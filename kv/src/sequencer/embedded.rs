@@ -139,7 +139,7 @@ impl Coordinator for Embedded {
     }
 
     fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {
-        Ok(Embedded::register_store(self, name)?)
+        Ok(self.register_for_tables(name)?)
     }
 
     fn clean_bound(&self) -> Result<CleanBound, TransportError> {

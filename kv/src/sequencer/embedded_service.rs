@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use seriatim_client::{Error, TransactionService};
 use seriatim_core::{
     BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Full, Priority, Status, StoreName,
-    Submission, TABLES_PREFIX, TransactionView, UNREGISTERED_PARTICIPANTS, WritePointer, Writer,
+    Submission, TransactionView, UNREGISTERED_PARTICIPANTS, WritePointer,
 };
 use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 
@@ -53,16 +53,11 @@ impl EmbeddedService {
     /// the sequencer keeps hiding the invalid writes of those participants.
     ///
     /// Returns `None` if the program has registered a store with the sequencer by hand. The program is then trusted to
-    /// have registered all its stores. The stores of a `Db` and those in `for_participants` were registered
-    /// automatically, and do not count.
-    fn placeholder(&self, for_participants: &HashMap<Option<StoreName>, Instant>) -> Result<Option<StoreName>, Error> {
-        let registry = self.sequencer.registry().map_err(|failure| Error::Service(Arc::new(failure)))?;
-        let has = |wanted: &StoreName| registry.iter().any(|(name, _)| name == wanted);
-        let has_store_registered_by_hand = registry.iter().any(|(name, _)| {
-            let is_of_a_db = name.as_str().starts_with(TABLES_PREFIX) || has(&name.alias_bookmark());
-            name.bookmark_text().is_none() && !is_of_a_db && !for_participants.contains_key(&Some(name.clone()))
-        });
-        if has_store_registered_by_hand { Ok(None) } else { Ok(StoreName::new(UNREGISTERED_PARTICIPANTS).ok()) }
+    /// have registered all its stores. The stores in `for_participants` were registered automatically, and do not count.
+    fn placeholder(&self, for_participants: &HashMap<Option<StoreName>, Instant>) -> Option<StoreName> {
+        let is_by_hand = |name: StoreName| !for_participants.contains_key(&Some(name));
+        let has_store_registered_by_hand = self.sequencer.own_stores().into_iter().any(is_by_hand);
+        if has_store_registered_by_hand { None } else { StoreName::new(UNREGISTERED_PARTICIPANTS).ok() }
     }
 
     fn submit(&self, tx: WritePointer, changes: Changes<'_>, checkpoints: u32) -> Result<CommitNumber, Error> {
@@ -97,7 +92,7 @@ impl TransactionService for EmbeddedService {
         priority: &Priority,
     ) -> Result<Option<TransactionView>, Error> {
         let label = label.or(self.label.as_deref());
-        let begun = Embedded::begin_with_priority(&self.sequencer, &options, Writer::Plain, label, priority);
+        let begun = Embedded::begin_with_priority(&self.sequencer, &options, self.sequencer.writer(), label, priority);
         let begun = begun.map_err(|error| convert(error, Error::Begin))?;
         Ok(begun.map(|begun| TransactionView::new(begun.first, begun.snapshot)))
     }
@@ -147,7 +142,7 @@ impl TransactionService for EmbeddedService {
         }
         let name = match store {
             Some(name) => Some(name.clone()),
-            None => self.placeholder(&registered)?,
+            None => self.placeholder(&registered),
         };
         if let Some(name) = name {
             let refusal = |refusal| match refusal {

@@ -115,7 +115,10 @@ struct SetupArgs {
     /// Create a logged database in the empty stores, instead of a direct one
     #[arg(long, conflicts_with = "recorded")]
     logged: bool,
-    /// Use serializable isolation: also check reads for conflicts
+    /// Use snapshot isolation, which checks only the written keys for conflicts
+    #[arg(long, conflicts_with = "serializable")]
+    snapshot_isolation: bool,
+    /// Use serializable transactions, which is the default
     #[arg(long)]
     serializable: bool,
     #[command(flatten)]
@@ -248,7 +251,7 @@ fn measure<C: Default + Send + AddAssign>(
     seed: u64,
     step: impl Fn(u16, RunOptions, &mut fastrand::Rng) -> Result<Step<C>, Error> + Sync,
 ) -> Result<(f64, Totals<C>), Box<dyn std::error::Error>> {
-    let isolation = if args.serializable { Isolation::Serializable } else { Isolation::Snapshot };
+    let isolation = if args.snapshot_isolation { Isolation::Snapshot } else { Isolation::Serializable };
     let options = RunOptions { isolation, recorded: args.recorded, ..RunOptions::default() };
     let step = &step;
     let callers = (0..threads).map(|worker| move |random: &mut fastrand::Rng| step(worker, options, random));

@@ -262,6 +262,7 @@ impl Knobs {
         let write_delay_ms = rng.u64(20..1_500);
         let outcomes_max = 16 << rng.u32(..6);
         let mut options = Options { limits, outcomes_max, snapshot_age_ms, write_delay_ms, ..Options::default() };
+        options.trusts_all_writers = true;
         if rng.u8(..8) == 0 {
             options.invalid_max = rng.u64(1..20);
         }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! key   = the consumer's name · FF · pointer of its first transaction u64 · hash of table and key, 16 bytes
-//! value = the consumer's part i64
+//! value = the consumer's part, as a counter stores its sum
 //! ```
 
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use seriatim_core::{ChangeId, WritePointer};
 
 use super::record::Record;
+use crate::counter::range;
 use crate::error::Error;
 use crate::hosted::Held;
 use crate::logged::follower::{Change, ChangeKind};
@@ -53,7 +54,7 @@ impl OwnSums<'_> {
             let mut part = before;
             for UncopiedChange { change, is_own } in changes {
                 part = match (&change.kind, is_own) {
-                    (ChangeKind::Add(amount), _) => Some(part.unwrap_or(0).wrapping_add(*amount)),
+                    (ChangeKind::Add(amount), _) => Some(part.unwrap_or(0) + i128::from(*amount)),
                     (ChangeKind::Put(value), true) => Some(number(value)?),
                     // The counter has lost all its earlier adds.
                     _ => None,
@@ -80,7 +81,7 @@ impl OwnSums<'_> {
                 && let ChangeKind::Put(sum) = &mut row.kind
             {
                 write(held, key, None)?;
-                let of_others = number(sum)?.wrapping_sub(part);
+                let of_others = range::narrow(&row.table, &row.key, number(sum)? - part)?;
                 if of_others == 0 {
                     continue;
                 }
@@ -120,14 +121,12 @@ fn prefix_of(consumer: &str) -> Vec<u8> {
     [consumer.as_bytes(), &[0xff]].concat()
 }
 
-fn number(value: &[u8]) -> Result<i64, Error> {
-    let bytes =
-        value.try_into().map_err(|_| StoreError::Corrupt { what: "sum of a counter", bytes: value.to_vec() })?;
-    Ok(i64::from_be_bytes(bytes))
+fn number(value: &[u8]) -> Result<i128, Error> {
+    Ok(range::decode(value).ok_or_else(|| StoreError::Corrupt { what: "sum of a counter", bytes: value.to_vec() })?)
 }
 
 /// Reads the parts with these keys, all at once.
-fn read(held: &Held<'_>, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<i64>>, Error> {
+fn read(held: &Held<'_>, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<i128>>, Error> {
     if keys.is_empty() {
         return Ok(Vec::new());
     }
@@ -136,10 +135,10 @@ fn read(held: &Held<'_>, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<i64>>, 
     values.iter().map(|value| value.as_deref().map(number).transpose()).collect()
 }
 
-fn write(held: &mut Held<'_>, key: &[u8], part: Option<i64>) -> Result<(), Error> {
+fn write(held: &mut Held<'_>, key: &[u8], part: Option<i128>) -> Result<(), Error> {
     let known = held.internal_table(Table::new(CONSUMER_SUMS))?;
     match part {
-        Some(part) => held.tx.put(&known.table, key, &part.to_be_bytes()),
+        Some(part) => held.tx.put(&known.table, key, &range::encode(part)),
         None => held.tx.delete(&known.table, key),
     }
 }

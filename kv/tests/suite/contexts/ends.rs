@@ -40,7 +40,10 @@ fn only_a_store_of_the_program_replaces_the_placeholder() {
         let (sequencer, serving) = (embedded(), Serving::start());
         let client = serving.client();
         for store in &registered {
-            sequencer.register_store(store).unwrap();
+            match is_needed {
+                true => seriatim_kv::Coordinator::register_store(&sequencer, store).unwrap(),
+                false => sequencer.register_store(store).unwrap(),
+            };
             client.register_store(store).unwrap();
         }
         let services: [Arc<dyn TransactionService>; 2] =
