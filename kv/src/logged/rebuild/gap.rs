@@ -61,7 +61,7 @@ pub(super) fn reserved_rows(
         ready(found.db.examine(&found.io, copy.partition, &mut 0))?;
     }
     for &copy in intact.unwrap_or(bases) {
-        for tag in [kinds::TAG, horizon::TAG, generations::TAG, owners::TAG] {
+        for tag in [kinds::TAG, horizon::TAG, generations::TAG, generations::former_expiry::TAG, owners::TAG] {
             for stored in found.rows_in(copy, records::row(tag, &[])..records::row(tag + 1, &[]))? {
                 for Version { pointer, value } in stored.versions.newest {
                     versions.insert((stored.row.clone(), pointer), value);
