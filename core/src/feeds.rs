@@ -26,6 +26,7 @@ use crate::feed::{
 };
 use crate::feed_record::FeedChange;
 use crate::pointer::{CommitNumber, POINTERS_PER_MS, WritePointer};
+use crate::runs::is_same_timeline;
 use crate::store::StoreName;
 use holders::Holder;
 use tail::Tail;
@@ -308,7 +309,7 @@ impl Feed {
     }
 
     fn fork_of(&self, timeline: Timeline) -> Option<&Fork> {
-        self.forks.iter().find(|fork| fork.at.timeline == timeline)
+        self.forks.iter().find(|fork| is_same_timeline(fork.at.timeline, timeline))
     }
 
     fn forked(&self, fork: &Fork) -> FeedError {
@@ -318,9 +319,9 @@ impl Feed {
         }
     }
 
-    /// The number of a position, if it means the same in the current timeline.
+    /// The number of a position, if it means the same in the current timeline. The reader checks a [mark](crate::runs) itself.
     fn resolve(&self, position: FeedPosition, csn: CommitNumber) -> Result<CommitNumber, FeedError> {
-        if position.timeline != self.timeline {
+        if !is_same_timeline(position.timeline, self.timeline) {
             let fork = self.fork_of(position.timeline).ok_or(FeedError::UnknownTimeline(position.timeline))?;
             if position.csn > fork.at.csn {
                 return Err(self.forked(fork));

@@ -39,6 +39,7 @@ mod recent_commits;
 mod recent_rows;
 #[allow(unsafe_code)]
 mod ring;
+mod runs;
 mod sequencer;
 mod slice_record;
 mod sliced_slot;
@@ -81,6 +82,8 @@ pub use published::{
     Applied, ApplyError, Effect, FeedCounts, Published, Recorded, RecordedBatch, StartSample, Terms, Unregistered,
 };
 pub use ring::Ticket;
+#[doc(hidden)]
+pub use runs::{Runs, is_same_timeline};
 #[doc(hidden)]
 pub use sequencer::Reservation;
 pub use sequencer::{

@@ -572,14 +572,19 @@ impl Host {
     /// The position in the feed of a commit that this server has just made.
     pub fn position_of(&self, csn: CommitNumber) -> Option<FeedPosition> {
         let Mode::Logged(driver) = self.db.backend().known_mode() else { return None };
-        Some(driver.position_of(csn))
+        Some(self.marked(driver.position_of(csn)))
+    }
+
+    /// A position as clients get it, with the mark of the run that has made its commit.
+    pub fn marked(&self, position: FeedPosition) -> FeedPosition {
+        self.db.marked(position)
     }
 
     /// The position in the feed of a commit whose outcome the sequencer has just reported. This server may have had no
     /// snapshot since a restore of the sequencer, so the call asks for the feed's timeline.
     pub fn position_of_settled(&self, csn: CommitNumber) -> Result<FeedPosition, Error> {
         let end = follower::end(self.db.shards().sequencer(), self.db.feed("find a commit's position")?)?;
-        Ok(FeedPosition { csn, ..end })
+        Ok(self.marked(FeedPosition { csn, ..end }))
     }
 
     /// The committed value of a key, and the position in the feed as of which the key has that value.
@@ -608,7 +613,7 @@ impl Host {
         let wait_ms = wait.as_millis() as u32;
         let follow = Follow { feed, after: Some(after), skip: 0, needs: None, wait_ms, bytes_max: 1 };
         match follower::page(self.db.shards().sequencer(), follow) {
-            Ok(page) => page.timeline != after.timeline || page.last > after.csn,
+            Ok(page) => !seriatim_core::is_same_timeline(page.timeline, after.timeline) || page.last > after.csn,
             Err(_) => true,
         }
     }

@@ -27,7 +27,7 @@ pub(crate) fn answer_consume<'h>(
     let run = work.run.as_mut().expect("a consumer's request has a begin");
     let found =
         host.consume(&WorkRequest { name, audience, start, batch, rebuilt, idle_at, cursor }, &mut run.attempts);
-    let ConsumerWork { held, commits, piece, copied, position, ticket } = match found {
+    let ConsumerWork { held, mut commits, piece, copied, position, ticket } = match found {
         Ok(found) => found,
         Err(error) => {
             let failure = failure_of_consumer(host, &error);
@@ -36,6 +36,9 @@ pub(crate) fn answer_consume<'h>(
     };
     if held.is_none() && waiting::wait(request, work, wait_ms, position, None) {
         return;
+    }
+    for commit in &mut commits {
+        commit.position = host.marked(commit.position);
     }
     let mut delivered = Vec::with_capacity(commits.len() + 1);
     for commit in &commits {
@@ -48,7 +51,7 @@ pub(crate) fn answer_consume<'h>(
     let answer = FollowAnswer::Work(held.as_ref().map(|held| held.tx()), delivered);
     let ticket = ticket.unwrap_or_default();
     request.answer_extended(
-        &ExtendedReply::Follow(ticket.as_bytes(), Ok((&position.to_string(), answer))),
+        &ExtendedReply::Follow(ticket.as_bytes(), Ok((&host.marked(position).to_string(), answer))),
         &mut work.reply,
     );
     match held {

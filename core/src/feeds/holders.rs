@@ -13,6 +13,7 @@ use crate::feed::{
 };
 use crate::feed_record::HolderChange;
 use crate::pointer::CommitNumber;
+use crate::runs::is_same_timeline;
 use crate::store::StoreName;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -128,7 +129,7 @@ impl Feed {
             (HolderChange::Release { to, replicas: seen, confirmed, .. }, Some(holder)) => {
                 // With a release of nothing, a move asks whether its copy is safe. The history lacks the rows that it drops then.
                 let needs_replicas = self.history != HistoryMode::On || to.csn == CommitNumber(0);
-                let (is_current, to) = (to.timeline == self.timeline, self.resolve(to, csn)?);
+                let (is_current, to) = (is_same_timeline(to.timeline, self.timeline), self.resolve(to, csn)?);
                 match &mut holder.kind {
                     HolderKind::Dropped => return Err(dropped()),
                     HolderKind::Store { replicas } => {

@@ -42,6 +42,8 @@ pub(crate) struct Backend {
     /// failed, and would delay the other stores again.
     pub backoff: StoreBackoff,
     pub hot_keys: Arc<HotKeys>,
+    /// The runs of a sequencer that was opened with this database. They cannot change while it is open.
+    pub own_runs: OnceLock<Arc<seriatim_core::Runs>>,
     /// The size of the row cache, which is kept here because a program may set it before the driver exists. Relaxed
     /// ordering is enough: the value is written, and handed to the driver, under the lock of
     /// `store.binding.take_turn()`.
@@ -66,6 +68,7 @@ impl Backend {
             coordinator,
             backoff: StoreBackoff::default(),
             hot_keys: Arc::default(),
+            own_runs: OnceLock::new(),
             cache_bytes: AtomicUsize::new(Settings::default().cache_bytes),
             mirror_bytes: AtomicUsize::new(Settings::default().mirror_bytes),
         }

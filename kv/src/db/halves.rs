@@ -53,6 +53,7 @@ pub(crate) fn open_database(
     accepts_lost_store: bool,
 ) -> Result<Halves, BoxError> {
     create_private(directory)?;
+    let options = &Options { marks_runs: true, ..options.clone() };
     // Without this lock on the directory, two processes that open the database at once could lock one half each, and
     // both would fail. A failure to lock is ignored, because the log and the store each have a lock of their own that
     // keeps them safe.
@@ -131,6 +132,13 @@ fn bookmark(store_id: u64) -> StoreName {
     StoreName::bookmark(&format!("{BOOKMARK_PREFIX}{store_id:016x}")).expect("a short name")
 }
 
+/// Whether a sequencer with this state has been the log of an embedded store. Not a stable API.
+#[doc(hidden)]
+pub fn is_of_embedded_database(state: &Published) -> bool {
+    let is_of_store = |name: &StoreName| name.bookmark_text().is_some_and(|text| text.starts_with(BOOKMARK_PREFIX));
+    state.stores().bookmarks().any(|(name, _)| is_of_store(name))
+}
+
 /// Whether a store that lacks records which, according to the log, were synced can be repaired instead of refused. It
 /// must be an undamaged older copy of this log's own store, the database must be logged, and the feed must keep a
 /// history of commits to repair it from.
@@ -187,9 +195,7 @@ fn check_halves(
     // A bookmark is the log's record of how far a store is synced. It enters the log only after the store has written
     // its own such record, the sync mark. So a bookmark in the log, beside a store without a mark, shows that an
     // earlier store was lost.
-    let is_of_store = |name: &StoreName| name.bookmark_text().is_some_and(|text| text.starts_with(BOOKMARK_PREFIX));
-    let had_store = state.stores().bookmarks().any(|(name, _)| is_of_store(name));
-    let was_used = state.csn().0 > 0 || (store.id().is_none() && had_store);
+    let was_used = state.csn().0 > 0 || (store.id().is_none() && is_of_embedded_database(state));
     if was_used && !store.has_data() {
         let evidence = if state.feeds().is_empty() { LOG_WAS_USED } else { LOG_HAS_FEED };
         return Err(missing(store_path, evidence));

@@ -4,6 +4,7 @@
 //! feed in `feed/`, which serves this process's reads. A consumer may create a *holder*: a name under which the
 //! sequencer remembers how far the consumer has acknowledged the feed, and keeps the later entries for it.
 
+mod marks;
 mod resume;
 
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use seriatim_core::feed::{
     FeedError, FeedId, FeedInfo, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderInfo,
     HolderKind, HolderLimits, Release, Timeline,
 };
-use seriatim_core::{CommitNumber, StoreName, WritePointer};
+use seriatim_core::{CommitNumber, StoreName, WritePointer, is_same_timeline};
 
+use self::marks::Marks;
 use crate::db::Db;
 use crate::error::Error;
 use crate::logged::feed::loss;
@@ -177,6 +179,7 @@ pub struct Follower {
     feed: FeedId,
     options: FollowOptions,
     position: FeedPosition,
+    marks: Marks,
     /// The pieces received so far of the entry after `position`, if that entry is too large for one page.
     pieces: Pieces,
     origin: Origin,
@@ -246,18 +249,29 @@ impl Db {
 
 impl Follower {
     fn new(db: Db, feed: FeedId, options: FollowOptions) -> Result<Follower, Error> {
-        let sequencer = db.shards().sequencer();
+        let (sequencer, marks) = (db.shards().sequencer(), Marks::of(&db)?);
+        if let Some(after) = options.after {
+            // The first `poll` reports an undone position, and until then no holder may be created there.
+            match marks.check(&db, feed, after) {
+                Err(Error::Feed(_)) => {
+                    return Ok(Follower { marks, ..Follower::at(db, feed, options, after, Origin::Consumer) });
+                }
+                checked => checked?,
+            }
+        }
         let (position, origin) = match (hold(sequencer, feed, &options, options.after), options.after) {
             // The first `poll` reports the restore. If this call failed instead, the consumer would have no follower on
             // which to call `first_copy`, which is how it recovers.
             (Err(Error::Feed(FeedError::Restored { at, .. })), _) => (at, Origin::RestoreUnreported),
-            (Err(error), Some(after)) => return Err(undone_by_copy(error, after)),
-            (Err(error), None) => return Err(error),
+            (Err(error), Some(after)) => return Err(marks.marked_in(undone_by_copy(error, after))),
+            (Err(error), None) => return Err(marks.marked_in(error)),
             (Ok(_), Some(after)) => (after, Origin::Consumer),
             (Ok(Some(held)), None) => (held, Origin::Holder),
             (Ok(None), None) => (end(sequencer, feed)?, Origin::Consumer),
         };
-        Ok(Follower::at(db, feed, options, position, origin))
+        // An application's position stays as it is, because its mark is checked again if the sequencer restarts.
+        let position = options.after.unwrap_or_else(|| marks.marked(position));
+        Ok(Follower { marks, ..Follower::at(db, feed, options, position, origin) })
     }
 
     fn at(db: Db, feed: FeedId, options: FollowOptions, position: FeedPosition, origin: Origin) -> Follower {
@@ -266,6 +280,7 @@ impl Follower {
             feed,
             options,
             position,
+            marks: Marks::default(),
             pieces: Pieces::default(),
             origin,
             is_at_end: false,
@@ -284,7 +299,7 @@ impl Follower {
     /// Makes the next poll go on after `position`. Not a stable API.
     #[doc(hidden)]
     pub fn move_to(&mut self, position: FeedPosition) {
-        self.position = position;
+        self.position = self.marks.marked(position);
         self.pieces = Pieces::default();
         self.is_at_end = false;
     }
@@ -303,7 +318,8 @@ impl Follower {
         let by_discriminant = [Origin::Consumer, Origin::Holder, Origin::RestoreUnreported, Origin::RestoreReported];
         let origin = *by_discriminant.get(origin.parse::<usize>().ok()?)?;
         let options = FollowOptions { holder, ..FollowOptions::default() };
-        Some(Follower::at(db, feed, options, position.parse().ok()?, origin).accept_drops())
+        let marks = Marks::own(&db);
+        Some(Follower { marks, ..Follower::at(db, feed, options, position.parse().ok()?, origin).accept_drops() })
     }
 
     /// Asks the sequencer whether the consumer can still rely on the position that the sequencer remembers for it.
@@ -328,8 +344,13 @@ impl Follower {
     /// A follower gets the same errors where `seriatim tables rebuild --accept-loss` has given up rows. It gets
     /// [`Error::TableCleared`] where a table was emptied or dropped, unless it [accepts drops](Follower::accept_drops).
     pub fn poll(&mut self, wait: Duration) -> Result<Vec<Committed>, Error> {
+        self.next_transactions(wait).map_err(|error| self.marks.marked_in(error))
+    }
+
+    fn next_transactions(&mut self, wait: Duration) -> Result<Vec<Committed>, Error> {
         let began = Instant::now();
         loop {
+            self.marks.check(&self.db, self.feed, self.position)?;
             if let Origin::RestoreUnreported | Origin::RestoreReported = self.origin {
                 let asked = self.ask_holder();
                 if let Err(Error::Feed(FeedError::Restored { .. })) = asked {
@@ -348,11 +369,15 @@ impl Follower {
                 bytes_max: self.page_bytes,
             };
             let next = page(self.db.shards().sequencer(), follow).map_err(|error| undone_by_copy(error, self.position));
+            if !matches!(next, Err(Error::Transport(_))) && self.marks.renew(&self.db)? {
+                self.pieces = Pieces::default();
+                continue;
+            }
             let FeedPage { timeline, last, complete_to, pieces, .. } = next?;
             self.page_bytes = PAGE_BYTES.min(4 * self.page_bytes);
             let at = |csn| FeedPosition { timeline, csn };
-            if self.origin == Origin::Holder && timeline != self.position.timeline {
-                self.position = at(self.position.csn);
+            if self.origin == Origin::Holder && !is_same_timeline(timeline, self.position.timeline) {
+                self.position = self.marks.marked(at(self.position.csn));
                 self.origin = Origin::RestoreUnreported;
                 continue;
             }
@@ -379,10 +404,10 @@ impl Follower {
                     self.pass_loss(at(notice))?;
                     continue;
                 }
-                self.position = at(CommitNumber(notice.0 - 1));
+                self.position = self.marks.marked(at(CommitNumber(notice.0 - 1)));
                 return Ok(all);
             }
-            self.position = at(complete_to.max(self.position.csn));
+            self.position = self.marks.marked(at(complete_to.max(self.position.csn)));
             self.is_at_end = self.position.csn >= last;
             if !all.is_empty() {
                 return Ok(all);
@@ -407,7 +432,7 @@ impl Follower {
             if entry.bytes == loss::notice() {
                 return Ok(Assembled { transactions, loss: Some(entry.csn) });
             }
-            let committed = decode(FeedPosition { timeline, csn: entry.csn }, entry)?;
+            let committed = decode(self.marks.marked(FeedPosition { timeline, csn: entry.csn }), entry)?;
             if !committed.is_hidden() {
                 transactions.push(committed);
             }
@@ -428,7 +453,7 @@ impl Follower {
         if !holders.any(|holder| holder.name == name && holder.released >= notice.csn) {
             return Err(FeedError::Restored { holder: name, at: notice }.into());
         }
-        self.position = notice;
+        self.position = self.marks.marked(notice);
         Ok(())
     }
 
@@ -508,9 +533,10 @@ impl Follower {
     /// [`Follower::poll`] has yet to report a restore.
     pub fn acknowledge(&self, to: FeedPosition) -> Result<(), Error> {
         if self.origin == Origin::RestoreUnreported {
-            self.ask_holder()?;
+            self.ask_holder().map_err(|error| self.marks.marked_in(error))?;
         }
-        self.release(to)
+        self.marks.check(&self.db, self.feed, to)?;
+        self.release(to).map_err(|error| self.marks.marked_in(error))
     }
 
     fn release(&self, to: FeedPosition) -> Result<(), Error> {
@@ -548,6 +574,7 @@ impl Follower {
         // The end of the feed is read and the sequencer is given the consumer's name (its holder) before the snapshot
         // is taken. The sequencer thus keeps every entry after the snapshot for the consumer. And if the sequencer is
         // restored in between, the position names the old timeline, so the restore is noticed.
+        self.marks.renew(&self.db)?;
         let end = end(sequencer, self.feed)?;
         hold(sequencer, self.feed, &self.options, Some(end))?;
         let (csn, view) = take(&self.db)?;
@@ -555,7 +582,7 @@ impl Follower {
         // The acknowledged position moves up to the snapshot. Otherwise a later follower that resumes from there would
         // get transactions that the view already includes.
         self.release(position)?;
-        self.position = position;
+        self.position = self.marks.marked(position);
         self.pieces = Pieces::default();
         self.origin = Origin::Consumer;
         Ok(view)
@@ -614,7 +641,7 @@ pub(crate) fn page(sequencer: &dyn Coordinator, follow: Follow) -> Result<FeedPa
 /// after any restore, so it gets the same error.
 fn undone_by_copy(error: Error, position: FeedPosition) -> Error {
     match error {
-        Error::Feed(FeedError::Ahead { end }) if end.timeline != position.timeline => {
+        Error::Feed(FeedError::Ahead { end }) if !is_same_timeline(end.timeline, position.timeline) => {
             Error::Feed(FeedError::Forked { at: end, settled: WritePointer(0) })
         }
         error => error,

@@ -130,7 +130,7 @@ fn last_commit_of(history: &History, moment: Moment) -> Result<Option<CommitNumb
         Moment::Position(position) => position,
     };
     let (start, last) = (history.start, FeedPosition { csn: history.last, ..history.start });
-    if position.timeline == start.timeline && position.csn > last.csn {
+    if seriatim_core::is_same_timeline(position.timeline, start.timeline) && position.csn > last.csn {
         return Err(format!("the history ends at {last}, before {position}: choose an earlier moment").into());
     }
     match history.check(position) {

@@ -33,7 +33,8 @@ fn consumer_is_told_however_a_copy_is_put_back() {
         |backup, data| fs::remove_dir_all(data).map(|()| copy(backup, data)).unwrap(),
         |backup, data| fs::remove_dir_all(data).and_then(|()| fs::rename(backup, data)).unwrap(),
         |backup, data| {
-            // The segments that only the original has would be taken for the rest of the log.
+            // The segments that only the original has would be taken for the rest of the log, and its history for a loss.
+            fs::remove_dir_all(data.join("log/history")).unwrap();
             let is_segment = |file: &fs::DirEntry| file.file_name().to_string_lossy().starts_with("segment");
             let files = fs::read_dir(data.join("log")).unwrap().map(Result::unwrap);
             files.filter(is_segment).for_each(|file| fs::remove_file(file.path()).unwrap());
@@ -110,4 +111,34 @@ fn stores_undo_nothing_for_an_older_copy_until_a_restore() {
     let image = image_of(&older.sequencer);
     let (restored, _directory) = restore(older, &image);
     assert_eq!(sum(&restored.open()).unwrap(), 60);
+}
+
+/// The snapshot of a volume keeps the file `origin`, as a hard link does.
+#[test]
+fn follower_notices_that_the_volume_went_back_to_a_snapshot() {
+    let home = tempfile::tempdir().unwrap();
+    let [data, snapshot] = ["data", "snapshot"].map(|name| home.path().join(name));
+    let commit = |db: &Db, count| (0..count).for_each(|value| set(db, value).unwrap());
+    let db = Db::open(&data).unwrap();
+    db.init_logged().unwrap();
+    let (_, start) = consume(&db, None).unwrap();
+    commit(&db, 1);
+    let (_, shared) = consume(&db, Some(start)).unwrap();
+    drop(db);
+    copy(&data, &snapshot);
+    let [origin, of_snapshot] = [&data, &snapshot].map(|directory| directory.join("log/origin"));
+    fs::remove_file(&of_snapshot).and_then(|()| fs::hard_link(origin, &of_snapshot)).unwrap();
+
+    let db = Db::open(&data).unwrap();
+    commit(&db, 2);
+    let (count, undone) = consume(&db, Some(shared)).unwrap();
+    assert_eq!(count, 2);
+    drop(db);
+    assert_eq!(consume(&Db::open(&data).unwrap(), Some(undone)).unwrap().0, 0, "a restart is no loss");
+
+    let db = Db::open(&snapshot).unwrap();
+    commit(&db, 9);
+    let refused = consume(&db, Some(undone));
+    assert!(matches!(refused, Err(Error::Feed(FeedError::UnknownTimeline(_)))), "{refused:?}");
+    assert_eq!(consume(&db, Some(shared)).unwrap().0, 9);
 }
