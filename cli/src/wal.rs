@@ -1,4 +1,6 @@
-//! `seriatim wal`: read-only inspection of the log in an offline data directory.
+//! `seriatim wal`: inspection of the log in an offline data directory. Only `accept-loss` changes the log.
+
+mod accept_loss;
 
 use std::error::Error;
 use std::io::{self, BufWriter, Write};
@@ -27,6 +29,8 @@ pub enum WalCommand {
     Verify(DirectoryArgs),
     /// Show the last records; JSON has one line per record
     Tail(TailArgs),
+    /// Let a server start on a log that is cut short, and give up the commits that the log has lost
+    AcceptLoss(accept_loss::AcceptLossArgs),
 }
 
 #[derive(Args)]
@@ -63,6 +67,7 @@ pub fn run(command: &WalCommand) -> Outcome {
         WalCommand::Inspect(args) => inspect(args),
         WalCommand::Verify(args) => verify(args),
         WalCommand::Tail(args) => tail(args),
+        WalCommand::AcceptLoss(args) => accept_loss::run(args),
     }
 }
 
@@ -311,8 +316,11 @@ fn verify(args: &DirectoryArgs) -> Outcome {
         }
         Err(error) => verified.refuse(&error),
     }
+    verified.archive = verified.groups > 0 && inspection.was_served().is_ok_and(|served| !served);
     match inspection.recover() {
-        Ok(recovered) => {
+        Ok(mut recovered) => {
+            // An archived segment ends with its groups.
+            recovered.loss.take_if(|_| verified.archive);
             verified.last_record = Some(recovered.durable.0);
             verified.notes.extend(recovered.notes());
             match SavedState::replay(&recovered, |_| {}) {
@@ -322,7 +330,6 @@ fn verify(args: &DirectoryArgs) -> Outcome {
         }
         Err(error) => verified.refuse(&error),
     }
-    verified.archive = verified.groups > 0 && inspection.was_served().is_ok_and(|served| !served);
     args.output.print(&verified, Verified::text)?;
     Ok(if verified.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }

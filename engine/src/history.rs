@@ -186,6 +186,15 @@ impl History {
         }
     }
 
+    /// The last commit in the files, if that commit is on a current timeline and a recovered state lacks it. The files get only
+    /// durable commits, so the log has then lost its end.
+    pub fn last_beyond(&self, published: &Published) -> Option<CommitNumber> {
+        let catalog = self.shared.as_ref()?.catalog();
+        let files = catalog.feeds.values().flat_map(|feed| &feed.files);
+        let current = files.filter(|file| published.feeds().timeline(file.id.feed) == Some(file.id.timeline));
+        current.map(|file| file.last).max().filter(|last| *last > published.csn())
+    }
+
     /// Ends a recovery: removes what does not belong to the recovered state, and takes what the replay has recorded.
     pub fn fit_to(&mut self, published: &mut Published) {
         let Some(shared) = self.shared.clone() else { return };

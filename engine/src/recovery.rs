@@ -10,6 +10,7 @@
 mod continuation;
 mod exclusion;
 pub(crate) mod injected_bugs;
+pub(crate) mod loss;
 #[cfg(feature = "cluster")]
 pub(crate) mod member;
 pub mod memory_check;
@@ -21,7 +22,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use seriatim_core::event::Event;
-use seriatim_core::{CommitNumber, Published, RecoveredConflicts, SliceRecord};
+use seriatim_core::{CommitNumber, Published, RecoveredConflicts, Runs, SliceRecord};
 use seriatim_quorum::{Quorum, Solo};
 use seriatim_wal::{Log, OpenError, Recovered, SequencerId, Storage};
 
@@ -114,6 +115,7 @@ pub(crate) fn recover_if<S: Storage>(
 ) -> Result<Ready<S>, StartError> {
     let mut opened = open(storage, options, clock, shadow_replay, &|log, history| {
         let replayed = replay(log, history, options, clock, |_| ())?;
+        loss::refuse_loss(log, history, &replayed)?;
         check(&replayed.published, &replayed.report).map_err(StartError::Rejected)?;
         Ok(replayed)
     })?;
@@ -141,6 +143,8 @@ fn open<S: Storage>(
     let boot = storage.random().max(1);
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();
+    // Only the replay shows whether the log is a member's, which may go on after a loss.
+    log_options.allows_loss = true;
     let history_files = storage.history();
     let (log, recovered, (mut replayed, mut history)) = Log::try_open_with(storage, log_options, |recovered| {
         let history = History::open(history_files);
@@ -187,6 +191,12 @@ impl<S: Storage> Opened<S> {
         }
         let mut events = mark.events(&self.replayed.published, options, now);
         events.extend(self.must_fork.then(Published::copy_event));
+        let published = &self.replayed.published;
+        // A new database gets its feed during the first run.
+        if options.marks_runs && (!published.feeds().is_empty() || published.csn().0 == 0) {
+            let runs = Runs::of(published.stores().bookmarks().map(|(name, _)| name));
+            events.extend(runs.start_events(published.csn(), self.boot as u32, now.wall_ms));
+        }
         self.write_group(&events, now, options)?;
         // A full disk must not prevent the start. With the earlier mark, a copy only forks once more.
         if let Err(error) = self.log.storage().mark_as_original() {

@@ -67,7 +67,9 @@ fn poisoned() -> Machine {
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/stray-tick")).unwrap() {
         let file = file.unwrap();
         let name = FileName::parse(file.file_name().to_str().unwrap()).unwrap();
-        machine.disk.set_file(name, Some(std::fs::read(file.path()).unwrap()));
+        machine
+            .disk
+            .set_file(name, Some(crate::upgrade::with_unwritten_block(name, std::fs::read(file.path()).unwrap())));
     }
     machine
 }

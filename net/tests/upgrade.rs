@@ -25,7 +25,15 @@ const LATE: WritePointer = WritePointer(AFTER.0 + 1);
 
 fn golden(file: FileName) -> Vec<u8> {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/store-1").join(file.to_string());
-    std::fs::read(path).unwrap()
+    with_unwritten_block(file, std::fs::read(path).unwrap())
+}
+
+/// Gives a golden segment some of its zeros back, without which it would count as truncated.
+pub fn with_unwritten_block(file: FileName, mut bytes: Vec<u8>) -> Vec<u8> {
+    if let FileName::Segment(_) = file {
+        bytes.resize(bytes.len() + seriatim_wal::BLOCK_BYTES, 0);
+    }
+    bytes
 }
 
 pub fn machine(with_image: bool) -> Machine {

@@ -4,13 +4,14 @@
 //! safe: every copied group is verified by its digest, segment number and file generation. If a file has vanished or
 //! been recycled, the pass restarts.
 //!
-//! Segments are copied in order, then images, each file atomically. An interrupted backup therefore leaves a valid
-//! prefix, from which the next one resumes.
+//! Segments are copied in order, then [the end](crate::archive_end) is recorded, and images come last, each file atomically. An
+//! interrupted backup therefore leaves a valid prefix, from which the next one resumes.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use crate::archive_end;
 use crate::chain::{first_write_end, take_superseded, take_unfinished_copies};
 use crate::error::{ForeignReason, OpenError, Successor};
 use crate::field::BLOCK_BYTES;
@@ -19,6 +20,7 @@ use crate::group::{Fault, GroupHeader};
 use crate::identity::{SequencerId, Unreadable};
 use crate::image::ImageFile;
 use crate::inspection::ReadOnly;
+use crate::loss::Loss;
 use crate::lsn::Lsn;
 use crate::ownership::{Identified, find_identity, io_error, list, lock_error, newer, other_sequencer};
 use crate::segment::{FirstBlock, SegmentHeader};
@@ -119,7 +121,7 @@ pub fn archive(data: &Path, archive: &Path) -> Result<Archived, ArchiveError> {
         OpenError::Locked { directory } => ArchiveError::Busy { archive: directory },
         error => error.into(),
     })?;
-    let mut archiver = Archiver { source, target: ReadOnly(target), store, done: Archived::default() };
+    let mut archiver = Archiver { source, target: ReadOnly(target), store, done: Archived::default(), end: Lsn::ZERO };
     archiver.check_identity(of_source)?;
     let mut reason = None;
     for _ in 0..PASSES_MAX {
@@ -139,6 +141,8 @@ struct Archiver {
     target: ReadOnly,
     store: SequencerId,
     done: Archived,
+    /// The last record that this pass has found in the source's last segment, or before that segment.
+    end: Lsn,
 }
 
 impl Archiver {
@@ -188,6 +192,9 @@ impl Archiver {
         if archived.files.iter().any(|(name, _)| matches!(name, FileName::Segment(id) if *id > newest)) {
             return Err(ArchiveError::Served { archive: self.target.directory() }.into());
         }
+        if let Some(loss) = Loss::in_notes(&self.source, &listing, newest) {
+            return Err(self.cut(loss));
+        }
         let follows = |pair: &[(SegmentHeader, u64)]| pair[1].0.previous == pair[0].0.origin.segment;
         // Files awaiting recycling may still hold groups whose successors are gone.
         let needed_from = used.len().saturating_sub(1 + used.windows(2).rev().take_while(|pair| follows(pair)).count());
@@ -208,6 +215,9 @@ impl Archiver {
         if self.used(&listing)?.iter().any(|(header, _)| header.flags.is_copy() && header.origin.segment > newest) {
             return Err(Stop::Again(None));
         }
+        let file = self.target.0.path().join(archive_end::NAME).display().to_string();
+        let recorded = archive_end::write(self.target.0.path(), self.end);
+        recorded.map_err(|source| OpenError::Io { action: "write", file, source })?;
         images.into_iter().try_for_each(|(name, file)| self.copy_image(name, file))
     }
 
@@ -274,7 +284,7 @@ impl Archiver {
         }
         let (content, end) = match next {
             Some(next) => self.read_sealed(header, next)?,
-            None => self.read_growing(header, bytes)?,
+            None => self.read_last(header, bytes)?,
         };
         // A segment with an incomplete first write is not in use yet.
         if end as u64 <= there || (next.is_none() && !header.flags.has_first_write(end)) {
@@ -326,7 +336,25 @@ impl Archiver {
         Err(self.damaged(header.origin.segment, reached as u64, fault, Some(successor)))
     }
 
-    /// Reads the last segment, which the server may be writing.
+    /// Reads the last segment, and notes where the log ends.
+    fn read_last(&mut self, header: &SegmentHeader, bytes: u64) -> Result<(Vec<u8>, usize), Stop> {
+        let (content, end) = self.read_growing(header, bytes)?;
+        let mut first_write_end = 0;
+        self.end = before(header);
+        let start = (header.first, header.digest);
+        let (_, fault) = verify_groups(header.origin, &content, content.len(), start, |at, group| {
+            self.end = group.last();
+            if header.flags.ends_first_write(group) {
+                first_write_end = (at + group.padded_bytes()) as u64;
+            }
+        });
+        match Loss::in_last_segment(&self.source, header, (content.len() as u64, fault), first_write_end) {
+            Some(loss) => Err(self.cut(loss)),
+            None => Ok((content, end)),
+        }
+    }
+
+    /// Reads a segment that the server may be writing.
     fn read_growing(&mut self, header: &SegmentHeader, bytes: u64) -> Result<(Vec<u8>, usize), Stop> {
         let mut before = None;
         loop {
@@ -371,6 +399,11 @@ impl Archiver {
             io::ErrorKind::NotFound => Stop::Again(None),
             _ => io_error(&self.source, "read", name)(error).into(),
         }
+    }
+
+    /// A server that starts meanwhile truncates its last segment too, so only another pass proves a loss.
+    fn cut(&self, loss: Loss) -> Stop {
+        Stop::Again(Some(OpenError::Cut { directory: self.source.directory(), loss }))
     }
 
     fn damaged(&self, segment: u64, offset: u64, fault: Fault, successor: Option<Successor>) -> Stop {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::group::Fault;
+use crate::loss::Loss;
 use crate::lsn::Lsn;
 use crate::options::BadOption;
 
@@ -80,6 +81,18 @@ pub enum OpenError {
         first: Lsn,
         /// The last record missing.
         last: Lsn,
+    },
+    /// The log has lost its end.
+    #[error(
+        "the log in {directory} is cut short, and may lack acknowledged commits: {loss}. Copy the directory again if its \
+         original exists. A backup or the stores of tables may have those commits too. To go on without them, run \
+         `seriatim wal accept-loss {directory} --yes`"
+    )]
+    Cut {
+        /// The directory.
+        directory: String,
+        /// The evidence.
+        loss: Loss,
     },
     /// An I/O operation failed.
     #[error("cannot {action} {file}: fix the cause, then start again")]

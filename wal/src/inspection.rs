@@ -223,7 +223,7 @@ impl Inspection {
     /// Runs recovery read-only, and returns the newest image and the groups after it.
     ///
     /// # Errors
-    /// The errors that recovery would report at startup.
+    /// The errors that recovery would report at startup, except for [`Recovered::loss`].
     pub fn recover(&mut self) -> Result<Recovered, OpenError> {
         let (mut found, tail_checks) =
             recover(&mut self.files, self.store, &self.listing, &Options::default(), None, None, Arc::new(()))?;

@@ -51,6 +51,7 @@
 #![deny(unsafe_code)]
 
 mod archive;
+mod archive_end;
 mod backlog;
 mod chain;
 mod deprecated;
@@ -68,6 +69,7 @@ mod image;
 mod inspection;
 mod log;
 mod log_range;
+mod loss;
 mod lsn;
 mod open_group;
 mod options;
@@ -97,6 +99,7 @@ pub use image::{ImageFile, ImageFileError};
 pub use inspection::{FoundImage, Inspection, SegmentFile, SegmentGroups, SegmentState};
 pub use log::{Log, Stats, Submitted};
 pub use log_range::{ArchivedImage, LogRange};
+pub use loss::Loss;
 pub use lsn::Lsn;
 pub use options::{BadOption, Options, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub use record::{Record, RecordBuffer, Records};

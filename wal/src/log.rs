@@ -10,7 +10,7 @@
 
 mod buffers;
 mod images;
-mod opening;
+pub(crate) mod opening;
 
 use std::collections::VecDeque;
 use std::io;
@@ -62,6 +62,8 @@ pub struct Log<S: Storage> {
     /// Some group was, and no group that was written alone has become durable since.
     has_overlapped: bool,
     is_stopping: bool,
+    /// See [`Log::is_incomplete`].
+    is_incomplete: bool,
     buffers: Buffers,
     durable: Lsn,
     /// The records of [`Log::note_unlogged`].

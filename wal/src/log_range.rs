@@ -16,7 +16,7 @@ use crate::lsn::Lsn;
 use crate::ownership::io_error;
 use crate::recovered::{Extent, Image, Recovered};
 use crate::segment::{FirstBlock, SegmentHeader};
-use crate::storage::Files;
+use crate::storage::{Files, origin};
 use crate::verification::verify_groups;
 
 /// A gapless run of segments, and the images from which it can be replayed.
@@ -61,12 +61,15 @@ impl LogRange {
 }
 
 impl Inspection {
-    /// Whether a server has used this directory. A server leaves preallocated space, whereas an archive ends with a
-    /// group.
+    /// Whether a server has used this directory. A server leaves the file `origin` and preallocated space, whereas an
+    /// archive ends with a group.
     ///
     /// # Errors
     /// If the last segment cannot be read.
     pub fn was_served(&mut self) -> Result<bool, OpenError> {
+        if self.files.0.path().join(origin::NAME).exists() {
+            return Ok(true);
+        }
         let mut segments = self.listing.files.iter().filter(|(name, _)| matches!(name, FileName::Segment(_)));
         let Some((last, _)) = segments.next_back() else { return Ok(false) };
         let bytes = self.files.load(*last, u64::MAX).map_err(io_error(&self.files, "read", *last))?;

@@ -33,6 +33,9 @@ pub struct Options {
     pub store: Option<SequencerId>,
     /// Wall-clock time for the identity file of a new directory; informational. Default 0.
     pub created_ms: u64,
+    /// Whether a log that has lost its end opens. The caller must then make up for [`crate::Recovered::loss`], and call
+    /// [`crate::Log::mark_complete`]. Default false: such a log is refused.
+    pub allows_loss: bool,
     /// Injected bug for the simulation: recovery discards a damaged group although a valid one follows. Default false.
     #[doc(hidden)]
     pub cuts_damage: bool,
@@ -47,6 +50,7 @@ impl Default for Options {
             images_kept: 2,
             store: None,
             created_ms: 0,
+            allows_loss: false,
             cuts_damage: false,
         }
     }

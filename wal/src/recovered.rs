@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use crate::error::OpenError;
 use crate::field::BLOCK_BYTES;
 use crate::group::{Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp};
 use crate::identity::{Origin, SequencerId};
 use crate::image::image_content;
+use crate::loss::Loss;
 use crate::lsn::Lsn;
 use crate::storage::FileBytes;
 
@@ -22,8 +24,9 @@ pub struct Recovered {
     pub bad_images: Vec<BadImage>,
     /// The previous process's torn write, if one was detected.
     pub cut: Option<Cut>,
-    /// The last segment, if its file seems to have been cut off.
-    pub(crate) short_segment: Option<ShortSegment>,
+    /// Evidence that the log once went on after its end. See [`crate::Options::allows_loss`].
+    pub loss: Option<Loss>,
+    pub(crate) directory: String,
     /// What has become of the identity file, if that file was damaged.
     pub(crate) identity_note: Option<String>,
     /// The last durable record; [`Lsn::ZERO`] in a new log.
@@ -89,17 +92,6 @@ pub struct Cut {
     pub fault: Fault,
 }
 
-/// A last segment whose file ends with its groups, and is shorter than a prepared segment. No crash leaves such a file.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "{file} ends after {bytes} bytes, before the end of a prepared segment: if it was truncated or copied incompletely, the \
-     newest commits are missing, so copy the directory again or restore a backup"
-)]
-pub(crate) struct ShortSegment {
-    pub file: String,
-    pub bytes: u64,
-}
-
 /// The verified groups of one segment.
 #[derive(Debug)]
 pub(crate) struct Extent {
@@ -112,14 +104,15 @@ pub(crate) struct Extent {
 impl Recovered {
     /// Only these groups: no image, stamp or torn write, and no hold on any segment.
     pub(crate) fn new(store: SequencerId, extents: Vec<Extent>, durable: Lsn) -> Recovered {
-        let (image, bad_images, cut, short_segment, last_stamp, last_groups, _pin) = Default::default();
+        let (image, bad_images, cut, loss, directory, last_stamp, last_groups, _pin) = Default::default();
         let latest_time_ms = 0;
         Recovered {
             store,
             image,
             bad_images,
             cut,
-            short_segment,
+            loss,
+            directory,
             identity_note: None,
             durable,
             last_stamp,
@@ -130,11 +123,16 @@ impl Recovered {
         }
     }
 
+    /// The error with which this log is refused for a loss.
+    pub fn refusal(&self, loss: Loss) -> OpenError {
+        OpenError::Cut { directory: self.directory.clone(), loss }
+    }
+
     /// What recovery has skipped, discarded or found suspect, for the operator.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::from_iter(self.bad_images.iter().map(ToString::to_string));
         notes.extend(self.cut.iter().map(ToString::to_string));
-        notes.extend(self.short_segment.iter().map(ToString::to_string));
+        notes.extend(self.loss.iter().map(|loss| format!("the log is cut short: {loss}")));
         notes.extend(self.identity_note.clone());
         notes
     }

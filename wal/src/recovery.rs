@@ -7,6 +7,8 @@
 //!   groups that were written while it was in flight.
 //! - An incomplete group with a *successor*, whose header says that the group was durable: damage. The directory is refused.
 //!
+//! A log that has lost its end looks like the first two, unless there is [evidence](crate::loss) of the loss.
+//!
 //! Recovery overwrites and erases nothing. The next group goes to a new segment, whose header records where this one
 //! ended. That end is final, whatever bytes follow it. The exception is an unfinished copy of the last groups: see
 //! [`crate::chain`].
@@ -22,10 +24,11 @@ use crate::file_name::FileName;
 use crate::group::{Digest, Fault, GROUP_HEADER_BYTES, GroupHeader, Stamp, digest};
 use crate::identity::{Origin, SequencerId, Unreadable};
 use crate::image::{ImageHeader, image_created_ms};
+use crate::loss::Loss;
 use crate::lsn::Lsn;
 use crate::options::Options;
 use crate::ownership::{io_error, newer, other_sequencer};
-use crate::recovered::{BadImage, Cut, Extent, Image, OwnedGroup, Recovered, ShortSegment, copy_bytes};
+use crate::recovered::{BadImage, Cut, Extent, Image, OwnedGroup, Recovered, copy_bytes};
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::segment_sizes::SegmentSizes;
 use crate::storage::{FETCH_BYTES, FileBytes, Files, Listing, OverlapBug};
@@ -99,8 +102,9 @@ pub(crate) fn recover(
     if bug == Some(OverlapBug::OnlyLastCopied) {
         walk.in_doubt.drain(..walk.in_doubt.len().saturating_sub(1));
     }
+    let loss = walk.loss(listing, options.segment_bytes);
     let (proven, last_groups) = (walk.proven(), walk.detach_in_doubt()?);
-    let Walk { extents, tail, cut, begun, tail_checks, latest_time_ms, new_bytes, tail_fault, .. } = walk;
+    let Walk { extents, tail, cut, begun, tail_checks, latest_time_ms, new_bytes, .. } = walk;
     let image_ms = image.as_ref().and_then(|image| image_created_ms(&image.file));
     let latest_time_ms = latest_time_ms.max(image_ms.unwrap_or(0));
     let durable = Lsn(tail.next.0 - 1);
@@ -111,11 +115,6 @@ pub(crate) fn recover(
     let copy_bytes = copy_bytes(&last_groups);
     let segment_bytes = options.segment_bytes.max(copy_bytes as u64);
     let sizes = SegmentSizes::new(initial_segment_bytes, segment_bytes);
-    let ends_with_groups = matches!(tail_fault, None | Some(Fault::EndOfFile | Fault::Length { .. }));
-    let last_file = listing.files.iter().find(|(name, _)| *name == FileName::Segment(tail.segment));
-    let short_segment = last_file
-        .filter(|(_, bytes)| ends_with_groups && *bytes < sizes.max && !sizes.contains(*bytes))
-        .map(|(name, bytes)| ShortSegment { file: files.display(*name), bytes: *bytes });
     let has_unconfirmed = segments.used.iter().rev().take(extents.len()).any(|header| !header.flags.is_confirmed);
     let mut waste: Vec<FileName> = segments.damaged.iter().map(|id| FileName::Segment(*id)).collect();
     waste.extend(segments.unfinished.iter().map(|copy| FileName::Segment(copy.origin.segment)));
@@ -134,7 +133,8 @@ pub(crate) fn recover(
             image,
             bad_images,
             cut,
-            short_segment,
+            loss,
+            directory: files.directory(),
             identity_note: None,
             durable,
             last_stamp: tail.stamp,
@@ -289,6 +289,8 @@ struct Walk<'a> {
     in_doubt: Vec<GroupHeader>,
     /// The fault after the last complete group.
     tail_fault: Option<Fault>,
+    /// The end of the first write in the last segment that has a complete one.
+    first_write_end: u64,
     cut: Option<Cut>,
     /// A segment whose first write was torn.
     begun: Option<u64>,
@@ -311,6 +313,7 @@ impl<'a> Walk<'a> {
             tail: Tail::default(),
             in_doubt: Vec::new(),
             tail_fault: None,
+            first_write_end: 0,
             cut: None,
             begun: None,
             tail_checks: TailChecks::default(),
@@ -453,6 +456,9 @@ impl<'a> Walk<'a> {
             (tail.next, tail.digest, tail.stamp) = (group.next(), group.digest, Some(group.stamp));
             tail.original_digest =
                 header.flags.copy_of.filter(|_| header.flags.ends_first_write(group)).unwrap_or(group.digest);
+            if header.flags.ends_first_write(group) {
+                self.first_write_end = (at + group.padded_bytes()) as u64;
+            }
             let proven_block = GroupHeader::proven_block(bytes, at);
             self.in_doubt.retain(|earlier| earlier.segment == group.segment && earlier.block >= proven_block);
             self.in_doubt.push(*group);
@@ -541,6 +547,47 @@ impl<'a> Walk<'a> {
             self.begun = self.begun.max(Some(id));
         }
         Ok(())
+    }
+
+    /// Evidence that the log went on after the end that the walk has found. `segment_bytes` is the configured length.
+    fn loss(&self, listing: &Listing, segment_bytes: u64) -> Option<Loss> {
+        let (files, segments) = (&*self.files, self.segments);
+        let bytes_of = |segment| listing.bytes_of(FileName::Segment(segment));
+        let in_last_segment = || {
+            let (header, bytes) = (segments.used.last()?, bytes_of(self.tail.segment));
+            // An unfinished copy is a successor. `check_skipped` has judged whether it held records.
+            let is_successor = |copy: &SegmentHeader| {
+                (copy.previous, u64::from(copy.previous_end)) == (self.tail.segment, bytes)
+                    && !copy.flags.copies_records
+            };
+            let has_configured_length = header.prepared_bytes.is_none() && bytes == segment_bytes;
+            if has_configured_length || segments.unfinished.iter().any(is_successor) {
+                return None;
+            }
+            Loss::in_last_segment(files, header, (bytes, self.tail_fault), self.first_write_end)
+        };
+        let in_unfinished_copy = |copy: &SegmentHeader| {
+            let (segment, bytes) = (copy.origin.segment, bytes_of(copy.origin.segment));
+            let is_short = copy.prepared_bytes.is_some_and(|prepared| bytes < prepared.into());
+            if is_short {
+                Some(Loss::short_segment(files, segment, bytes))
+            } else {
+                Loss::in_stub(files, segment, bytes)
+            }
+        };
+        let in_next_file = || {
+            // Segments are used in order, so no file after an unused one can have had groups.
+            let next = segments.damaged.iter().copied().find(|damaged| *damaged > self.tail.segment)?;
+            let follows_unused = segments.unused.iter().any(|(unused, _)| (self.tail.segment..next).contains(unused));
+            Loss::in_stub(files, next, bytes_of(next)).filter(|_| !follows_unused)
+        };
+        segments
+            .unfinished
+            .iter()
+            .find_map(in_unfinished_copy)
+            .or_else(in_next_file)
+            .or_else(in_last_segment)
+            .or_else(|| Loss::in_notes(files, listing, self.tail.segment))
     }
 
     /// See [`Findings::proven`].

@@ -35,6 +35,8 @@ pub(crate) struct SegmentHeader {
     /// Digest of the last group before this segment.
     pub digest: Digest,
     pub flags: SegmentFlags,
+    /// The length of the file while it is written, if the header gives that.
+    pub prepared_bytes: Option<u32>,
 }
 
 /// How a segment relates to the end of the log that its writer found; see [`crate::chain`].
@@ -91,6 +93,7 @@ impl SegmentHeader {
             previous_end,
             digest: group.previous,
             flags,
+            prepared_bytes: Some(u32::try_from(place.segment_bytes).expect("a segment within its limit")),
         })
     }
 
@@ -117,6 +120,7 @@ impl SegmentHeader {
         put_u128(block, 80, self.digest.0);
         put_u128(block, 96, copy_of.unwrap_or_default().0);
         put_u32(block, 112, copy_end);
+        put_u32(block, 116, self.prepared_bytes.unwrap_or(0));
         seal(&mut block[..HEADER_BYTES]);
     }
 
@@ -169,6 +173,7 @@ impl SegmentHeader {
                 copies_records,
                 copy_end,
             },
+            prepared_bytes: Some(u32_at(header, 116)).filter(|bytes| *bytes > 0),
         })
     }
 }
@@ -192,6 +197,7 @@ mod tests {
                 copies_records: true,
                 copy_end: 12_288,
             },
+            prepared_bytes: Some(65_536),
         }
     }
 

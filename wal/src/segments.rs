@@ -20,6 +20,8 @@ use crate::volume::growing_segment_bytes_max;
 pub(crate) struct Place {
     pub segment: u64,
     pub salt: u64,
+    /// The length of the segment's file.
+    pub segment_bytes: u64,
     /// Offset of the group. A segment's first write starts one block earlier.
     pub offset: u64,
     /// The previous segment and its end, if this is a segment's first group. Its write then includes the segment
@@ -66,6 +68,8 @@ pub(crate) struct Segments {
     failed: Option<u64>,
     shortage: Option<Arc<io::Error>>,
     next_id: u64,
+    /// The segment that continues a filled one, until its first group is durable. No other group is in flight meanwhile.
+    unnoted: Option<u64>,
     /// Empty once a group of this run is durable.
     handover: Handover,
     /// Number of trailing used segments without a durable group. A crash may lose them with their headers; the log then
@@ -124,7 +128,13 @@ impl Segments {
             return self.roll(padded, first, storage);
         }
         let active = self.active.as_mut()?;
-        let place = Place { segment: active.id, salt: active.salt, offset: active.end, continues: None };
+        let place = Place {
+            segment: active.id,
+            salt: active.salt,
+            segment_bytes: active.bytes,
+            offset: active.end,
+            continues: None,
+        };
         active.end += padded;
         Some(place)
     }
@@ -141,6 +151,7 @@ impl Segments {
         let sealed = self.active.take();
         if let Some(sealed) = sealed {
             storage.start(Job::Seal { segment: sealed.id, bytes: None });
+            self.unnoted = Some(id);
         }
         let sealed = sealed.map(|active| (active.id, u32::try_from(active.end).expect("a segment within its limit")));
         let continues = sealed.unwrap_or(self.handover.continues);
@@ -150,7 +161,7 @@ impl Segments {
         self.used.push_back((id, first));
         self.empty_tail += 1;
         self.top_up(storage);
-        Some(Place { segment: id, salt, offset, continues: Some(continues) })
+        Some(Place { segment: id, salt, segment_bytes: bytes, offset, continues: Some(continues) })
     }
 
     /// Fails if a group of `padded` bytes cannot be placed now and segment preparation is failing.
@@ -196,6 +207,9 @@ impl Segments {
     /// Starts the handover cleanup. With a group of this run durable, the earlier run's tail is no longer part of the
     /// log.
     pub(crate) fn on_durable(&mut self, storage: &mut dyn Storage) {
+        if let Some(segment) = self.unnoted.take() {
+            storage.note_reached(segment);
+        }
         self.empty_tail = 0;
         let Handover { continues: (segment, _), cut_to, superseded } = std::mem::take(&mut self.handover);
         if cut_to.is_some() {

@@ -19,6 +19,7 @@ mod file_lock;
 pub(crate) mod file_system;
 mod log_thread;
 pub(crate) mod memory;
+pub(crate) mod notes;
 pub(crate) mod origin;
 mod overlap;
 mod pace;
@@ -150,6 +151,17 @@ pub trait Storage: Files + Send {
     /// # Errors
     /// If the mark cannot be written. The earlier one may then remain.
     fn mark_as_original(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Notes in the background that `segment` has a durable group, so that recovery misses its file. Default: nothing.
+    fn note_reached(&mut self, _segment: u64) {}
+
+    /// Notes durably that the log has lost its end, or removes that note and those of [`Storage::note_reached`]. Default: nothing.
+    ///
+    /// # Errors
+    /// If the directory cannot be changed.
+    fn set_incomplete(&self, _is_incomplete: bool) -> io::Result<()> {
         Ok(())
     }
 
@@ -291,6 +303,14 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 
     fn mark_as_original(&self) -> io::Result<()> {
         (**self).mark_as_original()
+    }
+
+    fn note_reached(&mut self, segment: u64) {
+        (**self).note_reached(segment);
+    }
+
+    fn set_incomplete(&self, is_incomplete: bool) -> io::Result<()> {
+        (**self).set_incomplete(is_incomplete)
     }
 
     fn initial_segment_bytes(&self) -> Option<u64> {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::{Writer, disk, names, records, small};
-use seriatim_wal::{ArchiveError, Archived, Fault, ForeignReason, Inspection, Lsn, OpenError, archive};
+use seriatim_wal::{ArchiveError, Archived, Fault, ForeignReason, Inspection, Lsn, OpenError, Options, archive};
 
 /// A directory for a log and one for its archive.
 struct Places {
@@ -181,7 +181,7 @@ fn archive_accepts_only_its_source_directory() {
     // Both the archive and the source are used as data directories.
     let taken = vec![(1, b"x".to_vec())];
     for data in [&places.archive, &places.data] {
-        Writer::reopen(disk(data), small(), &taken).commit(1, b"y");
+        Writer::reopen(disk(data), Options { allows_loss: true, ..small() }, &taken).commit(1, b"y");
     }
     let refused = archive(&places.data, &places.archive).unwrap_err();
     assert!(matches!(refused, ArchiveError::Served { .. }), "{refused}");

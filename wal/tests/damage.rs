@@ -1,7 +1,7 @@
 //! Damage to durable data: opening fails with file and offset, and leaves the directory unchanged.
 
-use crate::common::{Random, Records, Writer, payload, records, seed, small};
-use seriatim_wal::{Fault, FileName, Files, ForeignReason, Log, Lsn, MemoryStorage, OpenError, Options, Storage};
+use crate::common::{self, Random, Records, Writer, payload, records, seed, small};
+use seriatim_wal::{Fault, FileName, Files, ForeignReason, Log, Loss, Lsn, MemoryStorage, OpenError, Options, Storage};
 
 const BLOCK: usize = 4096;
 
@@ -94,16 +94,54 @@ fn damage_error_names_location_cause_proof_and_next_step() {
     );
 }
 
+fn loss(storage: &MemoryStorage) -> Loss {
+    match refusal(storage) {
+        OpenError::Cut { loss, .. } => loss,
+        other => panic!("{other}"),
+    }
+}
+
 #[test]
-fn truncated_last_segment_is_reported() {
-    let (storage, _) = closed_log(17);
-    let notes = |storage: MemoryStorage| Writer::open(storage, small()).1.notes();
-    assert_eq!(notes(storage.fork()), [""; 0]);
-    // At the end of a group, in a header, and in the records.
-    for bytes in [3 * BLOCK, 3 * BLOCK + 30, 4 * BLOCK] {
-        let notes = notes(change(&storage, FileName::Segment(3), |file| file.truncate(bytes)));
-        let expected = format!("{} ends after {bytes} bytes", name(3));
-        assert!(notes.last().is_some_and(|note| note.starts_with(&expected)), "{notes:?}");
+fn truncated_last_segment_is_refused() {
+    let (storage, taken) = closed_log(17);
+    // At the end of a group, in a header, in the records, after the first block and within that block.
+    for bytes in [3 * BLOCK, 3 * BLOCK + 30, 4 * BLOCK, BLOCK, 100, 0] {
+        let cut = change(&storage, FileName::Segment(3), |file| file.truncate(bytes));
+        assert_eq!(loss(&cut), Loss::ShortSegment { file: name(3), bytes: bytes as u64 });
+    }
+    // A block after the closing group shows that the log ends there.
+    let padded = change(&storage, FileName::Segment(3), |file| file.truncate(9 * BLOCK));
+    Writer::reopen(padded, small(), &taken);
+}
+
+#[test]
+fn filled_last_segment_is_no_loss_at_any_configured_length() {
+    let storage = MemoryStorage::new();
+    let (mut writer, _) = Writer::open(storage.clone(), Options { segment_bytes: 17 * BLOCK as u64, ..small() });
+    writer.fill(16, 10);
+    Writer::reopen(storage, Options { segment_bytes: 1 << 20, ..small() }, &writer.end());
+}
+
+#[test]
+fn missing_newest_segment_is_refused_until_marked_complete() {
+    // The newest segment follows a filled one, or begins a run.
+    for is_restarted in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let open = |allows_loss| Log::open(common::disk(directory.path()), Options { allows_loss, ..small() });
+        let (mut writer, _) = Writer::open(common::disk(directory.path()), small());
+        writer.fill(5, 10);
+        if is_restarted {
+            writer = writer.restart(common::disk(directory.path()), small());
+        }
+        writer.fill(12, 10);
+        drop(writer);
+        std::fs::remove_file(directory.path().join(FileName::Segment(2).to_string())).unwrap();
+        assert!(matches!(open(false), Err(OpenError::Cut { .. })), "restarted: {is_restarted}");
+
+        assert!(open(true).unwrap().0.is_incomplete());
+        assert!(matches!(open(false), Err(OpenError::Cut { loss: Loss::Unrepaired, .. })));
+        open(true).unwrap().0.mark_complete().unwrap();
+        assert!(!open(false).unwrap().0.is_incomplete());
     }
 }
 

@@ -137,7 +137,12 @@ fn version_1_output_matches_the_golden_files() {
             fs::write(&path, &written).unwrap();
         }
         let kept = fs::read(&path).unwrap();
-        let differs = (0..kept.len().max(written.len())).find(|at| kept.get(*at) != written.get(*at));
+        // The golden segments do not give their length, and so have another checksum too.
+        let is_segment = matches!(name, FileName::Segment(_));
+        assert!(!is_segment || written[116..120] == (64u32 << 10).to_le_bytes());
+        let is_compared = |at: &usize| !is_segment || !matches!(at, 116..120 | 124..128);
+        let differs =
+            (0..kept.len().max(written.len())).filter(is_compared).find(|at| kept.get(*at) != written.get(*at));
         assert_eq!(differs, None, "the byte at which {name} differs");
     }
 }
@@ -148,6 +153,9 @@ fn version_1_golden_files_are_recovered() {
     for name in GOLDEN_FILES {
         fs::copy(golden().join(name.to_string()), directory.path().join(name.to_string())).unwrap();
     }
+    assert!(matches!(Log::open(disk(directory.path()), small()), Err(OpenError::Cut { .. })), "the zeros are left out");
+    let last = fs::File::options().write(true).open(directory.path().join(FileName::Segment(2).to_string()));
+    last.unwrap().set_len(64 << 10).unwrap();
     let (writer, recovered) = Writer::open(disk(directory.path()), small());
     assert_eq!(recovered.store, SequencerId(0x5e71_a71e));
     assert_eq!(recovered.image.as_ref().unwrap().bytes(), payload(77, 500));

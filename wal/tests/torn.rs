@@ -1,7 +1,7 @@
 //! Torn writes: whichever part reached the disk, recovery returns all earlier groups and never a partial one.
 
 use crate::common::{Random, Records, Writer, payload, records, seed, small};
-use seriatim_wal::{Fault, FileName, Lsn, MemoryStorage, Options};
+use seriatim_wal::{Fault, FileName, Log, Lsn, MemoryStorage, OpenError, Options};
 
 const BLOCK: usize = 4096;
 const SECTOR: usize = 512;
@@ -213,14 +213,16 @@ fn write_torn_at_any_byte_recovers() {
                 }
                 storage.set_file(name, Some(file));
                 let what = format!("{lost:?} from byte {from}, rolls {rolls}, seed {seed}");
-                let whole = write.check(&storage, &what);
+                let whole = || write.check(&storage, &what);
                 let in_padding = from - write.range.start >= meaningful(payload_bytes, rolls);
                 match lost {
-                    // A group is complete only with its padding.
-                    Lost::Cut => assert!(!whole, "{what}"),
+                    // No crash shortens a file.
+                    Lost::Cut => {
+                        assert!(matches!(Log::open(storage.clone(), small()), Err(OpenError::Cut { .. })), "{what}");
+                    }
                     // The last bytes of the payload may have been zeros.
-                    Lost::Zeros => assert!(whole || !in_padding, "{what}"),
-                    Lost::Garbage => assert_eq!(whole, in_padding, "{what}"),
+                    Lost::Zeros => assert!(whole() || !in_padding, "{what}"),
+                    Lost::Garbage => assert_eq!(whole(), in_padding, "{what}"),
                 }
             }
         }

@@ -84,7 +84,7 @@ fn describe(files: &dyn HistoryFiles, id: FileId, bytes: u64) -> io::Result<Opti
 /// Removes the entries that the recovered state does not have, and gives up the files before a gap.
 ///
 /// A member recovers only its image, and records the later entries again as it applies them. A standalone log is behind its history
-/// only if an operator has put an older copy in its place. Its next commits then reuse the numbers, so the removal has to be durable
+/// only if an operator has accepted a loss. Its next commits then reuse the numbers, so the removal has to be durable
 /// before the sequencer serves.
 pub(super) fn fit(history: &SharedHistory, published: &Published) {
     let (files, mut catalog) = (&*history.files, history.catalog());

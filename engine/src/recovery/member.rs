@@ -3,9 +3,10 @@
 use seriatim_core::Published;
 use seriatim_quorum::Quorum;
 use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, Reach};
-use seriatim_wal::{Group, Log, Recovered, SequencerId, Storage};
+use seriatim_wal::{Group, Log, Options as LogOptions, Recovered, SequencerId, Storage};
 
 use super::exclusion::{abandon_future, start_timelines};
+use super::loss::end_loss;
 use super::saved_state::SavedState;
 use super::{Opened, Ready, Replayed, memory_check};
 use crate::clock::{Clock, SystemClock, Times};
@@ -136,7 +137,7 @@ pub fn force_new<S: Storage>(
     options: &Options,
     confirm: impl FnOnce(&RecoveredMember) -> bool,
 ) -> Result<Option<RecoveredMember>, StartError> {
-    let (mut log, recovered) = Log::open(storage, options.log.clone())?;
+    let (mut log, recovered) = Log::open(storage, LogOptions { allows_loss: true, ..options.log.clone() })?;
     let mut published = super::from_image(&recovered, options.outcomes_max)?;
     let mut raft_state = raft_state_of_image(&recovered)?;
     for group in recovered.groups() {
@@ -180,5 +181,6 @@ pub fn force_new<S: Storage>(
     history.cut_to(&of_image);
     history.sync(&mut published);
     Raft::force_new(&mut log, &replayed, &published.save_image())?;
+    end_loss(&mut log)?;
     Ok(Some(survivor))
 }

@@ -188,7 +188,7 @@ impl SavedState {
         let (mut log, stamp) = create_log(storage, state, Some(self.store), now_ms, now_ms.max(self.written_ms))?;
         let (first, end) = excluded(state, known, now_ms);
         let events = abandon_future(state, known, log.random().max(1), now_ms);
-        events.chunks(EVENTS_MAX).try_for_each(|events| write(&mut log, events, &stamp))?;
+        write_events(&mut log, &events, &stamp)?;
         close_log(&mut log, &stamp)?;
         Ok((first, end))
     }
@@ -276,6 +276,11 @@ pub(super) fn close_log<S: Storage>(log: &mut Log<S>, stamp: &Stamp) -> Result<(
         log.wait().map_err(Failure::from)?;
     }
     Ok(())
+}
+
+/// Makes events durable, in as many groups as they need.
+pub(super) fn write_events<S: Storage>(log: &mut Log<S>, events: &[Event], stamp: &Stamp) -> Result<(), StartError> {
+    events.chunks(EVENTS_MAX).try_for_each(|events| write(log, events, stamp))
 }
 
 fn write<S: Storage>(log: &mut Log<S>, events: &[Event], stamp: &Stamp) -> Result<(), StartError> {

@@ -6,7 +6,8 @@ use seriatim_core::{ImageError, Limits, OUTCOMES_MAX_DEFAULT, Published};
 use seriatim_wal::{ImageFile, ImageFileError, Recovered};
 use seriatim_wire::SequencerId;
 
-use super::replay;
+use super::loss::refuse_loss;
+use super::{Replayed, replay};
 use crate::clock::SystemClock;
 use crate::failure::StartError;
 use crate::history::History;
@@ -59,12 +60,11 @@ impl SavedState {
     /// must replay too, since the member applies them once they are committed.
     ///
     /// # Errors
-    /// If the image or a record cannot be decoded, or is inconsistent with the state before it. A start would fail too.
+    /// If the image or a record cannot be decoded, or is inconsistent with the state before it, or if the log has lost its
+    /// end. A start would fail too.
     pub fn replay(recovered: &Recovered, mut each: impl FnMut(u64)) -> Result<SavedState, StartError> {
-        // No commit is decided here, so the smallest conflict index will do.
-        let limits = Limits { conflict_index_bytes: 64, winners: 1, ..Limits::default() };
-        let options = Options { limits, ..Options::default() };
-        let replayed = replay(recovered, &History::default(), &options, &SystemClock::default(), &mut each)?;
+        let replayed = replay_offline(recovered, &mut each)?;
+        refuse_loss(recovered, &History::default(), &replayed)?;
         let published = replayed.published;
         #[cfg(feature = "cluster")]
         let published = super::member::replay_entries(published, &replayed.raft_state, recovered.store, each)?;
@@ -93,4 +93,11 @@ impl SavedState {
         }
         .write(out)
     }
+}
+
+/// Replays a log for a caller that decides no commit, for which the smallest conflict index will do.
+pub(super) fn replay_offline(recovered: &Recovered, each: impl FnMut(u64)) -> Result<Replayed, StartError> {
+    let limits = Limits { conflict_index_bytes: 64, winners: 1, ..Limits::default() };
+    let options = Options { limits, ..Options::default() };
+    replay(recovered, &History::default(), &options, &SystemClock::default(), each)
 }

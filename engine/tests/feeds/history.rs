@@ -389,7 +389,7 @@ fn failed_writes_are_repeated_and_stop_no_commit() {
 }
 
 #[test]
-fn newer_history_beside_an_older_log_serves_no_undone_entry() {
+fn log_behind_its_history_starts_only_with_an_accepted_loss() {
     let mut node = Node::with_history(FeedSettings::default());
     node.write(&entry(1, 100)).unwrap();
     let older = node.disk.fork();
@@ -397,10 +397,19 @@ fn newer_history_beside_an_older_log_serves_no_undone_entry() {
     node.save_image();
     older.set_history(node.files());
 
+    let refused = recover(older.clone(), &node.options, &node.clock, true).err().unwrap().to_string();
+    assert!(refused.contains("has commit 2, but the log ends at commit 1"), "{refused}");
+    assert_eq!(seriatim_engine::accept_loss(older.clone(), &node.options, |_| true).unwrap().commits, 1);
+
     let mut node = Node::start(older, node.options, node.settings, node.clock);
-    node.write_released(2, 100);
+    let on_new_timeline = |csn| FeedPosition { timeline: node.info().timeline, csn: CommitNumber(csn) };
+    let [kept, last] = [1, 2].map(on_new_timeline);
+    node.write(b"new").unwrap();
+    node.ask(release("store", last)).unwrap();
     node.save_image();
-    assert_eq!(node.crash().read_after(0), Ok(vec![1, 2, 3]));
+    let mut node = node.crash();
+    assert_eq!(node.follow(after(at(2))), Err(FeedError::Ahead { end: kept }));
+    assert_eq!(contents(&node.follow(after(at(1))).unwrap()), [(2, &b"new"[..])]);
 }
 
 #[test]

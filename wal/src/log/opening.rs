@@ -42,16 +42,16 @@ const FIXED_SEGMENT_BYTES_MIN: u64 = crate::options::RECORD_BYTES_MAX as u64 + (
 
 /// Space after the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and
 /// on a copy-on-write file system truncating the previous one may free nothing.
-const SHORT_SEGMENT_SPARE_BYTES: u64 = 256 << 10;
+pub(crate) const SHORT_SEGMENT_SPARE_BYTES: u64 = 256 << 10;
 /// The same for a growing log, whose whole segments may be no longer than that.
-const GROWING_SPARE_BYTES: u64 = 32 << 10;
+pub(crate) const GROWING_SPARE_BYTES: u64 = 32 << 10;
 
 impl<S: Storage> Log<S> {
     /// Opens and recovers the log in a directory, or creates it in an empty one. Everything recovered is durable when
     /// this returns, even if a sync of an earlier process failed.
     ///
     /// # Errors
-    /// If the directory is locked, foreign, of a newer version, damaged or unreadable, or its last group cannot be
+    /// If the directory is locked, foreign, of a newer version, damaged, cut short or unreadable, or its last group cannot be
     /// rewritten. See [`OpenError`].
     pub fn open(storage: S, options: Options) -> Result<(Log<S>, Recovered), OpenError> {
         Log::open_with(storage, options, |_| ()).map(|(log, recovered, ())| (log, recovered))
@@ -92,11 +92,24 @@ impl<S: Storage> Log<S> {
         }
         let (mut findings, tail_checks) =
             recover(&mut storage, store, &listing, &options, initial_bytes, bug, Arc::clone(&pin))?;
+        if let Some(loss) = findings.recovered.loss.clone().filter(|_| !options.allows_loss) {
+            tail_checks.run()?;
+            return Err(findings.recovered.refusal(loss).into());
+        }
         let replayed = thread::scope(|scope| {
             let checking = scope.spawn(|| tail_checks.run());
             let replayed = replay(&findings.recovered);
             checking.join().unwrap_or_else(|panic| resume_unwind(panic)).map(|()| replayed)
         })??;
+        let is_incomplete = findings.recovered.loss.is_some();
+        if is_incomplete {
+            // The next segment ends the log where it was cut, and so hides the loss.
+            storage.set_incomplete(true).map_err(|source| OpenError::Io {
+                action: "note the loss in",
+                file: storage.directory(),
+                source,
+            })?;
+        }
         findings.recovered.identity_note = identified.repair(&mut storage);
         let has_page_cache = storage.has_page_cache();
         let handover = if has_page_cache { continue_at_proven(&mut findings) } else { continue_at_end(&mut findings) };
@@ -136,6 +149,7 @@ impl<S: Storage> Log<S> {
             newest_overlaps: false,
             has_overlapped: false,
             is_stopping: false,
+            is_incomplete,
             images,
             poisoned: None,
             refused: None,
@@ -155,6 +169,28 @@ impl<S: Storage> Log<S> {
             log.copy_last_groups(groups)?;
         }
         Ok((log, recovered, replayed))
+    }
+
+    /// Whether the log has lost records, and the caller has yet to make up for that.
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    /// Notes a loss that the caller has found. Each later opening reports it, until [`Log::mark_complete`].
+    ///
+    /// # Errors
+    /// If the note cannot be written. This log counts as incomplete all the same.
+    pub fn mark_incomplete(&mut self) -> io::Result<()> {
+        self.is_incomplete = true;
+        self.storage.set_incomplete(true)
+    }
+
+    /// Ends a loss. The records that make up for it must be durable.
+    ///
+    /// # Errors
+    /// If the note of the loss cannot be removed. The next opening may then report the loss again.
+    pub fn mark_complete(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.is_incomplete) { self.storage.set_incomplete(false) } else { Ok(()) }
     }
 
     /// Waits until a segment is ready or none can be prepared. On a full disk, removes obsolete segments and then tries

@@ -22,7 +22,7 @@ use crate::storage::file_system::disable_copy_on_write;
 use crate::storage::reading::evict;
 use crate::storage::wake::Wake;
 use crate::storage::zeros::Zeros;
-use crate::storage::{Content, Finished, Job, Source, Wait};
+use crate::storage::{Content, Finished, Job, Source, Wait, notes};
 
 /// Bytes per write and sync. Short syncs let the log's own writes interleave. The thread checks its queue between
 /// chunks.
@@ -44,10 +44,13 @@ pub(crate) struct BackgroundThread {
     thread: Option<JoinHandle<()>>,
 }
 
-struct Task {
-    job: Job,
-    /// Additional `open` flags for a prepared segment.
-    open_flags: i32,
+enum Task {
+    Job {
+        job: Job,
+        /// Additional `open` flags for a prepared segment.
+        open_flags: i32,
+    },
+    NoteReached(u64),
 }
 
 /// The result of a job.
@@ -71,9 +74,18 @@ impl BackgroundThread {
         if matches!(job, Job::Prepare { .. } | Job::Save { .. }) {
             self.due += 1;
         }
+        self.send(Task::Job { job, open_flags });
+    }
+
+    /// See [`crate::Storage::note_reached`].
+    pub(crate) fn note_reached(&mut self, segment: u64) {
+        self.send(Task::NoteReached(segment));
+    }
+
+    fn send(&self, task: Task) {
         // Fails only if the thread has died. `finished` then reports nothing, and the log continues with its existing
         // segments.
-        let _ = self.jobs.as_ref().expect("the thread is running").send(Task { job, open_flags });
+        let _ = self.jobs.as_ref().expect("the thread is running").send(task);
     }
 
     /// See [`crate::Storage::finished`].
@@ -117,10 +129,15 @@ impl Worker {
     }
 
     fn perform(&mut self, task: Task) {
-        let outcome = match task.job {
+        let (job, open_flags) = match task {
+            Task::Job { job, open_flags } => (job, open_flags),
+            // Without the note, recovery only knows less.
+            Task::NoteReached(segment) => return drop(notes::note_reached(&self.directory, segment)),
+        };
+        let outcome = match job {
             Job::Prepare { segment, bytes, source, is_urgent, again } => {
                 let result = if again { self.pause() } else { Ok(()) };
-                let result = result.and_then(|()| self.prepare(segment, bytes, source, is_urgent, task.open_flags));
+                let result = result.and_then(|()| self.prepare(segment, bytes, source, is_urgent, open_flags));
                 Done::Prepared(segment, result)
             }
             Job::Seal { bytes: None, .. } => return,
@@ -288,7 +305,9 @@ impl Worker {
     /// Prepares requested segments between the chunks of an image, so that the log does not run out of them.
     fn prepare_between(&mut self) -> io::Result<()> {
         self.check_cancelled()?;
-        while let Some(at) = self.later.iter().position(|task| matches!(task.job, Job::Prepare { again: false, .. })) {
+        while let Some(at) =
+            self.later.iter().position(|task| matches!(task, Task::Job { job: Job::Prepare { again: false, .. }, .. }))
+        {
             let task = self.later.remove(at).expect("a task that was found");
             self.perform(task);
         }

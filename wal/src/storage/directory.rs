@@ -104,7 +104,8 @@ impl Directory {
             let is_ours = |name: &str| {
                 let made = name.strip_suffix(TEMPORARY_SUFFIX);
                 made.is_some_and(|made| {
-                    [super::probe::NAME, super::origin::NAME].contains(&made) || FileName::parse(made).is_some()
+                    [super::probe::NAME, super::origin::NAME, crate::archive_end::NAME].contains(&made)
+                        || FileName::parse(made).is_some()
                 })
             };
             if name.to_str().is_some_and(is_ours) {

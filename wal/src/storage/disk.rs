@@ -363,6 +363,14 @@ impl Storage for DiskStorage {
         super::origin::mark_as_original(self.directory.path())
     }
 
+    fn note_reached(&mut self, segment: u64) {
+        self.background.as_mut().expect(TOO_EARLY).note_reached(segment);
+    }
+
+    fn set_incomplete(&self, is_incomplete: bool) -> io::Result<()> {
+        super::notes::set_incomplete(self.directory.path(), is_incomplete)
+    }
+
     fn initial_segment_bytes(&self) -> Option<u64> {
         self.is_growing.then_some(INITIAL_SEGMENT_BYTES)
     }

@@ -155,6 +155,14 @@ impl<S: Storage> Storage for Stallable<S> {
         self.inner.mark_as_original()
     }
 
+    fn note_reached(&mut self, segment: u64) {
+        self.inner.note_reached(segment);
+    }
+
+    fn set_incomplete(&self, is_incomplete: bool) -> io::Result<()> {
+        self.inner.set_incomplete(is_incomplete)
+    }
+
     fn lacks_reserve(&self) -> bool {
         self.inner.lacks_reserve()
     }

@@ -138,7 +138,7 @@ impl Cluster {
         let storage = self.timed(id, &self.nodes[&id].disk);
         let node = self.nodes.get_mut(&id).unwrap();
         node.raft = None;
-        let (log, recovered) = Log::open(storage, self::options()).unwrap();
+        let (log, recovered) = Log::open(storage, Options { allows_loss: true, ..self::options() }).unwrap();
         let (memory, state) = remembered(&recovered);
         node.state = state;
         drop(recovered);

@@ -166,6 +166,12 @@ impl World {
             {
                 self.repair();
             }
+            // The history, or the truncated segment before that group, may show it too.
+            StartError::Open(OpenError::Cut { .. })
+                if damaged.is_some_and(|damage| matches!(damage.file, FileName::Segment(_))) =>
+            {
+                self.repair();
+            }
             StartError::FirstGroup { .. } => {
                 self.probes.hit(Probe::FirstGroupRefused);
             }
