@@ -1,6 +1,7 @@
 //! `seriatim backup`: online incremental backup of a data directory, and point-in-time restore.
 
 mod copied_at;
+mod damage;
 mod earlier_restores;
 pub mod restore;
 
@@ -12,21 +13,24 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
-use seriatim_database::directory::{is_embedded_log, log_in, require_directory};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
+use seriatim_database::directory::{is_embedded_log, log_in, once_created, require_directory};
+use seriatim_kv::is_of_embedded_database;
 use seriatim_net::{Clock, SavedState, SystemClock};
 use seriatim_values::format::{SequencerIdKeys, utc};
 use seriatim_wal::{Inspection, LogRange, Lsn, OpenError, archive};
+
+use self::damage::Damage;
 
 #[derive(Subcommand)]
 pub enum BackupCommand {
     /// Copy new log segments and images to an archive; the server may be running
     #[command(after_help = "Example, every minute: seriatim backup create --data seriatim-data --to /backup/seriatim")]
     Create(CreateArgs),
-    /// Show the contents of an archive and the time range that it can restore
+    /// Show the contents of an archive and the time range that it can restore; exit code 3 if its end is missing
     Ls(ArchiveArgs),
     /// Verify all checksums of an archive; exit code 3 if it is damaged or empty
-    Verify(ArchiveArgs),
+    Verify(VerifyArgs),
     /// Restore an archive into a new data directory, up to its end or an earlier point
     #[command(
         after_help = "Stop the original server permanently before you start a server on the restored directory.\n\n\
@@ -37,13 +41,14 @@ pub enum BackupCommand {
 
 #[derive(Args)]
 pub struct CreateArgs {
-    /// Data directory to back up. Of an embedded database only the log is copied; `seriatim tables backup` saves its
-    /// tables
+    /// Data directory of the sequencer; `seriatim tables backup` saves tables
     #[arg(long, value_name = "DIR", default_value = "seriatim-data")]
     data: PathBuf,
     /// Archive directory, created if missing. Each data directory needs its own archive
     #[arg(long, value_name = "ARCHIVE")]
     to: PathBuf,
+    #[command(flatten)]
+    scope: ScopeArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -57,6 +62,34 @@ pub struct ArchiveArgs {
     output: OutputArgs,
 }
 
+#[derive(Args)]
+pub struct VerifyArgs {
+    #[command(flatten)]
+    archive: ArchiveArgs,
+    #[command(flatten)]
+    scope: ScopeArgs,
+}
+
+#[derive(Args, Clone, Copy)]
+struct ScopeArgs {
+    /// Accept the log of an embedded database, although an archive has none of its tables
+    #[arg(long)]
+    log_only: bool,
+}
+
+impl ScopeArgs {
+    /// Refuses the log of an embedded database, unless that is all that the operator wants.
+    fn check(self, lacks_tables: bool) -> Result<(), &'static str> {
+        if lacks_tables && !self.log_only {
+            return Err(
+                "this is the log of an embedded database, and an archive has none of its tables: use `seriatim tables \
+                        backup` and `seriatim tables restore`. If you need only the log, pass --log-only to this command",
+            );
+        }
+        Ok(())
+    }
+}
+
 /// Runs a command.
 pub fn run(command: &BackupCommand) -> Outcome {
     match command {
@@ -65,6 +98,11 @@ pub fn run(command: &BackupCommand) -> Outcome {
         BackupCommand::Verify(args) => verify(args),
         BackupCommand::Restore(args) => restore::run(args),
     }
+}
+
+/// Whether `backup create` has written to this directory.
+pub fn is_archive(directory: &Path) -> bool {
+    copied_at::path(directory).exists()
 }
 
 /// Opens an archive read-only.
@@ -206,15 +244,25 @@ struct Created {
 fn create(args: &CreateArgs) -> Outcome {
     require_directory(&args.data)?;
     let log = log_in(&args.data);
+    let lacks_tables = is_embedded_log(&log);
+    args.scope.check(lacks_tables)?;
+    refuse_inside(&args.to, &args.data)?;
     let copied = archive(&log, &args.to)?;
     copied_at::write(&args.to, SystemClock::default().wall_ms())
         .map_err(|error| format!("write {}: {error}", copied_at::path(&args.to).display()))?;
-    let lacks_tables = is_embedded_log(&log);
-    if lacks_tables {
-        tracing::warn!(
-            "the archive has only the sequencer's log of this embedded database, and restores none of its tables: \
-             use `seriatim tables backup --to DIR` to back them up"
-        );
+    let mut inspection = open_archive(&args.to)?;
+    let stretches = inspection.stretches()?;
+    if let Some(lost) = damage::lost_end(&mut inspection, &stretches, &args.to)? {
+        return Err(format!("{lost}: `seriatim backup verify` names the damaged files").into());
+    }
+    let contents = Contents::of(&mut inspection)?;
+    if contents.parts.last().is_none_or(|newest| newest.from.is_none()) {
+        return Err(format!(
+            "{} has no intact image or first record from which to restore its end: check the server with `seriatim wal \
+             verify`, and try again when it has saved an image",
+            args.to.display()
+        )
+        .into());
     }
     let created = Created {
         copied_segments: copied.segments,
@@ -222,7 +270,7 @@ fn create(args: &CreateArgs) -> Outcome {
         copied_bytes: copied.bytes,
         notes: copied.bad_images.iter().map(|image| format!("{image} is damaged and was skipped")).collect(),
         lacks_tables,
-        contents: Contents::of(&mut open_archive(&args.to)?)?,
+        contents,
     };
     args.output.finish(&created, |created, out| {
         let Created { copied_segments, copied_images, copied_bytes, notes, lacks_tables, contents } = created;
@@ -237,9 +285,28 @@ fn create(args: &CreateArgs) -> Outcome {
     })
 }
 
+/// Refuses an archive that would be lost together with its data directory.
+fn refuse_inside(archive: &Path, data: &Path) -> Result<(), Box<dyn Error>> {
+    let named = |error: io::Error| format!("read {}: {error}", data.display());
+    let existing = once_created(archive).ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
+    let resolved_data = data.canonicalize().map_err(named)?;
+    if existing.is_some_and(|existing| existing.starts_with(resolved_data)) {
+        let (archive, data) = (archive.display(), data.display());
+        return Err(format!(
+            "{archive} is inside the data directory {data}, and would be lost with it: name another place"
+        )
+        .into());
+    }
+    Ok(())
+}
+
 fn list(args: &ArchiveArgs) -> Outcome {
-    let contents = Contents::of(&mut open_archive(&args.archive)?)?;
-    args.output.finish(&contents, Contents::text)
+    let mut inspection = open_archive(&args.archive)?;
+    let outcome = args.output.finish(&Contents::of(&mut inspection)?, Contents::text)?;
+    let stretches = inspection.stretches()?;
+    let Some(lost) = damage::lost_end(&mut inspection, &stretches, &args.archive)? else { return Ok(outcome) };
+    tracing::error!("{lost}: `seriatim backup verify` names the damaged files");
+    Ok(ExitCode::from(EXIT_FAILED))
 }
 
 #[derive(Serialize)]
@@ -250,40 +317,18 @@ struct Verified {
     contents: Contents,
 }
 
-#[derive(Serialize)]
-struct Damage {
-    file: String,
-    /// Byte offset of the damage. `None` for an image, which has one checksum.
-    offset: Option<u64>,
-    what: String,
-}
-
-fn verify(args: &ArchiveArgs) -> Outcome {
+fn verify(VerifyArgs { archive: args, scope }: &VerifyArgs) -> Outcome {
     let mut inspection = open_archive(&args.archive)?;
     let stretches = inspection.stretches()?;
-    let faults = inspection.faults(&stretches)?.into_iter();
-    let mut damaged: Vec<Damage> =
-        faults.map(|(file, offset, fault)| Damage { file, offset: Some(offset), what: fault.to_string() }).collect();
-    for image in inspection.images()? {
-        if let Err(error) = image.checked {
-            damaged.push(Damage { file: image.path, offset: None, what: error.to_string() });
-        }
-    }
-    // Valid checksums are not enough: the log must also replay.
-    if damaged.is_empty()
-        && !stretches.is_empty()
-        && let Err(error) = restore::newest(&mut inspection, &stretches)
-    {
-        damaged.push(Damage { file: args.archive.display().to_string(), offset: None, what: chain(error.as_ref()) });
-    }
+    let (damaged, newest) = damage::find(&mut inspection, &stretches, &args.archive)?;
+    scope.check(newest.is_some_and(|newest| is_of_embedded_database(&newest.published)))?;
     // An archive without a restore point fails, even if it is undamaged.
     let verified =
         Verified { ok: damaged.is_empty() && !stretches.is_empty(), damaged, contents: Contents::of(&mut inspection)? };
     args.output.print(&verified, |verified, out| {
         verified.contents.text(out)?;
-        for Damage { file, offset, what } in &verified.damaged {
-            let at = offset.map_or(String::new(), |offset| format!(" at byte {offset}"));
-            writeln!(out, "DAMAGED: {}{at}: {}", escape(file), escape(what))?;
+        for damage in &verified.damaged {
+            writeln!(out, "DAMAGED: {}", escape(&damage.to_string()))?;
         }
         if verified.ok {
             return writeln!(out, "no damage found");
@@ -291,7 +336,10 @@ fn verify(args: &ArchiveArgs) -> Outcome {
         if verified.damaged.is_empty() {
             return writeln!(out, "next:  fill it with `seriatim backup create`");
         }
-        writeln!(out, "next:  remove the damaged files; `backup create` copies them again if the server still has them")
+        writeln!(
+            out,
+            "next:  move any damaged files aside; `backup create` copies them again if the server still has them"
+        )
     })?;
     Ok(if verified.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }

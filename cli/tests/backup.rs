@@ -124,7 +124,9 @@ fn restore_to_a_commit_excludes_later_commits() {
 
     // A restore to the end of the log excludes later pointers too, despite the clean stop.
     let (whole, whole_data, _, _) = places();
-    let late = backup(&["restore", &archive, "--to", &whole_data, "--until", "now"]).ok();
+    backup(&["restore", &archive, "--to", &whole_data, "--until", "now"]).fails(1, "before that restore point");
+    let copied = std::fs::read_to_string(Path::new(&archive).join("copied-at")).unwrap();
+    let late = backup(&["restore", &archive, "--to", &whole_data, "--until", copied.trim()]).ok();
     let end_of = |report: &Value| report["excluded"][1].as_u64().unwrap();
     assert!(end_of(&late) > end_of(&early), "the first of two may have been served");
     for (directory, commits, report) in [(restored, 10, early), (whole, committed.len(), late)] {
@@ -368,12 +370,13 @@ fn damaged_or_foreign_archive_is_reported() {
     let damage = &verified["damaged"][0];
     assert_eq!((code, &damage["offset"]), (3, &(4096 * 4).into()), "{verified}");
     assert_eq!(damage["file"], segment.to_str().unwrap());
+    backup(&["restore", &archive, "--to", &data]).fails(1, "--accept-loss");
     // A restore works from an image after the damage, or from the log before it.
     for (until, commits) in [("now", 20), ("commit:1", 1)] {
-        let dry = backup(&["restore", &archive, "--to", &data, "--until", until, "--dry-run"]).ok();
+        let dry = backup(&["restore", &archive, "--to", &data, "--until", until, "--accept-loss", "--dry-run"]).ok();
         assert_eq!(dry["commits"], commits);
     }
-    backup(&["restore", &archive, "--to", &data, "--until", "commit:5"])
+    backup(&["restore", &archive, "--to", &data, "--until", "commit:5", "--accept-loss"])
         .fails(1, "segment-00000000000000000001 is damaged at byte 16384");
     backup(&["ls", directory.path().to_str().unwrap()]).fails(1, "identity");
 }
@@ -403,29 +406,109 @@ fn restore_across_a_gap_is_refused() {
     std::fs::remove_file(Path::new(&archive).join("segment-00000000000000000002")).unwrap();
     backup(&["restore", &archive, "--to", &data]).fails(1, "does not cover that restore point");
     assert!(!Path::new(&data).exists());
-    assert_eq!(backup(&["restore", &archive, "--to", &data, "--until", "commit:1", "--dry-run"]).ok()["commits"], 1);
+    let dry = backup(&["restore", &archive, "--to", &data, "--until", "commit:1", "--accept-loss", "--dry-run"]).ok();
+    assert_eq!(dry["commits"], 1);
     assert_eq!(backup(&["ls", &archive]).ok()["parts"].as_array().unwrap().len(), 2);
     assert_eq!(backup(&["verify", &archive]).code, 3);
 }
 
 #[test]
-fn archive_that_a_server_has_used_is_refused() {
-    let (_restored, data, archives, archive) = places();
+fn archive_that_has_lost_its_end_is_refused_until_refilled() {
+    let (_restored, data, directory, archive) = places();
+    let source = directory.path().join("source");
+    TestLog::new(&source).work();
+    // Without the image, only the recorded end shows the loss.
+    let image = format!("image-{:020}", 42);
+    std::fs::remove_file(source.join(image)).unwrap();
+    let create = || backup(&["create", "--data", source.to_str().unwrap(), "--to", &archive]).ok();
+    let newest = Path::new(&archive).join("segment-00000000000000000003");
+    let overwrite = |file: &Path, change: fn(&mut Vec<u8>)| {
+        let mut bytes = std::fs::read(file).unwrap();
+        change(&mut bytes);
+        std::fs::write(file, bytes).unwrap();
+    };
+    let losses: [(&dyn Fn(), u64); 5] = [
+        (&|| std::fs::remove_file(&newest).unwrap(), 14),
+        (&|| overwrite(&newest, |bytes| bytes[30] ^= 1), 14),
+        (&|| overwrite(&newest, |bytes| bytes.truncate(3 * 4096)), 15),
+        (&|| overwrite(&Path::new(&archive).join("end"), |bytes| bytes[0] ^= 1), 20),
+        (&|| std::fs::remove_file(Path::new(&archive).join("end")).unwrap(), 20),
+    ];
+    for (lose, commits) in losses {
+        create();
+        assert_eq!(backup(&["restore", &archive, "--to", &data, "--dry-run"]).ok()["commits"], 20);
+        lose();
+        assert_eq!(["verify", "ls"].map(|command| backup(&[command, &archive]).code), [3, 3]);
+        backup(&["restore", &archive, "--to", &data]).fails(1, "--accept-loss");
+        let accepted = backup(&["restore", &archive, "--to", &data, "--accept-loss", "--dry-run"]).ok();
+        assert_eq!(accepted["commits"], commits);
+    }
+    backup(&["create", "--data", source.to_str().unwrap(), "--to", source.join("new/archive").to_str().unwrap()])
+        .fails(1, "is inside the data directory");
+}
+
+#[test]
+fn archive_and_data_directory_are_not_mistaken_for_each_other() {
+    let (_restored, data, _archives, archive) = places();
     let served = Served::start(&[]);
-    let client = served.connect();
-    commit(&client, [1]);
-    let source = served.data();
+    commit(&served.connect(), [1]);
+    let (source, _directory) = (served.data(), served.kill());
     let source = source.to_str().unwrap();
     backup(&["create", "--data", source, "--to", &archive]).ok();
-    // An operator starts a server on the archive by mistake.
-    let mistaken = Served::start_in(archives, &["--data", &archive]);
-    commit(&mistaken.connect(), [2]);
-    let _kept = mistaken.kill();
-    commit(&client, [3]);
-    backup(&["create", "--data", source, "--to", &archive])
-        .fails(1, "was used as a data directory and is not an archive");
-    for command in [&["verify", &archive][..], &["ls", &archive], &["restore", &archive, "--to", &data]] {
+    run(&format!("serve --data {archive} --listen 127.0.0.1:0 --admin off")).fails(1, "is cut short");
+    run(&format!("wal accept-loss {archive} --yes")).fails(1, "seriatim backup restore");
+    backup(&["verify", &archive]).ok();
+    for command in [&["verify", source][..], &["ls", source], &["restore", source, "--to", &data]] {
         backup(command).fails(1, "wal verify");
     }
     backup(&["ls", "/nowhere"]).fails(1, "there is no directory");
+}
+
+fn cut_newest_segment(data: &Path, bytes: u64) {
+    let listed = run(&format!("wal ls {} -o json", data.display())).ok();
+    let newest = listed["segments"].as_array().unwrap().iter().rfind(|segment| segment["state"] == "used").unwrap();
+    let file = data.join(format!("segment-{:020}", newest["segment"].as_u64().unwrap()));
+    std::fs::File::options().write(true).open(file).unwrap().set_len(bytes).unwrap();
+}
+
+#[test]
+fn cut_log_is_served_only_after_each_loss_was_accepted() {
+    let (_, _, _archives, archive) = places();
+    let mut served = Served::start(&[]);
+    for _ in 0..2 {
+        let client = served.connect();
+        let [.., lost] = [0, 1, 2, 3, 4].map(|key| commit(&client, [key]));
+        let (data, directory) = (served.data(), served.kill());
+        cut_newest_segment(&data, 3 * 4096);
+        let data = data.to_str().unwrap();
+        let remedy = format!("wal accept-loss {data} --yes");
+        let serve = || run(&format!("serve --data {data} --listen 127.0.0.1:0 --admin off")).fails(1, &remedy);
+        serve();
+        run(&format!("wal verify {data}")).prints(3, &remedy);
+        backup(&["create", "--data", data, "--to", &archive]).fails(1, "is cut short");
+        run(&format!("wal accept-loss {data}")).fails(1, "nothing was done");
+        serve();
+
+        run(&remedy).prints(0, "given up");
+        run(&remedy).prints(0, "shows no loss");
+        served = Served::start_in(directory, &[]);
+        assert!(matches!(client_status(&served, lost.0), Status::Invalid(_)));
+    }
+}
+
+#[test]
+fn only_voter_with_a_cut_log_starts_after_a_forced_recovery() {
+    let flags = ["--cluster-init", "--peers", "127.0.0.1:0", "--admin", "off"];
+    let served = Served::start(&flags);
+    let client = served.connect();
+    for key in 0..5 {
+        commit(&client, [key]);
+    }
+    let (data, directory) = (served.data(), served.kill());
+    cut_newest_segment(&data, 4 * 4096);
+    let data = data.display();
+    run(&format!("serve --data {data} --listen 127.0.0.1:0 {}", flags.join(" "))).fails(1, "seriatim cluster recover");
+    run(&format!("wal accept-loss {data} --yes")).fails(1, "belongs to a member");
+    run(&format!("cluster recover --data {data} --force-new --yes")).prints(0, "the only member");
+    commit(&Served::start_in(directory, &flags).connect(), [9]);
 }

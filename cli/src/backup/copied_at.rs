@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
+/// The time of an unreadable file: the latest possible one.
+pub const UNKNOWN_MS: u64 = u64::MAX;
+
 /// The path of the file in an archive.
 pub fn path(archive: &Path) -> PathBuf {
     archive.join("copied-at")
@@ -26,8 +29,8 @@ pub fn write(archive: &Path, now_ms: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The time in ms since the Unix epoch. Earlier releases wrote no such file. If the file is unreadable, this returns
-/// the latest possible time, and adds a note for the operator.
+/// The time in ms since the Unix epoch. `None` if there is no such file. If the file is unreadable, this returns
+/// [`UNKNOWN_MS`], and adds a note for the operator.
 pub fn read(archive: &Path, notes: &mut Vec<String>) -> Option<u64> {
     let path = path(archive);
     let parse = |line: String| line.trim_end().parse().map_err(io::Error::other);
@@ -36,7 +39,7 @@ pub fn read(archive: &Path, notes: &mut Vec<String>) -> Option<u64> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
             notes.push(format!("read {}: {error}; values may expire up to three minutes earlier", path.display()));
-            Some(u64::MAX)
+            Some(UNKNOWN_MS)
         }
     }
 }

@@ -11,17 +11,18 @@ use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_console::output::{Outcome, OutputArgs, chain, escape, parse_id};
+use seriatim_console::output::{Outcome, OutputArgs, escape, parse_id};
 use seriatim_core::{Published, WritePointer};
 use seriatim_database::directory::{check_empty, storage_in, write_directory};
+use seriatim_kv::is_of_embedded_database;
 use seriatim_net::{Clock, SavedState, SystemClock, Until};
 use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_values::format::SequencerIdKeys;
 use seriatim_values::time_arg::{TimeArg, TimeArgError};
-use seriatim_wal::{FileName, Inspection, LogRange, Lsn, OpenError};
+use seriatim_wal::{Inspection, LogRange, Lsn, OpenError};
 
 use super::earlier_restores::EarlierRestores;
-use super::{Part, copied_at, open_archive, utc};
+use super::{Part, ScopeArgs, copied_at, damage, open_archive, utc};
 
 #[derive(Args)]
 pub struct RestoreArgs {
@@ -35,6 +36,11 @@ pub struct RestoreArgs {
     /// right after that commit [default: the end of the archive]
     #[arg(long, value_name = "TIME|commit:N")]
     until: Option<RestorePoint>,
+    /// Restore what is intact of a damaged archive, or of one that ends before the restore point
+    #[arg(long)]
+    accept_loss: bool,
+    #[command(flatten)]
+    scope: ScopeArgs,
     /// Read the archive and report the result, without writing anything
     #[arg(long)]
     dry_run: bool,
@@ -101,28 +107,48 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let mut inspection = open_archive(&args.archive)?;
     let stretches = inspection.stretches()?;
     let until = args.until.map_or(Until::End, |point| point.until(now_ms));
-    let mut notes = Vec::new();
-    let mut state = state_at(&mut inspection, &stretches, until, &mut notes)?;
+    let (damaged, newest) = damage::find(&mut inspection, &stretches, &args.archive)?;
+    if let Some(first) = damaged.first().filter(|_| !args.accept_loss) {
+        return Err(format!(
+            "the archive is damaged: {first}. `seriatim backup verify` lists all damage. Use another archive, or restore \
+             what is intact with `seriatim backup restore --accept-loss`"
+        )
+        .into());
+    }
+    let mut notes = Vec::from_iter(damaged.iter().map(|damage| format!("damaged: {damage}")));
+    let copied_ms = copied_at::read(&args.archive, &mut notes);
+    let last_ms = stretches.iter().map(|stretch| stretch.last_stamp.commit_time_ms).max().unwrap_or(0);
+    // An idle server logs nothing, so the archive has all commits up to its last copy.
+    let complete_ms = copied_ms.filter(|copied_ms| *copied_ms != copied_at::UNKNOWN_MS).unwrap_or(0).max(last_ms);
+    if !stretches.is_empty() && matches!(until, Until::Time(ms) if ms > complete_ms) {
+        let ends = format!("the archive ends at {}, before that restore point", utc(complete_ms));
+        if !args.accept_loss {
+            return Err(format!(
+                "{ends}: run `seriatim backup create` again, or restore its end without a restore point"
+            )
+            .into());
+        }
+        notes.push(ends);
+    }
     // The original server's clock may have been ahead of this one. So the highest pointer comes from the end of the
     // archive, whatever the restore point.
-    let known = match until {
-        Until::End => reach(&state),
-        _ => {
-            let newest = newest(&mut inspection, &stretches);
-            state.published.learn_from(newest.as_ref().ok().map(|newest| &newest.published));
-            newest.map(|newest| reach(&newest)).unwrap_or_else(|error| {
-                notes.push(format!("the end of the archive is unreadable: {}", chain(error.as_ref())));
-                let last_ms = stretches.iter().map(|stretch| stretch.last_stamp.commit_time_ms).max();
-                reach(&state).max(WritePointer::at_ms(last_ms.unwrap_or(0)))
-            })
+    let newest_reach = newest.as_ref().map_or(WritePointer::at_ms(last_ms), reach);
+    let mut state = match newest {
+        Some(newest) if until == Until::End => newest,
+        newest => {
+            let mut state = state_at(&mut inspection, &stretches, until)?;
+            state.published.learn_from(newest.as_ref().map(|newest| &newest.published));
+            state
         }
     };
+    args.scope.check(is_of_embedded_database(&state.published))?;
+    let known = newest_reach.max(reach(&state));
     drop(inspection);
     let earlier = EarlierRestores::read(&args.archive, &mut notes);
     earlier.supersede_in(&mut state.published);
     let archive_age_ms = age_ms(&args.archive, now_ms);
     let logged_ms = known.max(earlier.reach()).ms_since_epoch() + archive_age_ms;
-    let rested_ms = copied_at::read(&args.archive, &mut notes).map_or(0, |copied_ms| {
+    let rested_ms = copied_ms.map_or(0, |copied_ms| {
         let reached_ms = copied_ms.min(SavedState::end_of_rest(known).ms_since_epoch());
         reached_ms + age_ms(&copied_at::path(&args.archive), now_ms).min(archive_age_ms)
     });
@@ -190,18 +216,13 @@ fn text(report: &Report, args: &RestoreArgs, out: &mut dyn Write) -> io::Result<
 
 /// The newest state in an archive.
 pub fn newest(inspection: &mut Inspection, stretches: &[LogRange]) -> Result<SavedState, Box<dyn Error>> {
-    state_at(inspection, stretches, Until::End, &mut Vec::new())
+    state_at(inspection, stretches, Until::End)
 }
 
 /// The state at a restore point: the newest intact image before it, plus the log after that image.
-fn state_at(
-    inspection: &mut Inspection,
-    stretches: &[LogRange],
-    until: Until,
-    notes: &mut Vec<String>,
-) -> Result<SavedState, Box<dyn Error>> {
+fn state_at(inspection: &mut Inspection, stretches: &[LogRange], until: Until) -> Result<SavedState, Box<dyn Error>> {
     for (place, stretch) in stretches.iter().enumerate().rev() {
-        let Some((image, created_ms)) = image_before(inspection, stretch, until, notes)? else {
+        let Some((image, created_ms)) = image_before(inspection, stretch, until)? else {
             // Never drop the data after a gap silently.
             if until == Until::End {
                 return Err(not_covered(inspection, stretches)?);
@@ -210,11 +231,8 @@ fn state_at(
         };
         let last = stretch.last_stamp;
         let is_beyond = until != Until::End && until.goes_on(last.commit_time_ms, last.commits);
-        if is_beyond {
-            if place + 1 < stretches.len() || matches!(until, Until::Commit(_)) {
-                return Err(not_covered(inspection, &stretches[place..])?);
-            }
-            notes.push("the archive ends before that restore point".to_owned());
+        if is_beyond && (place + 1 < stretches.len() || matches!(until, Until::Commit(_))) {
+            return Err(not_covered(inspection, &stretches[place..])?);
         }
         let covers = image.as_ref().map(|image| image.covers);
         let recovered = inspection.read_stretch(stretch, image, |time_ms, commits| until.goes_on(time_ms, commits));
@@ -245,14 +263,10 @@ fn image_before(
     inspection: &mut Inspection,
     stretch: &LogRange,
     until: Until,
-    notes: &mut Vec<String>,
 ) -> Result<Option<(Option<seriatim_wal::Image>, u64)>, Box<dyn Error>> {
     let is_early = |time_ms| !matches!(until, Until::Time(ms) if time_ms > ms);
     for found in stretch.images.iter().rev().filter(|image| is_early(image.created_ms)) {
-        let Some(image) = inspection.image(found.covers)? else {
-            notes.push(format!("{} is damaged and was skipped", FileName::Image(found.covers.0)));
-            continue;
-        };
+        let Some(image) = inspection.image(found.covers)? else { continue };
         if let Until::Commit(last) = until
             && SavedState::read(image.file())?.published.csn().0 > last
         {

@@ -40,9 +40,12 @@ fn commands_reach_the_sequencer_of_an_embedded_database() {
     operate(&served);
     served.run("cluster transfer 2").fails(1, "cluster");
     for data in ["db", "db/log"] {
-        let created = in_home(&format!("backup create --data {data} --to archive"));
-        created.prints(0, "NO TABLES");
-        created.fails(0, "`seriatim tables backup");
+        in_home(&format!("backup create --data {data} --to archive")).fails(1, "`seriatim tables backup");
+        in_home(&format!("backup create --data {data} --to archive --log-only")).prints(0, "NO TABLES");
+    }
+    for line in ["backup verify archive", "backup restore archive --to restored"] {
+        in_home(line).fails(1, "--log-only");
+        in_home(&format!("{line} --log-only")).prints(0, "sequencer ID");
     }
     in_home("wal verify db").fails(1, "is in use");
     served.stop();
