@@ -320,8 +320,9 @@ struct Verified {
 fn verify(VerifyArgs { archive: args, scope }: &VerifyArgs) -> Outcome {
     let mut inspection = open_archive(&args.archive)?;
     let stretches = inspection.stretches()?;
-    let (damaged, newest) = damage::find(&mut inspection, &stretches, &args.archive)?;
-    scope.check(newest.is_some_and(|newest| is_of_embedded_database(&newest.published)))?;
+    let newest = restore::newest(&mut inspection, &stretches);
+    let damaged = damage::find(&mut inspection, &stretches, &args.archive, &newest)?;
+    scope.check(newest.is_ok_and(|newest| is_of_embedded_database(&newest.published)))?;
     // An archive without a restore point fails, even if it is undamaged.
     let verified =
         Verified { ok: damaged.is_empty() && !stretches.is_empty(), damaged, contents: Contents::of(&mut inspection)? };

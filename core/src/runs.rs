@@ -2,7 +2,7 @@
 //!
 //! A snapshot of a volume passes for the original. After the data directory has gone back to one, the next run uses commit numbers
 //! again, on the same timeline. So each run of an embedded database draws a random *mark*, and logs it with its start as the bookmark
-//! `server/run/LAST/MARK`, where `LAST` is the last commit before that run. A reader gets positions whose timeline has the mark in its
+//! `runs/LAST/MARK`, where `LAST` is the last commit before that run. A reader gets positions whose timeline has the mark in its
 //! upper half. The directory that has gone back has another mark for the same commit number, and so recognises an undone position.
 //!
 //! A position without a mark is always accepted. Only readers get marks: stores, backups and the feed keep the plain timeline.
@@ -10,9 +10,9 @@
 use crate::event::Event;
 use crate::feed::{FeedError, FeedPosition, Timeline};
 use crate::pointer::{CommitNumber, WritePointer};
-use crate::store::{OWN_PREFIX, StoreName, own_bookmark};
+use crate::store::StoreName;
 
-const PREFIX: &str = "run/";
+const PREFIX: &str = "runs/";
 /// The runs with commits that are remembered. The position of an earlier commit is accepted with any mark.
 const RUNS_MAX: usize = 256;
 const MARK_SHIFT: u32 = 32;
@@ -32,12 +32,12 @@ struct Run {
 
 impl Run {
     fn parse(name: &StoreName) -> Option<Run> {
-        let (after, mark) = name.as_str().strip_prefix(OWN_PREFIX)?.strip_prefix(PREFIX)?.split_once('/')?;
+        let (after, mark) = name.bookmark_text()?.strip_prefix(PREFIX)?.split_once('/')?;
         Some(Run { after: CommitNumber(after.parse().ok()?), mark: u32::from_str_radix(mark, 16).ok()? })
     }
 
     fn bookmark(self) -> StoreName {
-        own_bookmark(&format!("{PREFIX}{}/{:08x}", self.after.0, self.mark))
+        StoreName::bookmark(&format!("{PREFIX}{}/{:08x}", self.after.0, self.mark)).expect("a short name")
     }
 
     fn marked(self, Timeline(timeline): Timeline) -> Timeline {

@@ -8,6 +8,7 @@
 //! also starts a timeline in each feed. The directory is marked as an original only after that, so a crash in between repeats it.
 
 mod continuation;
+mod cut_log;
 mod exclusion;
 pub(crate) mod injected_bugs;
 pub(crate) mod loss;
@@ -115,7 +116,7 @@ pub(crate) fn recover_if<S: Storage>(
 ) -> Result<Ready<S>, StartError> {
     let mut opened = open(storage, options, clock, shadow_replay, &|log, history| {
         let replayed = replay(log, history, options, clock, |_| ())?;
-        loss::refuse_loss(log, history, &replayed)?;
+        cut_log::refuse_loss(log, history, &replayed)?;
         check(&replayed.published, &replayed.report).map_err(StartError::Rejected)?;
         Ok(replayed)
     })?;

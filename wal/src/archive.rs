@@ -23,7 +23,7 @@ use crate::inspection::ReadOnly;
 use crate::loss::Loss;
 use crate::lsn::Lsn;
 use crate::ownership::{Identified, find_identity, io_error, list, lock_error, newer, other_sequencer};
-use crate::segment::{FirstBlock, SegmentHeader};
+use crate::segment::{FirstBlock, SegmentHeader, before};
 use crate::storage::directory::Directory;
 use crate::storage::reading::read_front;
 use crate::storage::{Files, Listing};
@@ -410,9 +410,4 @@ impl Archiver {
         let file = self.source.display(FileName::Segment(segment));
         Stop::Again(Some(OpenError::Corrupt { file, offset, fault, successor }))
     }
-}
-
-/// The last record before a segment.
-pub(crate) fn before(header: &SegmentHeader) -> Lsn {
-    Lsn(header.first.0 - 1)
 }

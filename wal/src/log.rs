@@ -10,7 +10,7 @@
 
 mod buffers;
 mod images;
-pub(crate) mod opening;
+mod opening;
 
 use std::collections::VecDeque;
 use std::io;

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use crate::archive::before;
 use crate::chain::take_superseded;
 use crate::error::OpenError;
 use crate::field::BLOCK_BYTES;
@@ -15,7 +14,7 @@ use crate::inspection::Inspection;
 use crate::lsn::Lsn;
 use crate::ownership::io_error;
 use crate::recovered::{Extent, Image, Recovered};
-use crate::segment::{FirstBlock, SegmentHeader};
+use crate::segment::{FirstBlock, SegmentHeader, before};
 use crate::storage::{Files, origin};
 use crate::verification::verify_groups;
 

@@ -7,9 +7,9 @@
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::group::Fault;
-use crate::log::opening::{GROWING_SPARE_BYTES, SHORT_SEGMENT_SPARE_BYTES};
 use crate::options::SEGMENT_BYTES_MIN;
 use crate::segment::SegmentHeader;
+use crate::segment_sizes::{GROWING_SPARE_BYTES, SHORT_SEGMENT_SPARE_BYTES};
 use crate::storage::{Files, Listing, notes};
 
 /// What shows that a log once went on after its end.

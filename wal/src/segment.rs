@@ -178,6 +178,11 @@ impl SegmentHeader {
     }
 }
 
+/// The last record before a segment.
+pub(crate) fn before(header: &SegmentHeader) -> Lsn {
+    Lsn(header.first.0 - 1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

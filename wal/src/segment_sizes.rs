@@ -9,6 +9,12 @@ const GROWTH_FACTOR: u64 = 2;
 /// The first groups of a run get one in this many bytes of the shortest segment, after the copy of the last groups.
 const RESTART_ONE_IN: u64 = 8;
 
+/// Space after the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and
+/// on a copy-on-write file system truncating the previous one may free nothing.
+pub(crate) const SHORT_SEGMENT_SPARE_BYTES: u64 = 256 << 10;
+/// The same for a growing log, whose whole segments may be no longer than that.
+pub(crate) const GROWING_SPARE_BYTES: u64 = 32 << 10;
+
 /// The segment lengths of one run: `max`, and the multiples of `min` below it.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct SegmentSizes {

@@ -9,8 +9,6 @@ use seriatim_console::output::chain;
 use seriatim_net::SavedState;
 use seriatim_wal::{Inspection, LogRange};
 
-use super::restore;
-
 #[derive(Serialize)]
 pub struct Damage {
     /// The damaged file, or the archive as a whole.
@@ -27,12 +25,13 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Reads the whole archive. Returns its damage and, if the log replays to its end, the newest state.
+/// Reads the whole archive. `newest` is the result of replaying the log to its end.
 pub fn find(
     inspection: &mut Inspection,
     stretches: &[LogRange],
     archive: &Path,
-) -> Result<(Vec<Damage>, Option<SavedState>), Box<dyn Error>> {
+    newest: &Result<SavedState, Box<dyn Error>>,
+) -> Result<Vec<Damage>, Box<dyn Error>> {
     let faults = inspection.faults(stretches)?.into_iter();
     let mut damaged: Vec<Damage> =
         faults.map(|(file, offset, fault)| Damage { file, offset: Some(offset), what: fault.to_string() }).collect();
@@ -42,15 +41,14 @@ pub fn find(
         }
     }
     damaged.extend(lost_end(inspection, stretches, archive)?);
-    let newest = restore::newest(inspection, stretches);
     // Valid checksums are not enough: the log must also replay.
-    if let Err(error) = &newest
+    if let Err(error) = newest
         && damaged.is_empty()
         && !stretches.is_empty()
     {
         damaged.push(Damage { file: archive.display().to_string(), offset: None, what: chain(error.as_ref()) });
     }
-    Ok((damaged, newest.ok()))
+    Ok(damaged)
 }
 
 /// The damage of an archive that lacks its newest records. Finding it reads little.

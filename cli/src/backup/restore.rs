@@ -107,7 +107,8 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let mut inspection = open_archive(&args.archive)?;
     let stretches = inspection.stretches()?;
     let until = args.until.map_or(Until::End, |point| point.until(now_ms));
-    let (damaged, newest) = damage::find(&mut inspection, &stretches, &args.archive)?;
+    let newest = newest(&mut inspection, &stretches);
+    let damaged = damage::find(&mut inspection, &stretches, &args.archive, &newest)?;
     if let Some(first) = damaged.first().filter(|_| !args.accept_loss) {
         return Err(format!(
             "the archive is damaged: {first}. `seriatim backup verify` lists all damage. Use another archive, or restore \
@@ -134,10 +135,10 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     // archive, whatever the restore point.
     let newest_reach = newest.as_ref().map_or(WritePointer::at_ms(last_ms), reach);
     let mut state = match newest {
-        Some(newest) if until == Until::End => newest,
+        Ok(newest) if until == Until::End => newest,
         newest => {
             let mut state = state_at(&mut inspection, &stretches, until)?;
-            state.published.learn_from(newest.as_ref().map(|newest| &newest.published));
+            state.published.learn_from(newest.as_ref().ok().map(|newest| &newest.published));
             state
         }
     };

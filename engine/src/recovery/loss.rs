@@ -1,4 +1,4 @@
-//! A log that has lost its end: refusing it, and going on with it at an operator's word.
+//! Goes on with a log that has lost its end, at an operator's word.
 //!
 //! The lost records may have held acknowledged commits, begins and pointer windows. So a standalone sequencer goes on as after a
 //! [restore](super::restoration): every pointer that it can have issued is excluded. Its feeds fork as those of a copied directory do,
@@ -12,7 +12,7 @@ use std::time::Duration;
 use seriatim_core::Published;
 use seriatim_wal::{Log, Loss, OpenError, Options as LogOptions, Recovered, Storage};
 
-use super::Replayed;
+use super::cut_log::find_loss;
 use super::exclusion::abandon_future;
 use super::restoration::{close_log, write_events};
 use super::saved_state::replay_offline;
@@ -21,24 +21,6 @@ use crate::failure::StartError;
 use crate::history::History;
 use crate::options::Options;
 use crate::run::stamp;
-
-/// Refuses a log that has lost its end, unless other members can make up for that.
-pub(super) fn refuse_loss(recovered: &Recovered, history: &History, replayed: &Replayed) -> Result<(), StartError> {
-    #[cfg(feature = "cluster")]
-    if let Some(member) = replayed.raft_state.member()? {
-        let Some(loss) = recovered.loss.clone() else { return Ok(()) };
-        let reach = seriatim_quorum::raft::Reach::Everything;
-        let known = replayed.raft_state.replay::<StartError>(recovered.store, reach, |_| Ok(()))?;
-        return if known.members().voters().eq([member]) { Err(StartError::OnlyVoterCut(loss)) } else { Ok(()) };
-    }
-    find_loss(recovered, history, &replayed.published).map_or(Ok(()), |loss| Err(recovered.refusal(loss).into()))
-}
-
-fn find_loss(recovered: &Recovered, history: &History, published: &Published) -> Option<Loss> {
-    let log = published.csn().0;
-    let behind_history = || history.last_beyond(published).map(|last| Loss::BehindHistory { log, history: last.0 });
-    recovered.loss.clone().or_else(behind_history)
-}
 
 /// What [`accept_loss`] has found.
 #[derive(Clone, PartialEq, Eq, Debug)]

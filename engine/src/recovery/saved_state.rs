@@ -6,7 +6,7 @@ use seriatim_core::{ImageError, Limits, OUTCOMES_MAX_DEFAULT, Published};
 use seriatim_wal::{ImageFile, ImageFileError, Recovered};
 use seriatim_wire::SequencerId;
 
-use super::loss::refuse_loss;
+use super::cut_log::refuse_loss;
 use super::{Replayed, replay};
 use crate::clock::SystemClock;
 use crate::failure::StartError;

@@ -32,6 +32,7 @@ use crate::ownership::{identify, io_error};
 use crate::recovered::{OwnedGroup, Recovered, copy_bytes};
 use crate::recovery::{Findings, recover};
 use crate::segment::{SegmentFlags, SegmentHeader};
+use crate::segment_sizes::{GROWING_SPARE_BYTES, SHORT_SEGMENT_SPARE_BYTES};
 use crate::segments::{Handover, Place, Segments};
 use crate::storage::{Buffer, Job, SegmentWrite, Storage, Wait, is_out_of_space};
 use crate::volume::short_segment_bytes;
@@ -39,12 +40,6 @@ use crate::volume::short_segment_bytes;
 /// The shortest segments that a small volume gets if they cannot grow. They hold the largest group, which a member may
 /// get from a leader with longer segments.
 const FIXED_SEGMENT_BYTES_MIN: u64 = crate::options::RECORD_BYTES_MAX as u64 + (1 << 20);
-
-/// Space after the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and
-/// on a copy-on-write file system truncating the previous one may free nothing.
-pub(crate) const SHORT_SEGMENT_SPARE_BYTES: u64 = 256 << 10;
-/// The same for a growing log, whose whole segments may be no longer than that.
-pub(crate) const GROWING_SPARE_BYTES: u64 = 32 << 10;
 
 impl<S: Storage> Log<S> {
     /// Opens and recovers the log in a directory, or creates it in an empty one. Everything recovered is durable when

@@ -17,16 +17,7 @@ use seriatim_wal::Storage;
 
 use super::Raft;
 use super::members::MemberId;
-use super::message::PeerMessage;
-
-/// The empty entry that ends a readmission.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Barrier {
-    /// A random number that tells one request from those of the member's earlier runs.
-    pub request: u64,
-    pub term: u64,
-    pub index: u64,
-}
+use super::message::{Barrier, PeerMessage};
 
 /// How far this member has come after a loss.
 #[derive(Clone, Copy, Default)]
@@ -79,7 +70,9 @@ impl<S: Storage> Raft<S> {
         let shows_loss = is_heartbeat && message.term >= core.term && message.commit > core.raft_log.last_index();
         if shows_loss && !self.log().is_incomplete() && self.bug.is_none() {
             if let Err(error) = self.log_mut().mark_incomplete() {
-                tracing::warn!("cannot note the loss in the data directory: {error}; do not restart this member yet");
+                tracing::warn!(
+                    "cannot note the loss in the data directory: {error}; keep this member running until it votes again"
+                );
             }
             self.begin_readmission();
         }
@@ -135,7 +128,7 @@ impl<S: Storage> Raft<S> {
         self.readmission.step = Step::Whole;
         tracing::info!("this member has copied the lost end of its log, and votes again");
         if let Err(error) = self.log_mut().mark_complete() {
-            tracing::warn!("cannot remove the note of the loss: {error}; the next start asks the leader once more");
+            tracing::warn!("cannot remove the note of the loss: {error}; check this member's disk");
         }
     }
 }
