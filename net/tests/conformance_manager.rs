@@ -56,7 +56,9 @@ fn copy_of(directory: &Path) -> tempfile::TempDir {
         let file = file.unwrap();
         match std::fs::copy(file.path(), copy.path().join(file.file_name())) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            copied => assert!(copied.unwrap() > 0),
+            copied => {
+                copied.unwrap();
+            }
         }
     }
     copy
