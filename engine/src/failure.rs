@@ -41,6 +41,13 @@ pub enum StartError {
         "the data directory belongs to a member of a cluster: serve it with `seriatim serve`, or with `seriatim tables serve --stores FILE`"
     )]
     IsMember,
+    /// The log of a cluster's only voter has lost its end.
+    #[error(
+        "the log is cut short, and may lack acknowledged commits: {0}. It lists no other voter. If the cluster has a leader, \
+         move the directory aside, and join with an empty one. To go on alone without those commits, run `seriatim cluster \
+         recover --data DIR --force-new --yes`"
+    )]
+    OnlyVoterCut(seriatim_wal::Loss),
     /// The operation requires a cluster member's directory.
     #[error("the data directory does not belong to a cluster member")]
     NoMember,

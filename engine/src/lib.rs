@@ -52,6 +52,7 @@ pub use monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 pub use options::{ClusterOptions, ClusterStart};
 pub use options::{FeedSettings, Options};
 pub use recovery::RecoveryReport;
+pub use recovery::loss::{LogEnd, accept_loss};
 #[cfg(feature = "cluster")]
 pub use recovery::member::{RecoveredMember, force_new};
 pub use recovery::restoration::Until;

@@ -60,6 +60,10 @@ pub struct Options {
     /// power cut would. It is meant for crash tests, and is not a stable API. Default false.
     #[doc(hidden)]
     pub lossy_log: bool,
+    /// Log the mark of each run, by which readers of a feed notice that the directory has gone back. Only the process that
+    /// owns the sequencer can rely on its list of runs. Not a stable API. Default false.
+    #[doc(hidden)]
+    pub marks_runs: bool,
 }
 
 impl Default for Options {
@@ -81,6 +85,7 @@ impl Default for Options {
             on_replay: |_| (),
             read_only_history: false,
             lossy_log: false,
+            marks_runs: false,
         }
     }
 }

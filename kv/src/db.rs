@@ -27,7 +27,7 @@ pub(crate) mod backend;
 pub(crate) mod cleaned;
 pub mod cleaner;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
-mod halves;
+pub(crate) mod halves;
 mod manage;
 mod nested;
 
@@ -229,6 +229,7 @@ impl Db {
         });
         #[cfg(feature = "_servers")]
         let db = db.with_moved_stores(directory);
+        db.backend.own_runs.set(db.ask_for_runs().map_err(|error| failed(error.into()))?).expect("a new database");
         db.fit_to(machine);
         if outlasts_losses {
             db.shards().losses.outlast();

@@ -145,6 +145,9 @@ pub use admin::stores_file;
 pub use admin::{backup, convert, history, salvage, transfer, upgrade};
 #[doc(hidden)]
 pub use db::cleaner;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+#[doc(hidden)]
+pub use db::halves::is_of_embedded_database;
 
 // These types of other Seriatim crates appear in this crate's signatures. They are re-exported so that a program needs
 // no further dependency.

@@ -65,6 +65,7 @@ pub use seriatim_engine::{
 };
 #[cfg(feature = "cluster")]
 pub use seriatim_engine::{ClusterOptions, ClusterStart, RecoveredMember, force_new};
+pub use seriatim_engine::{LogEnd, accept_loss};
 #[doc(hidden)]
 pub use seriatim_engine::{Slicing, machine, testing};
 #[cfg(feature = "cluster")]

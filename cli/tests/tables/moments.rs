@@ -33,7 +33,8 @@ fn restore_gives_a_moment_as_a_database_of_its_own() {
     assert_eq!(shop.run("restore backup --to restored --dry-run -o json").ok()["written"], false);
     assert!(!shop.path("restored").exists());
     let report = shop.run(&format!("restore backup --at before:{last} --to restored -o json")).ok();
-    assert_eq!(report["position"], moment.to_string());
+    // A backup's positions have no mark of a run.
+    assert_eq!(report["position"].as_str().unwrap()[8..], moment.to_string()[8..]);
     shop.run("restore backup --to restored").fails(1, "is not empty");
 
     // A kill before the last step leaves the journal, and no identity file.

@@ -38,6 +38,7 @@ mod message;
 mod offers;
 mod peers;
 mod persistent_state;
+mod readmission;
 mod receive;
 
 use std::collections::VecDeque;
@@ -135,6 +136,7 @@ pub struct Raft<S: Storage> {
     handover: Handover,
     catch_up: CatchUp,
     clocks: Clocks,
+    readmission: readmission::Readmission,
     encoding: Option<offers::Encoding>,
     bug: Option<RaftBug>,
 }
@@ -191,10 +193,12 @@ impl<S: Storage> Raft<S> {
             handover: Handover::default(),
             catch_up: CatchUp::default(),
             clocks: Clocks::default(),
+            readmission: readmission::Readmission::default(),
             bug: options.plant,
         };
         member.membership.assign_racks(&mut member.core);
-        if member.membership.is_sole_voter(id) {
+        member.begin_readmission();
+        if member.membership.is_sole_voter(id) && !member.readmission.is_under_way() {
             let _ = member.core.campaign();
         }
         member.observe_role();
@@ -308,6 +312,8 @@ impl<S: Storage> Raft<S> {
         // Missed ticks are skipped: no messages could be received during the pause either.
         self.ticked = (self.ticked + TICK).max(self.now.saturating_sub(TICK / 2));
         let is_bound = self.now < self.promised_until || self.disk.pending_readies() > 0 || self.awaits_image();
+        self.end_readmission();
+        let is_bound = is_bound || self.readmission.is_under_way();
         let is_sole_voter = self.membership.is_sole_voter(self.id);
         if self.election.defers_campaign(&mut self.core, self.disk.stalls(), is_bound, is_sole_voter, self.now) {
             return;

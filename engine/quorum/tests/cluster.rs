@@ -3,6 +3,7 @@
 mod backlog;
 mod catch_up;
 mod members;
+mod readmission;
 mod stalls;
 
 use std::time::Duration;

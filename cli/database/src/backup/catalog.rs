@@ -262,6 +262,11 @@ impl Stretch {
         self.skipped_times.iter().any(|(first_ms, last_ms)| (*first_ms..=*last_ms).contains(&at_ms))
     }
 
+    /// Whether this is the stretch's timeline, which may have the mark of a run.
+    pub fn is_on(&self, timeline: Timeline) -> bool {
+        seriatim_core::is_same_timeline(Timeline(self.timeline), timeline)
+    }
+
     pub fn position(&self, commit: u64) -> FeedPosition {
         FeedPosition { timeline: Timeline(self.timeline), csn: CommitNumber(commit) }
     }

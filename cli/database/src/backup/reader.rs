@@ -218,7 +218,7 @@ impl Backup {
             Moment::Time(at_ms) => Limit::Time(at_ms).is_after(newest.end),
             Moment::Commit(commit) => Limit::Commit(commit).is_after(newest.end),
             Moment::Position(position) => {
-                position.timeline.0 == newest.timeline && Limit::Commit(position.csn.0).is_after(newest.end)
+                newest.is_on(position.timeline) && Limit::Commit(position.csn.0).is_after(newest.end)
             }
         }
     }
@@ -371,7 +371,7 @@ impl Backup {
             }
             Moment::Commit(commit) => (Limit::Commit(commit), format!("commit {commit}")),
             Moment::Position(position) => {
-                stretches.retain(|stretch| stretch.timeline == position.timeline.0);
+                stretches.retain(|stretch| stretch.is_on(position.timeline));
                 (Limit::Commit(position.csn.0), format!("position {position}"))
             }
         };

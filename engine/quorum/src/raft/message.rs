@@ -9,6 +9,8 @@
 //! | 2 | acknowledgement of a round | term, round: u64 each |
 //! | 3 | request to confirm leadership | term, round: u64 each |
 //! | 4 | the leader's address | term: u64, address |
+//! | 8 | request for readmission | request: u64 |
+//! | 9 | its barrier | request, term, index: u64 each |
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
@@ -44,6 +46,19 @@ pub(super) enum PeerMessage {
     ConfirmLeader { term: u64, round: u64 },
     /// The leader's peer address, for a member that may lack the entry which contains it.
     LeaderAddress { term: u64, peers: String },
+    /// The sender has lost the end of its log.
+    AskReadmission { request: u64 },
+    /// The leader's answer.
+    Readmit(Barrier),
+}
+
+/// The empty entry that ends a readmission.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Barrier {
+    /// A random number that tells one request from those of the member's earlier runs.
+    pub request: u64,
+    pub term: u64,
+    pub index: u64,
 }
 
 impl PeerMessage {
@@ -69,6 +84,14 @@ impl PeerMessage {
                 out.u64(*term);
                 out.bytes(peers.as_bytes());
             }
+            PeerMessage::AskReadmission { request } => {
+                out.u8(8);
+                out.u64(*request);
+            }
+            PeerMessage::Readmit(Barrier { request, term, index }) => {
+                out.u8(9);
+                [request, term, index].into_iter().for_each(|number| out.u64(*number));
+            }
         }
         Some(out.0)
     }
@@ -90,6 +113,8 @@ impl PeerMessage {
             2 => PeerMessage::RoundAck { term: from.u64()?, round: from.u64()? },
             3 => PeerMessage::ConfirmLeader { term: from.u64()?, round: from.u64()? },
             4 => PeerMessage::LeaderAddress { term: from.u64()?, peers: from.text()? },
+            8 => PeerMessage::AskReadmission { request: from.u64()? },
+            9 => PeerMessage::Readmit(Barrier { request: from.u64()?, term: from.u64()?, index: from.u64()? }),
             _ => return None,
         };
         from.all(peer_message)

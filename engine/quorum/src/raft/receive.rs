@@ -31,6 +31,12 @@ impl<S: Storage> Raft<S> {
         self.peers.note_heard(from, self.now);
         let Some(peer_message) = self.tamper_with_message(from, peer_message) else { return };
         match peer_message {
+            PeerMessage::AskReadmission { request } => self.readmit(from, request),
+            PeerMessage::Readmit(barrier) => self.take_barrier(barrier),
+            // The lost entries may be those that added the leader.
+            PeerMessage::LeaderAddress { peers, .. } if self.readmission.is_under_way() => {
+                self.peers.note_leader(from, peers);
+            }
             PeerMessage::Core { message, round } => self.step(from, *message, round),
             PeerMessage::RoundAck { term, round } if term == self.core.raft.term => {
                 self.lease.answered(from, round, self.membership.voters(), self.id);
@@ -52,7 +58,7 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn step(&mut self, from: MemberId, message: Message, round: u64) {
-        if message.from != from || message.to != self.id {
+        if message.from != from || message.to != self.id || !self.passes_readmission(&message) {
             return;
         }
         let asks_for_vote = matches!(message.msg_type, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);

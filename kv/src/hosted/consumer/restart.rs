@@ -24,7 +24,7 @@ use super::{START_LABEL, WorkRequest, has_lost_position, hash_of_selectors};
 use crate::error::Error;
 use crate::hosted::Host;
 use crate::logged::Clearing;
-use crate::logged::follower::{Committed, FollowOptions, Follower};
+use crate::logged::follower::{self, Committed, Follower};
 use crate::read::internal::CONSUMERS;
 use crate::read::row::Table;
 use crate::tx::Tx;
@@ -123,6 +123,6 @@ impl Host {
     }
 
     pub(in crate::hosted) fn end_of_feed(&self) -> Result<FeedPosition, Error> {
-        Ok(self.db.follow(FollowOptions::default())?.position())
+        follower::end(self.db.shards().sequencer(), self.db.feed("follow the feed")?)
     }
 }
