@@ -64,6 +64,10 @@ pub struct Options {
     /// holds, and is not a stable API. Default false.
     #[doc(hidden)]
     pub trusts_all_writers: bool,
+    /// Log the mark of each run, by which readers of a feed notice that the directory has gone back. Only the process that
+    /// owns the sequencer can rely on its list of runs. Not a stable API. Default false.
+    #[doc(hidden)]
+    pub marks_runs: bool,
 }
 
 impl Default for Options {
@@ -86,6 +90,7 @@ impl Default for Options {
             read_only_history: false,
             lossy_log: false,
             trusts_all_writers: false,
+            marks_runs: false,
         }
     }
 }

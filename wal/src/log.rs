@@ -62,6 +62,8 @@ pub struct Log<S: Storage> {
     /// Some group was, and no group that was written alone has become durable since.
     has_overlapped: bool,
     is_stopping: bool,
+    /// See [`Log::is_incomplete`].
+    is_incomplete: bool,
     buffers: Buffers,
     durable: Lsn,
     /// The records of [`Log::note_unlogged`].

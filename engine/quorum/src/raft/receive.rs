@@ -38,6 +38,12 @@ impl<S: Storage> Raft<S> {
                 }
                 self.step(from, *message, round);
             }
+            PeerMessage::AskReadmission { request } => self.readmit(from, request),
+            PeerMessage::Readmit(barrier) => self.take_barrier(barrier),
+            // The lost entries may be those that added the leader.
+            PeerMessage::LeaderAddress { peers, .. } if self.readmission.is_under_way() => {
+                self.peers.note_leader(from, peers);
+            }
             PeerMessage::RoundAck { term, round } if term == self.core.raft.term => {
                 self.rounds.answered(from, round, self.membership.voters(), self.id);
                 self.lease.answered(from, round, self.membership.voters(), self.id);
@@ -59,7 +65,7 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn step(&mut self, from: MemberId, message: Message, round: u64) {
-        if message.from != from || message.to != self.id {
+        if message.from != from || message.to != self.id || !self.passes_readmission(&message) {
             return;
         }
         let asks_for_vote = matches!(message.msg_type, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
