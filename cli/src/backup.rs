@@ -247,8 +247,9 @@ fn create(args: &CreateArgs) -> Outcome {
     let lacks_tables = is_embedded_log(&log);
     args.scope.check(lacks_tables)?;
     refuse_inside(&args.to, &args.data)?;
+    let begun_ms = SystemClock::default().wall_ms();
     let copied = archive(&log, &args.to)?;
-    copied_at::write(&args.to, SystemClock::default().wall_ms())
+    copied_at::write(&args.to, begun_ms, SystemClock::default().wall_ms())
         .map_err(|error| format!("write {}: {error}", copied_at::path(&args.to).display()))?;
     let mut inspection = open_archive(&args.to)?;
     let stretches = inspection.stretches()?;

@@ -125,8 +125,15 @@ fn restore_to_a_commit_excludes_later_commits() {
     // A restore to the end of the log excludes later pointers too, despite the clean stop.
     let (whole, whole_data, _, _) = places();
     backup(&["restore", &archive, "--to", &whole_data, "--until", "now"]).fails(1, "before that restore point");
-    let copied = std::fs::read_to_string(Path::new(&archive).join("copied-at")).unwrap();
-    let late = backup(&["restore", &archive, "--to", &whole_data, "--until", copied.trim()]).ok();
+    let time_in =
+        |file| std::fs::read_to_string(Path::new(&archive).join(file)).unwrap().trim().parse::<u64>().unwrap();
+    let after_slow_copy = (time_in("copied-at") + 8_000).to_string();
+    let copied = std::fs::read(Path::new(&archive).join("copied-at")).unwrap();
+    std::fs::write(Path::new(&archive).join("copied-at"), &after_slow_copy).unwrap();
+    backup(&["restore", &archive, "--to", &whole_data, "--until", &after_slow_copy])
+        .fails(1, "before that restore point");
+    std::fs::write(Path::new(&archive).join("copied-at"), copied).unwrap();
+    let late = backup(&["restore", &archive, "--to", &whole_data, "--until", &time_in("begun-at").to_string()]).ok();
     let end_of = |report: &Value| report["excluded"][1].as_u64().unwrap();
     assert!(end_of(&late) > end_of(&early), "the first of two may have been served");
     for (directory, commits, report) in [(restored, 10, early), (whole, committed.len(), late)] {

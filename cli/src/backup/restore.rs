@@ -119,8 +119,10 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let mut notes = Vec::from_iter(damaged.iter().map(|damage| format!("damaged: {damage}")));
     let copied_ms = copied_at::read(&args.archive, &mut notes);
     let last_ms = stretches.iter().map(|stretch| stretch.last_stamp.commit_time_ms).max().unwrap_or(0);
-    // An idle server logs nothing, so the archive has all commits up to its last copy.
-    let complete_ms = copied_ms.filter(|copied_ms| *copied_ms != copied_at::UNKNOWN_MS).unwrap_or(0).max(last_ms);
+    // An idle server logs nothing, so its archive has all commits up to the start of the last copy. A member, which has a term,
+    // may have been cut off while its cluster went on.
+    let is_standalone = newest.as_ref().is_ok_and(|newest| newest.token == 0);
+    let complete_ms = copied_at::begun_ms(&args.archive).filter(|_| is_standalone).unwrap_or(0).max(last_ms);
     if !stretches.is_empty() && matches!(until, Until::Time(ms) if ms > complete_ms) {
         let ends = format!("the archive ends at {}, before that restore point", utc(complete_ms));
         if !args.accept_loss {
