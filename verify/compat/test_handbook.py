@@ -22,7 +22,16 @@ TREE = ROOT / "target/compat/handbook"
 CLIENTS = ("clients", "formats/wire", "package.json")
 PAGES = ("README.md", "docs/*.md", "client/*.md", "clients/*/*.md", "kv/README.md")
 RUST_PAGES = ("kv/README.md", "client/README.md", "client/SEQUENCER.md", "docs/rust.md", "docs/embedded.md", "docs/older.md")
-RUST_CRATES = ("seriatim_client", "seriatim_core", "seriatim_engine", "seriatim_kv", "seriatim_net", "signal_hook", "tempfile", "tokio")
+RUST_CRATES = (
+    "seriatim_client",
+    "seriatim_core",
+    "seriatim_engine",
+    "seriatim_kv",
+    "seriatim_net",
+    "signal_hook",
+    "tempfile",
+    "tokio",
+)
 
 
 class Step(NamedTuple):
@@ -101,7 +110,9 @@ class Pages(Case):
             if file.endswith(".rlib")
         }
         crate = self.box.directory / "handbook.rs"
-        items = (f'#[doc = include_str!("{TREE / page}")]\npub struct Page{number};\n' for number, page in enumerate(RUST_PAGES))
+        items = (
+            f'#[doc = include_str!("{TREE / page}")]\npub struct Page{number};\n' for number, page in enumerate(RUST_PAGES)
+        )
         crate.write_text("".join(items))
         externs = [f"--extern={name}={libraries[name]}" for name in RUST_CRATES]
         search = f"-Ldependency={Path(libraries['tokio']).parent}"
