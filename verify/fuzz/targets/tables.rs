@@ -9,8 +9,8 @@ use libfuzzer_sys::fuzz_target;
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_fuzz::{begin_with, check_written, within};
 use seriatim_wire::tables::extended::{
-    Answer, Claim, Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, Fingerprint, FollowAnswer, Lease, Leased,
-    Manage, ManageAction, Part, PartResult, QueuedJob, Selection, Selector, Timing, Watch,
+    Answer, Claim, Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, Fingerprint, FollowAnswer, Lease,
+    Leased, Manage, ManageAction, Part, PartResult, QueuedJob, Selection, Selector, Timing, Watch,
 };
 use seriatim_wire::tables::jobs::{
     FailedPage, Fate, GivenUpJob, JobAction, JobStep, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer,
@@ -75,7 +75,10 @@ fn extended_seeds() -> Vec<Vec<u8>> {
     let all = [
         (step(Action::Write, Extension::Query(parts)), answer(Answer::Parts(results))),
         (
-            step(Action::Write, Extension::Claim(Claim { key: b"k", fingerprint: Some(Fingerprint::Run(7)), result: b"r" })),
+            step(
+                Action::Write,
+                Extension::Claim(Claim { key: b"k", fingerprint: Some(Fingerprint::Run(7)), result: b"r" }),
+            ),
             ExtendedReply::Transaction(Err(repeated)),
         ),
         (step(Action::Write, Extension::Manage(Manage { table: "t", action: create })), answer(Answer::Managed(true))),
