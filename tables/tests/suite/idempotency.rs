@@ -1,5 +1,7 @@
 //! Which claims of an idempotency key count as the same request.
 
+use std::time::Duration;
+
 use seriatim_core::WritePointer;
 use seriatim_kv::{MemoryStore, Table};
 use seriatim_net::{Authenticator, ServerOptions, Tokens};
@@ -63,7 +65,8 @@ fn each_token_name_has_its_own_keys() {
     assert_eq!(commit_key(&mut renewed_shop, "17", Some(AnyRun), ""), repeated("ordered"));
 
     // A server that looks only at the common row, as during a rolling upgrade, still finds the first claim.
-    let common = served.db.run(|tx| tx.get(&Table::new("seriatim.idempotency"), b"\x0017")).unwrap();
+    let keys = Table::new("seriatim.idempotency").with_time_to_live(Duration::from_secs(86_400));
+    let common = served.db.run(|tx| tx.get(&keys, b"\x0017")).unwrap();
     assert_eq!(common.as_deref(), Some(&b"paid"[..]));
 
     commit_key(&mut without_tokens.connect(), "18", None, "without an owner").unwrap();
