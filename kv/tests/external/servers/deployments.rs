@@ -40,6 +40,13 @@ fn with_prefix(address: &str, prefix: &str) -> RedisStore {
     RedisStore::connect(&format!("{address}&key-prefix={prefix}"), Process).unwrap()
 }
 
+/// The address without these options.
+fn without(address: &str, names: &[&str]) -> String {
+    let (server, options) = address.split_once('?').unwrap();
+    let kept = options.split('&').filter(|option| !names.contains(&option.split_once('=').unwrap().0));
+    format!("{server}?{}", Vec::from_iter(kept).join("&"))
+}
+
 #[test]
 fn prefixes_share_a_server_and_touch_no_other_key() {
     let server = RedisServer::start();
@@ -173,12 +180,12 @@ fn tls_refuses_a_wrong_authority_name_or_client() {
     partitions::random_steps_match_the_model(RedisStore::connect(&right.replace("/1?", "/2?"), Process).unwrap());
 
     let (with_system_roots, with_other_ca) =
-        (right.replace("ssl_ca_certs", "client_name"), right.replace("/ca.pem", "/other-ca.pem"));
+        (without(&right, &["ssl_ca_certs"]), right.replace("/ca.pem", "/other-ca.pem"));
     for (wrong, why) in [
         (&with_system_roots, "TLS"),
         (&with_other_ca, "TLS failed"),
         (&right.replace("/ca.pem", "/missing.pem"), "cannot use the TLS CA file"),
-        (&right.replace("ssl_certfile", "client_name").replace("ssl_keyfile", "client_name"), "client certificate"),
+        (&without(&right, &["ssl_certfile", "ssl_keyfile"]), "client certificate"),
         (&format!("redis://{}", port.address()), "use rediss://"),
     ] {
         assert_refused(connect(wrong, Process), why);
@@ -340,7 +347,7 @@ fn sentinels_lead_to_the_primary_of_the_moment() {
     let mut group = group(&directory, None, Some(&certificates));
     let address = group.address();
     assert_refused(connect(&address.replace("/main", "/other"), Process), "knows no primary named \"other\"");
-    assert_refused(connect(&address.replace("sentinel_password", "client_name"), Process), "sentinel_password");
+    assert_refused(connect(&without(&address, &["sentinel_password"]), Process), "sentinel_password");
     assert_refused(connect(&address.replace("watchword", "wrong"), Process), "authentication failed");
     let plain = address.replace("+sentinel", "").replace("/main", "").replace("sentinel_password", "password");
     assert_refused(connect(&plain, Process), "use redis+sentinel://");
