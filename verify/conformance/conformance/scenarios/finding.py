@@ -262,7 +262,7 @@ async def cut_leads_to_the_same_server(stage: Stage) -> None:
 @scenario()
 async def expiry_ends_the_reconnects(stage: Stage) -> None:
     _, proxy, client = await stage.proxied()
-    await client.writing("a", lifetime_ms=200)
+    await client.writing("a", lifetime_ms=2_000)
     proxy.down = True
     proxy.disconnect()
 

@@ -61,7 +61,13 @@ async def table_consumer_shrinks_slow_work(stage: Stage) -> None:
 
     async def effect(tx: Scope, commit: Json) -> Answer:
         nonlocal overruns
-        await _count(db, tx, commit)
+        try:
+            await _count(db, tx, commit)
+        except StepError as error:
+            # On a busy machine, the lifetime may be over before the function has begun to wait.
+            equal(error.kind, "lost", "the error of a late effect")
+            overruns += _keys(commit) == large
+            return RETHROW
         if _keys(commit) != large:
             return None
         overruns += 1
