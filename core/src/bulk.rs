@@ -24,7 +24,7 @@ impl Decided {
         let (first, last) = (commits[0], commits[commits.len() - 1]);
         let ids = &list.ids[first.start..last.start + usize::from(last.stored)];
         if commits.len() == 1 && record.is_none() {
-            return Decided::One(Event::Commit { tx: first.tx, stored: ChangeIds::from_slice(ids) });
+            return Decided::One(Event::Commit { tx: first.tx, stored: ChangeIds::from(ids) });
         }
         let ends = commits.iter().map(|commit| (commit.tx, (commit.start - first.start) as u32, commit.stored.into()));
         Decided::Bulk(BulkEnds { kind: EventKind::Commit, ends: ends.collect(), ids: ids.into(), record })
@@ -103,7 +103,7 @@ impl BulkEnds {
     /// Copies of the events.
     pub fn events(&self) -> impl DoubleEndedIterator<Item = Event> {
         self.iter().map(|(tx, stored)| match self.kind {
-            EventKind::Commit => Event::Commit { tx, stored: ChangeIds::from_slice(stored) },
+            EventKind::Commit => Event::Commit { tx, stored: ChangeIds::from(stored) },
             _ => Event::Aborted { tx },
         })
     }

@@ -495,8 +495,6 @@ impl<'a> Event<IdBytes<'a>> {
 
 #[cfg(test)]
 mod tests {
-    use smallvec::smallvec;
-
     use super::*;
     use crate::batch::BatchPart;
     use crate::change_set::ChangeSet;
@@ -527,8 +525,8 @@ mod tests {
                 detached: true,
                 ..begin
             }),
-            Event::Commit { tx: wp(68), stored: smallvec![ChangeId(1), ChangeId(u64::MAX), ChangeId(3), ChangeId(4)] },
-            Event::Commit { tx: wp(5), stored: smallvec![] },
+            Event::Commit { tx: wp(68), stored: [ChangeId(1), ChangeId(u64::MAX), ChangeId(3), ChangeId(4)].into() },
+            Event::Commit { tx: wp(5), stored: ChangeIds::new() },
             Event::Refused { tx: wp(6) },
             Event::Aborted { tx: wp(6) },
             Event::Invalidated { tx: wp(7), cause: InvalidCause::Expired },
@@ -548,7 +546,7 @@ mod tests {
     }
 
     fn batch(store: StoreName) -> Batch {
-        let changes = ChangeSet { writes: smallvec![ChangeId(1)], reads: smallvec![ChangeId(2)], marks: smallvec![] };
+        let changes = ChangeSet { writes: [ChangeId(1)].into(), reads: [ChangeId(2)].into(), marks: ChangeIds::new() };
         Batch {
             changes,
             parts: vec![BatchPart { store, writes: b"a = 1".as_slice().into() }],

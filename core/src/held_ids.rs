@@ -12,7 +12,7 @@ use crate::conflict::Verdict;
 use crate::pointer::WritePointer;
 use crate::sync::{AtomicU64, Ordering};
 
-type Holders = FxHashMap<ChangeId, SmallVec<[(WritePointer, Use); 1]>>;
+type Holders = FxHashMap<ChangeId, SmallVec<(WritePointer, Use), 1>>;
 
 /// The IDs held by uncommitted batches.
 ///

@@ -103,7 +103,7 @@ impl PendingSets {
 
     fn reserve(&self, amount: u64) -> bool {
         let add = |usage: u64| usage.checked_add(amount).filter(|usage| usage >> SET_BITS <= self.ids_max);
-        self.usage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.usage.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     fn release(&self, amount: u64) {

@@ -49,7 +49,7 @@ impl Lifetime {
     /// Enters the stage `to` if it is in one of the stages `from`.
     pub fn go(&self, from: &[Stage], to: Stage) {
         let next = |stage| among(stage, from).then_some(to as u8);
-        let _ = self.stage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        let _ = self.stage.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     pub fn is_expired(&self) -> bool {

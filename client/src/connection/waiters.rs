@@ -50,7 +50,7 @@ struct Waiter {
 pub(crate) struct Waiters {
     waiters: Slots<Waiter>,
     /// For each request ID: item indices and their waiter IDs, ascending.
-    by_request: FxHashMap<u64, SmallVec<[(u32, u64); 4]>>,
+    by_request: FxHashMap<u64, SmallVec<(u32, u64), 4>>,
     /// The number of waiters that are [`Sleep::Waking`].
     waking: usize,
     /// The IDs of those that are not [`Sleep::Awake`].
@@ -243,7 +243,7 @@ impl Waiters {
         self.each(waiting, |_| Done::Mismatch(error));
     }
 
-    fn each(&mut self, waiting: SmallVec<[(u32, u64); 4]>, done: impl Fn(u32) -> Done) {
+    fn each(&mut self, waiting: SmallVec<(u32, u64), 4>, done: impl Fn(u32) -> Done) {
         for (index, waiter) in waiting {
             self.finish(waiter, done(index));
         }
@@ -252,7 +252,7 @@ impl Waiters {
     /// Matches the items of a reply with their waiters. Both are in ascending order.
     fn in_order<I>(
         &mut self,
-        waiting: SmallVec<[(u32, u64); 4]>,
+        waiting: SmallVec<(u32, u64), 4>,
         items: impl Iterator<Item = I>,
         done: impl Fn(I) -> Done,
     ) {

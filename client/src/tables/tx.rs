@@ -28,7 +28,7 @@ impl View {
 
     /// The values of several keys, in their order, with one round trip for each 4 096 keys or 1 MiB.
     pub fn get_many(&self, table: &str, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Vec<u8>>>, Error> {
-        let keys: SmallVec<[&[u8]; 8]> = keys.iter().map(AsRef::as_ref).collect();
+        let keys: SmallVec<&[u8], 8> = keys.iter().map(AsRef::as_ref).collect();
         self.0.lock()?.get_many(table, &keys)
     }
 
@@ -50,7 +50,7 @@ impl View {
 
     /// The numbers of several counters, in their order, with as many round trips as [`View::get_many`].
     pub fn counters(&self, table: &str, keys: &[impl AsRef<[u8]>]) -> Result<Vec<i64>, Error> {
-        let keys: SmallVec<[&[u8]; 8]> = keys.iter().map(AsRef::as_ref).collect();
+        let keys: SmallVec<&[u8], 8> = keys.iter().map(AsRef::as_ref).collect();
         self.0.lock()?.counters(table, &keys)
     }
 

@@ -18,7 +18,7 @@ use crate::tasks::waking_task::WakingTask;
 use crate::util::clock::Deadline;
 
 /// The result of each call. A single one needs no allocation.
-pub(crate) type Answers = SmallVec<[Answer; 1]>;
+pub(crate) type Answers = SmallVec<Answer, 1>;
 
 /// A future that queues a task's calls together, and returns their replies in order. At the deadline it returns the
 /// replies that have arrived, and failures for the other calls.
@@ -31,7 +31,7 @@ pub(crate) struct PendingCalls<'l, 'c> {
     /// While disconnected: its ID in `unconnected`, and the number of failed connects when it began to wait.
     unconnected: Option<(u64, u64)>,
     /// The waiter ID of each queued call.
-    callers: SmallVec<[Result<u64, Box<Failure>>; 1]>,
+    callers: SmallVec<Result<u64, Box<Failure>>, 1>,
     /// The number of leading calls that are known to have a reply.
     answered: usize,
     asked: Instant,

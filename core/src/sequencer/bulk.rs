@@ -111,7 +111,7 @@ impl Sequencer {
         from: usize,
         scratch: &mut Scratch,
     ) -> Option<BulkCommitted> {
-        let mut labels = SmallVec::<[LabelId; BULK_ENDS_MAX]>::new();
+        let mut labels = SmallVec::<LabelId, BULK_ENDS_MAX>::new();
         let mut ledger = self.ledger();
         let candidates = list.commits[from..].iter().take(BULK_ENDS_MAX).zip(from..);
         let candidates = candidates.map_while(|(commit, at)| Some((commit.tx, list.writes(at)?, commit.stored.into())));
@@ -155,7 +155,7 @@ impl Sequencer {
     ) -> Option<(Reserved<'_>, BulkCommitted)> {
         let commits = list.commits.get(from..).filter(|commits| !commits.is_empty() && !self.large.is_taken())?;
         let len_max = self.bulk_len_max();
-        let mut holds = SmallVec::<[Held<'_>; BULK_ENDS_MAX]>::new();
+        let mut holds = SmallVec::<Held<'_>, BULK_ENDS_MAX>::new();
         let mut claims = BulkClaims::new(&self.index, scratch);
         let mut ids_left = BULK_IDS_MAX;
         for (index, commit) in commits.iter().take(count_max).enumerate() {
@@ -202,7 +202,7 @@ impl Sequencer {
     /// Aborts as many of the first `transactions` as can be decided together, and returns their number and ticket.
     /// `None`, and nothing has changed, if the first one needs [`Sequencer::abort`].
     pub fn abort_bulk(&self, transactions: &[WritePointer]) -> Option<(usize, Ticket)> {
-        let mut holds = SmallVec::<[Held<'_>; BULK_ENDS_MAX]>::new();
+        let mut holds = SmallVec::<Held<'_>, BULK_ENDS_MAX>::new();
         holds.extend(transactions.iter().take(BULK_ENDS_MAX).map_while(|tx| self.table.hold_plain(*tx)));
         let count = Some(holds.len()).filter(|count| *count > 0)?;
         let slot = self.ring.reserve().ok()?;

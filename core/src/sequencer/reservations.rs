@@ -42,7 +42,7 @@ pub(super) struct Reservations {
 
 #[derive(Default)]
 struct Lists {
-    by_id: FxHashMap<ChangeId, SmallVec<[Share; 2]>>,
+    by_id: FxHashMap<ChangeId, SmallVec<Share, 2>>,
     in_force: FxHashMap<Rank, InForce>,
     last_number: u64,
 }

@@ -142,8 +142,8 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
             if let Err(verdict) = sequencer.claim_and_check(self.tx, self.snapshot, slice, &mut self.scratch) {
                 sequencer.large.lock().lost.get_or_insert(verdict);
             }
-            self.stored.extend_from_slice(&slice.writes);
-            self.stored.extend_from_slice(&slice.marks);
+            self.stored.extend(&slice.writes);
+            self.stored.extend(&slice.marks);
         });
         self.done == changes.len()
     }

@@ -30,7 +30,7 @@ impl ChangeId {
 }
 
 /// A list of change IDs; up to eight need no allocation.
-pub type ChangeIds = SmallVec<[ChangeId; 8]>;
+pub type ChangeIds = SmallVec<ChangeId, 8>;
 
 /// Maximum number of change IDs in one change set, all lists together: 2^20.
 pub const CHANGE_IDS_MAX: usize = 1 << 20;
@@ -121,7 +121,7 @@ impl ChangeSet {
     #[doc(hidden)]
     pub fn stored(&self) -> ChangeIds {
         match self.marks.is_empty() {
-            true => ChangeIds::from_slice(&self.writes),
+            true => self.writes.clone(),
             false => self.writes.iter().chain(&self.marks).copied().collect(),
         }
     }
@@ -133,7 +133,7 @@ impl ChangeSet {
             [(&mut self.writes, &other.writes), (&mut self.reads, &other.reads), (&mut self.marks, &other.marks)];
         for (to, from) in lists {
             to.clear();
-            to.extend_from_slice(&from[range.start.min(from.len())..range.end.min(from.len())]);
+            to.extend(&from[range.start.min(from.len())..range.end.min(from.len())]);
             range = range.start.saturating_sub(from.len())..range.end.saturating_sub(from.len());
         }
     }

@@ -84,7 +84,7 @@ impl CommitList {
         let commit = self.commits.get(index).filter(|commit| commit.len != u16::MAX)?;
         let (stored, reads) = self.ids[commit.start..][..commit.len.into()].split_at(commit.stored.into());
         let (writes, marks) = stored.split_at(commit.writes.into());
-        let [writes, reads, marks] = [writes, reads, marks].map(ChangeIds::from_slice);
+        let [writes, reads, marks] = [writes, reads, marks].map(ChangeIds::from);
         Some((commit.tx, ChangeSet { writes, reads, marks }))
     }
 

@@ -91,7 +91,9 @@ fn ids_of(bytes: IdBytes<'_>) -> ChangeIds {
     for (place, id) in few.iter_mut().zip(ids) {
         *place = id;
     }
-    ChangeIds::from_buf_and_len(few, len)
+    let mut ids = ChangeIds::from(few);
+    ids.truncate(len);
+    ids
 }
 
 /// Bytes that one transaction takes in a commit's body, at most.

@@ -75,7 +75,7 @@ pub struct Held<'h> {
     pub(super) memory: Option<Memory<'h>>,
     /// The tables that the transaction has written, in the order of their names, each with the table kind that the
     /// first write used. Later reads and writes of the transaction use the same table kind.
-    pub(super) written: SmallVec<[Arc<Known>; 2]>,
+    pub(super) written: SmallVec<Arc<Known>, 2>,
     /// The tables in which the transaction has added to, set or read a counter. If such a table is new, the first write
     /// to it makes it a table of counters.
     counted: BTreeSet<Box<str>>,
@@ -231,7 +231,7 @@ impl<'h> Held<'h> {
         }
         self.check_not_managing()?;
         // A loop decodes each write straight into its place, whereas `collect` copies the writes and then the list.
-        let mut decoded = SmallVec::<[_; 4]>::new();
+        let mut decoded = SmallVec::<_, 4>::new();
         for write in writes.with_timings() {
             decoded.push(write);
         }

@@ -20,14 +20,14 @@ pub struct Buffer {
     /// The row and then the value of each write, in the order in which the writes were made.
     bytes: Vec<u8>,
     /// The places of the current writes, in the order of their rows. No leaf is empty.
-    leaves: SmallVec<[Leaf; 1]>,
+    leaves: SmallVec<Leaf, 1>,
     len: usize,
     /// The part of `bytes` that belongs to writes which have been replaced or removed.
     dead_bytes: usize,
 }
 
 /// A piece of the index. The index of a few writes needs no allocation.
-type Leaf = SmallVec<[Slot; 4]>;
+type Leaf = SmallVec<Slot, 4>;
 
 /// The place of one write in [`Buffer::bytes`]. The size limit of a transaction keeps all places far below 4 GiB.
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +78,7 @@ struct Place {
 impl Buffer {
     /// An empty buffer, which has allocated nothing.
     pub const fn new() -> Buffer {
-        Buffer { bytes: Vec::new(), leaves: SmallVec::new_const(), len: 0, dead_bytes: 0 }
+        Buffer { bytes: Vec::new(), leaves: SmallVec::new(), len: 0, dead_bytes: 0 }
     }
 
     /// The number of written rows.

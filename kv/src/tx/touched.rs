@@ -20,7 +20,7 @@ use crate::tx::scanned::Scans;
 pub const TX_BYTES_MAX: usize = 64 << 20;
 
 /// The tables that a transaction has written. Most transactions write one table, which takes no allocation.
-pub(crate) type WrittenTables = SmallVec<[Table; 1]>;
+pub(crate) type WrittenTables = SmallVec<Table, 1>;
 
 /// The reads that a commit has to check for conflicts. Keys and ranges are noted only by serializable transactions, and
 /// counters at every isolation level.

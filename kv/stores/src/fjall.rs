@@ -153,7 +153,7 @@ const ANCHOR: [u8; 32] = [0xff; 32];
 const REMOVALS_PER_BATCH: usize = 256;
 
 /// Bytes that need no allocation if they are as short as most keys.
-type ShortBytes = SmallVec<[u8; 128]>;
+type ShortBytes = SmallVec<u8, 128>;
 
 /// A store in the files of a fjall database.
 pub struct FjallStore {

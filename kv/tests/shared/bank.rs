@@ -218,7 +218,7 @@ impl Partitions for Node {
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        if self.0.lost_adds.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+        if self.0.lost_adds.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             return Ok(None);
         }
         self.call(|rows| rows.add(partition, header))

@@ -263,7 +263,7 @@ impl Replay<'_, '_> {
         }
         for write in writes {
             let version = Version { writer: tx, deadline: history.deadline(tx, write.key) };
-            self.state.write(write.key, pointer, Some(version).filter(|_| !write.deleted));
+            self.state.write(write.key, pointer, (!write.deleted).then_some(version));
         }
         for (_, range) in history.clears_of(tx) {
             let ranks = self.order.ranks(history, range);

@@ -250,7 +250,7 @@ mod tests {
     fn too_many_ranges_are_joined_within_their_tables() {
         for (count, padding) in [(RANGES_MAX as u32, 0), (40, 30_000)] {
             let row = |table: u8, key: u32| [&[table][..], &vec![7; padding], &key.to_be_bytes()].concat();
-            let scans = [b'a', b'c'].into_iter().flat_map(|table| (0..count).map(move |key| (table, 2 * key)));
+            let scans = (*b"ac").into_iter().flat_map(|table| (0..count).map(move |key| (table, 2 * key)));
             let bounds: Vec<_> = scans.map(|(table, key)| [row(table, key), row(table, key + 1)]).collect();
             let ranges = bounds.iter().map(|[start, end]| RowRange { start, end, only_deletes: false });
             let union = RowRanges::covering(ranges.collect());

@@ -87,7 +87,10 @@ impl Peers {
         while let Some(ready) = self.encodings.iter().position(|(_, encoding)| encoding.is_finished()) {
             let (to, encoding) = self.encodings.remove(ready);
             let message = encoding.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            let sent_bytes = message.and_then(|message| Some(message.len()).filter(|_| send(to, message)));
+            let sent_bytes = message.and_then(|message| {
+                let bytes = message.len();
+                send(to, message).then_some(bytes)
+            });
             self.note_state(core, to, sent_bytes, now);
         }
     }

@@ -308,7 +308,7 @@ pub fn changes(bytes: &[u8]) -> Result<Vec<Change>, Error> {
 
 /// The bytes of a row, stored inline if there are at most 32. A short row thus needs no allocation, and comparing it
 /// causes no further CPU cache miss.
-pub(crate) type ShortRow = SmallVec<[u8; 32]>;
+pub(crate) type ShortRow = SmallVec<u8, 32>;
 
 /// One write of an entry, which gives a row a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -400,7 +400,7 @@ pub(crate) struct Decoded {
 
 impl Decoded {
     pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Decoded, Error> {
-        let mut writes = SmallVec::<[Write<'_>; 8]>::new();
+        let mut writes = SmallVec::<Write<'_>, 8>::new();
         for item in items(bytes)? {
             let Item { kind, row, value } = item?;
             let version = match kind {

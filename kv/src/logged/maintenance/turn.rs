@@ -24,7 +24,7 @@ const AWAIT_POLL: Duration = Duration::from_millis(1);
 /// Resets a count of bytes to zero if it is over `limit`, and then returns the count. Of several threads that find the
 /// count over its limit only one gets it, so only that thread does the work.
 fn take_if_over(backlog: &AtomicU64, limit: u64) -> Option<u64> {
-    backlog.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > limit).then_some(0)).ok()
+    backlog.try_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > limit).then_some(0)).ok()
 }
 
 /// One thread's turn at maintenance: goes through the stores, and writes entries, syncs and collects garbage as far as

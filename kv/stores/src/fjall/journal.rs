@@ -247,7 +247,7 @@ impl Record {
         let stored = &self.bytes[item.bytes.clone()][item.key_bytes..];
         match item.uncompressed_bytes {
             _ if !item.is_insert => Ok(None),
-            Some(length) => lz4_flex::decompress(stored, length).map(Some).map_err(io::Error::other),
+            Some(length) => lz4_flex::block::decompress(stored, length).map(Some).map_err(io::Error::other),
             None => Ok(Some(stored.to_vec())),
         }
     }

@@ -128,7 +128,7 @@ impl TableFile {
         // The table's properties may be damaged, and compression may leave the length of a block unchanged.
         let starts_as_lz4 = header.block_type == BlockType::Data && stored.first() >= Some(&LZ4_FIRST_BYTE_MIN);
         let data = match starts_as_lz4 || header.data_length != header.uncompressed_length {
-            true => lz4_flex::decompress(&stored, header.uncompressed_length as usize).ok(),
+            true => lz4_flex::block::decompress(&stored, header.uncompressed_length as usize).ok(),
             false => Some(stored),
         };
         Ok(data.map(|data| Block { header, data: data.into() }))
