@@ -1,5 +1,6 @@
 //! What the readers of the feed, and running clients, find after `tables restore`.
 
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -148,6 +149,26 @@ fn followers_go_on_unless_they_have_seen_undone_commits() {
     assert_eq!(restored_at(refusal).csn, acknowledged.csn);
     let mut mailer = db.follow(FollowOptions { after: Some(acknowledged), ..held() }).unwrap();
     assert_eq!(orders_up_to(3, &mut mailer), [1, 3]);
+}
+
+#[test]
+fn restore_that_lacks_a_readers_commits_exits_with_3() {
+    let site = Site::start();
+    let db = site.open();
+    bill(&db).unwrap();
+    order(&db, 0, b"not billed");
+    site.back_up("backup");
+    site.run("restore backup --dry-run").prints(0, "no damage found");
+    // The second step has the commits from before the copy, which only the consumer needs.
+    for file in fs::read_dir(site.home().join("backup")).unwrap().map(Result::unwrap) {
+        let name = file.file_name().into_string().unwrap();
+        if name.starts_with("entries-000000000002") || name.starts_with("merged-000000000002") {
+            fs::write(file.path(), b"damaged").unwrap();
+        }
+    }
+    site.run("restore backup --dry-run").prints(3, "the rows are intact");
+    site.run("restore backup --to restored").prints(3, "must copy again");
+    site.run("export --data restored --table orders").prints(0, "not billed");
 }
 
 #[test]

@@ -225,6 +225,17 @@ fn second_follower_stands_by_and_takes_over() {
 }
 
 #[test]
+fn follower_that_stops_without_a_whole_backup_fails() {
+    let site = site_with_two_copies();
+    let stop_at_once = || Follower::new(site.db.clone(), site.settings(), None).run(&|| true);
+    stop_at_once().unwrap();
+    fs::remove_file(site.path(site.catalog().stretches[0].copies[1].blocks.file(0))).unwrap();
+    assert!(stop_at_once().unwrap_err().to_string().contains("run the backup again"));
+    site.back_up();
+    stop_at_once().unwrap();
+}
+
+#[test]
 fn older_snapshot_with_other_commits_is_refused() {
     let mut site = site_with_two_copies();
     let mut appender = site.appender();
