@@ -161,8 +161,13 @@ impl Head {
                 continue;
             };
             // A catalog is written after the step before its own, which proves that the newest steps are lost.
-            let lost = catalogs.iter().rfind(|id| id.term == newest.term && id.step > newest.number + 1);
-            unreadable.extend(lost.map(|id| FileName::Step(StepId { number: id.step - 1, ..newest }).to_string()));
+            // A later term may have gone on from an ignored step, whose number can be above that of the newest.
+            let highest = steps.iter().map(|step| step.number).fold(newest.number, u64::max);
+            let lost = catalogs.iter().rfind(|id| {
+                let last = if id.term == newest.term { newest.number } else { highest };
+                id.term >= newest.term && id.step > last + 1
+            });
+            unreadable.extend(lost.map(|id| FileName::Step(StepId { term: id.term, number: id.step - 1 }).to_string()));
             // A writer of format 3 ignores claims, and may go on for good.
             let later_claim =
                 Some(claim::newest(location)?).filter(|term| *term > newest.term && !newest.term.is_none());

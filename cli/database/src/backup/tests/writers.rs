@@ -170,6 +170,22 @@ fn catalog_shows_that_the_newest_steps_are_lost() {
 }
 
 #[test]
+fn catalog_of_a_later_term_shows_that_all_its_steps_are_lost() {
+    let mut site = site_with_two_copies();
+    let (earlier, first) = (site.head().step.term, *site.model.keys().next().unwrap());
+    site.put(5, b"lost");
+    site.take_copy();
+    for file in site.files().into_keys().filter_map(|name| FileName::parse(&name)) {
+        if matches!(file, FileName::Step(step) if step.term > earlier) {
+            fs::remove_file(site.path(file)).unwrap();
+        }
+    }
+    assert!(site.at(Moment::End).map(|source| source.extent()).unwrap_err().is::<Damaged>());
+    assert_eq!(site.verify().len(), 1);
+    site.assert_restores(first);
+}
+
+#[test]
 fn backup_inside_a_data_directory_is_refused() {
     let home = tempfile::tempdir().unwrap();
     drop(seriatim_kv::Db::open(home.path().join("data")).unwrap());
