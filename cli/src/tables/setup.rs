@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs};
+use seriatim_console::small_file;
 use seriatim_console::token::random_token;
 use seriatim_database::directory::check_empty_except;
 use seriatim_database::serve::MemberList;
@@ -41,6 +42,8 @@ const MEMBER: &str = "machine/member.pem";
 const SETTINGS: &str = "machine/tables.toml";
 /// The start of the name of a file that is being written.
 const UNFINISHED: &str = ".unfinished";
+const SETTINGS_DIR_DEFAULT: &str = "/etc/seriatim";
+const DATA_DEFAULT: &str = "/var/lib/seriatim-tables";
 
 pub const EXAMPLES: &str = "Repeat the command to renew the certificate. It keeps all other files.
 
@@ -57,10 +60,10 @@ pub struct SetupArgs {
     #[arg(long, value_name = "DIR", default_value = "seriatim-cluster")]
     to: PathBuf,
     /// Directory into which you will copy the files on each machine
-    #[arg(long, value_name = "DIR", default_value = "/etc/seriatim")]
+    #[arg(long, value_name = "DIR", default_value = SETTINGS_DIR_DEFAULT)]
     settings_dir: PathBuf,
     /// Data directory on each machine
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/seriatim-tables")]
+    #[arg(long, value_name = "DIR", default_value = DATA_DEFAULT)]
     data: PathBuf,
     /// A further host name or IP address for the certificate, such as that of a load balancer; may be repeated
     #[arg(long, value_name = "HOST")]
@@ -82,6 +85,7 @@ pub fn run(args: &SetupArgs) -> Outcome {
     let settings = args.settings(&args.stores.read()?);
     let hosts = args.hosts()?;
     check_directory(&args.to)?;
+    args.refuse_other_settings(&settings)?;
     let machine = args.to.join(MACHINE);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&machine);
     created.map_err(|error| format!("create {}: {error}", machine.display()))?;
@@ -136,6 +140,40 @@ impl SetupArgs {
         Ok(all.map(|member| member.host.trim_matches(['[', ']']).to_owned()).collect())
     }
 
+    /// Refuses the flags that would be ignored, because a settings file exists and says something else than `settings`.
+    fn refuse_other_settings(&self, settings: &str) -> Result<(), Box<dyn Error>> {
+        let file = self.to.join(SETTINGS);
+        if !file.exists() {
+            return Ok(());
+        }
+        let shown = file.display();
+        let text = small_file::read_text(&file).map_err(|error| format!("read {shown}: {error}"))?;
+        // The parser's error quotes a line, which may have a password.
+        let parse =
+            |text: &str| text.parse::<toml::Table>().map_err(|_| format!("{shown} is not valid TOML: correct it"));
+        let (kept, wanted) = (parse(&text)?, parse(settings)?);
+        let differs = |key: &str| wanted.get(key).is_some_and(|value| kept.get(key) != Some(value));
+        let members = kept.get("members").and_then(|list| list.as_str()?.parse::<MemberList>().ok());
+        let flags = [
+            ("--members", members.is_some_and(|list| list.sequencer_addresses() != self.members.sequencer_addresses())),
+            ("the stores", differs("stores")),
+            ("--accept-volatile", differs("accept-volatile")),
+            ("--data", self.data != Path::new(DATA_DEFAULT) && differs("data")),
+            ("--settings-dir", self.settings_dir != Path::new(SETTINGS_DIR_DEFAULT) && differs("tokens")),
+        ];
+        let ignored = Vec::from_iter(flags.into_iter().filter_map(|(flag, is_ignored)| is_ignored.then_some(flag)));
+        if ignored.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "{} would be ignored, because {shown} is kept and says something else: edit that file first, or give its \
+             members and `--stores {shown}` to renew the certificate, or choose another directory with --to for a new \
+             cluster",
+            ignored.join(", ")
+        )
+        .into())
+    }
+
     /// The text of the settings file.
     fn settings(&self, stores: &Stores) -> String {
         let quoted = |text: &str| toml::Value::from(text).to_string();
@@ -173,9 +211,6 @@ impl SetupArgs {
         writeln!(out, "wrote in {directory}: {}", report.written.join(", "))?;
         if !report.kept.is_empty() {
             writeln!(out, "kept as they were: {}", report.kept.join(", "))?;
-        }
-        if report.kept.contains(&SETTINGS) {
-            writeln!(out, "to change the members or the stores, edit {SETTINGS}")?;
         }
         writeln!(out, "next:  copy {directory}/{MACHINE}/* into {settings_dir} on each machine, and run there:")?;
         writeln!(out, "       seriatim tables serve -c {settings_dir}/tables.toml")?;

@@ -323,6 +323,17 @@ fn repeated_setup_renews_only_the_certificate() {
     let mut member = cluster.start(0);
     cluster.run("app", &member.caught_up(), "tables put accounts alice 1").prints(0, "committed");
 
+    let (hosts, kept, renewed) = (cluster.hosts.join(","), "--stores keys/machine/tables.toml", member_file());
+    for (flags, ignored) in [
+        (format!("--members {hosts} --store main=redis://127.0.0.1:0"), "the stores"),
+        (format!("--members other {kept}"), "--members"),
+        (format!("--members {hosts} {kept} --data other"), "--data"),
+    ] {
+        cluster.site.run(&format!("setup {flags} --to keys")).fails(1, &format!("{ignored} would be ignored"));
+    }
+    assert_eq!(member_file(), renewed);
+    cluster.site.run(&format!("setup --members {hosts} {kept} --to keys")).ok();
+
     fs::remove_file(cluster.site.path("keys/ca.key")).unwrap();
     cluster.run_setup().fails(1, "put the file back");
     cluster.site.run("setup --members a --store main=redis://a --to .").fails(1, "is not empty");
