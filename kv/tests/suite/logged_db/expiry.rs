@@ -4,7 +4,7 @@
 //! `Db::clean` do the reaper's work.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_core::Isolation;
 use seriatim_kit::wait_until;
@@ -99,6 +99,12 @@ fn reaped(follower: &mut Follower) -> Vec<String> {
     keys
 }
 
+/// Returns once the transaction that has just begun has this age. It measures its age by this process's clock.
+fn wait_for_age(age: Duration) {
+    let began = Instant::now();
+    wait_until("the transaction is old enough", || began.elapsed() >= age);
+}
+
 fn plain() -> Table {
     Table::new("codes")
 }
@@ -131,8 +137,7 @@ fn time_to_live_of_a_table_counts_from_the_put() {
     {
         let it = Clocked::new();
         let put = it.db.run(|tx| {
-            // The delay is measured by this process's clock.
-            std::thread::sleep(Duration::from_millis(SLOW_MS));
+            wait_for_age(Duration::from_millis(SLOW_MS));
             it.sequencer.pass_ms(SLOW_MS);
             match own_time {
                 Some(time) => tx.put_expiring(&passing(), b"a", b"value", time),
@@ -278,7 +283,7 @@ fn view_that_reads_late_goes_by_the_time_of_its_begin() {
     let is_alive = || db.run(|tx| tx.get(&plain(), b"a")).unwrap().is_some();
     let view = loop {
         db.run(|tx| tx.put_expiring(&plain(), b"a", b"value", Duration::from_secs(2))).unwrap();
-        let began = std::time::Instant::now();
+        let began = Instant::now();
         let view = db.snapshot().unwrap();
         // On a busy machine, the view may have begun too late.
         if is_alive() && began.elapsed() < Duration::from_millis(500) {
@@ -297,7 +302,7 @@ fn times_of_a_long_transaction_count_from_its_last_put() {
         tx.put_expiring(&plain(), b"a", b"value", MINUTE)?;
         tx.put_expiring(&plain(), b"c", b"value", Duration::MAX)?;
         tx.put(&plain(), b"d", b"value")?;
-        std::thread::sleep(pause);
+        wait_for_age(pause);
         tx.put_expiring(&plain(), b"b", b"value", MINUTE)?;
         Ok(tx.write_pointer())
     });
