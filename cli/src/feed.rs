@@ -12,9 +12,9 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use seriatim_console::output::{Outcome, OutputArgs, quoted};
 use seriatim_console::target::TargetArgs;
-use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedError, FeedId, FeedPosition, FeedReply, FeedRequest, HolderInfo, HolderKind, Release};
-use seriatim_database::stores::{History, Place};
+use seriatim_core::{Runs, StoreName};
+use seriatim_database::stores::{History, Place, Sequencer};
 
 use crate::confirm::ConfirmArgs;
 
@@ -60,6 +60,20 @@ impl SequencerArgs {
         };
         let (_, sequencer) = Place::embedded(data)?.open_unchecked(History::ReadOnly)?;
         Ok(Box::new(move |request| sequencer.feed(request)))
+    }
+
+    /// As [`SequencerArgs::open`], with the runs whose marks a reader's positions have.
+    fn open_with_runs(&self) -> Result<(Box<Ask<'static>>, Runs), Box<dyn Error>> {
+        let sequencer = match &self.data {
+            Some(data) => Place::embedded(data)?.open_unchecked(History::ReadOnly)?.1,
+            None => Sequencer::Served(self.target.find()?),
+        };
+        let entries = match &sequencer {
+            Sequencer::Embedded(embedded) => embedded.registry()?,
+            Sequencer::Served(client) => client.registry()?.unwrap_or_default(),
+        };
+        let runs = Runs::of(entries.iter().map(|(name, _)| name));
+        Ok((Box::new(move |request| sequencer.feed(request)), runs))
     }
 }
 
@@ -154,8 +168,12 @@ impl HolderArgs {
 }
 
 fn acknowledge(AckArgs { holder, position }: &AckArgs) -> Outcome {
-    let ask = holder.common.open()?;
+    let (ask, runs) = holder.common.open_with_runs()?;
     let (feed, HolderInfo { name, .. }) = holder.find(&ask, false)?;
+    // The sequencer ignores marks, and would take an undone position for the commit that has its number now.
+    for info in list::feeds(&ask, Some(feed))? {
+        runs.check(*position, info.timeline)?;
+    }
     ask(FeedRequest::Release(Release { feed, holder: name, to: *position, replicas: 0, confirmed: 0, map: 0 }))?;
     // The command cannot refuse such a name, which a plain follower of an earlier release may have too.
     if holder.name.as_str().ends_with(seriatim_kv::hosted::HOLDER_SUFFIX) {

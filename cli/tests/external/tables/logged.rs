@@ -86,6 +86,9 @@ fn embedded_consumer_is_listed_acknowledged_and_removed() {
     write(&Db::open(directory.path().join("bank")).unwrap(), 1);
     let before = feed();
     assert_ne!(before["holders"][0]["released"], before["end"]);
+    let end = before["end"].as_str().unwrap();
+    let mark_of_another_run = !u32::from_str_radix(&end[..8], 16).unwrap();
+    run(&format!("feed ack audit {mark_of_another_run:08x}{}", &end[8..])).fails(1, "not in the history");
     run(&format!("feed ack audit {}", before["end"].as_str().unwrap())).ok();
     assert_eq!(feed()["holders"][0]["released"], before["end"]);
     run("feed remove-consumer audit --yes").ok();
