@@ -66,7 +66,7 @@ impl Tx<'_> {
                 let Some(opened) = stored.map(envelope::open) else { continue };
                 let delay = self.delay_of(table, opened.deadline);
                 if delay > 0 {
-                    delayed.push((row.to_vec(), envelope::seal_delayed(opened.value, delay)));
+                    delayed.push((row.to_vec(), envelope::seal_delayed(opened.value, delay, opened.deadline)));
                 }
             }
         }
@@ -75,8 +75,8 @@ impl Tx<'_> {
         }
     }
 
-    /// The delay that a value with this deadline of its own needs in a table with a time to live. An envelope has room
-    /// for only one of the two, so the delay makes the value end at the earlier of both ends.
+    /// The delay that a value with this deadline of its own needs in a table with a time to live. Beside a delay, an envelope
+    /// has only a rounded deadline, so the delay makes the value end at the earlier of both ends.
     fn delay_of(&self, table: &Table, own: Option<WritePointer>) -> u64 {
         let of_table = self.table_delay_ms * POINTERS_PER_MS;
         match own.zip(table.deadline_of(self.time(), None)) {

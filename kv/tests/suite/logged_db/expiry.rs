@@ -519,6 +519,23 @@ fn values_from_before_a_time_to_live_are_deleted_too() {
 }
 
 #[test]
+fn own_time_stays_when_the_table_loses_its_time() {
+    let it = Clocked::new();
+    let put = it.db.run(|tx| {
+        let began = std::time::Instant::now();
+        wait_until("the put has a delay", || began.elapsed() >= Duration::from_millis(2));
+        tx.put_expiring(&passing(), b"a", b"value", 2 * MINUTE)
+    });
+    put.unwrap();
+    let lasting = Table::new("sessions");
+    it.db.alter_table(&lasting).unwrap();
+    it.pass(61);
+    assert_eq!(it.keys(&lasting), "a");
+    it.pass(120);
+    assert_eq!(it.keys(&lasting), "");
+}
+
+#[test]
 fn consumer_learns_of_a_value_that_collection_took_first() {
     for is_restarted in [false, true] {
         let it = Clocked::new();
