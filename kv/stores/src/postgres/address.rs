@@ -181,7 +181,8 @@ struct Options<'a>(HashMap<&'static str, Vec<&'a [u8]>>);
 impl<'a> Options<'a> {
     fn new(given: &'a [Given]) -> Result<Options<'a>, String> {
         let mut values = HashMap::<_, Vec<_>>::new();
-        for Given { name, value, .. } in given {
+        let mut named = HashMap::new();
+        for option @ Given { name, value, .. } in given {
             let name = known(name).expect("unknown options were refused");
             // An empty value often comes from an unset variable in a template. For a security option, treating it as
             // absent would silently lower the protection, so it is an error.
@@ -195,6 +196,14 @@ impl<'a> Options<'a> {
                 UNSUPPORTED.iter().find(|(names, _)| names.split(' ').any(|listed| listed == name))
             {
                 return Err(format!("the option `{name}` is not supported: {advice}"));
+            }
+            if option.is_named()
+                && !["host", "hostaddr", "port"].contains(&name)
+                && named.insert(name, value).is_some_and(|earlier| earlier != value)
+            {
+                return Err(format!(
+                    "the option `{name}` has two values, of which one would have no effect: remove it"
+                ));
             }
             values.entry(name).or_default().push(&value[..]);
         }

@@ -18,6 +18,13 @@ pub(super) struct Given {
     shown: Option<String>,
 }
 
+impl Given {
+    /// Whether the address names the option. Such an option may replace one that a URL gives by its position.
+    pub fn is_named(&self) -> bool {
+        self.shown.is_some()
+    }
+}
+
 /// An address that is split into hosts and options, but not yet interpreted.
 #[derive(Default)]
 pub(super) struct Parts {

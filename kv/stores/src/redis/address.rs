@@ -5,6 +5,7 @@
 
 mod correction;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -196,6 +197,7 @@ impl Address {
         let mut may_be_secret =
             correction.is_none() || query.split('&').any(|option| option.split('=').next().unwrap_or("").contains('@'));
         let mut first_fault = None;
+        let mut values = HashMap::new();
         for written in query.split('&').filter(|written| !written.is_empty()) {
             let url = parse_redis_url(&format!("redis://host?{written}")).ok_or(INVALID)?;
             let (name, value) = url.query_pairs().next().ok_or(INVALID)?;
@@ -209,6 +211,10 @@ impl Address {
                 .map_err(|wanted| format!("invalid address: the option {name:?} takes {wanted}"))?;
             correction.take_if(|_| ends_login || (is_secret && !has_effect));
             if has_effect {
+                let earlier = values.insert(key.clone(), value.to_string());
+                if earlier.is_some_and(|earlier| earlier != *value) && !["addr", "node"].contains(&&*key) {
+                    return Err(format!("invalid address: the option {name:?} has two values: remove one of them"));
+                }
                 correction.iter_mut().for_each(|correction| correction.keep(written, is_password));
                 continue;
             }
@@ -470,6 +476,8 @@ mod tests {
         for (address, expected) in [
             ("rediss://a?ssl_ca_crets=x", "\"ssl_ca_crets\" is unknown"),
             ("redis://a?pool_size=many", "takes a number"),
+            ("redis://a?key-prefix=x:&key-prefix=y:", "has two values"),
+            ("redis://a?password=hunter2&password=other", "has two values"),
             ("redis://a#insecure", "only with TLS"),
             ("redis+unix://u:hunter2@localhost/r", "user=USER"),
             ("redis://u:1?hunter2=x#y@a", "a part of the password"),

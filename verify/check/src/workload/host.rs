@@ -90,10 +90,20 @@ impl fmt::Display for Host {
     }
 }
 
-/// Appends an option to a URL. It overrides an earlier one of the same name.
-fn with_option(url: &str, option: &str) -> String {
+/// Appends an option to a URL, in place of the options with the `replaced` names.
+fn with_option(url: &str, option: &str, replaced: &[&str]) -> String {
     let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
-    format!("{url}{}{option}{fragment}", if url.contains('?') { '&' } else { '?' })
+    match url.split_once('?') {
+        Some((place, query)) => format!("{place}?{}{fragment}", replacing(query, "&", option, replaced)),
+        None => format!("{url}?{option}{fragment}"),
+    }
+}
+
+/// Appends an option to a list of options. The `replaced` names are in lower case, and without `_` and `-`.
+fn replacing(options: &str, separator: &str, option: &str, replaced: &[&str]) -> String {
+    let name_of = |written: &str| written.split('=').next().unwrap_or_default().to_lowercase().replace(['_', '-'], "");
+    let kept = options.split(separator).filter(|written| !replaced.contains(&name_of(written).as_str()));
+    Vec::from_iter(kept.chain([option])).join(separator)
 }
 
 /// Refuses a directory whose syncs do nothing.
@@ -105,4 +115,17 @@ pub fn require_disk(directory: &Path) -> Result<(), CheckError> {
         return Err(CheckError::Unsuitable(why.into()));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn option_takes_the_place_of_earlier_ones() {
+        assert_eq!(with_option("redis://a", "key-prefix=b", &["keyprefix"]), "redis://a?key-prefix=b");
+        let url = with_option("rediss://a?key-prefix=x&db=0#insecure", "key-prefix=b", &["keyprefix"]);
+        assert_eq!(url, "rediss://a?db=0&key-prefix=b#insecure");
+        assert_eq!(replacing("host=h search_path=x", " ", "schema=b", &["searchpath"]), "host=h schema=b");
+    }
 }

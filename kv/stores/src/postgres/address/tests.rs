@@ -113,6 +113,8 @@ fn errors_name_the_option_but_never_a_password() {
         ("host=h channel_binding=''", "`channel_binding` is empty"),
         ("postgres://h/d?sslmode=disable&ssl=true", "another permits plain text"),
         ("postgres://h/d?sslmode=prefer&requiressl=1", "another permits plain text"),
+        ("postgres://h/d?sslmode=verify-full&sslmode=disable", "`sslmode` has two values"),
+        ("host=h password=hunter2 password=other", "`password` has two values"),
         ("postgres://h/d?schema=a&search_path=b", "no effect beside `schema`"),
         ("postgres://h/d?target_session_attrs=standby", "must be one of"),
         ("postgres://u:a@b/hunter2@h/d?colour=red", "or remove it"),

@@ -74,7 +74,11 @@ impl PostgresHost {
         let option = format!("schema={schema}");
         // libpq's other form is `host=… dbname=…`.
         let is_url = url.split('=').next().is_some_and(|start| start.contains(':'));
-        let url = if is_url { super::with_option(url, &option) } else { format!("{url} {option}") };
+        let replaced = ["schema", "searchpath", "currentschema"];
+        let url = match is_url {
+            true => super::with_option(url, &option, &replaced),
+            false => super::replacing(url, " ", &option, &replaced),
+        };
         let session = Session::open(&url)?;
         let version = session.ask_one("SELECT split_part(current_setting('server_version'), ' ', 1)")?;
         let postmaster = postmaster(&session)?;

@@ -71,7 +71,7 @@ impl RedisHost {
 
     pub fn at(url: &str, tenant: Tenant) -> Result<RedisHost, CheckError> {
         let prefix = format!("bench-{:08x}:", fastrand::u32(..));
-        let prefixed = super::with_option(url, &format!("key-prefix={prefix}"));
+        let prefixed = super::with_option(url, &format!("key-prefix={prefix}"), &["keyprefix"]);
         let store = RedisStore::connect(&prefixed, Durability::Process).map_err(asking("connect to Redis"))?;
         let mut primaries = store.plain_connections().map_err(asking("connect to Redis"))?;
         let (count, first) = (primaries.len(), &mut primaries[0]);
