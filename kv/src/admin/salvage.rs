@@ -25,6 +25,7 @@ use crate::identity::shards::kinds;
 use crate::identity::{Mismatch, records};
 use crate::logged::Manifest;
 use crate::logged::garbage::dependency;
+use crate::logged::generations::{Generation, former_expiry};
 use crate::logged::{expiry, owners};
 use crate::read::catalog::{all_tables, is_current};
 use crate::read::internal::is_internal_table;
@@ -236,6 +237,18 @@ impl<'a> Remains<'a> {
             for (row, owner) in newest.reserved_rows(owners::TAG).map_err(|error| newest.explain(error))? {
                 each(&row, &Version { pointer: WritePointer(1), value: Some(owner) })?;
             }
+            // A dropped table that had a time to live has no rows. It keeps its generation, which the note of the drop names.
+            for (row, noted) in newest.reserved_rows(former_expiry::TAG).map_err(|error| newest.explain(error))? {
+                let table = Table::of_prefix(&row[records::row(former_expiry::TAG, &[]).len()..])?;
+                let Ok(generation) = noted.as_slice().try_into().map(u64::from_be_bytes) else { continue };
+                if !newest_tables.contains_key(table.name())
+                    && newest.has_generation_of(&table.in_generation(generation))?
+                {
+                    let record = Generation::encode(generation, true);
+                    each(&Generation::row(&table), &Version { pointer: WritePointer(1), value: Some(record) })?;
+                    each(&row, &Version { pointer: WritePointer(1), value: Some(noted) })?;
+                }
+            }
         }
         // The salvaged reminders may name another generation, and those of a lost partition are missing.
         if newest_tables.contains_key(expiry::INDEX.name()) {
@@ -329,7 +342,7 @@ impl Group<'_> {
     }
 
     /// Reads the group's values, without those of a table that the group `newest` shows as emptied or dropped since. The
-    /// restored database has no old rows, so each table starts there in its first generation.
+    /// restored database has no old rows, so each of these tables starts there in its first generation.
     fn read(&self, stored: Vec<Table>, newest: &Group<'_>, each: EachRow<'_>) -> Result<(), BoxError> {
         let explain = |error| self.explain(error);
         let snapshot = &Snapshot { read_pointer: WritePointer::MAX, ..Snapshot::default() };

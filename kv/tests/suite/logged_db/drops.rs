@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kit::wait_until;
+use seriatim_kv::salvage::Remains;
+use seriatim_kv::store::AnyStore;
 use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
 use seriatim_kv::{Coordinator, Db, Error, FollowOptions, Table, logged};
 
@@ -75,6 +77,28 @@ fn dropped_table_leaves_only_its_generation_record() {
     assert!(db.drop_table("visits").unwrap() && db.drop_table("sessions").unwrap());
     collect_until_empty(&db, &site.node, 0);
     assert_eq!(site.reserved_tags(), b"cctx", "the last row remembers the time to live");
+}
+
+#[test]
+fn salvage_remembers_that_a_dropped_table_had_a_time_to_live() {
+    let site = Site::new(1);
+    let db = site.open();
+    let salvaged_tags = || {
+        db.catch_up().unwrap();
+        let (stores, mut tags) = ([(name("a"), AnyStore::from(site.node.clone()))], Vec::new());
+        let remains = Remains::survey(&stores).unwrap();
+        let read = remains.read(&mut |row, _| {
+            tags.extend(row.strip_prefix(&[0xff_u8; 8]).map(|rest| rest[0]).filter(|tag| b"cx".contains(tag)));
+            Ok(())
+        });
+        read.unwrap();
+        tags
+    };
+    fill(&db, &Table::new("sessions").with_time_to_live(Duration::from_secs(3_600)), 10, b"v");
+    assert!(db.drop_table("sessions").unwrap());
+    assert_eq!(salvaged_tags(), b"cx", "the generation, and the note that names it");
+    assert!(db.create_table(&Table::new("sessions")).unwrap());
+    assert_eq!(salvaged_tags(), b"", "a table that exists starts in its first generation");
 }
 
 #[test]
