@@ -123,6 +123,20 @@ fn commit_lost_with_the_leader_stays_open_until_settled() {
 }
 
 #[test]
+fn founder_that_has_lost_its_disk_creates_no_second_cluster() {
+    let [mut first, _second, _third] = three();
+    first.kill();
+    let empty = tempfile::tempdir().unwrap();
+    let data = empty.path().join("data");
+    let here = format!("--admin off --listen {} --peers {} --data {}", first.client, first.peers, data.display());
+    run(&format!("serve --cluster-init {here}")).fails(1, "would create a second cluster");
+    assert!(!data.join("identity").exists());
+    // With its disk, the flag does no harm.
+    first.start_again(&["--cluster-init"]);
+    until("it knows the others", || first.members().filter(|members| voters(members).count() == 3));
+}
+
+#[test]
 fn founder_rejoins_with_a_new_rack_or_an_empty_directory() {
     let [mut first, second, third] = three();
     let others = [second.client.as_str(), &third.client].join(",");

@@ -146,6 +146,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let (mut options, trusted) = args.options(&mut reload)?;
     options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
     directory.map_or(Ok(()), |directory| args.sequencer.check_marks(directory))?;
+    args.sequencer.member().refuse_second_cluster(options.peers.listen, directory)?;
     let joining = args.sequencer.member().join(&mut options, directory)?;
     let admin = args.listeners.bind_admin(&trusted, directory)?;
     let admin_address = admin.as_ref().map(Admin::address);

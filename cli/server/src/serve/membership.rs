@@ -1,7 +1,8 @@
 //! Cluster settings of a server, and the steps by which it joins a cluster and becomes a voter.
 
 use std::error::Error;
-use std::net::SocketAddr;
+use std::io::Read;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,6 +19,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::listen_address::ListenAddress;
 use super::reload::describe_identity;
+use super::warnings::may_have_log;
 use seriatim_console::target::{ServerArgs, describe};
 
 /// Timeout of requests to the cluster while joining.
@@ -30,6 +32,9 @@ const STEP_PAUSE: Duration = Duration::from_millis(50);
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// How long the leader must not have heard from a member before its successor at the same address removes it.
 const SILENT_MS_MIN: u64 = 2000;
+/// How long a new founder listens for the members of an earlier cluster. They dial a missing member twice a second, or
+/// every 1.5 s if its machine was down.
+const FOUNDER_LISTENS: Duration = Duration::from_secs(2);
 /// The lines around a cluster secret that shares its file with a certificate and a key.
 pub const SECRET_BEGINS: &str = "-----BEGIN SERIATIM CLUSTER SECRET-----";
 /// See [`SECRET_BEGINS`].
@@ -189,6 +194,21 @@ impl MemberArgs {
         Ok(())
     }
 
+    /// Refuses `--cluster-init` without a log while members dial the port `peers`: this server has then lost its disk.
+    /// Call it before the directory is written to, so that the next start is refused too.
+    pub fn refuse_second_cluster(&self, peers: SocketAddr, directory: Option<&Path>) -> Result<(), String> {
+        if !self.cluster_init || peers.port() == 0 || directory.is_some_and(may_have_log) {
+            return Ok(());
+        }
+        let Some(caller) = first_caller(peers) else { return Ok(()) };
+        Err(format!(
+            "--cluster-init would create a second cluster: this server has no data, but {} calls it at {peers} as a \
+             member. Mount its disk, or replace --cluster-init with --join ADDR,ADDR. To start anew, stop the old \
+             members first",
+            caller.ip()
+        ))
+    }
+
     /// With `--join`, fetches the cluster's sequencer ID and peer addresses before the server starts.
     pub fn join(
         &self,
@@ -209,6 +229,24 @@ impl MemberArgs {
         joining.find_cluster(options, is_restart)?;
         Ok(Some(joining))
     }
+}
+
+/// The first caller at `address` that speaks, as a member does and a check of the port does not. The server's own start
+/// reports an address that cannot be bound.
+fn first_caller(address: SocketAddr) -> Option<SocketAddr> {
+    let (listener, started) = (TcpListener::bind(address).ok()?, Instant::now());
+    listener.set_nonblocking(true).ok()?;
+    while started.elapsed() < FOUNDER_LISTENS {
+        let Ok((mut socket, caller)) = listener.accept() else {
+            std::thread::sleep(STEP_PAUSE);
+            continue;
+        };
+        let blocks = socket.set_nonblocking(false).and_then(|()| socket.set_read_timeout(Some(FOUNDER_LISTENS / 4)));
+        if blocks.and_then(|()| socket.read_exact(&mut [0])).is_ok() {
+            return Some(caller);
+        }
+    }
+    None
 }
 
 /// The secret in a file that has other sections too, which may change while the secret stays.
