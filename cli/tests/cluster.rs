@@ -74,6 +74,22 @@ fn killed_member_keeps_its_ports_from_other_tests() {
 }
 
 #[test]
+fn new_rack_or_host_needs_a_join() {
+    let mut member = Member::start(&["--cluster-init", "--rack", "a"]);
+    member.kill();
+    let data = member.directory.as_ref().unwrap().path().join("data");
+    let here = format!("--admin off --listen {} --peers {} --data {}", member.client, member.peers, data.display());
+    let refused = |flags: &str, why: &str| run(&format!("serve --conflict-index-mb 16 {here} {flags}")).fails(1, why);
+    refused("--rack b", "--rack would be ignored");
+    refused("--cluster-init --advertise localhost", "--advertise would be ignored");
+    member.start_again(&["--rack", "a", "--advertise", "127.0.0.1"]);
+    member.kill();
+    let own = member.client.clone();
+    member.start_again(&["--rack", "b", "--join", &own]);
+    until("it has its new rack", || member.members().filter(|members| voters(members).any(|line| line.rack == "b")));
+}
+
+#[test]
 fn removal_says_whether_there_was_such_a_member() {
     let member = Member::start(&["--cluster-init"]);
     let run = |line: &str| member.served.as_ref().unwrap().run(line);

@@ -77,6 +77,10 @@ pub struct RecoveryReport {
     pub clean: bool,
     /// Notes for the operator, such as dropped incomplete groups and skipped damaged images.
     pub notes: Vec<String>,
+    /// The address for members, the address for clients and the rack with which the log lists this member, if it has
+    /// restarted without joining. Not a stable API.
+    #[doc(hidden)]
+    pub listed_as: Option<[String; 3]>,
 }
 
 /// A log that is open and replayed. This run has written no record yet.

@@ -80,10 +80,17 @@ pub(super) fn start_as_follower<S: Storage>(
         opened.write_mark(options, clock)?;
     }
     let Opened { mut history, mut log, replayed, store, shadow_replay, .. } = opened;
-    let Replayed { mut published, conflicts, report, raft_state, .. } = replayed;
+    let Replayed { mut published, conflicts, mut report, raft_state, .. } = replayed;
     let cluster = options.cluster.as_ref().ok_or(StartError::IsMember)?;
     let raft_state = match raft_state.member()? {
-        Some(_) => raft_state,
+        // A joiner has the leader correct its entry.
+        Some(_) if cluster.birth == ClusterStart::Joiner => raft_state,
+        Some(id) => {
+            let known = raft_state.replay::<StartError>(store, Reach::Everything, |_| Ok(()))?;
+            let own = known.members().get(id);
+            report.listed_as = own.map(|own| [own.peers.clone(), own.clients.clone(), own.rack.clone()]);
+            raft_state
+        }
         None => {
             // Short enough to type, and long enough not to collide among the few members that a cluster ever has.
             let id = (log.random() >> 32).max(1);

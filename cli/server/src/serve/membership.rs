@@ -266,6 +266,18 @@ fn read_secret(file: &Path) -> Result<PeerSecret, Box<dyn Error>> {
     })
 }
 
+/// Refuses an `--advertise` or a `--rack` that differs from a member's entry, which only a join changes.
+pub(super) fn refuse_unannounced(cluster: &ClusterOptions, listed: &[String; 3]) -> Result<(), String> {
+    let given = [("--advertise", &cluster.peers), ("--advertise", &cluster.clients), ("--rack", &cluster.rack)];
+    match given.into_iter().zip(listed).find(|((_, given), listed)| !given.is_empty() && given != listed) {
+        None => Ok(()),
+        Some(((flag, given), listed)) => Err(format!(
+            "{flag} would be ignored: the cluster lists this member with {listed:?}, and not with {given:?}. To announce \
+             the change, start with --join and without --cluster-init; a cluster's only member joins its own address"
+        )),
+    }
+}
+
 /// Copies the cluster's sequencer ID and peer addresses into the server options.
 fn adopt(client: &Client, members: Members, options: &mut ServerOptions) -> Result<(), String> {
     if members.me == 0 {

@@ -17,7 +17,7 @@ use super::disk_faults::DiskFaultArgs;
 use super::feeds::FeedArgs;
 use super::injected_bugs::{self, Bug};
 use super::listeners::not_started;
-use super::membership::MemberArgs;
+use super::membership::{MemberArgs, refuse_unannounced};
 use super::sizes::Sizes;
 use super::tephra::{self, TephraArgs};
 use super::trust::{ExposedPort, PortName};
@@ -302,10 +302,14 @@ impl SequencerArgs {
             StorageKind::Memory => None,
         };
         let has_joined = options.pipeline.log.store.is_some();
+        let cluster = options.pipeline.cluster.clone();
         let tephra = self.tephra.options()?;
         let wrap = |storage| self.disk_faults.wrap(storage);
         let mut server =
             Server::start_with(options, tephra.as_ref(), &wrap).map_err(|error| not_started(error, address_flags))?;
+        if let (Some(cluster), Some(listed)) = (&cluster, &server.report().listed_as) {
+            refuse_unannounced(cluster, listed)?;
+        }
         self.adjust(sizes, Adjustable::Server(&mut server))?;
         if let Some(directory) = &directory {
             if self.inject_bug.is_some() {
