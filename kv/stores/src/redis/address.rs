@@ -124,6 +124,7 @@ impl Address {
         }
         // If a password has an unescaped `#`, the rest of the password and the hosts look like a fragment.
         let correction = (!fragment.contains('@')).then(|| Correction::of(scheme, rest, fragment));
+        let word = address.login.user.take();
         address.set_options(query, single.is_some(), correction)?;
         let last_login = rest.rsplit(separator.as_str()).find_map(|listed| listed.rsplit_once('@'));
         let has_single_word = last_login.is_some_and(|(login, _)| !login.contains(':'));
@@ -131,7 +132,9 @@ impl Address {
             // The login is a single word without a colon, as in `redis://WORD@HOST`. redis-cli takes that word for the
             // password, and so does this parser. A server without a password admits the client too, because it accepts
             // any password that comes with the name of its default user.
-            address.login = Login { password: address.login.user.take(), user: Some(DEFAULT_USER.into()) };
+            address.login = Login { password: word, user: address.login.user.take().or(Some(DEFAULT_USER.into())) };
+        } else if address.login.user.is_none() {
+            address.login.user = word;
         }
         match (fragment, &mut address.tls, &mut address.service) {
             ("", ..) => {}
@@ -413,6 +416,7 @@ mod tests {
             ("valkey://a?key-prefix=shop:", ":@a:6379/0 shop:"),
             ("redis+unix:///run/r?db=2&user=u&pass=p", "u:p@/run/r/2"),
             ("redis://a/1?db=1&ssl=false&username=u&password=p", "u:p@a:6379/1"),
+            ("redis://p@a/1?username=u", "u:p@a:6379/1"),
             ("redis://u:p%40,@a:1,[::1],b:3?addr=c:4", "u:p@,@a:1,::1:6379,b:3,c:4/0"),
             ("redis://p%3A@a/1", "default:p:@a:6379/1"),
             ("redis+sentinel://p@a,b/m", "default:p@a:26379,b:26379/0 m :"),
