@@ -2,7 +2,7 @@
 # From the root of the source:
 #   docker build -f packaging/Dockerfile --build-arg REVISION="$(git rev-parse --short=12 HEAD)" -t seriatim .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 ARG REVISION=unknown
