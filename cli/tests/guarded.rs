@@ -31,7 +31,7 @@ fn serve(arguments: &[&str]) -> Ended {
 }
 
 fn connect(served: &Served, token: &str) -> Result<Client, Error> {
-    let token = Some(token.into()).filter(|_| !token.is_empty());
+    let token = (!token.is_empty()).then(|| token.into());
     Client::connect(served.address.as_str(), ClientOptions { token, attempts_max: 1, ..ClientOptions::default() })
 }
 

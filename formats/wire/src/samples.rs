@@ -340,7 +340,7 @@ pub fn members() -> Members {
         rack: name.repeat(id as usize - 1),
         role,
         matched: 900 * id,
-        heard_ms: Some(40).filter(|_| id > 1),
+        heard_ms: (id > 1).then_some(40),
     };
     let lines = vec![member(1, "a", MemberRole::Voter), member(2, "b", MemberRole::Learner)];
     Members { me: 1, leader: 1, token: 7, committed: 900, applied: 899, lines }

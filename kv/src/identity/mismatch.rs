@@ -65,12 +65,11 @@ pub enum Mismatch {
     /// The program opened the `Db` with other stores (shards) than the database was written with, so it would look for
     /// rows in the wrong stores.
     #[error(
-        "store {} holds shard {} of {}, but is listed as {} of {}: list all its shards under their names",
-        name(store),
+        "store {shown} holds shard {} of {}, but is listed as {shown} of {}: list all its shards under their names",
         name(stored_name),
         list(stored),
-        name(store),
-        list(listed)
+        list(listed),
+        shown = name(store)
     )]
     Shards {
         /// The name of the store that was refused.

@@ -81,7 +81,7 @@ fn count_get(counter: &mut Counter, bank: &mut Bank) -> u64 {
     let accounts = bank::shuffled_accounts(0);
     let mut counts = Vec::new();
     counter.take_instructions();
-    for sample in accounts.chunks_exact(GETS_PER_SAMPLE).cycle().take(GET_SAMPLES) {
+    for sample in accounts.as_chunks::<GETS_PER_SAMPLE>().0.iter().cycle().take(GET_SAMPLES) {
         bank.check_balances(sample);
         counts.push(counter.take_instructions() / GETS_PER_SAMPLE as u64);
     }

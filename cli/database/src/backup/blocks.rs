@@ -209,7 +209,7 @@ impl BlockReader {
         let Some(bytes) = self.location.read(&name.to_string(), offset, READ_BYTES)? else {
             return self.go_on_in_merged_file();
         };
-        self.next_read = Some(offset + bytes.len() as u64).filter(|_| bytes.len() == READ_BYTES);
+        self.next_read = (bytes.len() == READ_BYTES).then_some(offset + bytes.len() as u64);
         if offset == 0 && matches!(name, FileName::Step(_)) {
             let (header, length) = decode_line::<Header>(&bytes).ok_or_else(|| self.damaged())?;
             // The chain would show these faults too, but only in a later file.

@@ -75,7 +75,7 @@ impl Recent {
             let earlier_max = self.link(previous).map_or(WritePointer(0), |link| link.version.max(link.earlier_max));
             self.links.push_back(Link { hash, entry, place, version: write.version, previous, earlier_max });
             if write.partition.is_none() {
-                self.ordered.insert(ShortRow::from_slice(write.row));
+                self.ordered.insert(ShortRow::from(write.row));
             }
         }
         self.entries.push_back(decoded);
@@ -152,7 +152,7 @@ impl Recent {
     ) -> impl DoubleEndedIterator<Item = (&[u8], Option<Found<'_>>)> {
         if !is_reserved(start) {
             let unordered = self.entries.range(self.ordered_to.saturating_sub(self.first_entry)..);
-            self.ordered.extend(unordered.flat_map(Decoded::writes).map(|write| ShortRow::from_slice(write.row)));
+            self.ordered.extend(unordered.flat_map(Decoded::writes).map(|write| ShortRow::from(write.row)));
             self.ordered_to = self.first_entry + self.entries.len();
         }
         let recent = &*self;

@@ -71,10 +71,8 @@ impl Default for Cache {
 
 impl Cache {
     pub fn new(bytes_max: usize, hooks: Hooks) -> Cache {
-        let expected_rows = bytes_max / (2 * OVERHEAD_BYTES);
         let hasher = RandomState::default();
-        let rows =
-            unsync::Cache::with(expected_rows, bytes_max as u64, WeightInBytes, hasher, DefaultLifecycle::default());
+        let rows = unsync::Cache::with(bytes_max as u64, WeightInBytes, hasher, DefaultLifecycle::default());
         Cache { rows, spans: Spans::default(), bytes_max, floor: CommitNumber(0), hooks }
     }
 

@@ -233,7 +233,7 @@ impl Attempt<'_, '_> {
         let history = HistoryKeeper::new(found, vec![store]);
         let mut repair =
             Repair { found, store, partitions: partitions.clone(), tracker: self.tracker, history, needed_after };
-        let mut next_start = Some(Vec::new()).filter(|_| !needs_sources.is_empty() && !partitions.is_empty());
+        let mut next_start = (!needs_sources.is_empty() && !partitions.is_empty()).then(Vec::new);
         while let Some(start) = next_start {
             repair.history.keep(needed_after);
             // The store must not be behind the backup.

@@ -79,7 +79,7 @@ pub(super) fn has_newest_key(layout: Layout, row: &[u8]) -> bool {
 pub(super) fn newest_key(row: &[u8]) -> ShortBytes {
     let mut key = ShortBytes::with_capacity(1 + row.len());
     key.push(NEWEST);
-    key.extend_from_slice(row);
+    key.extend(row);
     key
 }
 
@@ -90,8 +90,8 @@ pub(super) fn stored_row(layout: Layout, partition: Partition, row: &[u8]) -> Sh
         Layout::One => FIRST_VERSIONS,
         Layout::Two => SECOND_VERSIONS,
     });
-    stored.extend_from_slice(&partition.to_be_bytes());
-    stored.extend_from_slice(row);
+    stored.extend(&partition.to_be_bytes());
+    stored.extend(row);
     stored
 }
 

@@ -390,7 +390,7 @@ fn sum_after_failover_in_move_and_restore(refuses_writes: bool) -> u32 {
 
 /// Removes the newest garbage record but one from a partition, as a move by an earlier release could during a failover.
 fn lose_a_garbage_record(store: &Node, partition: u16) {
-    let [start, end] = [b'g', b'h'].map(|tag| [&[0xff; 8][..], &[tag]].concat());
+    let [start, end] = b"gh".map(|tag| [&[0xff; 8][..], &[tag]].concat());
     let query = Query::Range { start, end, at_most: WritePointer::MAX, limits: PageLimits::default(), share: None };
     let answer = store.read(&[Read { partition, query }]).unwrap().remove(0);
     let Header { timeline, position, bound, .. } = answer.header.unwrap();

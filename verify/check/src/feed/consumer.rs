@@ -88,7 +88,7 @@ pub fn run(args: &ConsumerArgs) -> Outcome {
 }
 
 fn follow(db: &Db, holder: StoreName, args: &ConsumerArgs) -> Result<std::convert::Infallible, Error> {
-    let after = Some(args.after).filter(|_| !args.by_holder);
+    let after = (!args.by_holder).then_some(args.after);
     let mut follower = db.follow(FollowOptions { holder: Some(holder), after, limits: limits(args.bytes) })?;
     let (mut repeats, mut acknowledge_at) = (args.by_holder, Instant::now());
     loop {

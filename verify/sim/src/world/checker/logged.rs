@@ -99,7 +99,7 @@ impl World {
         let is_counter = COUNTERS.contains(&keys[0]);
         let entry = |key: &Key| {
             let Version { pointer, value } = *expected.values.get(key)?;
-            Some((key_bytes(*key), value_bytes(*key, value)?, Some(pointer).filter(|_| !is_counter)))
+            Some((key_bytes(*key), value_bytes(*key, value)?, (!is_counter).then_some(pointer)))
         };
         let entries: Vec<_> = keys.iter().filter_map(entry).collect();
         let found: Vec<_> =

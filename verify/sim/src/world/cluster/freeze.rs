@@ -34,7 +34,7 @@ impl World {
     /// Has a node freeze after the next round that it sends. A lease assumes that this never happens.
     pub fn plan_freeze(&mut self, node: usize) {
         let has_lease = self.knobs.options.cluster.as_ref().is_some_and(|cluster| cluster.leader_lease);
-        self.cluster.freeze.planned = Some(node).filter(|_| !has_lease);
+        self.cluster.freeze.planned = (!has_lease).then_some(node);
     }
 
     /// Freezes a node that has sent a round at `from_us`, if that is planned.

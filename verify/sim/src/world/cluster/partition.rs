@@ -39,7 +39,7 @@ impl World {
         }
         self.cluster.partition.blocked_clients.clear();
         self.cluster.partition.next_candidate =
-            Some(node).filter(|_| self.nodes[node].leads.is_none() && (shape == 0 || shape == 3));
+            (self.nodes[node].leads.is_none() && (shape == 0 || shape == 3)).then_some(node);
         self.cluster.partition.cut = match shape {
             0 => {
                 self.probes.hit(Probe::OneAway);
