@@ -20,7 +20,7 @@ type address struct {
 }
 
 func parseAddresses(list string) (all []address, err error) {
-	for _, text := range strings.Split(list, ",") {
+	for text := range strings.SplitSeq(list, ",") {
 		if text = strings.TrimSpace(text); text == "" {
 			continue
 		}

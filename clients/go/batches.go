@@ -127,7 +127,7 @@ func (d *decoder) batch(deadline time.Time) Batch {
 	if count > partsMax {
 		d.fail("a batch has %d parts", count)
 	}
-	for i := 0; i < count; i++ {
+	for i := range count {
 		if store, size := d.text(), d.varint(); d.flag() {
 			batch.Parts = append(batch.Parts, Part{Index: i, Store: store, Writes: d.take(size)})
 		}

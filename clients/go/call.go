@@ -3,7 +3,7 @@ package seriatim
 import (
 	"context"
 	"errors"
-	"math/rand"
+	"math/rand/v2"
 	"time"
 )
 
@@ -205,7 +205,7 @@ type backoff int
 func (b *backoff) next() time.Duration {
 	longest := min(time.Millisecond<<min(*b+1, 8), 250*time.Millisecond)
 	*b++
-	return time.Duration(rand.Int63n(int64(longest)))
+	return rand.N(longest)
 }
 
 // wait reports whether done was ready before the deadline and the end of the context.
@@ -222,10 +222,8 @@ func (c *Client) wait(ctx context.Context, done <-chan struct{}, deadline time.T
 	case <-ctx.Done():
 	case <-timer.C:
 	}
-	// Before Go 1.23, a timer that has fired may still deliver its tick.
-	if timer.Stop() {
-		c.timers.Put(timer)
-	}
+	timer.Stop()
+	c.timers.Put(timer)
 	return ok
 }
 

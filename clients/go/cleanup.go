@@ -20,7 +20,7 @@ type cleanup struct {
 func (c *Client) cleanUp(job cleanup) { c.sendCleanup(c.conn.Load(), job) }
 
 func (c *Client) sendCleanup(over *conn, job cleanup) {
-	if over.submit(&request{question: question{op: job.op, body: appendU64(nil, job.pointer), cleanup: &job}}) != nil {
+	if over.submit(&request{op: job.op, body: appendU64(nil, job.pointer), cleanup: &job}) != nil {
 		c.postpone(job)
 	}
 }
@@ -84,6 +84,6 @@ func (c *Client) flushCleanups() {
 
 // ping reports whether a ping has ended in time. After its reply, the server has read all earlier requests.
 func (c *conn) ping(until time.Time) bool {
-	ping := &request{question: question{op: opPing}, wakeUp: make(chan struct{})}
+	ping := &request{op: opPing, wakeUp: make(chan struct{})}
 	return c.submit(ping) == nil && c.client.wait(c.client.life, ping.wakeUp, until)
 }

@@ -266,7 +266,7 @@ func (c *conn) lastHeard() time.Time { return c.opened.Add(time.Duration(c.heard
 // probe queues a ping that the watchdog times. The caller holds mu.
 func (c *conn) probe(now time.Time) {
 	c.pingedAt = now
-	c.enqueue(&request{question: question{op: opPing}})
+	c.enqueue(&request{op: opPing})
 }
 
 // watch runs on the watchdog's timer, which is set only while requests are pending.

@@ -32,7 +32,7 @@ func (c *Client) open(t turn, expected *SequencerID) (*conn, error) {
 		return nil, errTokenInPlainText
 	}
 	socket, err := new(net.Dialer).DialContext(ctx, network, t.socket)
-	if failed := net.Error(nil); errors.As(err, &failed) && failed.Timeout() {
+	if failed, ok := errors.AsType[net.Error](err); ok && failed.Timeout() {
 		return nil, noReplyIn(t.limit)
 	} else if err != nil {
 		return nil, c.dialError(err)
@@ -132,10 +132,9 @@ func isRefusal(err error) bool {
 }
 
 func nothingListens(err error) bool {
-	var failed *net.OpError
-	var name *net.DNSError
-	if errors.As(err, &name) {
+	if name, ok := errors.AsType[*net.DNSError](err); ok {
 		return name.IsNotFound
 	}
-	return errors.As(err, &failed) && failed.Op == "dial" && !failed.Timeout()
+	failed, ok := errors.AsType[*net.OpError](err)
+	return ok && failed.Op == "dial" && !failed.Timeout()
 }

@@ -200,7 +200,7 @@ func (e *interruption) Is(target error) bool {
 }
 
 func (e *interruption) As(target any) bool {
-	own := reflect.TypeOf(target).Elem().Implements(reflect.TypeOf(new(verdict)).Elem())
+	own := reflect.TypeOf(target).Elem().Implements(reflect.TypeFor[verdict]())
 	return !own && errors.As(e.cause, target)
 }
 

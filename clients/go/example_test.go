@@ -64,8 +64,7 @@ func ExampleClient_Begin() {
 		}
 		return tx.Commit(ctx)
 	}
-	var conflict *seriatim.ConflictError
-	if errors.As(checkout(), &conflict) {
+	if conflict, ok := errors.AsType[*seriatim.ConflictError](checkout()); ok {
 		fmt.Printf("%s changed %s first\n", conflict.Label, conflict.Key)
 	}
 }
@@ -84,8 +83,7 @@ func ExampleChain() {
 
 func ExampleClient_Settle() {
 	err := client.Run(ctx, func(tx *seriatim.Tx) error { return tx.Write("order") })
-	var unknown *seriatim.UnknownOutcomeError
-	if errors.As(err, &unknown) {
+	if unknown, ok := errors.AsType[*seriatim.UnknownOutcomeError](err); ok {
 		status, err := client.Settle(ctx, unknown.ID)
 		if err != nil {
 			log.Fatal(err)

@@ -48,7 +48,7 @@ func (c unlockingContext) Done() <-chan struct{} {
 }
 
 func TestAWaiterCancelledAtItsTurnFreesTheGate(t *testing.T) {
-	for round := 0; round < 64; round++ { // A select chooses at random between the two events.
+	for range 64 { // A select chooses at random between the two events.
 		var g gate
 		g.lock()
 		hasLock := g.lockWithin(unlockingContext{ctx, &g})

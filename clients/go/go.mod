@@ -1,3 +1,3 @@
 module seriatim.example/seriatim
 
-go 1.21
+go 1.27

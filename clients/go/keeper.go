@@ -114,7 +114,7 @@ func (k *keeper) serve(opened *conn) {
 	k.features.Store(opened.server.features)
 	k.boot.Store(opened.server.boot)
 	if k.openTxs.exist() { // A follower redirects this, and only the leader's grace period counts.
-		opened.submit(&request{question: question{op: opStatus, body: appendU64(nil, 0)}})
+		opened.submit(&request{op: opStatus, body: appendU64(nil, 0)})
 	}
 	k.resendCleanups(opened)
 	k.endSearch(opened, nil)
@@ -170,10 +170,4 @@ func (c *Client) connection() (*conn, *search) {
 }
 
 // spawn is called by Connect and the keeper only, so no goroutine starts after Close has seen them all end.
-func (c *Client) spawn(f func()) {
-	c.goroutines.Add(1)
-	go func() {
-		defer c.goroutines.Done()
-		f()
-	}()
-}
+func (c *Client) spawn(f func()) { c.goroutines.Go(f) }

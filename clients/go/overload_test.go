@@ -57,7 +57,7 @@ func TestAnOverloadedBeginOfAChainCostsNoAttempt(t *testing.T) {
 		f, client := fakeAndClient(t)
 		chain := must(client.NewChain(Retries(0)))
 		result := inBackground(func() error { return errors.Join(chain.Run(ctx, writeOne), chain.Run(ctx, writeOne)) })
-		for run := 0; run < 2; run++ {
+		for range 2 {
 			refuse(f.next(opBegin))
 			f.next(opBegin).reply(f.begun(1, 1)...)
 			commit, chained := f.next(opCommit), f.next(opBegin)

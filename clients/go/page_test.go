@@ -73,7 +73,7 @@ func TestTheBlocksOfThePagesRun(t *testing.T) {
 	}
 	write("main.go", fmt.Sprintf("package main\nimport \"os\"\n%sfunc main() { map[string]func(){%s}[os.Args[1]]() }\n", imports, mains))
 	const module = "seriatim.example/seriatim"
-	write("go.mod", fmt.Sprintf("module page\ngo 1.21\nrequire %s v0.1.0\nreplace %[1]s => %q\n", module, must(os.Getwd())))
+	write("go.mod", fmt.Sprintf("module page\ngo 1.27\nrequire %s v0.1.0\nreplace %[1]s => %q\n", module, must(os.Getwd())))
 	run := func(command ...string) string {
 		process := exec.Command(command[0], command[1:]...)
 		process.Dir = dir

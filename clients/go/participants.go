@@ -277,8 +277,8 @@ func (tx *Tx) noWriteRemains(undone, vouched bool) bool {
 
 func (tx *Tx) undo(ctx context.Context, all []Participant) error {
 	var failures []error
-	for i := len(all) - 1; i >= 0; i-- {
-		failures = append(failures, tx.undoOne(ctx, all[i]))
+	for _, each := range slices.Backward(all) {
+		failures = append(failures, tx.undoOne(ctx, each))
 	}
 	if err := errors.Join(failures...); err != nil {
 		return callerFailure("a participant failed to roll back", err)

@@ -22,7 +22,6 @@ func TestTheCauseOfACancellationSurvives(t *testing.T) {
 		opSettle: func(ctx context.Context) error { return errOf(client.Settle(ctx, 1)) },
 		opCommit: f.begin(client).Commit,
 	} {
-		call := call
 		stoppable, stop := context.WithCancelCause(ctx)
 		result := inBackground(func() error { return call(stoppable) })
 		f.next(op)
@@ -36,7 +35,7 @@ func TestTheCauseOfACancellationSurvives(t *testing.T) {
 func TestTheCauseOfADeadlineSurvives(t *testing.T) {
 	_, client := fakeAndClient(t)
 	cause := errors.New("the request's budget is spent")
-	for i := 0; i < 50; i++ { // The call's own timer races with the context's.
+	for range 50 { // The call's own timer races with the context's.
 		brief, cancel := context.WithTimeoutCause(ctx, time.Millisecond, cause)
 		is(t, errOf(client.Status(brief, 1)), ErrUnavailable, context.DeadlineExceeded, cause)
 		cancel()
@@ -113,7 +112,7 @@ func TestNoCleanupIsDropped(t *testing.T) {
 	f.down.Store(true)
 	client.conn.Load().fail(io.EOF)
 	const count = 100_000
-	for pointer := uint64(0); pointer < count; pointer++ {
+	for pointer := range uint64(count) {
 		client.cleanUp(cleanup{ending{opAbort, pointer}, lifetime{asked: time.Now(), length: time.Hour}})
 	}
 	client.mu.Lock()

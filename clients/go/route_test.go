@@ -145,7 +145,7 @@ func TestALookupOutlivesItsCallerButNotItsClient(t *testing.T) {
 		}
 		return nil
 	})
-	for i := 0; i < 3; i++ {
+	for range 3 {
 		client.conn.Load().fail(io.EOF)
 		check(t, client.Ping(ctx))
 	}

@@ -262,11 +262,11 @@ func TestSharedFramesKeepToTheLimits(t *testing.T) {
 func TestImpatientCallersLeaveNoTransactionOpen(t *testing.T) {
 	client := connect(t, realServer(t), WithTimeout(time.Minute), WithReplyTimeout(time.Minute))
 	var results []<-chan error
-	for caller := 0; caller < 32; caller++ {
-		caller, chain := caller, must(client.NewChain())
+	for caller := range 32 {
+		chain := must(client.NewChain())
 		results = append(results, inBackground(func() error {
 			defer chain.Close(ctx)
-			for round := 0; round < 20; round++ {
+			for round := range 20 {
 				patience := endsIn(time.Duration(round*caller) * 10 * time.Microsecond)
 				if caller%4 == 0 {
 					patience = ctx

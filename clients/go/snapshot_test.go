@@ -1,7 +1,7 @@
 package seriatim
 
 import (
-	"math/rand"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -21,7 +21,7 @@ func delta(pointers []uint64, in func(uint64) bool) *decoder {
 			continue
 		}
 		var chunk [32]byte
-		for at := uint64(0); at < 256; at++ {
+		for at := range uint64(256) {
 			chunk[at/8] |= bit(in(number<<8+at), 1<<(at%8))
 		}
 		b = append(b, chunk[:]...)
@@ -35,14 +35,14 @@ func setOf(pointer uint64) pointerSet {
 
 func TestDeltasLeaveTheirBasesUnchanged(t *testing.T) {
 	const step, slots = 100, 300
-	random := rand.New(rand.NewSource(1))
+	random := rand.New(rand.NewPCG(1, 0))
 	sets, models := []pointerSet{{}}, [][slots]bool{{}}
 	for len(sets) < 300 {
-		base := max(0, len(sets)-1-random.Intn(3))
+		base := max(0, len(sets)-1-random.IntN(3))
 		model, touched := models[base], []uint64(nil)
-		for n := random.Intn(12); n > 0; n-- {
-			slot := random.Intn(slots)
-			model[slot], touched = random.Intn(3) == 0, append(touched, uint64(slot*step))
+		for n := random.IntN(12); n > 0; n-- {
+			slot := random.IntN(slots)
+			model[slot], touched = random.IntN(3) == 0, append(touched, uint64(slot*step))
 		}
 		d := delta(touched, func(p uint64) bool { return p%step == 0 && p/step < slots && model[p/step] })
 		sets, models = append(sets, sets[base].changed(d, 0)), append(models, model)
@@ -62,7 +62,7 @@ func TestDeltasLeaveTheirBasesUnchanged(t *testing.T) {
 
 func TestASmallDeltaCopiesLittleOfALargeSet(t *testing.T) {
 	b := []byte{1<<2 | 1, 7}
-	for i := 0; i < 100_000; i++ {
+	for range 100_000 {
 		b = append(b, 1<<2|1, 7)
 	}
 	large := pointerSet{}.changed(&decoder{rest: append(b, 0)}, 0)

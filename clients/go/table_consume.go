@@ -333,6 +333,6 @@ func isUnanswered(tx *TableTx, err error) bool {
 // isRivalConflict reports whether another process has moved the consumer's position first. Only that is kept in a reserved table.
 // If both processes have also written the same key, the conflict may name that key instead, and only the next batchStart shows the race.
 func isRivalConflict(err error) bool {
-	var conflict *TableConflictError
-	return errors.As(err, &conflict) && strings.HasPrefix(conflict.Table, reservedTablePrefix)
+	conflict, ok := errors.AsType[*TableConflictError](err)
+	return ok && strings.HasPrefix(conflict.Table, reservedTablePrefix)
 }

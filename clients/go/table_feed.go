@@ -2,6 +2,7 @@ package seriatim
 
 import (
 	"context"
+	"iter"
 	"math"
 	"strings"
 	"sync/atomic"
@@ -180,8 +181,8 @@ func (f *Follower) Next(ctx context.Context) (Commit, error) {
 	return only(f.poll(ctx, Forever, 1))
 }
 
-// All returns the results of [Follower.Next] up to its first error as an iterator, for a range loop in Go 1.23 or later.
-func (f *Follower) All(ctx context.Context) func(yield func(Commit, error) bool) {
+// All returns the results of [Follower.Next] up to its first error as an iterator.
+func (f *Follower) All(ctx context.Context) iter.Seq2[Commit, error] {
 	return func(yield func(Commit, error) bool) {
 		for {
 			if commit, err := f.Next(ctx); !yield(commit, err) || err != nil {

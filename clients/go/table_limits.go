@@ -33,11 +33,9 @@ func (l RunLimit) String() string {
 // LimitOf returns the limit at which a [DB.Run] has given up with this error, which may be wrapped. If the function has wrapped the
 // last failure in an error type of its own, Run returns that error unchanged, and the limit is [LimitNone].
 func LimitOf(err error) RunLimit {
-	var limited *limitError
-	var conflict *TableConflictError
-	if errors.As(err, &limited) {
+	if limited, ok := errors.AsType[*limitError](err); ok {
 		return limited.limit
-	} else if errors.As(err, &conflict) {
+	} else if conflict, ok := errors.AsType[*TableConflictError](err); ok {
 		return limitOfConflict(conflict).limit
 	}
 	return LimitNone

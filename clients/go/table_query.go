@@ -294,7 +294,7 @@ func encodeParts(mark []byte, parts []*queryPart, space int) (fields []byte, key
 func (p *queryPart) readResult(d *decoder, keysAsked int) bool {
 	if p.hasKeys() {
 		count := d.countUpTo(keysAsked)
-		for i := 0; i < count; i++ {
+		for range count {
 			if p.kind == partValues {
 				p.values = append(p.values, d.optionalBytes())
 			} else {

@@ -48,7 +48,7 @@ func TestAQueryBeyondOneRequestIsSplitAndReusable(t *testing.T) {
 	}
 	var query Query
 	var counts []*Result[int]
-	for i := 0; i < queryPartsMax+10; i++ {
+	for i := range queryPartsMax + 10 {
 		counts = append(counts, query.Count("t", TuplePrefix(i)))
 	}
 	values, entries := query.GetMany("t", keys...), query.Scan("t", Reverse())
@@ -94,7 +94,7 @@ func TestAMalformedQueryReplyAborts(t *testing.T) {
 func TestAScanOfKeysShowsADeletedRange(t *testing.T) {
 	db := openTables(t, realTableServer(t))
 	check(t, db.Run(ctx, func(tx *TableTx) error {
-		for i := 0; i < 300; i++ {
+		for i := range 300 {
 			tx.PutString("t", Key(i), "value")
 		}
 		scan, seen := tx.Scan("t", KeysOnly(), Reverse()), []Entry{}
@@ -168,7 +168,7 @@ func TestAConsumerOutlastsAServerThatDoesNotAnswer(t *testing.T) {
 	f, db := fakeAndDB(t)
 	db.client.settings.timeout = 20 * time.Millisecond
 	result := inBackground(func() error { return db.Consume(ctx, "c", ignoreCommit, UntilIdle(0), Retries(0)) })
-	for i := 0; i < 3; i++ {
+	for range 3 {
 		f.next(opFollowExtended)
 	}
 	db.Close()

@@ -4,8 +4,8 @@ package seriatim
 
 import (
 	"context"
-	"hash/maphash"
 	"math"
+	"math/rand/v2"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -45,14 +45,11 @@ func newEnqueueOptions(options []EnqueueOption) (e enqueueOptions, _ error) {
 	return e, nil
 }
 
-// unseededRandom uses the runtime's generator. A program that seeds math/rand would give all its processes the same numbers.
-func unseededRandom() uint64 { return new(maphash.Hash).Sum64() }
-
 // lastJobNumber is the first number of the latest ID. It grows, so that the jobs of a process run in the order of their enqueues.
 var lastJobNumber atomic.Uint64
 
 func newJobID() string {
-	random := unseededRandom()
+	random := rand.Uint64()
 	fromClock := uint64(time.Now().UnixMilli())<<22 + random>>(64-21)
 	for {
 		last := lastJobNumber.Load()

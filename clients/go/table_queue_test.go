@@ -182,7 +182,7 @@ func TestAWorkerLogsTheFirstOfConsecutiveFailures(t *testing.T) {
 	option, log := logged()
 	check(t, option(&db.client.settings))
 	result := startWorker(ctx, db, ignoreJob, UntilIdle(0))
-	for round := 0; round < 2; round++ {
+	for range 2 {
 		f.nextOfWorker(workerTake).reply(failureStore, 0, 0, 0)
 		f.nextOfWorker(workerTake).reply(failureUnavailable, 0, 0, 0)
 		f.nextOfWorker(workerTake).hands()

@@ -27,7 +27,7 @@ func atDepth(depth int, f func() error) error {
 func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 	address := realTableServer(t)
 	var dbs []*DB
-	for i := 0; i < 9; i++ { // The numbers of some are spelled by a part of the frames of others.
+	for i := range 9 { // The numbers of some are spelled by a part of the frames of others.
 		dbs = append(dbs, openTables(t, address))
 		dbs[i].nesting = newNesting() // as if each had a database of its own
 	}
@@ -76,7 +76,7 @@ func TestEveryCallOfADatabaseIsRefusedInsideItsFunction(t *testing.T) {
 			mentions(t, call(second), "db.Independent()."+method)
 			check(t, errors.Join(call(db.Independent()), call(foreign)))
 		}
-		for i := 0; i < 5000; i++ { // A busy program gets no exception.
+		for range 5000 { // A busy program gets no exception.
 			is(t, calls["Get"](db), ErrInvalidArgument)
 		}
 		return errors.Join(errOf(snapshot.Get(ctx, "t", "a")), errOf(follower.Poll(ctx, 0)))
@@ -121,7 +121,7 @@ func TestARunThatGivesUpKeepsTheTypeOfItsError(t *testing.T) {
 	f, db := fakeAndDB(t)
 	giveUp := func(wrap func(error) error) error {
 		result := inBackground(func() error { return db.Run(ctx, func(tx *TableTx) error { return wrap(getOne(tx)) }, Retries(1)) })
-		for i := 0; i < 2; i++ {
+		for range 2 {
 			f.next(opTransaction).reply(append(appendU64([]byte{failureConflict, 3, 0, 0, 1, 't', 1, 'a', 0}, 8), 9, 0)...)
 		}
 		return <-result
@@ -189,13 +189,20 @@ func TestTheObserverSeesAPanicAndCannotCauseOne(t *testing.T) {
 	check(t, db.PutString(ctx, "t", "b", "the panic has left the function"))
 }
 
-func BenchmarkSearchingTheStackForAFunction(b *testing.B) {
-	n := newNesting()
+// This is what a Run pays for the refusal of nested calls, while another goroutine is inside a function.
+func BenchmarkTheNestingCheckOfARun(b *testing.B) {
+	n, tx := nestingOf(SequencerID{}), new(TableTx)
 	n.running.Add(1)
-	atDepth(15, func() error {
-		for i := 0; i < b.N; i++ {
-			n.isInside(ctx)
-		}
-		return nil
-	})
+	defer n.running.Add(-1)
+	for _, depth := range []int{0, 15, 100} {
+		b.Run(fmt.Sprint("depth=", depth), func(b *testing.B) {
+			atDepth(depth, func() error {
+				for b.Loop() {
+					n.isInside(ctx)
+					n.call(tx, func(*TableTx) error { return nil })
+				}
+				return nil
+			})
+		})
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"iter"
 	"strings"
 	"sync/atomic"
 )
@@ -329,8 +330,8 @@ func (s *Scan) Err() error {
 	return s.err
 }
 
-// All returns the remaining entries as an iterator, for a range loop in Go 1.23 or later. An error is its last element.
-func (s *Scan) All(ctx context.Context) func(yield func(Entry, error) bool) {
+// All returns the remaining entries as an iterator. An error is its last element.
+func (s *Scan) All(ctx context.Context) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		for s.Next(ctx) {
 			if !yield(s.entry, nil) {

@@ -56,8 +56,8 @@ func (p *sparePool) take(options tableBegin) (pointer uint64, wantsNext bool) {
 	if p.conn.broken.Load() {
 		return 0, false
 	}
-	for i := len(p.ready) - 1; i >= 0; i-- {
-		if found := p.ready[i]; found.options == options && time.Since(found.arrived) < spareAge {
+	for i, found := range slices.Backward(p.ready) {
+		if found.options == options && time.Since(found.arrived) < spareAge {
 			p.ready = slices.Delete(p.ready, i, i+1)
 			return found.pointer, true
 		}
@@ -73,7 +73,7 @@ func (p *sparePool) begin(options tableBegin) {
 		return
 	}
 	body := append(options.append(appendU64(make([]byte, 0, 16+len(options.label)), 0)), actionWrite)
-	req := &request{question: question{op: opTransaction, body: body}}
+	req := &request{op: opTransaction, body: body}
 	req.onFinish = func() { p.arrived(req, options) }
 	if p.conn.submit(req) == nil {
 		p.asked++

@@ -89,7 +89,7 @@ func TestATableTxIsSharedUntilItsFunctionReturns(t *testing.T) {
 	var scan *Scan
 	kept := must(RunValue(ctx, db, func(tx *TableTx) (*TableTx, error) {
 		var results []<-chan error
-		for i := 0; i < 8; i++ {
+		for range 8 {
 			results = append(results, inBackground(func() error { return errors.Join(tx.Add("n", "a", -1), getOne(tx)) }))
 		}
 		for _, result := range results {
@@ -302,13 +302,13 @@ func TestACommitInASpareThatIsInDoubtIsNotRepeated(t *testing.T) {
 
 func TestRewritingAKeyNeverConflictsAndPausesSpares(t *testing.T) {
 	db, calls := openTables(t, realTableServer(t)), 0
-	for i := 0; i < 100; i++ {
+	for i := range 100 {
 		check(t, db.Run(ctx, func(tx *TableTx) error { calls++; return tx.PutString("t", "a", fmt.Sprint(i)) }, Retries(0)))
 	}
 	equal(t, []any{calls, string(must(db.Get(ctx, "t", "a")))}, []any{100, "99"})
 
 	pool, pauses := &sparePool{}, []int{}
-	for i := 0; i < 7; i++ {
+	for range 7 {
 		pool.noteMiss()
 		pauses = append(pauses, pool.skips)
 	}
@@ -318,7 +318,7 @@ func TestRewritingAKeyNeverConflictsAndPausesSpares(t *testing.T) {
 func TestAScanAllocatesNothingForAnEntry(t *testing.T) {
 	db := openTables(t, realTableServer(t))
 	check(t, db.Run(ctx, func(tx *TableTx) error {
-		for i := 0; i < 110; i++ {
+		for i := range 110 {
 			tx.PutString("t", fmt.Sprint("key ", 100+i), "value")
 		}
 		return nil
@@ -352,7 +352,7 @@ func TestClosingSparesWaitsForTheirLastBegin(t *testing.T) {
 	last.reply(tableReply()...)
 	<-answered
 	<-closed
-	for spare := 0; spare < 2; spare++ {
+	for range 2 {
 		equal(t, f.next(opTransaction).body, append(appendU64(nil, 7), actionAbort))
 	}
 }

@@ -262,7 +262,7 @@ func begunBy(r *request) uint64 {
 // abortTableTx does not wait, and is never repeated: the end of the connection aborts the transaction too.
 func (c *conn) abortTableTx(pointer uint64) {
 	if pointer != 0 {
-		c.submit(&request{question: question{op: opTransaction, body: append(appendU64(nil, pointer), actionAbort)}})
+		c.submit(&request{op: opTransaction, body: append(appendU64(nil, pointer), actionAbort)})
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"context"
 	"errors"
 	"math"
-	"math/rand"
+	"math/rand/v2"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -32,7 +32,7 @@ const (
 )
 
 // processNumber lets the server keep apart the jobs that may have killed a process.
-var processNumber = unseededRandom()
+var processNumber = rand.Uint64()
 
 // A Job is what [DB.Work] passes to its function.
 type Job struct {
@@ -190,7 +190,7 @@ func (w *worker) prepare(options []WorkOption) (err error) {
 	if w.timeLimit == 0 {
 		w.timeLimit = max(timeLimitDefault, w.lease)
 	}
-	w.number = unseededRandom()
+	w.number = rand.Uint64()
 	w.policy = appendVarint(appendVarint(appendVarint(nil, milliseconds(w.lease)), uint64(w.attempts)), milliseconds(w.retryPause))
 	w.options, err = newOptionsWithoutKey("Work", w.txOptions)
 	return err
@@ -198,7 +198,7 @@ func (w *worker) prepare(options []WorkOption) (err error) {
 
 // randomWorkerPause keeps workers that have failed together from asking again in step.
 func randomWorkerPause() time.Duration {
-	return workerPauseMin + time.Duration(rand.Int63n(int64(workerPauseMax-workerPauseMin)))
+	return workerPauseMin + rand.N(workerPauseMax-workerPauseMin)
 }
 
 func (w *worker) run(ctx context.Context) error {
@@ -399,7 +399,7 @@ func releaseUnused(r *request) {
 	asked, reply := decoder{rest: r.body}, decoder{rest: r.reply}
 	if asked.u8() == workerTake && reply.u8() == 0 && reply.flag() {
 		body := appendText(appendText([]byte{workerRelease}, asked.text()), reply.text())
-		r.conn.submit(&request{question: question{op: opWorker, body: body}})
+		r.conn.submit(&request{op: opWorker, body: body})
 	}
 }
 

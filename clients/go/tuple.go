@@ -128,7 +128,7 @@ func appendElement(b []byte, element any, depth int) ([]byte, error) {
 	return nil, errorf(ErrInvalidArgument, "cannot pack a %T: convert it to a string, a []byte, a number, a bool, a UUID or a Tuple", element)
 }
 
-var uuidType, tupleType = reflect.TypeOf(UUID{}), reflect.TypeOf(Tuple{})
+var uuidType, tupleType = reflect.TypeFor[UUID](), reflect.TypeFor[Tuple]()
 
 func appendEscaped[T string | []byte](b []byte, content T) []byte {
 	for i := 0; i < len(content); i++ {

@@ -49,7 +49,7 @@ func parseElements(words *[]string) Tuple {
 
 func TestTuplesMatchTheSharedVectors(t *testing.T) {
 	kinds := map[string]bool{}
-	for _, line := range strings.Split(string(must(os.ReadFile(root+"/formats/wire/tuples.txt"))), "\n") {
+	for line := range strings.SplitSeq(string(must(os.ReadFile(root+"/formats/wire/tuples.txt"))), "\n") {
 		if line == "" || line[0] == '#' {
 			continue
 		}

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand"
+	"math/rand/v2"
 	"net"
 	"testing"
 	"time"
@@ -154,7 +154,6 @@ func TestWithAServer(t *testing.T) {
 	t.Run("a function that keeps its hot key queues at once", func(t *testing.T) {
 		var queued []bool
 		for _, key := range []string{"hot", "hot", "hot", "cold", "cold"} {
-			key := key
 			check(t, client.Run(ctx, func(tx *Tx) error {
 				if queued = append(queued, tx.options.hasQueue); len(queued) == 1 {
 					check(t, client.Run(ctx, func(winner *Tx) error { return winner.Write(key) }))
@@ -174,12 +173,12 @@ func TestOutcomesAreRightInRaces(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		brief, cancel := context.WithTimeout(ctx, time.Duration(random.Intn(1<<random.Intn(24))))
+		brief, cancel := context.WithTimeout(ctx, time.Duration(random.IntN(1<<random.IntN(24))))
 		defer cancel()
-		if random.Intn(40) == 0 {
+		if random.IntN(40) == 0 {
 			client.conn.Load().socket.Close()
 		}
-		said := OutcomeOf(errors.Join(tx.Write(fmt.Sprint(random.Intn(20))), tx.Commit(brief)))
+		said := OutcomeOf(errors.Join(tx.Write(fmt.Sprint(random.IntN(20))), tx.Commit(brief)))
 		tx.Rollback(brief)
 		status, err := client.Settle(ctx, tx.ID())
 		if err == nil && (said != tx.Outcome() || said != Unknown && said != status.Outcome()) {
@@ -188,8 +187,8 @@ func TestOutcomesAreRightInRaces(t *testing.T) {
 		return err
 	}
 	var callers []<-chan error
-	for seed := int64(0); seed < 16; seed++ {
-		chain, random := must(client.NewChain()), rand.New(rand.NewSource(seed))
+	for seed := range uint64(16) {
+		chain, random := must(client.NewChain()), rand.New(rand.NewPCG(seed, 0))
 		callers = append(callers, inBackground(func() (err error) {
 			defer chain.Close(ctx)
 			for i := 0; i < 50 && err == nil; i++ {

@@ -114,7 +114,7 @@ func TestHashesMatchTheReference(t *testing.T) {
 
 func TestKeysAreDeclaredOnce(t *testing.T) {
 	var changes changeSet
-	for i := 0; i < 300; i++ {
+	for i := range 300 {
 		changes.declare(strconv.Itoa(i%100), useWrite)
 	}
 	equal(t, len(changes.commitItem(1, 0)), 10+100*8)
@@ -149,7 +149,7 @@ func TestAClaimedLengthAllocatesLittle(t *testing.T) {
 
 // exampleOutcome reads the reply to a commit of the examples' transaction.
 func exampleOutcome(reply []byte) commitOutcome {
-	commit := &request{question: question{body: appendU64(nil, examplePointer)}, seats: []seat{{itemEnd: 8}}, count: 1}
+	commit := &request{body: appendU64(nil, examplePointer), seats: []seat{{itemEnd: 8}}, count: 1}
 	return (&decoder{rest: reply}).commitOutcomes(commit).at(0)
 }
 

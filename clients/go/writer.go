@@ -60,7 +60,7 @@ func (w *writer) fill() bool {
 
 // sparesFor returns the begin that gives each caller of these commits its next transaction.
 func sparesFor(commits *request) *request {
-	begin := &request{question: question{op: opBegin, options: commits.options}, conn: commits.conn, wakeUp: make(chan struct{})}
+	begin := &request{op: opBegin, options: commits.options, conn: commits.conn, wakeUp: make(chan struct{})}
 	begin.seats, begin.callers = append(begin.firstSeat[:0], commits.seats...), commits.callers
 	return begin
 }

@@ -1,6 +1,6 @@
 module seriatim.example/adapter
 
-go 1.21
+go 1.27
 
 require seriatim.example/seriatim v0.1.0
 

@@ -13,7 +13,7 @@ import (
 	"fmt"
 	"log"
 	"math"
-	"math/rand"
+	"math/rand/v2"
 	"os"
 	"runtime/pprof"
 	"sync/atomic"
@@ -150,13 +150,13 @@ func measure(ctx context.Context, callers []transaction) (report, error) {
 	var stop atomic.Bool
 	results := make(chan error, len(callers))
 	for _, caller := range callers {
-		go func(caller transaction) {
+		go func() {
 			var err error
 			for ; err == nil && !stop.Load(); finished.Add(1) {
 				err = runOne(ctx, caller)
 			}
 			results <- err
-		}(caller)
+		}()
 	}
 	time.Sleep(warmUp)
 	start, cpuBefore, countBefore := time.Now(), cpuTime(), finished.Load()

@@ -7,7 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"math/rand"
+	"math/rand/v2"
 	"os"
 
 	"seriatim.example/seriatim"
@@ -53,10 +53,10 @@ func main() {
 	}
 
 	results, taken := make(chan error), 0
-	for i := 0; i < *orders; i++ {
+	for range *orders {
 		go func() { results <- order(ctx, db, *item) }()
 	}
-	for i := 0; i < *orders; i++ {
+	for range *orders {
 		if err := <-results; err == nil {
 			taken++
 		} else if !errors.Is(err, errSoldOut) {
