@@ -7,11 +7,12 @@ import (
 	"math"
 	"net"
 	"regexp"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"seriatim.example/seriatim/internal/goroutine"
 )
 
 // The server's defaults.
@@ -111,24 +112,11 @@ func cutsOff(err error) bool {
 		errors.As(err, new(net.Error)) || timeoutText.MatchString(err.Error())
 }
 
-// goroutine returns the caller's ID, which Go shows only in a stack trace. That takes microseconds.
-func goroutine() (id uint64) {
-	var trace [32]byte
-	runtime.Stack(trace[:], false)
-	for _, digit := range trace[len("goroutine "):] {
-		if digit < '0' || digit > '9' {
-			break
-		}
-		id = id*10 + uint64(digit-'0')
-	}
-	return id
-}
-
 // noteCaller finds out whether several goroutines write. Nothing shows when another has finished. That matters only if
 // rollbacks could lead to an abort. The caller holds mu.
 func (tx *Tx) noteCaller() {
 	if len(tx.extras().participants) > 0 && !tx.flushing && !tx.options.deferred {
-		id := goroutine()
+		id := goroutine.Number()
 		tx.shared, tx.ownExtras().caller = tx.shared || tx.extras().caller != 0 && tx.extras().caller != id, id
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"runtime/debug"
 	"slices"
+
+	"seriatim.example/seriatim/internal/goroutine"
 )
 
 var errFlushPanicked error = &failure{message: "a participant panicked in its flush"}
@@ -173,7 +175,7 @@ func (tx *Tx) committed(ctx context.Context, csn uint64) {
 }
 
 func (tx *Tx) tell(ctx context.Context, observer CommitObserver) {
-	tx.setTeller(goroutine())
+	tx.setTeller(goroutine.Number())
 	defer tx.setTeller(0)
 	defer func() {
 		if value := recover(); value != nil {
@@ -237,7 +239,7 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 	}
 	all, shared := tx.extras().participants, tx.shared
 	if tx.phase = phaseEnded; len(all) > 0 {
-		tx.ownExtras().teller = goroutine()
+		tx.ownExtras().teller = goroutine.Number()
 	}
 	tx.mu.Unlock()
 	if shared || op == 0 && ctx.Err() != nil {

@@ -2,109 +2,87 @@ package seriatim
 
 // This file finds out whether a caller is inside the function of a transaction of the same database.
 //
-// The function gets no context of its own, so a nested call usually has the very context that unrelated goroutines have too. Go has no
-// storage for one goroutine either, except its call stack. A DB therefore calls each function through a sequence of frames that spells
-// the number of its database, and a nested call finds these frames in its own stack. A goroutine that the function has started has
-// another stack, and is recognised only if it uses TableTx.Context.
-//
-// Searching the stack takes about a microsecond, so calls search only while a function of the database is running.
+// The function gets no context of its own, so a nested call usually has the very context that unrelated goroutines have too. Each
+// database therefore has the set of goroutines that are inside its functions. A goroutine that a function has started is not in that
+// set, and is recognised only if it uses TableTx.Context.
 
 import (
 	"context"
-	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
+
+	"seriatim.example/seriatim/internal/goroutine"
 )
 
-var (
-	nestings           sync.Map // from a SequencerID to its *nesting, so that the clients of one database notice each other's functions
-	lastDatabaseNumber atomic.Uint64
-)
+// nestings maps a SequencerID to its *nesting, so that the clients of one database notice each other's functions.
+var nestings sync.Map
 
 type nesting struct {
-	number  uint64       // of the database, from 1
-	frames  []uintptr    // the return addresses that spell the number, innermost first
-	running atomic.Int64 // the functions that are running, in all goroutines
+	running atomic.Int64     // the functions that are running, in all goroutines
+	shards  [32]goroutineSet // so that concurrent callers seldom share a lock
+}
+
+type goroutineSet struct {
+	mu      sync.Mutex
+	members map[goroutine.ID]struct{}
+}
+
+func (s *goroutineSet) add(id goroutine.ID) (isNew bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.members == nil {
+		s.members = map[goroutine.ID]struct{}{}
+	}
+	before := len(s.members)
+	s.members[id] = struct{}{}
+	return len(s.members) > before
+}
+
+func (s *goroutineSet) remove(id goroutine.ID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.members, id)
+}
+
+func (s *goroutineSet) contains(id goroutine.ID) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, found := s.members[id]
+	return found
 }
 
 func nestingOf(database SequencerID) *nesting {
-	shared, isKnown := nestings.Load(database)
-	if !isKnown {
-		shared, _ = nestings.LoadOrStore(database, newNesting())
-	}
+	shared, _ := nestings.LoadOrStore(database, new(nesting))
 	return shared.(*nesting)
 }
 
-func newNesting() *nesting {
-	n := &nesting{number: lastDatabaseNumber.Add(1)}
-	enterFrames(n.number, nil, func(*TableTx) error {
-		var stack [80]uintptr
-		const inner = 3 // runtime.Callers, this function and leaveFrames
-		runtime.Callers(inner, stack[:])
-		count := 1 // for enterFrames
-		for rest := n.number; rest > 0; rest /= 2 {
-			count++
-		}
-		n.frames = slices.Clone(stack[:count])
-		return nil
-	})
-	return n
+func (n *nesting) shardOf(id goroutine.ID) *goroutineSet {
+	return &n.shards[mix(uint64(id))%uint64(len(n.shards))]
 }
 
-// call runs the function of a transaction.
+// call runs the function of a transaction. A panic and runtime.Goexit leave the set too, before another goroutine can get the ID.
 func (n *nesting) call(tx *TableTx, fn func(*TableTx) error) error {
 	n.running.Add(1)
 	defer n.running.Add(-1)
 	defer tx.run.hasReturned.Store(true)
-	return enterFrames(n.number, tx, fn)
-}
-
-//go:noinline
-func enterFrames(number uint64, tx *TableTx, fn func(*TableTx) error) error {
-	return spellFrames(number, tx, fn)
-}
-
-// spellFrames adds a frame for each binary digit of the number. Each of its three calls has another return address.
-//
-//go:noinline
-func spellFrames(number uint64, tx *TableTx, fn func(*TableTx) error) error {
-	switch {
-	case number == 1:
-		return leaveFrames(tx, fn)
-	case number%2 == 0:
-		return spellFrames(number/2, tx, fn)
+	id := goroutine.Current()
+	if shard := n.shardOf(id); shard.add(id) { // After an independent transaction, the goroutine is still inside the outer function.
+		defer shard.remove(id)
 	}
-	return spellFrames((number-1)/2, tx, fn)
+	return fn(tx)
 }
-
-// leaveFrames is not among the frames that count, because a compiler with a profile may give it a separate call for a frequent fn.
-//
-//go:noinline
-func leaveFrames(tx *TableTx, fn func(*TableTx) error) error { return fn(tx) }
 
 func (n *nesting) isInside(ctx context.Context) bool {
-	return n.running.Load() > 0 && (n.isInContext(ctx) || n.isOnStack())
+	if n.running.Load() == 0 {
+		return false
+	}
+	id := goroutine.Current()
+	return n.shardOf(id).contains(id) || n.isInContext(ctx)
 }
 
 func (n *nesting) isInContext(ctx context.Context) bool {
 	tx, ok := ctx.Value(n).(*TableTx)
 	return ok && !tx.run.hasReturned.Load()
-}
-
-func (n *nesting) isOnStack() bool {
-	var onStack [64]uintptr
-	stack := onStack[:]
-	depth := runtime.Callers(2, stack)
-	for ; depth == len(stack); depth = runtime.Callers(2, stack) {
-		stack = make([]uintptr, 4*len(stack))
-	}
-	for i := 0; i+len(n.frames) <= depth; i++ {
-		if slices.Equal(stack[i:i+len(n.frames)], n.frames) {
-			return true
-		}
-	}
-	return false
 }
 
 // Context returns the context of the run, marked as being inside this transaction until its function returns. Give it to the

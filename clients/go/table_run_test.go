@@ -27,9 +27,9 @@ func atDepth(depth int, f func() error) error {
 func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 	address := realTableServer(t)
 	var dbs []*DB
-	for i := range 9 { // The numbers of some are spelled by a part of the frames of others.
+	for i := range 2 {
 		dbs = append(dbs, openTables(t, address))
-		dbs[i].nesting = newNesting() // as if each had a database of its own
+		dbs[i].nesting = new(nesting) // as if each had a database of its own
 	}
 	for _, db := range dbs {
 		put := func(ctx context.Context) error { return db.PutString(ctx, "t", "a", "1") }
@@ -40,6 +40,7 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 			is(t, errOf(db.DropTable(ctx, "t")), ErrInvalidArgument)
 			is(t, <-inBackground(func() error { return put(tx.Context()) }), ErrInvalidArgument)
 			check(t, db.PutString(ctx, "t", "a", "1", Independent()))
+			is(t, put(ctx), ErrInvalidArgument)
 			for _, other := range dbs {
 				if other != db { // This goroutine is unrelated, and inside a function of another database.
 					check(t, <-inBackground(func() error { return other.Run(ctx, func(*TableTx) error { return put(ctx) }) }))
@@ -49,6 +50,22 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 			return nil
 		}))
 		check(t, db.Run(ctx, func(*TableTx) error { return <-inBackground(func() error { return put(outlived) }) }))
+	}
+}
+
+func TestAGoroutineLeavesAFunctionThatNeverReturns(t *testing.T) {
+	db := openTables(t, realTableServer(t))
+	for _, leave := range []func(){func() { panic("bug") }, runtime.Goexit} {
+		result := make(chan error)
+		unrelated := func() {
+			defer func() {
+				recover()
+				result <- db.PutString(ctx, "t", "a", "1")
+			}()
+			db.Run(ctx, func(*TableTx) error { leave(); return nil })
+		}
+		// While no function at all is running, the client skips its check.
+		check(t, db.Run(ctx, func(*TableTx) error { go unrelated(); return <-result }))
 	}
 }
 

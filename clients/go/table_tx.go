@@ -166,7 +166,7 @@ func (tx *TableTx) runOnce(fn func(*TableTx) error) (own bool, _ error) {
 		}
 	}
 	var err error
-	if tx.run.isLoneRead { // No call can nest in it, so concurrent calls need not search their stacks.
+	if tx.run.isLoneRead { // No call can nest in it.
 		err = fn(tx)
 	} else {
 		err = tx.run.nesting.call(tx, fn)

@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"sync"
+
+	"seriatim.example/seriatim/internal/goroutine"
 )
 
 // A phase is the stage of a transaction, as far as the client knows.
@@ -196,7 +198,7 @@ func (tx *Tx) handOut(toWrite bool) bool {
 	case tx.phase == phaseFailed && !tx.lapsed: // to remove writes
 		tx.noteCaller()
 		tx.writing = tx.writing || tx.shared && toWrite
-	case tx.extras().teller != 0 && (!toWrite || tx.extras().teller == goroutine()):
+	case tx.extras().teller != 0 && (!toWrite || tx.extras().teller == goroutine.Number()):
 	case tx.extras().teller != 0 && tx.phase == phaseEnded: // Somebody still writes, during the rollback.
 		tx.inFlight = tx.inFlight || !tx.options.deferred
 	case tx.recording && (tx.phase == phaseCommitted || tx.phase == phaseInDoubt): // to apply the batch
