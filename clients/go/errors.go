@@ -247,6 +247,8 @@ type TableConflictError struct {
 	ConflictError
 	Table string
 	Range bool // whether the key is the prefix of a scanned range
+
+	reached reachedLimit // if a run has given up with this conflict
 }
 
 func (e *TableConflictError) Error() string {
@@ -254,7 +256,7 @@ func (e *TableConflictError) Error() string {
 	if e.Range {
 		over = "the prefix " + over
 	}
-	return e.message(over) + limitOfConflict(e).note
+	return e.message(over) + e.reached.note
 }
 
 // Unwrap returns the [ConflictError].

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"runtime"
-	"sync"
 	"time"
 )
 
@@ -36,7 +34,7 @@ func LimitOf(err error) RunLimit {
 	if limited, ok := errors.AsType[*limitError](err); ok {
 		return limited.limit
 	} else if conflict, ok := errors.AsType[*TableConflictError](err); ok {
-		return limitOfConflict(conflict).limit
+		return conflict.reached.limit
 	}
 	return LimitNone
 }
@@ -148,7 +146,9 @@ func (a *attempts) giveUp(limit RunLimit, err error) error {
 		reached.note += " (an earlier attempt: " + describe(a.last) + ")"
 	}
 	if conflict, ok := err.(*TableConflictError); ok {
-		noteLimitOfConflict(conflict, reached)
+		limited := *conflict // The function has seen the original, and another goroutine may still read it.
+		limited.reached = reached
+		return &limited
 	} else if hasPrivateType(err) {
 		return &limitError{reachedLimit: reached, cause: err}
 	}
@@ -177,19 +177,3 @@ type limitError struct {
 
 func (e *limitError) Error() string { return e.cause.Error() + e.note }
 func (e *limitError) Unwrap() error { return e.cause }
-
-// conflictLimits maps the address of a TableConflictError to its reachedLimit. A wrapper around that error would break the type
-// assertions of existing programs, and a further field would break their struct literals. An address does not keep the error alive,
-// and the error's finalizer removes the entry before the address can be used again.
-var conflictLimits sync.Map
-
-func noteLimitOfConflict(conflict *TableConflictError, reached reachedLimit) {
-	conflictLimits.Store(reflect.ValueOf(conflict).Pointer(), reached)
-	runtime.SetFinalizer(conflict, func(unused *TableConflictError) { conflictLimits.Delete(reflect.ValueOf(unused).Pointer()) })
-}
-
-func limitOfConflict(conflict *TableConflictError) reachedLimit {
-	found, _ := conflictLimits.Load(reflect.ValueOf(conflict).Pointer())
-	reached, _ := found.(reachedLimit)
-	return reached
-}

@@ -152,17 +152,6 @@ func TestARunThatGivesUpKeepsTheTypeOfItsError(t *testing.T) {
 	is(t, giveUp(func(err error) error { return ownError{err} }).(ownError), ErrConflict)
 }
 
-func TestTheLimitOfAConflictIsFreedWithTheConflict(t *testing.T) {
-	const marker = "of this test"
-	noteLimitOfConflict(new(TableConflictError), reachedLimit{note: marker})
-	eventually(t, "the finalizer", func() bool {
-		runtime.GC()
-		isKept := false
-		conflictLimits.Range(func(_, reached any) bool { isKept = reached.(reachedLimit).note == marker; return !isKept })
-		return !isKept
-	})
-}
-
 func TestTheDeadlineOfARunEndsACallWithAnotherContext(t *testing.T) {
 	_, db := fakeAndDB(t)
 	short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)

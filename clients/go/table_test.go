@@ -272,7 +272,8 @@ func TestATableConflictUnwrapsToAConflict(t *testing.T) {
 	result := inBackground(func() error { return db.Run(ctx, getOne, Retries(0)) })
 	f.next(opTransaction).reply(append(appendU64([]byte{failureConflict, 3, 0, 0, 1, 't', 1, 'a', 1}, 8), 9, 0)...)
 	err, plain := <-result, ConflictError{"a", 0, 9, 8, ""} // Programs may rely on exactly these fields.
-	equal[error](t, err, &TableConflictError{plain, "t", true})
+	inTable := err.(*TableConflictError)
+	equal(t, []any{inTable.ConflictError, inTable.Table, inTable.Range}, []any{plain, "t", true})
 	equal[error](t, errors.Unwrap(err), &plain)
 	equal(t, IsRetryable(err), true)
 }

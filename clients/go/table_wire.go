@@ -133,7 +133,7 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 		err = &setback{errors.New(message)}
 	case failureConflict:
 		table, key, isRange := d.text(), d.text(), d.flag()
-		err = &TableConflictError{ConflictError{Key: key, Winner: d.u64(), CSN: d.varint(), Label: d.text()}, table, isRange}
+		err = &TableConflictError{Key: key, Winner: d.u64(), CSN: d.varint(), Label: d.text(), Table: table, Range: isRange}
 	case failureLost:
 		err = plain(ErrLost)
 	case failureInvalid:

@@ -125,7 +125,7 @@ func TestAConflictShowsATupleKeyReadably(t *testing.T) {
 	for key, want := range map[string]string{
 		Key("comments", 12, 2.0, []byte{0}, Tuple{nil, true}): `("comments", 12, 2.0, b"\x00", (null, true))`, "&": `"&"`, "\x02a": `"\x02a"`,
 	} {
-		conflict := &TableConflictError{ConflictError{Key: key}, "t", false}
+		conflict := &TableConflictError{Key: key, Table: "t"}
 		mentions(t, conflict, "over "+want+" in table")
 	}
 }
