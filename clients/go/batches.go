@@ -32,7 +32,7 @@ type Part struct {
 // A PartSet names parts of a batch: bit i stands for the part with Index i.
 type PartSet uint64
 
-// AllParts names every part of a batch, also those for stores that a lease did not ask for.
+// AllParts names every part of a batch. [Client.BatchApplied] refuses it after a lease that lacked another store's unapplied part.
 const AllParts PartSet = math.MaxUint64
 
 // PartSet returns the set of b.Parts.
@@ -110,7 +110,10 @@ func (c *Client) LeaseBatches(ctx context.Context, stores []string, count int, l
 	}
 	var batches []Batch
 	for len(d.rest) > 0 {
-		batches = append(batches, d.batch(deadline))
+		batch, lacksPart := d.batch(deadline)
+		if batches = append(batches, batch); lacksPart {
+			c.leasedInPart.add(batch.ID)
+		}
 	}
 	if d.err != nil {
 		return nil, d.err
@@ -118,11 +121,13 @@ func (c *Client) LeaseBatches(ctx context.Context, stores []string, count int, l
 	return batches, nil
 }
 
-func (d *decoder) batch(deadline time.Time) Batch {
+// batch also reports whether the batch has an unapplied part for a store that was not requested.
+func (d *decoder) batch(deadline time.Time) (_ Batch, lacksPart bool) {
 	batch := Batch{ID: d.u64(), Version: d.u64(), Deadline: deadline}
 	d.varint() // time recorded
 	d.varint() // failed attempts
-	d.take(9)  // applied parts, quarantined
+	applied := d.u64()
+	d.u8() // quarantined
 	count := int(d.u8())
 	if count > partsMax {
 		d.fail("a batch has %d parts", count)
@@ -130,13 +135,18 @@ func (d *decoder) batch(deadline time.Time) Batch {
 	for i := range count {
 		if store, size := d.text(), d.varint(); d.flag() {
 			batch.Parts = append(batch.Parts, Part{Index: i, Store: store, Writes: d.take(size)})
+		} else if applied>>i&1 == 0 {
+			lacksPart = true
 		}
 	}
-	return batch
+	return batch, lacksPart
 }
 
 // BatchApplied reports parts as durably written. The last part commits the batch. An empty set releases the lease.
 func (c *Client) BatchApplied(ctx context.Context, id uint64, parts PartSet) (Status, error) {
+	if parts == AllParts && c.leasedInPart.contains(id) {
+		return Status{}, errorf(ErrInvalidArgument, "batch %d has parts for other stores, whose writes would be lost: pass Batch.PartSet()", id)
+	}
 	status, err := statusIn(c.ask(ctx, opBatchApplied, appendU64(appendU64(nil, id), uint64(parts))))
 	c.session.sawCommit(status.CSN)
 	return status, err

@@ -16,14 +16,16 @@ var errClientClosed error = errorf(ErrClosed, "the client takes no more calls")
 // A Client is a session with one sequencer. It reconnects by itself, and is safe for concurrent use: all callers share one
 // connection, and none waits for another's reply.
 type Client struct {
-	settings  settings
-	tables    bool   // it belongs to a DB, and its servers are table servers
-	id        uint64 // of the session
-	route     *route
-	session   session
-	hotKeys   hotKeys
-	stores    registrations
-	unremoved unremoved
+	settings settings
+	tables   bool   // it belongs to a DB, and its servers are table servers
+	id       uint64 // of the session
+	route    *route
+	session  session
+	hotKeys  hotKeys
+	stores   registrations
+
+	unremoved    markedIDs // the transactions that may have written, and whose pointer was then withheld
+	leasedInPart markedIDs // the batches of which a lease has lacked an unapplied part
 
 	conn     atomic.Pointer[conn]
 	features atomic.Uint64 // of the latest connection

@@ -128,29 +128,29 @@ func (tx *Tx) noteCutOff() {
 	tx.inFlight = tx.inFlight || tx.writing && !tx.options.deferred
 }
 
-const unremovedMax = 4096
+const markedIDsMax = 4096
 
-// unremoved holds the transactions that may have written, and whose pointer was then withheld.
-type unremoved struct {
+// markedIDs is a set of transactions that errs on the side of containing an old one.
+type markedIDs struct {
 	mu    sync.Mutex
 	ids   []uint64 // ascending
 	floor uint64   // bounds the memory: all transactions below it count
 }
 
-func (u *unremoved) add(id uint64) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if at, found := slices.BinarySearch(u.ids, id); !found {
-		u.ids = slices.Insert(u.ids, at, id)
+func (m *markedIDs) add(id uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if at, found := slices.BinarySearch(m.ids, id); !found {
+		m.ids = slices.Insert(m.ids, at, id)
 	}
-	if len(u.ids) > unremovedMax {
-		u.floor, u.ids = max(u.floor, u.ids[0]+1), u.ids[1:]
+	if len(m.ids) > markedIDsMax {
+		m.floor, m.ids = max(m.floor, m.ids[0]+1), m.ids[1:]
 	}
 }
 
-func (u *unremoved) contains(id uint64) bool {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	_, found := slices.BinarySearch(u.ids, id)
-	return found || id < u.floor
+func (m *markedIDs) contains(id uint64) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	_, found := slices.BinarySearch(m.ids, id)
+	return found || id < m.floor
 }

@@ -141,8 +141,16 @@ func TestWithAServer(t *testing.T) {
 		must(client.BatchApplied(ctx, batch.ID, 0))
 		leased := must(client.LeaseBatches(ctx, []string{"rome"}, 10, time.Minute))[0]
 		equal(t, []any{leased.Parts, leased.Version}, []any{batch.Parts[1:], batch.Version})
+		is(t, errOf(client.BatchApplied(ctx, batch.ID, AllParts)), ErrInvalidArgument)
 		equal(t, must(client.BatchApplied(ctx, batch.ID, leased.PartSet())).State, StateRecorded)
 		equal(t, must(client.BatchFailed(ctx, batch.ID, false)).State, StateRecorded)
+		equal(t, must(client.BatchApplied(ctx, batch.ID, 1)).State, StateCommitted)
+	})
+	t.Run("a lease of the last unapplied part allows AllParts", func(t *testing.T) {
+		batch := must(must(client.Begin(ctx, Deferred())).Record(ctx, map[string][]byte{"oslo": []byte("o"), "riga": []byte("r")}))
+		must(client.BatchApplied(ctx, batch.ID, 1))
+		must(client.BatchApplied(ctx, batch.ID, 0))
+		equal(t, must(client.LeaseBatches(ctx, []string{"riga"}, 10, time.Minute))[0].Parts, batch.Parts[1:])
 		equal(t, must(client.BatchApplied(ctx, batch.ID, AllParts)).State, StateCommitted)
 	})
 	t.Run("the state names the sequencer", func(t *testing.T) {
