@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"runtime"
-	"sync"
 	"time"
 )
 
@@ -33,12 +31,10 @@ func (l RunLimit) String() string {
 // LimitOf returns the limit at which a [DB.Run] has given up with this error, which may be wrapped. If the function has wrapped the
 // last failure in an error type of its own, Run returns that error unchanged, and the limit is [LimitNone].
 func LimitOf(err error) RunLimit {
-	var limited *limitError
-	var conflict *TableConflictError
-	if errors.As(err, &limited) {
+	if limited, ok := errors.AsType[*limitError](err); ok {
 		return limited.limit
-	} else if errors.As(err, &conflict) {
-		return limitOfConflict(conflict).limit
+	} else if conflict, ok := errors.AsType[*TableConflictError](err); ok {
+		return conflict.reached.limit
 	}
 	return LimitNone
 }
@@ -150,7 +146,9 @@ func (a *attempts) giveUp(limit RunLimit, err error) error {
 		reached.note += " (an earlier attempt: " + describe(a.last) + ")"
 	}
 	if conflict, ok := err.(*TableConflictError); ok {
-		noteLimitOfConflict(conflict, reached)
+		limited := *conflict // The function has seen the original, and another goroutine may still read it.
+		limited.reached = reached
+		return &limited
 	} else if hasPrivateType(err) {
 		return &limitError{reachedLimit: reached, cause: err}
 	}
@@ -179,19 +177,3 @@ type limitError struct {
 
 func (e *limitError) Error() string { return e.cause.Error() + e.note }
 func (e *limitError) Unwrap() error { return e.cause }
-
-// conflictLimits maps the address of a TableConflictError to its reachedLimit. A wrapper around that error would break the type
-// assertions of existing programs, and a further field would break their struct literals. An address does not keep the error alive,
-// and the error's finalizer removes the entry before the address can be used again.
-var conflictLimits sync.Map
-
-func noteLimitOfConflict(conflict *TableConflictError, reached reachedLimit) {
-	conflictLimits.Store(reflect.ValueOf(conflict).Pointer(), reached)
-	runtime.SetFinalizer(conflict, func(unused *TableConflictError) { conflictLimits.Delete(reflect.ValueOf(unused).Pointer()) })
-}
-
-func limitOfConflict(conflict *TableConflictError) reachedLimit {
-	found, _ := conflictLimits.Load(reflect.ValueOf(conflict).Pointer())
-	reached, _ := found.(reachedLimit)
-	return reached
-}

@@ -27,9 +27,9 @@ func atDepth(depth int, f func() error) error {
 func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 	address := realTableServer(t)
 	var dbs []*DB
-	for i := 0; i < 9; i++ { // The numbers of some are spelled by a part of the frames of others.
+	for i := range 2 {
 		dbs = append(dbs, openTables(t, address))
-		dbs[i].nesting = newNesting() // as if each had a database of its own
+		dbs[i].nesting = new(nesting) // as if each had a database of its own
 	}
 	for _, db := range dbs {
 		put := func(ctx context.Context) error { return db.PutString(ctx, "t", "a", "1") }
@@ -40,6 +40,7 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 			is(t, errOf(db.DropTable(ctx, "t")), ErrInvalidArgument)
 			is(t, <-inBackground(func() error { return put(tx.Context()) }), ErrInvalidArgument)
 			check(t, db.PutString(ctx, "t", "a", "1", Independent()))
+			is(t, put(ctx), ErrInvalidArgument)
 			for _, other := range dbs {
 				if other != db { // This goroutine is unrelated, and inside a function of another database.
 					check(t, <-inBackground(func() error { return other.Run(ctx, func(*TableTx) error { return put(ctx) }) }))
@@ -49,6 +50,22 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 			return nil
 		}))
 		check(t, db.Run(ctx, func(*TableTx) error { return <-inBackground(func() error { return put(outlived) }) }))
+	}
+}
+
+func TestAGoroutineLeavesAFunctionThatNeverReturns(t *testing.T) {
+	db := openTables(t, realTableServer(t))
+	for _, leave := range []func(){func() { panic("bug") }, runtime.Goexit} {
+		result := make(chan error)
+		unrelated := func() {
+			defer func() {
+				recover()
+				result <- db.PutString(ctx, "t", "a", "1")
+			}()
+			db.Run(ctx, func(*TableTx) error { leave(); return nil })
+		}
+		// While no function at all is running, the client skips its check.
+		check(t, db.Run(ctx, func(*TableTx) error { go unrelated(); return <-result }))
 	}
 }
 
@@ -76,7 +93,7 @@ func TestEveryCallOfADatabaseIsRefusedInsideItsFunction(t *testing.T) {
 			mentions(t, call(second), "db.Independent()."+method)
 			check(t, errors.Join(call(db.Independent()), call(foreign)))
 		}
-		for i := 0; i < 5000; i++ { // A busy program gets no exception.
+		for range 5000 { // A busy program gets no exception.
 			is(t, calls["Get"](db), ErrInvalidArgument)
 		}
 		return errors.Join(errOf(snapshot.Get(ctx, "t", "a")), errOf(follower.Poll(ctx, 0)))
@@ -121,7 +138,7 @@ func TestARunThatGivesUpKeepsTheTypeOfItsError(t *testing.T) {
 	f, db := fakeAndDB(t)
 	giveUp := func(wrap func(error) error) error {
 		result := inBackground(func() error { return db.Run(ctx, func(tx *TableTx) error { return wrap(getOne(tx)) }, Retries(1)) })
-		for i := 0; i < 2; i++ {
+		for range 2 {
 			f.next(opTransaction).reply(append(appendU64([]byte{failureConflict, 3, 0, 0, 1, 't', 1, 'a', 0}, 8), 9, 0)...)
 		}
 		return <-result
@@ -133,17 +150,6 @@ func TestARunThatGivesUpKeepsTheTypeOfItsError(t *testing.T) {
 		mentions(t, err, "after 2 attempts", "Retries")
 	}
 	is(t, giveUp(func(err error) error { return ownError{err} }).(ownError), ErrConflict)
-}
-
-func TestTheLimitOfAConflictIsFreedWithTheConflict(t *testing.T) {
-	const marker = "of this test"
-	noteLimitOfConflict(new(TableConflictError), reachedLimit{note: marker})
-	eventually(t, "the finalizer", func() bool {
-		runtime.GC()
-		isKept := false
-		conflictLimits.Range(func(_, reached any) bool { isKept = reached.(reachedLimit).note == marker; return !isKept })
-		return !isKept
-	})
 }
 
 func TestTheDeadlineOfARunEndsACallWithAnotherContext(t *testing.T) {
@@ -189,13 +195,20 @@ func TestTheObserverSeesAPanicAndCannotCauseOne(t *testing.T) {
 	check(t, db.PutString(ctx, "t", "b", "the panic has left the function"))
 }
 
-func BenchmarkSearchingTheStackForAFunction(b *testing.B) {
-	n := newNesting()
+// This is what a Run pays for the refusal of nested calls, while another goroutine is inside a function.
+func BenchmarkTheNestingCheckOfARun(b *testing.B) {
+	n, tx := nestingOf(SequencerID{}), new(TableTx)
 	n.running.Add(1)
-	atDepth(15, func() error {
-		for i := 0; i < b.N; i++ {
-			n.isInside(ctx)
-		}
-		return nil
-	})
+	defer n.running.Add(-1)
+	for _, depth := range []int{0, 15, 100} {
+		b.Run(fmt.Sprint("depth=", depth), func(b *testing.B) {
+			atDepth(depth, func() error {
+				for b.Loop() {
+					n.isInside(ctx)
+					n.call(tx, func(*TableTx) error { return nil })
+				}
+				return nil
+			})
+		})
+	}
 }

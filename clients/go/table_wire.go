@@ -133,7 +133,7 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 		err = &setback{errors.New(message)}
 	case failureConflict:
 		table, key, isRange := d.text(), d.text(), d.flag()
-		err = &TableConflictError{ConflictError{Key: key, Winner: d.u64(), CSN: d.varint(), Label: d.text()}, table, isRange}
+		err = &TableConflictError{Key: key, Winner: d.u64(), CSN: d.varint(), Label: d.text(), Table: table, Range: isRange}
 	case failureLost:
 		err = plain(ErrLost)
 	case failureInvalid:
@@ -262,7 +262,7 @@ func begunBy(r *request) uint64 {
 // abortTableTx does not wait, and is never repeated: the end of the connection aborts the transaction too.
 func (c *conn) abortTableTx(pointer uint64) {
 	if pointer != 0 {
-		c.submit(&request{question: question{op: opTransaction, body: append(appendU64(nil, pointer), actionAbort)}})
+		c.submit(&request{op: opTransaction, body: append(appendU64(nil, pointer), actionAbort)})
 	}
 }
 

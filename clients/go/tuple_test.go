@@ -49,7 +49,7 @@ func parseElements(words *[]string) Tuple {
 
 func TestTuplesMatchTheSharedVectors(t *testing.T) {
 	kinds := map[string]bool{}
-	for _, line := range strings.Split(string(must(os.ReadFile(root+"/formats/wire/tuples.txt"))), "\n") {
+	for line := range strings.SplitSeq(string(must(os.ReadFile(root+"/formats/wire/tuples.txt"))), "\n") {
 		if line == "" || line[0] == '#' {
 			continue
 		}
@@ -125,7 +125,7 @@ func TestAConflictShowsATupleKeyReadably(t *testing.T) {
 	for key, want := range map[string]string{
 		Key("comments", 12, 2.0, []byte{0}, Tuple{nil, true}): `("comments", 12, 2.0, b"\x00", (null, true))`, "&": `"&"`, "\x02a": `"\x02a"`,
 	} {
-		conflict := &TableConflictError{ConflictError{Key: key}, "t", false}
+		conflict := &TableConflictError{Key: key, Table: "t"}
 		mentions(t, conflict, "over "+want+" in table")
 	}
 }
