@@ -27,7 +27,7 @@ export function contains(set: PointerSet, pointer: bigint): boolean {
   while (node.children !== undefined) {
     const { children } = node;
     let low = 0;
-    for (let high = children.length; high - low > 1; ) {
+    for (let high = children.length; high - low > 1;) {
       const middle = (low + high) >> 1;
       if ((children[middle] as Node).key <= key) low = middle;
       else high = middle;

@@ -8,7 +8,7 @@ import { testWithServer } from "./support.js";
 const BATCH = { bern: Buffer.from("a=1") };
 
 testWithServer("a task that outlives a failed run gets no write pointer", async (client) => {
-  const { promise: failed, resolve } = signalled();
+  const { promise: failed, resolve } = Promise.withResolvers<void>();
   let straggler: Promise<bigint> | undefined;
   const run = client.run((tx) => {
     straggler = failed.then(() => tx.writePointer);
@@ -65,14 +65,6 @@ testWithServer("a rollback that ends its own transaction runs once", async (clie
   }
 });
 
-function signalled(): { promise: Promise<void>; resolve: () => void } {
-  let resolve = () => {};
-  const promise = new Promise<void>((done) => {
-    resolve = done;
-  });
-  return { promise, resolve };
-}
-
 testWithServer("a run that is rolled back does not name another transaction to settle", async (client) => {
   const cause = new UnknownOutcomeError(5n);
   const error = await client.run(() => Promise.reject(cause)).catch((thrown) => thrown);
@@ -124,7 +116,7 @@ testWithServer("a timeout or a lost connection, also wrapped, leaves a run inval
 });
 
 testWithServer("a promise that outlasts a failed run prevents the abort", async (client) => {
-  const { promise: arrives, resolve } = signalled();
+  const { promise: arrives, resolve } = Promise.withResolvers<void>();
   const put = async (_version: bigint, done: Promise<unknown>) => void (await done);
   const works: ((tx: Transaction) => Promise<unknown>)[] = [
     async (tx) => {
@@ -138,7 +130,7 @@ testWithServer("a promise that outlasts a failed run prevents the abort", async 
       void put(tx.writePointer, arrives);
     },
     async (tx) => {
-      const rollsBack = signalled();
+      const rollsBack = Promise.withResolvers<void>();
       await tx.onRollback(() => setImmediate(rollsBack.resolve()));
       void rollsBack.promise.then(() => put(tx.writePointer, arrives));
     },

@@ -1,19 +1,12 @@
 // Calls of the database handle inside the function of a transaction.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { AlreadyCommittedError, openTables, Read, type SeriatimError, type TableTransaction, temporaryTables } from "../src/index.js";
 import { startServer } from "./support.js";
 
 const REFUSED = { name: "InvalidArgumentError", message: /call tx\.put, or pass \{ independent: true \}/ };
-
-/** A promise that the test resolves. */
-function gate(): { opened: Promise<unknown>; open(): void } {
-  const target = new EventTarget();
-  return { opened: once(target, "open"), open: () => target.dispatchEvent(new Event("open")) };
-}
 
 test("nested calls", { timeout: 240_000 }, async (t) => {
   const address = await startServer(t, "tables", "serve");
@@ -40,17 +33,17 @@ test("nested calls", { timeout: 240_000 }, async (t) => {
   });
 
   await t.test("code beside the function, or after it, is outside", async () => {
-    const [besideDone, runDone] = [gate(), gate()];
+    const [besideDone, runDone] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
     let later!: Promise<void>;
     const run = db.run(async () => {
-      later = runDone.opened.then(() => db.put("t", "later", "1"));
-      await besideDone.opened;
+      later = runDone.promise.then(() => db.put("t", "later", "1"));
+      await besideDone.promise;
     });
     const longer = db.run(() => later); // It keeps the hooks installed.
     await db.put("t", "beside", "1");
-    besideDone.open();
+    besideDone.resolve();
     await run;
-    runDone.open();
+    runDone.resolve();
     await longer;
     assert.deepEqual(await db.getMany("t", ["beside", "later"]), ["1", "1"]);
   });

@@ -28,13 +28,13 @@ testWithServer("every program compiles, runs and commits", async (client, addres
     return file;
   });
   const types = ["--types", "node", "--typeRoots", join(PACKAGE, "node_modules/@types")];
-  await tsc("--strict", "--module", "nodenext", "--target", "es2022", ...types, ...files.filter((file) => file.endsWith("ts")));
+  await tsc("--strict", "--noEmit", "--module", "nodenext", ...types, ...files.filter((file) => file.endsWith("ts")));
 
   const source = (file: string) => readFileSync(join(directory.path, file), "utf8");
   const has = (file: string, text: string) => source(file).includes(text);
   for (const file of files) {
     const before = await client.state();
-    const { stdout, stderr } = await run(process.execPath, [file.replace(/ts$/, "js")], { cwd: directory.path, timeout: 30_000 });
+    const { stdout, stderr } = await run(process.execPath, [file], { cwd: directory.path, timeout: 30_000 });
     const after = await client.state();
     const usesTables = has(file, "openTables") || has(file, "temporaryTables");
     const commits = !has(file, "storeCleaned") && !usesTables;

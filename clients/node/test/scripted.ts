@@ -101,7 +101,7 @@ export class Scripted {
   }
 
   async next(op: number): Promise<Received> {
-    const request: Received = (await this.#requests.next()).value[0];
+    const request: Received = (await this.#requests.next()).value?.[0];
     assert.equal(request.op, op);
     return request;
   }
@@ -128,7 +128,7 @@ export class Scripted {
     this.#sockets.push(socket);
     let data = Buffer.alloc(0);
     socket.on("error", () => {});
-    socket.on("data", (chunk) => {
+    socket.on("data", (chunk: Buffer) => {
       data = Buffer.concat([data, chunk]);
       while (data.length >= 16 && data.length >= 16 + data.readUInt32LE()) {
         const end = 16 + data.readUInt32LE();

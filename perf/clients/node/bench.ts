@@ -100,7 +100,7 @@ async function main(): Promise<void> {
   const until = from + 1000 * secs;
   const loop = async (): Promise<void> => {
     const operation = side.caller();
-    for (let start = performance.now(); start < until; ) {
+    for (let start = performance.now(); start < until;) {
       await operation(prefix + counter++);
       const end = performance.now();
       if (end >= from && end < until) nanoseconds.record(Math.ceil((end - start) * 1e6));
