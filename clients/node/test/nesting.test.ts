@@ -1,6 +1,7 @@
 // Calls of the database handle inside the function of a transaction.
 
 import assert from "node:assert/strict";
+import { stat } from "node:fs";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { AlreadyCommittedError, openTables, Read, type SeriatimError, type TableTransaction, temporaryTables } from "../src/index.js";
@@ -23,6 +24,8 @@ test("nested calls", { timeout: 240_000 }, async (t) => {
         await setImmediate();
         await Promise.all([put()]);
       },
+      () => new Promise((resolve) => setTimeout(() => resolve(put()))),
+      () => new Promise((resolve) => stat(__filename, () => resolve(put()))),
       () => lazy,
       async () => await lazy,
     ];
@@ -39,13 +42,48 @@ test("nested calls", { timeout: 240_000 }, async (t) => {
       later = runDone.promise.then(() => db.put("t", "later", "1"));
       await besideDone.promise;
     });
-    const longer = db.run(() => later); // It keeps the hooks installed.
+    const longer = db.run(() => later);
     await db.put("t", "beside", "1");
     besideDone.resolve();
     await run;
     runDone.resolve();
     await longer;
     assert.deepEqual(await db.getMany("t", ["beside", "later"]), ["1", "1"]);
+  });
+
+  await t.test("a callback that outlives the function is outside", async () => {
+    for (const defer of [queueMicrotask, process.nextTick, setTimeout]) {
+      const { promise, resolve } = Promise.withResolvers<void>();
+      await db.run(() => void defer(() => resolve(db.put("t", "deferred", ""))));
+      await promise;
+    }
+    const [runDone, written] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+    await db.run(async (tx) => {
+      await tx.get("t", "a");
+      setTimeout(() => written.resolve(runDone.promise.then(() => db.put("t", "deferred", ""))));
+    });
+    runDone.resolve();
+    await written.promise;
+  });
+
+  await t.test("work that outlives a consumer's call is outside, while the batch goes on", async () => {
+    const options = { tables: ["source"], copy: false, idleMs: 0 };
+    await db.consume("c", () => {}, options);
+    for (const key of ["1", "2"]) await db.put("source", key, "");
+    const secondCall = Promise.withResolvers<void>();
+    const transactions: TableTransaction[] = [];
+    let background: Promise<void> | undefined;
+    async function work(tx: TableTransaction): Promise<void> {
+      await assert.rejects(db.put("t", "refused", ""), REFUSED);
+      if (transactions.push(tx) === 1) background = secondCall.promise.then(() => db.put("t", "background", "1"));
+      else {
+        secondCall.resolve();
+        await background;
+      }
+    }
+    await db.consume("c", work, options);
+    assert.ok(transactions[0] === transactions[1], "both commits are in one batch");
+    assert.equal(await db.get("t", "background"), "1");
   });
 
   await t.test("only a handle of another database is outside", async () => {

@@ -1,12 +1,10 @@
-// The client on a runtime that declares V8's promise hooks but does not implement them, as Bun does. The tests of nesting run here again.
+// The client on a runtime that declares V8's promise hooks but does not implement them, as Bun does.
 
 import assert from "node:assert/strict";
 import v8 from "node:v8";
 import type { Transaction } from "../src/index.js";
 import { testWithServer } from "./support.js";
-import "./nesting.test.js";
 
-// Node's own `AsyncLocalStorage` uses the original object, which therefore stays unchanged.
 Object.assign(v8, { promiseHooks: { createHook: () => assert.fail("createHook is not yet implemented") } });
 
 testWithServer("a run with a rollback commits, or ends as invalid", async (client) => {

@@ -17,6 +17,7 @@ import { Attempt } from "./attempt.js";
 import { abort, Follow, FollowCall, WAIT_MS_MAX } from "./calls.js";
 import { EVERYTHING, type Filter, FollowFlag, filterOf } from "./filter.js";
 import { type Bounds, isTimeout, Limits, pauseAfter, type Setback } from "./limits.js";
+import { Scope } from "./nesting.js";
 import { type Begin, readAll, readExtendedCommit, writeBegin } from "./records.js";
 import { closeAfter, finalError, type Runner, refuseGenerator } from "./runner.js";
 import type { TableTransaction } from "./transaction.js";
@@ -156,7 +157,7 @@ export class Consumer {
     if (ticket !== undefined) attempt.workEndsAt = performance.now() + Number.parseInt(Buffer.from(ticket).toString(), 10);
     const trace = this.#runner.trace(this.#begin, this.#failures + 1);
     try {
-      await this.#runner.callFunction(attempt, (tx) => this.#handleAll(attempt, tx, commits));
+      await this.#runner.callFunction(attempt, (tx) => this.#handleAll(attempt, tx, commits), new Scope(undefined));
       await attempt.commit(undefined, false);
       attempt.close();
       trace?.(attempt, undefined, false);
@@ -175,13 +176,19 @@ export class Consumer {
     }
   }
 
+  /** Each call has its own scope, so that the work which it leaves behind is not refused while the batch goes on. */
   async #handleAll(attempt: Attempt, tx: TableTransaction, commits: readonly TableCommit[]): Promise<void> {
     const { signal } = this.#options;
     const handler = this.#handler;
     for (const commit of commits) {
       if (signal?.aborted) throw new AbortError(signal.reason);
       attempt.checkWork();
-      refuseGenerator(await handler(tx, commit));
+      const scope = this.#runner.newScope();
+      try {
+        refuseGenerator(await scope.call(() => handler(tx, commit)));
+      } finally {
+        scope.end();
+      }
       attempt.checkSettled();
     }
   }

@@ -118,16 +118,20 @@ export class Runner {
     throw new InvalidArgumentError(`${problem}: ${instead}, or pass { independent: true } if that is intended`);
   }
 
+  /** The scope for one call of the program's function. */
+  newScope(): Scope {
+    return new Scope(this.#database);
+  }
+
   /** Calls the program's function, and notes how long the function takes. */
-  async callFunction<T>(attempt: Attempt, work: Work<T>): Promise<T> {
+  async callFunction<T>(attempt: Attempt, work: Work<T>, scope = this.newScope()): Promise<T> {
     const startedAt = performance.now();
     const tx = new TableTransaction(attempt);
-    const scope = this.#database === undefined ? undefined : new Scope(this.#database);
     try {
-      const returned = scope === undefined ? Promise.resolve(work(tx)) : scope.call(work, tx);
+      const returned = scope.call(() => work(tx));
       return refuseGenerator(await (attempt.endsAt === Infinity ? returned : this.#beforeDeadline(attempt, returned)));
     } finally {
-      scope?.end();
+      scope.end();
       attempt.functionMs = performance.now() - startedAt;
     }
   }

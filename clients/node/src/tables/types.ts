@@ -10,7 +10,7 @@ export type Value = string | Uint8Array;
 export interface TableConnectOptions extends ConnectOptions {
   /** Called after each attempt of a transaction, in the caller's async context. If it fails, the client only emits a warning. */
   onAttempt?: ((report: AttemptReport) => unknown) | undefined;
-  /** Whether the client refuses its own calls inside the function of a transaction, which slows each promise a little. Default: true. */
+  /** Whether the client refuses its own calls inside the function of a transaction. Default: true. */
   detectNesting?: boolean | undefined;
 }
 
