@@ -35,14 +35,14 @@ export class Chain {
 
   /** The next transaction. It sees the chain's earlier commits, and may miss other commits made since the last of them. */
   async begin(options: CallOptions = check.NO_OPTIONS): Promise<Transaction> {
-    checkNames("chain.begin", options, CALL);
+    checkNames("chain.begin", options, CALL, arguments[1]);
     check.options(options);
     return this.#begin(this.#terms, options);
   }
 
   /** As `client.run`, in the chain's next transaction. */
   async run<T>(work: (tx: Transaction) => T | PromiseLike<T>, options: RetryOptions = check.NO_OPTIONS): Promise<T> {
-    checkNames("chain.run", options, RETRY);
+    checkNames("chain.run", options, RETRY, arguments[2]);
     check.options(options);
     return await this.#runner.run(this.#begin, this.#terms, work, options);
   }

@@ -36,7 +36,7 @@ const PARTIAL_BATCHES_MAX = 1 << 16;
  * @param address `host:port`, `unix:PATH`, or a path with a slash. Several are an array, or are separated by commas.
  */
 export async function connect(address: string | readonly string[], options: ConnectOptions = check.NO_OPTIONS): Promise<Client> {
-  checkNames("connect", options, CONNECT);
+  checkNames("connect", options, CONNECT, arguments[2]);
   return new Client(await open("sequencer", address, options));
 }
 
@@ -57,7 +57,7 @@ export class Client {
 
   /** Begins a transaction. `timeoutMs` and `signal` apply to the begin only. */
   async begin(options: BeginOptions = check.NO_OPTIONS): Promise<Transaction> {
-    checkNames("client.begin", options, BEGIN);
+    checkNames("client.begin", options, BEGIN, arguments[1]);
     return await this.#begin(termsOf(options), options);
   }
 
@@ -67,13 +67,13 @@ export class Client {
    * back unchanged, after the rollback, unless `work` may have read from an expired snapshot: that is a `SnapshotTooOldError`.
    */
   async run<T>(work: (tx: Transaction) => T | PromiseLike<T>, options: RunOptions = check.NO_OPTIONS): Promise<T> {
-    checkNames("client.run", options, RUN);
+    checkNames("client.run", options, RUN, arguments[2]);
     return await this.#runner.run(this.#begin, termsOf(options), work, options);
   }
 
   /** A chain of back-to-back transactions with these options. Each takes one round trip instead of two. */
   chain(options: ChainOptions = check.NO_OPTIONS): Chain {
-    checkNames("client.chain", options, CHAIN);
+    checkNames("client.chain", options, CHAIN, arguments[1]);
     check.options(options as CallOptions);
     const { label, lifetimeMs, deferred } = options;
     return new Chain(this.#dispatcher, this.#runner, this.#stores, termsOf({ label, lifetimeMs, deferred }));
@@ -81,14 +81,14 @@ export class Client {
 
   /** A current snapshot, for reads outside a transaction. */
   async snapshot(options: CallOptions = check.NO_OPTIONS): Promise<Snapshot> {
-    checkNames("client.snapshot", options, CALL);
+    checkNames("client.snapshot", options, CALL, arguments[1]);
     check.options(options);
     return this.#dispatcher.submit(new SnapshotCall(this.#dispatcher), options);
   }
 
   /** Allocates `count` unique, consecutive timestamps and returns the first. They must not be used as versions. */
   async timestamps(count: number, options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
-    checkNames("client.timestamps", options, CALL);
+    checkNames("client.timestamps", options, CALL, arguments[2]);
     if (check.integer("count", count, Number.MAX_SAFE_INTEGER) > U32_MAX)
       throw new BeginRefusedError("count is 2^32 or more: ask for fewer");
     const { session } = this.#dispatcher;
@@ -103,13 +103,13 @@ export class Client {
 
   /** The status of a transaction. Here and below, `pointer` is its `id`. */
   async status(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
-    checkNames("client.status", options, CALL);
+    checkNames("client.status", options, CALL, arguments[2]);
     return this.#askStatus(Op.status, pointer, options);
   }
 
   /** Makes an unknown outcome final, and returns the status. An open transaction becomes invalid, so it cannot commit. */
   async settle(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
-    checkNames("client.settle", options, CALL);
+    checkNames("client.settle", options, CALL, arguments[2]);
     try {
       return await this.#askStatus(Op.settle, pointer, options);
     } catch (cause) {
@@ -120,40 +120,40 @@ export class Client {
 
   /** Ends a transaction and returns its final status. The client cannot tell whether a write is left, so the transaction becomes invalid. */
   async abort(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
-    checkNames("client.abort", options, CALL);
+    checkNames("client.abort", options, CALL, arguments[2]);
     await this.invalidate(pointer, options);
     return await this.#askStatus(Op.status, pointer, options);
   }
 
   /** Aborts a transaction, also an invalid one, and returns its final status. You promise that no store has any of its writes. */
   async abortAfterRollback(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
-    checkNames("client.abortAfterRollback", options, CALL);
+    checkNames("client.abortAfterRollback", options, CALL, arguments[2]);
     check.options(options);
     return abort(this.#dispatcher, check.u64("pointer", pointer), Infinity, options);
   }
 
   /** Ends a transaction and keeps its writes invisible. Returns false if it had already ended. */
   async invalidate(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("client.invalidate", options, CALL);
+    checkNames("client.invalidate", options, CALL, arguments[2]);
     check.options(options);
     return invalidate(this.#dispatcher, check.u64("pointer", pointer), Infinity, options);
   }
 
   /** Resolves once the server has answered. */
   async ping(options: CallOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("client.ping", options, CALL);
+    checkNames("client.ping", options, CALL, arguments[1]);
     return this.#ask(Op.ping, options, nothing, nothing);
   }
 
   /** The server's identity and counters. */
   async state(options: CallOptions = check.NO_OPTIONS): Promise<ServerState> {
-    checkNames("client.state", options, CALL);
+    checkNames("client.state", options, CALL, arguments[1]);
     return this.#ask(Op.state, options, nothing, readState);
   }
 
   /** Makes the server keep invalid transactions until this store has cleaned them. Returns false if it was registered already. */
   async registerStore(store: string, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("client.registerStore", options, CALL);
+    checkNames("client.registerStore", options, CALL, arguments[2]);
     check.storeName(store);
     check.options(options);
     return this.#stores.register(store, options);
@@ -161,13 +161,13 @@ export class Client {
 
   /** The bounds up to which a store may clean, using a snapshot taken after this call. */
   async cleanBound(options: CallOptions = check.NO_OPTIONS): Promise<CleanBound> {
-    checkNames("client.cleanBound", options, CALL);
+    checkNames("client.cleanBound", options, CALL, arguments[1]);
     return this.#ask(Op.cleanBound, options, nothing, (reader) => ({ clean: reader.u64(), visibility: reader.u64() }));
   }
 
   /** Reports that the store has durably removed all writes of invalid transactions up to `bound`. */
   async storeCleaned(store: string, bound: bigint, options: CallOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("client.storeCleaned", options, CALL);
+    checkNames("client.storeCleaned", options, CALL, arguments[3]);
     check.storeName(store);
     check.u64("bound", bound);
     return this.#ask(Op.storeCleaned, options, (out) => out.text(store).u64(bound), readStoreResult);
@@ -175,7 +175,7 @@ export class Client {
 
   /** Leases pending batches for these stores that no other applier holds. Stop writing `leaseMs` after this call. */
   async leaseBatches(stores: readonly string[], options: LeaseOptions = check.NO_OPTIONS): Promise<Batch[]> {
-    checkNames("client.leaseBatches", options, LEASE);
+    checkNames("client.leaseBatches", options, LEASE, arguments[2]);
     check.options(options);
     const names = check.array("stores", stores).map(check.storeName);
     if (names.length > LEASE_STORES_MAX)
@@ -191,7 +191,7 @@ export class Client {
 
   /** Reports parts of a batch as durably applied. The last part commits the batch. */
   async batchApplied(pointer: bigint, options: BatchAppliedOptions = check.NO_OPTIONS): Promise<Status> {
-    checkNames("client.batchApplied", options, BATCH_APPLIED);
+    checkNames("client.batchApplied", options, BATCH_APPLIED, arguments[2]);
     check.u64("pointer", pointer);
     check.options(options);
     if (options.parts === undefined && this.#partialBatches.has(pointer)) {
@@ -209,7 +209,7 @@ export class Client {
 
   /** Reports a failure to apply a batch. The server offers it again later, or quarantines it. */
   async batchFailed(pointer: bigint, options: BatchFailedOptions = check.NO_OPTIONS): Promise<Status> {
-    checkNames("client.batchFailed", options, BATCH_FAILED);
+    checkNames("client.batchFailed", options, BATCH_FAILED, arguments[2]);
     check.u64("pointer", pointer);
     check.options(options);
     const unreadable = check.flag("unreadable", options.unreadable);

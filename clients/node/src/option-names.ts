@@ -1,4 +1,5 @@
 // Refuses the options that a call does not have. JavaScript would ignore them, and TypeScript sees them only in an object literal.
+// Callers take surplus arguments from `arguments`, because a declared parameter would invite them.
 
 import { NO_OPTIONS, wrongType } from "./arguments.js";
 import { InvalidArgumentError } from "./errors.js";
@@ -49,12 +50,22 @@ const TYPO_LETTERS_MIN = 5;
 /** Keys may come from a program's users, and must not fill the log. */
 const KEY_CHARS_MAX = 64;
 
-/** Refuses each key that is not among the names. The call itself checks that `options` is an object. */
-export function checkNames<Options, List extends Names>(call: string, options: Options, names: NamesOf<Options, List>): void {
+/**
+ * Refuses each key that is not among the names. The call itself checks that `options` is an object.
+ * @param surplus The argument after the options.
+ */
+export function checkNames<Options, List extends Names>(
+  call: string,
+  options: Options,
+  names: NamesOf<Options, List>,
+  surplus?: unknown,
+): void {
+  if (surplus !== undefined) throw tooMany(call, "pass all options in one object, as the last argument");
   if (options === NO_OPTIONS || typeof options !== "object" || options === null) return;
   if (options instanceof AbortSignal) throw new InvalidArgumentError("options must not be a signal: pass { signal }");
-  // A misplaced tuple or a `Map` would count as an object without options.
-  if (Symbol.iterator in options) throw wrongType(`the options of ${call}`, "a plain object", options, adviceFor(undefined, names));
+  // A misplaced tuple, `Map`, date or promise would count as an object without options.
+  if (Symbol.iterator in options || isOpaque(options))
+    throw wrongType(`the options of ${call}`, "a plain object", options, adviceFor(undefined, names));
   for (const key in options) {
     if ((names as Names)[key] === true || options[key] === undefined || key in Object.prototype) continue;
     const shown = key.slice(0, KEY_CHARS_MAX);
@@ -66,8 +77,23 @@ export function checkNames<Options, List extends Names>(call: string, options: O
 /** For a call without options. `surplus` is the argument after its last. */
 export function checkNoOptions(call: string, surplus: unknown): void {
   if (surplus === undefined) return;
-  if (typeof surplus !== "object") throw new InvalidArgumentError(`${call} has an argument too many, and has done nothing: leave it out`);
+  if (typeof surplus !== "object") throw tooMany(call, "leave it out");
   checkNames(call, surplus as object, NO_OPTIONS);
+}
+
+/** For a call that takes one item, and has got several arguments. It stays usable as the callback of `map` or `forEach`. */
+export function checkOneItem(call: string, item: string, given: IArguments): void {
+  const [first, second, collection] = given;
+  const isCallback = Array.isArray(collection) ? typeof second === "number" : collection instanceof Set && second === first;
+  if (!isCallback && [...given].slice(1).some((each) => each !== undefined)) throw tooMany(call, `pass one ${item} in each call`);
+}
+
+function tooMany(call: string, advice: string): InvalidArgumentError {
+  return new InvalidArgumentError(`${call} has an argument too many, and has done nothing: ${advice}`);
+}
+
+function isOpaque(options: object): boolean {
+  return options instanceof Date || options instanceof RegExp || options instanceof Promise;
 }
 
 function adviceFor(meant: string | undefined, names: Names): string {

@@ -1,6 +1,7 @@
 import { performance } from "node:perf_hooks";
 import * as check from "./arguments.js";
 import { SnapshotTooOldError } from "./errors.js";
+import { checkOneItem } from "./option-names.js";
 import { isInvalid, isVisible, type View } from "./view.js";
 
 /** The versions that one reader may see. Unless an open transaction holds it, it expires at the server's age limit, by default 60 s. */
@@ -22,11 +23,13 @@ export class Snapshot {
 
   /** Whether writes with this version are visible. */
   isVisible(version: bigint): boolean {
+    if (arguments.length > 1) checkOneItem("snapshot.isVisible", "version", arguments);
     return isVisible(this.#fresh(), check.u64("version", version));
   }
 
   /** Whether this version belongs to an invalid transaction. A store may remove those up to the clean bound. */
   isInvalid(version: bigint): boolean {
+    if (arguments.length > 1) checkOneItem("snapshot.isInvalid", "version", arguments);
     return isInvalid(this.#fresh(), check.u64("version", version));
   }
 

@@ -14,7 +14,7 @@ import {
   withOutcome,
 } from "./errors.js";
 import { Lifetime } from "./lifetime.js";
-import { CALL, checkNames } from "./option-names.js";
+import { CALL, checkNames, checkOneItem } from "./option-names.js";
 import { type ParticipantOf, Participants } from "./participant.js";
 import { Pending } from "./pending.js";
 import { abort, askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
@@ -156,32 +156,38 @@ export class Transaction {
 
   /** Whether a version is visible in the snapshot, or is one of this transaction's own. */
   isVisible(version: bigint): boolean {
+    if (arguments.length > 1) checkOneItem("tx.isVisible", "version", arguments);
     return this.snapshot.isVisible(version) || version === this.#pointer || this.#checkpoints?.includes(version) === true;
   }
 
   /** Declares a write. Of two overlapping transactions that write the same key, only one commits. */
   write(key: Key): void {
+    if (arguments.length > 1) checkOneItem("tx.write", "key", arguments);
     this.#declare("writes", key);
   }
 
   /** Declares a read. The commit fails if another transaction commits a change to the key meanwhile. */
   read(key: Key): void {
+    if (arguments.length > 1) checkOneItem("tx.read", "key", arguments);
     this.#declare("reads", key);
   }
 
   /** Declares a change within a range or predicate named `key`. It conflicts with `read`, but not with other marks. */
   mark(key: Key): void {
+    if (arguments.length > 1) checkOneItem("tx.mark", "key", arguments);
     this.#declare("marks", key);
   }
 
   /** Declares an add to a counter. It conflicts with writes of the key, and with other adds only if the key is also read or written. */
   add(key: Key): void {
+    if (arguments.length > 1) checkOneItem("tx.add", "key", arguments);
     if (this.#flags & LONG) throw new CommitRefusedError("a long transaction has no conflict detection, so it cannot add to a counter");
     this.#declare("adds", key);
   }
 
   /** Makes the commit fail if another transaction adds to the counter meanwhile. Call it beside every `write` or `read` of a counter. */
   checkAdds(key: Key): void {
+    if (arguments.length > 1) checkOneItem("tx.checkAdds", "key", arguments);
     this.#declare("checkedAdds", key);
   }
 
@@ -192,6 +198,7 @@ export class Transaction {
    * transaction, unless `client.registerStore` was called. A flush waits for that. Before any other write, await the result.
    */
   enlist(participant: Participant): Promise<void> {
+    if (arguments.length > 1) checkOneItem("tx.enlist", "participant", arguments);
     this.#checkChangeable();
     this.#participants ??= new Participants<Transaction>(this, this.#pointer);
     this.#participants.add(participant);
@@ -207,13 +214,14 @@ export class Transaction {
    * before the write, as for `enlist`. The function must fail if that write may still arrive.
    */
   onRollback(undo: () => unknown): Promise<void> {
+    if (arguments.length > 1) checkOneItem("tx.onRollback", "function", arguments);
     check.callable("undo", undo);
     return this.enlist({ rollback: () => undo() });
   }
 
   /** Flushes the participants and returns a new `writePointer`. The earlier ones stay visible to this transaction. */
   async checkpoint(options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
-    checkNames("tx.checkpoint", options, CALL);
+    checkNames("tx.checkpoint", options, CALL, arguments[1]);
     this.#enter(options, this.#state === "open");
     try {
       await this.#flush(options);
@@ -229,7 +237,7 @@ export class Transaction {
   /** Flushes the participants, commits durably, and returns the commit number. After an error, `close` rolls back. */
   commit(options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
     try {
-      checkNames("tx.commit", options, CALL);
+      checkNames("tx.commit", options, CALL, arguments[1]);
     } catch (error) {
       return Promise.reject(error);
     }
@@ -247,7 +255,7 @@ export class Transaction {
     writes: Readonly<Record<string, Uint8Array>> | ReadonlyMap<string, Uint8Array>,
     options: CallOptions = check.NO_OPTIONS,
   ): Promise<void> {
-    checkNames("tx.record", options, CALL);
+    checkNames("tx.record", options, CALL, arguments[2]);
     if (this.#state !== "open") throw this.#misuse();
     try {
       if (this.#checkpoints !== undefined) {
@@ -267,7 +275,7 @@ export class Transaction {
    * `close` does. Returns the final status.
    */
   async abort(options: CallOptions = check.NO_OPTIONS): Promise<Status> {
-    checkNames("tx.abort", options, CALL);
+    checkNames("tx.abort", options, CALL, arguments[1]);
     return await this.#abort(false, options);
   }
 
@@ -276,7 +284,7 @@ export class Transaction {
    * reader.** If a flush or a rollback has failed, it still invalidates the transaction.
    */
   async abortAfterRollback(options: CallOptions = check.NO_OPTIONS): Promise<Status> {
-    checkNames("tx.abortAfterRollback", options, CALL);
+    checkNames("tx.abortAfterRollback", options, CALL, arguments[1]);
     return await this.#abort(true, options);
   }
 
@@ -302,7 +310,7 @@ export class Transaction {
 
   /** Ends the transaction and keeps its writes invisible. Returns false if it had already ended. */
   async invalidate(options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("tx.invalidate", options, CALL);
+    checkNames("tx.invalidate", options, CALL, arguments[1]);
     this.#enter(options, this.outcome === "not-committed");
     try {
       this.#giveUp();

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { connect, type Database, openTables, Read, temporaryTables } from "../src/index.js";
+import { connect, type Database, openTables, pack, Read, temporaryTables, unpack } from "../src/index.js";
 import { Scripted } from "./scripted.js";
 import { testWithServer } from "./support.js";
 
@@ -10,11 +10,15 @@ import { testWithServer } from "./support.js";
 const untyped = (options: object) => options as never;
 const NO_JOB = "1000000000-0";
 const EXTRA = untyped({ colour: "red" });
+const TOO_MANY = { name: "InvalidArgumentError", message: /has an argument too many/ };
 
-/** Calls each method with its arguments and an unknown option. */
-async function assertAllRefuse(owner: string, target: object, calls: Record<string, unknown[]>): Promise<void> {
+/** Calls each method with an unknown option. Unless it is among those `without` options, also with an argument after its options. */
+async function assertAllRefuse(owner: string, target: object, calls: Record<string, unknown[]>, without: object = {}): Promise<void> {
   for (const [method, given] of Object.entries(calls)) {
     await assertRefuses(`${owner}.${method}`, () => Reflect.apply(Reflect.get(target, method), target, [...given, EXTRA]));
+    if (method in without) continue;
+    const surplus = async () => await Reflect.apply(Reflect.get(target, method), target, [...given, {}, { timeoutMs: 1 }]);
+    await assert.rejects(surplus, TOO_MANY, `${owner}.${method}`);
   }
 }
 
@@ -58,6 +62,9 @@ test("an argument that would have no effect is refused", async () => {
     [/pass save/, () => db.work("q", () => {}, { serializable: false })],
     [/must be a plain object/, () => db.put("t", "k", "", untyped(new Map([["timeToLiveMs", 1]])))],
     [/must be a plain object/, () => db.get("t", "k", untyped(["other"]))],
+    [/must be a plain object/, () => db.put("t", "k", "", untyped(new Date()))],
+    [/must be a plain object/, () => db.scan("t", untyped(/^user/))],
+    [/must be a plain object/, () => db.scan("t", untyped(Promise.resolve({ prefix: "user" })))],
     [/an argument too many/, () => db.run((tx) => Reflect.apply(tx.delete, tx, ["t", "user", 5]))],
   ];
   for (const [message, call] of calls) await assert.rejects(call(), { name: "InvalidArgumentError", message });
@@ -95,8 +102,10 @@ test("every call on tables refuses an unknown option", async () => {
     waitForChange: [...one, ""],
     waitForChangeBytes: [...one, ""],
   };
-  await assertAllRefuse("Read", Read, { ...ranges, ...gets });
-  await db.run((tx) => assertAllRefuse("tx", tx, { ...shared, ...buffered, deleteRange: ["t"] }));
+  await assertAllRefuse("Read", Read, { ...ranges, ...gets }, gets);
+  const { put, enqueue, ...plainWrites } = writes;
+  const plain = { ...gets, ...plainWrites, ...buffered, read: [[]] };
+  await db.run((tx) => assertAllRefuse("tx", tx, { ...ranges, ...plain, put, enqueue, deleteRange: ["t"] }, plain));
   await assertAllRefuse("db", db, { ...shared, ...functions, ...tables, ...others });
   await assertAllRefuse("follower", follower, { poll: [0], acknowledge: [""], firstCopy: [] });
   await assertRefuses("follower.commits", () => follower.commits(EXTRA).next());
@@ -121,4 +130,26 @@ testWithServer("every call to a sequencer refuses an unknown option", async (cli
   await assertAllRefuse("client", client, { ...plain, ...ofPointer, ...ofStore });
   await assertAllRefuse("chain", chain, { begin: [], run: [() => {}] });
   await assertAllRefuse("tx", tx, { checkpoint: [], commit: [], record: [{}], abort: [], abortAfterRollback: [], invalidate: [] });
+});
+
+test("a call that takes one item refuses a second, and works as a callback", async () => {
+  await using server = await Scripted.start();
+  const tx = await server.begin();
+  const keys = ["a", "b"];
+  const calls: [object, string[], unknown[]][] = [
+    [tx, ["write", "read", "mark", "add", "checkAdds"], keys],
+    [tx, ["enlist"], [{ rollback() {} }, { rollback() {} }]],
+    [tx, ["onRollback"], [() => {}, () => {}]],
+    [tx, ["isVisible"], [1n, 2n]],
+    [tx.snapshot, ["isVisible", "isInvalid"], [1n, 2n]],
+    [{ pack }, ["pack"], [["a"], ["b"]]],
+    [{ unpack }, ["unpack"], [pack(["a"]), pack(["b"])]],
+  ];
+  for (const [target, methods, items] of calls) {
+    for (const method of methods) assert.throws(() => Reflect.apply(Reflect.get(target, method), target, items), TOO_MANY, method);
+  }
+  keys.forEach(tx.write, tx);
+  new Set(["c"]).forEach(tx.write, tx);
+  assert.equal(tx.changeSet().size, 3);
+  assert.deepEqual([["a"], ["b"]].map(pack).map(unpack), [["a"], ["b"]]);
 });

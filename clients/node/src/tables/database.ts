@@ -67,7 +67,7 @@ const CALL_OUTSIDE = "call it before or after the transaction";
  * @param address As for `connect`. Several addresses must serve the same database.
  */
 export async function openTables(address: string | readonly string[], options: TableConnectOptions = check.NO_OPTIONS): Promise<Database> {
-  checkNames("openTables", options, names.OPEN);
+  checkNames("openTables", options, names.OPEN, arguments[2]);
   checkConnectOptions(options);
   return new Database(await open("tables", address, options), options);
 }
@@ -108,21 +108,21 @@ export class Database {
    * again, so side effects may happen several times. If `work` fails or leaves a read pending, nothing is committed.
    */
   async run<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<T> {
-    checkNames("db.run", options, names.RUN);
+    checkNames("db.run", options, names.RUN, arguments[2]);
     this.#runner.refuseNesting("run", PASS_ON, options);
     return (await this.#runner.run(work, options, false)).result;
   }
 
   /** Like `run`, and also returns the commit's position in the feed. */
   async commit<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<Done<T>> {
-    checkNames("db.commit", options, names.RUN);
+    checkNames("db.commit", options, names.RUN, arguments[2]);
     this.#runner.refuseNesting("commit", PASS_ON, options);
     return await this.#runner.run(work, options, true);
   }
 
   /** A read-only view with all commits so far. Its reads are not retried after a `LostError`. */
   async snapshot(options: TableSnapshotOptions = check.NO_OPTIONS): Promise<TableSnapshot> {
-    checkNames("db.snapshot", options, names.SNAPSHOT);
+    checkNames("db.snapshot", options, names.SNAPSHOT, arguments[1]);
     this.#runner.refuseNesting("snapshot", READ_INSIDE, options);
     return await this.#runner.read({ ...PLAIN, lifetimeMs: arg.lifetimeOf(options) }, options, async (attempt) => {
       await attempt.begin();
@@ -132,19 +132,19 @@ export class Database {
 
   /** The current value as text, or `undefined` if the key is absent. It takes one round trip. */
   async get(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<string | undefined> {
-    checkNames("db.get", options, names.READ);
+    checkNames("db.get", options, names.READ, arguments[3]);
     return textOf((await this.#get("get", VALUES, table, [key], options))[0]);
   }
 
   /** Like `get`, from one snapshot and in the order of the keys. */
   async getMany(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<(string | undefined)[]> {
-    checkNames("db.getMany", options, names.READ);
+    checkNames("db.getMany", options, names.READ, arguments[3]);
     return (await this.#get("getMany", VALUES, table, keys, options)).map(textOf);
   }
 
   /** Like `get`, as bytes. */
   async getBytes(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<Uint8Array | undefined> {
-    checkNames("db.getBytes", options, names.READ);
+    checkNames("db.getBytes", options, names.READ, arguments[3]);
     return (await this.#get("getBytes", VALUES, table, [key], options))[0];
   }
 
@@ -154,43 +154,43 @@ export class Database {
     keys: readonly TableKey[],
     options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<(Uint8Array | undefined)[]> {
-    checkNames("db.getManyBytes", options, names.READ);
+    checkNames("db.getManyBytes", options, names.READ, arguments[3]);
     return await this.#get("getManyBytes", VALUES, table, keys, options);
   }
 
   /** The current value of a counter, or 0 if it is absent. */
   async counter(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<bigint> {
-    checkNames("db.counter", options, names.READ);
+    checkNames("db.counter", options, names.READ, arguments[3]);
     return (await this.#get("counter", COUNTERS, table, [key], options))[0] as bigint;
   }
 
   /** Like `counter`, from one snapshot and in the order of the keys. */
   async counters(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<bigint[]> {
-    checkNames("db.counters", options, names.READ);
+    checkNames("db.counters", options, names.READ, arguments[3]);
     return await this.#get("counters", COUNTERS, table, keys, options);
   }
 
   /** All entries in the range, from one snapshot. For more entries than fit into memory, use the `scan` of a snapshot. */
   async scan(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<TableEntry[]> {
-    checkNames("db.scan", options, names.SINGLE_SCAN);
+    checkNames("db.scan", options, names.SINGLE_SCAN, arguments[2]);
     return (await this.#read("scan", [Read.scanOf(table, options)], options))[0];
   }
 
   /** Like `scan`, without the values. */
   async keys(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<StoredKey[]> {
-    checkNames("db.keys", options, names.SINGLE_SCAN);
+    checkNames("db.keys", options, names.SINGLE_SCAN, arguments[2]);
     return (await this.#read("keys", [Read.keysOf(table, options)], options))[0];
   }
 
   /** Up to `limit` entries, and a cursor for those that follow. */
   async page(table: string, options: PageOptions & TableReadOptions = check.NO_OPTIONS): Promise<Page> {
-    checkNames("db.page", options, names.SINGLE_PAGE);
+    checkNames("db.page", options, names.SINGLE_PAGE, arguments[2]);
     return (await this.#read("page", [Read.pageOf(table, options)], options))[0];
   }
 
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
   async count(table: string, options: RangeOptions & TableReadOptions = check.NO_OPTIONS): Promise<number> {
-    checkNames("db.count", options, names.SINGLE_RANGE);
+    checkNames("db.count", options, names.SINGLE_RANGE, arguments[2]);
     return (await this.#read("count", [Read.countOf(table, options)], options))[0];
   }
 
@@ -199,13 +199,13 @@ export class Database {
     reads: Reads,
     options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<ReadResults<Reads>> {
-    checkNames("db.read", options, names.READ);
+    checkNames("db.read", options, names.READ, arguments[2]);
     return await this.#read("read", reads, options);
   }
 
   /** Sets a value, in a transaction of its own. */
   async put(table: string, key: TableKey, value: Value, options: PutOptions & TableWriteOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("db.put", options, names.SINGLE_PUT);
+    checkNames("db.put", options, names.SINGLE_PUT, arguments[4]);
     check.options(options);
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
     await this.#write("put", options, kindOfPut(timeToLiveMs), table, key, arg.data("value", value), timeToLiveMs);
@@ -213,13 +213,13 @@ export class Database {
 
   /** Removes a key if it exists, in a transaction of its own. */
   async delete(table: string, key: TableKey, options: TableWriteOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("db.delete", options, names.WRITE);
+    checkNames("db.delete", options, names.WRITE, arguments[3]);
     await this.#write("delete", options, Kind.delete, table, key, undefined);
   }
 
   /** Adds to a counter, in a transaction of its own. */
   async add(table: string, key: TableKey, amount: number | bigint, options: TableWriteOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("db.add", options, names.WRITE);
+    checkNames("db.add", options, names.WRITE, arguments[4]);
     await this.#write("add", options, Kind.add, table, key, arg.i64("amount", amount));
   }
 
@@ -229,7 +229,7 @@ export class Database {
     payload: Value,
     options: EnqueueOptions & TableWriteOptions = check.NO_OPTIONS,
   ): Promise<Id> {
-    checkNames("db.enqueue", options, names.SINGLE_ENQUEUE);
+    checkNames("db.enqueue", options, names.SINGLE_ENQUEUE, arguments[3]);
     this.#runner.refuseNesting("enqueue", "call tx.enqueue", options);
     const name = arg.name("queue", queue);
     const value = arg.data("payload", payload);
@@ -243,19 +243,19 @@ export class Database {
 
   /** Removes a job in any state, in a transaction of its own. Returns whether the job existed. A running job is then not saved. */
   async cancelJob(queue: string, id: string, options: TableWriteOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.cancelJob", options, names.WRITE);
+    checkNames("db.cancelJob", options, names.WRITE, arguments[3]);
     return await this.#changeJob("cancelJob", Action.cancel, queue, id, options);
   }
 
   /** Moves a job that is given up back to its queue, in a transaction of its own. Returns whether there was such a job. */
   async retryJob(queue: string, id: string, options: TableWriteOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.retryJob", options, names.WRITE);
+    checkNames("db.retryJob", options, names.WRITE, arguments[3]);
     return await this.#changeJob("retryJob", Action.retry, queue, id, options);
   }
 
   /** The jobs of a queue that are given up, in the order of their last attempts. A long list comes from several snapshots. */
   async failedJobs(queue: string, options: FailedJobsOptions = check.NO_OPTIONS): Promise<FailedJob[]> {
-    checkNames("db.failedJobs", options, names.FAILED_JOBS);
+    checkNames("db.failedJobs", options, names.FAILED_JOBS, arguments[2]);
     this.#runner.refuseNesting("failedJobs", CALL_OUTSIDE, options);
     arg.name("queue", queue);
     const limit = arg.count("limit", options.limit ?? DEFAULT_FAILED_JOBS, 0);
@@ -273,7 +273,7 @@ export class Database {
 
   /** Returns false if the table exists already with this kind, and fails if it has another kind. */
   async createTable(name: string, options: CreateTableOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.createTable", options, names.CREATE_TABLE);
+    checkNames("db.createTable", options, names.CREATE_TABLE, arguments[2]);
     check.options(options);
     const counters = check.flag("counters", options.counters);
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
@@ -286,19 +286,19 @@ export class Database {
 
   /** Removes all rows at once, however many there are, and keeps the table's kind. Returns whether the table exists. */
   async emptyTable(name: string, options: ManageOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.emptyTable", options, names.MANAGE);
+    checkNames("db.emptyTable", options, names.MANAGE, arguments[2]);
     return await this.#manage("emptyTable", Manage.empty, name, options, nothing);
   }
 
   /** Removes a table with all its rows at once. Returns whether the table existed. */
   async dropTable(name: string, options: ManageOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.dropTable", options, names.MANAGE);
+    checkNames("db.dropTable", options, names.MANAGE, arguments[2]);
     return await this.#manage("dropTable", Manage.drop, name, options, nothing);
   }
 
   /** Starts to follow the feed. `timeoutMs` and `signal` apply to this call only. */
   async follow(options: FollowOptions = check.NO_OPTIONS): Promise<Follower> {
-    checkNames("db.follow", options, names.FOLLOW);
+    checkNames("db.follow", options, names.FOLLOW, arguments[1]);
     this.#runner.refuseNesting("follow", CALL_OUTSIDE, options);
     const { holder, after } = options;
     // The server would take it for no position, and skip to the end of the feed.
@@ -318,7 +318,7 @@ export class Database {
     work: (tx: TableTransaction, commit: TableCommit) => unknown,
     options: ConsumeOptions = check.NO_OPTIONS,
   ): Promise<void> {
-    checkNames("db.consume", options, names.CONSUME);
+    checkNames("db.consume", options, names.CONSUME, arguments[3]);
     await this.#untilClosed(new Consumer(this.#dispatcher, this.#runner, name, work, options));
   }
 
@@ -332,7 +332,7 @@ export class Database {
     perform: (job: RunningJob) => R | PromiseLike<R>,
     options: WorkOptions<R> = check.NO_OPTIONS,
   ): Promise<void> {
-    checkNames("db.work", options, names.WORK);
+    checkNames("db.work", options, names.WORK, arguments[3]);
     const [dispatcher, runner] = [this.#dispatcher, this.#runner];
     const plan = planOf(queue, perform, options, dispatcher.timeoutMs);
     // Without this check, a wrong option would show only after a job was performed, and would use up the attempts of every job.
@@ -357,7 +357,7 @@ export class Database {
     seen: Value | undefined,
     options: WaitOptions = check.NO_OPTIONS,
   ): Promise<string | undefined> {
-    checkNames("db.waitForChange", options, names.WAIT);
+    checkNames("db.waitForChange", options, names.WAIT, arguments[4]);
     this.#runner.refuseNesting("waitForChange", CALL_OUTSIDE, options);
     const value = await waitForChange(this.#dispatcher, table, key, seen, options);
     return value && decode(value, "waitForChangeBytes()");
@@ -370,21 +370,21 @@ export class Database {
     seen: Value | undefined,
     options: WaitOptions = check.NO_OPTIONS,
   ): Promise<Uint8Array | undefined> {
-    checkNames("db.waitForChangeBytes", options, names.WAIT);
+    checkNames("db.waitForChangeBytes", options, names.WAIT, arguments[4]);
     this.#runner.refuseNesting("waitForChangeBytes", CALL_OUTSIDE, options);
     return await waitForChange(this.#dispatcher, table, key, seen, options);
   }
 
   /** Removes a holder, and releases the commits that were kept for it. A consumer of that name starts over. */
   async removeHolder(holder: string, options: TableReadOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("db.removeHolder", options, names.READ);
+    checkNames("db.removeHolder", options, names.READ, arguments[2]);
     this.#runner.refuseNesting("removeHolder", CALL_OUTSIDE, options);
     await new Follower(this.#dispatcher, check.shortName("holder", holder)).removeHolder(options);
   }
 
   /** The tables of the database. */
   async tables(options: TableReadOptions = check.NO_OPTIONS): Promise<TableInfo[]> {
-    checkNames("db.tables", options, names.READ);
+    checkNames("db.tables", options, names.READ, arguments[1]);
     this.#runner.refuseNesting("tables", CALL_OUTSIDE, options);
     const call = new TableCall(this.#dispatcher, Op.tables, nothing, (reader) => readAll(reader, readTable));
     return await this.#dispatcher.submit(call, options);
@@ -392,7 +392,7 @@ export class Database {
 
   /** Makes an unknown outcome final, and returns whether the transaction has committed. */
   async settle(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
-    checkNames("db.settle", options, CALL);
+    checkNames("db.settle", options, CALL, arguments[2]);
     if (check.u64("pointer", pointer) === 0n) throw new InvalidArgumentError("pointer must not be 0: pass error.pointer");
     check.options(options);
     const call = new OutcomeCall(this.#dispatcher, pointer, true, (out) => out.u64(pointer).u8(Action.settle));

@@ -44,14 +44,14 @@ export class Follower {
 
   /** The next commits, as soon as there is one, or none after `waitMs`. The call's `timeoutMs` comes on top of the wait. */
   async poll(waitMs = 0, options: CallOptions = check.NO_OPTIONS): Promise<TableCommit[]> {
-    checkNames("follower.poll", options, CALL);
+    checkNames("follower.poll", options, CALL, arguments[2]);
     await this.#fetch(check.wait("waitMs", waitMs), options);
     return this.#unread.splice(0).reverse();
   }
 
   /** The commits one by one, without end. After a `break`, the next loop or `poll` goes on with the next commit. */
   async *commits(options: CallOptions = check.NO_OPTIONS): AsyncIterableIterator<TableCommit> {
-    checkNames("follower.commits", options, CALL);
+    checkNames("follower.commits", options, CALL, arguments[1]);
     for (;;) {
       await this.#fetch(Infinity, options);
       const commit = this.#unread.pop();
@@ -67,7 +67,7 @@ export class Follower {
 
   /** Durably releases the holder's commits up to this position. Only this call may run beside another. */
   async acknowledge(position: string, options: CallOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("follower.acknowledge", options, CALL);
+    checkNames("follower.acknowledge", options, CALL, arguments[2]);
     arg.name("position", position);
     check.options(options);
     await this.#dispatcher.submit(
@@ -78,7 +78,7 @@ export class Follower {
 
   /** A current snapshot. The follower and its holder move on to the first commit that the snapshot lacks. */
   async firstCopy(options: TableSnapshotOptions = check.NO_OPTIONS): Promise<TableSnapshot> {
-    checkNames("follower.firstCopy", options, names.SNAPSHOT);
+    checkNames("follower.firstCopy", options, names.SNAPSHOT, arguments[1]);
     const lifetimeMs = arg.lifetimeOf(options);
     const read = (reader: Reader, late: boolean): bigint => {
       const pointer = readPointer(reader, 0n);

@@ -1,5 +1,4 @@
 // Descriptions of reads, which `read` sends to the server together.
-// biome-ignore-all lint/complexity/noArguments: a declared parameter would invite the options that `checkNoOptions` refuses.
 
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
@@ -72,23 +71,23 @@ export class Read<T> {
 
   /** The result is an array with all the entries. */
   static scan(table: string, options: TableScanOptions = check.NO_OPTIONS): Read<TableEntry[]> {
-    checkNames("Read.scan", options, names.SCAN);
+    checkNames("Read.scan", options, names.SCAN, arguments[2]);
     return Read.scanOf(table, options);
   }
 
   /** The result is an array with all the keys. */
   static keys(table: string, options: TableScanOptions = check.NO_OPTIONS): Read<StoredKey[]> {
-    checkNames("Read.keys", options, names.SCAN);
+    checkNames("Read.keys", options, names.SCAN, arguments[2]);
     return Read.keysOf(table, options);
   }
 
   static page(table: string, options: PageOptions = check.NO_OPTIONS): Read<Page> {
-    checkNames("Read.page", options, names.PAGE);
+    checkNames("Read.page", options, names.PAGE, arguments[2]);
     return Read.pageOf(table, options);
   }
 
   static count(table: string, options: RangeOptions = check.NO_OPTIONS): Read<number> {
-    checkNames("Read.count", options, names.RANGE);
+    checkNames("Read.count", options, names.RANGE, arguments[2]);
     return Read.countOf(table, options);
   }
 

@@ -25,7 +25,7 @@ const INSTALL = "install Seriatim as docs/start.md describes, and put `seriatim`
  * The program is `$SERIATIM_BIN`, or else `seriatim` from the PATH.
  */
 export async function temporaryTables(options: TableConnectOptions = check.NO_OPTIONS): Promise<TemporaryDatabase> {
-  checkNames("temporaryTables", options, names.OPEN);
+  checkNames("temporaryTables", options, names.OPEN, arguments[1]);
   checkConnectOptions(options);
   if (options.signal?.aborted) throw new AbortError(options.signal.reason);
   const server = new Server(process.env.SERIATIM_BIN || "seriatim");

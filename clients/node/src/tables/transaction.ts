@@ -1,5 +1,4 @@
 // The reads and writes that a program calls.
-// biome-ignore-all lint/complexity/noArguments: a declared parameter would invite the options that `checkNoOptions` refuses.
 
 import { NO_OPTIONS } from "../arguments.js";
 import { checkNames, checkNoOptions } from "../option-names.js";
@@ -74,20 +73,20 @@ export class TableReader {
    * The transaction fails if the scan reaches a row that was written after this call.
    */
   scan(table: string, options: TableScanOptions = NO_OPTIONS): AsyncIterableIterator<TableEntry> {
-    checkNames("tx.scan", options, names.SCAN);
+    checkNames("tx.scan", options, names.SCAN, arguments[2]);
     return new Scan(this.#attempt, selectionOf(table, options), PartKind.entries, readRow);
   }
 
   /** Like `scan`, without the values. */
   keys(table: string, options: TableScanOptions = NO_OPTIONS): AsyncIterableIterator<StoredKey> {
-    checkNames("tx.keys", options, names.SCAN);
+    checkNames("tx.keys", options, names.SCAN, arguments[2]);
     return new Scan(this.#attempt, selectionOf(table, options), PartKind.keys, readKey);
   }
 
   /** Up to `limit` entries, and a cursor for those that follow. */
   page(table: string, options: PageOptions = NO_OPTIONS): Promise<Page> {
     return this.#readOne(() => {
-      checkNames("tx.page", options, names.PAGE);
+      checkNames("tx.page", options, names.PAGE, arguments[2]);
       return Read.pageOf(table, options);
     });
   }
@@ -95,7 +94,7 @@ export class TableReader {
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
   count(table: string, options: RangeOptions = NO_OPTIONS): Promise<number> {
     return this.#readOne(() => {
-      checkNames("tx.count", options, names.RANGE);
+      checkNames("tx.count", options, names.RANGE, arguments[2]);
       return Read.countOf(table, options);
     });
   }
@@ -170,7 +169,7 @@ export class TableTransaction extends TableReader {
   }
 
   put(table: string, key: TableKey, value: Value, options: PutOptions = NO_OPTIONS): void {
-    checkNames("tx.put", options, names.PUT);
+    checkNames("tx.put", options, names.PUT, arguments[4]);
     if (options !== NO_OPTIONS) arg.fields(options, "{ timeToLiveMs }");
     const timeToLiveMs = arg.timeToLive(options.timeToLiveMs);
     this.#attempt.write(kindOfPut(timeToLiveMs), arg.name("table", table), arg.key(key), arg.data("value", value), timeToLiveMs);
@@ -185,8 +184,7 @@ export class TableTransaction extends TableReader {
   deleteRange(table: string, range: TableScanOptions): Promise<number> {
     const attempt = this.#attempt;
     return this.#writeInTurn(() => {
-      checkNames("tx.deleteRange", range, names.SCAN);
-      checkNoOptions("tx.deleteRange", arguments[2]);
+      checkNames("tx.deleteRange", range, names.SCAN, arguments[2]);
       const part = new RangePart(PartKind.delete, selectionToDelete(table, range ?? NO_OPTIONS));
       return async (written) => {
         attempt.hasServerWrites ||= !part.finished;
@@ -217,7 +215,7 @@ export class TableTransaction extends TableReader {
 
   /** Adds a job to a queue, where a worker finds it if the transaction commits. Returns the job's ID. */
   enqueue<Id extends JobId = string>(queue: string, payload: Value, options: EnqueueOptions = NO_OPTIONS): Id {
-    checkNames("tx.enqueue", options, names.ENQUEUE);
+    checkNames("tx.enqueue", options, names.ENQUEUE, arguments[3]);
     if (options !== NO_OPTIONS) arg.fields(options, "{ delayMs }");
     const id = newJobId();
     this.#attempt.write(Kind.enqueue, arg.name("queue", queue), id, arg.data("payload", payload), arg.delay(options.delayMs));

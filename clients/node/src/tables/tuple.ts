@@ -4,6 +4,7 @@ import { isUtf8 } from "node:buffer";
 import { isUint8Array } from "node:util/types";
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
+import { checkOneItem } from "../option-names.js";
 
 /** A `number` must be a safe integer. Floats need a wrapper, because all floats sort after all integers. */
 export type TupleElement = null | boolean | number | bigint | string | Uint8Array | Float32 | Float64 | Uuid | Tuple;
@@ -99,6 +100,7 @@ function checkNumber(value: unknown): number {
 
 /** The bytes of a tuple. Every call that takes a key also takes the tuple itself. */
 export function pack(tuple: Tuple): Uint8Array {
+  if (arguments.length > 1) checkOneItem("pack", "tuple", arguments);
   const out: number[] = [];
   for (const element of check.array("a tuple", tuple)) packElement(out, element, 0);
   return Buffer.from(out);
@@ -190,6 +192,7 @@ function flipped(bytes: Buffer, isNegative: boolean): Buffer {
  * @param key A string counts as its UTF-8, as in the `key` of a conflict.
  */
 export function unpack(key: Uint8Array | string): TupleElement[] {
+  if (arguments.length > 1) checkOneItem("unpack", "key", arguments);
   const bytes = typeof key === "string" ? Buffer.from(check.text("key", key)) : Buffer.from(check.bytes("key", key));
   return new Unpacker(bytes).tuple();
 }
