@@ -140,8 +140,14 @@ export function causesOf(thrown: unknown): Error[] {
     if (!(error instanceof Error) || error instanceof SeriatimError) continue;
     errors.add(error.cause);
     if (error instanceof AggregateError) for (const each of error.errors) errors.add(each);
+    if (isSuppressed(error)) errors.add(error.suppressed).add(error.error);
   }
   return [...errors].filter((error) => error instanceof Error);
+}
+
+/** Whether `using` has thrown it, as a disposal failed after its block had failed. A compiler's stand-in has only the same name. */
+function isSuppressed(error: Error): error is SuppressedError {
+  return error.name === "SuppressedError";
 }
 
 /** Whether it may have ended the wait for a store, and left the write under way. */

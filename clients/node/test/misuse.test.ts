@@ -107,6 +107,7 @@ testWithServer("a timeout or a lost connection, also wrapped, leaves a run inval
     Object.assign(new Error("read"), { code: "ECONNRESET" }),
     wrapped(new Error("the store failed", { cause: timeout })),
     wrapped(new AggregateError([new RangeError(), timeout])),
+    new SuppressedError(new Error("the disposal failed"), timeout),
   ]) {
     assert.equal(await stateAfter(client, write, error), "invalid", String(error.cause ?? error));
   }

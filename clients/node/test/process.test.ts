@@ -57,6 +57,7 @@ testWithServer("run retries a wrapped conflict, unless beside a doubt", async (c
   const conflict = new ConflictError({ key: "a", changeId: 1n, csn: 2n, winner: undefined, label: "" });
   for (const [error, expected] of [
     [new Error("outer", { cause: new AggregateError([conflict]) }), 2],
+    [new SuppressedError(new Error("the disposal failed"), conflict), 2],
     [new AggregateError([conflict, new UnknownOutcomeError(5n)]), 1],
   ] as const) {
     let attempts = 0;
