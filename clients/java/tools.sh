@@ -17,7 +17,7 @@ compile() {
     rm -rf "$1" "$1.stamp"
     mkdir -p "$1"
     mapfile -t sources < <(find "$3" -name '*.java')
-    javac "${quick[@]/#/-J}" --release 11 -encoding UTF-8 -proc:none -Xlint:all -Werror -d "$1" -cp "$2" "${@:4}" "${sources[@]}"
+    javac "${quick[@]/#/-J}" --release 25 -Xlint:all -Werror -d "$1" -cp "$2" "${@:4}" "${sources[@]}"
     touch "$1.stamp"
 }
 

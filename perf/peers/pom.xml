@@ -7,7 +7,7 @@
   <version>1</version>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- Only CI sets this, so that a newer compiler's warning does not stop a user. -->
     <strict>false</strict>
@@ -15,7 +15,7 @@
     <output>${project.basedir}/target</output>
     <tephra.version>0.16.1</tephra.version>
     <omid.version>1.1.3</omid.version>
-    <hadoop.version>3.3.6</hadoop.version>
+    <hadoop.version>3.5.0</hadoop.version>
     <slf4j.version>1.7.36</slf4j.version>
   </properties>
 
@@ -41,7 +41,7 @@
     <plugins>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.0</version>
+        <version>3.16.0</version>
         <configuration>
           <includes>
             <include>**/Round.java</include>
@@ -57,7 +57,7 @@
       </plugin>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>
@@ -121,20 +121,20 @@
       </dependencies>
     </profile>
 
-    <!-- The tools of `.ci/java-lint`, in their last versions for Java 17. -->
+    <!-- The tools of `.ci/java-lint`. -->
     <profile>
       <id>lint</id>
       <dependencies>
         <dependency>
           <groupId>com.google.googlejavaformat</groupId>
           <artifactId>google-java-format</artifactId>
-          <version>1.28.0</version>
+          <version>2.0.0</version>
           <classifier>all-deps</classifier>
         </dependency>
         <dependency>
           <groupId>com.puppycrawl.tools</groupId>
           <artifactId>checkstyle</artifactId>
-          <version>12.3.1</version>
+          <version>14.4.0</version>
         </dependency>
       </dependencies>
     </profile>

@@ -7,12 +7,12 @@
   <version>1</version>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- Only CI sets this, so that a newer compiler's warning does not stop a user. -->
     <strict>false</strict>
     <tephra.version>0.16.1</tephra.version>
-    <hadoop.version>3.3.6</hadoop.version>
+    <hadoop.version>3.5.0</hadoop.version>
     <output>${project.basedir}/../../../target/tephra/${tephra.version}</output>
   </properties>
 
@@ -72,7 +72,7 @@
     <plugins>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.0</version>
+        <version>3.16.0</version>
         <configuration>
           <proc>none</proc>
           <showWarnings>true</showWarnings>
@@ -84,7 +84,7 @@
       </plugin>
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
-        <version>3.5.3</version>
+        <version>3.6.1</version>
         <configuration>
           <failIfNoTests>true</failIfNoTests>
           <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>

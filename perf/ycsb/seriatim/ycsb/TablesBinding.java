@@ -55,12 +55,11 @@ public final class TablesBinding extends DB {
     @Override
     public Status read(
             String table, String key, Set<String> fields, Map<String, ByteIterator> result) {
-        return status(
-                () -> {
-                    Optional<byte[]> record = db.getBytes(table, key);
-                    record.ifPresent(bytes -> result.putAll(decode(bytes, fields)));
-                    return record.isPresent();
-                });
+        return status(() -> {
+            Optional<byte[]> record = db.getBytes(table, key);
+            record.ifPresent(bytes -> result.putAll(decode(bytes, fields)));
+            return record.isPresent();
+        });
     }
 
     @Override
@@ -70,30 +69,25 @@ public final class TablesBinding extends DB {
             int count,
             Set<String> fields,
             Vector<HashMap<String, ByteIterator>> result) {
-        return status(
-                () -> {
-                    List<TableEntry> found =
-                            db.run(
-                                    tx ->
-                                            tx.scan(table).start(start).limit(count).stream()
-                                                    .collect(Collectors.toList()));
-                    found.forEach(entry -> result.add(decode(entry.valueBytes(), fields)));
-                    return !found.isEmpty() && found.get(0).key().equals(start);
-                });
+        return status(() -> {
+            List<TableEntry> found =
+                    db.run(tx ->
+                            tx.scan(table).start(start).limit(count).stream()
+                                    .collect(Collectors.toList()));
+            found.forEach(entry -> result.add(decode(entry.valueBytes(), fields)));
+            return !found.isEmpty() && found.get(0).key().equals(start);
+        });
     }
 
     @Override
     public Status update(String table, String key, Map<String, ByteIterator> values) {
         byte[] changed = encode(values); // An iterator can be read only once, and run may retry.
-        return status(
-                () ->
-                        db.run(
-                                tx -> {
-                                    Optional<byte[]> old = tx.getBytes(table, key);
-                                    old.ifPresent(
-                                            bytes -> tx.put(table, key, merge(bytes, changed)));
-                                    return old.isPresent();
-                                }));
+        return status(() ->
+                db.run(tx -> {
+                    Optional<byte[]> old = tx.getBytes(table, key);
+                    old.ifPresent(bytes -> tx.put(table, key, merge(bytes, changed)));
+                    return old.isPresent();
+                }));
     }
 
     @Override
@@ -125,11 +119,10 @@ public final class TablesBinding extends DB {
     /** Names and values in turn, each after its length. */
     private static byte[] encode(Map<String, ByteIterator> record) {
         List<byte[]> parts = new ArrayList<>();
-        record.forEach(
-                (name, value) -> {
-                    parts.add(name.getBytes(StandardCharsets.UTF_8));
-                    parts.add(value.toArray());
-                });
+        record.forEach((name, value) -> {
+            parts.add(name.getBytes(StandardCharsets.UTF_8));
+            parts.add(value.toArray());
+        });
         ByteBuffer out =
                 ByteBuffer.allocate(parts.stream().mapToInt(part -> 4 + part.length).sum());
         parts.forEach(part -> out.putInt(part.length).put(part));

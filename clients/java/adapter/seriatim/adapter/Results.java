@@ -113,11 +113,8 @@ final class Results {
     static Map<String, Object> of(Batch batch) {
         Map<String, String> parts = new HashMap<>();
         batch.parts()
-                .forEach(
-                        part ->
-                                parts.put(
-                                        part.store(),
-                                        new String(part.writes(), StandardCharsets.UTF_8)));
+                .forEach(part ->
+                        parts.put(part.store(), new String(part.writes(), StandardCharsets.UTF_8)));
         return Map.of(
                 "pointer",
                 unsigned(batch.id()),

@@ -87,11 +87,9 @@ final class Step {
     Map<String, byte[]> parts() {
         Map<String, byte[]> parts = new LinkedHashMap<>();
         ((Map<?, ?>) fields.get("parts"))
-                .forEach(
-                        (store, text) ->
-                                parts.put(
-                                        (String) store,
-                                        ((String) text).getBytes(StandardCharsets.UTF_8)));
+                .forEach((store, text) ->
+                        parts.put(
+                                (String) store, ((String) text).getBytes(StandardCharsets.UTF_8)));
         return parts;
     }
 

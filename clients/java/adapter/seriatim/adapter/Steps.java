@@ -359,13 +359,12 @@ final class Steps {
         Function<Transaction, CompletableFuture<Void>> commit =
                 tx ->
                         tx.commitAsync()
-                                .handle(
-                                        (csn, error) -> {
-                                            if (error != null) {
-                                                throw wrap.apply(error);
-                                            }
-                                            return null;
-                                        });
+                                .handle((csn, error) -> {
+                                    if (error != null) {
+                                        throw wrap.apply(error);
+                                    }
+                                    return null;
+                                });
         Function<Transaction, CompletableFuture<Void>> withFutures =
                 wraps ? tx -> attempt.apply(tx).thenCompose(done -> commit.apply(tx)) : attempt;
         try {

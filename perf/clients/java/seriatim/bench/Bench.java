@@ -72,15 +72,14 @@ public final class Bench {
     private void seriatim(String address, boolean chained)
             throws InterruptedException, ExecutionException {
         try (Client client = Client.connect(address)) {
-            measure(
-                    start -> {
-                        if (!chained) {
-                            return loop(start, key -> client.run(tx -> tx.write(key)));
-                        }
-                        try (Chain chain = client.chain()) {
-                            return loop(start, key -> chain.run(tx -> tx.write(key)));
-                        }
-                    });
+            measure(start -> {
+                if (!chained) {
+                    return loop(start, key -> client.run(tx -> tx.write(key)));
+                }
+                try (Chain chain = client.chain()) {
+                    return loop(start, key -> chain.run(tx -> tx.write(key)));
+                }
+            });
         }
     }
 
@@ -101,24 +100,22 @@ public final class Bench {
 
     private void transfer(String address) throws InterruptedException, ExecutionException {
         try (Tables db = Tables.open(address)) {
-            measure(
-                    start ->
-                            loop(
-                                    start,
-                                    unused -> {
-                                        String[] keys = twoAccounts();
-                                        db.run(tx -> move(tx, keys));
-                                    }));
+            measure(start ->
+                    loop(
+                            start,
+                            unused -> {
+                                String[] keys = twoAccounts();
+                                db.run(tx -> move(tx, keys));
+                            }));
         }
     }
 
     private void watch(String address) throws InterruptedException, ExecutionException {
-        measure(
-                start -> {
-                    try (Connection redis = new Connection(HostAndPort.from(address), REDIS)) {
-                        return loop(start, unused -> move(redis, twoAccounts()));
-                    }
-                });
+        measure(start -> {
+            try (Connection redis = new Connection(HostAndPort.from(address), REDIS)) {
+                return loop(start, unused -> move(redis, twoAccounts()));
+            }
+        });
     }
 
     private static TableTransaction move(TableTransaction tx, String[] keys) {

@@ -61,11 +61,8 @@ final class Round {
      * with a letter goes to {@link Client#answer}.
      */
     static void serve(Client client) {
-        answerLines(
-                words ->
-                        Character.isDigit(words[0].charAt(0))
-                                ? run(client, words)
-                                : client.answer(words));
+        answerLines(words ->
+                Character.isDigit(words[0].charAt(0)) ? run(client, words) : client.answer(words));
     }
 
     /** Prints the answer to each input line, and then ends the process. */

@@ -52,11 +52,10 @@ final class Address {
         return (text.startsWith(UNIX) || text.contains("/") && !text.contains("://")
                         ? unix(text)
                         : tcp(text))
-                .orElseThrow(
-                        () ->
-                                new IllegalArgumentException(
-                                        "an address must be host:port, as in localhost:7600 or"
-                                                + " [::1]:7600, or unix:PATH, and not a URL"));
+                .orElseThrow(() ->
+                        new IllegalArgumentException(
+                                "an address must be host:port, as in localhost:7600 or"
+                                        + " [::1]:7600, or unix:PATH, and not a URL"));
     }
 
     private static Optional<Address> unix(String text) {

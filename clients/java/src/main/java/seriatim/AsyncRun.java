@@ -62,14 +62,13 @@ final class AsyncRun<T> {
 
     /** No error of a step may go unseen: the result would never complete. */
     private <R> void then(CompletionStage<R> stage, BiConsumer<R, Throwable> step) {
-        stage.whenComplete(
-                (value, error) -> {
-                    try {
-                        step.accept(value, error);
-                    } catch (RuntimeException | Error e) {
-                        abandon(e);
-                    }
-                });
+        stage.whenComplete((value, error) -> {
+            try {
+                step.accept(value, error);
+            } catch (RuntimeException | Error e) {
+                abandon(e);
+            }
+        });
     }
 
     private void abandon(Throwable error) {

@@ -58,10 +58,8 @@ public final class Batch {
 
     static List<Part> partsOf(Map<String, byte[]> writes) {
         List<Part> parts = new ArrayList<>();
-        writes.forEach(
-                (store, bytes) ->
-                        parts.add(
-                                new Part(parts.size(), Arguments.storeName(store), bytes.clone())));
+        writes.forEach((store, bytes) ->
+                parts.add(new Part(parts.size(), Arguments.storeName(store), bytes.clone())));
         return parts;
     }
 

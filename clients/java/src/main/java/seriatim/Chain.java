@@ -149,13 +149,12 @@ public final class Chain implements AutoCloseable {
         closed = true;
         return Optional.ofNullable(kept.getAndSet(null))
                 .map(Spare::take)
-                .map(
-                        begun ->
-                                new EndCall(
-                                        client.engine(),
-                                        client.timeout(),
-                                        begun.pointer(),
-                                        begun.lifetime()))
+                .map(begun ->
+                        new EndCall(
+                                client.engine(),
+                                client.timeout(),
+                                begun.pointer(),
+                                begun.lifetime()))
                 .map(abort -> new Operation<>(abort.noWritesRemain(), () -> null));
     }
 }

@@ -51,13 +51,11 @@ final class ChangeSet {
         Map<Long, Serializable> reads = new LinkedHashMap<>(get(Kind.ADD));
         reads.putAll(get(Kind.READ));
         get(Kind.ADD)
-                .forEach(
-                        (counter, key) -> {
-                            if (get(Kind.READ).containsKey(counter)
-                                    || writes().containsKey(counter)) {
-                                reads.put(addsId(counter), key);
-                            }
-                        });
+                .forEach((counter, key) -> {
+                    if (get(Kind.READ).containsKey(counter) || writes().containsKey(counter)) {
+                        reads.put(addsId(counter), key);
+                    }
+                });
         get(Kind.CHECK_ADDS).forEach((counter, key) -> reads.put(addsId(counter), key));
         return reads;
     }

@@ -77,12 +77,11 @@ public final class Client implements AutoCloseable {
     public static CompletableFuture<Client> connectAsync(String addresses, ClientOptions options) {
         Client client = start(addresses, options);
         CompletableFuture<Client> connected = client.pingAsync().thenApply(pong -> client);
-        connected.whenComplete(
-                (result, error) -> {
-                    if (result != client) { // Also if the future's holder has completed it.
-                        client.close();
-                    }
-                });
+        connected.whenComplete((result, error) -> {
+            if (result != client) { // Also if the future's holder has completed it.
+                client.close();
+            }
+        });
         return connected;
     }
 

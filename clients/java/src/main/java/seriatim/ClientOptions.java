@@ -104,10 +104,8 @@ public final class ClientOptions {
      * their timeouts, also if this client has crashed.
      */
     public ClientOptions withSilenceTimeout(Duration timeout) {
-        return with(
-                copy ->
-                        copy.silenceTimeout =
-                                Arguments.positiveNanos("the silence timeout", timeout));
+        return with(copy ->
+                copy.silenceTimeout = Arguments.positiveNanos("the silence timeout", timeout));
     }
 
     /**

@@ -333,22 +333,20 @@ final class Engine {
 
     /** Fails the calls in progress. Aborts that are on their way get a moment to finish. */
     void close() {
-        locked(
-                () -> {
-                    if (!closed) {
-                        expireSpares(Time.NEVER);
-                        closed = true;
-                        lingerEnd = Time.now() + LINGER;
-                        admit();
-                        calls.forEach(
-                                call -> {
-                                    if (!call.isCleanup()) {
-                                        call.giveUp(UnavailableException.closed());
-                                    }
-                                });
-                        dueAt(0);
+        locked(() -> {
+            if (!closed) {
+                expireSpares(Time.NEVER);
+                closed = true;
+                lingerEnd = Time.now() + LINGER;
+                admit();
+                calls.forEach(call -> {
+                    if (!call.isCleanup()) {
+                        call.giveUp(UnavailableException.closed());
                     }
                 });
+                dueAt(0);
+            }
+        });
         try {
             thread.join(CLOSE_WAIT_MILLIS);
         } catch (InterruptedException e) {
@@ -505,10 +503,8 @@ final class Engine {
         return !inbox.isEmpty()
                 || waiting.stream().anyMatch(Call::isCleanup)
                 || link.awaited().stream()
-                        .anyMatch(
-                                exchange ->
-                                        exchange.op() == Op.BEGIN
-                                                || exchange.calls().get(0).isCleanup());
+                        .anyMatch(exchange ->
+                                exchange.op() == Op.BEGIN || exchange.calls().get(0).isCleanup());
     }
 
     private void stop() {
@@ -537,14 +533,13 @@ final class Engine {
     }
 
     private void expire(long now) {
-        calls.forEach(
-                call -> {
-                    if (now >= call.deadline()) {
-                        call.expire();
-                    } else {
-                        dueAt(call.deadline());
-                    }
-                });
+        calls.forEach(call -> {
+            if (now >= call.deadline()) {
+                call.expire();
+            } else {
+                dueAt(call.deadline());
+            }
+        });
     }
 
     /** The error of a call at its deadline. {@code setback} made it retry last, and may be null. */

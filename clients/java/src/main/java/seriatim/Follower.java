@@ -150,19 +150,18 @@ public final class Follower implements Iterable<Commit> {
     private List<Commit> take(long latest, int most) {
         long until = Math.min(latest, Time.now() + WAIT_MAX);
         Consumer<Encoder> wait = out -> out.varint(Time.millisLeft(until));
-        return locked(
-                () -> {
-                    if (unread.isEmpty()) {
-                        long left = waitUntil(until);
-                        unread.addAll(move(new FollowCall<>(POLL, left, wait, this::readCommits)));
-                    }
-                    List<Commit> taken = new ArrayList<>();
-                    while (taken.size() < most && !unread.isEmpty()) {
-                        taken.add(unread.remove());
-                    }
-                    position = unread.isEmpty() ? received : taken.get(most - 1).position();
-                    return taken;
-                });
+        return locked(() -> {
+            if (unread.isEmpty()) {
+                long left = waitUntil(until);
+                unread.addAll(move(new FollowCall<>(POLL, left, wait, this::readCommits)));
+            }
+            List<Commit> taken = new ArrayList<>();
+            while (taken.size() < most && !unread.isEmpty()) {
+                taken.add(unread.remove());
+            }
+            position = unread.isEmpty() ? received : taken.get(most - 1).position();
+            return taken;
+        });
     }
 
     private List<Commit> readCommits(Decoder in) {
@@ -188,13 +187,12 @@ public final class Follower implements Iterable<Commit> {
     private TableSnapshot firstCopy(long millis) {
         FollowCall<Long> call =
                 new FollowCall<>(FIRST_COPY, 0, out -> out.varint(millis), StepCall::readPointer);
-        return locked(
-                () -> {
-                    long pointer = move(call);
-                    unread.clear();
-                    position = received;
-                    return new TableSnapshot(new HostedTransaction(engine, timeout, pointer));
-                });
+        return locked(() -> {
+            long pointer = move(call);
+            unread.clear();
+            position = received;
+            return new TableSnapshot(new HostedTransaction(engine, timeout, pointer));
+        });
     }
 
     private <T> T move(FollowCall<T> call) {

@@ -132,11 +132,10 @@ final class HostedTransaction {
         }
         String why =
                 "the consumer's work is too much for one transaction: its next attempt gets less";
-        use(
-                () -> {
-                    tooLarge = isTooLarge;
-                    throw refuse(new LostException(why, true));
-                });
+        use(() -> {
+            tooLarge = isTooLarge;
+            throw refuse(new LostException(why, true));
+        });
     }
 
     /**
@@ -202,23 +201,22 @@ final class HostedTransaction {
                             + ": split the value");
         }
         Encoder write = Write.encode(kind, name, key, value, number);
-        use(
-                () -> {
-                    boolean fits = writtenBytes + write.size() <= WRITTEN_BYTES_MAX;
-                    checkWork(!fits);
-                    Arguments.require(fits, "a transaction may write at most 64 MiB: split it");
-                    if (lastWritten != null && kind == Write.ENQUEUE) {
-                        // The server chooses the key, so it may lie in any scan of the queue.
-                        lastWritten = lastWritten.append(name, null, false);
-                    } else if (lastWritten != null && key != null) {
-                        lastWritten = lastWritten.append(name, key.clone(), kind == Write.DELETE);
-                    }
-                    hasExtendedWrites |= Write.isExtended(kind);
-                    unsent.add(write);
-                    unsentBytes += write.size();
-                    writtenBytes += write.size();
-                    return null;
-                });
+        use(() -> {
+            boolean fits = writtenBytes + write.size() <= WRITTEN_BYTES_MAX;
+            checkWork(!fits);
+            Arguments.require(fits, "a transaction may write at most 64 MiB: split it");
+            if (lastWritten != null && kind == Write.ENQUEUE) {
+                // The server chooses the key, so it may lie in any scan of the queue.
+                lastWritten = lastWritten.append(name, null, false);
+            } else if (lastWritten != null && key != null) {
+                lastWritten = lastWritten.append(name, key.clone(), kind == Write.DELETE);
+            }
+            hasExtendedWrites |= Write.isExtended(kind);
+            unsent.add(write);
+            unsentBytes += write.size();
+            writtenBytes += write.size();
+            return null;
+        });
     }
 
     /** The latest write, from which a scan finds the later ones. Needs the lock. */
@@ -289,36 +287,31 @@ final class HostedTransaction {
     /** Deletes the keys of a range, and returns their number. */
     long deleteRange(Range range) {
         Query.Selection deletion = new Query.Selection(Query.DELETE, range);
-        return use(
-                () -> {
-                    hasServerWrites |= !deletion.isFinished();
-                    if (lastWritten != null) {
-                        lastWritten = lastWritten.append(range.table(), null, true);
-                    }
-                    finish(new Query(List.of(deletion)), false);
-                    return deletion.count();
-                });
+        return use(() -> {
+            hasServerWrites |= !deletion.isFinished();
+            if (lastWritten != null) {
+                lastWritten = lastWritten.append(range.table(), null, true);
+            }
+            finish(new Query(List.of(deletion)), false);
+            return deletion.count();
+        });
     }
 
     /** Sends a Finish with a receipt, or a Cancel or Retry with an ID. True if it finds the job. */
     boolean changeJob(int change, String queue, byte[] job) {
         Encoder action = jobAction(change, queue, job);
-        return use(
-                () -> {
-                    hasServerWrites = true;
-                    boolean found = request(action, false, Decoder::flag);
-                    if (found && lastWritten != null) {
-                        byte[] failedTable = Arguments.utf8("the queue", queue + ".failed");
-                        lastWritten =
-                                lastWritten
-                                        .append(
-                                                Arguments.table(queue),
-                                                null,
-                                                change != StepCall.RETRY)
-                                        .append(failedTable, null, true);
-                    }
-                    return found;
-                });
+        return use(() -> {
+            hasServerWrites = true;
+            boolean found = request(action, false, Decoder::flag);
+            if (found && lastWritten != null) {
+                byte[] failedTable = Arguments.utf8("the queue", queue + ".failed");
+                lastWritten =
+                        lastWritten
+                                .append(Arguments.table(queue), null, change != StepCall.RETRY)
+                                .append(failedTable, null, true);
+            }
+            return found;
+        });
     }
 
     static Encoder jobAction(int change, String queue, byte[] job) {
@@ -327,12 +320,11 @@ final class HostedTransaction {
 
     /** Sends the transaction's only action, whose reply always ends the transaction. */
     <T> T readOnce(Encoder action, Function<Decoder, T> reader) {
-        return use(
-                () -> {
-                    T result = request(action, true, reader);
-                    needsNoAbort = true;
-                    return result;
-                });
+        return use(() -> {
+            T result = request(action, true, reader);
+            needsNoAbort = true;
+            return result;
+        });
     }
 
     /** Claims the idempotency key, if there is one, so that a repeated run fails at once. */
@@ -354,11 +346,10 @@ final class HostedTransaction {
 
     /** Sends an action that writes to the transaction. */
     <T> T writeAtServer(Encoder action, Function<Decoder, T> reader) {
-        return use(
-                () -> {
-                    hasServerWrites = true;
-                    return request(action, false, reader);
-                });
+        return use(() -> {
+            hasServerWrites = true;
+            return request(action, false, reader);
+        });
     }
 
     /** Sends the unsent writes and an action. Needs the lock. */
@@ -451,25 +442,24 @@ final class HostedTransaction {
     void commit(boolean isRetry, boolean wantsPosition) {
         // That thread may have more to write, so a commit could be half a transaction.
         boolean pending = calls.get() > 0;
-        use(
-                () -> {
-                    ended = true;
-                    if (pending) {
-                        throw new IllegalStateException(
-                                "the function returned during another thread's call, so nothing was"
-                                        + " committed: wait for it in the function");
-                    }
-                    if (writtenBytes == 0 && !hasServerWrites) {
-                        return null;
-                    }
-                    boolean fits = unsent.size() <= ITEMS_MAX && unsentBytes < requestRoom();
-                    if (pointer == 0 && fits && !isRetry && Spares.suit(options)) {
-                        commitOnlyWrites(engine.spares(), wantsPosition);
-                    } else {
-                        sendCommit(false, wantsPosition);
-                    }
-                    return null;
-                });
+        use(() -> {
+            ended = true;
+            if (pending) {
+                throw new IllegalStateException(
+                        "the function returned during another thread's call, so nothing was"
+                                + " committed: wait for it in the function");
+            }
+            if (writtenBytes == 0 && !hasServerWrites) {
+                return null;
+            }
+            boolean fits = unsent.size() <= ITEMS_MAX && unsentBytes < requestRoom();
+            if (pointer == 0 && fits && !isRetry && Spares.suit(options)) {
+                commitOnlyWrites(engine.spares(), wantsPosition);
+            } else {
+                sendCommit(false, wantsPosition);
+            }
+            return null;
+        });
     }
 
     /** Commits a transaction that has made no request, in a spare if there is one. */

@@ -598,14 +598,13 @@ final class Lifecycle {
                             settled = status == null ? askStatus() : status;
                             return settled;
                         })
-                .preparedBy(
-                        () -> {
-                            failure.set(rollBack());
-                            if (failure.get() == null) {
-                                chooseAbort(call, vouched || !participants.isEmpty());
-                            }
-                            noteStaleReads();
-                        });
+                .preparedBy(() -> {
+                    failure.set(rollBack());
+                    if (failure.get() == null) {
+                        chooseAbort(call, vouched || !participants.isEmpty());
+                    }
+                    noteStaleReads();
+                });
     }
 
     Operation<Boolean> invalidate() {
@@ -631,11 +630,10 @@ final class Lifecycle {
                             }
                             return null;
                         })
-                .preparedBy(
-                        () -> {
-                            chooseAbort(call, rollBack() == null && !participants.isEmpty());
-                            noteStaleReads();
-                        });
+                .preparedBy(() -> {
+                    chooseAbort(call, rollBack() == null && !participants.isEmpty());
+                    noteStaleReads();
+                });
     }
 
     @Override

@@ -103,13 +103,12 @@ final class Link {
         int length = out.endFrame(start);
         if (length > server.bodyLimit()) {
             out.truncate(start);
-            calls.forEach(
-                    call ->
-                            call.tooLarge(
-                                    "the request has "
-                                            + length
-                                            + " bytes, and the limit is "
-                                            + server.bodyLimit()));
+            calls.forEach(call ->
+                    call.tooLarge(
+                            "the request has "
+                                    + length
+                                    + " bytes, and the limit is "
+                                    + server.bodyLimit()));
             return;
         }
         if (awaited.isEmpty() && !pinged) {

@@ -51,11 +51,10 @@ public final class Read<T> {
 
     private static <P extends Query.Part, T> Read<T> of(
             Supplier<P> newPart, Function<P, T> result) {
-        return new Read<>(
-                () -> {
-                    P part = newPart.get();
-                    return new Started<>(part, () -> result.apply(part));
-                });
+        return new Read<>(() -> {
+            P part = newPart.get();
+            return new Started<>(part, () -> result.apply(part));
+        });
     }
 
     Started<T> start() {
@@ -65,11 +64,10 @@ public final class Read<T> {
     /** The same read, whose result is converted by a function, for example from JSON. */
     public <U> Read<U> map(Function<? super T, ? extends U> function) {
         Objects.requireNonNull(function, "function");
-        return new Read<>(
-                () -> {
-                    Started<T> started = start();
-                    return new Started<U>(started.part, () -> function.apply(started.result()));
-                });
+        return new Read<>(() -> {
+            Started<T> started = start();
+            return new Started<U>(started.part, () -> function.apply(started.result()));
+        });
     }
 
     /** The value of a key, as text. */

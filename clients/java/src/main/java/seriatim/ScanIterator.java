@@ -76,15 +76,14 @@ final class ScanIterator implements Iterator<TableEntry> {
 
     @Override
     public TableEntry next() {
-        return tx.use(
-                () -> {
-                    if (!advance()) {
-                        throw new NoSuchElementException("the scan has no more entries");
-                    }
-                    TableEntry entry = ahead;
-                    ahead = null;
-                    return entry;
-                });
+        return tx.use(() -> {
+            if (!advance()) {
+                throw new NoSuchElementException("the scan has no more entries");
+            }
+            TableEntry entry = ahead;
+            ahead = null;
+            return entry;
+        });
     }
 
     private boolean advance() {

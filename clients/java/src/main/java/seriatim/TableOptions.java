@@ -144,11 +144,10 @@ public final class TableOptions {
     }
 
     private TableOptions withRequest(int kind, long hash) {
-        return with(
-                copy -> {
-                    copy.requestKind = kind;
-                    copy.requestHash = hash;
-                });
+        return with(copy -> {
+            copy.requestKind = kind;
+            copy.requestHash = hash;
+        });
     }
 
     /**
@@ -245,11 +244,10 @@ public final class TableOptions {
         if (this == DEFAULTS) {
             return READS;
         }
-        return READS.with(
-                copy -> {
-                    copy.attempts = values.attempts;
-                    copy.deadlineNanos = values.deadlineNanos;
-                });
+        return READS.with(copy -> {
+            copy.attempts = values.attempts;
+            copy.deadlineNanos = values.deadlineNanos;
+        });
     }
 
     /** The options that a spare must share with the transaction that uses it. */

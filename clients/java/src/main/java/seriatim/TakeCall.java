@@ -47,13 +47,12 @@ final class TakeCall extends WorkerCall<Job> {
 
     /** Sends no further copy. The call ends now, unless the server owes a reply. */
     void withdraw() {
-        engine().locked(
-                        () -> {
-                            isWithdrawn = true;
-                            if (!isInFlight) {
-                                succeed(null);
-                            }
-                        });
+        engine().locked(() -> {
+            isWithdrawn = true;
+            if (!isInFlight) {
+                succeed(null);
+            }
+        });
     }
 
     /** Ends the call without the reply. */

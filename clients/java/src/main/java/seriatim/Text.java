@@ -23,11 +23,10 @@ final class Text {
     /** Stored bytes that a caller reads as text. */
     static String of(byte[] bytes) {
         return decode(bytes)
-                .orElseThrow(
-                        () ->
-                                new IllegalArgumentException(
-                                        "the stored bytes are not UTF-8: read them with the method"
-                                                + " whose name ends in Bytes"));
+                .orElseThrow(() ->
+                        new IllegalArgumentException(
+                                "the stored bytes are not UTF-8: read them with the method"
+                                        + " whose name ends in Bytes"));
     }
 
     /** The start of a text, escaped. */
@@ -44,14 +43,13 @@ final class Text {
         StringBuilder out = new StringBuilder();
         text.codePoints()
                 .limit(most)
-                .forEach(
-                        c -> {
-                            if (Character.isISOControl(c)) {
-                                out.append(String.format("\\x%02x", c));
-                            } else {
-                                out.appendCodePoint(c);
-                            }
-                        });
+                .forEach(c -> {
+                    if (Character.isISOControl(c)) {
+                        out.append(String.format("\\x%02x", c));
+                    } else {
+                        out.appendCodePoint(c);
+                    }
+                });
         return out.toString();
     }
 

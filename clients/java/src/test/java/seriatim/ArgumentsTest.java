@@ -68,10 +68,8 @@ public final class ArgumentsTest {
         refused(() -> CLIENT.withReplyTimeout(Duration.ofSeconds(-1)));
         refused(() -> CLIENT.withSequencerId(new byte[15]));
         refused(() -> TransactionOptions.defaults().withRetries(-1));
-        refused(
-                () ->
-                        TransactionOptions.defaults()
-                                .withLifetime(Duration.ofSeconds(Long.MAX_VALUE)));
+        refused(() ->
+                TransactionOptions.defaults().withLifetime(Duration.ofSeconds(Long.MAX_VALUE)));
         assertEquals(
                 Time.FOREVER, CLIENT.withTimeout(Duration.ofSeconds(Long.MAX_VALUE)).timeout());
         assertEquals(1, Arguments.millis("a lifetime", Duration.ofNanos(1)));

@@ -58,10 +58,9 @@ public final class ClientTest {
     public void abortWithFailedRollbackInvalidates() {
         try (Transaction tx = client.begin()) {
             IOException failure = new IOException("disk");
-            tx.onRollback(
-                    () -> {
-                        throw failure;
-                    });
+            tx.onRollback(() -> {
+                throw failure;
+            });
             assertSame(failure, assertThrows(ParticipantException.class, tx::abort).getCause());
             assertEquals(Status.State.INVALID, client.status(tx.id()).state());
         }
@@ -166,11 +165,10 @@ public final class ClientTest {
         Map<Transaction, CompletableFuture<Status>> statuses =
                 finished.stream()
                         .collect(Collectors.toMap(tx -> tx, tx -> client.settleAsync(tx.id())));
-        statuses.forEach(
-                (tx, status) ->
-                        assertTrue(
-                                tx.outcome() == Outcome.UNKNOWN
-                                        || tx.outcome() == status.join().outcome()));
+        statuses.forEach((tx, status) ->
+                assertTrue(
+                        tx.outcome() == Outcome.UNKNOWN
+                                || tx.outcome() == status.join().outcome()));
     }
 
     /** Threads, chains and futures increment one counter in a store of versions. */

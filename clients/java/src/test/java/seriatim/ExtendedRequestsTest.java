@@ -58,11 +58,10 @@ public final class ExtendedRequestsTest {
     }
 
     private CompletableFuture<?> startConsumer(ConsumerOptions options, List<Commit> seen) {
-        return start(
-                () -> {
-                    db.consume("c", options, (tx, commit) -> seen.add(commit));
-                    return null;
-                });
+        return start(() -> {
+            db.consume("c", options, (tx, commit) -> seen.add(commit));
+            return null;
+        });
     }
 
     private static Encoder ok() {
@@ -144,13 +143,9 @@ public final class ExtendedRequestsTest {
     public void reverseScanGoesOnAfterAnEmptyPage() throws IOException {
         Range range = Range.of("t").reverse();
         CompletableFuture<List<String>> keys =
-                start(
-                        () ->
-                                db.run(
-                                        tx ->
-                                                tx.keys(range)
-                                                        .map(TableKey::text)
-                                                        .collect(Collectors.toList())));
+                start(() ->
+                        db.run(tx ->
+                                tx.keys(range).map(TableKey::text).collect(Collectors.toList())));
         // Each reply starts with the result of the limit mark.
         peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), ok().varint(0).text("x").varint(0));
         Peer.Request second = peer.expect(Op.TRANSACTION_EXTENDED);

@@ -198,21 +198,19 @@ public final class ProcessTest {
             CompletableFuture<Void> stalled = new CompletableFuture<>();
             CompletableFuture<Void> release = new CompletableFuture<>();
             Call<?> stall = new SimpleCall<>(engine, Time.FOREVER, Op.PING, new Encoder(), in -> 0);
-            stall.listen(
-                    () -> {
-                        stalled.complete(null);
-                        release.join();
-                    });
+            stall.listen(() -> {
+                stalled.complete(null);
+                release.join();
+            });
             engine.submit(stall);
             peer.reply(peer.expect(Op.PING), new byte[0]);
             stalled.join();
             Call<Integer> overdue = new SimpleCall<>(engine, 0, Op.PING, new Encoder(), in -> 1);
             Thread caller =
-                    start(
-                            () -> {
-                                LockSupport.unpark(Thread.currentThread());
-                                overdue.await();
-                            });
+                    start(() -> {
+                        LockSupport.unpark(Thread.currentThread());
+                        overdue.await();
+                    });
             peer.reply(peer.expect(Op.PING), new byte[0]);
             while (caller.isAlive() && caller.getState() != Thread.State.WAITING) {
                 Thread.yield();
@@ -263,11 +261,10 @@ public final class ProcessTest {
         CompletableFuture<Void> blocked = new CompletableFuture<>();
         CompletableFuture<Void> release = new CompletableFuture<>();
         CompletableFuture<Void> late = new CompletableFuture<>();
-        late.whenComplete(
-                (none, error) -> {
-                    blocked.complete(null);
-                    release.join();
-                });
+        late.whenComplete((none, error) -> {
+            blocked.complete(null);
+            release.join();
+        });
         late.orTimeout(1, TimeUnit.MILLISECONDS);
         blocked.join();
         try (Client client = SERVER.connect()) {

@@ -53,11 +53,10 @@ public final class RacesTest {
     /** Its function completes {@link #started}, and ends when the test completes {@link #work}. */
     private CompletableFuture<Void> startRun() throws IOException {
         CompletableFuture<Void> run =
-                client.runAsync(
-                        tx -> {
-                            started.complete(tx);
-                            return work;
-                        });
+                client.runAsync(tx -> {
+                    started.complete(tx);
+                    return work;
+                });
         peer.grant(peer.expect(Op.BEGIN));
         return run;
     }
@@ -153,12 +152,10 @@ public final class RacesTest {
         Transaction tx = peer.begin();
         CompletableFuture<CancelledException> error = new CompletableFuture<>();
         Thread caller =
-                new Thread(
-                        () -> {
-                            CancelledException thrown =
-                                    assertThrows(CancelledException.class, tx::commit);
-                            error.complete(Thread.interrupted() ? thrown : null);
-                        });
+                new Thread(() -> {
+                    CancelledException thrown = assertThrows(CancelledException.class, tx::commit);
+                    error.complete(Thread.interrupted() ? thrown : null);
+                });
         caller.start();
         peer.expect(Op.COMMIT);
         caller.interrupt();

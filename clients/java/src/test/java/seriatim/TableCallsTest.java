@@ -108,17 +108,15 @@ public final class TableCallsTest {
     @Test
     public void openScanSeesTheDeletionOfARange() {
         db.run(tx -> tx.put("cut", "a", "").put("cut", "b", "").put("cut", "c", ""));
-        db.run(
-                tx -> {
-                    Iterator<TableEntry> up = tx.scan("cut").iterator();
-                    Iterator<TableEntry> down = tx.scan("cut").reverse().iterator();
-                    assertEquals("ac", up.next().key() + down.next().key());
-                    assertTrue(
-                            refused(() -> tx.deleteRange(Range.of("cut"))).contains("emptyTable"));
-                    assertEquals(1, tx.deleteRange(Range.of("cut").prefix("b")));
-                    assertEquals("ca", up.next().key() + down.next().key());
-                    return null;
-                });
+        db.run(tx -> {
+            Iterator<TableEntry> up = tx.scan("cut").iterator();
+            Iterator<TableEntry> down = tx.scan("cut").reverse().iterator();
+            assertEquals("ac", up.next().key() + down.next().key());
+            assertTrue(refused(() -> tx.deleteRange(Range.of("cut"))).contains("emptyTable"));
+            assertEquals(1, tx.deleteRange(Range.of("cut").prefix("b")));
+            assertEquals("ca", up.next().key() + down.next().key());
+            return null;
+        });
         assertEquals(2, db.count(Range.of("cut")));
     }
 
@@ -161,15 +159,14 @@ public final class TableCallsTest {
     /** A pool's thread, and the same thread afterwards, are not inside the function. */
     @Test
     public void singleWriteInsideAFunctionIsRefused() {
-        db.run(
-                tx -> {
-                    assertTrue(refused(() -> db.put("inner", "a", "")).contains("withIndependent"));
-                    refused(() -> db.withTimeout(Duration.ofMinutes(1)).dropTable("inner"));
-                    refused(() -> db.consume("inner", (effects, commit) -> {}));
-                    db.withOptions(INDEPENDENT).put("inner", "b", "");
-                    refused(() -> db.delete("inner", "b"));
-                    return CompletableFuture.runAsync(() -> db.put("inner", "c", ""), pool).join();
-                });
+        db.run(tx -> {
+            assertTrue(refused(() -> db.put("inner", "a", "")).contains("withIndependent"));
+            refused(() -> db.withTimeout(Duration.ofMinutes(1)).dropTable("inner"));
+            refused(() -> db.consume("inner", (effects, commit) -> {}));
+            db.withOptions(INDEPENDENT).put("inner", "b", "");
+            refused(() -> db.delete("inner", "b"));
+            return CompletableFuture.runAsync(() -> db.put("inner", "c", ""), pool).join();
+        });
         db.put("inner", "d", "");
         assertEquals("[b, c, d]", db.keys(Range.of("inner")).toString());
     }
@@ -195,14 +192,13 @@ public final class TableCallsTest {
                 Tables foreign = Tables.openTemporary(Peer.PATIENT);
                 TableSnapshot earlier = db.snapshot()) {
             for (Consumer<Tables> call : calls) {
-                db.run(
-                        tx -> {
-                            assertTrue(refused(() -> call.accept(db)).contains("withIndependent"));
-                            foreign.run(inner -> refused(() -> call.accept(second)));
-                            call.accept(db.withOptions(INDEPENDENT));
-                            call.accept(foreign);
-                            return earlier.get("beside", "k");
-                        });
+                db.run(tx -> {
+                    assertTrue(refused(() -> call.accept(db)).contains("withIndependent"));
+                    foreign.run(inner -> refused(() -> call.accept(second)));
+                    call.accept(db.withOptions(INDEPENDENT));
+                    call.accept(foreign);
+                    return earlier.get("beside", "k");
+                });
             }
         }
     }
@@ -244,11 +240,10 @@ public final class TableCallsTest {
         StringWriter printed = new StringWriter();
         Logger logger = Logger.getLogger("seriatim");
         db.enqueue("forging", "\033[2J\nforged");
-        logger.setFilter(
-                record -> {
-                    printed.write(new SimpleFormatter().format(record));
-                    return false;
-                });
+        logger.setFilter(record -> {
+            printed.write(new SimpleFormatter().format(record));
+            return false;
+        });
         JobAction fails =
                 job -> {
                     IOException error = new IOException("outer", new Exception(job.payload()));
@@ -274,11 +269,10 @@ public final class TableCallsTest {
     public void failingListenerIsLoggedAndChangesNothing() {
         List<Thread> threads = new ArrayList<>();
         ClientOptions options =
-                Peer.PATIENT.withAttemptListener(
-                        attempt -> {
-                            threads.add(Thread.currentThread());
-                            throw new AssertionError(attempt);
-                        });
+                Peer.PATIENT.withAttemptListener(attempt -> {
+                    threads.add(Thread.currentThread());
+                    throw new AssertionError(attempt);
+                });
         try (Tables traced = Tables.open(db.addresses(), options)) {
             assertEquals(1, warningsOf(() -> traced.put("traced", "k", "v")).size());
             assertEquals(Optional.of("v"), traced.get("traced", "k"));

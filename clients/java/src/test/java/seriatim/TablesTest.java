@@ -83,20 +83,16 @@ public final class TablesTest {
     @Test
     public void badArgumentsLeaveTheTransactionUsable() {
         byte[] bytes = {-1};
-        db.run(
-                tx -> {
-                    refused(() -> tx.put("t".repeat(256), "k", ""));
-                    refused(() -> tx.get("args", "k".repeat(16_385)));
-                    refused(() -> tx.put("args", "k", "\ud800"));
-                    refused(() -> tx.put("args", "k", new byte[16 << 20]));
-                    refused(() -> tx.scan("args").limit(-1));
-                    assertThrows(
-                            NullPointerException.class, () -> tx.put("args", "k", (byte[]) null));
-                    tx.put("args", "binary", bytes)
-                            .put("args", "empty", "")
-                            .put("args", "mark", "\ufffd");
-                    return bytes[0]++;
-                });
+        db.run(tx -> {
+            refused(() -> tx.put("t".repeat(256), "k", ""));
+            refused(() -> tx.get("args", "k".repeat(16_385)));
+            refused(() -> tx.put("args", "k", "\ud800"));
+            refused(() -> tx.put("args", "k", new byte[16 << 20]));
+            refused(() -> tx.scan("args").limit(-1));
+            assertThrows(NullPointerException.class, () -> tx.put("args", "k", (byte[]) null));
+            tx.put("args", "binary", bytes).put("args", "empty", "").put("args", "mark", "\ufffd");
+            return bytes[0]++;
+        });
         assertEquals(
                 List.of(Optional.empty(), Optional.of(""), Optional.of("\ufffd")),
                 db.getMany("args", "k", "empty", "mark"));
@@ -124,13 +120,12 @@ public final class TablesTest {
     @Test
     public void threadsShareATransaction() {
         long sum =
-                db.run(
-                        tx -> {
-                            IntStream.range(0, 100)
-                                    .parallel()
-                                    .forEach(i -> tx.add("shared", "n", 1).counter("shared", "n"));
-                            return tx.scan("shared").iterator().next().counter();
-                        });
+                db.run(tx -> {
+                    IntStream.range(0, 100)
+                            .parallel()
+                            .forEach(i -> tx.add("shared", "n", 1).counter("shared", "n"));
+                    return tx.scan("shared").iterator().next().counter();
+                });
         assertEquals(100, sum);
     }
 

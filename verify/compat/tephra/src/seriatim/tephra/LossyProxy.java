@@ -51,11 +51,10 @@ final class LossyProxy implements AutoCloseable {
      */
     FutureTask<Void> loseNextCommitReply(Fault fault) {
         var loss =
-                new FutureTask<Void>(
-                        () -> {
-                            fault.inject();
-                            return null;
-                        });
+                new FutureTask<Void>(() -> {
+                    fault.inject();
+                    return null;
+                });
         nextLoss.set(loss);
         return loss;
     }
