@@ -5,11 +5,6 @@ out=$root/target/clients/java
 # For programs that run for seconds.
 quick=(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC)
 
-if ! command -v javac >/dev/null || ! command -v mvn >/dev/null; then
-    apt-get update -qq
-    apt-get install -y -qq --no-install-recommends default-jdk-headless maven >/dev/null
-fi
-
 # compile OUTPUT CLASSPATH SOURCES [OPTION...]: does nothing if OUTPUT is newer than its sources and the library.
 compile() {
     local sources

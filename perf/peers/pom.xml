@@ -16,7 +16,7 @@
     <tephra.version>0.16.1</tephra.version>
     <omid.version>1.1.3</omid.version>
     <hadoop.version>3.5.0</hadoop.version>
-    <slf4j.version>1.7.36</slf4j.version>
+    <slf4j.version>2.0.20</slf4j.version>
   </properties>
 
   <dependencies>
@@ -47,7 +47,6 @@
             <include>**/Round.java</include>
             <include>**/${system}*.java</include>
           </includes>
-          <proc>none</proc>
           <showWarnings>true</showWarnings>
           <failOnWarning>${strict}</failOnWarning>
           <compilerArgs>

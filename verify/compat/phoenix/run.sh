@@ -4,7 +4,7 @@
 #     JAVA_HOME=/path/to/jdk8 verify/compat/phoenix/run.sh [--control] [SCENARIO...]
 #
 # Prints one line for each scenario, and exits with 0 if all pass. --control runs them against Tephra's own service.
-# Needs Java 8 in JAVA_HOME, Maven with a JDK 11 or later on the PATH, unshare, ip and 3 GB of memory.
+# Needs Java 8 in JAVA_HOME, Maven with JDK 25 on the PATH, unshare, ip and 3 GB of memory.
 # Logs and data stay in target/phoenix/run until the next run.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../../.." && pwd)
@@ -30,7 +30,7 @@ isolated=(unshare --map-root-user --net --uts --pid --mount-proc --kill-child
 
 # Maven runs on the system's JDK, which has the system's certificates and can compile for Java 8.
 mkdir -p "$out"
-env -u JAVA_HOME mvn --batch-mode >"$out/build.log" 2>&1 || fail "the build failed: see $out/build.log"
+env -u JAVA_HOME mvn --batch-mode --ignore-transitive-repositories >"$out/build.log" 2>&1 || fail "the build failed: see $out/build.log"
 
 rm -rf "$out/run"
 mkdir -p "$out/run/tmp"

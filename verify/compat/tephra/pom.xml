@@ -62,19 +62,26 @@
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
+    </dependency>
+    <!-- Otherwise Maven takes the older API that Tephra names, which ignores this logger. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>2.0.20</version>
     </dependency>
   </dependencies>
 
   <build>
     <directory>${output}</directory>
+    <!-- There are only tests, and the compiler plugin warns unless the directory of the main classes exists. -->
+    <testOutputDirectory>${output}/classes</testOutputDirectory>
     <testSourceDirectory>src</testSourceDirectory>
     <plugins>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
         <version>3.16.0</version>
         <configuration>
-          <proc>none</proc>
           <showWarnings>true</showWarnings>
           <failOnWarning>${strict}</failOnWarning>
           <compilerArgs>

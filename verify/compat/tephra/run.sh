@@ -6,11 +6,6 @@ root=$(cd "$(dirname "$0")/../../.." && pwd)
 SERIATIM_BIN=$(realpath -e "${SERIATIM_BIN:-$root/target/debug/seriatim}")
 export SERIATIM_BIN
 
-if ! command -v javac >/dev/null || ! command -v mvn >/dev/null; then
-    apt-get update -qq
-    apt-get install -y -qq --no-install-recommends default-jdk-headless maven >/dev/null
-fi
-
 run() { # run CLIENT_VERSION ARGUMENTS...
     echo "Tephra client $1"
     # Maven runs for seconds, so the optimising compiler would only cost time.

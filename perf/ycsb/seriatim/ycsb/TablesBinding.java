@@ -19,7 +19,6 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.Vector;
 import java.util.function.Supplier;
-import java.util.stream.Collectors;
 
 /**
  * YCSB on the table servers in the property {@code address}. Each operation is a transaction. A
@@ -71,9 +70,7 @@ public final class TablesBinding extends DB {
             Vector<HashMap<String, ByteIterator>> result) {
         return status(() -> {
             List<TableEntry> found =
-                    db.run(tx ->
-                            tx.scan(table).start(start).limit(count).stream()
-                                    .collect(Collectors.toList()));
+                    db.run(tx -> tx.scan(table).start(start).limit(count).stream().toList());
             found.forEach(entry -> result.add(decode(entry.valueBytes(), fields)));
             return !found.isEmpty() && found.get(0).key().equals(start);
         });

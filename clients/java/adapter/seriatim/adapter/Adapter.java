@@ -73,7 +73,7 @@ public final class Adapter {
     CompletableFuture<Void> call(String method, Transaction tx, Map<String, Object> fields) {
         Map<String, Object> all = new HashMap<>(fields);
         all.put("pointer", Results.unsigned(tx.id()));
-        return call(method, all).thenApply(answer -> null);
+        return call(method, all).thenApply(_ -> null);
     }
 
     CompletableFuture<Step> call(String method, Map<String, Object> fields) {

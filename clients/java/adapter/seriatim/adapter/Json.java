@@ -85,21 +85,19 @@ final class Json {
     }
 
     static String format(Object value) {
-        if (value instanceof Map) {
-            return ((Map<?, ?>) value)
-                    .entrySet().stream()
-                            .map(entry -> format(entry.getKey()) + ":" + format(entry.getValue()))
-                            .collect(Collectors.joining(",", "{", "}"));
+        if (value instanceof Map<?, ?> map) {
+            return map.entrySet().stream()
+                    .map(entry -> format(entry.getKey()) + ":" + format(entry.getValue()))
+                    .collect(Collectors.joining(",", "{", "}"));
         }
-        if (value instanceof List) {
-            return ((List<?>) value)
-                    .stream().map(Json::format).collect(Collectors.joining(",", "[", "]"));
+        if (value instanceof List<?> list) {
+            return list.stream().map(Json::format).collect(Collectors.joining(",", "[", "]"));
         }
-        if (!(value instanceof String)) {
+        if (!(value instanceof String string)) {
             return String.valueOf(value);
         }
         StringBuilder out = new StringBuilder("\"");
-        for (char c : ((String) value).toCharArray()) {
+        for (char c : string.toCharArray()) {
             out.append(
                     c < ' ' || c > '~' || c == '"' || c == '\\'
                             ? String.format("\\u%04x", (int) c)

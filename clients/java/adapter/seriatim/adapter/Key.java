@@ -24,17 +24,17 @@ final class Key {
     }
 
     <T> T apply(Function<String, T> text, Function<byte[], T> bytes, Function<Tuple, T> tuple) {
-        if (value instanceof String) {
-            return text.apply((String) value);
+        if (value instanceof String string) {
+            return text.apply(string);
         }
-        return value instanceof Tuple ? tuple.apply((Tuple) value) : bytes.apply((byte[]) value);
+        return value instanceof Tuple tuple2 ? tuple.apply(tuple2) : bytes.apply((byte[]) value);
     }
 
     void accept(Consumer<String> text, Consumer<byte[]> bytes, Consumer<Tuple> tuple) {
-        if (value instanceof String) {
-            text.accept((String) value);
-        } else if (value instanceof Tuple) {
-            tuple.accept((Tuple) value);
+        if (value instanceof String string) {
+            text.accept(string);
+        } else if (value instanceof Tuple tuple2) {
+            tuple.accept(tuple2);
         } else {
             bytes.accept((byte[]) value);
         }

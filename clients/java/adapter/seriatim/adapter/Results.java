@@ -41,7 +41,6 @@ import java.util.Map;
 import java.util.OptionalLong;
 import java.util.concurrent.CancellationException;
 import java.util.function.Function;
-import java.util.stream.Collectors;
 
 /** The client's values and errors in the driver's terms. */
 final class Results {
@@ -97,7 +96,7 @@ final class Results {
     }
 
     static <A, B> List<B> map(List<A> items, Function<? super A, B> function) {
-        return items.stream().map(function).collect(Collectors.toList());
+        return items.stream().map(function).toList();
     }
 
     static String name(Enum<?> constant) {
@@ -147,17 +146,14 @@ final class Results {
                         : error;
         result.put("kind", failed ? "failed" : KINDS.getOrDefault(typed.getClass(), "other"));
         result.put("message", error.toString());
-        result.put(
-                "retryable",
-                error instanceof SeriatimException && ((SeriatimException) error).retryable());
+        result.put("retryable", error instanceof SeriatimException own && own.retryable());
         if (outcome != null) {
             result.put("outcome", name(outcome));
         }
-        if (error instanceof SeriatimException) {
-            ((SeriatimException) error).limit().ifPresent(it -> result.put("limit", name(it)));
+        if (error instanceof SeriatimException own) {
+            own.limit().ifPresent(it -> result.put("limit", name(it)));
         }
-        if (error instanceof ConflictException) {
-            ConflictException conflict = (ConflictException) error;
+        if (error instanceof ConflictException conflict) {
             conflict.key().ifPresent(key -> result.put("key", key));
             conflict.binaryKey().ifPresent(key -> result.put("key", hex(key)));
             conflict.winner().ifPresent(winner -> result.put("winner", unsigned(winner)));
@@ -168,20 +164,19 @@ final class Results {
                 result.put("key", text(conflict.binaryKey().orElseThrow()));
                 result.put("range", conflict.isRange());
             }
-        } else if (error instanceof FeedException) {
-            FeedException feed = (FeedException) error;
+        } else if (error instanceof FeedException feed) {
             result.put("reason", feed.isCleared() ? "cleared" : name(feed.reason()));
             result.put("position", feed.position().orElse(""));
-        } else if (error instanceof AlreadyCommittedException) {
-            result.put("result", text(((AlreadyCommittedException) error).resultBytes()));
-        } else if (error instanceof CancelledException) {
-            ((CancelledException) error).id().ifPresent(id -> result.put("pointer", unsigned(id)));
-        } else if (error instanceof NotInProgressException) {
-            result.put("status", name(((NotInProgressException) error).status().state()));
-        } else if (error instanceof UnknownOutcomeException) {
-            result.put("pointer", unsigned(((UnknownOutcomeException) error).id()));
-        } else if (error instanceof ServerException) {
-            result.put("code", ((ServerException) error).code());
+        } else if (error instanceof AlreadyCommittedException alreadyCommittedException) {
+            result.put("result", text(alreadyCommittedException.resultBytes()));
+        } else if (error instanceof CancelledException cancelledException) {
+            cancelledException.id().ifPresent(id -> result.put("pointer", unsigned(id)));
+        } else if (error instanceof NotInProgressException ended) {
+            result.put("status", name(ended.status().state()));
+        } else if (error instanceof UnknownOutcomeException unknownOutcomeException) {
+            result.put("pointer", unsigned(unknownOutcomeException.id()));
+        } else if (error instanceof ServerException answer) {
+            result.put("code", answer.code());
         }
         return result;
     }

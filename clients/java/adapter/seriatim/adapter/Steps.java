@@ -30,7 +30,6 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import java.util.function.Predicate;
-import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /** Performs each kind of step through the client's public API. */
@@ -125,18 +124,17 @@ final class Steps {
                     null);
         }
         boolean async = asynchronous.contains(subject);
-        if (target instanceof Client) {
-            Client client = (Client) target;
+        if (target instanceof Client client) {
             return ofClient(
                     step,
                     step.has("timeout_ms") ? client.withTimeout(step.millis("timeout_ms")) : client,
                     async);
         }
-        if (target instanceof Chain) {
-            return ofChain(step, (Chain) target, async);
+        if (target instanceof Chain chain) {
+            return ofChain(step, chain, async);
         }
-        if (target instanceof Transaction) {
-            return ofTransaction(step, (Transaction) target, async);
+        if (target instanceof Transaction transaction) {
+            return ofTransaction(step, transaction, async);
         }
         if (step.text("op").equals("visible")) {
             return visible(step, ((Snapshot) target)::isVisible);
@@ -225,10 +223,11 @@ final class Steps {
         String store = step.text("store");
         long id = step.has("pointer") ? step.unsigned("pointer") : 0;
         switch (step.text("op")) {
-            case "close":
+            case "close" -> {
                 client.close();
                 return NOTHING;
-            case "begin":
+            }
+            case "begin" -> {
                 return begun(
                         step,
                         step.call(
@@ -236,27 +235,33 @@ final class Steps {
                                 () -> client.begin(options(step)),
                                 () -> client.beginAsync(options(step))),
                         async);
-            case "run":
+            }
+            case "run" -> {
                 return run(step, client, async);
-            case "chain":
+            }
+            case "chain" -> {
                 name(
                         step.text("chain"),
                         client.chain(TransactionOptions.defaults().withDeferred(true)),
                         async);
                 return NOTHING;
-            case "snapshot":
+            }
+            case "snapshot" -> {
                 name(
                         step.text("tx"),
                         step.call(async, client::snapshot, client::snapshotAsync),
                         async);
                 return NOTHING;
-            case "status":
+            }
+            case "status" -> {
                 return Results.of(
                         step.call(async, () -> client.status(id), () -> client.statusAsync(id)));
-            case "settle":
+            }
+            case "settle" -> {
                 return Results.of(
                         step.call(async, () -> client.settle(id), () -> client.settleAsync(id)));
-            case "timestamps":
+            }
+            case "timestamps" -> {
                 int count = step.number("count");
                 return Map.of(
                         "first",
@@ -265,7 +270,8 @@ final class Steps {
                                         async,
                                         () -> client.timestamps(count),
                                         () -> client.timestampsAsync(count))));
-            case "lease_batches":
+            }
+            case "lease_batches" -> {
                 List<String> stores = step.texts("stores");
                 Duration lease = Duration.ofSeconds(10);
                 List<Batch> batches =
@@ -273,37 +279,40 @@ final class Steps {
                                 async,
                                 () -> client.leaseBatches(stores, 64, lease),
                                 () -> client.leaseBatchesAsync(stores, 64, lease));
-                return Map.of(
-                        "batches", batches.stream().map(Results::of).collect(Collectors.toList()));
-            case "batch_applied":
+                return Map.of("batches", batches.stream().map(Results::of).toList());
+            }
+            case "batch_applied" -> {
                 return Results.of(
                         step.call(
                                 async,
                                 () -> client.batchApplied(id),
                                 () -> client.batchAppliedAsync(id)));
-            case "register_store":
+            }
+            case "register_store" -> {
                 return Map.of(
                         "new",
                         step.call(
                                 async,
                                 () -> client.registerStore(store),
                                 () -> client.registerStoreAsync(store)));
-            case "clean_bound":
+            }
+            case "clean_bound" -> {
                 CleanBound bounds = step.call(async, client::cleanBound, client::cleanBoundAsync);
                 return Map.of(
                         "clean",
                         Results.unsigned(bounds.clean()),
                         "visibility",
                         Results.unsigned(bounds.visibility()));
-            case "store_cleaned":
+            }
+            case "store_cleaned" -> {
                 long bound = step.unsigned("bound");
                 step.perform(
                         async,
                         () -> client.storeCleaned(store, bound),
                         () -> client.storeCleanedAsync(store, bound));
                 return NOTHING;
-            default:
-                throw new UnsupportedOperationException(step.text("op"));
+            }
+            default -> throw new UnsupportedOperationException(step.text("op"));
         }
     }
 
@@ -359,14 +368,14 @@ final class Steps {
         Function<Transaction, CompletableFuture<Void>> commit =
                 tx ->
                         tx.commitAsync()
-                                .handle((csn, error) -> {
+                                .handle((_, error) -> {
                                     if (error != null) {
                                         throw wrap.apply(error);
                                     }
                                     return null;
                                 });
         Function<Transaction, CompletableFuture<Void>> withFutures =
-                wraps ? tx -> attempt.apply(tx).thenCompose(done -> commit.apply(tx)) : attempt;
+                wraps ? tx -> attempt.apply(tx).thenCompose(_ -> commit.apply(tx)) : attempt;
         try {
             step.perform(
                     async,
@@ -375,9 +384,7 @@ final class Steps {
             return wraps ? Map.of("wrapped", wrapped.get()) : NOTHING;
         } catch (RuntimeException e) {
             step.setOutcome(
-                    e instanceof SeriatimException
-                            ? ((SeriatimException) e).outcome()
-                            : Outcome.NOT_COMMITTED);
+                    e instanceof SeriatimException own ? own.outcome() : Outcome.NOT_COMMITTED);
             throw e;
         } finally {
             names.forEach(named::remove);
@@ -387,25 +394,30 @@ final class Steps {
 
     private Map<String, Object> ofTransaction(Step step, Transaction tx, boolean async) {
         switch (step.text("op")) {
-            case "change":
+            case "change" -> {
                 step.texts("writes").forEach(key -> withKey(key, tx::write, tx::write));
                 step.texts("reads").forEach(key -> withKey(key, tx::read, tx::read));
                 step.texts("marks").forEach(key -> withKey(key, tx::mark, tx::mark));
                 step.texts("adds").forEach(key -> withKey(key, tx::add, tx::add));
                 step.texts("check_adds").forEach(key -> withKey(key, tx::checkAdds, tx::checkAdds));
                 return NOTHING;
-            case "visible":
+            }
+            case "visible" -> {
                 return visible(step, tx::isVisible);
-            case "pointer":
+            }
+            case "pointer" -> {
                 return Map.of("pointer", Results.unsigned(tx.writePointer()));
-            case "try_record":
+            }
+            case "try_record" -> {
                 step.call(async, () -> tx.record(step.parts()), () -> tx.recordAsync(step.parts()));
                 return NOTHING;
-            case "checkpoint":
+            }
+            case "checkpoint" -> {
                 return Map.of(
                         "pointer",
                         Results.unsigned(step.call(async, tx::checkpoint, tx::checkpointAsync)));
-            default:
+            }
+            default -> {
                 try {
                     return finish(step, tx, async);
                 } finally {
@@ -420,6 +432,7 @@ final class Steps {
                     }
                     step.setOutcome(tx.outcome());
                 }
+            }
         }
     }
 
@@ -428,27 +441,28 @@ final class Steps {
         if (step.has("timeout_ms")) {
             tx.callTimeout(step.millis("timeout_ms"));
         }
-        switch (step.text("op")) {
-            case "commit":
-                return Map.of(
-                        "csn", Results.unsigned(step.call(async, tx::commit, tx::commitAsync)));
-            case "record":
+        return switch (step.text("op")) {
+            case "commit" ->
+                    Map.of("csn", Results.unsigned(step.call(async, tx::commit, tx::commitAsync)));
+            case "record" -> {
                 step.call(async, () -> tx.record(step.parts()), () -> tx.recordAsync(step.parts()));
-                return NOTHING;
-            case "abort":
+                yield NOTHING;
+            }
+            case "abort" -> {
                 step.call(async, tx::abort, tx::abortAsync);
-                return NOTHING;
-            case "abort_after_rollback":
+                yield NOTHING;
+            }
+            case "abort_after_rollback" -> {
                 step.call(async, tx::abortAfterRollback, tx::abortAfterRollbackAsync);
-                return NOTHING;
-            case "invalidate":
+                yield NOTHING;
+            }
+            case "invalidate" -> {
                 step.call(async, tx::invalidate, tx::invalidateAsync);
-                return NOTHING;
-            case "end":
-                return NOTHING;
-            default:
-                throw new UnsupportedOperationException(step.text("op"));
-        }
+                yield NOTHING;
+            }
+            case "end" -> NOTHING;
+            default -> throw new UnsupportedOperationException(step.text("op"));
+        };
     }
 
     private static Map<String, Object> visible(Step step, Predicate<Long> isVisible) {
@@ -457,6 +471,6 @@ final class Steps {
                 step.texts("versions").stream()
                         .map(Long::parseUnsignedLong)
                         .map(isVisible::test)
-                        .collect(Collectors.toList()));
+                        .toList());
     }
 }

@@ -21,70 +21,69 @@ final class TableReads {
     static Map<String, Object> perform(TableReader reader, Step op) {
         String table = op.text("table");
         switch (op.text("op")) {
-            case "get":
+            case "get" -> {
                 return value(
                         op.key("key")
                                 .apply(
                                         k -> reader.getBytes(table, k),
                                         k -> reader.getBytes(table, k),
                                         k -> reader.getBytes(table, k)));
-            case "get_many":
+            }
+            case "get_many" -> {
                 return getMany(reader, op);
-            case "counter":
+            }
+            case "counter" -> {
                 return counter(
                         op.key("key")
                                 .apply(
                                         k -> reader.counter(table, k),
                                         k -> reader.counter(table, k),
                                         k -> reader.counter(table, k)));
-            case "counters":
+            }
+            case "counters" -> {
                 return counters(reader.counters(table, keysOf(op)));
-            case "page":
+            }
+            case "page" -> {
                 return page(op, reader.page(range(op), op.text("cursor")));
-            case "count":
+            }
+            case "count" -> {
                 return Map.of("count", reader.count(range(op)));
-            case "read":
+            }
+            case "read" -> {
                 List<Read<Map<String, Object>>> parts =
                         Results.map(op.inners("parts"), TableReads::part);
                 ReadResults results = reader.read(parts);
                 return Map.of("results", Results.map(parts, results::get));
-            default:
-                throw new UnsupportedOperationException(op.text("op"));
+            }
+            default -> throw new UnsupportedOperationException(op.text("op"));
         }
     }
 
     private static Read<Map<String, Object>> part(Step op) {
         String table = op.text("table");
-        switch (op.text("op")) {
-            case "get":
-                return op.key("key")
-                        .apply(
-                                k -> Read.getBytes(table, k),
-                                k -> Read.getBytes(table, k),
-                                k -> Read.getBytes(table, k))
-                        .map(TableReads::value);
-            case "get_many":
-                return Read.getManyBytes(table, keysOf(op)).map(TableReads::values);
-            case "counter":
-                return op.key("key")
-                        .apply(
-                                k -> Read.counter(table, k),
-                                k -> Read.counter(table, k),
-                                k -> Read.counter(table, k))
-                        .map(TableReads::counter);
-            case "counters":
-                return Read.counters(table, keysOf(op)).map(TableReads::counters);
-            case "scan":
-                return Read.scan(range(op)).map(found -> entries(op, found));
-            case "keys":
-                return Read.keys(range(op)).map(found -> keys(op, found));
-            case "page":
-                return Read.page(range(op), op.text("cursor")).map(found -> page(op, found));
-            case "count":
-                return Read.count(range(op)).map(count -> Map.of("count", count));
-            default:
-                throw new UnsupportedOperationException(op.text("op"));
-        }
+        return switch (op.text("op")) {
+            case "get" ->
+                    op.key("key")
+                            .apply(
+                                    k -> Read.getBytes(table, k),
+                                    k -> Read.getBytes(table, k),
+                                    k -> Read.getBytes(table, k))
+                            .map(TableReads::value);
+            case "get_many" -> Read.getManyBytes(table, keysOf(op)).map(TableReads::values);
+            case "counter" ->
+                    op.key("key")
+                            .apply(
+                                    k -> Read.counter(table, k),
+                                    k -> Read.counter(table, k),
+                                    k -> Read.counter(table, k))
+                            .map(TableReads::counter);
+            case "counters" -> Read.counters(table, keysOf(op)).map(TableReads::counters);
+            case "scan" -> Read.scan(range(op)).map(found -> entries(op, found));
+            case "keys" -> Read.keys(range(op)).map(found -> keys(op, found));
+            case "page" -> Read.page(range(op), op.text("cursor")).map(found -> page(op, found));
+            case "count" -> Read.count(range(op)).map(count -> Map.of("count", count));
+            default -> throw new UnsupportedOperationException(op.text("op"));
+        };
     }
 
     static Range range(Step op) {

@@ -29,7 +29,6 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
 import java.util.function.Function;
-import java.util.stream.Collectors;
 
 /** Performs one step on tables, with the operations that it takes. */
 final class TableSteps {
@@ -49,39 +48,49 @@ final class TableSteps {
 
     Map<String, Object> execute() {
         switch (step.text("op")) {
-            case "close":
+            case "close" -> {
                 db.close();
                 return Map.of();
-            case "table_run":
+            }
+            case "table_run" -> {
                 return run();
-            case "table_call":
+            }
+            case "table_call" -> {
                 return call(step.inner("do"));
-            case "table_snapshot":
+            }
+            case "table_snapshot" -> {
                 try (TableSnapshot view =
                         step.has("lifetime_ms")
                                 ? db.snapshot(step.millis("lifetime_ms"))
                                 : db.snapshot()) {
                     return operate(Map.of(), op -> read(view, op));
                 }
-            case "table_follow":
+            }
+            case "table_follow" -> {
                 Follower follower =
                         db.follow(step.text("holder"), step.text("after"), TableFeed.filter(step));
                 return operate(Map.of(), op -> follow(follower, op));
-            case "table_consume":
+            }
+            case "table_consume" -> {
                 return consume();
-            case "table_work":
+            }
+            case "table_work" -> {
                 return work();
-            case "table_get":
+            }
+            case "table_get" -> {
                 return TableReads.getMany(db, step);
-            case "table_settle":
+            }
+            case "table_settle" -> {
                 return Map.of("committed", db.settle(step.unsigned("pointer")));
-            case "table_list":
+            }
+            case "table_list" -> {
                 return Map.of("tables", Results.map(db.tables(), TableSteps::table));
-            case "table_remove_holder":
+            }
+            case "table_remove_holder" -> {
                 db.removeHolder(step.text("holder"));
                 return Map.of();
-            default:
-                throw new UnsupportedOperationException(step.text("op"));
+            }
+            default -> throw new UnsupportedOperationException(step.text("op"));
         }
     }
 
@@ -263,49 +272,43 @@ final class TableSteps {
         String table = op.text("table");
         long amount = op.has("amount") ? Long.parseLong(op.text("amount")) : 0;
         switch (op.text("op")) {
-            case "put":
-                put(tx, op);
-                break;
-            case "delete":
-                op.key("key")
-                        .accept(
-                                k -> tx.delete(table, k),
-                                k -> tx.delete(table, k),
-                                k -> tx.delete(table, k));
-                break;
-            case "add":
-                op.key("key")
-                        .accept(
-                                k -> tx.add(table, k, amount),
-                                k -> tx.add(table, k, amount),
-                                k -> tx.add(table, k, amount));
-                break;
-            case "set_counter":
-                op.key("key")
-                        .accept(
-                                k -> tx.setCounter(table, k, amount),
-                                k -> tx.setCounter(table, k, amount),
-                                k -> tx.setCounter(table, k, amount));
-                break;
-            case "emit":
-                tx.emit(op.text("topic"), payload(op));
-                break;
-            case "enqueue":
+            case "put" -> put(tx, op);
+            case "delete" ->
+                    op.key("key")
+                            .accept(
+                                    k -> tx.delete(table, k),
+                                    k -> tx.delete(table, k),
+                                    k -> tx.delete(table, k));
+            case "add" ->
+                    op.key("key")
+                            .accept(
+                                    k -> tx.add(table, k, amount),
+                                    k -> tx.add(table, k, amount),
+                                    k -> tx.add(table, k, amount));
+            case "set_counter" ->
+                    op.key("key")
+                            .accept(
+                                    k -> tx.setCounter(table, k, amount),
+                                    k -> tx.setCounter(table, k, amount),
+                                    k -> tx.setCounter(table, k, amount));
+            case "emit" -> tx.emit(op.text("topic"), payload(op));
+            case "enqueue" -> {
                 return Map.of("id", tx.enqueueJob(table, payload(op), delay(op)));
-            case "cancel_job":
+            }
+            case "cancel_job" -> {
                 return Map.of("found", tx.cancelJob(table, op.text("id")));
-            case "retry_job":
+            }
+            case "retry_job" -> {
                 return Map.of("found", tx.retryJob(table, op.text("id")));
-            case "delete_range":
+            }
+            case "delete_range" -> {
                 return Map.of("count", tx.deleteRange(TableReads.range(op)));
-            case "set_result":
-                tx.setResult(value(op));
-                break;
-            case "nested":
-                nest(op);
-                break;
-            default:
+            }
+            case "set_result" -> tx.setResult(value(op));
+            case "nested" -> nest(op);
+            default -> {
                 return read(tx, op);
+            }
         }
         return Map.of();
     }
@@ -333,29 +336,16 @@ final class TableSteps {
         Tables client = op.has("client") ? clients.apply(op.text("client")) : db;
         Tables inner = client.withOptions(options(op));
         switch (op.text("call")) {
-            case "get":
-                inner.getBytes(op.text("table"), op.text("key"));
-                break;
-            case "count":
-                inner.count(Range.of(op.text("table")));
-                break;
-            case "snapshot":
-                inner.snapshot().close();
-                break;
-            case "wait_for_change":
-                inner.waitForChangeBytes(op.text("table"), op.text("key"), Optional.empty(), null);
-                break;
-            case "put":
-                inner.put(op.text("table"), op.text("key"), value(op));
-                break;
-            case "run":
-                inner.run(tx -> tx.put(op.text("table"), op.text("key"), value(op)));
-                break;
-            case "create_table":
-                inner.createTable(op.text("table"));
-                break;
-            default:
-                throw new UnsupportedOperationException(op.text("call"));
+            case "get" -> inner.getBytes(op.text("table"), op.text("key"));
+            case "count" -> inner.count(Range.of(op.text("table")));
+            case "snapshot" -> inner.snapshot().close();
+            case "wait_for_change" ->
+                    inner.waitForChangeBytes(
+                            op.text("table"), op.text("key"), Optional.empty(), null);
+            case "put" -> inner.put(op.text("table"), op.text("key"), value(op));
+            case "run" -> inner.run(tx -> tx.put(op.text("table"), op.text("key"), value(op)));
+            case "create_table" -> inner.createTable(op.text("table"));
+            default -> throw new UnsupportedOperationException(op.text("call"));
         }
     }
 
@@ -364,17 +354,19 @@ final class TableSteps {
         Tables view = db.withOptions(options(op));
         String table = op.text("table");
         switch (op.text("op")) {
-            case "put":
+            case "put" -> {
                 put(view, op);
                 return Map.of();
-            case "delete":
+            }
+            case "delete" -> {
                 op.key("key")
                         .accept(
                                 k -> view.delete(table, k),
                                 k -> view.delete(table, k),
                                 k -> view.delete(table, k));
                 return Map.of();
-            case "add":
+            }
+            case "add" -> {
                 long amount = Long.parseLong(op.text("amount"));
                 op.key("key")
                         .accept(
@@ -382,35 +374,48 @@ final class TableSteps {
                                 k -> view.add(table, k, amount),
                                 k -> view.add(table, k, amount));
                 return Map.of();
-            case "enqueue":
+            }
+            case "enqueue" -> {
                 return Map.of("id", view.enqueueJob(table, payload(op), delay(op)));
-            case "cancel_job":
+            }
+            case "cancel_job" -> {
                 return Map.of("found", view.cancelJob(table, op.text("id")));
-            case "retry_job":
+            }
+            case "retry_job" -> {
                 return Map.of("found", view.retryJob(table, op.text("id")));
-            case "failed_jobs":
+            }
+            case "failed_jobs" -> {
                 List<FailedJob> jobs =
                         op.has("limit")
                                 ? view.failedJobs(table, op.number("limit"))
                                 : view.failedJobs(table);
                 return Map.of("jobs", Results.map(jobs, TableSteps::failedJob));
-            case "stop_workers":
+            }
+            case "stop_workers" -> {
                 view.stopWorkers();
                 return Map.of();
-            case "scan":
+            }
+            case "scan" -> {
                 return TableReads.entries(op, view.scan(TableReads.range(op)));
-            case "keys":
+            }
+            case "keys" -> {
                 return TableReads.keys(op, view.keys(TableReads.range(op)));
-            case "create_table":
+            }
+            case "create_table" -> {
                 return Map.of("changed", view.createTable(table, kind(op)));
-            case "empty_table":
+            }
+            case "empty_table" -> {
                 return Map.of("changed", view.emptyTable(table));
-            case "drop_table":
+            }
+            case "drop_table" -> {
                 return Map.of("changed", view.dropTable(table));
-            case "wait_for_change":
+            }
+            case "wait_for_change" -> {
                 return waitForChange(op);
-            default:
+            }
+            default -> {
                 return TableReads.perform(view, op);
+            }
         }
     }
 
@@ -450,18 +455,15 @@ final class TableSteps {
     }
 
     private Map<String, Object> read(TableView view, Step op) {
-        switch (op.text("op")) {
-            case "scan":
+        return switch (op.text("op")) {
+            case "scan" -> {
                 entries = view.scan(TableReads.range(op)).iterator();
-                return Map.of();
-            case "next":
-                return TableReads.entries(op, next(op.number("count")));
-            case "keys":
-                return TableReads.keys(
-                        op, view.keys(TableReads.range(op)).collect(Collectors.toList()));
-            default:
-                return TableReads.perform(view, op);
-        }
+                yield Map.of();
+            }
+            case "next" -> TableReads.entries(op, next(op.number("count")));
+            case "keys" -> TableReads.keys(op, view.keys(TableReads.range(op)).toList());
+            default -> TableReads.perform(view, op);
+        };
     }
 
     private List<TableEntry> next(int count) {
@@ -474,17 +476,19 @@ final class TableSteps {
 
     private Map<String, Object> follow(Follower follower, Step op) {
         switch (op.text("op")) {
-            case "poll":
+            case "poll" -> {
                 List<Commit> commits = follower.poll(op.millis("wait_ms"));
                 return Map.of(
                         "position",
                         follower.position(),
                         "commits",
                         Results.map(commits, commit -> TableFeed.commit(op, commit)));
-            case "acknowledge":
+            }
+            case "acknowledge" -> {
                 follower.acknowledge(op.text("position"));
                 return Map.of();
-            case "first_copy":
+            }
+            case "first_copy" -> {
                 try (TableSnapshot copy = follower.firstCopy()) {
                     entries = copy.scan(op.text("table")).iterator();
                     Map<String, Object> result =
@@ -492,8 +496,8 @@ final class TableSteps {
                     result.put("position", follower.position());
                     return result;
                 }
-            default:
-                throw new UnsupportedOperationException(op.text("op"));
+            }
+            default -> throw new UnsupportedOperationException(op.text("op"));
         }
     }
 }

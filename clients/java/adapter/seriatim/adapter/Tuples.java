@@ -33,27 +33,22 @@ final class Tuples {
         if (json instanceof List) {
             return parse(json);
         }
-        if (!(json instanceof Map)) {
+        if (!(json instanceof Map<?, ?> map)) {
             return json;
         }
-        Map.Entry<?, ?> field = ((Map<?, ?>) json).entrySet().iterator().next();
+        Map.Entry<?, ?> field = map.entrySet().iterator().next();
         String text = (String) field.getValue();
-        switch ((String) field.getKey()) {
-            case "int":
-                return new BigInteger(text);
-            case "bytes":
-                return Step.decode("hex:" + text);
-            case "uuid":
-                return new UUID(
-                        Long.parseUnsignedLong(text, 0, 16, 16),
-                        Long.parseUnsignedLong(text, 16, 32, 16));
-            case "f32":
-                return Float.intBitsToFloat(Integer.parseUnsignedInt(text, 16));
-            case "f64":
-                return Double.longBitsToDouble(Long.parseUnsignedLong(text, 16));
-            default:
-                throw new UnsupportedOperationException(field.toString());
-        }
+        return switch ((String) field.getKey()) {
+            case "int" -> new BigInteger(text);
+            case "bytes" -> Step.decode("hex:" + text);
+            case "uuid" ->
+                    new UUID(
+                            Long.parseUnsignedLong(text, 0, 16, 16),
+                            Long.parseUnsignedLong(text, 16, 32, 16));
+            case "f32" -> Float.intBitsToFloat(Integer.parseUnsignedInt(text, 16));
+            case "f64" -> Double.longBitsToDouble(Long.parseUnsignedLong(text, 16));
+            default -> throw new UnsupportedOperationException(field.toString());
+        };
     }
 
     static List<Object> format(Tuple tuple) {
@@ -61,23 +56,23 @@ final class Tuples {
     }
 
     private static Object formatElement(Object element) {
-        if (element instanceof Tuple) {
-            return format((Tuple) element);
+        if (element instanceof Tuple tuple) {
+            return format(tuple);
         }
         if (element instanceof Long || element instanceof BigInteger) {
             return Map.of("int", element.toString());
         }
-        if (element instanceof byte[]) {
-            return Map.of("bytes", Results.digits((byte[]) element));
+        if (element instanceof byte[] array) {
+            return Map.of("bytes", Results.digits(array));
         }
         if (element instanceof UUID) {
             return Map.of("uuid", element.toString().replace("-", ""));
         }
-        if (element instanceof Float) {
-            return Map.of("f32", String.format("%08x", Float.floatToRawIntBits((Float) element)));
+        if (element instanceof Float f) {
+            return Map.of("f32", String.format("%08x", Float.floatToRawIntBits(f)));
         }
-        if (element instanceof Double) {
-            long bits = Double.doubleToRawLongBits((Double) element);
+        if (element instanceof Double d) {
+            long bits = Double.doubleToRawLongBits(d);
             return Map.of("f64", String.format("%016x", bits));
         }
         return element;

@@ -103,7 +103,7 @@ public final class Bench {
             measure(start ->
                     loop(
                             start,
-                            unused -> {
+                            _ -> {
                                 String[] keys = twoAccounts();
                                 db.run(tx -> move(tx, keys));
                             }));
@@ -113,7 +113,7 @@ public final class Bench {
     private void watch(String address) throws InterruptedException, ExecutionException {
         measure(start -> {
             try (Connection redis = new Connection(HostAndPort.from(address), REDIS)) {
-                return loop(start, unused -> move(redis, twoAccounts()));
+                return loop(start, _ -> move(redis, twoAccounts()));
             }
         });
     }

@@ -108,7 +108,7 @@ final class Round {
     /** Draws the keys of one transaction. */
     long[] drawKeys() {
         long[] drawn = new long[writes];
-        Arrays.setAll(drawn, index -> ThreadLocalRandom.current().nextLong(keys));
+        Arrays.setAll(drawn, _ -> ThreadLocalRandom.current().nextLong(keys));
         return drawn;
     }
 

@@ -119,7 +119,7 @@ public final class TephraEmbedded {
             manager.canCommit(id, changes);
             manager.commit(id, id);
             return true;
-        } catch (TransactionConflictException conflict) {
+        } catch (TransactionConflictException _) {
             manager.invalidate(id);
             return false;
         }

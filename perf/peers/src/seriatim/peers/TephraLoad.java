@@ -93,7 +93,7 @@ public final class TephraLoad implements Round.Client {
             client.canCommitOrThrow(transaction, changes);
             client.commitOrThrow(transaction);
             return true;
-        } catch (TransactionConflictException conflict) {
+        } catch (TransactionConflictException _) {
             client.abort(transaction);
             return false;
         }

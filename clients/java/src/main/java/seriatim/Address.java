@@ -3,11 +3,12 @@ package seriatim;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
-import java.net.ProtocolFamily;
 import java.net.SocketAddress;
 import java.net.StandardProtocolFamily;
+import java.net.UnixDomainSocketAddress;
 import java.net.UnknownHostException;
 import java.nio.channels.SocketChannel;
+import java.nio.file.InvalidPathException;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -15,7 +16,6 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
-import java.util.stream.Collectors;
 
 /** Where a server listens: a host and a port, or the path of a Unix socket. */
 final class Address {
@@ -23,7 +23,6 @@ final class Address {
     private static final Pattern IPV4 =
             Pattern.compile("((25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9])(\\.(?!$)|$)){4}");
     private static final String UNIX = "unix:";
-    private static final int UNIX_SOCKETS_SINCE = 16;
 
     private final String text;
     private final String host;
@@ -42,7 +41,7 @@ final class Address {
                         .filter(text -> !text.isBlank())
                         .map(text -> parse(text.strip()))
                         .distinct()
-                        .collect(Collectors.toList());
+                        .toList();
         Arguments.require(!all.isEmpty(), "give at least one address, as in localhost:7600");
         return all;
     }
@@ -62,9 +61,6 @@ final class Address {
         if (text.equals(UNIX) || text.chars().anyMatch(Character::isISOControl)) {
             return Optional.empty();
         }
-        Arguments.require(
-                Runtime.version().feature() >= UNIX_SOCKETS_SINCE,
-                "a Unix socket needs Java 16 or later: connect to host:port instead");
         return Optional.of(new Address(text, null, 0));
     }
 
@@ -89,7 +85,7 @@ final class Address {
         try {
             // In brackets it is only parsed.
             return host.contains(":") && InetAddress.getByName("[" + host + "]") != null;
-        } catch (UnknownHostException e) {
+        } catch (UnknownHostException _) {
             return false;
         }
     }
@@ -114,13 +110,11 @@ final class Address {
     /** The socket addresses to try. It may wait for the name service. */
     List<SocketAddress> resolve() throws IOException {
         if (isUnix()) {
-            return List.of(
-                    (SocketAddress)
-                            sinceJava16(
-                                    "java.net.UnixDomainSocketAddress",
-                                    "of",
-                                    String.class,
-                                    path()));
+            try {
+                return List.of(UnixDomainSocketAddress.of(path()));
+            } catch (InvalidPathException e) {
+                throw new IOException("cannot use a Unix socket: " + Text.reason(e), e);
+            }
         }
         List<SocketAddress> found = new ArrayList<>();
         for (InetAddress address : InetAddress.getAllByName(host)) {
@@ -130,31 +124,12 @@ final class Address {
     }
 
     SocketChannel openChannel() throws IOException {
-        if (isUnix()) {
-            return (SocketChannel)
-                    sinceJava16(
-                            SocketChannel.class.getName(),
-                            "open",
-                            ProtocolFamily.class,
-                            StandardProtocolFamily.valueOf("UNIX"));
-        }
-        return SocketChannel.open();
-    }
-
-    /** Calls a static method that Java 11, for which this is compiled, does not have. */
-    private static Object sinceJava16(
-            String type, String method, Class<?> parameter, Object argument) throws IOException {
-        try {
-            return Class.forName(type).getMethod(method, parameter).invoke(null, argument);
-        } catch (ReflectiveOperationException e) {
-            throw new IOException(
-                    "cannot use a Unix socket: " + (e.getCause() == null ? e : e.getCause()), e);
-        }
+        return isUnix() ? SocketChannel.open(StandardProtocolFamily.UNIX) : SocketChannel.open();
     }
 
     @Override
     public boolean equals(Object other) {
-        return other instanceof Address && text.equals(((Address) other).text);
+        return other instanceof Address address && text.equals(address.text);
     }
 
     @Override

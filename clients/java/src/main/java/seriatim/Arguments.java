@@ -115,14 +115,14 @@ final class Arguments {
     }
 
     private static byte[] anyKey(Object key) {
-        if (key instanceof String) {
-            return key((String) key);
+        if (key instanceof String string) {
+            return key(string);
         }
-        if (key instanceof Tuple) {
-            return key((Tuple) key);
+        if (key instanceof Tuple tuple) {
+            return key(tuple);
         }
-        if (key instanceof byte[]) {
-            return key((byte[]) key).clone();
+        if (key instanceof byte[] array) {
+            return key(array).clone();
         }
         throw new IllegalArgumentException(
                 "a key cannot be a "

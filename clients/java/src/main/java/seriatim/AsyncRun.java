@@ -27,7 +27,7 @@ final class AsyncRun<T> {
 
     CompletableFuture<T> start() {
         attempt();
-        result.whenComplete((value, error) -> cancelCurrent());
+        result.whenComplete((_, _) -> cancelCurrent());
         return result;
     }
 
@@ -123,14 +123,14 @@ final class AsyncRun<T> {
                     if (error != null) {
                         close(tx, null, error);
                     } else {
-                        then(commit(tx, value), (csn, refusal) -> close(tx, value, refusal));
+                        then(commit(tx, value), (_, refusal) -> close(tx, value, refusal));
                     }
                 });
     }
 
     private void close(Transaction tx, T value, Throwable error) {
         tx.lifecycle().functionFailed(error);
-        then(tx.closeAsync(), (closed, unused) -> ended(tx, value, error));
+        then(tx.closeAsync(), (_, _) -> ended(tx, value, error));
     }
 
     private void ended(Transaction tx, T value, Throwable error) {
@@ -167,9 +167,7 @@ final class AsyncRun<T> {
             attempt();
         } else {
             result.completeExceptionally(
-                    error instanceof SeriatimException
-                            ? Attempts.reported(tx, (SeriatimException) error)
-                            : error);
+                    error instanceof SeriatimException own ? Attempts.reported(tx, own) : error);
         }
     }
 }

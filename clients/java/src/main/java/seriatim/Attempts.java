@@ -147,8 +147,9 @@ final class Attempts {
         }
         SeriatimException refusal = tx == null ? null : tx.lifecycle().refusal();
         Long lost = null;
-        if (refusal instanceof ConflictException && engine.session().server().hasQueues()) {
-            lost = ((ConflictException) refusal).changeId();
+        if (refusal instanceof ConflictException conflict
+                && engine.session().server().hasQueues()) {
+            lost = conflict.changeId();
             hotKeys.conflicted(function, lost);
             allLost = new HashSet<>(allLost);
             allLost.add(lost);
@@ -178,7 +179,7 @@ final class Attempts {
     }
 
     private static boolean isStillQueued(SeriatimException error) {
-        return error instanceof ServerException
-                && ((ServerException) error).code() == ServerException.STILL_QUEUED;
+        return error instanceof ServerException answer
+                && answer.code() == ServerException.STILL_QUEUED;
     }
 }

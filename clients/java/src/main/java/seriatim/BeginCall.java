@@ -12,29 +12,7 @@ final class BeginCall extends Call<BeginCall.Begun> {
     private static final long QUEUE_WAIT_MAX = 5 * Time.SECOND;
 
     /** A transaction that the server has begun. */
-    static final class Begun {
-        private final long pointer;
-        private final View view;
-        private final Lifetime lifetime;
-
-        private Begun(long pointer, View view, Lifetime lifetime) {
-            this.lifetime = lifetime;
-            this.pointer = pointer;
-            this.view = view;
-        }
-
-        long pointer() {
-            return pointer;
-        }
-
-        Lifetime lifetime() {
-            return lifetime;
-        }
-
-        View view() {
-            return view;
-        }
-    }
+    record Begun(long pointer, View view, Lifetime lifetime) {}
 
     private final TransactionOptions options;
     private final boolean chained;
@@ -80,10 +58,10 @@ final class BeginCall extends Call<BeginCall.Begun> {
      */
     @Override
     boolean shares(Call<?> other) {
-        return other instanceof BeginCall
+        return other instanceof BeginCall beginCall
                 && !wasSetBack()
                 && !other.wasSetBack()
-                && options.beginsLike(((BeginCall) other).options);
+                && options.beginsLike(beginCall.options);
     }
 
     @Override

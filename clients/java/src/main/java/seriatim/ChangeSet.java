@@ -32,7 +32,7 @@ final class ChangeSet {
     }
 
     void declare(Kind kind, long id, Serializable key) {
-        declared.computeIfAbsent(kind, unused -> new LinkedHashMap<>()).put(id, key);
+        declared.computeIfAbsent(kind, _ -> new LinkedHashMap<>()).put(id, key);
     }
 
     private Map<Long, Serializable> get(Kind kind) {

@@ -39,7 +39,7 @@ final class CheckpointCall extends Call<Long> {
             succeed(next);
             return;
         }
-        SeriatimException refusal = Refusals.ofOutcome(tag, in, pointer, id -> null);
+        SeriatimException refusal = Refusals.ofOutcome(tag, in, pointer, _ -> null);
         if (Refusals.isOverload(refusal)) {
             retryLater(refusal);
         } else {

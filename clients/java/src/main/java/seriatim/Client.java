@@ -54,8 +54,8 @@ public final class Client implements AutoCloseable {
     /**
      * Returns a client once a server has answered.
      *
-     * @param addresses {@code host:port}, or from Java 16 on {@code unix:PATH} or a path with a
-     *     slash. For a cluster, its members' addresses, separated by commas
+     * @param addresses {@code host:port}, {@code unix:PATH} or a path with a slash. For a cluster,
+     *     its members' addresses, separated by commas
      */
     public static Client connect(String addresses, ClientOptions options) {
         Client client = start(addresses, options);
@@ -76,8 +76,8 @@ public final class Client implements AutoCloseable {
     /** As {@link #connect(String, ClientOptions)}, without blocking. */
     public static CompletableFuture<Client> connectAsync(String addresses, ClientOptions options) {
         Client client = start(addresses, options);
-        CompletableFuture<Client> connected = client.pingAsync().thenApply(pong -> client);
-        connected.whenComplete((result, error) -> {
+        CompletableFuture<Client> connected = client.pingAsync().thenApply(_ -> client);
+        connected.whenComplete((result, _) -> {
             if (result != client) { // Also if the future's holder has completed it.
                 client.close();
             }

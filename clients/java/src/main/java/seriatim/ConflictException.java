@@ -51,8 +51,8 @@ public final class ConflictException extends SeriatimException {
     }
 
     static String name(long changeId, Serializable key) {
-        if (key instanceof String) {
-            return '"' + Text.printable((String) key) + '"';
+        if (key instanceof String string) {
+            return '"' + Text.printable(string) + '"';
         }
         return key == null
                 ? "change ID " + Long.toHexString(changeId)
@@ -79,19 +79,19 @@ public final class ConflictException extends SeriatimException {
         if (table != null) {
             return Text.decode((byte[]) key);
         }
-        return key instanceof String ? Optional.of((String) key) : Optional.empty();
+        return key instanceof String string ? Optional.of(string) : Optional.empty();
     }
 
     /** The key, if it was given as bytes, or is in a table. */
     public Optional<byte[]> binaryKey() {
-        return key instanceof byte[] ? Optional.of(((byte[]) key).clone()) : Optional.empty();
+        return key instanceof byte[] array ? Optional.of(array.clone()) : Optional.empty();
     }
 
     /** The key as a tuple, if it is in a table and is a packed tuple. */
     public Optional<Tuple> keyTuple() {
         try {
             return table == null ? Optional.empty() : Optional.of(Tuple.unpack((byte[]) key));
-        } catch (IllegalArgumentException e) {
+        } catch (IllegalArgumentException _) {
             return Optional.empty();
         }
     }

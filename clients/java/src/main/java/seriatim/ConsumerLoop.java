@@ -236,9 +236,9 @@ final class ConsumerLoop<E extends Exception> {
     /** Whether a failure says nothing against this consumer, which may then go on without limit. */
     private static boolean isSetback(TableCall<?> failed) {
         SeriatimException error = failed.error();
-        if (error instanceof ConflictException) {
+        if (error instanceof ConflictException conflict) {
             // Another process of this consumer was first.
-            return ((ConflictException) error).table().orElse("").startsWith(RESERVED_TABLES);
+            return conflict.table().orElse("").startsWith(RESERVED_TABLES);
         }
         return error instanceof UnknownOutcomeException
                 || error instanceof UnavailableException && failed.hasExpired();

@@ -105,7 +105,7 @@ final class Decision extends Call<Long> {
 
     @Override
     boolean shares(Call<?> other) {
-        return other instanceof Decision && mayShare() && ((Decision) other).mayShare();
+        return other instanceof Decision decision && mayShare() && decision.mayShare();
     }
 
     /**
@@ -279,10 +279,7 @@ final class Decision extends Call<Long> {
             retryLater(refusal);
             return;
         }
-        Status status =
-                refusal instanceof NotInProgressException
-                        ? ((NotInProgressException) refusal).status()
-                        : null;
+        Status status = refusal instanceof NotInProgressException ended ? ended.status() : null;
         if (status == null || status.state() == Status.State.RECORDED) {
             fail(refusal); // The repetition of this very record would have been accepted.
         } else if (inDoubt

@@ -216,6 +216,6 @@ final class Dial {
             throw timeout();
         }
         channel.register(selector, operation);
-        selector.select(key -> {}, Time.millisUntil(deadline));
+        selector.select(_ -> {}, Time.millisUntil(deadline));
     }
 }

@@ -219,7 +219,7 @@ final class Engine {
                     if (lent.awaitInput()) {
                         locked(receiveLent);
                     }
-                } catch (RuntimeException | Error e) {
+                } catch (RuntimeException | Error _) {
                     break; // The I/O thread repairs any damage, and finds the call's outcome.
                 }
             }
@@ -349,7 +349,7 @@ final class Engine {
         });
         try {
             thread.join(CLOSE_WAIT_MILLIS);
-        } catch (InterruptedException e) {
+        } catch (InterruptedException _) {
             Thread.currentThread().interrupt();
         }
     }
@@ -384,13 +384,13 @@ final class Engine {
     private long turn(long until) throws IOException {
         asleep.set(true);
         boolean sleeps = until > 0 && inbox.isEmpty();
-        boolean readable = sleeps && selector.select(key -> {}, Time.millisUntil(until)) > 0;
+        boolean readable = sleeps && selector.select(_ -> {}, Time.millisUntil(until)) > 0;
         asleep.set(false);
         long now = Time.now();
         // After the clock was read: if this process was stopped, a reply that is there still
         // counts.
         if (!readable && (!sleeps || now >= until)) {
-            readable = selector.selectNow(key -> {}) > 0;
+            readable = selector.selectNow(_ -> {}) > 0;
         }
         synchronized (lock) {
             quiet = false;

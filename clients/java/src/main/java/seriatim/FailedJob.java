@@ -11,23 +11,10 @@ public final class FailedJob {
     private final String error;
     private final byte[] payload;
 
-    /** The jobs in one reply. */
-    static final class Part {
-        private final byte[] cursor;
-        private final List<FailedJob> jobs;
-
+    /** The jobs in one reply. The cursor is empty after the last job. */
+    record Part(byte[] cursor, List<FailedJob> jobs) {
         Part(Decoder in) {
-            cursor = in.sized();
-            jobs = in.each(FailedJob::new);
-        }
-
-        /** Empty after the last job. */
-        byte[] cursor() {
-            return cursor;
-        }
-
-        List<FailedJob> jobs() {
-            return jobs;
+            this(in.sized(), in.each(FailedJob::new));
         }
     }
 

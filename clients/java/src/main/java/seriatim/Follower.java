@@ -95,18 +95,18 @@ public final class Follower implements Iterable<Commit> {
 
     /** How long one request may ask the server to wait, for a caller who waits until a moment. */
     static long waitUntil(long moment) {
-        return Math.max(0, Math.min(moment - Time.now(), WAIT_MAX));
+        return Math.clamp(moment - Time.now(), 0, WAIT_MAX);
     }
 
     Follower open(String after) {
         byte[] from = after == null ? new byte[0] : checked(after);
-        move(new FollowCall<>(OPEN, 0, out -> out.sized(from), in -> null));
+        move(new FollowCall<>(OPEN, 0, out -> out.sized(from), _ -> null));
         position = received;
         return this;
     }
 
     void removeHolder() {
-        new FollowCall<>(REMOVE, 0, out -> {}, in -> null).perform();
+        new FollowCall<>(REMOVE, 0, _ -> {}, _ -> null).perform();
     }
 
     /** The position up to which this follower has handed out all commits. */
@@ -171,7 +171,7 @@ public final class Follower implements Iterable<Commit> {
     /** Durably moves the holder to a position. The feed may then drop the commits up to it. */
     public void acknowledge(String position) {
         byte[] to = checked(position);
-        new FollowCall<>(ACKNOWLEDGE, 0, out -> out.sized(to), in -> null).perform();
+        new FollowCall<>(ACKNOWLEDGE, 0, out -> out.sized(to), _ -> null).perform();
     }
 
     /** As {@link #firstCopy(Duration)}, with a lifetime of 30 s. */
@@ -212,7 +212,7 @@ public final class Follower implements Iterable<Commit> {
     private <T> T locked(Supplier<T> call) {
         try {
             lock.lockInterruptibly();
-        } catch (InterruptedException e) {
+        } catch (InterruptedException _) {
             throw CancelledException.afterInterrupt();
         }
         try {

@@ -211,7 +211,7 @@ final class HeldJob<T> {
         Optional<Boolean> exists;
         try {
             exists = ask(worker.runner(), WorkerCall.RENEW, lease, Decoder::flag);
-        } catch (SeriatimException e) {
+        } catch (SeriatimException _) {
             exists = Optional.empty();
         }
         synchronized (this) {
@@ -230,7 +230,7 @@ final class HeldJob<T> {
     /** Removes the job, and saves its result. Throws if the attempt has failed. */
     private void finish(T result) throws Exception {
         if (plan.save() == null) {
-            outlastOutage(runner -> ask(runner, WorkerCall.COMPLETE, out -> {}, Decoder::flag));
+            outlastOutage(runner -> ask(runner, WorkerCall.COMPLETE, _ -> {}, Decoder::flag));
         } else if (!outlastOutage(runner -> save(runner, result)).orElse(true) && !mayBeFinished) {
             Log.warn(
                     this
@@ -277,7 +277,7 @@ final class HeldJob<T> {
 
     /** Gives the job back, so that the attempt does not count. */
     void release() {
-        send(WorkerCall.RELEASE, out -> {}, Decoder::flag);
+        send(WorkerCall.RELEASE, _ -> {}, Decoder::flag);
     }
 
     private void fail(Throwable error) {

@@ -24,7 +24,7 @@ final class HostNames {
                 new SNIHostName(address.host());
             }
             return true;
-        } catch (IllegalArgumentException e) {
+        } catch (IllegalArgumentException _) {
             return false;
         }
     }

@@ -11,7 +11,7 @@ import java.util.function.Supplier;
 
 /**
  * The client's part of a transaction at a table server: its unsent writes, and its first failure.
- * The lock is held across requests, so it is no monitor, which would pin a virtual thread.
+ * The lock is held across requests.
  */
 final class HostedTransaction {
     static final int ITEMS_MAX = 4096;
@@ -82,13 +82,9 @@ final class HostedTransaction {
     private ScanIterator.Written lastWritten;
 
     /** The result of a commit. */
-    private static final class Receipt {
-        private final long csn;
-        private final String position;
-
+    private record Receipt(long csn, String position) {
         Receipt(Decoder in, Op op) {
-            csn = in.varint();
-            position = op.isExtended() ? in.text() : "";
+            this(in.varint(), op.isExtended() ? in.text() : "");
         }
     }
 
@@ -341,7 +337,7 @@ final class HostedTransaction {
                 "only a transaction with an idempotency key can have a result: pass"
                         + " TableOptions.withIdempotencyKey");
         Encoder action = options.encodeClaim(new Encoder().u8(StepCall.CLAIM));
-        writeAtServer(action.sized(result), in -> null);
+        writeAtServer(action.sized(result), _ -> null);
     }
 
     /** Sends an action that writes to the transaction. */
@@ -369,7 +365,7 @@ final class HostedTransaction {
     /** Sends the first writes, and the begin unless that was sent. Needs the lock. */
     Void sendWrites() {
         Encoder action = new Encoder(1).u8(StepCall.WRITE);
-        return perform(call(opFor(action), action, false, in -> null));
+        return perform(call(opFor(action), action, false, _ -> null));
     }
 
     /** The earliest form of a request that is enough, because more servers have it. */

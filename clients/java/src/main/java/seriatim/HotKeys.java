@@ -15,15 +15,7 @@ final class HotKeys {
 
     private static final int FUNCTIONS_MAX = 1024;
 
-    private static final class Hot {
-        private final long id;
-        private final int commits;
-
-        private Hot(long id, int commits) {
-            this.id = id;
-            this.commits = commits;
-        }
-    }
+    private record Hot(long id, int commits) {}
 
     /** By class, which all instances of one lambda share. A lost update costs one more conflict. */
     private final Map<Class<?>, Hot> byFunction = new ConcurrentHashMap<>();
@@ -37,7 +29,7 @@ final class HotKeys {
     void committed(Class<?> function, ChangeSet changes) {
         byFunction.computeIfPresent(
                 function,
-                (unused, hot) ->
+                (_, hot) ->
                         changes.contendsFor(hot.id)
                                 ? new Hot(hot.id, Math.min(hot.commits + 1, COMMITS_MIN))
                                 : null);

@@ -170,7 +170,7 @@ final class Lifecycle {
         try {
             Status.State state = askStatus().state();
             stale = state != Status.State.OPEN && state != Status.State.REFUSED;
-        } catch (SeriatimException e) {
+        } catch (SeriatimException _) {
             stale = true;
         }
     }

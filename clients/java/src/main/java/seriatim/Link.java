@@ -48,7 +48,7 @@ final class Link {
     Loan lend() {
         try {
             loan = loan == null ? new Loan(transport.channel()) : loan;
-        } catch (IOException e) {
+        } catch (IOException _) {
             return null;
         }
         lent = true;

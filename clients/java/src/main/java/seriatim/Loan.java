@@ -19,9 +19,6 @@ final class Loan {
     /** The longest time for which the end of an idle connection goes unnoticed. */
     static final long DURATION = 25 * Time.MILLISECOND;
 
-    /** A selector would block the carrier of a virtual thread. Java 11 has no {@code isVirtual}. */
-    private static final String VIRTUAL = "java.lang.VirtualThread";
-
     private final Selector selector = Selector.open();
     private final AtomicReference<Call<?>> borrower = new AtomicReference<>();
     private volatile boolean running;
@@ -35,8 +32,9 @@ final class Loan {
         }
     }
 
+    /** A virtual thread would wait through the JDK's poller thread, and so save no switch. */
     static boolean suits(Thread caller) {
-        return caller != null && !VIRTUAL.equals(caller.getClass().getName());
+        return caller != null && !caller.isVirtual();
     }
 
     boolean isRunning() {
@@ -68,8 +66,8 @@ final class Loan {
     /** Waits for a moment, and returns whether the socket has input. */
     boolean awaitInput() {
         try {
-            return selector.select(key -> {}, DURATION / Time.MILLISECOND) > 0;
-        } catch (IOException | ClosedSelectorException e) {
+            return selector.select(_ -> {}, DURATION / Time.MILLISECOND) > 0;
+        } catch (IOException | ClosedSelectorException _) {
             running = false; // The I/O thread's next turn is due soon.
             return false;
         }

@@ -67,7 +67,7 @@ final class Operation<T> {
     /** A future that is cancelled, or otherwise completed by its holder, ends the call. */
     CompletableFuture<T> start() {
         CompletableFuture<T> future = new CompletableFuture<>();
-        future.whenComplete((result, error) -> leave());
+        future.whenComplete((_, _) -> leave());
         Executor executor = call.engine().executor();
         try {
             if (before == null) {

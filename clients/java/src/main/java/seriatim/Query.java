@@ -180,8 +180,7 @@ final class Query {
     private Range rangeToMark() {
         Range limited = null;
         for (Part part : unfinished.subList(0, Math.min(unfinished.size(), PARTS_MAX))) {
-            if (part instanceof Selection) {
-                Selection selection = (Selection) part;
+            if (part instanceof Selection selection) {
                 if (selection.page) {
                     return null;
                 }

@@ -35,27 +35,27 @@ final class Refusals {
     /** Why a begin or timestamps were refused, or null if the rest of the reply follows. */
     static SeriatimException ofBegin(Decoder in) {
         int tag = in.u8();
-        switch (tag) {
-            case 0:
-                return null;
-            case 1:
-                return new BeginRefusedException(
-                        "only a long transaction may have a lifetime of zero");
-            case 2:
-                return new BeginRefusedException(
-                        "the lifetime of "
-                                + in.number()
-                                + " ms exceeds the limit of "
-                                + in.number()
-                                + " ms");
-            case 3:
-                return new BeginRefusedException(
-                        "requested " + in.number() + " at once; the range is 1 to " + in.number());
-            case 4:
-                return overloaded(in.u8());
-            default:
-                throw Decoder.malformed("refusal " + tag);
-        }
+        return switch (tag) {
+            case 0 -> null;
+            case 1 ->
+                    new BeginRefusedException(
+                            "only a long transaction may have a lifetime of zero");
+            case 2 ->
+                    new BeginRefusedException(
+                            "the lifetime of "
+                                    + in.number()
+                                    + " ms exceeds the limit of "
+                                    + in.number()
+                                    + " ms");
+            case 3 ->
+                    new BeginRefusedException(
+                            "requested "
+                                    + in.number()
+                                    + " at once; the range is 1 to "
+                                    + in.number());
+            case 4 -> overloaded(in.u8());
+            default -> throw Decoder.malformed("refusal " + tag);
+        };
     }
 
     /**
@@ -87,36 +87,43 @@ final class Refusals {
         }
         expectPointer(in, pointer);
         switch (tag) {
-            case 1:
+            case 1 -> {
                 long id = in.u64();
                 return new ConflictException(id, keys.apply(id), in.varint(), in.u64(), in.text());
-            case 2:
+            }
+            case 2 -> {
                 return new TooOldException(
                         "the snapshot of commit "
                                 + in.number()
                                 + " is too old, as conflicts are known from commit "
                                 + in.number()
                                 + " on: run the transaction again");
-            case 3:
+            }
+            case 3 -> {
                 return new ExpiredException("the transaction outlived its lifetime: run it again");
-            case 4:
+            }
+            case 4 -> {
                 return new NotInProgressException(Status.read(in));
-            case 6:
+            }
+            case 6 -> {
                 return new CommitRefusedException("a long transaction cannot declare keys");
-            case 10:
+            }
+            case 10 -> {
                 return new CommitRefusedException(
                         "the transaction has reached the limit of " + in.number() + " checkpoints");
-            case 11:
+            }
+            case 11 -> {
                 long held = in.u64();
                 return new HeldException(
                         ConflictException.name(held, keys.apply(held))
                                 + " is held by batch "
                                 + Long.toUnsignedString(in.u64())
                                 + " until that is applied: run the transaction again shortly");
-            case 9:
+            }
+            case 9 -> {
                 return checkpointsDiffer(in.varint(), in.varint());
-            default:
-                throw Decoder.malformed("outcome " + tag);
+            }
+            default -> throw Decoder.malformed("outcome " + tag);
         }
     }
 
@@ -138,24 +145,22 @@ final class Refusals {
     /** Throws unless a request about a store succeeded. */
     static Void checkStore(Decoder in) {
         int tag = in.u8();
-        switch (tag) {
-            case 0:
-                return null;
-            case 1:
-                throw new StoreRefusedException(
-                        "the store is not registered: register it, clean it, and report again");
-            case 2:
-                throw new StoreRefusedException(
-                        "the bound "
-                                + Long.toUnsignedString(in.u64())
-                                + " is above the highest issued, "
-                                + Long.toUnsignedString(in.u64())
-                                + ": call cleanBound and clean again");
-            case 3:
-                throw new StoreRefusedException(
-                        in.number() + " stores are registered already: remove one");
-            default:
-                throw Decoder.malformed("store result " + tag);
-        }
+        return switch (tag) {
+            case 0 -> null;
+            case 1 ->
+                    throw new StoreRefusedException(
+                            "the store is not registered: register it, clean it, and report again");
+            case 2 ->
+                    throw new StoreRefusedException(
+                            "the bound "
+                                    + Long.toUnsignedString(in.u64())
+                                    + " is above the highest issued, "
+                                    + Long.toUnsignedString(in.u64())
+                                    + ": call cleanBound and clean again");
+            case 3 ->
+                    throw new StoreRefusedException(
+                            in.number() + " stores are registered already: remove one");
+            default -> throw Decoder.malformed("store result " + tag);
+        };
     }
 }

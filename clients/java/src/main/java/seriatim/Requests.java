@@ -67,7 +67,7 @@ final class Requests {
     }
 
     Operation<Void> ping() {
-        return simple(Op.PING, new Encoder(), in -> null);
+        return simple(Op.PING, new Encoder(), _ -> null);
     }
 
     Operation<ServerState> state() {

@@ -92,7 +92,7 @@ final class Retries {
     static void sleep(long nanos) {
         try {
             TimeUnit.NANOSECONDS.sleep(nanos);
-        } catch (InterruptedException e) {
+        } catch (InterruptedException _) {
             throw CancelledException.afterInterrupt();
         }
     }
@@ -122,21 +122,20 @@ final class Retries {
     }
 
     private String why() {
-        switch (limit) {
-            case DEADLINE:
-                return "the deadline of "
-                        + options.deadlineNanos() / Time.MILLISECOND
-                        + " ms leaves no more time: raise it with TableOptions.withDeadline";
-            case CLIENT_TIMEOUT:
-                return "the database was unavailable for the client's timeout of "
-                        + timeout / Time.MILLISECOND
-                        + " ms: raise it with ClientOptions.withTimeout";
-            case TRANSACTION_TIMEOUT:
-                return "the function has twice outlasted the transaction's timeout of "
-                        + options.lifetimeNanos() / Time.MILLISECOND
-                        + " ms: raise it with TableOptions.withLifetime";
-            default:
-                return "that is the limit of attempts: raise it with TableOptions.withAttempts";
-        }
+        return switch (limit) {
+            case DEADLINE ->
+                    "the deadline of "
+                            + options.deadlineNanos() / Time.MILLISECOND
+                            + " ms leaves no more time: raise it with TableOptions.withDeadline";
+            case CLIENT_TIMEOUT ->
+                    "the database was unavailable for the client's timeout of "
+                            + timeout / Time.MILLISECOND
+                            + " ms: raise it with ClientOptions.withTimeout";
+            case TRANSACTION_TIMEOUT ->
+                    "the function has twice outlasted the transaction's timeout of "
+                            + options.lifetimeNanos() / Time.MILLISECOND
+                            + " ms: raise it with TableOptions.withLifetime";
+            default -> "that is the limit of attempts: raise it with TableOptions.withAttempts";
+        };
     }
 }

@@ -164,8 +164,8 @@ final class Route {
 
     void turnFailed(Exception why, boolean nothingListens) {
         ranOut |= why instanceof SocketTimeoutException;
-        if (why instanceof SeriatimException && !((SeriatimException) why).retryable()) {
-            refusal = (SeriatimException) why;
+        if (why instanceof SeriatimException own && !own.retryable()) {
+            refusal = own;
             leave(Candidate.Result.REFUSED, why);
         } else {
             leave(nothingListens ? Candidate.Result.NOTHING_LISTENS : Candidate.Result.OTHER, why);
@@ -192,7 +192,7 @@ final class Route {
     private void leave(Candidate.Result result, Exception why) {
         current.ended(result, why);
         trouble = why;
-        String named = why instanceof ServerException ? ((ServerException) why).leader() : "";
+        String named = why instanceof ServerException answer ? answer.leader() : "";
         Address target = Address.tcp(named).orElse(null);
         if (target == null) {
             redirects = 0;

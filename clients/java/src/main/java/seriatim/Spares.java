@@ -34,37 +34,19 @@ final class Spares {
     /** The number of transactions that the current pause has left. */
     private int skips;
 
-    private static final class Spare {
-        private final List<?> options;
-        private final long pointer;
-        private final long arrivedAt = Time.now();
-
+    private record Spare(List<?> options, long pointer, long arrivedAt) {
         Spare(List<?> options, long pointer) {
-            this.options = options;
-            this.pointer = pointer;
+            this(options, pointer, Time.now());
         }
     }
 
-    /** How one transaction commits. */
-    static final class Plan {
-        private final long pointer;
-        private final boolean wantsNext;
-
-        Plan(long pointer, boolean wantsNext) {
-            this.pointer = pointer;
-            this.wantsNext = wantsNext;
-        }
-
-        /** The spare to commit in, or 0. */
-        long pointer() {
-            return pointer;
-        }
-
-        /** Whether the commit should have a begin beside it. */
-        boolean wantsNext() {
-            return wantsNext;
-        }
-    }
+    /**
+     * How one transaction commits.
+     *
+     * @param pointer the spare to commit in, or 0
+     * @param wantsNext whether the commit should have a begin beside it
+     */
+    record Plan(long pointer, boolean wantsNext) {}
 
     static boolean suit(TableOptions options) {
         long millis = options.lifetimeMillis();
@@ -107,7 +89,7 @@ final class Spares {
 
     /** Records that the begin or the commit of a spare has failed. */
     synchronized void noteMiss() {
-        pause = Math.min(Math.max(4 * pause, PAUSE_MIN), PAUSE_MAX);
+        pause = Math.clamp(4L * pause, PAUSE_MIN, PAUSE_MAX);
         skips = pause;
     }
 

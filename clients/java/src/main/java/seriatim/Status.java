@@ -89,24 +89,19 @@ public final class Status implements Serializable {
 
     /** The outcome, which is unknown unless the state is final. */
     public Outcome outcome() {
-        switch (state) {
-            case COMMITTED:
-                return Outcome.COMMITTED;
-            case REFUSED:
-            case ABORTED:
-            case INVALID:
-                return Outcome.NOT_COMMITTED;
-            default:
-                return Outcome.UNKNOWN;
-        }
+        return switch (state) {
+            case COMMITTED -> Outcome.COMMITTED;
+            case REFUSED, ABORTED, INVALID -> Outcome.NOT_COMMITTED;
+            default -> Outcome.UNKNOWN;
+        };
     }
 
     @Override
     public boolean equals(Object other) {
-        if (!(other instanceof Status)) {
+        if (!(other instanceof Status that)) {
             return false;
         }
-        Status that = (Status) other;
+
         return state == that.state && csn == that.csn && cause == that.cause;
     }
 

@@ -62,7 +62,7 @@ final class StepCall<T> extends TableCall<T> {
                         Op.TRANSACTION,
                         pointer,
                         new Encoder(1).u8(ABORT),
-                        in -> null);
+                        _ -> null);
         call.isAbort = true;
         call.abortsSpare = isSpare;
         engine.submit(call);

@@ -132,29 +132,17 @@ class TableCall<T> extends Call<T> {
 
     private static SeriatimException failure(
             int kind, String message, boolean retryable, Decoder in) {
-        switch (kind) {
-            case 2:
-                return new ConflictException(message, retryable, in);
-            case 3:
-                return new LostException(message, retryable);
-            case 4:
-                return new InvalidRequestException(message, retryable);
-            case AGAIN:
-            case 5:
-            case UNKNOWN:
-                return new UnavailableException(message, null, retryable);
-            case 8:
-                return new FeedException(message, retryable, in);
-            case 9:
-                return new ForbiddenException(message);
-            case 10:
-                return new UnsupportedException(message);
-            case 11:
-                return new AlreadyCommittedException(message, in);
-            case 12:
-                return new IdempotencyKeyReusedException(message);
-            default:
-                return new StoreException(message, retryable);
-        }
+        return switch (kind) {
+            case 2 -> new ConflictException(message, retryable, in);
+            case 3 -> new LostException(message, retryable);
+            case 4 -> new InvalidRequestException(message, retryable);
+            case AGAIN, 5, UNKNOWN -> new UnavailableException(message, null, retryable);
+            case 8 -> new FeedException(message, retryable, in);
+            case 9 -> new ForbiddenException(message);
+            case 10 -> new UnsupportedException(message);
+            case 11 -> new AlreadyCommittedException(message, in);
+            case 12 -> new IdempotencyKeyReusedException(message);
+            default -> new StoreException(message, retryable);
+        };
     }
 }

@@ -27,7 +27,7 @@ public final class TableKey {
 
     @Override
     public boolean equals(Object other) {
-        return other instanceof TableKey && Arrays.equals(key, ((TableKey) other).key);
+        return other instanceof TableKey tableKey && Arrays.equals(key, tableKey.key);
     }
 
     @Override

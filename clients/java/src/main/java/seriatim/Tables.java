@@ -387,7 +387,7 @@ public final class Tables extends TableReader implements AutoCloseable {
             Encoder action = new Encoder().u8(StepCall.FAILED).sized(name).sized(cursor);
             action.varint(Math.min(limit - jobs.size(), HostedTransaction.ITEMS_MAX));
             FailedJob.Part part =
-                    perform("failedJobs", (tx, only) -> tx.readOnce(action, FailedJob.Part::new));
+                    perform("failedJobs", (tx, _) -> tx.readOnce(action, FailedJob.Part::new));
             jobs.addAll(part.jobs());
             cursor = part.cursor();
             if (cursor.length == 0) {
@@ -670,7 +670,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     /** The tables of the database. */
     public List<TableInfo> tables() {
         refuseNested("tables", defaults);
-        return new TableCall<>(engine, timeout, Op.TABLES, out -> {}, in -> in.each(TableInfo::new))
+        return new TableCall<>(engine, timeout, Op.TABLES, _ -> {}, in -> in.each(TableInfo::new))
                 .perform();
     }
 
@@ -684,7 +684,7 @@ public final class Tables extends TableReader implements AutoCloseable {
             Encoder action = new Encoder(1).u8(StepCall.SETTLE);
             new StepCall<>(engine, timeout, Op.TRANSACTION, id, action, Decoder::varint).perform();
             return true;
-        } catch (LostException e) {
+        } catch (LostException _) {
             return false;
         } catch (SeriatimException e) {
             throw Decision.inDoubt(id, e);

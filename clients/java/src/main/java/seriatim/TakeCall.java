@@ -38,7 +38,7 @@ final class TakeCall extends WorkerCall<Job> {
         while (!isDone()) {
             try {
                 ended.await();
-            } catch (InterruptedException e) {
+            } catch (InterruptedException _) {
                 onInterrupt.run();
             }
         }

@@ -1,8 +1,6 @@
 package seriatim;
 
-import java.io.BufferedReader;
 import java.io.IOException;
-import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -49,13 +47,11 @@ final class TemporaryServer {
         Process process = launch(binary, log);
         FutureTask<String> firstLine = new FutureTask<>(() -> readLine(process));
         // Reading a pipe has no timeout, and ignores an interrupt.
-        Thread reader = new Thread(firstLine, "seriatim-temporary");
-        reader.setDaemon(true);
-        reader.start();
+        Thread.ofPlatform().name("seriatim-temporary").daemon().start(firstLine);
         String address = null;
         try {
             address = firstLine.get(WAIT_SECONDS, TimeUnit.SECONDS);
-        } catch (InterruptedException e) {
+        } catch (InterruptedException _) {
             process.destroy();
             throw CancelledException.afterInterrupt();
         } catch (ExecutionException | TimeoutException e) {
@@ -90,9 +86,7 @@ final class TemporaryServer {
     }
 
     private static String readLine(Process process) throws IOException {
-        return new BufferedReader(
-                        new InputStreamReader(process.getInputStream(), StandardCharsets.UTF_8))
-                .readLine();
+        return process.inputReader(StandardCharsets.UTF_8).readLine();
     }
 
     private static UnavailableException failure(String message, Throwable cause) {
@@ -110,7 +104,7 @@ final class TemporaryServer {
             if (!process.waitFor(WAIT_SECONDS, TimeUnit.SECONDS)) {
                 process.destroyForcibly();
             }
-        } catch (InterruptedException e) {
+        } catch (InterruptedException _) {
             Thread.currentThread().interrupt();
         }
     }

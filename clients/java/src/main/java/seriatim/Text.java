@@ -2,6 +2,7 @@ package seriatim;
 
 import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
+import java.util.HexFormat;
 import java.util.Optional;
 
 /** Decodes text, and renders foreign text and bytes for messages. */
@@ -65,18 +66,13 @@ final class Text {
         }
         try {
             return Tuple.unpack(key).toString();
-        } catch (IllegalArgumentException e) {
+        } catch (IllegalArgumentException _) {
             return show(key);
         }
     }
 
     static String hex(byte[] bytes) {
-        StringBuilder out = new StringBuilder();
-        for (int i = 0; i < Math.min(bytes.length, SHOWN_MAX); i++) {
-            out.append(Character.forDigit(bytes[i] >> 4 & 15, 16))
-                    .append(Character.forDigit(bytes[i] & 15, 16));
-        }
-        return out.toString();
+        return HexFormat.of().formatHex(bytes, 0, Math.min(bytes.length, SHOWN_MAX));
     }
 
     static String reason(Throwable error) {

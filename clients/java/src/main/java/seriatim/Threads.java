@@ -47,7 +47,7 @@ final class Threads {
         void offerTo(Executor executor) {
             try {
                 executor.execute(this);
-            } catch (RejectedExecutionException | OutOfMemoryError e) {
+            } catch (RejectedExecutionException | OutOfMemoryError _) {
                 run();
             }
         }
@@ -94,7 +94,7 @@ final class Threads {
             try {
                 future.completeExceptionally(error);
                 return;
-            } catch (OutOfMemoryError e) {
+            } catch (OutOfMemoryError _) {
                 LockSupport.parkNanos(BREATHER);
             }
         }

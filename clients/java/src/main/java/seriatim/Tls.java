@@ -91,7 +91,7 @@ final class Tls {
             SSLContext context = SSLContext.getInstance("TLS");
             context.init(null, trust.getTrustManagers(), null);
             return new Tls(context, false);
-        } catch (GeneralSecurityException | IOException e) {
+        } catch (GeneralSecurityException | IOException _) {
             throw new IllegalArgumentException(
                     "the CA file " + file + " contains no valid certificate in PEM or DER format");
         }

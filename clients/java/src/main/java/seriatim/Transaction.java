@@ -170,7 +170,7 @@ public final class Transaction implements AutoCloseable {
      */
     public Transaction onRollback(Rollback rollback) {
         Objects.requireNonNull(rollback, "rollback");
-        return enlist((Participants.Undo) tx -> rollback.run());
+        return enlist((Participants.Undo) _ -> rollback.run());
     }
 
     /**

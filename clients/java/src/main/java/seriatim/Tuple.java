@@ -53,14 +53,14 @@ public final class Tuple implements Comparable<Tuple> {
         if (element instanceof Byte || element instanceof Short || element instanceof Integer) {
             return ((Number) element).longValue();
         }
-        if (element instanceof BigInteger && ((BigInteger) element).bitLength() < Long.SIZE) {
-            return ((BigInteger) element).longValue();
+        if (element instanceof BigInteger bigInteger && bigInteger.bitLength() < Long.SIZE) {
+            return bigInteger.longValue();
         }
         return copyOf(element);
     }
 
     private static Object copyOf(Object element) {
-        return element instanceof byte[] ? ((byte[]) element).clone() : element;
+        return element instanceof byte[] array ? array.clone() : element;
     }
 
     /**
@@ -169,7 +169,7 @@ public final class Tuple implements Comparable<Tuple> {
 
     @Override
     public boolean equals(Object other) {
-        return other instanceof Tuple && Arrays.equals(packed, ((Tuple) other).packed);
+        return other instanceof Tuple tuple && Arrays.equals(packed, tuple.packed);
     }
 
     @Override
@@ -183,11 +183,11 @@ public final class Tuple implements Comparable<Tuple> {
     }
 
     private static String show(Object element) {
-        if (element instanceof String) {
-            return '"' + Text.printable((String) element) + '"';
+        if (element instanceof String string) {
+            return '"' + Text.printable(string) + '"';
         }
-        if (element instanceof byte[]) {
-            return "0x" + Text.hex((byte[]) element);
+        if (element instanceof byte[] array) {
+            return "0x" + Text.hex(array);
         }
         return element instanceof Float ? element + "f" : String.valueOf(element);
     }

@@ -42,42 +42,41 @@ final class TuplePacker {
     }
 
     private void element(Object element, int depth) {
-        if (element == null) {
-            out.u8(NULL);
-            if (depth > 0) {
-                out.u8(ESCAPE);
+        switch (element) {
+            case null -> {
+                out.u8(NULL);
+                if (depth > 0) {
+                    out.u8(ESCAPE);
+                }
             }
-        } else if (element instanceof String) {
-            escaped(TEXT, Arguments.utf8("the text in a tuple", (String) element));
-        } else if (element instanceof byte[]) {
-            escaped(BYTES, (byte[]) element);
-        } else if (element instanceof Long) {
-            integer((Long) element);
-        } else if (element instanceof BigInteger) {
-            bigInteger((BigInteger) element);
-        } else if (element instanceof Float) {
-            // The flipped bits make the bytes sort as the numbers do.
-            int bits = Float.floatToRawIntBits((Float) element);
-            out.u8(FLOAT);
-            bigEndian(bits < 0 ? ~bits : bits ^ Integer.MIN_VALUE, Integer.BYTES);
-        } else if (element instanceof Double) {
-            long bits = Double.doubleToRawLongBits((Double) element);
-            out.u8(DOUBLE);
-            bigEndian(bits < 0 ? ~bits : bits ^ Long.MIN_VALUE, Long.BYTES);
-        } else if (element instanceof Boolean) {
-            out.u8((Boolean) element ? TRUE : FALSE);
-        } else if (element instanceof UUID) {
-            out.u8(UUID_CODE);
-            bigEndian(((UUID) element).getMostSignificantBits(), Long.BYTES);
-            bigEndian(((UUID) element).getLeastSignificantBits(), Long.BYTES);
-        } else if (element instanceof Tuple) {
-            nested((Tuple) element, depth + 1);
-        } else {
-            throw new IllegalArgumentException(
-                    "a tuple cannot hold a "
-                            + element.getClass().getTypeName()
-                            + ": pass a String, a byte[], an integer, a Float, a Double, a Boolean,"
-                            + " a UUID, a Tuple or null");
+            case String text -> escaped(TEXT, Arguments.utf8("the text in a tuple", text));
+            case byte[] bytes -> escaped(BYTES, bytes);
+            case Long number -> integer(number);
+            case BigInteger number -> bigInteger(number);
+            case Float number -> {
+                // The flipped bits make the bytes sort as the numbers do.
+                int bits = Float.floatToRawIntBits(number);
+                out.u8(FLOAT);
+                bigEndian(bits < 0 ? ~bits : bits ^ Integer.MIN_VALUE, Integer.BYTES);
+            }
+            case Double number -> {
+                long bits = Double.doubleToRawLongBits(number);
+                out.u8(DOUBLE);
+                bigEndian(bits < 0 ? ~bits : bits ^ Long.MIN_VALUE, Long.BYTES);
+            }
+            case Boolean flag -> out.u8(flag ? TRUE : FALSE);
+            case UUID uuid -> {
+                out.u8(UUID_CODE);
+                bigEndian(uuid.getMostSignificantBits(), Long.BYTES);
+                bigEndian(uuid.getLeastSignificantBits(), Long.BYTES);
+            }
+            case Tuple tuple -> nested(tuple, depth + 1);
+            default ->
+                    throw new IllegalArgumentException(
+                            "a tuple cannot hold a "
+                                    + element.getClass().getTypeName()
+                                    + ": pass a String, a byte[], an integer, a Float, a Double, a"
+                                    + " Boolean, a UUID, a Tuple or null");
         }
     }
 

@@ -57,31 +57,41 @@ final class TupleUnpacker {
 
     private Object element(int code, int depth) {
         switch (code) {
-            case TuplePacker.NULL:
+            case TuplePacker.NULL -> {
                 return null;
-            case TuplePacker.BYTES:
+            }
+            case TuplePacker.BYTES -> {
                 return escaped();
-            case TuplePacker.TEXT:
+            }
+            case TuplePacker.TEXT -> {
                 return Text.decode(escaped()).orElseThrow(() -> invalid("text that is not UTF-8"));
-            case TuplePacker.NESTED:
+            }
+            case TuplePacker.NESTED -> {
                 return nested(depth + 1);
-            case TuplePacker.FLOAT:
+            }
+            case TuplePacker.FLOAT -> {
                 int narrow = need(Integer.BYTES).getInt();
                 return Float.intBitsToFloat(narrow < 0 ? narrow ^ Integer.MIN_VALUE : ~narrow);
-            case TuplePacker.DOUBLE:
+            }
+            case TuplePacker.DOUBLE -> {
                 long wide = need(Long.BYTES).getLong();
                 return Double.longBitsToDouble(wide < 0 ? wide ^ Long.MIN_VALUE : ~wide);
-            case TuplePacker.FALSE:
+            }
+            case TuplePacker.FALSE -> {
                 return false;
-            case TuplePacker.TRUE:
+            }
+            case TuplePacker.TRUE -> {
                 return true;
-            case TuplePacker.UUID_CODE:
+            }
+            case TuplePacker.UUID_CODE -> {
                 return new UUID(need(2 * Long.BYTES).getLong(), in.getLong());
-            default:
+            }
+            default -> {
                 if (code < TuplePacker.NEGATIVE_BIG || code > TuplePacker.POSITIVE_BIG) {
                     throw invalid(String.format("the unknown type 0x%02x", code));
                 }
                 return integer(code);
+            }
         }
     }
 

@@ -72,7 +72,7 @@ final class WorkerLoop<T> {
         while (ended.getCount() > 0) {
             try {
                 ended.await();
-            } catch (InterruptedException e) {
+            } catch (InterruptedException _) {
                 interrupted();
             }
         }
@@ -160,7 +160,7 @@ final class WorkerLoop<T> {
         try {
             // A stop ends the pause, but the retries that follow the stop still need pauses.
             (isStopping() ? ended : stopping).await(pause, TimeUnit.NANOSECONDS);
-        } catch (InterruptedException e) {
+        } catch (InterruptedException _) {
             interrupted();
         }
     }
@@ -177,7 +177,7 @@ final class WorkerLoop<T> {
         takes.clear();
         number = JobIds.random();
         Engine engine = client.engine();
-        engine.submit(plan.call(engine, WorkerCall.LEAVE, out -> out.u64(left), in -> null));
+        engine.submit(plan.call(engine, WorkerCall.LEAVE, out -> out.u64(left), _ -> null));
         workers.schedule(() -> waiting.forEach(TakeCall::stopWaiting), Time.now() + plan.timeout());
     }
 
@@ -201,7 +201,7 @@ final class WorkerLoop<T> {
             while (takeAndRun()) {
                 noteInterrupt();
             }
-        } catch (HeldJob.Abandoned e) {
+        } catch (HeldJob.Abandoned _) {
             return;
         } catch (RuntimeException | Error e) {
             stopWith(e);

@@ -82,7 +82,7 @@ final class Workers {
                 }
             }
             return true;
-        } catch (InterruptedException e) {
+        } catch (InterruptedException _) {
             throw CancelledException.afterInterrupt();
         }
     }

@@ -3,17 +3,19 @@ package seriatim;
 import java.lang.invoke.MethodHandles;
 import java.lang.invoke.VarHandle;
 import java.nio.ByteOrder;
+import java.util.HexFormat;
 
 /** XXH3-64 with seed 0, after the specification of xxHash. */
 final class Xxh3 {
     private static final byte[] SECRET =
-            unhex(
-                    "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671f"
-                            + "cb79e64eccc0e578825ad07dccff7221b8084674f743248ee03590e6813a264c"
-                            + "3c2852bb91c300cb88d0658b1b532ea371644897a20df94e3819ef46a9deacd8"
-                            + "a8fa763fe39c343ff9dcbbc7c70b4f1d8a51e04bcdb45931c89f7ec9d9787364"
-                            + "eac5ac8334d3ebc3c581a0fffa1363eb170ddd51b7f0da49d316552629d4689e"
-                            + "2b16be587d47a1fc8ff8b8d17ad031ce45cb3a8f95160428afd7fbcabb4b407e");
+            HexFormat.of()
+                    .parseHex(
+                            "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671f"
+                                + "cb79e64eccc0e578825ad07dccff7221b8084674f743248ee03590e6813a264c"
+                                + "3c2852bb91c300cb88d0658b1b532ea371644897a20df94e3819ef46a9deacd8"
+                                + "a8fa763fe39c343ff9dcbbc7c70b4f1d8a51e04bcdb45931c89f7ec9d9787364"
+                                + "eac5ac8334d3ebc3c581a0fffa1363eb170ddd51b7f0da49d316552629d4689e"
+                                + "2b16be587d47a1fc8ff8b8d17ad031ce45cb3a8f95160428afd7fbcabb4b407e");
     private static final long P32_1 = 0x9E3779B1L;
     private static final long P32_2 = 0x85EBCA77L;
     private static final long P32_3 = 0xC2B2AE3DL;
@@ -129,7 +131,7 @@ final class Xxh3 {
 
     /** The two halves of the unsigned 128-bit product, combined. */
     private static long fold(long a, long b) {
-        return a * b ^ (Math.multiplyHigh(a, b) + (a >> 63 & b) + (b >> 63 & a));
+        return a * b ^ Math.unsignedMultiplyHigh(a, b);
     }
 
     private static long avalanche(long value) {
@@ -149,13 +151,5 @@ final class Xxh3 {
 
     private static long u32(byte[] data, int at) {
         return Integer.toUnsignedLong((int) INTS.get(data, at));
-    }
-
-    private static byte[] unhex(String hex) {
-        byte[] bytes = new byte[hex.length() / 2];
-        for (int i = 0; i < bytes.length; i++) {
-            bytes[i] = (byte) Integer.parseInt(hex, 2 * i, 2 * i + 2, 16);
-        }
-        return bytes;
     }
 }

@@ -54,11 +54,7 @@ public final class ArgumentsTest {
         assertTrue(Address.parseAll("[1:2]:1").get(0).isName());
         assertFalse(Address.parseAll("127.0.0.1:1").get(0).isName());
         assertTrue(Address.parseAll("127.0.0.256:1").get(0).isName());
-        if (Runtime.version().feature() < 16) {
-            assertTrue(refused(() -> Address.parseAll("./socket")).contains("Java 16"));
-        } else {
-            assertTrue(Address.parseAll("./socket").get(0).isUnix());
-        }
+        assertTrue(Address.parseAll("./socket").get(0).isUnix());
     }
 
     /** Also at the ends of their ranges. */

@@ -71,7 +71,7 @@ public final class ClientTest {
     public void runReportsFailures() {
         IOException own = new IOException("no funds");
         TransactionFunction<Void, IOException> failing =
-                tx -> {
+                _ -> {
                     throw own;
                 };
         assertSame(own, assertThrows(IOException.class, () -> client.run(failing)));
@@ -146,13 +146,12 @@ public final class ClientTest {
                         try (Transaction tx = client.begin()) {
                             finished.add(tx);
                             tx.write(UUID.randomUUID().toString()).commit();
-                        } catch (CancelledException e) {
+                        } catch (CancelledException _) {
                             Thread.interrupted();
                         }
                     }
                 };
-        List<Thread> threads =
-                Stream.generate(() -> new Thread(caller)).limit(8).collect(Collectors.toList());
+        List<Thread> threads = Stream.generate(() -> new Thread(caller)).limit(8).toList();
         threads.forEach(Thread::start);
         for (int i = 0; threads.stream().anyMatch(Thread::isAlive); i++) {
             client.ping();

@@ -22,7 +22,6 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Supplier;
-import java.util.stream.Collectors;
 
 /** Queries, consumers and the limits of a run, with replies that a real server seldom sends. */
 public final class ExtendedRequestsTest {
@@ -59,7 +58,7 @@ public final class ExtendedRequestsTest {
 
     private CompletableFuture<?> startConsumer(ConsumerOptions options, List<Commit> seen) {
         return start(() -> {
-            db.consume("c", options, (tx, commit) -> seen.add(commit));
+            db.consume("c", options, (_, commit) -> seen.add(commit));
             return null;
         });
     }
@@ -143,9 +142,7 @@ public final class ExtendedRequestsTest {
     public void reverseScanGoesOnAfterAnEmptyPage() throws IOException {
         Range range = Range.of("t").reverse();
         CompletableFuture<List<String>> keys =
-                start(() ->
-                        db.run(tx ->
-                                tx.keys(range).map(TableKey::text).collect(Collectors.toList())));
+                start(() -> db.run(tx -> tx.keys(range).map(TableKey::text).toList()));
         // Each reply starts with the result of the limit mark.
         peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), ok().varint(0).text("x").varint(0));
         Peer.Request second = peer.expect(Op.TRANSACTION_EXTENDED);

@@ -20,7 +20,6 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import java.util.function.IntConsumer;
-import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 
 /** Programs that swallow errors, nest transactions, or leave work running get true outcomes. */
@@ -139,7 +138,7 @@ public final class MisuseTest {
         try (Transaction tx = client.begin()) {
             AtomicInteger flushes = new AtomicInteger();
             tx.enlist(flushing(Transaction::abort))
-                    .enlist(flushing(same -> flushes.incrementAndGet()));
+                    .enlist(flushing(_ -> flushes.incrementAndGet()));
             assertEquals(
                     Outcome.NOT_COMMITTED,
                     assertThrows(SeriatimException.class, tx::commit).outcome());
@@ -178,8 +177,8 @@ public final class MisuseTest {
     @Test
     public void errorOfAnotherTransaction() {
         SeriatimException nested = new UnknownOutcomeException(1, null);
-        CompletableFuture<Void> run = client.runAsync(tx -> CompletableFuture.failedFuture(nested));
-        SeriatimException error = (SeriatimException) run.handle((none, failure) -> failure).join();
+        CompletableFuture<Void> run = client.runAsync(_ -> CompletableFuture.failedFuture(nested));
+        SeriatimException error = (SeriatimException) run.handle((_, failure) -> failure).join();
         assertEquals(Outcome.NOT_COMMITTED, error.outcome());
         assertSame(nested, error.getCause());
     }
@@ -216,7 +215,7 @@ public final class MisuseTest {
             Executor threads = client.engine().executor();
             IntStream.range(0, 4)
                     .mapToObj(i -> CompletableFuture.runAsync(() -> declare.accept(i), threads))
-                    .collect(Collectors.toList())
+                    .toList()
                     .forEach(CompletableFuture::join);
             assertEquals(80_000, tx.lifecycle().changes().writes().size());
             tx.abort();

@@ -54,7 +54,7 @@ public final class OverloadTest {
                             overload.answer(peer, peer.expect(op));
                             requests.incrementAndGet();
                         }
-                    } catch (IOException | IndexOutOfBoundsException expected) {
+                    } catch (IOException | IndexOutOfBoundsException _) {
                         // The test has closed the connection.
                     }
                 };

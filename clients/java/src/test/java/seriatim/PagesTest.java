@@ -39,8 +39,7 @@ public final class PagesTest {
     public void examplesRun() throws IOException, ReflectiveOperationException {
         Path folder = SERVER.newFolder().toPath();
         List<String> names = new ArrayList<>();
-        List<String> arguments =
-                new ArrayList<>(List.of("-proc:none", "-Xlint:all,-path", "-Werror"));
+        List<String> arguments = new ArrayList<>(List.of("-Xlint:all,-path", "-Werror"));
         arguments.addAll(List.of("-cp", System.getProperty("java.class.path")));
         String pages = Checkout.read("docs/java.md") + Checkout.read("clients/java/SEQUENCER.md");
         Matcher block = Pattern.compile("```java\n(.*?)```", Pattern.DOTALL).matcher(pages);

@@ -186,7 +186,7 @@ final class Peer implements AutoCloseable {
         while (true) {
             try {
                 reply(expect(Op.PING), new byte[0]);
-            } catch (IOException | IndexOutOfBoundsException e) {
+            } catch (IOException | IndexOutOfBoundsException _) {
                 accept();
             }
         }

@@ -69,7 +69,7 @@ public final class ProcessTest {
                     while (true) {
                         hoard = new Object[] {hoard, new byte[size]};
                     }
-                } catch (OutOfMemoryError e) {
+                } catch (OutOfMemoryError _) {
                     continue;
                 }
             }
@@ -117,7 +117,7 @@ public final class ProcessTest {
                     successes++;
                 }
                 return successes;
-            } catch (StackOverflowError e) {
+            } catch (StackOverflowError _) {
                 return successes;
             }
         }
@@ -197,7 +197,7 @@ public final class ProcessTest {
             Engine engine = peer.client().engine();
             CompletableFuture<Void> stalled = new CompletableFuture<>();
             CompletableFuture<Void> release = new CompletableFuture<>();
-            Call<?> stall = new SimpleCall<>(engine, Time.FOREVER, Op.PING, new Encoder(), in -> 0);
+            Call<?> stall = new SimpleCall<>(engine, Time.FOREVER, Op.PING, new Encoder(), _ -> 0);
             stall.listen(() -> {
                 stalled.complete(null);
                 release.join();
@@ -205,7 +205,7 @@ public final class ProcessTest {
             engine.submit(stall);
             peer.reply(peer.expect(Op.PING), new byte[0]);
             stalled.join();
-            Call<Integer> overdue = new SimpleCall<>(engine, 0, Op.PING, new Encoder(), in -> 1);
+            Call<Integer> overdue = new SimpleCall<>(engine, 0, Op.PING, new Encoder(), _ -> 1);
             Thread caller =
                     start(() -> {
                         LockSupport.unpark(Thread.currentThread());
@@ -234,7 +234,7 @@ public final class ProcessTest {
                                 Time.FOREVER,
                                 Op.PING,
                                 new Encoder(),
-                                in -> {
+                                _ -> {
                                     if (Thread.currentThread() == caller
                                             && ownReads.getAndIncrement() == 0) {
                                         throw new OutOfMemoryError();
@@ -261,7 +261,7 @@ public final class ProcessTest {
         CompletableFuture<Void> blocked = new CompletableFuture<>();
         CompletableFuture<Void> release = new CompletableFuture<>();
         CompletableFuture<Void> late = new CompletableFuture<>();
-        late.whenComplete((none, error) -> {
+        late.whenComplete((_, _) -> {
             blocked.complete(null);
             release.join();
         });
@@ -283,7 +283,7 @@ public final class ProcessTest {
         Thread thread = Thread.currentThread();
         ClassLoader own = thread.getContextClassLoader();
         Function<Transaction, CompletableFuture<ClassLoader>> look =
-                tx ->
+                _ ->
                         CompletableFuture.completedFuture(
                                 Thread.currentThread().getContextClassLoader());
         for (int i = 0; i < 2; i++) {
@@ -302,7 +302,7 @@ public final class ProcessTest {
     public void closedClientLeavesNoThread() throws Exception {
         Client client = SERVER.connect();
         Thread worker =
-                client.runAsync(tx -> CompletableFuture.completedFuture(Thread.currentThread()))
+                client.runAsync(_ -> CompletableFuture.completedFuture(Thread.currentThread()))
                         .join();
         Set<Thread> others = clientThreads();
         client.close();

@@ -33,7 +33,6 @@ import java.util.concurrent.FutureTask;
 import java.util.function.Consumer;
 import java.util.logging.Logger;
 import java.util.logging.SimpleFormatter;
-import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 
 /** What only Java has of ranges, reads, nesting, consumers and tracing, on a real server. */
@@ -84,8 +83,7 @@ public final class TableCallsTest {
     /** One request takes at most 256 parts and 4,096 keys. */
     @Test
     public void readBeyondOneRequestGivesEveryResult() {
-        List<Tuple> keys =
-                IntStream.range(0, 5000).mapToObj(Tuple::of).collect(Collectors.toList());
+        List<Tuple> keys = IntStream.range(0, 5000).mapToObj(Tuple::of).toList();
         db.run(tx -> TableReader.map(keys, key -> tx.put("wide", key, "" + key.getLong(0))));
         List<Read<Integer>> singles =
                 TableReader.map(
@@ -159,10 +157,10 @@ public final class TableCallsTest {
     /** A pool's thread, and the same thread afterwards, are not inside the function. */
     @Test
     public void singleWriteInsideAFunctionIsRefused() {
-        db.run(tx -> {
+        db.run(_ -> {
             assertTrue(refused(() -> db.put("inner", "a", "")).contains("withIndependent"));
             refused(() -> db.withTimeout(Duration.ofMinutes(1)).dropTable("inner"));
-            refused(() -> db.consume("inner", (effects, commit) -> {}));
+            refused(() -> db.consume("inner", (_, _) -> {}));
             db.withOptions(INDEPENDENT).put("inner", "b", "");
             refused(() -> db.delete("inner", "b"));
             return CompletableFuture.runAsync(() -> db.put("inner", "c", ""), pool).join();
@@ -192,9 +190,9 @@ public final class TableCallsTest {
                 Tables foreign = Tables.openTemporary(Peer.PATIENT);
                 TableSnapshot earlier = db.snapshot()) {
             for (Consumer<Tables> call : calls) {
-                db.run(tx -> {
+                db.run(_ -> {
                     assertTrue(refused(() -> call.accept(db)).contains("withIndependent"));
-                    foreign.run(inner -> refused(() -> call.accept(second)));
+                    foreign.run(_ -> refused(() -> call.accept(second)));
                     call.accept(db.withOptions(INDEPENDENT));
                     call.accept(foreign);
                     return earlier.get("beside", "k");
@@ -378,7 +376,7 @@ public final class TableCallsTest {
                 untilIdle("stuck").withTransaction(TableOptions.defaults().withAttempts(2));
         int[] calls = {0};
         ConsumerFunction<RuntimeException> loses =
-                (tx, commit) -> {
+                (tx, _) -> {
                     tx.put("contested", "k", "loser");
                     db.withOptions(INDEPENDENT).put("contested", "k", "" + ++calls[0]);
                 };
@@ -401,11 +399,11 @@ public final class TableCallsTest {
         refused(() -> db.withOptions(keyed).createTable("keyed"));
         refused(() -> db.run(tx -> tx.setResult("result")));
         refused(() -> db.put("t", "k", "v", Duration.ZERO));
-        refused(() -> db.consume("c".repeat(56), (tx, commit) -> {}));
+        refused(() -> db.consume("c".repeat(56), (_, _) -> {}));
         refused(() -> db.page(Range.of("t").limit(0)));
         refused(() -> FeedFilter.defaults().withTopics());
         refused(() -> Tables.open(db.addresses(), Peer.PATIENT.withExecutor(pool)));
-        refused(() -> Client.connect(db.addresses(), Peer.PATIENT.withAttemptListener(it -> {})));
+        refused(() -> Client.connect(db.addresses(), Peer.PATIENT.withAttemptListener(_ -> {})));
     }
 
     /** The address 0.0.0.0 is no loopback address, and still leads to this machine. */

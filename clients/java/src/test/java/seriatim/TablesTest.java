@@ -113,7 +113,7 @@ public final class TablesTest {
         refused(() -> db.run(tx -> CompletableFuture.completedFuture(tx.put("ended", "b", ""))));
         assertFalse(db.get("ended", "b").isPresent());
         db.close();
-        assertThrows(UnavailableException.class, () -> db.run(tx -> 1));
+        assertThrows(UnavailableException.class, () -> db.run(_ -> 1));
     }
 
     /** The server takes one request of a transaction at a time. */
@@ -123,7 +123,7 @@ public final class TablesTest {
                 db.run(tx -> {
                     IntStream.range(0, 100)
                             .parallel()
-                            .forEach(i -> tx.add("shared", "n", 1).counter("shared", "n"));
+                            .forEach(_ -> tx.add("shared", "n", 1).counter("shared", "n"));
                     return tx.scan("shared").iterator().next().counter();
                 });
         assertEquals(100, sum);
@@ -148,7 +148,7 @@ public final class TablesTest {
                 Optional.of("k"), assertThrows(ConflictException.class, () -> db.run(outer)).key());
         assertEquals(1, attempts.size());
         TableFunction<?, RuntimeException> doubts =
-                tx -> {
+                _ -> {
                     throw new UnknownOutcomeException(7, null);
                 };
         assertSame(
@@ -245,9 +245,7 @@ public final class TablesTest {
                 assertSame(
                         fault,
                         fault.equals("12") ? Outcome.NOT_COMMITTED : Outcome.UNKNOWN,
-                        run.handle((result, error) -> SeriatimException.within(error))
-                                .join()
-                                .outcome());
+                        run.handle((_, error) -> SeriatimException.within(error)).join().outcome());
             }
             expectAbort(peer);
         }

@@ -50,20 +50,14 @@ public final class TupleTest {
             return new BigInteger(typeAndValue[1]);
         }
         ByteBuffer bytes = ByteBuffer.wrap(Checkout.unhex(typeAndValue[1]));
-        switch (typeAndValue[0]) {
-            case "bytes":
-                return bytes.array();
-            case "text":
-                return new String(bytes.array(), StandardCharsets.UTF_8);
-            case "float32":
-                return bytes.getFloat();
-            case "float64":
-                return bytes.getDouble();
-            case "uuid":
-                return new UUID(bytes.getLong(), bytes.getLong());
-            default:
-                throw new AssertionError(word);
-        }
+        return switch (typeAndValue[0]) {
+            case "bytes" -> bytes.array();
+            case "text" -> new String(bytes.array(), StandardCharsets.UTF_8);
+            case "float32" -> bytes.getFloat();
+            case "float64" -> bytes.getDouble();
+            case "uuid" -> new UUID(bytes.getLong(), bytes.getLong());
+            default -> throw new AssertionError(word);
+        };
     }
 
     /** Two tuples are equal if their bytes are, so the text compares the unpacked elements. */
@@ -109,7 +103,7 @@ public final class TupleTest {
             Tuple tuple;
             try {
                 tuple = Tuple.unpack(bytes);
-            } catch (IllegalArgumentException e) {
+            } catch (IllegalArgumentException _) {
                 continue;
             }
             assertArrayEquals(bytes, tuple.pack());

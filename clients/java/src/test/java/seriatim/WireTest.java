@@ -20,7 +20,6 @@ import java.util.Optional;
 import java.util.Random;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
-import java.util.stream.Collectors;
 
 /** The examples of formats/wire/PROTOCOL.md, and the framing. */
 public final class WireTest {
@@ -37,7 +36,7 @@ public final class WireTest {
                 Checkout.read("clients/python/tests/xxh3.txt")
                         .lines()
                         .filter(line -> !line.startsWith("#"))
-                        .collect(Collectors.toList());
+                        .toList();
         assertTrue(lines.size() > 70);
         for (String line : lines) {
             byte[] input = new byte[Integer.parseInt(line.split(" ")[0])];
@@ -213,7 +212,7 @@ public final class WireTest {
                         Status::read,
                         ServerException::read,
                         Refusals::ofBegin,
-                        in -> Refusals.ofOutcome(in.u8() % 14, in, 0, id -> null));
+                        in -> Refusals.ofOutcome(in.u8() % 14, in, 0, _ -> null));
         Random random = new Random(2);
         int refused = 0;
         for (int round = 0; round < 4000; round++) {
@@ -223,7 +222,7 @@ public final class WireTest {
             }
             try {
                 readers.get(round % readers.size()).accept(Checkout.decoder(bytes));
-            } catch (MalformedReplyException e) {
+            } catch (MalformedReplyException _) {
                 refused++;
             }
         }

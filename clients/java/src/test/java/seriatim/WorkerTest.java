@@ -35,7 +35,7 @@ public final class WorkerTest {
     private static final WorkerOptions UNTIL_IDLE =
             WorkerOptions.defaults().withIdle(Duration.ZERO);
 
-    private static final SaveFunction<Object> SAVE = (tx, result) -> tx.put("t", "k", "saved");
+    private static final SaveFunction<Object> SAVE = (tx, _) -> tx.put("t", "k", "saved");
 
     @Rule public final Timeout timeout = Timeout.seconds(60);
 
@@ -144,13 +144,13 @@ public final class WorkerTest {
         refused(() -> UNTIL_IDLE.withConcurrency(0));
         refused(() -> UNTIL_IDLE.withTimeLimit(Duration.ZERO));
         refused(() -> UNTIL_IDLE.withRetryPause(Duration.ZERO));
-        refused(() -> db.work("q", job -> {}, UNTIL_IDLE.withTransaction(plain.withLabel("l"))));
+        refused(() -> db.work("q", _ -> {}, UNTIL_IDLE.withTransaction(plain.withLabel("l"))));
         refused(() -> db.failedJobs("q", -1));
         refused(() -> db.cancelJob("q", "1".repeat(256)));
         refused(() -> UNTIL_IDLE.withIdle(Duration.ofMillis(-1)));
         refused(() -> UNTIL_IDLE.withTransaction(plain.withIdempotencyKey("k")));
         refused(() -> UNTIL_IDLE.withTransaction(plain.withDeadline(Duration.ofSeconds(1))));
-        refused(() -> db.work("q".repeat(256), job -> {}));
+        refused(() -> db.work("q".repeat(256), _ -> {}));
         refused(() -> db.enqueue("q", "mail", Duration.ofMillis(-1)));
         Tables keyed = db.withOptions(plain.withIdempotencyKey("k"));
         refused(() -> keyed.enqueue("q", "mail", Duration.ofMillis(-1)));
@@ -163,11 +163,11 @@ public final class WorkerTest {
     /** Each call would commit by itself. */
     @Test
     public void workAndEnqueueAreRefusedInsideAFunction() {
-        String work = db.run(tx -> refused(() -> db.work("q", job -> {})));
+        String work = db.run(_ -> refused(() -> db.work("q", _ -> {})));
         assertTrue(work, work.startsWith("Tables.work inside"));
-        String enqueue = db.run(tx -> refused(() -> db.enqueue("q", "mail")));
+        String enqueue = db.run(_ -> refused(() -> db.enqueue("q", "mail")));
         assertTrue(enqueue, enqueue.startsWith("Tables.enqueue inside"));
-        String retry = db.run(tx -> refused(() -> db.retryJob("q", "5-0")));
+        String retry = db.run(_ -> refused(() -> db.retryJob("q", "5-0")));
         assertTrue(retry, retry.startsWith("Tables.retryJob inside"));
     }
 
@@ -274,10 +274,10 @@ public final class WorkerTest {
     /** A new connection would get the same answer. */
     @Test
     public void refusedTakeEndsTheWorker() throws IOException {
-        CompletableFuture<?> worker = start(() -> db.work("q", job -> {}));
+        CompletableFuture<?> worker = start(() -> db.work("q", _ -> {}));
         peer.refuse(expectOfWorker(WorkerCall.TAKE), ServerException.UNKNOWN_OP);
         Peer.failure(UnsupportedException.class, worker);
-        worker = start(() -> db.work("q", job -> {}));
+        worker = start(() -> db.work("q", _ -> {}));
         peer.refuse(expectOfWorker(WorkerCall.TAKE), ServerException.UNAUTHORIZED);
         Peer.failure(UnauthorizedException.class, worker);
     }
@@ -286,7 +286,7 @@ public final class WorkerTest {
     @Test
     public void errorFailsTheJobAndEndsTheWorker() throws IOException {
         JobAction overflows =
-                job -> {
+                _ -> {
                     throw new StackOverflowError();
                 };
         CompletableFuture<?> worker =
@@ -302,7 +302,7 @@ public final class WorkerTest {
         WorkerOptions options =
                 UNTIL_IDLE.withLease(Duration.ofMillis(30)).withTimeLimit(Duration.ofDays(1));
         CompletableFuture<?> worker =
-                start(() -> db.work("q", job -> hang(new CountDownLatch(1)), options));
+                start(() -> db.work("q", _ -> hang(new CountDownLatch(1)), options));
         serve(WorkerCall.TAKE, job());
         serve(WorkerCall.RENEW, result(1));
         serve(WorkerCall.RENEW, failure(STORE));
@@ -318,7 +318,7 @@ public final class WorkerTest {
         CompletableFuture<Void> end = new CompletableFuture<>();
         CompletableFuture<Boolean> isInterruptedDaemon = new CompletableFuture<>();
         JobAction stuck =
-                job -> {
+                _ -> {
                     end.join();
                     isInterruptedDaemon.complete(
                             Thread.interrupted() && Thread.currentThread().isDaemon());
@@ -338,7 +338,7 @@ public final class WorkerTest {
     public void workerIsIdleOnlyIfALoneTakeFindsNoJob() throws IOException {
         CompletableFuture<Void> end = new CompletableFuture<>();
         CompletableFuture<?> worker =
-                start(() -> db.work("q", job -> end.join(), UNTIL_IDLE.withConcurrency(2)));
+                start(() -> db.work("q", _ -> end.join(), UNTIL_IDLE.withConcurrency(2)));
         serve(WorkerCall.TAKE, job());
         Peer.Request waiting = expectOfWorker(WorkerCall.TAKE);
         end.complete(null);
@@ -364,11 +364,11 @@ public final class WorkerTest {
     /** Otherwise the job would wait for its lease, and lose an attempt. */
     @Test
     public void stoppedWorkerReleasesAJobThatComesTooLate() throws IOException {
-        CompletableFuture<?> interrupted = start(() -> db.work("q", job -> {}));
+        CompletableFuture<?> interrupted = start(() -> db.work("q", _ -> {}));
         serveJobThatComesTooLate(caller::interrupt);
         Peer.failure(CancelledException.class, interrupted);
 
-        CompletableFuture<?> stopped = start(() -> db.work("q", job -> {}));
+        CompletableFuture<?> stopped = start(() -> db.work("q", _ -> {}));
         serveJobThatComesTooLate(db::stopWorkers);
         assertTrue(db.awaitWorkers(Duration.ofDays(1)));
         stopped.join();
@@ -377,7 +377,7 @@ public final class WorkerTest {
     /** Closing the client is a way to stop a worker from another thread. */
     @Test
     public void closeMakesAWaitingWorkerReturn() throws IOException {
-        CompletableFuture<?> worker = start(() -> db.work("q", job -> {}));
+        CompletableFuture<?> worker = start(() -> db.work("q", _ -> {}));
         expectOfWorker(WorkerCall.TAKE);
         db.close();
         worker.join();
@@ -388,7 +388,7 @@ public final class WorkerTest {
     @Test
     public void closeDuringPerformSavesOverANewConnection() throws IOException {
         JobFunction<String> closes =
-                job -> {
+                _ -> {
                     db.close();
                     return "";
                 };
@@ -397,14 +397,14 @@ public final class WorkerTest {
         peer.accept();
         serveSave();
         worker.join();
-        assertThrows(UnavailableException.class, () -> db.work("q", job -> {}));
+        assertThrows(UnavailableException.class, () -> db.work("q", _ -> {}));
     }
 
     /** The flag would fail the save's requests, so the worker clears it for that time. */
     @Test
     public void interruptedWorkerSavesAPerformThatSucceeds() throws IOException {
         JobFunction<String> interrupted =
-                job -> {
+                _ -> {
                     Thread.currentThread().interrupt();
                     return "";
                 };
@@ -425,7 +425,7 @@ public final class WorkerTest {
         for (WorkerOptions options :
                 List.of(UNTIL_IDLE, UNTIL_IDLE.withTimeLimit(Duration.ofDays(1)))) {
             CountDownLatch started = new CountDownLatch(1);
-            CompletableFuture<?> worker = start(() -> db.work("q", job -> hang(started), options));
+            CompletableFuture<?> worker = start(() -> db.work("q", _ -> hang(started), options));
             serve(WorkerCall.TAKE, job());
             started.await();
             caller.interrupt();

@@ -71,7 +71,7 @@ public final class FenceTest {
     public void noRacingWriterSlipsPastAFence() throws Exception {
         NavigableSet<Long> committed = new ConcurrentSkipListSet<>();
         Workers.Step write =
-                worker -> {
+                _ -> {
                     TransactionContext writer = beginWriter(TABLE);
                     long id = writer.getCurrentTransaction().getTransactionId();
                     if (tryFinish(writer)) {
@@ -110,7 +110,7 @@ public final class FenceTest {
         try {
             writer.finish();
             return true;
-        } catch (TransactionConflictException conflict) {
+        } catch (TransactionConflictException _) {
             return false;
         } catch (TransactionFailureException failure) {
             throw new AssertionError(failure);
@@ -137,7 +137,7 @@ public final class FenceTest {
         }
 
         Transaction last() {
-            return attempts.get(attempts.size() - 1);
+            return attempts.getLast();
         }
 
         void pass() throws Exception {
@@ -150,7 +150,7 @@ public final class FenceTest {
             try {
                 wait.await(50, TimeUnit.MILLISECONDS);
                 return true;
-            } catch (TimeoutException timeout) {
+            } catch (TimeoutException _) {
                 return false;
             }
         }

@@ -53,7 +53,7 @@ final class Store<V> {
     }
 
     private NavigableMap<Long, V> row(String row) {
-        return rows.computeIfAbsent(row, absent -> new ConcurrentSkipListMap<>());
+        return rows.computeIfAbsent(row, _ -> new ConcurrentSkipListMap<>());
     }
 
     /** One transaction's access to the store, driven by Tephra's {@link TransactionContext}. */
@@ -61,7 +61,7 @@ final class Store<V> {
         private final TransactionContext context;
         private final List<Write> writes = new ArrayList<>();
         private Transaction transaction;
-        private Consumer<Transaction> beforeRollback = unused -> {};
+        private Consumer<Transaction> beforeRollback = _ -> {};
 
         Session(TransactionSystemClient client) {
             context = new TransactionContext(client, this);
