@@ -3,6 +3,7 @@ package seriatim;
 import java.util.Arrays;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.locks.LockSupport;
 
 /**
  * Knows which threads are inside the function of a transaction on one database, through any of its
@@ -18,6 +19,9 @@ final class Nesting {
             "use the transaction itself, make the call before or after it, or make it on"
                     + " db.withOptions(TableOptions.defaults().withIndependent(true)) if a separate"
                     + " call is intended";
+
+    /** The longest wait for a virtual thread that neither ends nor blocks. */
+    private static final int EXIT_MILLIS_MAX = 250;
 
     private static final ThreadLocal<Scope> CURRENT = new InheritableThreadLocal<>();
 
@@ -41,7 +45,7 @@ final class Nesting {
 
         void requireNoCallOfAnEndedThread() {
             for (Map.Entry<Thread, String> call : callsOfOthers.entrySet()) {
-                if (!call.getKey().isAlive()) {
+                if (hasEnded(call.getKey())) {
                     throw new IllegalArgumentException(
                             String.format(
                                     "a thread of the function has called Tables.%s, which was no"
@@ -61,6 +65,20 @@ final class Nesting {
 
     Nesting(byte[] database) {
         this.database = database;
+    }
+
+    /**
+     * An executor with a virtual thread for each task completes the task's future before that
+     * thread exits. So a virtual thread that is still running gets the time to exit or to block.
+     */
+    private static boolean hasEnded(Thread thread) {
+        for (int waited = 0; waited < EXIT_MILLIS_MAX; waited++) {
+            if (!thread.isVirtual() || thread.getState() != Thread.State.RUNNABLE) {
+                break;
+            }
+            LockSupport.parkNanos(Time.MILLISECOND);
+        }
+        return !thread.isAlive();
     }
 
     /** Calls the function, during which the current thread is inside. */

@@ -215,6 +215,43 @@ public final class TableCallsTest {
         assertFalse(db.get("forked", "k").isPresent());
     }
 
+    /** The future completes a moment before its thread ends, so the rounds race with that end. */
+    @Test
+    public void callOfAnAwaitedVirtualThreadPreventsTheCommit() {
+        try (ExecutorService tasks = Executors.newVirtualThreadPerTaskExecutor()) {
+            TableFunction<?, Exception> waits =
+                    tx -> {
+                        tasks.submit(() -> db.get("fanned out", "k")).get();
+                        return tx.put("fanned out", "k", "v");
+                    };
+            for (int round = 0; round < 200; round++) {
+                assertTrue(refused(() -> db.run(waits)).contains("withIndependent"));
+            }
+        }
+        assertFalse(db.get("fanned out", "k").isPresent());
+    }
+
+    /** Its call comes before the function's end, and it goes on after the commit. */
+    @Test
+    public void virtualThreadInTheBackgroundAllowsTheCommit() throws Exception {
+        CompletableFuture<Void> called = new CompletableFuture<>();
+        CompletableFuture<Void> committed = new CompletableFuture<>();
+        FutureTask<Optional<String>> background =
+                new FutureTask<>(() -> {
+                    db.get("outlived", "k");
+                    called.complete(null);
+                    committed.join();
+                    return db.get("outlived", "k");
+                });
+        db.run(tx -> {
+            Thread.startVirtualThread(background);
+            called.join();
+            return tx.put("outlived", "k", "v");
+        });
+        committed.complete(null);
+        assertEquals(Optional.of("v"), background.get());
+    }
+
     /** The view's fingerprint reaches a run with options of its own. */
     @Test
     public void keyWithAnotherRequestIsNoRepetition() {
