@@ -94,7 +94,8 @@
         <version>3.6.1</version>
         <configuration>
           <failIfNoTests>true</failIfNoTests>
-          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+          <!-- Tephra's Guava uses sun.misc.Unsafe. -->
+          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC --sun-misc-unsafe-memory-access=allow</argLine>
           <systemPropertyVariables>
             <org.slf4j.simpleLogger.logFile>${output}/client.log</org.slf4j.simpleLogger.logFile>
             <org.slf4j.simpleLogger.showDateTime>true</org.slf4j.simpleLogger.showDateTime>
