@@ -5,11 +5,6 @@ out=$root/target/clients/java
 # For programs that run for seconds.
 quick=(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC)
 
-if ! command -v javac >/dev/null || ! command -v mvn >/dev/null; then
-    apt-get update -qq
-    apt-get install -y -qq --no-install-recommends default-jdk-headless maven >/dev/null
-fi
-
 # compile OUTPUT CLASSPATH SOURCES [OPTION...]: does nothing if OUTPUT is newer than its sources and the library.
 compile() {
     local sources
@@ -17,7 +12,7 @@ compile() {
     rm -rf "$1" "$1.stamp"
     mkdir -p "$1"
     mapfile -t sources < <(find "$3" -name '*.java')
-    javac "${quick[@]/#/-J}" --release 11 -encoding UTF-8 -proc:none -Xlint:all -Werror -d "$1" -cp "$2" "${@:4}" "${sources[@]}"
+    javac "${quick[@]/#/-J}" --release 25 -Xlint:all -Werror -d "$1" -cp "$2" "${@:4}" "${sources[@]}"
     touch "$1.stamp"
 }
 

@@ -7,12 +7,12 @@
   <version>1</version>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- Only CI sets this, so that a newer compiler's warning does not stop a user. -->
     <strict>false</strict>
     <tephra.version>0.16.1</tephra.version>
-    <hadoop.version>3.3.6</hadoop.version>
+    <hadoop.version>3.5.0</hadoop.version>
     <output>${project.basedir}/../../../target/tephra/${tephra.version}</output>
   </properties>
 
@@ -62,19 +62,26 @@
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
+    </dependency>
+    <!-- Otherwise Maven takes the older API that Tephra names, which ignores this logger. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>2.0.20</version>
     </dependency>
   </dependencies>
 
   <build>
     <directory>${output}</directory>
+    <!-- There are only tests, and the compiler plugin warns unless the directory of the main classes exists. -->
+    <testOutputDirectory>${output}/classes</testOutputDirectory>
     <testSourceDirectory>src</testSourceDirectory>
     <plugins>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.0</version>
+        <version>3.16.0</version>
         <configuration>
-          <proc>none</proc>
           <showWarnings>true</showWarnings>
           <failOnWarning>${strict}</failOnWarning>
           <compilerArgs>
@@ -84,10 +91,11 @@
       </plugin>
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
-        <version>3.5.3</version>
+        <version>3.6.1</version>
         <configuration>
           <failIfNoTests>true</failIfNoTests>
-          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+          <!-- Tephra's Guava uses sun.misc.Unsafe. -->
+          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC --sun-misc-unsafe-memory-access=allow</argLine>
           <systemPropertyVariables>
             <org.slf4j.simpleLogger.logFile>${output}/client.log</org.slf4j.simpleLogger.logFile>
             <org.slf4j.simpleLogger.showDateTime>true</org.slf4j.simpleLogger.showDateTime>

@@ -27,7 +27,7 @@ final class AsyncRun<T> {
 
     CompletableFuture<T> start() {
         attempt();
-        result.whenComplete((value, error) -> cancelCurrent());
+        result.whenComplete((_, _) -> cancelCurrent());
         return result;
     }
 
@@ -62,14 +62,13 @@ final class AsyncRun<T> {
 
     /** No error of a step may go unseen: the result would never complete. */
     private <R> void then(CompletionStage<R> stage, BiConsumer<R, Throwable> step) {
-        stage.whenComplete(
-                (value, error) -> {
-                    try {
-                        step.accept(value, error);
-                    } catch (RuntimeException | Error e) {
-                        abandon(e);
-                    }
-                });
+        stage.whenComplete((value, error) -> {
+            try {
+                step.accept(value, error);
+            } catch (RuntimeException | Error e) {
+                abandon(e);
+            }
+        });
     }
 
     private void abandon(Throwable error) {
@@ -124,14 +123,14 @@ final class AsyncRun<T> {
                     if (error != null) {
                         close(tx, null, error);
                     } else {
-                        then(commit(tx, value), (csn, refusal) -> close(tx, value, refusal));
+                        then(commit(tx, value), (_, refusal) -> close(tx, value, refusal));
                     }
                 });
     }
 
     private void close(Transaction tx, T value, Throwable error) {
         tx.lifecycle().functionFailed(error);
-        then(tx.closeAsync(), (closed, unused) -> ended(tx, value, error));
+        then(tx.closeAsync(), (_, _) -> ended(tx, value, error));
     }
 
     private void ended(Transaction tx, T value, Throwable error) {
@@ -168,9 +167,7 @@ final class AsyncRun<T> {
             attempt();
         } else {
             result.completeExceptionally(
-                    error instanceof SeriatimException
-                            ? Attempts.reported(tx, (SeriatimException) error)
-                            : error);
+                    error instanceof SeriatimException own ? Attempts.reported(tx, own) : error);
         }
     }
 }

@@ -32,7 +32,7 @@ final class ChangeSet {
     }
 
     void declare(Kind kind, long id, Serializable key) {
-        declared.computeIfAbsent(kind, unused -> new LinkedHashMap<>()).put(id, key);
+        declared.computeIfAbsent(kind, _ -> new LinkedHashMap<>()).put(id, key);
     }
 
     private Map<Long, Serializable> get(Kind kind) {
@@ -51,13 +51,11 @@ final class ChangeSet {
         Map<Long, Serializable> reads = new LinkedHashMap<>(get(Kind.ADD));
         reads.putAll(get(Kind.READ));
         get(Kind.ADD)
-                .forEach(
-                        (counter, key) -> {
-                            if (get(Kind.READ).containsKey(counter)
-                                    || writes().containsKey(counter)) {
-                                reads.put(addsId(counter), key);
-                            }
-                        });
+                .forEach((counter, key) -> {
+                    if (get(Kind.READ).containsKey(counter) || writes().containsKey(counter)) {
+                        reads.put(addsId(counter), key);
+                    }
+                });
         get(Kind.CHECK_ADDS).forEach((counter, key) -> reads.put(addsId(counter), key));
         return reads;
     }

@@ -219,7 +219,7 @@ final class Engine {
                     if (lent.awaitInput()) {
                         locked(receiveLent);
                     }
-                } catch (RuntimeException | Error e) {
+                } catch (RuntimeException | Error _) {
                     break; // The I/O thread repairs any damage, and finds the call's outcome.
                 }
             }
@@ -333,25 +333,23 @@ final class Engine {
 
     /** Fails the calls in progress. Aborts that are on their way get a moment to finish. */
     void close() {
-        locked(
-                () -> {
-                    if (!closed) {
-                        expireSpares(Time.NEVER);
-                        closed = true;
-                        lingerEnd = Time.now() + LINGER;
-                        admit();
-                        calls.forEach(
-                                call -> {
-                                    if (!call.isCleanup()) {
-                                        call.giveUp(UnavailableException.closed());
-                                    }
-                                });
-                        dueAt(0);
+        locked(() -> {
+            if (!closed) {
+                expireSpares(Time.NEVER);
+                closed = true;
+                lingerEnd = Time.now() + LINGER;
+                admit();
+                calls.forEach(call -> {
+                    if (!call.isCleanup()) {
+                        call.giveUp(UnavailableException.closed());
                     }
                 });
+                dueAt(0);
+            }
+        });
         try {
             thread.join(CLOSE_WAIT_MILLIS);
-        } catch (InterruptedException e) {
+        } catch (InterruptedException _) {
             Thread.currentThread().interrupt();
         }
     }
@@ -386,13 +384,13 @@ final class Engine {
     private long turn(long until) throws IOException {
         asleep.set(true);
         boolean sleeps = until > 0 && inbox.isEmpty();
-        boolean readable = sleeps && selector.select(key -> {}, Time.millisUntil(until)) > 0;
+        boolean readable = sleeps && selector.select(_ -> {}, Time.millisUntil(until)) > 0;
         asleep.set(false);
         long now = Time.now();
         // After the clock was read: if this process was stopped, a reply that is there still
         // counts.
         if (!readable && (!sleeps || now >= until)) {
-            readable = selector.selectNow(key -> {}) > 0;
+            readable = selector.selectNow(_ -> {}) > 0;
         }
         synchronized (lock) {
             quiet = false;
@@ -505,10 +503,8 @@ final class Engine {
         return !inbox.isEmpty()
                 || waiting.stream().anyMatch(Call::isCleanup)
                 || link.awaited().stream()
-                        .anyMatch(
-                                exchange ->
-                                        exchange.op() == Op.BEGIN
-                                                || exchange.calls().get(0).isCleanup());
+                        .anyMatch(exchange ->
+                                exchange.op() == Op.BEGIN || exchange.calls().get(0).isCleanup());
     }
 
     private void stop() {
@@ -537,14 +533,13 @@ final class Engine {
     }
 
     private void expire(long now) {
-        calls.forEach(
-                call -> {
-                    if (now >= call.deadline()) {
-                        call.expire();
-                    } else {
-                        dueAt(call.deadline());
-                    }
-                });
+        calls.forEach(call -> {
+            if (now >= call.deadline()) {
+                call.expire();
+            } else {
+                dueAt(call.deadline());
+            }
+        });
     }
 
     /** The error of a call at its deadline. {@code setback} made it retry last, and may be null. */

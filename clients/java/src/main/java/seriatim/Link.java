@@ -48,7 +48,7 @@ final class Link {
     Loan lend() {
         try {
             loan = loan == null ? new Loan(transport.channel()) : loan;
-        } catch (IOException e) {
+        } catch (IOException _) {
             return null;
         }
         lent = true;
@@ -103,13 +103,12 @@ final class Link {
         int length = out.endFrame(start);
         if (length > server.bodyLimit()) {
             out.truncate(start);
-            calls.forEach(
-                    call ->
-                            call.tooLarge(
-                                    "the request has "
-                                            + length
-                                            + " bytes, and the limit is "
-                                            + server.bodyLimit()));
+            calls.forEach(call ->
+                    call.tooLarge(
+                            "the request has "
+                                    + length
+                                    + " bytes, and the limit is "
+                                    + server.bodyLimit()));
             return;
         }
         if (awaited.isEmpty() && !pinged) {

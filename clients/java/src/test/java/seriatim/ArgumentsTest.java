@@ -54,11 +54,7 @@ public final class ArgumentsTest {
         assertTrue(Address.parseAll("[1:2]:1").get(0).isName());
         assertFalse(Address.parseAll("127.0.0.1:1").get(0).isName());
         assertTrue(Address.parseAll("127.0.0.256:1").get(0).isName());
-        if (Runtime.version().feature() < 16) {
-            assertTrue(refused(() -> Address.parseAll("./socket")).contains("Java 16"));
-        } else {
-            assertTrue(Address.parseAll("./socket").get(0).isUnix());
-        }
+        assertTrue(Address.parseAll("./socket").get(0).isUnix());
     }
 
     /** Also at the ends of their ranges. */
@@ -68,10 +64,8 @@ public final class ArgumentsTest {
         refused(() -> CLIENT.withReplyTimeout(Duration.ofSeconds(-1)));
         refused(() -> CLIENT.withSequencerId(new byte[15]));
         refused(() -> TransactionOptions.defaults().withRetries(-1));
-        refused(
-                () ->
-                        TransactionOptions.defaults()
-                                .withLifetime(Duration.ofSeconds(Long.MAX_VALUE)));
+        refused(() ->
+                TransactionOptions.defaults().withLifetime(Duration.ofSeconds(Long.MAX_VALUE)));
         assertEquals(
                 Time.FOREVER, CLIENT.withTimeout(Duration.ofSeconds(Long.MAX_VALUE)).timeout());
         assertEquals(1, Arguments.millis("a lifetime", Duration.ofNanos(1)));

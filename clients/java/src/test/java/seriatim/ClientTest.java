@@ -58,10 +58,9 @@ public final class ClientTest {
     public void abortWithFailedRollbackInvalidates() {
         try (Transaction tx = client.begin()) {
             IOException failure = new IOException("disk");
-            tx.onRollback(
-                    () -> {
-                        throw failure;
-                    });
+            tx.onRollback(() -> {
+                throw failure;
+            });
             assertSame(failure, assertThrows(ParticipantException.class, tx::abort).getCause());
             assertEquals(Status.State.INVALID, client.status(tx.id()).state());
         }
@@ -72,7 +71,7 @@ public final class ClientTest {
     public void runReportsFailures() {
         IOException own = new IOException("no funds");
         TransactionFunction<Void, IOException> failing =
-                tx -> {
+                _ -> {
                     throw own;
                 };
         assertSame(own, assertThrows(IOException.class, () -> client.run(failing)));
@@ -147,13 +146,12 @@ public final class ClientTest {
                         try (Transaction tx = client.begin()) {
                             finished.add(tx);
                             tx.write(UUID.randomUUID().toString()).commit();
-                        } catch (CancelledException e) {
+                        } catch (CancelledException _) {
                             Thread.interrupted();
                         }
                     }
                 };
-        List<Thread> threads =
-                Stream.generate(() -> new Thread(caller)).limit(8).collect(Collectors.toList());
+        List<Thread> threads = Stream.generate(() -> new Thread(caller)).limit(8).toList();
         threads.forEach(Thread::start);
         for (int i = 0; threads.stream().anyMatch(Thread::isAlive); i++) {
             client.ping();
@@ -166,11 +164,10 @@ public final class ClientTest {
         Map<Transaction, CompletableFuture<Status>> statuses =
                 finished.stream()
                         .collect(Collectors.toMap(tx -> tx, tx -> client.settleAsync(tx.id())));
-        statuses.forEach(
-                (tx, status) ->
-                        assertTrue(
-                                tx.outcome() == Outcome.UNKNOWN
-                                        || tx.outcome() == status.join().outcome()));
+        statuses.forEach((tx, status) ->
+                assertTrue(
+                        tx.outcome() == Outcome.UNKNOWN
+                                || tx.outcome() == status.join().outcome()));
     }
 
     /** Threads, chains and futures increment one counter in a store of versions. */

@@ -33,7 +33,6 @@ import java.util.concurrent.FutureTask;
 import java.util.function.Consumer;
 import java.util.logging.Logger;
 import java.util.logging.SimpleFormatter;
-import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 
 /** What only Java has of ranges, reads, nesting, consumers and tracing, on a real server. */
@@ -84,8 +83,7 @@ public final class TableCallsTest {
     /** One request takes at most 256 parts and 4,096 keys. */
     @Test
     public void readBeyondOneRequestGivesEveryResult() {
-        List<Tuple> keys =
-                IntStream.range(0, 5000).mapToObj(Tuple::of).collect(Collectors.toList());
+        List<Tuple> keys = IntStream.range(0, 5000).mapToObj(Tuple::of).toList();
         db.run(tx -> TableReader.map(keys, key -> tx.put("wide", key, "" + key.getLong(0))));
         List<Read<Integer>> singles =
                 TableReader.map(
@@ -108,17 +106,15 @@ public final class TableCallsTest {
     @Test
     public void openScanSeesTheDeletionOfARange() {
         db.run(tx -> tx.put("cut", "a", "").put("cut", "b", "").put("cut", "c", ""));
-        db.run(
-                tx -> {
-                    Iterator<TableEntry> up = tx.scan("cut").iterator();
-                    Iterator<TableEntry> down = tx.scan("cut").reverse().iterator();
-                    assertEquals("ac", up.next().key() + down.next().key());
-                    assertTrue(
-                            refused(() -> tx.deleteRange(Range.of("cut"))).contains("emptyTable"));
-                    assertEquals(1, tx.deleteRange(Range.of("cut").prefix("b")));
-                    assertEquals("ca", up.next().key() + down.next().key());
-                    return null;
-                });
+        db.run(tx -> {
+            Iterator<TableEntry> up = tx.scan("cut").iterator();
+            Iterator<TableEntry> down = tx.scan("cut").reverse().iterator();
+            assertEquals("ac", up.next().key() + down.next().key());
+            assertTrue(refused(() -> tx.deleteRange(Range.of("cut"))).contains("emptyTable"));
+            assertEquals(1, tx.deleteRange(Range.of("cut").prefix("b")));
+            assertEquals("ca", up.next().key() + down.next().key());
+            return null;
+        });
         assertEquals(2, db.count(Range.of("cut")));
     }
 
@@ -161,15 +157,14 @@ public final class TableCallsTest {
     /** A pool's thread, and the same thread afterwards, are not inside the function. */
     @Test
     public void singleWriteInsideAFunctionIsRefused() {
-        db.run(
-                tx -> {
-                    assertTrue(refused(() -> db.put("inner", "a", "")).contains("withIndependent"));
-                    refused(() -> db.withTimeout(Duration.ofMinutes(1)).dropTable("inner"));
-                    refused(() -> db.consume("inner", (effects, commit) -> {}));
-                    db.withOptions(INDEPENDENT).put("inner", "b", "");
-                    refused(() -> db.delete("inner", "b"));
-                    return CompletableFuture.runAsync(() -> db.put("inner", "c", ""), pool).join();
-                });
+        db.run(_ -> {
+            assertTrue(refused(() -> db.put("inner", "a", "")).contains("withIndependent"));
+            refused(() -> db.withTimeout(Duration.ofMinutes(1)).dropTable("inner"));
+            refused(() -> db.consume("inner", (_, _) -> {}));
+            db.withOptions(INDEPENDENT).put("inner", "b", "");
+            refused(() -> db.delete("inner", "b"));
+            return CompletableFuture.runAsync(() -> db.put("inner", "c", ""), pool).join();
+        });
         db.put("inner", "d", "");
         assertEquals("[b, c, d]", db.keys(Range.of("inner")).toString());
     }
@@ -195,14 +190,13 @@ public final class TableCallsTest {
                 Tables foreign = Tables.openTemporary(Peer.PATIENT);
                 TableSnapshot earlier = db.snapshot()) {
             for (Consumer<Tables> call : calls) {
-                db.run(
-                        tx -> {
-                            assertTrue(refused(() -> call.accept(db)).contains("withIndependent"));
-                            foreign.run(inner -> refused(() -> call.accept(second)));
-                            call.accept(db.withOptions(INDEPENDENT));
-                            call.accept(foreign);
-                            return earlier.get("beside", "k");
-                        });
+                db.run(_ -> {
+                    assertTrue(refused(() -> call.accept(db)).contains("withIndependent"));
+                    foreign.run(_ -> refused(() -> call.accept(second)));
+                    call.accept(db.withOptions(INDEPENDENT));
+                    call.accept(foreign);
+                    return earlier.get("beside", "k");
+                });
             }
         }
     }
@@ -219,6 +213,43 @@ public final class TableCallsTest {
                 };
         assertTrue(refused(() -> db.run(waits)).contains("withIndependent"));
         assertFalse(db.get("forked", "k").isPresent());
+    }
+
+    /** The future completes a moment before its thread ends, so the rounds race with that end. */
+    @Test
+    public void callOfAnAwaitedVirtualThreadPreventsTheCommit() {
+        try (ExecutorService tasks = Executors.newVirtualThreadPerTaskExecutor()) {
+            TableFunction<?, Exception> waits =
+                    tx -> {
+                        tasks.submit(() -> db.get("fanned out", "k")).get();
+                        return tx.put("fanned out", "k", "v");
+                    };
+            for (int round = 0; round < 200; round++) {
+                assertTrue(refused(() -> db.run(waits)).contains("withIndependent"));
+            }
+        }
+        assertFalse(db.get("fanned out", "k").isPresent());
+    }
+
+    /** Its call comes before the function's end, and it goes on after the commit. */
+    @Test
+    public void virtualThreadInTheBackgroundAllowsTheCommit() throws Exception {
+        CompletableFuture<Void> called = new CompletableFuture<>();
+        CompletableFuture<Void> committed = new CompletableFuture<>();
+        FutureTask<Optional<String>> background =
+                new FutureTask<>(() -> {
+                    db.get("outlived", "k");
+                    called.complete(null);
+                    committed.join();
+                    return db.get("outlived", "k");
+                });
+        db.run(tx -> {
+            Thread.startVirtualThread(background);
+            called.join();
+            return tx.put("outlived", "k", "v");
+        });
+        committed.complete(null);
+        assertEquals(Optional.of("v"), background.get());
     }
 
     /** The view's fingerprint reaches a run with options of its own. */
@@ -244,11 +275,10 @@ public final class TableCallsTest {
         StringWriter printed = new StringWriter();
         Logger logger = Logger.getLogger("seriatim");
         db.enqueue("forging", "\033[2J\nforged");
-        logger.setFilter(
-                record -> {
-                    printed.write(new SimpleFormatter().format(record));
-                    return false;
-                });
+        logger.setFilter(record -> {
+            printed.write(new SimpleFormatter().format(record));
+            return false;
+        });
         JobAction fails =
                 job -> {
                     IOException error = new IOException("outer", new Exception(job.payload()));
@@ -274,11 +304,10 @@ public final class TableCallsTest {
     public void failingListenerIsLoggedAndChangesNothing() {
         List<Thread> threads = new ArrayList<>();
         ClientOptions options =
-                Peer.PATIENT.withAttemptListener(
-                        attempt -> {
-                            threads.add(Thread.currentThread());
-                            throw new AssertionError(attempt);
-                        });
+                Peer.PATIENT.withAttemptListener(attempt -> {
+                    threads.add(Thread.currentThread());
+                    throw new AssertionError(attempt);
+                });
         try (Tables traced = Tables.open(db.addresses(), options)) {
             assertEquals(1, warningsOf(() -> traced.put("traced", "k", "v")).size());
             assertEquals(Optional.of("v"), traced.get("traced", "k"));
@@ -384,7 +413,7 @@ public final class TableCallsTest {
                 untilIdle("stuck").withTransaction(TableOptions.defaults().withAttempts(2));
         int[] calls = {0};
         ConsumerFunction<RuntimeException> loses =
-                (tx, commit) -> {
+                (tx, _) -> {
                     tx.put("contested", "k", "loser");
                     db.withOptions(INDEPENDENT).put("contested", "k", "" + ++calls[0]);
                 };
@@ -407,11 +436,11 @@ public final class TableCallsTest {
         refused(() -> db.withOptions(keyed).createTable("keyed"));
         refused(() -> db.run(tx -> tx.setResult("result")));
         refused(() -> db.put("t", "k", "v", Duration.ZERO));
-        refused(() -> db.consume("c".repeat(56), (tx, commit) -> {}));
+        refused(() -> db.consume("c".repeat(56), (_, _) -> {}));
         refused(() -> db.page(Range.of("t").limit(0)));
         refused(() -> FeedFilter.defaults().withTopics());
         refused(() -> Tables.open(db.addresses(), Peer.PATIENT.withExecutor(pool)));
-        refused(() -> Client.connect(db.addresses(), Peer.PATIENT.withAttemptListener(it -> {})));
+        refused(() -> Client.connect(db.addresses(), Peer.PATIENT.withAttemptListener(_ -> {})));
     }
 
     /** The address 0.0.0.0 is no loopback address, and still leads to this machine. */

@@ -83,20 +83,16 @@ public final class TablesTest {
     @Test
     public void badArgumentsLeaveTheTransactionUsable() {
         byte[] bytes = {-1};
-        db.run(
-                tx -> {
-                    refused(() -> tx.put("t".repeat(256), "k", ""));
-                    refused(() -> tx.get("args", "k".repeat(16_385)));
-                    refused(() -> tx.put("args", "k", "\ud800"));
-                    refused(() -> tx.put("args", "k", new byte[16 << 20]));
-                    refused(() -> tx.scan("args").limit(-1));
-                    assertThrows(
-                            NullPointerException.class, () -> tx.put("args", "k", (byte[]) null));
-                    tx.put("args", "binary", bytes)
-                            .put("args", "empty", "")
-                            .put("args", "mark", "\ufffd");
-                    return bytes[0]++;
-                });
+        db.run(tx -> {
+            refused(() -> tx.put("t".repeat(256), "k", ""));
+            refused(() -> tx.get("args", "k".repeat(16_385)));
+            refused(() -> tx.put("args", "k", "\ud800"));
+            refused(() -> tx.put("args", "k", new byte[16 << 20]));
+            refused(() -> tx.scan("args").limit(-1));
+            assertThrows(NullPointerException.class, () -> tx.put("args", "k", (byte[]) null));
+            tx.put("args", "binary", bytes).put("args", "empty", "").put("args", "mark", "\ufffd");
+            return bytes[0]++;
+        });
         assertEquals(
                 List.of(Optional.empty(), Optional.of(""), Optional.of("\ufffd")),
                 db.getMany("args", "k", "empty", "mark"));
@@ -117,20 +113,19 @@ public final class TablesTest {
         refused(() -> db.run(tx -> CompletableFuture.completedFuture(tx.put("ended", "b", ""))));
         assertFalse(db.get("ended", "b").isPresent());
         db.close();
-        assertThrows(UnavailableException.class, () -> db.run(tx -> 1));
+        assertThrows(UnavailableException.class, () -> db.run(_ -> 1));
     }
 
     /** The server takes one request of a transaction at a time. */
     @Test
     public void threadsShareATransaction() {
         long sum =
-                db.run(
-                        tx -> {
-                            IntStream.range(0, 100)
-                                    .parallel()
-                                    .forEach(i -> tx.add("shared", "n", 1).counter("shared", "n"));
-                            return tx.scan("shared").iterator().next().counter();
-                        });
+                db.run(tx -> {
+                    IntStream.range(0, 100)
+                            .parallel()
+                            .forEach(_ -> tx.add("shared", "n", 1).counter("shared", "n"));
+                    return tx.scan("shared").iterator().next().counter();
+                });
         assertEquals(100, sum);
     }
 
@@ -153,7 +148,7 @@ public final class TablesTest {
                 Optional.of("k"), assertThrows(ConflictException.class, () -> db.run(outer)).key());
         assertEquals(1, attempts.size());
         TableFunction<?, RuntimeException> doubts =
-                tx -> {
+                _ -> {
                     throw new UnknownOutcomeException(7, null);
                 };
         assertSame(
@@ -250,9 +245,7 @@ public final class TablesTest {
                 assertSame(
                         fault,
                         fault.equals("12") ? Outcome.NOT_COMMITTED : Outcome.UNKNOWN,
-                        run.handle((result, error) -> SeriatimException.within(error))
-                                .join()
-                                .outcome());
+                        run.handle((_, error) -> SeriatimException.within(error)).join().outcome());
             }
             expectAbort(peer);
         }
