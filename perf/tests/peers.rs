@@ -10,10 +10,10 @@ use crate::common::run;
 #[test]
 fn missing_system_is_skipped_with_a_message() {
     for (peer, line) in [
-        ("redis", "redis-benchmark is not installed (Debian package redis-tools)"),
-        ("etcd", "etcd is not installed (Debian package etcd-server)"),
-        ("tephra", "java is not installed (Debian package default-jdk-headless)"),
-        ("omid", "java is not installed (Debian package default-jdk-headless)"),
+        ("redis", "redis-benchmark is not installed (it comes with redis-tools)"),
+        ("etcd", "etcd is not installed (it comes with etcd-server)"),
+        ("tephra", "java is not installed (it comes with JDK 25)"),
+        ("omid", "java is not installed (it comes with JDK 25)"),
     ] {
         let skipped = run(peer, &[], Some("/nowhere"));
         assert_eq!(skipped, (0, format!("skipped: {line}\n"), String::new()));
@@ -36,15 +36,15 @@ fn stand_in(directory: &Path, program: &str, script: &str) {
 #[test]
 fn java_system_without_maven_is_skipped() {
     let programs = tempfile::tempdir().unwrap();
-    stand_in(programs.path(), "java", "echo openjdk 17");
+    stand_in(programs.path(), "java", "echo openjdk 25");
     let skipped = run("omid", &[], programs.path().to_str());
-    assert_eq!(skipped, (0, "skipped: mvn is not installed (Debian package maven)\n".to_owned(), String::new()));
+    assert_eq!(skipped, (0, "skipped: mvn is not installed (it comes with Maven 3.10)\n".to_owned(), String::new()));
 }
 
 #[test]
 fn failed_java_build_is_reported_and_not_cached() {
     let (programs, cache) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    stand_in(programs.path(), "java", "echo openjdk 17");
+    stand_in(programs.path(), "java", "echo openjdk 25");
     stand_in(programs.path(), "mvn", "test -s pom.xml && echo no such artifact; exit 1");
     let path = format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim-perf"));
@@ -70,7 +70,7 @@ fn invalid_shape_is_a_usage_error() {
 #[test]
 fn tephra_comparison_refuses_a_mislabelled_directory() {
     let programs = tempfile::tempdir().unwrap();
-    stand_in(programs.path(), "java", "echo openjdk 17");
+    stand_in(programs.path(), "java", "echo openjdk 25");
     stand_in(programs.path(), "mvn", "echo Maven 3");
     // One directory cannot be both on disk and on tmpfs.
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim-perf"));

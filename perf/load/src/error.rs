@@ -56,11 +56,11 @@ pub enum Error {
         after: Duration,
     },
     /// A system to compare with is not installed.
-    #[error("{program} is not installed (Debian package {package})")]
+    #[error("{program} is not installed (it comes with {package})")]
     NotInstalled {
         /// The missing program.
         program: &'static str,
-        /// The Debian package that provides it.
+        /// The Debian package or the product that provides it.
         package: &'static str,
     },
     /// A benchmark could not be measured.

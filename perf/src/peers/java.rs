@@ -13,7 +13,7 @@ use super::generator::{Generator, JAVA};
 use super::{Measured, Pair, Running, Shape, TEN_IDS_CHAINED, WARM_UP, maven};
 use crate::local_server::scratch;
 
-const OPTIONS: [&str; 5] = [
+const OPTIONS: [&str; 6] = [
     // The collector with the best throughput. It also does no work in the background during Seriatim's rounds.
     "-XX:+UseParallelGC",
     // A killed JVM would leave this file in the system's temporary directory.
@@ -22,6 +22,8 @@ const OPTIONS: [&str; 5] = [
     // An empty hosts file replaces DNS, so that no lookup leaves the machine.
     "-Djdk.net.hosts.file=/dev/null",
     "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+    // Both systems bring a Guava that uses `Unsafe`, of which the JVM would warn.
+    "--sun-misc-unsafe-memory-access=allow",
 ];
 /// The JIT compilers' time before the first round, in rounds, so that a trial with short rounds stays short.
 pub(super) const JIT_ROUNDS: u32 = 24;
@@ -68,8 +70,8 @@ pub(super) fn omid_pairs() -> Vec<Pair> {
 
 impl Project {
     pub fn version(&self) -> Result<String, Error> {
-        let java = child::version(JAVA, "default-jdk-headless")?;
-        child::version(maven::MAVEN, "maven")?;
+        let java = child::version(JAVA, "JDK 25")?;
+        child::version(maven::MAVEN, "Maven 3.10")?;
         Ok(format!("{} {} on {java}", self.name, maven::pinned_version(self.profile)))
     }
 

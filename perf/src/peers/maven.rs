@@ -61,7 +61,7 @@ fn build(profile: &str, cache: &Path, built: &Path) -> io::Result<()> {
         fs::write(path, text)?;
     }
     let mut maven = child::command(MAVEN);
-    maven.args(["--batch-mode", "--quiet", "--activate-profiles", profile]);
+    maven.args(["--batch-mode", "--quiet", "--ignore-transitive-repositories", "--activate-profiles", profile]);
     let output = maven.current_dir(project.path()).stdin(Stdio::null()).output()?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
