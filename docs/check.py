@@ -20,8 +20,9 @@ import socket
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Iterator, NamedTuple, Optional
+from typing import NamedTuple
 
 from neighbours import NEIGHBOURS, in_book
 from readability import check_languages, check_subjects, check_tables, prose
@@ -82,7 +83,7 @@ class Block(NamedTuple):
     line: int
     language: str
     text: str
-    file: Optional[str]  # the file that the block quotes, if a preceding comment names one
+    file: str | None  # the file that the block quotes, if a preceding comment names one
 
     def where(self) -> str:
         return f"{self.page.relative_to(ROOT)}:{self.line}"
@@ -91,7 +92,7 @@ class Block(NamedTuple):
 def blocks(page: Path) -> Iterator[Block]:
     """The fenced blocks of a page."""
     lines = page.read_text().splitlines()
-    start: Optional[int] = None
+    start: int | None = None
     for number, line in enumerate(lines):
         if not line.lstrip().startswith("```"):
             continue
@@ -211,7 +212,7 @@ class Runner:
         path = os.pathsep.join(filter(None, [str(ROOT / "clients/python"), os.environ.get("PYTHONPATH")]))
         self.environment = {**os.environ, "PYTHONPATH": path, "SERIATIM_BIN": str(binary)}
 
-    def run(self, where: str, command: list[str], shown: str) -> Optional[str]:
+    def run(self, where: str, command: list[str], shown: str) -> str | None:
         """Runs a command, and returns an error message if it fails."""
         try:
             done = subprocess.run(command, cwd=ROOT, env=self.environment, capture_output=True, text=True,
@@ -222,11 +223,11 @@ class Runner:
             return f"{where}: exit code {done.returncode}: {shown}\n    " + "\n    ".join(done.stderr.splitlines()[-8:])
         return None
 
-    def python(self, block: Block) -> Optional[str]:
+    def python(self, block: Block) -> str | None:
         text = block.text.replace(ADDRESS, self.server.address)
         return self.run(block.where(), [sys.executable, "-c", text], "the Python block")
 
-    def settings(self, block: Block) -> Optional[str]:
+    def settings(self, block: Block) -> str | None:
         """Reads a block of TOML as the settings of a server. A comment in its first line may name the file."""
         first_line = block.text.splitlines()[0]
         if "stores.toml" in first_line:
@@ -237,7 +238,7 @@ class Runner:
         # `config check` would require the files named in the settings to exist.
         return self.run(block.where(), [str(self.binary), *config, "show", "-c", str(file)], "the configuration")
 
-    def certificate(self, block: Block) -> Optional[str]:
+    def certificate(self, block: Block) -> str | None:
         """Makes a certificate as the block says, for the name localhost, and connects to a server that has it."""
         home = self.directory / "tls"
         home.mkdir()
@@ -249,7 +250,7 @@ class Runner:
             target = [f"--addr={server.address.replace('127.0.0.1', 'localhost')}", f"--tls-ca={home}/cert.pem"]
             return self.run(block.where(), [str(self.binary), "status", *target], "status with this certificate")
 
-    def nginx(self, block: Block) -> Optional[str]:
+    def nginx(self, block: Block) -> str | None:
         """Puts the block's proxy in front of the admin port: it has to pass on reads for any host, and no writes."""
         program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
         if not program:
@@ -272,14 +273,14 @@ class Runner:
             found = [status("GET", "/status"), status("POST", "/transactions/1/invalidate")]
         return None if found == [200, 403] else f"{block.where()}: a read and a write through nginx get {found}"
 
-    def parse(self, where: str, line: str) -> Optional[str]:
+    def parse(self, where: str, line: str) -> str | None:
         """Checks that a `seriatim` command line parses, without running it."""
         typed = re.sub(r"\bcargo run --release -- ", "seriatim ", line)
         ours = re.match(r"(?:\w+=\S+ |docker exec \S+ )*seriatim ([^|>]*)", typed)
         words = shlex.split(ours[1], comments=True) if ours else []
         return self.run(where, [str(self.binary), "parse", *words], line) if ours else None
 
-    def line(self, where: str, line: str) -> Optional[str]:
+    def line(self, where: str, line: str) -> str | None:
         """Runs one command line from a page."""
         typed = re.sub(r"\bcargo run --release -- ", "seriatim ", line)
         if re.search("seriatim (tables )?serve", typed):
@@ -304,7 +305,7 @@ class Runner:
         return self.run(where, ["env", *words], line)
 
 
-def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
+def check_blocks(every: list[Block], runner: Runner) -> Iterator[str | None]:
     for block in every:
         if not block.language:
             yield f"{block.where()}: the block has no language, or no closing fence"

@@ -1,8 +1,8 @@
 """The rules that keep the handbook readable, as far as a program can check them. `check.py` reports what these functions yield."""
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Iterator
 
 DOCS = Path(__file__).resolve().parent
 LANGUAGE_PAGES = {"python.md": "python", "java.md": "java", "go.md": "go", "node.md": "(js|ts)", "rust.md": "rust"}

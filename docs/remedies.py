@@ -5,8 +5,8 @@ A restore gives up all commits since the backup, while most losses have a remedy
 """
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Iterator
 
 from readability import prose
 

@@ -15,10 +15,11 @@ import math
 import re
 import sys
 from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date
 from html import escape
 from pathlib import Path
-from typing import Callable, Iterable, Iterator, NamedTuple, Optional
+from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE, IMAGES = ROOT / "perf/RESULTS.md", ROOT / "docs/images"
@@ -39,7 +40,7 @@ class Point(NamedTuple):
     value: float
     line: tuple[float, float]
     is_blue: bool
-    target: Optional[float] = None
+    target: float | None = None
 
 
 class Bar(NamedTuple):
@@ -57,7 +58,7 @@ def table(header: str) -> list[list[str]]:
     return [[cell.strip(" *").replace("`", "") for cell in line.split("|")[1:-1]] for line in lines]
 
 
-def with_tables(page: str, output: str, day: Optional[date] = None) -> str:
+def with_tables(page: str, output: str, day: date | None = None) -> str:
     r"""The page with the output's tables, and the date below each. Tables with the same header are joined.
 
     >>> page = "|a|\n|-|\n|0|\n\nMeasured on 2001-01-01.\n\nText\n"

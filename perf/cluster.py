@@ -5,8 +5,6 @@ Prints a Markdown table of medians. With several binaries, such as one before an
 With --etcd, a second table compares each cluster with three members of etcd.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools

@@ -5,8 +5,6 @@ A section that fails keeps its tables, the others still run, and the exit code i
 never changed: compare it with the output, which has the tools' remarks.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json
@@ -16,12 +14,12 @@ import subprocess
 import sys
 import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
-from typing import Any, Callable, TypeVar
+from typing import Any
 
 sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
 sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "verify/kit"))
@@ -49,7 +47,6 @@ BINARIES = {
     "footprint": ("-p seriatim-kv --example footprint", "examples/footprint"),
 }
 """By flag: what Cargo builds, and its file."""
-T = TypeVar("T")
 Report = dict[str, Any]
 
 
@@ -60,7 +57,7 @@ class Run:
     arguments: argparse.Namespace
     directory: Path
 
-    def size(self, full: T, trial: T) -> T:
+    def size[T](self, full: T, trial: T) -> T:
         return trial if self.arguments.trial else full
 
     def binary(self, name: str) -> Path:

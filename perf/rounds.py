@@ -3,8 +3,6 @@
 All Python benchmarks share this module. `src/markdown.rs` writes the same tables in Rust.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -12,18 +10,16 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from pathlib import Path
 from statistics import median
-from typing import Any, Callable, NoReturn, Protocol, TypeVar
+from typing import Any, NoReturn, Protocol
 
 import kit
 
 STEAL_MAX = 5
 STEAL = f"steal, % (rounds over {STEAL_MAX})"
 
-Side = TypeVar("Side", bound=Hashable)
-Result = TypeVar("Result")
 Figures = dict[str, float]
 """The results of one turn, which is one side's part of a round."""
 
@@ -36,7 +32,9 @@ def fail(message: str) -> NoReturn:
     sys.exit(f"seriatim: {message}")
 
 
-def alternate(rounds: int, sides: Sequence[Side], turn: Callable[[Side], Result]) -> dict[Side, list[Result]]:
+def alternate[Side: Hashable, Result](
+    rounds: int, sides: Sequence[Side], turn: Callable[[Side], Result]
+) -> dict[Side, list[Result]]:
     """Gives each side one turn in every round, so that a change in the machine's speed affects all sides alike.
 
     >>> alternate(2, "AB", lambda _, clock=iter(range(4)): next(clock))

@@ -4,8 +4,6 @@
 `smoke` runs every cell briefly, and ignores the targets. `tables` is started by `seriatim bench tables`, which has its flags.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

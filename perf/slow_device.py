@@ -4,8 +4,6 @@ The program answers the kernel's FUSE requests on its standard input, until the 
 code of ours, but takes 0.3 ms of processor time for a write, and queues all writes beyond the fourth.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import mmap

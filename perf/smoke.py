@@ -3,8 +3,6 @@
 This needs Go, Java, Maven, PostgreSQL, redis-server, and Valkey or Redis 7.2.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -4,8 +4,6 @@
 perf/table_report.py < tables.json | perf/charts.py --tables
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import sys

@@ -1,7 +1,5 @@
 """Tests of the Python in this folder that need no server. Run `python3 -m unittest perf.test_scripts` in the root of the tree."""
 
-from __future__ import annotations
-
 import doctest
 import os
 import subprocess

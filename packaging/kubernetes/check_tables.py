@@ -4,8 +4,6 @@
 SERIATIM_BIN names the binary, which has to be called `seriatim`. Exits with 1 at the first failure, and prints the pods' logs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -4,8 +4,6 @@ Each pod gets a new loopback address in place of 0.0.0.0, and a directory in pla
 often as the manifest says, with its timeouts and thresholds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -15,7 +13,7 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 import yaml  # type: ignore[import-untyped]
 from conformance.adapter import Failure
@@ -58,8 +56,8 @@ class Pod:
         self.host_name = f"{self._record.text}.svc"
         self.ip, self.is_ready, self.is_in_dns = "", False, True
         self.faults: list[str] = []
-        self._process: Optional[asyncio.subprocess.Process] = None
-        self._kubelet: Optional[asyncio.Task[None]] = None
+        self._process: asyncio.subprocess.Process | None = None
+        self._kubelet: asyncio.Task[None] | None = None
 
     def _local(self, text: str) -> str:
         for path, source in self.mounts.items():
@@ -145,7 +143,7 @@ class Pod:
 
         try:
             head, _, body = (await asyncio.wait_for(get(), probe["timeoutSeconds"])).decode().partition("\r\n\r\n")
-        except (OSError, asyncio.TimeoutError):
+        except TimeoutError, OSError:
             return "no answer"
         return "ok" if head.startswith("HTTP/1.1 200 ") else body.strip()
 

@@ -20,7 +20,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
-from typing import Any, Optional, Union
+from typing import Any
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "verify/kit"))
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients/python"))
@@ -66,7 +66,7 @@ class Prometheus:
         return [float(value) for _, value in samples]
 
 
-def promtool(*arguments: Union[str, pathlib.Path], text: Optional[str] = None) -> list[str]:
+def promtool(*arguments: str | pathlib.Path, text: str | None = None) -> list[str]:
     """Runs promtool and returns the problems it reports."""
     done = subprocess.run(["promtool", *map(str, arguments)], input=text, capture_output=True, text=True, timeout=TIMEOUT_SECS)
     return [] if done.returncode == 0 else [f"promtool {' '.join(map(str, arguments[:2]))}:\n{done.stdout}{done.stderr}"]

@@ -4,8 +4,6 @@ The first table has the time and the peak memory of each command on an idle serv
 during a whole backup of the larger database with their rate without a backup, in turn. Deferred work is not counted.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools

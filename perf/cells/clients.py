@@ -15,8 +15,6 @@ With --transfer, each caller moves 1 between two random accounts of 100 000. SER
 Deferred work counts as time, as in "Method" of perf/RESULTS.md; "load only" is the ratio without it. A wrong sum gives exit code 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools

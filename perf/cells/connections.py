@@ -4,8 +4,6 @@ Each connection is a Python client. An idle one has made one transfer, and a bus
 sequencer and three Redis servers, and 100 000 accounts in its cache. The default of --secs outlasts the snapshot age of 60 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -3,8 +3,6 @@
 The second import has ten times the rows. The third has a short snapshot age, so that it also collects its garbage records.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import random

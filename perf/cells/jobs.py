@@ -5,8 +5,6 @@ ways: it keeps the job's transaction open, or it commits a lease first. PostgreS
 that time out. Exit code 3 if a target is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import threading

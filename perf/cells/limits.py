@@ -6,8 +6,6 @@ killed after further overwrites and started again. The run fails if a call fails
 --memory-mib and --volume-mib need root. The volume is ext4 on a loop device.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

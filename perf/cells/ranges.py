@@ -3,8 +3,6 @@
 Both directions take turns on the same server.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import time

@@ -3,8 +3,6 @@
 ../table_report.py has the text of the report, and "Tables beside the store alone" in ../RESULTS.md describes the cells.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import functools

@@ -8,8 +8,6 @@ or verification ends the run with exit code 1. Each measurement includes the war
 read and then update, so the pair is atomic on neither side. The rates are YCSB's, and omit the work that is left when it stops.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

@@ -1,7 +1,5 @@
 """The programs that make the load, and `seriatim tables` commands whose time and memory are measured."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

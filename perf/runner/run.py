@@ -1,7 +1,5 @@
 """One run of a benchmark: its common flags, its directory, its sides, its verdicts and its exit code."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math
@@ -10,9 +8,8 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Callable
 
 from perf import ROOT
 from perf.rounds import fail

@@ -1,7 +1,5 @@
 """The servers of the benchmarks on tables, with their rows: behind a table server, or in a Redis or a PostgreSQL alone."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json
@@ -14,9 +12,9 @@ import socket
 import subprocess
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Callable, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import kit
 
@@ -44,7 +42,6 @@ UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() =
 """PostgreSQL refuses to run as root."""
 
 Rows = list[tuple[str, str]]
-Store = TypeVar("Store", "Redis", "Postgres")
 
 
 class Table(NamedTuple):
@@ -150,7 +147,7 @@ class Postgres(kit.Process, kit.Listener):
         self.ask(f"VACUUM {tables}")
 
 
-def started(stack: contextlib.ExitStack, store: Store) -> Store:
+def started[Store: ("Redis", "Postgres")](stack: contextlib.ExitStack, store: Store) -> Store:
     stack.enter_context(store).start()
     return store
 

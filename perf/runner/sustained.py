@@ -6,18 +6,16 @@ for their replies, and calls that are due at a fixed rate. A plain program makes
 Each side also has an idle twin with a few rows, which runs during all turns and shows what an unused server writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math
 import os
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from statistics import mean, median
-from typing import Any, Callable, NamedTuple
+from typing import Any, NamedTuple
 
 import kit
 

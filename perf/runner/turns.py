@@ -16,16 +16,13 @@ An embedded server without `--snapshot-age-secs` is *late*: it removes old versi
 work after a resume and at the end of the run is therefore summed over all cells, and divided among all rows that it has written.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import Callable, TypeVar
 
 import kit
 
@@ -35,8 +32,6 @@ from perf.runner.servers import DEFAULT_AGE_SECONDS, Servers, Table
 QUIET_SECONDS = 0.02
 """Servers that are idle for this long have no work in hand."""
 WARMUP_SECONDS = 0.2
-
-Result = TypeVar("Result")
 
 
 @dataclass
@@ -167,7 +162,7 @@ class Side:
         os.sync()
 
 
-def at_once(sides: Sequence[Side], work: Callable[[Side], Result]) -> list[Result]:
+def at_once[Result](sides: Sequence[Side], work: Callable[[Side], Result]) -> list[Result]:
     """For work that is not timed. CPU time is counted by process, so the sides do not disturb each other's counts."""
     pool = ThreadPoolExecutor(max(1, len(sides)))
     try:

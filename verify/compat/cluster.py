@@ -1,7 +1,5 @@
 """A cluster whose members run the earlier release or this tree."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from pathlib import Path

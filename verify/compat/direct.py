@@ -3,16 +3,14 @@
 Every program takes the steps of `src/tables.rs`: it writes a numbered round, reads all rows, or cleans the stores.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Callable, NamedTuple, Union
+from typing import NamedTuple
 
 from processes import NEW, OLD, Sandbox, Server, read_json, run, run_json, wait_until
 
@@ -116,7 +114,7 @@ class ServedProgram:
         run(OLD, "tables", "clean", "--once", *db.options())
 
 
-Program = Union[RustProgram, ServedProgram]
+Program = RustProgram | ServedProgram
 NEW_PROGRAM = RustProgram(NEW.with_name("old-tables"))
 OLD_PROGRAM = ServedProgram()
 
@@ -217,7 +215,7 @@ def open_stores(box: Sandbox, directory: Path, binary: Path) -> tuple[Database, 
 def kill_after(step: str, command: list[str]) -> None:
     """Kills a conversion when it has logged a step. Its stderr takes one line at a time, so it cannot run far ahead."""
     reader, writer = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
-    fcntl.fcntl(writer, 1031, 4096)  # F_SETPIPE_SZ, which Python names only from 3.10 on
+    fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
     with subprocess.Popen(
         command, stderr=writer, env={**os.environ, "SERIATIM_LOG": "seriatim_kv::admin::convert=debug"}
     ) as process:

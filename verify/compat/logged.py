@@ -1,7 +1,5 @@
 """A program that uses a logged database through a table server, with the Python client of the earlier release."""
 
-from __future__ import annotations
-
 import kit
 from processes import wait_until
 

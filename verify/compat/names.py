@@ -1,7 +1,5 @@
 """Collects the names that scripts and dashboards depend on: commands, flags, metrics, HTTP routes and JSON keys."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -27,7 +25,7 @@ LATE_LISTS = (".database.stores", ".sequencer.cleaning.stores", ".sequencer.feed
 
 
 def flags_in(help_text: str) -> list[str]:
-    return re.findall(r"^  (?:-\w,|   ) (--[\w-]+)", help_text, re.M)
+    return re.findall(r"^  (?:-\w,|   ) (--[\w-]+)", help_text, re.MULTILINE)
 
 
 def flags_by_command(binary: Path) -> dict[str, list[str]]:
@@ -37,7 +35,7 @@ def flags_by_command(binary: Path) -> dict[str, list[str]]:
     for command in commands:
         text = run(binary, *command, "-h")
         listed = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
-        commands += [[*command, name] for name in re.findall(r"^  (?!help )([\w-]+)", listed, re.M)]
+        commands += [[*command, name] for name in re.findall(r"^  (?!help )([\w-]+)", listed, re.MULTILINE)]
         flags[" ".join(command)] = flags_in(text)
     return flags
 
@@ -83,7 +81,7 @@ def table_server_names(box: Sandbox, binary: Path) -> set[str]:
 def admin_names(server: kit.Server) -> set[str]:
     pages = {route: get(server, route) for route in ROUTES}
     found = {f"GET {route}" for route, page in pages.items() if page is not None}
-    found |= set(re.findall(r"^# TYPE .*", pages["/metrics"] or "", re.M))
+    found |= set(re.findall(r"^# TYPE .*", pages["/metrics"] or "", re.MULTILINE))
     for route in ("/status", "/transactions", "/conflicts"):
         found |= {key for key, _ in leaves(json.loads(pages[route] or "{}"), route)}
     return found

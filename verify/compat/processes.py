@@ -3,8 +3,6 @@
 In every module of this folder, `seriatim` is the Python client of that release. `releases.sh` puts it on the path.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools
@@ -16,8 +14,9 @@ import subprocess
 import tempfile
 import unittest
 import uuid
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Callable
+from typing import Any
 
 import kit
 

@@ -4,11 +4,9 @@ That is jobs, consumers, idempotency keys, expiring keys, and tables that were e
 writes, so it must not change.
 """
 
-from __future__ import annotations
-
 import sys
 import unittest
-from typing import Any
+from typing import Any, Self
 
 import kit
 from processes import run, wait_until
@@ -45,7 +43,7 @@ class Services:
         self.address = server.address
         self.db = seriatim.open_tables(server.address, timeout=60)
 
-    def __enter__(self) -> Services:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

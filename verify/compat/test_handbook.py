@@ -3,8 +3,6 @@
 A program that a change breaks on purpose gets its upgrade step in `STEPS`, and `CHANGELOG.md` must have that step.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,10 +1,8 @@
 """The running binary of an earlier release shares direct databases with this tree."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Callable
 
 from direct import NEW_PROGRAM, OLD_PROGRAM, QUICK, TEN_KILLS, Database, Row, open_embedded, open_stores
 from processes import NEW, OLD, Case, redis_socket, run, wait_until

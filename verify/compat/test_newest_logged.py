@@ -1,7 +1,5 @@
 """The running binary of an earlier release shares logged databases with this tree."""
 
-from __future__ import annotations
-
 import kit
 from cluster import Cluster
 from direct import NEW_PROGRAM, OLD_PROGRAM, Database, Program

@@ -1,7 +1,5 @@
 """The running binary of an earlier release beside this tree: as a sequencer, as a client, and as a cluster's member."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

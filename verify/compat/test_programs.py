@@ -1,7 +1,5 @@
 """The newest release's clients and scripts work with this tree's server. These tests need no old binary."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

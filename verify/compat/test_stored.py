@@ -1,7 +1,5 @@
 """The data in a release's fixture opens whole with this tree. These tests run for every release, and need no old binary."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import unittest

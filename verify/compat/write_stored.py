@@ -3,14 +3,12 @@
 A part that the fixture has already is kept as it is, so a new part can be added later without touching the old ones.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Callable
 from unittest import mock
 
 import direct

@@ -5,8 +5,6 @@ Every snapshot must have the right sum. Every outcome that a client reports, and
 final status. No call may outlast its deadline. Exit code 3 for a violation. SERIATIM_BIN names the server's binary.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -16,9 +14,8 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Callable, Optional
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))  # The driver uses its encoders.
 
@@ -40,14 +37,14 @@ BAD_NETWORK_DEADLINES_MS = (1500, 4000, 20_000)
 PASSING = ("conflict", "too-old", "expired", "not-in-progress", "unavailable", "unknown-outcome")
 BUGS = {"undeclared-write": "a transfer declares only one of its two writes, so that updates are lost"}
 
-Attempt = Callable[[Transaction], Awaitable[Optional[str]]]
+Attempt = Callable[[Transaction], Awaitable[str | None]]
 
 
 class Bank(Workload):
     FAULTS = ("leader", "client", "all members", "client", "paused leader", "follower", "client")
     COLUMNS = ("committed", "rolled back", "in doubt", "settled", "killed", "snapshots", "timed out", "late by, ms")
 
-    def __init__(self, cluster: Cluster, network: Optional[BadNetwork], arguments: argparse.Namespace) -> None:
+    def __init__(self, cluster: Cluster, network: BadNetwork | None, arguments: argparse.Namespace) -> None:
         super().__init__(cluster, arguments)
         self._network, self._addresses = network, (network or cluster).addresses
         self._undeclared_write = arguments.inject_bug is not None
@@ -65,7 +62,7 @@ class Bank(Workload):
     async def _caller(self, language: str, adapter: Adapter, number: int) -> None:
         deadline_ms = (BAD_NETWORK_DEADLINES_MS if self._network else DEADLINES_MS)[number]
         options = {"label": language, "timeout_ms": deadline_ms, "async": language in BOTH_APIS and number == 1}
-        client: Optional[Client] = None
+        client: Client | None = None
         for turn in itertools.takewhile(lambda _: not self._stopping, itertools.count()):
             try:
                 if client is None:
@@ -110,13 +107,13 @@ class Bank(Workload):
         with self._within(language, "commit", 2 * deadline_ms):
             await tx.commit()
 
-    async def _transfer(self, language: str, client: Client, timed_ms: Optional[int]) -> None:
+    async def _transfer(self, language: str, client: Client, timed_ms: int | None) -> None:
         """By the client's `run`; or by single calls, each of which must end within `timed_ms`."""
         accounts, amount = random.sample(range(ACCOUNTS), 2), random.randint(1, 50)
         attempts: dict[int, Transfer] = {}
         counts, store = self.counts[language], f"ledger-{client.adapter.number()}"
 
-        async def attempt(tx: Transaction) -> Optional[str]:
+        async def attempt(tx: Transaction) -> str | None:
             for earlier in attempts.values():
                 earlier.claims.add(False)  # Or the transfer would be made twice.
             transfer = attempts[tx.pointer] = Transfer(language, tx.pointer)
@@ -130,7 +127,7 @@ class Bank(Workload):
             await tx.change(writes=[f"konto/{account}" for account in accounts[self._undeclared_write :]])
             return None
 
-        async def participant(call: Json) -> Optional[str]:
+        async def participant(call: Json) -> str | None:
             transfer = attempts.setdefault(int(call["pointer"]), Transfer(language, int(call["pointer"])))
             if call["method"] == "flush":
                 self._ledger.flush(transfer)

@@ -6,8 +6,6 @@ workers are stopped in order and started again, and no job may be performed twic
 SERIATIM_BIN and SERIATIM_REDIS_SERVER name the servers' binaries.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math

@@ -4,8 +4,6 @@
 SERIATIM_BIN names the server's binary; the default is target/debug/seriatim.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -14,7 +12,6 @@ import tempfile
 import time
 import traceback
 from pathlib import Path
-from typing import Optional
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))  # The driver uses its encoders.
 
@@ -26,7 +23,7 @@ from conformance.servers import Shared
 SCENARIO_SECONDS = 90
 
 
-async def perform(scenario: Scenario, language: str, shared: Adapter, futures: bool, servers: Shared) -> Optional[str]:
+async def perform(scenario: Scenario, language: str, shared: Adapter, futures: bool, servers: Shared) -> str | None:
     """What went wrong, or None."""
     adapter = await Adapter.start(language) if scenario.alone else shared
     with tempfile.TemporaryDirectory(prefix="seriatim-suite-") as directory:
@@ -54,10 +51,10 @@ async def perform(scenario: Scenario, language: str, shared: Adapter, futures: b
 
 async def run(
     scenarios: list[Scenario], languages: list[str], jobs: int, directory: Path
-) -> dict[tuple[str, str], list[Optional[str]]]:
+) -> dict[tuple[str, str], list[str | None]]:
     """For each scenario and language, the result with each API."""
     adapters = {language: await Adapter.start(language) for language in languages}
-    results: dict[tuple[str, str], list[Optional[str]]] = {}
+    results: dict[tuple[str, str], list[str | None]] = {}
     slots, servers = asyncio.Semaphore(jobs), Shared(directory)
 
     async def one(scenario: Scenario, language: str, futures: bool) -> None:

@@ -6,8 +6,6 @@ commits. The tables must hold each acknowledged transfer once and no refused one
 must pass `seriatim check history`. Exit code 3 for a violation. SERIATIM_BIN and SERIATIM_REDIS_SERVER name the servers' binaries.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -19,7 +17,6 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Optional
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))  # The driver uses its encoders.
 
@@ -71,7 +68,7 @@ class TableBank(Workload):
         return await db.open("open_tables", addresses, label=program, timeout_ms=deadline_ms, **{"async": futures})
 
     async def _caller(self, program: str, adapter: Adapter, number: int) -> None:
-        db: Optional[Tables] = None
+        db: Tables | None = None
         period = len(self.counts) * CALLERS / self._arguments.rate
         while not self._stopping:
             try:

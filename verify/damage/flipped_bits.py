@@ -8,8 +8,6 @@ Exit code 3 for a violation. SERIATIM_BIN names the server's binary.
 The databases are on a small tmpfs that only this program sees. A few megabytes are then enough for images and compactions.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

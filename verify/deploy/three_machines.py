@@ -11,8 +11,6 @@ The servers' logs lose unsynced writes at a kill, as in a power cut. The store i
 never fails: `seriatim check logged` tests the failover of stores. Exit code 3 if a commit is lost.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -25,7 +23,7 @@ import threading
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[1:1] = [str(ROOT / "clients/python"), str(ROOT / "verify/kit")]
@@ -142,7 +140,7 @@ class Load:
         orders = [hosts[number % len(hosts) :] + hosts[: number % len(hosts)] for number in range(WRITERS)]
         self._writers = [threading.Thread(target=self._write, args=(f"w{n}", orders[n])) for n in range(WRITERS)]
 
-    def __enter__(self) -> Load:
+    def __enter__(self) -> Self:
         for writer in self._writers:
             writer.start()
         return self

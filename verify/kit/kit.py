@@ -3,8 +3,6 @@
 It does not import our client, because the compatibility tests run with that of an earlier release.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import json
@@ -14,10 +12,9 @@ import signal
 import socket
 import subprocess
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Callable, TypeVar, Union
-
-Self = TypeVar("Self", bound="Process")
+from typing import Any, Self
 
 
 def wait_until(what: str, probe: Callable[[], Any], seconds: float = 60) -> Any:
@@ -67,13 +64,13 @@ class Process:
     def __init__(self, log: Path) -> None:
         self.log = log
 
-    def __enter__(self: Self) -> Self:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.kill()
 
-    def spawn(self: Self, *command: object, **options: Any) -> Self:
+    def spawn(self, *command: object, **options: Any) -> Self:
         """The options are those of `Popen`."""
         with self.log.open("wb") as output:
             self.process = subprocess.Popen([str(word) for word in command], stdout=output, stderr=output, **options)
@@ -123,7 +120,7 @@ class Server(Process, Listener):
 
     COMMAND: tuple[str, ...] = ("serve",)
 
-    def __init__(self, binary: Union[str, Path], data: Path, *options: str, address: str = "127.0.0.1:0") -> None:
+    def __init__(self, binary: str | Path, data: Path, *options: str, address: str = "127.0.0.1:0") -> None:
         super().__init__(data.with_suffix(".log"))
         self.binary, self.data, self.options, self.address = binary, data, options, address
         self.ports: dict[str, str] = {}

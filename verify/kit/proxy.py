@@ -1,22 +1,18 @@
 """A proxy between a client and its server that loses, holds, repeats and replaces single frames."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct
 import sys
 import threading
-from collections.abc import Container
-from typing import Callable, Generic, NamedTuple, Optional, TypeVar, Union
+from collections.abc import Callable, Container
+from typing import NamedTuple
 
 from kit import Listener
 
 from seriatim.wire import ERROR, text, varint
 
-Server = TypeVar("Server", bound=Listener)
-Result = TypeVar("Result")
-Ops = Union[int, Container[int]]
+Ops = int | Container[int]
 
 _HEADER = struct.Struct("<IBBHQ")
 REPLY = 0x80
@@ -123,7 +119,7 @@ class Trap:
             connection.send(frame)
 
 
-class Proxy(Listener, Generic[Server]):
+class Proxy[Server: Listener](Listener):
     def __init__(self, server: Server) -> None:
         self.server = server
         self.address = ""
@@ -135,7 +131,7 @@ class Proxy(Listener, Generic[Server]):
         self.frames: list[Frame] = []
         """All that arrived, from both sides."""
         self._traps: list[Trap] = []
-        self._listener: Optional[asyncio.AbstractServer] = None
+        self._listener: asyncio.AbstractServer | None = None
 
     async def start(self, host: str, port: int = 0) -> Proxy[Server]:
         listener = self._listener = await asyncio.start_server(self._serve, host, port)
@@ -196,7 +192,7 @@ class Proxy(Listener, Generic[Server]):
                 trap.spring(connection, frame) if trap else connection.send(frame)
 
 
-class ProxyThread(Proxy[Server]):
+class ProxyThread[Server: Listener](Proxy[Server]):
     """A running proxy with an event loop of its own, for callers that have none or block theirs."""
 
     def __init__(self, server: Server) -> None:
@@ -214,7 +210,7 @@ class ProxyThread(Proxy[Server]):
         self._thread.start()
         listens.wait()
 
-    def call(self, function: Callable[..., Result], *arguments: object) -> Result:
+    def call[Result](self, function: Callable[..., Result], *arguments: object) -> Result:
         """Calls a function on the proxy's thread, as is necessary to send a frame or to close a connection."""
 
         async def call() -> Result:

@@ -8,8 +8,6 @@ fills a feed, and opens each page in Chromium. The full disk needs root and a lo
 A table server's page is opened too.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os
@@ -19,9 +17,9 @@ import sys
 import tempfile
 import threading
 import urllib.request
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Iterator, Optional
 
 from browser import Browser, chromium, wait_for
 
@@ -37,7 +35,7 @@ CERTIFICATES = Path(__file__).resolve().parents[2] / "cli/tests/certificates"
 class Server(kit.Server):
     """A running server that has a Unix socket too."""
 
-    def __init__(self, binary: str, directory: Path, name: str, *flags: str, data: Optional[Path] = None) -> None:
+    def __init__(self, binary: str, directory: Path, name: str, *flags: str, data: Path | None = None) -> None:
         self.socket = directory / f"{name}.sock"
         self.socket.unlink(missing_ok=True)
         super().__init__(binary, directory / name, "--unix", str(self.socket), *flags)

@@ -1,17 +1,16 @@
 """Drives Chromium over WebDriver for the page's tests, using only the standard library."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sys
 import tempfile
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Iterator, Optional
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
 import kit
@@ -36,7 +35,7 @@ class Browser:
         session = self.call("POST", "", {"capabilities": {"alwaysMatch": wanted}})
         self._session = "/" + session["sessionId"]
 
-    def call(self, method: str, path: str, body: Optional[dict[str, Any]] = None) -> Any:
+    def call(self, method: str, path: str, body: dict[str, Any] | None = None) -> Any:
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(f"{self._driver}/session{self._session}{path}", data, method=method)
         request.add_header("content-type", "application/json")

@@ -1,10 +1,8 @@
 """The checks that the pages of a sequencer and of a table server share."""
 
-from __future__ import annotations
-
 import json
+from collections.abc import Callable
 from pathlib import Path
-from typing import Callable
 from urllib.parse import urlsplit
 
 from browser import Browser

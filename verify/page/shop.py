@@ -8,8 +8,6 @@ It fills four tables, places orders that conflict over the stock of a few articl
 has two consumers, of which one is slow, and two job queues, of which one has no worker and the other has given a job up.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

@@ -6,16 +6,13 @@
 Starts a table server with tokens, puts it under load, and gives it names that are markup, terminal escapes and bidi controls.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Callable
 
 import shop
 from browser import Browser, chromium, wait_for

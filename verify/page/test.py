@@ -6,13 +6,11 @@
 Needs `chromium` and `chromedriver` on the path (Debian: chromium, chromium-driver), and no Python packages.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Callable, Optional
 
 from browser import Browser, chromium, wait_for
 from checks import SIZES, check_console, check_narrow, check_requests, run_checks, take_screenshots
@@ -35,7 +33,7 @@ def check_charts_move(browser: Browser) -> None:
     moving = ["Transactions: committed", "Commit latency: p50", "Sync to disk: p50", "Commits per sync: mean"]
     moving.append("Saturation: turn, p99")
 
-    def values_under_load() -> Optional[dict[str, str]]:
+    def values_under_load() -> dict[str, str] | None:
         now = values(browser)
         return now if all(now[name][0] in "123456789" for name in moving) else None
 
@@ -52,7 +50,7 @@ def check_queues(browser: Browser) -> None:
     wait_for("both numbers of the queues", lambda: [text[0].isdigit() for text in browser.run(shown)] == [True, True])
 
 
-def check_abort(browser: Browser, client: Optional[seriatim.Client], token: str) -> None:
+def check_abort(browser: Browser, client: seriatim.Client | None, token: str) -> None:
     """Begins a transaction and invalidates it in the page. Without a client, invalidates the oldest one."""
     if client is None:
         end_in_page(browser, wait_for("a transaction", lambda: shown_transactions(browser))[0], token)

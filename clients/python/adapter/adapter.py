@@ -4,8 +4,6 @@ Each step is a coroutine, so that one text serves both clients. With the blockin
 of its own, or in the main thread if a signal must be able to stop it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -21,9 +19,9 @@ import struct
 import sys
 import threading
 import uuid
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Callable, Optional, Union
+from typing import Any
 
 import seriatim
 from seriatim import aio, parts, testing
@@ -62,7 +60,7 @@ class Failed(Exception):
     """The driver told a function or a participant to fail."""
 
 
-def describe(error: BaseException, outcome: Optional[seriatim.Outcome]) -> Json:
+def describe(error: BaseException, outcome: seriatim.Outcome | None) -> Json:
     kind = (
         "failed" if isinstance(error, Failed) else next((name for type_, name in KINDS if isinstance(error, type_)), "other")
     )
@@ -91,7 +89,7 @@ def describe(error: BaseException, outcome: Optional[seriatim.Outcome]) -> Json:
     return described
 
 
-def key_of(text: str) -> Union[str, bytes]:
+def key_of(text: str) -> str | bytes:
     return bytes.fromhex(text[4:]) if text.startswith("hex:") else text
 
 
@@ -130,14 +128,14 @@ def table_key_of(given: Any) -> Any:
     return element_of(given) if isinstance(given, list) else key_of(given)
 
 
-def shown(data: Any) -> Optional[str]:
+def shown(data: Any) -> str | None:
     with contextlib.suppress(UnicodeDecodeError):
         if data is None or not data.startswith(b"hex:"):
             return None if data is None else str(data, "utf-8")
     return f"hex:{data.hex()}"
 
 
-def seconds(step: Json, field: str) -> Optional[float]:
+def seconds(step: Json, field: str) -> float | None:
     return step[field] / 1000 if field in step else None
 
 
@@ -157,7 +155,7 @@ async def enter(block: Any) -> Any:
     return await block.__aenter__() if hasattr(block, "__aenter__") else block.__enter__()
 
 
-async def leave(block: Any, error: Optional[BaseException]) -> None:
+async def leave(block: Any, error: BaseException | None) -> None:
     exit_ = block.__aexit__ if hasattr(block, "__aexit__") else block.__exit__
     await done(exit_(None if error is None else type(error), error, None))
 
@@ -171,7 +169,7 @@ def finish(coroutine: Coroutine[Any, Any, None]) -> None:
 class Store:
     """A participant that leaves everything to the driver."""
 
-    def __init__(self, adapter: Adapter, name: str, store: Optional[str] = None) -> None:
+    def __init__(self, adapter: Adapter, name: str, store: str | None = None) -> None:
         self._adapter, self._name, self.store_name = adapter, name, store
 
     def _call(self, method: str, tx: Any) -> object:
@@ -196,7 +194,7 @@ async def take(scan: Any, count: float = math.inf) -> list[Any]:
     return found
 
 
-def shown_key(row: Union[seriatim.Entry, seriatim.Change], asked: Json) -> Any:
+def shown_key(row: seriatim.Entry | seriatim.Change, asked: Json) -> Any:
     return shown_element(row.key_tuple) if asked.get("tuples") else shown(row.key)
 
 
@@ -228,7 +226,7 @@ def filter_of(step: Json) -> Json:
 
 
 def selection_of(asked: Json) -> Json:
-    bounds = {bound: table_key_of(asked[bound]) for bound in ("prefix", "start", "end") if bound in asked}
+    bounds: Json = {bound: table_key_of(asked[bound]) for bound in ("prefix", "start", "end") if bound in asked}
     return {**bounds, **present(asked, "limit", "reverse", "cursor")}
 
 
@@ -378,7 +376,7 @@ class Adapter:
         self._named: dict[str, Any] = {}
         self._output = threading.Lock()
         self._numbers = itertools.count(1)
-        self._calls: dict[int, Future[Optional[Json]]] = {}
+        self._calls: dict[int, Future[Json | None]] = {}
         self._stops: dict[int, Callable[[], object]] = {}
         self._outcomes: dict[int, seriatim.Outcome] = {}
         self._attempts: dict[str, list[seriatim.Attempt]] = {}

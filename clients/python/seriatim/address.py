@@ -1,15 +1,13 @@
 """The addresses that a client accepts, and the socket addresses behind them."""
 
-from __future__ import annotations
-
 import encodings.idna  # Imported here: on first use, a fork or an interrupt could leave its import lock held.
 import ipaddress
 import os
 import re
 import socket
 import time
-from collections.abc import Iterable
-from typing import Any, Callable, NamedTuple, Optional, Union
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
 
 from . import arguments
 from .errors import InvalidArgument
@@ -25,17 +23,14 @@ class Candidate(NamedTuple):
 
     name: str
     """The address that it stands behind."""
-    host: Optional[str]
+    host: str | None
     """The name that TLS checks. None for a Unix socket."""
     family: int
     target: Any
 
     def is_local(self) -> bool:
         """Whether it is a Unix socket or a loopback address."""
-        if self.host is None:
-            return True
-        address = ipaddress.ip_address(self.target[0])
-        return (getattr(address, "ipv4_mapped", None) or address).is_loopback
+        return self.host is None or ipaddress.ip_address(self.target[0]).is_loopback
 
     def __str__(self) -> str:
         if self.host is None:
@@ -50,11 +45,11 @@ class Name:
     def __init__(self, text: str) -> None:
         self.text = text
         self.candidates: list[Candidate] = []
-        self.failure: Optional[Exception] = None
+        self.failure: Exception | None = None
         self.looking = False
         self.looked_at = float("inf")
         """When the last lookup ended. An address that needs none is always fresh."""
-        self._query: Optional[tuple[str, int]] = None
+        self._query: tuple[str, int] | None = None
         path = text.removeprefix("unix:")
         if path and (path != text or "/" in path) and "://" not in text and text.isprintable():
             self.candidates = [Candidate(text, None, socket.AF_UNIX, os.path.expanduser(path))]
@@ -98,7 +93,7 @@ class Name:
         done()
 
 
-def _ip_version(host: str) -> Optional[int]:
+def _ip_version(host: str) -> int | None:
     try:
         return ipaddress.ip_address(host).version
     except ValueError as error:
@@ -106,7 +101,7 @@ def _ip_version(host: str) -> Optional[int]:
         return None
 
 
-def parse(addresses: Union[str, Iterable[str]]) -> list[str]:
+def parse(addresses: str | Iterable[str]) -> list[str]:
     """Checks a comma-separated string or a collection of addresses."""
     if isinstance(addresses, bytes) or not isinstance(addresses, Iterable):
         raise arguments.wrong_type("address", "a str or a list of str", addresses)
@@ -116,7 +111,7 @@ def parse(addresses: Union[str, Iterable[str]]) -> list[str]:
     return [Name(text).text for text in [address.strip() for address in given if address.strip()] or [""]]
 
 
-def redirect(text: str) -> Optional[Name]:
+def redirect(text: str) -> Name | None:
     """The leader that a server has named. A server may not send its client to a Unix socket."""
     try:
         return Name(text) if _HOST_AND_PORT.fullmatch(text) and not text.startswith("unix:") else None

@@ -4,47 +4,19 @@ The body of an async function runs only when the call is awaited. So without the
 its calls has never run, and a task could carry a call out of the transaction in whose function it was made.
 """
 
-from __future__ import annotations
-
 import functools
-from collections.abc import Coroutine
-from types import FunctionType, MethodType
-from typing import Any, Callable, TypeVar, cast
+import inspect
+from collections.abc import Callable, Coroutine
+from typing import Any, cast
 
 from . import table_nesting
 
 Call = Callable[..., Coroutine[Any, Any, Any]]
-F = TypeVar("F", bound=Call)
 
 
-class _Eager(functools.partial):  # type: ignore[type-arg]
-    """A proxy that frameworks and mocks take for its async function. `inspect.iscoroutinefunction` looks into a `partial`."""
-
-    _start: Call
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> Any:
-        return FunctionType
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.func, name)
-
-    def __call__(self, /, *args: Any, **named: Any) -> Any:
-        return self._start(*args, **named)
-
-    def __get__(self, instance: object, owner: object = None) -> object:
-        return self if instance is None else MethodType(self, instance)
-
-    def __reduce__(self) -> Any:
-        return self.func.__qualname__  # By name, as a function is pickled.
-
-
-def eager(function: F, start: Call) -> F:
-    """What looks like `function`, but calls `start`, an ordinary function that returns the coroutine."""
-    made = _Eager(function)
-    functools.update_wrapper(made, function)
-    made._start = start
-    return cast(F, made)
+def eager[F: Call](function: F, start: Call) -> F:
+    """Makes `start`, an ordinary function that returns the coroutine, look like `function` to frameworks and mocks."""
+    return cast(F, inspect.markcoroutinefunction(functools.wraps(function)(start)))
 
 
 def counted(count: list[None], function: Call, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
@@ -54,18 +26,17 @@ def counted(count: list[None], function: Call, /, *args: Any, **named: Any) -> C
         count.pop()
         return await function(*args, **named)
 
+    call.__qualname__ = function.__qualname__  # For Python's warning that it was never awaited.
     count.append(None)
-    pending = call()
-    pending.__qualname__ = function.__qualname__  # For Python's warning that it was never awaited.
-    return pending
+    return call()
 
 
-def of_transaction(method: F) -> F:
+def of_transaction[F: Call](method: F) -> F:
     """Decorates a method of a transaction, which does not commit until every call of the method has started."""
     return eager(method, lambda tx, /, *args, **named: counted(tx._unawaited, method, tx, *args, **named))
 
 
-def of_client(method: F) -> F:
+def of_client[F: Call](method: F) -> F:
     """Decorates a method of a client of tables, which is refused in the function of a transaction."""
 
     def start(db: Any, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:

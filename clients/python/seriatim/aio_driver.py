@@ -1,13 +1,11 @@
 """Runs the steps of a call in the caller's task, on the connection of its event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl
 import time
-from collections.abc import AsyncGenerator, Generator
-from typing import Any, Callable, Optional, TypeVar, Union
+from collections.abc import AsyncGenerator, Callable, Generator
+from typing import Any, Self
 
 from .aio_link import BLOCKED_SECONDS, Link
 from .base import BaseClient
@@ -19,9 +17,6 @@ from .route import Route
 from .session import Ask, Pause, Session, Steps
 from .wire import Reader
 
-T = TypeVar("T")
-Self = TypeVar("Self", bound="Driver")
-
 _ATTACH_SECONDS_MAX = 10.0
 
 
@@ -30,13 +25,13 @@ class _Connection:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, keeper: Keeper) -> None:
         self.loop, self._keeper = loop, keeper
-        self.link: Optional[Link] = None
-        self.connecting: Optional[asyncio.Task[None]] = None
+        self.link: Link | None = None
+        self.connecting: asyncio.Task[None] | None = None
         self._overdue_at = 0.0
         self.waiters = 0
         self.lifetime = self._lifetime()
 
-    async def _lifetime(self) -> AsyncGenerator[None, None]:
+    async def _lifetime(self) -> AsyncGenerator[None]:
         """A loop has no shutdown hook, but `asyncio.run` closes the asynchronous generators that were started in it."""
         try:
             yield
@@ -109,7 +104,7 @@ class _Keeper(Keeper):
     FOR_LOOPS = True
 
     def __init__(
-        self, session: Session, route: Route, tls: Optional[ssl.SSLContext], trusts_network: bool, client: Callable[[], object]
+        self, session: Session, route: Route, tls: ssl.SSLContext | None, trusts_network: bool, client: Callable[[], object]
     ) -> None:
         super().__init__(session, route, tls, trusts_network, client)
         self.loops: dict[asyncio.AbstractEventLoop, _Connection] = {}
@@ -121,7 +116,7 @@ def _blame_the_loop(late: Late, seconds: float) -> None:
     late.args = (blocked if late.args == Late(late.sent).args else f"{blocked}; {late}",)
 
 
-def _running_loop() -> Optional[asyncio.AbstractEventLoop]:
+def _running_loop() -> asyncio.AbstractEventLoop | None:
     try:
         return asyncio.get_running_loop()
     except RuntimeError as error:
@@ -133,19 +128,19 @@ class Driver(BaseClient[_Keeper]):
     _KEEPER = _Keeper
 
     @property
-    def _connection(self) -> Optional[_Connection]:
+    def _connection(self) -> _Connection | None:
         loop = _running_loop()
         return None if loop is None else self._keeper().loops.get(loop)
 
     @property
-    def _link(self) -> Optional[Link]:
+    def _link(self) -> Link | None:
         connection = self._connection
         return None if connection is None else connection.link
 
-    def __await__(self: Self) -> Generator[Any, None, Self]:
+    def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
-    async def __aenter__(self: Self) -> Self:
+    async def __aenter__(self) -> Self:
         unused = self._link is None
         try:
             await self.ping()
@@ -177,7 +172,7 @@ class Driver(BaseClient[_Keeper]):
         while keeper.running and time.monotonic() < until:
             await asyncio.sleep(0.001)
 
-    async def ping(self, *, timeout: Optional[float] = None) -> None:
+    async def ping(self, *, timeout: float | None = None) -> None:
         """Returns when the server has answered."""
         await self._run(self._session.ping(), timeout)
 
@@ -206,11 +201,11 @@ class Driver(BaseClient[_Keeper]):
         finally:
             keeper.sleepers.discard(wake)
 
-    async def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
+    async def _run[T](self, steps: Steps[T], timeout: float | None = None) -> T:
         start = time.monotonic()
         deadline = self._deadline(start, timeout)
         keeper = self._keeper()
-        answered: Optional[tuple[Ask, Reader]] = None
+        answered: tuple[Ask, Reader] | None = None
         try:
             step = next(steps)
             while True:
@@ -241,9 +236,7 @@ class Driver(BaseClient[_Keeper]):
         finally:
             steps.close()  # Later, in the garbage collector, its code could swallow another interrupt.
 
-    async def _do(
-        self, keeper: _Keeper, step: Union[Ask, Pause], start: float, deadline: float, timeout: Optional[float]
-    ) -> Reader:
+    async def _do(self, keeper: _Keeper, step: Ask | Pause, start: float, deadline: float, timeout: float | None) -> Reader:
         if isinstance(step, Pause):
             if time.monotonic() + step.seconds > deadline:
                 raise Late(sent=False)
@@ -261,7 +254,7 @@ class Driver(BaseClient[_Keeper]):
             return await link.begin(step, seconds)
         return await link.ask(step, seconds)
 
-    async def _connected(self, keeper: _Keeper, start: float, deadline: float, timeout: Optional[float]) -> Link:
+    async def _connected(self, keeper: _Keeper, start: float, deadline: float, timeout: float | None) -> Link:
         self._check_open(keeper)
         loop = asyncio.get_running_loop()
         connection = keeper.loops.get(loop)

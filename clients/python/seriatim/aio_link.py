@@ -1,7 +1,5 @@
 """One connection that the tasks of an event loop share."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -9,7 +7,8 @@ import math
 import os
 import select
 import socket
-from typing import Callable, Optional, cast
+from collections.abc import Callable
+from typing import cast
 
 from . import link as blocking
 from .aio_turns import BeginTurns
@@ -42,7 +41,7 @@ class Link(asyncio.BufferedProtocol):
         self._unblocked_at = -math.inf
         self._excused = False
         """The last check of the deadlines was put off for a blocked loop, so the next one is not."""
-        self._probe: Optional[asyncio.Future[Frame]] = None
+        self._probe: asyncio.Future[Frame] | None = None
         self._buffer = bytearray(_CONSUMED.ljust(_READ_BYTES))
         self._flush_due = 0.0
         self._flushing = False
@@ -52,7 +51,7 @@ class Link(asyncio.BufferedProtocol):
         self._reply_timeout = reply_timeout
         self._dead_at = math.inf
         """The reply timeout of the first request since the last received byte. It outlasts a caller that gives up."""
-        self._timer: Optional[asyncio.TimerHandle] = None
+        self._timer: asyncio.TimerHandle | None = None
         """One for all deadlines, which is much cheaper than one for each request."""
         self._timer_at = math.inf
         self._loop = asyncio.get_running_loop()
@@ -61,15 +60,15 @@ class Link(asyncio.BufferedProtocol):
         self._callers: dict[int, asyncio.Future[Frame]] = {}
         self._deadlines: dict[asyncio.Future[Frame], tuple[float, float]] = {}
         """When each request was sent, and the deadline of its call."""
-        self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
+        self._abandoned: dict[int, Callable[[Reader], Ask | None]] = {}
         self.cleanups: dict[int, Ask] = {}
         self.of_workers: set[int] = set()
         """The unanswered requests of workers, also those that are abandoned."""
         self.spares = Spares()
         self._begin_turns = BeginTurns()
         self._unsent: list[bytes] = []
-        self._transport: Optional[asyncio.Transport] = None
-        self.lost: Optional[BaseException] = None
+        self._transport: asyncio.Transport | None = None
+        self.lost: BaseException | None = None
 
     async def attach(self) -> None:
         """From here on the loop's transport closes the socket."""
@@ -112,7 +111,7 @@ class Link(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
 
-    def connection_lost(self, error: Optional[Exception]) -> None:
+    def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
         self.close(error or ConnectionError("the server closed the connection"))
 

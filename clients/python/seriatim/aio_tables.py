@@ -1,14 +1,12 @@
 """The asyncio client of a table server. Each call is documented at its blocking twin, in `tables.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Coroutine, Generator, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator, Sequence
+from typing import Any, Self
 
 from . import aio_calls, arguments, parts, table_feed, table_jobs, table_nesting, table_requests
 from . import table_messages as fields
@@ -16,6 +14,7 @@ from .aio_driver import Driver
 from .aio_link import Link
 from .aio_worker import TaskWorker
 from .aio_worker import awaitable as _awaitable
+from .decorators import AsyncDecorator
 from .errors import SeriatimError, WrongType
 from .hot_keys import bind, transaction_place
 from .interrupts import reraise_interrupt
@@ -33,11 +32,6 @@ from .table_transaction import ATTEMPTS, Pages, View, Writes
 from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
 from .tls import Tls
 
-if TYPE_CHECKING:
-    from .decorators import AsyncDecorator
-
-T = TypeVar("T")
-
 
 class _Reads(View):
     _client: Tables
@@ -47,15 +41,15 @@ class _Reads(View):
         self._lock = asyncio.Lock()
 
     @aio_calls.of_transaction
-    async def get(self, table: str, key: Key) -> Optional[bytes]:
+    async def get(self, table: str, key: Key) -> bytes | None:
         return (await self._read(self._get_many(table, (key,))))[0]
 
     @aio_calls.of_transaction
-    async def get_text(self, table: str, key: Key) -> Optional[str]:
+    async def get_text(self, table: str, key: Key) -> str | None:
         return as_text(await self.get(table, key))
 
     @aio_calls.of_transaction
-    async def get_many(self, table: str, keys: Iterable[Key]) -> list[Optional[bytes]]:
+    async def get_many(self, table: str, keys: Iterable[Key]) -> list[bytes | None]:
         return await self._read(self._get_many(table, keys))
 
     @aio_calls.of_transaction
@@ -71,9 +65,9 @@ class _Reads(View):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         reverse: bool = False,
     ) -> Scan:
         return Scan(self, select(table, prefix, start, end, limit, reverse))
@@ -83,9 +77,9 @@ class _Reads(View):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         reverse: bool = False,
     ) -> AsyncIterator[bytes]:
         return _Keys(Scan(self, select(table, prefix, start, end, limit, reverse), keys_only=True))
@@ -96,9 +90,9 @@ class _Reads(View):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
     ) -> int:
         return (await self.read(parts.count(table, prefix=prefix, start=start, end=end, limit=limit)))[0]
 
@@ -109,10 +103,10 @@ class _Reads(View):
         *,
         limit: int,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
+        start: Key | None = None,
+        end: Key | None = None,
         reverse: bool = False,
-        cursor: Optional[str] = None,
+        cursor: str | None = None,
     ) -> Page:
         return (
             await self.read(
@@ -125,7 +119,7 @@ class _Reads(View):
     async def read(self, *wanted: Part[Any]) -> tuple[Any, ...]:
         return results(wanted, await self._read(self._query(wanted)))
 
-    async def _read(self, steps: Steps[T]) -> T:
+    async def _read[T](self, steps: Steps[T]) -> T:
         try:
             self._reads.append(None)
             async with self._lock:
@@ -148,10 +142,10 @@ class TableTransaction(_Reads, Writes):
         self,
         table: str,
         *,
-        prefix: Optional[Key] = None,
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
     ) -> int:
         return await self._read(self._delete_range(table, prefix, start, end, limit))
 
@@ -167,14 +161,14 @@ class TableTransaction(_Reads, Writes):
 class TableSnapshot(_Reads):
     """A read-only view of all tables at one moment, to `await` or for an `async with` block."""
 
-    def __init__(self, client: Tables, timeout: Optional[float], start: Callable[[View], Awaitable[None]]) -> None:
+    def __init__(self, client: Tables, timeout: float | None, start: Callable[[View], Awaitable[None]]) -> None:
         super().__init__(client, begin(timeout))
         self._start = start
 
     def __await__(self) -> Generator[Any, None, TableSnapshot]:
         return self.__aenter__().__await__()
 
-    async def __aenter__(self) -> TableSnapshot:
+    async def __aenter__(self) -> Self:
         async with self._lock:
             if not self._pointer:
                 await self._start(self)
@@ -232,7 +226,7 @@ class Follower(table_feed.Following):
 
     _client: Tables
 
-    def __init__(self, client: Tables, holder: Optional[str], selected: Filter) -> None:
+    def __init__(self, client: Tables, holder: str | None, selected: Filter) -> None:
         super().__init__(client, holder, selected)
         self._lock = asyncio.Lock()
 
@@ -250,7 +244,7 @@ class Follower(table_feed.Following):
     async def acknowledge(self, position: str) -> None:
         await self._client._run(self._acknowledge(position))
 
-    def first_copy(self, *, timeout: Optional[float] = None) -> TableSnapshot:
+    def first_copy(self, *, timeout: float | None = None) -> TableSnapshot:
         async def start(snapshot: View) -> None:
             async with self._lock:
                 await self._client._run(self._first_copy(snapshot, timeout))
@@ -275,48 +269,48 @@ class Tables(Driver):
 
     _TABLES = True
 
-    def __init__(self, address: Union[str, Sequence[str]], *, on_attempt: Optional[OnAttempt] = None, **settings: Any) -> None:
+    def __init__(self, address: str | Sequence[str], *, on_attempt: OnAttempt | None = None, **settings: Any) -> None:
         if on_attempt is not None and (not callable(on_attempt) or inspect.iscoroutinefunction(on_attempt)):
             raise WrongType("on_attempt must be a function, and not an async one")
         super().__init__(address, **settings)
         self._on_attempt = on_attempt
 
     @aio_calls.of_client
-    async def run(
+    async def run[T](
         self,
         function: Callable[[TableTransaction], Awaitable[T]],
         *,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         attempts: int = ATTEMPTS,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
-        fingerprint: Optional[Data] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        fingerprint: Data | None = None,
         independent: bool = False,
     ) -> T:
         options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent, fingerprint)
         return await self._attempts(function, Run(self, function, options))
 
     @aio_calls.of_client
-    async def commit(
+    async def commit[T](
         self,
         function: Callable[[TableTransaction], Awaitable[T]],
         *,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         attempts: int = ATTEMPTS,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
-        fingerprint: Optional[Data] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        fingerprint: Data | None = None,
         independent: bool = False,
     ) -> Done[T]:
         options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent, fingerprint)
         run = Run(self, function, options, wants_position=True)
         return run.done(await self._attempts(function, run))
 
-    async def _attempts(self, function: Callable[[TableTransaction], Awaitable[T]], run: Run) -> T:
+    async def _attempts[T](self, function: Callable[[TableTransaction], Awaitable[T]], run: Run) -> T:
         while True:
             tx = TableTransaction(self, run.begin)
             run.start(tx)
@@ -363,10 +357,10 @@ class Tables(Driver):
         self,
         *,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         attempts: int = ATTEMPTS,
-        deadline: Optional[float] = None,
+        deadline: float | None = None,
         independent: bool = False,
     ) -> AsyncDecorator[TableTransaction]:
         options = Options(serializable, timeout, label, attempts, deadline, None, independent)
@@ -403,15 +397,15 @@ class Tables(Driver):
         return decorate
 
     @aio_calls.of_client
-    async def get(self, table: str, key: Key, *, independent: bool = False) -> Optional[bytes]:
+    async def get(self, table: str, key: Key, *, independent: bool = False) -> bytes | None:
         return (await self.get_many(table, (key,), independent=independent))[0]
 
     @aio_calls.of_client
-    async def get_text(self, table: str, key: Key, *, independent: bool = False) -> Optional[str]:
+    async def get_text(self, table: str, key: Key, *, independent: bool = False) -> str | None:
         return as_text(await self.get(table, key, independent=independent))
 
     @aio_calls.of_client
-    async def get_many(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[Optional[bytes]]:
+    async def get_many(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[bytes | None]:
         keys = arguments.collection("keys", keys)
         return await self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)), independent)
 
@@ -430,9 +424,9 @@ class Tables(Driver):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         reverse: bool = False,
         independent: bool = False,
     ) -> list[Entry]:
@@ -448,9 +442,9 @@ class Tables(Driver):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         reverse: bool = False,
         independent: bool = False,
     ) -> list[bytes]:
@@ -466,9 +460,9 @@ class Tables(Driver):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         independent: bool = False,
     ) -> int:
         return (
@@ -482,10 +476,10 @@ class Tables(Driver):
         *,
         limit: int,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
+        start: Key | None = None,
+        end: Key | None = None,
         reverse: bool = False,
-        cursor: Optional[str] = None,
+        cursor: str | None = None,
         independent: bool = False,
     ) -> Page:
         return (
@@ -500,7 +494,7 @@ class Tables(Driver):
     async def read(self, *wanted: Part[Any], independent: bool = False) -> tuple[Any, ...]:
         return results(wanted, await self._read_once(lambda tx: self._run(tx._query(wanted, once=True)), independent))
 
-    async def _read_once(self, read: Callable[[TableTransaction], Awaitable[T]], independent: bool) -> T:
+    async def _read_once[T](self, read: Callable[[TableTransaction], Awaitable[T]], independent: bool) -> T:
         return await self._attempts(read, Run(self, read, Options(False, independent=independent), reports_attempts=False))
 
     @aio_calls.of_client
@@ -510,9 +504,9 @@ class Tables(Driver):
         key: Key,
         value: Data,
         *,
-        time_to_live: Optional[float] = None,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        time_to_live: float | None = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
         write = fields.put(table, key, value, time_to_live)
@@ -524,8 +518,8 @@ class Tables(Driver):
         table: str,
         key: Key,
         *,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
         write = fields.write(fields.DELETE, table, key)
@@ -538,8 +532,8 @@ class Tables(Driver):
         key: Key,
         amount: int,
         *,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
         write = fields.add(table, key, amount)
@@ -552,8 +546,8 @@ class Tables(Driver):
         payload: Data,
         *,
         delay: float = 0,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> str:
         write = fields.enqueue(queue, payload, delay)
@@ -567,8 +561,8 @@ class Tables(Driver):
         queue: str,
         id: str,
         *,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> bool:
         write = table_jobs.change(fields.CANCEL, queue, id)
@@ -580,28 +574,26 @@ class Tables(Driver):
         queue: str,
         id: str,
         *,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> bool:
         write = table_jobs.change(fields.RETRY, queue, id)
         return await self._alone(lambda tx: tx.retry_job(queue, id), write, deadline, idempotency_key, independent)
 
     @aio_calls.of_client
-    async def failed_jobs(
-        self, queue: str, *, limit: Optional[int] = FAILED_JOBS, independent: bool = False
-    ) -> list[FailedJob]:
+    async def failed_jobs(self, queue: str, *, limit: int | None = FAILED_JOBS, independent: bool = False) -> list[FailedJob]:
         pages = FailedJobs(queue, limit)
         while not pages.is_complete:
             await self._read_once(lambda tx: self._run(tx._failed_jobs(pages)), independent)
         return pages.jobs
 
-    async def _write(
+    async def _write[T](
         self,
         function: Callable[[TableTransaction], T],
         write: bytes,
-        deadline: Optional[float],
-        key: Optional[Key],
+        deadline: float | None,
+        key: Key | None,
         independent: bool,
     ) -> T:
         @functools.wraps(function)  # The server tells this call from others by that function.
@@ -610,12 +602,12 @@ class Tables(Driver):
 
         return await self._alone(buffer, write, deadline, key, independent)
 
-    async def _alone(
+    async def _alone[T](
         self,
         function: Callable[[TableTransaction], Awaitable[T]],
         write: bytes,
-        deadline: Optional[float],
-        key: Optional[Key],
+        deadline: float | None,
+        key: Key | None,
         independent: bool,
     ) -> T:
         options = Options(deadline=deadline, idempotency_key=key, independent=independent, write=write)
@@ -623,7 +615,7 @@ class Tables(Driver):
 
     @aio_calls.of_client
     async def create_table(
-        self, name: str, *, counters: bool = False, time_to_live: Optional[float] = None, independent: bool = False
+        self, name: str, *, counters: bool = False, time_to_live: float | None = None, independent: bool = False
     ) -> bool:
         return await self._manage(fields.create(name, counters, time_to_live), independent)
 
@@ -638,7 +630,7 @@ class Tables(Driver):
     async def _manage(self, change: bytes, independent: bool) -> bool:
         return await self.run(lambda tx: tx._read(tx._manage(change)), independent=independent)
 
-    def snapshot(self, *, timeout: Optional[float] = None, independent: bool = False) -> TableSnapshot:
+    def snapshot(self, *, timeout: float | None = None, independent: bool = False) -> TableSnapshot:
         table_nesting.refuse_inside(self, independent)
 
         async def start(snapshot: View) -> None:
@@ -651,10 +643,10 @@ class Tables(Driver):
     async def follow(
         self,
         *,
-        holder: Optional[str] = None,
-        after: Optional[str] = None,
-        tables: Optional[TableFilter] = None,
-        topics: Optional[Iterable[str]] = None,
+        holder: str | None = None,
+        after: str | None = None,
+        tables: TableFilter | None = None,
+        topics: Iterable[str] | None = None,
         drops: bool = False,
         independent: bool = False,
     ) -> Follower:
@@ -668,17 +660,17 @@ class Tables(Driver):
         name: str,
         function: Callable[[TableTransaction, Committed], Awaitable[object]],
         *,
-        tables: Optional[TableFilter] = None,
-        topics: Optional[Iterable[str]] = None,
+        tables: TableFilter | None = None,
+        topics: Iterable[str] | None = None,
         drops: bool = False,
         copy: bool = True,
         pieces: bool = False,
         rebuilds: Iterable[str] = (),
-        idle: Optional[float] = None,
+        idle: float | None = None,
         batch: int = BATCH,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         attempts: int = ATTEMPTS,
         independent: bool = False,
     ) -> None:
@@ -704,21 +696,21 @@ class Tables(Driver):
                 await asyncio.sleep(pause)
 
     @aio_calls.of_client
-    async def work(
+    async def work[T](
         self,
         queue: str,
         perform: Callable[[Job], Awaitable[T]],
-        save: Optional[Callable[[TableTransaction, T], Awaitable[object]]] = None,
+        save: Callable[[TableTransaction, T], Awaitable[object]] | None = None,
         *,
         concurrency: int = 1,
-        time_limit: Optional[float] = None,
-        attempts: Optional[int] = JOB_ATTEMPTS,
-        retry_pause: Optional[float] = None,
+        time_limit: float | None = None,
+        attempts: int | None = JOB_ATTEMPTS,
+        retry_pause: float | None = None,
         lease: float = LEASE_SECONDS,
-        idle: Optional[float] = None,
+        idle: float | None = None,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         independent: bool = False,
     ) -> None:
         settings = Settings(concurrency, time_limit, attempts, retry_pause, lease, idle)
@@ -730,8 +722,8 @@ class Tables(Driver):
 
     @aio_calls.of_client
     async def wait_for_change(
-        self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None, independent: bool = False
-    ) -> Optional[bytes]:
+        self, table: str, key: Key, seen: Data | None, *, timeout: float | None = None, independent: bool = False
+    ) -> bytes | None:
         watch = Watch(self, table, key, seen, timeout)
         for steps, seconds in watch.calls():
             await self._run(steps, seconds)
@@ -745,22 +737,22 @@ class Tables(Driver):
     async def tables(self, *, independent: bool = False) -> list[TableInfo]:
         return await self._run(table_requests.tables())
 
-    async def settle(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
+    async def settle(self, pointer: int, *, timeout: float | None = None) -> bool:
         return await self._run(table_requests.settle(pointer), timeout)
 
 
 def open_tables(
-    address: Union[str, Sequence[str]],
+    address: str | Sequence[str],
     *,
     label: str = "",
-    timeout: Optional[float] = None,
+    timeout: float | None = None,
     reply_timeout: float = 5.0,
     silence_timeout: float = 1.0,
-    store: Optional[bytes] = None,
-    token: Optional[str] = None,
+    store: bytes | None = None,
+    token: str | None = None,
     tls: Tls = None,
     trust_network: bool = False,
-    on_attempt: Optional[OnAttempt] = None,
+    on_attempt: OnAttempt | None = None,
 ) -> Tables:
     """A database to `await`, or for an `async with` block; the arguments are those of `seriatim.open_tables`."""
     return Tables(

@@ -4,8 +4,6 @@ Each begin gets a snapshot that lists all open transactions. If thousands of tas
 block the loop until their calls time out. Tasks that wait here let the earlier transactions commit first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

@@ -1,19 +1,15 @@
 """The worker of the asyncio client, whose lanes are tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
 import inspect
-from collections.abc import Awaitable, Coroutine
-from typing import Any, Callable, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
 
 from .errors import WrongType
 from .table_leases import Lease
 from .table_worker import Worker
-
-T = TypeVar("T")
 
 _LEAVE_SECONDS = 1.0
 """How long a cancelled worker waits for the replies to its Takes. Without a server, they would take the client's timeout."""
@@ -21,7 +17,7 @@ _tasks: set[asyncio.Task[None]] = set()
 """An event loop has only weak references to its tasks, and an abandoned lane outlasts its worker."""
 
 
-def awaitable(pending: Awaitable[T]) -> Awaitable[T]:
+def awaitable[T](pending: Awaitable[T]) -> Awaitable[T]:
     if not inspect.isawaitable(pending):
         raise WrongType("the asyncio client needs an async function")
     return pending
@@ -80,7 +76,7 @@ class TaskWorker(Worker):
     async def _result(self, called: Any) -> Any:
         return await awaitable(called)
 
-    def _as_function(self, function: Callable[[Any], Coroutine[Any, Any, T]]) -> Callable[[Any], Awaitable[T]]:
+    def _as_function[T](self, function: Callable[[Any], Coroutine[Any, Any, T]]) -> Callable[[Any], Awaitable[T]]:
         return function
 
     def _start_lane(self, lane: object) -> None:

@@ -3,13 +3,11 @@
 Messages name the type of a wrong argument and never show its text, which could be a misplaced token.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Iterable, Mapping
 from decimal import Decimal
-from typing import Any, Optional
+from typing import Any
 
 from .errors import InvalidArgument, WrongType
 from .interrupts import reraise_interrupt
@@ -119,7 +117,7 @@ def store_name(value: str) -> str:
     return value
 
 
-def store_id(value: object) -> Optional[bytes]:
+def store_id(value: object) -> bytes | None:
     if value is None:
         return None
     if not isinstance(value, _BYTES):

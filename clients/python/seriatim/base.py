@@ -1,15 +1,13 @@
 """The common part of the blocking and the asyncio client: settings, state for each process, and deadlines."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import math
 import ssl
 import time
 import weakref
-from collections.abc import Sequence
-from typing import Any, Callable, Generic, Optional, TypeVar, Union
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from . import arguments
 from .address import parse
@@ -22,33 +20,30 @@ from .session import Ask, Session
 from .stores import Stores
 from .tls import Tls, context
 
-K = TypeVar("K", bound=Keeper)
-C = TypeVar("C", bound="BaseClient[Any]")
-
 _DEFAULT_TIMEOUT = 10.0
 MISSING_SERVER_SECONDS = 1.0
 """How long a client that has never reached a server retries while nothing listens, unless it was given a timeout."""
 
 
-class BaseClient(Generic[K]):
+class BaseClient[K: Keeper]:
     _KEEPER: type[K]
     _TABLES = False
     """Whether its servers are table servers."""
-    _on_attempt: Optional[Callable[[Any], object]] = None
+    _on_attempt: Callable[[Any], object] | None = None
     """The callback of a client of tables."""
     _workers_are_stopped = False
     _stands_in_for: object = None
 
     def __init__(
         self,
-        address: Union[str, Sequence[str]],
+        address: str | Sequence[str],
         *,
         label: str = "",
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
         reply_timeout: float = 5.0,
         silence_timeout: float = 1.0,
-        store: Optional[bytes] = None,
-        token: Optional[str] = None,
+        store: bytes | None = None,
+        token: str | None = None,
         tls: Tls = None,
         trust_network: bool = False,
     ) -> None:
@@ -82,7 +77,7 @@ class BaseClient(Generic[K]):
         create = functools.partial(type(self), **self._settings(), tls=self._tls_argument)
         return create, (self._addresses,), {"_stores": copy.deepcopy(self._stores), "_on_attempt": self._on_attempt}
 
-    def _stand_in(self, kind: type[C]) -> C:
+    def _stand_in[C: BaseClient[Any]](self, kind: type[C]) -> C:
         """A client with the same settings, for a worker's requests that this client cannot make. It connects when it is used."""
         client = kind(self._addresses, **self._settings(), tls=self._tls)
         client._on_attempt, client._stands_in_for = self._on_attempt, self
@@ -120,7 +115,7 @@ class BaseClient(Generic[K]):
         """Sends a request if there is a connection, and does not wait for the reply."""
         raise NotImplementedError
 
-    def _deadline(self, start: float, timeout: Optional[float]) -> float:
+    def _deadline(self, start: float, timeout: float | None) -> float:
         if timeout is not None:
             return start + arguments.seconds("timeout", timeout)
         return start + (_DEFAULT_TIMEOUT if self._timeout is None else self._timeout)
@@ -131,7 +126,7 @@ class BaseClient(Generic[K]):
             keeper.close()
             raise closed()
 
-    def _check_route(self, keeper: Keeper, start: float, timeout: Optional[float]) -> None:
+    def _check_route(self, keeper: Keeper, start: float, timeout: float | None) -> None:
         """Raises if a call that began at `start` must not wait any longer for a connection."""
         now = time.monotonic()
         impatient = timeout is None and self._timeout is None and now - start >= MISSING_SERVER_SECONDS

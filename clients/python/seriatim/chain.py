@@ -5,11 +5,9 @@ missing or unusable when the next block starts, the block begins as usual. So an
 transaction.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
-from typing import NoReturn, Optional
+from typing import NoReturn
 
 from . import messages
 from .errors import SeriatimError, WrongType
@@ -35,17 +33,17 @@ class Spare:
         self._options, self._asked = options, time.monotonic()
         self._stale_at = self._asked + min(_SPARE_SECONDS_MAX, (options.timeout or _SPARE_SECONDS_MAX * 2) / 2)
         # The reply, or None once it is given up. `setdefault` decides atomically which of the two came first.
-        self._slot: dict[str, Optional[Reader]] = {}
+        self._slot: dict[str, Reader | None] = {}
         self.after = 0
         """The number of the commit that it must see."""
 
     def ask(self) -> Ask:
         return Ask(Op.BEGIN, self._body, self._arrived, registered=self._options.registered)
 
-    def _arrived(self, reply: Reader) -> Optional[Ask]:
+    def _arrived(self, reply: Reader) -> Ask | None:
         return None if self._slot.setdefault("reply", reply) is reply else abort_late(reply)
 
-    def _take(self) -> Optional[Reader]:
+    def _take(self) -> Reader | None:
         """The reply, at most once. One that arrives later is aborted. In a forked child it is the parent's."""
         reply, self._slot["reply"] = self._slot.setdefault("reply", None), None
         return None if self._session.inherited() else reply
@@ -69,7 +67,7 @@ class Spare:
                 if not isinstance(error, SeriatimError):  # Such an error would look like that of the last commit.
                     raise
 
-    def use(self) -> Optional[tuple[int, Snapshot, Lifetime]]:
+    def use(self) -> tuple[int, Snapshot, Lifetime] | None:
         """As `Session.begin`, if it has begun recently and sees the commit. Otherwise discards it."""
         reply = self._take()
         if reply is None or messages.read_refusal(reply) is not None:
@@ -102,10 +100,10 @@ class BaseChain:
         if not self._open:
             raise RuntimeError("the chain is not open: use it in a with block")
 
-    def _new_spare(self, session: Session, stores: Stores) -> Optional[Spare]:
+    def _new_spare(self, session: Session, stores: Stores) -> Spare | None:
         return Spare(session, stores.promise(self._options)) if self._open else None
 
-    def _pop(self) -> Optional[Spare]:
+    def _pop(self) -> Spare | None:
         try:
             return self._spares.pop() if self._spares else None
         except IndexError as error:  # Another thread took it.

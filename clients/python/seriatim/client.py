@@ -1,17 +1,16 @@
 """The blocking client. Threads, forked processes and signal handlers may share one."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import inspect
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
+from typing import Any, Self
 
 from . import arguments
 from .chain import BaseChain
+from .decorators import Decorator
 from .driver import Driver
 from .errors import WrongType
 from .hot_keys import Attempts, HotKeys, bind, transaction_place
@@ -23,11 +22,6 @@ from .snapshot import Snapshot
 from .tls import Tls
 from .transaction import Changes, Key
 
-if TYPE_CHECKING:
-    from .decorators import Decorator
-
-T = TypeVar("T")
-
 
 class Transaction(Changes):
     """A transaction in a `with` block: committed at its end, rolled back if the block raises."""
@@ -36,13 +30,11 @@ class Transaction(Changes):
         super().__init__(client._first_session, client._stores, options)
         self._client = client
 
-    def __enter__(self) -> Transaction:
+    def __enter__(self) -> Self:
         self._client._run(self._begin(self._client._session))
         return self
 
-    def __exit__(
-        self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
             if error is not None:
                 self._block_failed(error)
@@ -76,7 +68,7 @@ class Transaction(Changes):
         if name is not None and name in self._store_names:
             self._client._run(self._stores.ensure(self._session, name))
 
-    def commit(self, timeout: Optional[float] = None) -> int:
+    def commit(self, timeout: float | None = None) -> int:
         """Commits now and returns the commit number. A refused transaction can still be rolled back and aborted."""
         if not self._participants and not self._store_names:
             return self._client._run(self._commit(), timeout)
@@ -85,12 +77,12 @@ class Transaction(Changes):
         self._announce_commit()
         return csn
 
-    def checkpoint(self, timeout: Optional[float] = None) -> int:
+    def checkpoint(self, timeout: float | None = None) -> int:
         """Flushes the participants, and returns a new `write_pointer`. The writes under the earlier ones stay its own."""
         self._flush(timeout)
         return self._client._run(self._checkpoint(), timeout)
 
-    def record(self, writes: Mapping[str, bytes], timeout: Optional[float] = None) -> None:
+    def record(self, writes: Mapping[str, bytes], timeout: float | None = None) -> None:
         """Commits as an atomic batch. `writes` maps store names to writes that are not applied yet.
 
         When this returns, the batch is durable and will be applied. Apply the writes with `write_pointer` as their
@@ -103,7 +95,7 @@ class Transaction(Changes):
             self._flush(timeout, for_record=True)
             self._client._run(self._record(writes), timeout)
 
-    def abort(self, timeout: Optional[float] = None) -> Status:
+    def abort(self, timeout: float | None = None) -> Status:
         """Ends the transaction as a failed block does, and returns its final status.
 
         It runs the rollbacks, and aborts if no write can be left in a store. Otherwise the transaction becomes invalid.
@@ -113,7 +105,7 @@ class Transaction(Changes):
             return self._client.status(self._begun(), timeout=timeout)
         return self._client._run(self._abort(), timeout)
 
-    def abort_after_rollback(self, timeout: Optional[float] = None) -> Status:
+    def abort_after_rollback(self, timeout: float | None = None) -> Status:
         """As `abort`, with your promise that you have removed all writes. A write that remains looks committed.
 
         With participants or undo functions, it is the same as `abort`.
@@ -122,11 +114,11 @@ class Transaction(Changes):
             return self.abort(timeout)
         return self._client._run(self._abort(), timeout)
 
-    def invalidate(self, timeout: Optional[float] = None) -> bool:
+    def invalidate(self, timeout: float | None = None) -> bool:
         """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return self._client._run(self._invalidate(), timeout)
 
-    def _flush(self, timeout: Optional[float], for_record: bool = False) -> None:
+    def _flush(self, timeout: float | None, for_record: bool = False) -> None:
         with contextlib.closing(self._flushes(lambda: self._client._run(self._register(), timeout), for_record)) as results:
             for result in results:
                 _not_async(result)
@@ -140,7 +132,7 @@ class Transaction(Changes):
                     raise
                 log.exception("a participant failed after transaction %s had committed", self._pointer)
 
-    def _roll_back(self, timeout: Optional[float] = None) -> None:
+    def _roll_back(self, timeout: float | None = None) -> None:
         try:
             if not self._client._run(self._may_roll_back(), timeout):
                 self._announce_commit()
@@ -160,7 +152,7 @@ class Transaction(Changes):
             self._abandon()
 
 
-def _not_async(result: T) -> T:
+def _not_async[T](result: T) -> T:
     if inspect.iscoroutine(result):
         result.close()
         raise WrongType("the blocking client cannot run an async function: use seriatim.aio")
@@ -178,7 +170,7 @@ class Chain(BaseChain):
         super().__init__(options)
         self._client = client
 
-    def __enter__(self) -> Chain:
+    def __enter__(self) -> Self:
         self._open = True
         return self
 
@@ -192,12 +184,12 @@ class Chain(BaseChain):
         tx._chain = self
         return tx
 
-    def run(self, function: Callable[[Transaction], T], *, retries: int = 10) -> T:
+    def run[T](self, function: Callable[[Transaction], T], *, retries: int = 10) -> T:
         """As `Client.run`, in the chain's next transaction."""
         return _retry(self.transaction, function, retries, self._client._hot_keys)
 
 
-def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T], retries: int, hot_keys: HotKeys) -> T:
+def _retry[T](new: Callable[[], Transaction], function: Callable[[Transaction], T], retries: int, hot_keys: HotKeys) -> T:
     arguments.function(function)
     arguments.retries(retries)
     attempts = Attempts(hot_keys, function, retries)
@@ -235,12 +227,12 @@ class Client(Driver):
     def transaction(
         self,
         *,
-        label: Optional[str] = None,
-        timeout: Optional[float] = None,
+        label: str | None = None,
+        timeout: float | None = None,
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
-        queue: Union[Key, int, None] = None,
+        queue: Key | int | None = None,
     ) -> Transaction:
         """A transaction for a `with` block, in which it begins. `timeout`: seconds until the server ends it.
 
@@ -253,17 +245,17 @@ class Client(Driver):
         """
         return Transaction(self, begin_options(label, timeout, long, deferred, detached, queue))
 
-    def run(
+    def run[T](
         self,
         function: Callable[[Transaction], T],
         *,
         retries: int = 10,
-        label: Optional[str] = None,
-        timeout: Optional[float] = None,
+        label: str | None = None,
+        timeout: float | None = None,
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
-        queue: Union[Key, int, None] = None,
+        queue: Key | int | None = None,
     ) -> T:
         """Runs `function` in a transaction, commits, and returns its result. Retries at most `retries` times on
         conflicts.
@@ -278,7 +270,7 @@ class Client(Driver):
         )
         return _retry(new, function, retries, self._hot_keys)
 
-    def chain(self, *, label: Optional[str] = None, timeout: Optional[float] = None, deferred: bool = False) -> Chain:
+    def chain(self, *, label: str | None = None, timeout: float | None = None, deferred: bool = False) -> Chain:
         """A chain of back-to-back transactions with these options, for a `with` block. Each takes one round trip."""
         return Chain(self, begin_options(label, timeout, False, deferred, False))
 
@@ -286,12 +278,12 @@ class Client(Driver):
         self,
         *,
         retries: int = 10,
-        label: Optional[str] = None,
-        timeout: Optional[float] = None,
+        label: str | None = None,
+        timeout: float | None = None,
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
-        queue: Union[Key, int, None] = None,
+        queue: Key | int | None = None,
     ) -> Decorator[Transaction]:
         """A decorator that calls the function through `run`, and supplies the transaction as its first argument, or after `self`."""
 
@@ -315,92 +307,90 @@ class Client(Driver):
 
         return decorate
 
-    def snapshot(self, *, timeout: Optional[float] = None) -> Snapshot:
+    def snapshot(self, *, timeout: float | None = None) -> Snapshot:
         """A current snapshot for reads outside a transaction. It is valid for 60 s with the server's default
         settings.
         """
         return self._run(self._session.snapshot(), timeout)
 
-    def timestamps(self, count: int, *, timeout: Optional[float] = None) -> range:
+    def timestamps(self, count: int, *, timeout: float | None = None) -> range:
         """Allocates `count` unique, increasing timestamps."""
         return self._run(self._session.timestamps(count), timeout)
 
-    def status(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
+    def status(self, pointer: int, *, timeout: float | None = None) -> Status:
         """The status of the transaction with this write pointer."""
         return self._run(self._session.status(pointer), timeout)
 
-    def settle(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
+    def settle(self, pointer: int, *, timeout: float | None = None) -> Status:
         """Resolves an in-doubt commit and returns the status. An open transaction becomes invalid, so it cannot
         commit.
         """
         return self._run(self._session.settle(pointer), timeout)
 
-    def abort(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
+    def abort(self, pointer: int, *, timeout: float | None = None) -> Status:
         """Ends a transaction and returns its final status. It becomes invalid, because this call knows no rollbacks."""
         return self._run(self._session.hide(pointer), timeout)
 
-    def abort_after_rollback(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
+    def abort_after_rollback(self, pointer: int, *, timeout: float | None = None) -> Status:
         """Aborts a transaction whose writes you have removed, and returns its status. A write that remains looks committed."""
         return self._run(self._session.abort(pointer), timeout)
 
-    def invalidate(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
+    def invalidate(self, pointer: int, *, timeout: float | None = None) -> bool:
         """Ends a transaction and keeps its writes invisible. Returns False if it had already ended."""
         return self._run(self._session.invalidate(pointer), timeout)
 
-    def state(self, *, timeout: Optional[float] = None) -> ServerState:
+    def state(self, *, timeout: float | None = None) -> ServerState:
         """The server's identity and counters."""
         return self._run(self._session.state(), timeout)
 
-    def register_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
+    def register_store(self, name: str, *, timeout: float | None = None) -> bool:
         """Makes the server keep invalid transactions until this store has cleaned them. False if already
         registered.
         """
         return self._run(self._stores.register(self._session, name), timeout)
 
-    def remove_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
+    def remove_store(self, name: str, *, timeout: float | None = None) -> bool:
         """Unregisters a store whose data is gone. Returns False if it was not registered."""
         return self._run(self._stores.remove(self._session, name), timeout)
 
-    def clean_bound(self, *, timeout: Optional[float] = None) -> CleanBound:
+    def clean_bound(self, *, timeout: float | None = None) -> CleanBound:
         """The bounds up to which a store may clean, using a snapshot taken after this call."""
         return self._run(self._session.clean_bound(), timeout)
 
-    def store_cleaned(self, name: str, bound: int, *, timeout: Optional[float] = None) -> None:
+    def store_cleaned(self, name: str, bound: int, *, timeout: float | None = None) -> None:
         """Reports that the store has durably removed all writes of invalid transactions up to `bound`."""
         self._run(self._session.store_cleaned(name, bound), timeout)
 
-    def hot_ids(self, *, timeout: Optional[float] = None) -> list[HotId]:
+    def hot_ids(self, *, timeout: float | None = None) -> list[HotId]:
         """The change IDs with the most conflicts, highest guaranteed count first."""
         return self._run(self._session.hot_ids(), timeout)
 
     def lease_batches(
-        self, stores: Sequence[str], *, count: int = 1000, seconds: float = 30.0, timeout: Optional[float] = None
+        self, stores: Sequence[str], *, count: int = 1000, seconds: float = 30.0, timeout: float | None = None
     ) -> list[Batch]:
         """Leases pending batches for these stores that no other applier holds, for `seconds` (at most 30)."""
         return self._run(self._session.lease_batches(stores, count, seconds), timeout)
 
-    def batch_applied(
-        self, pointer: int, places: Optional[Iterable[int]] = None, *, timeout: Optional[float] = None
-    ) -> Status:
+    def batch_applied(self, pointer: int, places: Iterable[int] | None = None, *, timeout: float | None = None) -> Status:
         """Reports the parts with the indexes `places` (default: all) as durably applied. The last part commits the
         batch.
         """
         return self._run(self._session.batch_applied(pointer, places), timeout)
 
-    def batch_failed(self, pointer: int, *, unreadable: bool = False, timeout: Optional[float] = None) -> Status:
+    def batch_failed(self, pointer: int, *, unreadable: bool = False, timeout: float | None = None) -> Status:
         """Reports a failure to apply a batch. It is offered again, or quarantined if its writes are `unreadable`."""
         return self._run(self._session.batch_failed(pointer, unreadable), timeout)
 
 
 def connect(
-    address: Union[str, Sequence[str]],
+    address: str | Sequence[str],
     *,
     label: str = "",
-    timeout: Optional[float] = None,
+    timeout: float | None = None,
     reply_timeout: float = 5.0,
     silence_timeout: float = 1.0,
-    store: Optional[bytes] = None,
-    token: Optional[str] = None,
+    store: bytes | None = None,
+    token: str | None = None,
     tls: Tls = None,
     trust_network: bool = False,
 ) -> Client:

@@ -1,33 +1,24 @@
-"""The types of the decorators that `transactional` returns. Only type checkers import this module."""
+"""The types of the decorators that `transactional` returns."""
 
-from __future__ import annotations
-
-from collections.abc import Awaitable, Coroutine
-from typing import TYPE_CHECKING, Any, Callable, Protocol, TypeVar, overload
-
-if TYPE_CHECKING:
-    from typing_extensions import Concatenate, ParamSpec
-
-    P = ParamSpec("P")
-
-S = TypeVar("S")
-T = TypeVar("T")
-Tx = TypeVar("Tx", covariant=True)
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Concatenate, Protocol, overload
 
 
-class Decorator(Protocol[Tx]):
+class Decorator[Tx](Protocol):
     """Removes the transaction from the parameters of a function, or of a method."""
 
     @overload
-    def __call__(self, function: Callable[Concatenate[Tx, P], T], /) -> Callable[P, T]: ...
+    def __call__[**P, T](self, function: Callable[Concatenate[Tx, P], T], /) -> Callable[P, T]: ...
     @overload
-    def __call__(self, function: Callable[Concatenate[S, Tx, P], T], /) -> Callable[Concatenate[S, P], T]: ...
+    def __call__[S, **P, T](self, function: Callable[Concatenate[S, Tx, P], T], /) -> Callable[Concatenate[S, P], T]: ...
 
 
-class AsyncDecorator(Protocol[Tx]):
+class AsyncDecorator[Tx](Protocol):
     @overload
-    def __call__(self, function: Callable[Concatenate[Tx, P], Awaitable[T]], /) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    def __call__[**P, T](
+        self, function: Callable[Concatenate[Tx, P], Awaitable[T]], /
+    ) -> Callable[P, Coroutine[Any, Any, T]]: ...
     @overload
-    def __call__(
+    def __call__[S, **P, T](
         self, function: Callable[Concatenate[S, Tx, P], Awaitable[T]], /
     ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]: ...

@@ -1,12 +1,10 @@
 """Opens a socket to one candidate, and does the TLS handshake."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl
 import time
-from typing import Callable, Optional
+from collections.abc import Callable
 
 from .address import Candidate
 from .errors import Late, closed
@@ -18,8 +16,8 @@ _CHECK_SECONDS = 0.05
 
 
 def dial(
-    candidate: Candidate, tls: Optional[ssl.SSLContext], until: float, is_closed: Callable[[], bool]
-) -> tuple[socket.socket, Optional[Cipher]]:
+    candidate: Candidate, tls: ssl.SSLContext | None, until: float, is_closed: Callable[[], bool]
+) -> tuple[socket.socket, Cipher | None]:
     def wait(*, write: bool) -> None:
         while not _ready(connection, min(max(until - time.monotonic(), 0.001), _CHECK_SECONDS), read=not write, write=write):
             if is_closed():

@@ -1,9 +1,7 @@
 """Runs the steps of a call in the caller's thread, on the connection that all threads share."""
 
-from __future__ import annotations
-
 import time
-from typing import Optional, TypeVar, Union
+from typing import Self
 
 from .base import BaseClient
 from .errors import Late, Lost, SeriatimError, Unavailable
@@ -13,14 +11,11 @@ from .link import Link
 from .session import Ask, Pause, Steps
 from .wire import Reader
 
-T = TypeVar("T")
-Self = TypeVar("Self", bound="Driver")
-
 
 class Driver(BaseClient[Keeper]):
     _KEEPER = Keeper
 
-    def __enter__(self: Self) -> Self:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -34,11 +29,11 @@ class Driver(BaseClient[Keeper]):
         while keeper.running and time.monotonic() < until:
             time.sleep(0.0005)
 
-    def ping(self, *, timeout: Optional[float] = None) -> None:
+    def ping(self, *, timeout: float | None = None) -> None:
         """Returns when the server has answered."""
         self._run(self._session.ping(), timeout)
 
-    def _greet(self) -> Optional[SeriatimError]:
+    def _greet(self) -> SeriatimError | None:
         """Connects, or else closes the client. The caller raises the error, which keeps its traceback short."""
         try:
             self.ping()
@@ -63,11 +58,11 @@ class Driver(BaseClient[Keeper]):
         finally:
             keeper.sleepers.discard(alarm.ring)
 
-    def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
+    def _run[T](self, steps: Steps[T], timeout: float | None = None) -> T:
         start = time.monotonic()
         deadline = self._deadline(start, timeout)
         keeper = self._keeper()
-        answered: Optional[tuple[Ask, Reader]] = None
+        answered: tuple[Ask, Reader] | None = None
         try:
             step = next(steps)
             while True:
@@ -96,7 +91,7 @@ class Driver(BaseClient[Keeper]):
         finally:
             steps.close()  # Later, in the garbage collector, its code could swallow another interrupt.
 
-    def _do(self, keeper: Keeper, step: Union[Ask, Pause], start: float, deadline: float, timeout: Optional[float]) -> Reader:
+    def _do(self, keeper: Keeper, step: Ask | Pause, start: float, deadline: float, timeout: float | None) -> Reader:
         now = time.monotonic()
         if isinstance(step, Pause):
             if now + step.seconds > deadline:
@@ -118,7 +113,7 @@ class Driver(BaseClient[Keeper]):
             link.close(late)
             raise Lost(f"no reply in {self._reply_timeout} s", sent=True) from None
 
-    def _connected(self, keeper: Keeper, start: float, deadline: float, timeout: Optional[float]) -> Link:
+    def _connected(self, keeper: Keeper, start: float, deadline: float, timeout: float | None) -> Link:
         """Waits for the connection that all threads share."""
         alarm = Alarm()
         try:

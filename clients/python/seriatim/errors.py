@@ -4,9 +4,7 @@ Every error has `retryable`, whether rerunning the whole transaction may help, a
 commit that raised it.
 """
 
-from __future__ import annotations
-
-from typing import Any, Literal, NamedTuple, Optional, Union
+from typing import Any, Literal, NamedTuple
 
 from .status import Outcome as Outcome
 from .status import Status
@@ -26,7 +24,7 @@ class SeriatimError(Exception):
     outcome = Outcome.NOT_COMMITTED
     _reported = False
     """A call has raised it to its caller, so it is not the result of any other call."""
-    limit: Union[Limit, int, None] = None
+    limit: Limit | int | None = None
     """The limit that has ended a `run` or a consumer of tables with this error. Only a `ServerError` has a number here.
 
     `"attempts"` and `"deadline"` stand for those arguments. `"transaction-timeout"` is the `timeout` of `run`, and
@@ -73,16 +71,16 @@ class Conflict(SeriatimError):
     """
 
     retryable = True
-    table: Optional[str] = None
+    table: str | None = None
     """The key's table, in a conflict from a table server. There `key` is bytes and `change_id` is 0."""
     is_range = False
     """Whether `key` is the prefix of a scanned range."""
-    _readable_key: Optional[str] = None
+    _readable_key: str | None = None
 
-    def __init__(self, change_id: int, csn: int, winner: Optional[int], label: str) -> None:
+    def __init__(self, change_id: int, csn: int, winner: int | None, label: str) -> None:
         super().__init__(change_id, csn, winner, label)
         self.change_id, self.csn, self.winner, self.label = change_id, csn, winner, label
-        self.key: Union[bytes, str, None] = None
+        self.key: bytes | str | None = None
         """The conflicting key, as it was passed to the transaction."""
 
     def _cause(self) -> str:
@@ -213,7 +211,7 @@ class NestedTransactionWarning(RuntimeWarning):
 class FeedError(SeriatimError):
     """The feed does not go on from the follower's position."""
 
-    def __init__(self, message: str, reason: str = "other", position: Optional[str] = None) -> None:
+    def __init__(self, message: str, reason: str = "other", position: str | None = None) -> None:
         super().__init__(message)
         self.reason = reason
         """`gone`, `restored`, `cleared` or `other`."""

@@ -1,16 +1,12 @@
 """Process identity, and the hooks that keep a forked child away from its parent's connections."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket
 import threading
 import time
 import weakref
-from typing import Callable, TypeVar
-
-T = TypeVar("T")
+from collections.abc import Callable
 
 _WAIT_SECONDS_MAX = 1.0
 
@@ -36,7 +32,7 @@ def private_socket(family: int) -> socket.socket:
     return connection
 
 
-def without_fork(function: Callable[..., T], *arguments: object) -> T:
+def without_fork[T](function: Callable[..., T], *arguments: object) -> T:
     """Delays forks during a call into OpenSSL or the resolver, whose internal locks would stay locked in the child."""
     thread = threading.get_ident()
     try:

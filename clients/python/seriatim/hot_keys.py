@@ -1,24 +1,18 @@
 """The attempts of `run`: whether to try again, after which pause, in which queue and with which priority."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import itertools
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import CodeType
-from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
+from typing import Any
 
 from .errors import SeriatimError, ServerError
 from .interrupts import from_handler
 from .messages import QUEUED_BEGIN, Priority
 from .session import jitter, pauses
-
-if TYPE_CHECKING:
-    from .transaction import Changes
-
-T = TypeVar("T")
+from .transaction import Changes
 
 _COMMITS_MIN = 2
 """Consecutive commits of one key after which the next transaction is expected to change it too."""
@@ -39,8 +33,8 @@ It has no lock that a fork or an interrupt could leave held. A lost update costs
 class Attempts:
     """The attempts of one call of `run`."""
 
-    _priority: Optional[Priority] = None
-    _chosen: Optional[int] = None
+    _priority: Priority | None = None
+    _chosen: int | None = None
     """The caller's queue, in which every attempt waits."""
     _begun_at = 0.0
     _failures = 0
@@ -73,7 +67,7 @@ class Attempts:
             else:
                 self._hot_keys.pop(self._code, None)
 
-    def failed(self, tx: Changes, error: Exception) -> Optional[float]:
+    def failed(self, tx: Changes, error: Exception) -> float | None:
         """Returns the pause before the next attempt in seconds, or None if there is none."""
         if tx._pointer is None and isinstance(error, ServerError) and error.name == "StillQueued":
             return 0.0
@@ -117,8 +111,7 @@ def stems_from(error: object, test: Callable[[SeriatimError], bool], depth: int 
         return test(error)
     if not isinstance(error, Exception) or from_handler(error) or depth >= _WRAPPERS_MAX:
         return False
-    grouped = getattr(error, "exceptions", None)
-    causes = grouped if isinstance(grouped, tuple) and grouped else (error.__cause__,)
+    causes = error.exceptions if isinstance(error, ExceptionGroup) else (error.__cause__,)
     return all(stems_from(cause, test, depth + 1) for cause in causes)
 
 
@@ -126,12 +119,12 @@ def transaction_place(function: Callable[..., object]) -> int:
     """The index of the argument in which a decorated function gets its transaction: after `self` or `cls`, else first."""
     try:
         first = next(iter(inspect.signature(function).parameters), None)
-    except (TypeError, ValueError):  # It has no signature, or is not callable, which its first run reports.
+    except TypeError, ValueError:  # It has no signature, or is not callable, which its first run reports.
         return 0
     return 1 if first in ("self", "cls") else 0
 
 
-def bind(function: Callable[..., T], args: tuple[Any, ...], named: Mapping[str, Any], place: int = 0) -> Callable[[Any], T]:
+def bind[T](function: Callable[..., T], args: tuple[Any, ...], named: Mapping[str, Any], place: int = 0) -> Callable[[Any], T]:
     """Supplies the arguments around the transaction, which has the index `place`. The result shares the hot key of `function`."""
 
     def call(tx: Any) -> T:
@@ -144,7 +137,7 @@ def bind(function: Callable[..., T], args: tuple[Any, ...], named: Mapping[str, 
 def code_of(function: object) -> object:
     """What all closures of one function share, behind any decorators. For a callable object that is its class."""
     for _ in range(_WRAPPERS_MAX):
-        inner: Optional[object] = (
+        inner: object | None = (
             function.func if isinstance(function, functools.partial) else getattr(function, "__wrapped__", None)
         )
         if inner is None:

@@ -4,12 +4,10 @@ A handler can raise any type: `TimeoutError`, which is an `OSError`, or the `Con
 An `except` clause that took it for the result of the interrupted operation would swallow it, or roll back a commit.
 """
 
-from __future__ import annotations
-
 import _thread
 import signal
 import sys
-from typing import Callable
+from collections.abc import Callable
 
 _native_id: Callable[[], int] = getattr(_thread, "get_native_id", int)
 _SIGNALS = signal.valid_signals() - {signal.SIGSEGV, signal.SIGFPE, signal.SIGILL, getattr(signal, "SIGBUS", signal.SIGSEGV)}

@@ -5,15 +5,14 @@ Callers share no lock with it. They publish their need and then call `_wake`; th
 needs once more. It runs no code of the program, and ends when it has nothing to do.
 """
 
-from __future__ import annotations
-
 import math
 import ssl
 import sys
 import threading
 import time
 import weakref
-from typing import Callable, Optional, Protocol
+from collections.abc import Callable
+from typing import Protocol
 
 from .address import Candidate
 from .dial import dial
@@ -57,8 +56,8 @@ class Tended(Protocol):
     """A blocking or an asyncio connection, as the keeper's thread may use it."""
 
     candidate: Candidate
-    lost: Optional[BaseException]
-    silence: Optional[float]
+    lost: BaseException | None
+    silence: float | None
     replied: set[Op]
     cleanups: dict[int, Ask]
 
@@ -84,20 +83,20 @@ class Keeper:
     """Whether callers `take` connections, instead of sharing `link`."""
 
     def __init__(
-        self, session: Session, route: Route, tls: Optional[ssl.SSLContext], trusts_network: bool, client: Callable[[], object]
+        self, session: Session, route: Route, tls: ssl.SSLContext | None, trusts_network: bool, client: Callable[[], object]
     ) -> None:
         """`client`: a weak reference, so that a client which the program has dropped does not stay connected."""
         self.session, self.route = session, route
         self._tls, self._client = tls, client
         self._stays_local = bool(session._token) and tls is None and not trusts_network
-        self.link: Optional[Link] = None
+        self.link: Link | None = None
         """The connection of blocking callers. With asyncio, it is used only while no loop has one."""
         self.of_loops: set[OfLoop] = set()
         self._offer: dict[int, Link] = {}
         """A connection for the next loop that asks. `pop` gives it to only one."""
         self._offer_is_wanted = False
-        self._greeting: Optional[Link] = None
-        self._reported: Optional[Link] = None
+        self._greeting: Link | None = None
+        self._reported: Link | None = None
         self._waiters: dict[Callable[[], None], float] = {}
         self.sleepers: set[Callable[[], None]] = set()
         """What wakes each caller whose pause ends with a close. Unlike waiters, these callers need no connection."""
@@ -141,7 +140,7 @@ class Keeper:
         self._close_unwanted_offer()
         self._alarm.ring()
 
-    def take(self) -> Optional[Link]:
+    def take(self) -> Link | None:
         return self._offer.pop(0, None)
 
     def withdraw(self) -> None:
@@ -286,7 +285,7 @@ class Keeper:
         self.of_loops.add(link)
         self._offer_is_wanted = self._is_wanted()
 
-    def _greet(self, candidate: Candidate, until: float) -> Optional[Link]:
+    def _greet(self, candidate: Candidate, until: float) -> Link | None:
         link = None
         try:
             if self._stays_local and not candidate.is_local():

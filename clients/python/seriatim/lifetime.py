@@ -1,7 +1,5 @@
 """For how long a transaction may write and read, and what stands for its write pointer afterwards."""
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -17,8 +17,6 @@ and cleanup only saves time:
 An I/O thread would be safe from signals too, but costs two thread switches for each request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math
@@ -28,7 +26,7 @@ import socket
 import threading
 import time
 from collections import deque
-from typing import Callable, Optional
+from collections.abc import Callable
 
 from .address import Candidate
 from .errors import Interrupted, Late, Lost, Released, SeriatimError
@@ -60,8 +58,8 @@ class _Call:
     __slots__ = ("active_at", "alarm", "left", "reply", "thread")
 
     def __init__(self) -> None:
-        self.reply: Optional[Frame] = None
-        self.alarm: Optional[threading.Lock] = None
+        self.reply: Frame | None = None
+        self.alarm: threading.Lock | None = None
         """Released to wake the call while another one polls."""
         self.left = False
         self.thread = threading.get_ident()
@@ -82,13 +80,13 @@ class _Call:
 
 class Link:
     def __init__(
-        self, session: Session, candidate: Candidate, connection: socket.socket, cipher: Optional[Cipher], reply_timeout: float
+        self, session: Session, candidate: Candidate, connection: socket.socket, cipher: Cipher | None, reply_timeout: float
     ) -> None:
         self.candidate = candidate
         self.replied: set[Op] = set()
         """The requests that the server has answered on this connection."""
         self.features = 0
-        self.lost: Optional[BaseException] = None
+        self.lost: BaseException | None = None
         self._session = session
         self._ids = itertools.count(1)
         self._calls: dict[int, _Call] = {}
@@ -97,18 +95,18 @@ class Link:
         self._unwoken: deque[_Call] = deque()
         """Those of them that nobody has woken. Each call that leaves wakes the next."""
         self._sections: dict[int, _Call] = {}
-        self._poller: Optional[_Call] = None
+        self._poller: _Call | None = None
         self._queue: deque[bytes] = deque()
         self._unsent = memoryview(b"")
         self._frames = Frames()
         # For each abandoned request, the function that makes a cleanup request from its reply.
-        self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
+        self._abandoned: dict[int, Callable[[Reader], Ask | None]] = {}
         self.cleanups: dict[int, Ask] = {}
         self.of_workers: set[int] = set()
         """The unanswered requests of workers, also those that are abandoned."""
         self.spares = Spares()
         self._shut_down = False
-        self.silence: Optional[float] = None
+        self.silence: float | None = None
         """Seconds without data after which a server that owes a reply is pinged."""
         self._silent_since = 0.0
         self._pinged = False
@@ -117,7 +115,7 @@ class Link:
         """The reply timeout of the first request since the last received byte. It outlasts a caller that gives up."""
         self._socket, self._cipher = connection, cipher
 
-    def detach(self) -> tuple[socket.socket, Optional[Cipher]]:
+    def detach(self) -> tuple[socket.socket, Cipher | None]:
         """Hands the socket to an event loop, right after the hello."""
         return self._socket, self._cipher
 
@@ -161,7 +159,7 @@ class Link:
         for call in self._calls.copy().values():
             call.wake()
 
-    def close(self, why: Optional[BaseException] = None) -> None:
+    def close(self, why: BaseException | None = None) -> None:
         self._give_up(why or Released())
         call_id, call = next(self._ids), _Call()
         self._calls[call_id] = call

@@ -1,7 +1,5 @@
 """The client's logger. Errors may hold the text of a program's users, so no record has a raw control character."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 

@@ -1,13 +1,11 @@
 """Encodes request bodies and decodes reply bodies."""
 
-from __future__ import annotations
-
 import math
 import struct
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
-from typing import Callable, NamedTuple, Optional, Union
+from typing import NamedTuple
 
 from . import arguments, errors
 from .errors import ProtocolError
@@ -62,7 +60,7 @@ LASTING_SILENCE_MAX_SECONDS = 6.0
 """The time within which the client of a lasting session has to give up a silent server."""
 
 
-def hello(session: int, store: Optional[bytes], label: str, token: str = "") -> bytes:
+def hello(session: int, store: bytes | None, label: str, token: str = "") -> bytes:
     versions = VERSION.to_bytes(2, "little") * 2
     store_id = b"\0" if store is None else b"\1" + store
     return b"SRTM" + versions + u64(session) + store_id + text(label) + text(token)
@@ -153,13 +151,13 @@ class Begin(NamedTuple):
     """Nothing is written to any store before the commit."""
     detached: bool = False
     """The transaction outlives this client, and other clients may end it."""
-    timeout: Optional[float] = None
+    timeout: float | None = None
     """Seconds until the transaction expires. None: the server's default. 0: never, for LONG transactions only."""
-    label: Optional[str] = None
+    label: str | None = None
     """The label that conflicts report, instead of the client's."""
-    queue: Optional[int] = None
+    queue: int | None = None
     """The change ID in whose queue the begin waits."""
-    priority: Optional[Priority] = None
+    priority: Priority | None = None
     registered: bool = False
     """Every store is registered before the transaction writes to it."""
 
@@ -168,12 +166,12 @@ _DEFAULT = Begin()
 
 
 def begin_options(
-    label: Optional[str],
-    timeout: Optional[float],
+    label: str | None,
+    timeout: float | None,
     long: bool,
     deferred: bool,
     detached: bool,
-    queue: Union[bytes, str, int, None] = None,
+    queue: bytes | str | int | None = None,
 ) -> Begin:
     """Checks the arguments of a transaction."""
     if label is None and timeout is None and queue is None and long is deferred is detached is False:
@@ -198,7 +196,7 @@ def queue(options: Begin, request_seconds: float) -> bytes:
     return u64(options.queue) + varint(max(int(seconds * 1000), 0))
 
 
-def begin(options: Begin, base: Optional[Snapshot], count: int = 1) -> bytes:
+def begin(options: Begin, base: Snapshot | None, count: int = 1) -> bytes:
     flags = 1 * options.long | 2 * options.deferred | 4 * options.detached
     body = varint(count)
     if options.timeout is not None:
@@ -217,7 +215,7 @@ def _base(base: Snapshot) -> bytes:
     return u64(base.boot) + varint(base.number)
 
 
-def snapshot(base: Optional[Snapshot]) -> bytes:
+def snapshot(base: Snapshot | None) -> bytes:
     return b"\0" if base is None else b"\1" + _base(base)
 
 
@@ -237,7 +235,7 @@ def overloaded(bound: int) -> errors.Overloaded:
     return errors.Overloaded(f"the server has reached a limit: {_BOUNDS.get(bound, bound)}")
 
 
-def read_refusal(reader: Reader) -> Optional[errors.SeriatimError]:
+def read_refusal(reader: Reader) -> errors.SeriatimError | None:
     """Why a begin or timestamps were refused, or None: then the rest of the reply follows."""
     kind = reader.u8()
     if kind == 0:
@@ -266,7 +264,7 @@ def commit(
     return body + struct.pack(f"<{len(writes) + len(reads) + len(marks)}Q", *writes, *reads, *marks)
 
 
-def read_outcome(reader: Reader) -> Union[int, errors.SeriatimError]:
+def read_outcome(reader: Reader) -> int | errors.SeriatimError:
     """The commit number or the error. Only for a frame's first item: later commit numbers are delta-encoded."""
     kind = reader.u8()
     if kind == 0:
@@ -300,7 +298,7 @@ def read_outcome(reader: Reader) -> Union[int, errors.SeriatimError]:
     raise ProtocolError(f"unexpected commit outcome {kind}")
 
 
-def read_checkpoint(reader: Reader) -> Union[int, errors.SeriatimError]:
+def read_checkpoint(reader: Reader) -> int | errors.SeriatimError:
     """The new write pointer, or the error."""
     if reader.peek() != 0:
         return read_outcome(reader)
@@ -314,7 +312,7 @@ def record(parts: Mapping[str, bytes], item: bytes) -> bytes:
     return item + bytes((0, len(parts))) + b"".join(stores)
 
 
-def read_recorded(reader: Reader) -> Union[int, errors.SeriatimError]:
+def read_recorded(reader: Reader) -> int | errors.SeriatimError:
     """The length in ms of this client's lease on the batch, or the error."""
     if reader.peek() != 0:
         return read_outcome(reader)
@@ -392,7 +390,7 @@ class CleanBound(NamedTuple):
     """Of a key's versions up to this pointer, readers need only the newest that is not invalid."""
 
 
-def read_store_refusal(reader: Reader) -> Optional[errors.StoreRefused]:
+def read_store_refusal(reader: Reader) -> errors.StoreRefused | None:
     """The error of a store request, or None on success."""
     kind = reader.u8()
     if kind == 0:

@@ -1,8 +1,6 @@
 """The interface of a store that takes part in transactions."""
 
-from __future__ import annotations
-
-from typing import Any, Optional, Protocol
+from typing import Any, Protocol
 
 from . import arguments
 from .errors import WrongType
@@ -26,7 +24,7 @@ class Participant(Protocol):
         """Durably removes all writes under `tx.write_pointers`, flushed or not. An exception makes the transaction invalid."""
 
 
-def check_participant(participant: object) -> Optional[str]:
+def check_participant(participant: object) -> str | None:
     """Returns the name of its store, if it has one."""
     for method in ("flush", "rollback"):
         if not callable(getattr(participant, method, None)):

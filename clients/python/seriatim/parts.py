@@ -3,10 +3,8 @@
 user, posts = db.read(parts.get("users", "alice"), parts.scan("posts", prefix=("alice",), reverse=True, limit=20))
 """
 
-from __future__ import annotations
-
-from collections.abc import Awaitable, Iterable
-from typing import Any, Callable, Optional, Protocol, TypeVar, cast, overload
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Protocol, cast, overload
 
 from . import arguments, table_query
 from . import table_messages as fields
@@ -17,11 +15,6 @@ from .table_query import Part as Part
 from .wire import Reader
 
 __all__ = ["Part", "count", "counter", "counters", "get", "get_many", "get_text", "keys", "page", "scan"]
-
-A = TypeVar("A")
-B = TypeVar("B")
-C = TypeVar("C")
-D = TypeVar("D")
 
 
 def _values(table: str, keys: Iterable[Key]) -> Callable[[], Progress]:
@@ -34,17 +27,17 @@ def _counters(table: str, keys: Iterable[Key]) -> Callable[[], Progress]:
     return lambda: KeysProgress(head, encoded, Reader.i64)
 
 
-def get(table: str, key: Key) -> Part[Optional[bytes]]:
+def get(table: str, key: Key) -> Part[bytes | None]:
     """The value of a key, or None if it is absent."""
     return Part(_values(table, (key,)), lambda found: found.items[0])
 
 
-def get_text(table: str, key: Key) -> Part[Optional[str]]:
+def get_text(table: str, key: Key) -> Part[str | None]:
     """As `get`, decoded as UTF-8."""
     return Part(_values(table, (key,)), lambda found: fields.as_text(found.items[0]))
 
 
-def get_many(table: str, keys: Iterable[Key]) -> Part[list[Optional[bytes]]]:
+def get_many(table: str, keys: Iterable[Key]) -> Part[list[bytes | None]]:
     """The values in the order of the keys."""
     return Part(_values(table, keys), lambda found: found.items)
 
@@ -63,9 +56,9 @@ def scan(
     table: str,
     *,
     prefix: Key = b"",
-    start: Optional[Key] = None,
-    end: Optional[Key] = None,
-    limit: Optional[int] = None,
+    start: Key | None = None,
+    end: Key | None = None,
+    limit: int | None = None,
     reverse: bool = False,
 ) -> Part[list[Entry]]:
     """The entries of a range, as a list."""
@@ -76,9 +69,9 @@ def keys(
     table: str,
     *,
     prefix: Key = b"",
-    start: Optional[Key] = None,
-    end: Optional[Key] = None,
-    limit: Optional[int] = None,
+    start: Key | None = None,
+    end: Key | None = None,
+    limit: int | None = None,
     reverse: bool = False,
 ) -> Part[list[bytes]]:
     """The keys of a range, as a list."""
@@ -86,7 +79,7 @@ def keys(
 
 
 def count(
-    table: str, *, prefix: Key = b"", start: Optional[Key] = None, end: Optional[Key] = None, limit: Optional[int] = None
+    table: str, *, prefix: Key = b"", start: Key | None = None, end: Key | None = None, limit: int | None = None
 ) -> Part[int]:
     """The number of keys in a range, but at most `limit`."""
     return range_part(table_query.SIZE, select(table, prefix, start, end, limit), lambda found: found.count)
@@ -97,10 +90,10 @@ def page(
     *,
     limit: int,
     prefix: Key = b"",
-    start: Optional[Key] = None,
-    end: Optional[Key] = None,
+    start: Key | None = None,
+    end: Key | None = None,
     reverse: bool = False,
-    cursor: Optional[str] = None,
+    cursor: str | None = None,
 ) -> Part[Page]:
     """Up to `limit` entries of a range: its first ones, or those after the page that has returned `cursor`."""
     if arguments.integer("limit", limit) < 1:
@@ -113,13 +106,13 @@ class _Read(Protocol):
     """The type of a method `read`, whose results have the types of its parts."""
 
     @overload
-    def __call__(self, a: Part[A], /, *, independent: bool = False) -> tuple[A]: ...
+    def __call__[A](self, a: Part[A], /, *, independent: bool = False) -> tuple[A]: ...
     @overload
-    def __call__(self, a: Part[A], b: Part[B], /, *, independent: bool = False) -> tuple[A, B]: ...
+    def __call__[A, B](self, a: Part[A], b: Part[B], /, *, independent: bool = False) -> tuple[A, B]: ...
     @overload
-    def __call__(self, a: Part[A], b: Part[B], c: Part[C], /, *, independent: bool = False) -> tuple[A, B, C]: ...
+    def __call__[A, B, C](self, a: Part[A], b: Part[B], c: Part[C], /, *, independent: bool = False) -> tuple[A, B, C]: ...
     @overload
-    def __call__(
+    def __call__[A, B, C, D](
         self, a: Part[A], b: Part[B], c: Part[C], d: Part[D], /, *, independent: bool = False
     ) -> tuple[A, B, C, D]: ...
     @overload
@@ -128,13 +121,15 @@ class _Read(Protocol):
 
 class _AsyncRead(Protocol):
     @overload
-    def __call__(self, a: Part[A], /, *, independent: bool = False) -> Awaitable[tuple[A]]: ...
+    def __call__[A](self, a: Part[A], /, *, independent: bool = False) -> Awaitable[tuple[A]]: ...
     @overload
-    def __call__(self, a: Part[A], b: Part[B], /, *, independent: bool = False) -> Awaitable[tuple[A, B]]: ...
+    def __call__[A, B](self, a: Part[A], b: Part[B], /, *, independent: bool = False) -> Awaitable[tuple[A, B]]: ...
     @overload
-    def __call__(self, a: Part[A], b: Part[B], c: Part[C], /, *, independent: bool = False) -> Awaitable[tuple[A, B, C]]: ...
+    def __call__[A, B, C](
+        self, a: Part[A], b: Part[B], c: Part[C], /, *, independent: bool = False
+    ) -> Awaitable[tuple[A, B, C]]: ...
     @overload
-    def __call__(
+    def __call__[A, B, C, D](
         self, a: Part[A], b: Part[B], c: Part[C], d: Part[D], /, *, independent: bool = False
     ) -> Awaitable[tuple[A, B, C, D]]: ...
     @overload

@@ -1,14 +1,13 @@
 """Whose turn it is, when to pause, and what each candidate said: "Finding a server" in PROTOCOL.md, without sockets."""
 
-from __future__ import annotations
-
 import copy
 import errno
 import os
 import socket
 import ssl
 import time
-from typing import Callable, NamedTuple, Optional
+from collections.abc import Callable
+from typing import NamedTuple
 
 from .address import Candidate, Name, redirect
 from .errors import Interrupted, Late, SeriatimError, ServerError, Unavailable, Untrusted
@@ -32,7 +31,7 @@ class _Said(NamedTuple):
     text: str
     missing: bool = False
     """Nothing listens there."""
-    refusal: Optional[SeriatimError] = None
+    refusal: SeriatimError | None = None
 
 
 _NOTHING = _Said(0.0, "no answer yet")
@@ -71,13 +70,13 @@ class Route:
         self._given = len(self._names)
         self._silence_timeout, self.reply_timeout = silence_timeout, reply_timeout
         self._said: dict[Candidate, _Said] = {}
-        self._current: Optional[Candidate] = None
+        self._current: Candidate | None = None
         """It has answered a hello, and has not failed since."""
         self._leader = ""
         """The address in the last redirect, whose candidates go first."""
-        self._left: Optional[Candidate] = None
+        self._left: Candidate | None = None
         """The last one that failed in service, which goes last."""
-        self._cut: Optional[Candidate] = None
+        self._cut: Candidate | None = None
         """Its working connection was merely cut, so it is probably still the leader, and goes before all."""
         self._tried: set[Candidate] = set()
         self._followed: set[str] = set()
@@ -109,7 +108,7 @@ class Route:
     def _has_choice(self) -> bool:
         return len(self._names) > 1 or len(self._candidates()) > 1
 
-    def silence(self) -> Optional[float]:
+    def silence(self) -> float | None:
         """The silence timeout of a new connection. With one candidate there is nowhere else to go."""
         silence = self._silence_timeout if self._has_choice() else None
         # The silence and the ping after it together take at most the reply timeout.
@@ -119,7 +118,7 @@ class Route:
         alone = not any(name.looking for name in self._names) and not self._has_choice()
         return self.reply_timeout if alone else self._turn
 
-    def next(self, answered: Callable[[], None]) -> Optional[Candidate]:
+    def next(self, answered: Callable[[], None]) -> Candidate | None:
         """The candidate whose turn it is, or None until `resume_at`. A lookup that ends calls `answered`."""
         if self._current is not None:
             return self._current
@@ -188,7 +187,7 @@ class Route:
             self._redirects = 0
             self._back_off()
 
-    def error(self, start: float, *, late: bool, new: bool, impatient: bool) -> Optional[SeriatimError]:
+    def error(self, start: float, *, late: bool, new: bool, impatient: bool) -> SeriatimError | None:
         """The error of a call that has waited for a connection since `start`, or None if it must wait on.
 
         `late`: its deadline has passed. `new`: no server has ever answered a hello. `impatient`: a new client may give up.

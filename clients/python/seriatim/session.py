@@ -4,13 +4,11 @@ Every call is a generator. It yields an `Ask` (a request) or a `Pause`, receives
 error through `throw`, and returns the result. The client that drives it owns the sockets and the deadlines.
 """
 
-from __future__ import annotations
-
 import itertools
 import secrets
 import time
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from . import arguments, messages
 from .errors import (
@@ -39,8 +37,6 @@ from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, S
 from .snapshot import Mismatch, Snapshot, read_snapshot
 from .wire import CHAINED, PRIORITY, QUEUED, READS, REGISTERED, Reader, frame, text, u64, varint
 
-T = TypeVar("T")
-
 _LEASE_STORES_MAX = 1024
 _FIRST_PAUSES = tuple(0.002 * 2**doublings for doublings in range(7))
 _LONGEST_PAUSES = itertools.repeat(0.25)
@@ -51,13 +47,13 @@ class Ask(NamedTuple):
 
     op: Op
     body: bytes
-    late: Optional[Callable[[Reader], Optional["Ask"]]] = None
+    late: Callable[[Reader], Ask | None] | None = None
     """Makes a cleanup request from a reply that arrives after the caller has given up."""
-    then: Optional["Ask"] = None
+    then: Ask | None = None
     """A begin for the same write: a spare, or a chained one if the server accepts that. Its reply goes to its `late`."""
-    queued: Optional[Begin] = None
+    queued: Begin | None = None
     """The options of a begin that waits in a queue, if the server has queues."""
-    until: Optional[float] = None
+    until: float | None = None
     """The deadline of the transaction that a cleanup ends. After it, the cleanup is not repeated."""
     registered: bool = False
     """Whether it is a begin with the promise of `Begin.registered`."""
@@ -79,9 +75,7 @@ class Ask(NamedTuple):
         flags |= QUEUED | PRIORITY | (READS if reads else 0)
         return frame(self.op, request_id, queue + priority.encode() + reads + self.body, flags)
 
-    def chained_frame(
-        self, features: int, ids: Iterator[int], abandoned: dict[int, Callable[[Reader], Optional[Ask]]]
-    ) -> bytes:
+    def chained_frame(self, features: int, ids: Iterator[int], abandoned: dict[int, Callable[[Reader], Ask | None]]) -> bytes:
         """The frame of `then`, if the server accepts it. No call waits for its reply, so it counts as abandoned."""
         begin = self.then
         if begin is None or begin.late is None:
@@ -101,7 +95,7 @@ class Pause(NamedTuple):
     seconds: float
 
 
-Steps = Generator[Union[Ask, Pause], Reader, T]
+type Steps[T] = Generator[Ask | Pause, Reader, T]
 
 
 def pauses() -> Iterator[float]:
@@ -130,9 +124,7 @@ def back_off(seconds: float, why: SeriatimError, least: float = 0.0) -> Steps[No
 class Session:
     """One client in one process, over all of its connections."""
 
-    def __init__(
-        self, label: str, store: Optional[bytes], token: str, tables: bool = False, gives_up_within: float = 0
-    ) -> None:
+    def __init__(self, label: str, store: bytes | None, token: str, tables: bool = False, gives_up_within: float = 0) -> None:
         """`gives_up_within` is the longest time, in seconds, for which the client stays with a silent server."""
         self._tables = tables
         self._gives_up_within = gives_up_within
@@ -140,11 +132,11 @@ class Session:
         self._label = label
         self._token = token
         self._store = store
-        self._base: Optional[Snapshot] = None
+        self._base: Snapshot | None = None
         # The highest values seen in replies. Replies to later requests must not go back.
         self._pointer = 0
         self._csn = 0
-        self.server: Optional[Welcome] = None
+        self.server: Welcome | None = None
         self.features = 0
         """Those of the latest connection."""
         self.reached_server = False
@@ -185,12 +177,12 @@ class Session:
                 self.open.pop(pointer, None)
         return bool(self.open or self.denied) or any(now < (ask.until or 0) for ask in self.cleanups.copy().values())
 
-    def clean_up(self, ask: Optional[Ask]) -> None:
+    def clean_up(self, ask: Ask | None) -> None:
         if ask is not None:
             self.cleanups[ask.op, ask.body] = ask._replace(until=ask.until or time.monotonic() + SHORT_SECONDS_DEFAULT)
             self.wake()
 
-    def deny(self, cleanup: Optional[Ask], error: ServerError) -> None:
+    def deny(self, cleanup: Ask | None, error: ServerError) -> None:
         if cleanup is not None and error.retryable:
             self.denied[cleanup.op, cleanup.body] = cleanup
             self.wake()
@@ -235,7 +227,7 @@ class Session:
         self.server, self._store, self.reached_server, self.features = server, server.store, True, features
         return features
 
-    def known(self) -> tuple[Optional[Snapshot], int, int]:
+    def known(self) -> tuple[Snapshot | None, int, int]:
         """The newest snapshot, pointer and commit number, against which the reply to a request made now is read."""
         return self._base, self._pointer, self._csn
 
@@ -301,7 +293,7 @@ class Session:
         reads: Sequence[int] = (),
         marks: Sequence[int] = (),
         in_doubt: bool = False,
-        then: Optional[Ask] = None,
+        then: Ask | None = None,
         checkpoints: int = 0,
     ) -> Steps[int]:
         """The commit number. `in_doubt`: an earlier, interrupted call may have sent the commit. `then`: see `Ask`."""
@@ -330,9 +322,9 @@ class Session:
         pointer: int,
         op: Op,
         body: bytes,
-        read: Callable[[Reader], Union[int, SeriatimError]],
+        read: Callable[[Reader], int | SeriatimError],
         in_doubt: bool,
-        then: Optional[Ask] = None,
+        then: Ask | None = None,
     ) -> Steps[int]:
         """Sends a commit or record. Resending after a lost reply is safe: the server decides a transaction only
         once.
@@ -396,7 +388,7 @@ class Session:
         body += b"".join(names)
         return messages.read_batches((yield from self.ask(Op.LEASE_BATCHES, body)), self._leased_in_part.add)
 
-    def batch_applied(self, pointer: int, places: Optional[Iterable[int]]) -> Steps[Status]:
+    def batch_applied(self, pointer: int, places: Iterable[int] | None) -> Steps[Status]:
         parts = 2**64 - 1
         if places is None and arguments.unsigned("pointer", pointer) in self._leased_in_part:
             raise InvalidArgument("the batch has parts for other stores, whose writes would be lost: pass batch.parts.keys()")
@@ -421,7 +413,7 @@ class Session:
             error.outcome, error.retryable = Outcome.UNKNOWN, False  # The doubt remains.
             raise
 
-    def abort(self, pointer: int, until: Optional[float] = None) -> Steps[Status]:
+    def abort(self, pointer: int, until: float | None = None) -> Steps[Status]:
         body = _pointer(pointer)
         # A caller that has removed the writes under an ended pointer has removed none.
         if isinstance(pointer, EndedPointer) or pointer in self.unremoved:
@@ -433,7 +425,7 @@ class Session:
         yield from self.invalidate(pointer)
         return (yield from self.status(pointer))
 
-    def invalidate(self, pointer: int, until: Optional[float] = None) -> Steps[bool]:
+    def invalidate(self, pointer: int, until: float | None = None) -> Steps[bool]:
         return bool((yield from self._end(Ask(Op.INVALIDATE, _pointer(pointer), until=until))).u8())
 
     def _end(self, ask: Ask) -> Steps[Reader]:
@@ -478,7 +470,7 @@ class Session:
         return (yield from self._ask(Ask(op, body)))
 
     def _ask(self, ask: Ask) -> Steps[Reader]:
-        why: Optional[SeriatimError] = None
+        why: SeriatimError | None = None
         for pause in pauses():
             try:
                 return (yield ask)
@@ -520,7 +512,7 @@ class Session:
         self._pointer = max(self._pointer, first + count - 1)
         return first
 
-    def read_snapshot(self, reply: Reader, base: Optional[Snapshot], csn_before: int) -> Snapshot:
+    def read_snapshot(self, reply: Reader, base: Snapshot | None, csn_before: int) -> Snapshot:
         try:
             snapshot = read_snapshot(reply, base, self._base)
         except Mismatch:
@@ -545,12 +537,12 @@ def _name(store: str) -> bytes:
     return text(arguments.store_name(store))
 
 
-def _raise(error: Optional[SeriatimError]) -> None:
+def _raise(error: SeriatimError | None) -> None:
     if error is not None:
         raise error
 
 
-def abort_late(reply: Reader) -> Optional[Ask]:
+def abort_late(reply: Reader) -> Ask | None:
     """Aborts the transaction of an abandoned begin, which would otherwise expire and stay invalid."""
     if messages.read_refusal(reply) is not None:
         return None

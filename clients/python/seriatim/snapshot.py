@@ -1,11 +1,9 @@
 """Snapshots and their wire format: in full, or as a delta from a snapshot that the client has."""
 
-from __future__ import annotations
-
 import functools
 import time
-from collections.abc import Iterator
-from typing import Any, Callable, NamedTuple, Optional
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
 
 from . import arguments
 from .errors import ProtocolError, SnapshotTooOld
@@ -92,7 +90,7 @@ def _bits(reader: Reader, form: int) -> int:
         return 1 << reader.u8()
     if form == 2:
         present = reader.u32()
-        return _spread(present, bytes(reader.take(bin(present).count("1"))))
+        return _spread(present, bytes(reader.take((present).bit_count())))
     return int.from_bytes(reader.take(32), "little")
 
 
@@ -114,7 +112,7 @@ class Snapshot:
         self.intervals: tuple[tuple[int, int], ...] = ()
         """Half-open ranges of write pointers that a crash left unaccounted for."""
         self._invalid_version = 0
-        self._until: Optional[Callable[[], float]] = None
+        self._until: Callable[[], float] | None = None
         """The monotonic time at which it expires. The end of its transaction brings that forward."""
 
     def __getstate__(self) -> dict[str, Any]:
@@ -173,7 +171,7 @@ class Snapshot:
             digest = ((digest << 23 | digest >> 41) & _64 ^ part) * _GOLDEN & _64
         return digest
 
-    def _changed(self, reader: Reader, known: Optional[Snapshot] = None) -> None:
+    def _changed(self, reader: Reader, known: Snapshot | None = None) -> None:
         """Applies the content of a reply, whose values are relative to the current ones."""
         flags = reader.u8()
         if flags & ~7 or flags & 6 == 4:
@@ -202,7 +200,7 @@ class Snapshot:
             raise Mismatch("the digest of a snapshot does not match")
 
 
-def read_snapshot(reader: Reader, base: Optional[Snapshot], known: Optional[Snapshot] = None) -> Snapshot:
+def read_snapshot(reader: Reader, base: Snapshot | None, known: Snapshot | None = None) -> Snapshot:
     """The snapshot in a reply to a request that named `base`. It shares the invalid set of `known`, if that is the same."""
     kind = reader.u8()
     if kind == 2:

@@ -1,9 +1,7 @@
 """The status of a transaction, and the outcome of a commit."""
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 
 class Outcome(Enum):
@@ -42,8 +40,8 @@ class Status(NamedTuple):
     """The status of a transaction, with `csn` if it is committed and `cause` if it is invalid."""
 
     state: State
-    csn: Optional[int] = None
-    cause: Optional[Cause] = None
+    csn: int | None = None
+    cause: Cause | None = None
 
     @property
     def outcome(self) -> Outcome:

@@ -1,9 +1,6 @@
 """The stores that a client has registered. The server forgets no invalid transaction that one of them may hold."""
 
-from __future__ import annotations
-
 import time
-from typing import Optional
 
 from .messages import Begin
 from .session import Session, Steps
@@ -15,7 +12,7 @@ _TRUSTED_SECONDS = 5.0
 """For how long a registration is trusted. An operator may remove it, and a restore may lose it."""
 
 
-def _boot(session: Session) -> Optional[int]:
+def _boot(session: Session) -> int | None:
     return None if session.server is None else session.server.boot
 
 
@@ -23,7 +20,7 @@ class Stores:
     """Threads may register one name twice, which is harmless."""
 
     def __init__(self) -> None:
-        self._asked: dict[str, tuple[Optional[int], float]] = {}
+        self._asked: dict[str, tuple[int | None, float]] = {}
         """The boot token, and the time before the latest request that succeeded."""
         self._by_program: set[str] = set()
 
@@ -33,7 +30,7 @@ class Stores:
             return options._replace(registered=True)
         return options
 
-    def missing(self, session: Session, name: Optional[str]) -> list[str]:
+    def missing(self, session: Session, name: str | None) -> list[str]:
         """What must be registered before a participant with this store name writes."""
         names = [name] if name is not None else sorted(self._by_program.copy()) or [PLACEHOLDER]
         return [each for each in names if not self._is_trusted(session, each)]
@@ -43,7 +40,7 @@ class Stores:
         # A pickled client may come from a machine with another clock.
         return asked is not None and asked[0] == _boot(session) and 0 <= time.monotonic() - asked[1] < _TRUSTED_SECONDS
 
-    def ensure(self, session: Session, name: Optional[str]) -> Steps[None]:
+    def ensure(self, session: Session, name: str | None) -> Steps[None]:
         for missing in self.missing(session, name):
             yield from self._ask(session, missing)
 

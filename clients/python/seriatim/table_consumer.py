@@ -5,12 +5,10 @@ commits with the function's effects or not at all, and the client remembers noth
 connection or a commit in doubt, the next Consume starts at whichever position was committed.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterable
-from typing import Any, Optional
+from typing import Any
 
 from . import arguments
 from . import table_messages as fields
@@ -44,7 +42,7 @@ class Consumer:
         function: object,
         selected: Filter,
         rebuilds: Iterable[str],
-        idle: Optional[float],
+        idle: float | None,
         batch: int,
         options: Options,
     ) -> None:
@@ -76,7 +74,7 @@ class Consumer:
             head = self._head + sized(self._cursor) + self._filter
             return Ask(Op.EXTENDED_FOLLOW, head + tx._begin + wait_until(until) + self._tail, abort_late)
 
-        def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
+        def read_failure(reply: Reader, pointer: int) -> Failure | None:
             self._ticket = reply.sized()
             return fields.read_failure(reply, pointer)
 
@@ -118,7 +116,7 @@ class Consumer:
             self.run.report(error, will_retry=False)
         return True
 
-    def failed(self, tx: Writes, error: BaseException) -> Optional[float]:
+    def failed(self, tx: Writes, error: BaseException) -> float | None:
         """As `Run.failed`, but some errors count against no limit."""
         late, failure = unanswered(tx, error), retryable_failure(tx, error)
         is_in_doubt = tx._outcome is Outcome.UNKNOWN and error is tx._error and isinstance(error, UnknownOutcome)

@@ -1,14 +1,12 @@
 """A follower of the feed, its filter, and the wait for a change of one key. Without I/O."""
 
-from __future__ import annotations
-
 import copy
 import math
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import length_hint
-from typing import Any, Callable, NamedTuple, Optional, Union
+from typing import Any, NamedTuple
 
 from . import arguments
 from . import table_messages as fields
@@ -26,7 +24,7 @@ _SELECTORS_MAX = 256
 _BYTES_PREFIX, _TUPLE_PREFIX, _TOPIC = (bytes((code,)) for code in range(3))
 _DROPS, _NO_COPY, _PIECES = 1, 2, 4
 
-TableFilter = Iterable[Union[str, tuple[str, Key]]]
+TableFilter = Iterable[str | tuple[str, Key]]
 """Names of tables, or pairs of a name and a prefix."""
 
 
@@ -42,13 +40,13 @@ def wait_until(until: float) -> bytes:
     return varint(arguments.milliseconds("wait", max(until - time.monotonic(), 0)))
 
 
-def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
+def read_failure(reply: Reader, pointer: int) -> Failure | None:
     """For a request without a cursor."""
     reply.sized()
     return fields.read_failure(reply, pointer)
 
 
-def abort_late(reply: Reader) -> Optional[Ask]:
+def abort_late(reply: Reader) -> Ask | None:
     """Aborts the transaction of an abandoned FirstCopy or Consume."""
     reply.sized()
     if reply.u8():
@@ -72,8 +70,8 @@ class Filter:
 
     def __init__(
         self,
-        tables: Optional[TableFilter] = None,
-        topics: Optional[Iterable[str]] = None,
+        tables: TableFilter | None = None,
+        topics: Iterable[str] | None = None,
         drops: bool = False,
         copy: bool = True,
         pieces: bool = False,
@@ -105,7 +103,7 @@ def remove_holder(client: BaseClient[Any], name: str) -> Steps[None]:
 class Watch:
     """The requests of one `wait_for_change`."""
 
-    def __init__(self, client: BaseClient[Any], table: str, key: Key, seen: Optional[Data], timeout: Optional[float]) -> None:
+    def __init__(self, client: BaseClient[Any], table: str, key: Key, seen: Data | None, timeout: float | None) -> None:
         self._client = client
         self.value = self._seen = None if seen is None else arguments.key(seen, "seen value")
         watched = fields.name(table) + sized(fields.key(key)) + fields.optional(self._seen)
@@ -137,7 +135,7 @@ class _Place(NamedTuple):
 
 
 class Following:
-    def __init__(self, client: BaseClient[Any], holder: Optional[str], selected: Filter) -> None:
+    def __init__(self, client: BaseClient[Any], holder: str | None, selected: Filter) -> None:
         self._client = client
         self._op, self._filter = (Op.FOLLOW, b"") if selected.is_default() else (Op.EXTENDED_FOLLOW, selected.encode())
         self._holder = b"\0" if holder is None else nonempty("holder", holder)
@@ -153,13 +151,13 @@ class Following:
         self,
         action: bytes,
         rest: Callable[[], bytes],
-        read: Callable[[Reader], Optional[list[Committed]]],
-        start: Optional[_Place] = None,
+        read: Callable[[Reader], list[Committed] | None],
+        start: _Place | None = None,
     ) -> Steps[None]:
         """The reply to a request with a `start` is dropped if a signal handler has moved the follower from there."""
         place = start or self._place
 
-        def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
+        def read_failure(reply: Reader, pointer: int) -> Failure | None:
             nonlocal place
             old, cursor, failure = place, reply.sized() or place.cursor, fields.read_failure(reply, pointer)
             if failure is None:
@@ -177,7 +175,7 @@ class Following:
 
         result((yield from exchange(ask, read_failure)))
 
-    def _open(self, after: Optional[str]) -> Steps[None]:
+    def _open(self, after: str | None) -> Steps[None]:
         position = b"\0" if after is None else nonempty("after", after)
         return self._request(fields.OPEN, lambda: position, Reader.end)
 
@@ -186,7 +184,7 @@ class Following:
         # On a copy, so that it need not wait for another caller's poll, and cannot put an older cursor back.
         return copy.copy(self)._request(fields.ACKNOWLEDGE, lambda: encoded, Reader.end)
 
-    def _first_copy(self, view: View, timeout: Optional[float]) -> Steps[None]:
+    def _first_copy(self, view: View, timeout: float | None) -> Steps[None]:
         def read(reply: Reader) -> None:
             view._begun(fields.read_pointer(reply))
 

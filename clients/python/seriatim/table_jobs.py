@@ -1,12 +1,10 @@
 """The fields of JOBS.md: the IDs of jobs, a worker's policy, and the results of its requests. Without I/O."""
 
-from __future__ import annotations
-
 import math
 import secrets
 import threading
 import time
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from . import arguments
 from . import table_messages as fields
@@ -92,7 +90,7 @@ def encode_id(value: str) -> bytes:
 class FailedJobs:
     """The pages of one call of `failed_jobs`."""
 
-    def __init__(self, queue: str, limit: Optional[int]) -> None:
+    def __init__(self, queue: str, limit: int | None) -> None:
         self._queue = fields.queue(queue)
         self._limit = math.inf if limit is None else arguments.unsigned("limit", limit)
         self._cursor = b""
@@ -119,7 +117,7 @@ def _read_failed_job(reply: Reader) -> FailedJob:
 class Requests:
     """The requests of one call of `work`."""
 
-    def __init__(self, queue: str, lease: float, attempts: Optional[int], retry_pause: Optional[float]) -> None:
+    def __init__(self, queue: str, lease: float, attempts: int | None, retry_pause: float | None) -> None:
         self._queue, self._worker = fields.queue(queue), u64(secrets.randbits(64))
         self._lease = _duration("lease", lease)
         first_pause = varint(0) if retry_pause is None else _duration("retry_pause", retry_pause)
@@ -128,7 +126,7 @@ class Requests:
     def _ask(self, action: bytes, rest: bytes) -> Ask:
         return Ask(Op.WORKER, action + self._queue + rest)
 
-    def take(self, seconds: float) -> Steps[Optional[Taken]]:
+    def take(self, seconds: float) -> Steps[Taken | None]:
         """Raises `WaitEnded` instead of repeating a Take that waits."""
         body = self._worker + u64(_this_process().number) + self._policy + varint(math.ceil(seconds * 1000))
         ask, is_sent = self._ask(_TAKE, body)._replace(late=self._release_late), False
@@ -142,7 +140,7 @@ class Requests:
 
         return _read_taken(result((yield from exchange(next_copy))))
 
-    def _release_late(self, reply: Reader) -> Optional[Ask]:
+    def _release_late(self, reply: Reader) -> Ask | None:
         """Gives back the job of an abandoned Take, which would otherwise wait for the end of its lease."""
         taken = None if reply.u8() else _read_taken(reply)
         return None if taken is None else self._ask(_RELEASE, sized(taken.receipt))
@@ -174,7 +172,7 @@ class Requests:
         return self._ask(_LEAVE, self._worker)
 
 
-def _read_taken(reply: Reader) -> Optional[Taken]:
+def _read_taken(reply: Reader) -> Taken | None:
     kind = reply.u8()
     if kind == 0:
         return None
@@ -188,7 +186,7 @@ def _duration(name: str, seconds: float) -> bytes:
     return varint(arguments.milliseconds(name, arguments.positive_seconds(name, seconds)))
 
 
-def _most_attempts(attempts: Optional[int]) -> bytes:
+def _most_attempts(attempts: int | None) -> bytes:
     if attempts is None:
         return varint(0)
     number = arguments.integer("attempts", attempts)

@@ -7,12 +7,11 @@ Workers add and remove leases, and set their time limits. The thread sets a time
 to a short-lived thread, so that a slow reply delays no other lease. Only that second thread sets the time of the next renewal.
 """
 
-from __future__ import annotations
-
 import math
 import time
 import weakref
-from typing import Any, Callable, Optional, Protocol
+from collections.abc import Callable
+from typing import Any, Protocol
 
 from .base import BaseClient
 from .driver import Driver
@@ -49,7 +48,7 @@ class Lease:
         self.interval = max(holder.lease_seconds / 3, _RENEWAL_SECONDS_MIN)
         self.renew_at = time.monotonic() + self.interval
         self.overdue_at = math.inf
-        self.running: Optional[str] = None
+        self.running: str | None = None
         """The name of the program's function that runs, `perform` or `save`."""
         self.is_overdue = self.is_gone = False
         self.may_be_finished = False
@@ -69,7 +68,7 @@ class Leases:
         self._alarm = Alarm()
         self._role: dict[int, object] = {}
         """The thread's token, as in `Keeper`."""
-        self._own: Optional[Driver] = None
+        self._own: Driver | None = None
         """The connection for a client that is closed, or that belongs to event loops."""
 
     def hold(self, lease: Lease) -> None:

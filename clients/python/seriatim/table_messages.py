@@ -1,20 +1,18 @@
 """The fields of TABLES.md: checks and encodes arguments, and decodes results and failures."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Iterable
-from typing import Any, Literal, NamedTuple, Optional, Union
+from typing import Any, Literal, NamedTuple
 
 from . import arguments, errors, tuples
 from .errors import InvalidArgument, ProtocolError, SeriatimError
 from .wire import Reader, sized, u64, varint
 from .xxh3 import change_id
 
-Data = Union[str, bytes, bytearray, memoryview]
+Data = str | bytes | bytearray | memoryview
 """A value or payload. Text is stored as UTF-8."""
-Key = Union[Data, tuple[tuples.Element, ...]]
+Key = Data | tuple[tuples.Element, ...]
 """A key, or a bound of a range. A tuple is stored as `pack` encodes it."""
 
 WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY = (bytes((code,)) for code in range(8))
@@ -90,11 +88,11 @@ def keys(values: Iterable[Key]) -> list[bytes]:
     return [sized(key(value)) for value in arguments.collection("keys", values)]
 
 
-def optional(data: Optional[bytes]) -> bytes:
+def optional(data: bytes | None) -> bytes:
     return b"\0" if data is None else b"\1" + sized(data)
 
 
-def cursor(value: Optional[str]) -> str:
+def cursor(value: str | None) -> str:
     """Applications pass on what their own users send, so even a huge cursor must be an ordinary invalid argument."""
     if value is not None and len(arguments.utf8("cursor", value)) > _CURSOR_BYTES_MAX:
         raise InvalidArgument("the cursor is too long: pass that of an earlier page, or None for the first page")
@@ -108,7 +106,7 @@ def idempotency_key(value: Any) -> bytes:
     return sized(encoded)
 
 
-def request(fingerprint: Optional[Data], write: Optional[bytes]) -> bytes:
+def request(fingerprint: Data | None, write: bytes | None) -> bytes:
     """The kind and the hash of the request that an idempotency key stands for: a single write, or else a run."""
     if write is not None:
         return b"\2" + u64(change_id(write))
@@ -130,7 +128,7 @@ def time_to_live(seconds: float) -> bytes:
     return varint(milliseconds)
 
 
-def create(table: str, counters: bool, seconds: Optional[float]) -> bytes:
+def create(table: str, counters: bool, seconds: float | None) -> bytes:
     """The fields of a Manage that creates a table."""
     expiry = b"\0" if seconds is None else b"\1" + time_to_live(seconds)
     return CREATE + name(table) + bytes((arguments.flag("counters", counters),)) + expiry
@@ -147,7 +145,7 @@ def write(kind: bytes, table: str, row: Key, rest: bytes = b"") -> bytes:
     return b"".join((kind, name(table), sized(key(row)), rest))
 
 
-def put(table: str, row: Key, value: Data, seconds: Optional[float]) -> bytes:
+def put(table: str, row: Key, value: Data, seconds: float | None) -> bytes:
     encoded = sized(arguments.key(value, "value"))
     if seconds is None:
         return write(PUT, table, row, encoded)
@@ -158,12 +156,12 @@ def add(table: str, row: Key, amount: int) -> bytes:
     return write(ADD, table, row, i64("amount", amount))
 
 
-def enqueue(table: str, payload: Data, delay: float, job_id: Optional[str] = None) -> bytes:
+def enqueue(table: str, payload: Data, delay: float, job_id: str | None = None) -> bytes:
     head = ENQUEUE_WITHOUT_ID + queue(table) if job_id is None else ENQUEUE + queue(table) + sized(job_id.encode())
     return b"".join((head, sized(arguments.key(payload, "payload")), varint(arguments.milliseconds("delay", delay))))
 
 
-def lifetime(timeout: Optional[float]) -> bytes:
+def lifetime(timeout: float | None) -> bytes:
     if timeout is None:
         return b"\0"
     if arguments.positive_seconds("timeout", timeout) > _TIMEOUT_SECONDS_MAX:
@@ -171,9 +169,7 @@ def lifetime(timeout: Optional[float]) -> bytes:
     return varint(arguments.milliseconds("timeout", timeout))
 
 
-def begin(
-    timeout: Optional[float], serializable: bool = False, label: Optional[str] = None, run: int = 0, site: int = 0
-) -> bytes:
+def begin(timeout: float | None, serializable: bool = False, label: str | None = None, run: int = 0, site: int = 0) -> bytes:
     flags = b"\1" if arguments.flag("serializable", serializable, default=True) else b"\0"
     named = b"\0" if label is None else sized(arguments.label(label).encode())
     return flags + lifetime(timeout) + varint(run) + _site(site) + named
@@ -189,7 +185,7 @@ class Failure(NamedTuple):
     pause: float
 
 
-def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
+def read_failure(reply: Reader, pointer: int) -> Failure | None:
     """None if a result follows. The error of Again is `Overloaded`."""
     kind = reply.u8()
     if kind == 0:
@@ -222,15 +218,15 @@ def read_pointer(reply: Reader, expected: int = 0) -> int:
     return pointer
 
 
-def read_value(reply: Reader) -> Optional[bytes]:
+def read_value(reply: Reader) -> bytes | None:
     return reply.sized() if reply.u8() else None
 
 
-def as_text(value: Optional[bytes]) -> Optional[str]:
+def as_text(value: bytes | None) -> str | None:
     return None if value is None else value.decode()
 
 
-def _as_counter(value: Optional[bytes]) -> int:
+def _as_counter(value: bytes | None) -> int:
     if value is None or len(value) != 8:
         raise InvalidArgument("the value is no counter: it does not have 8 bytes")
     return int.from_bytes(value, "big", signed=True)
@@ -255,14 +251,14 @@ class Entry(NamedTuple):
 
 class Page(NamedTuple):
     entries: list[Entry]
-    cursor: Optional[str]
+    cursor: str | None
     """The argument `cursor` for the next page, or None after the last page. It is safe in a URL."""
 
 
 class TableInfo(NamedTuple):
     name: str
     counters: bool
-    time_to_live: Optional[float]
+    time_to_live: float | None
     """In seconds."""
 
 
@@ -276,8 +272,8 @@ class Change(NamedTuple):
     table: str
     key: bytes
     kind: Literal["put", "delete", "add"]
-    value: Optional[bytes] = None
-    amount: Optional[int] = None
+    value: bytes | None = None
+    amount: int | None = None
 
     @property
     def counter(self) -> int:
@@ -329,11 +325,11 @@ class Committed(_CommittedFields):
     # These are no fields of the tuple, because programs may unpack the six fields.
     token_name: str = ""
     """The name of the token that has made the commit, or empty."""
-    cleared: Optional[Cleared] = None
+    cleared: Cleared | None = None
     """The table that the commit has emptied or dropped. Such a commit has no changes."""
     is_copy = False
     """Whether the changes are rows of a consumer's first copy, and not the writes of one transaction."""
-    piece: Optional[Piece] = None
+    piece: Piece | None = None
     """Set if a consumer gets only some of the commit's changes and messages now. All pieces have the same position."""
 
 

@@ -8,10 +8,8 @@ A call of the client is refused, and never joins, because a program may poll wit
 will never have.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar, Token
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from . import arguments
 from .base import BaseClient
@@ -57,7 +55,7 @@ def _is_in_database_of(tx: Writes, db: BaseClient[Any]) -> bool:
     return own == other if own and other else not set(tx._client._addresses).isdisjoint(db._addresses)
 
 
-def _enclosing(db: BaseClient[Any]) -> Optional[_Entered]:
+def _enclosing(db: BaseClient[Any]) -> _Entered | None:
     """The innermost transaction of this client's database in whose function the caller is, or was created."""
     for entered in _running.get():
         tx = entered.tx
@@ -76,7 +74,7 @@ def refuse_inside(db: BaseClient[Any], independent: object) -> None:
         )
 
 
-def to_join(db: BaseClient[Any], args: tuple[Any, ...], place: int) -> tuple[Optional[Writes], tuple[Any, ...]]:
+def to_join(db: BaseClient[Any], args: tuple[Any, ...], place: int) -> tuple[Writes | None, tuple[Any, ...]]:
     """The transaction that a call of a decorated function joins, and the call's other arguments.
 
     `place` is the index at which the function takes its transaction.
@@ -108,7 +106,7 @@ class Joined:
             raise tx._error
         self._entered = enter(tx)
 
-    def __exit__(self, kind: object, error: Optional[BaseException], trace: object) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         tx = self._tx
         leave(self._entered)
         if error is not None and tx._error is None and tx._changes() != self._changes_before:

@@ -1,20 +1,15 @@
 """The parts of a Query in TABLES.md: their encoding, and their progress over several replies. Without I/O."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
-from collections.abc import Sequence
-from typing import Any, Callable, Generic, NamedTuple, Optional, TypeVar
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
 from . import arguments
 from . import table_messages as fields
 from .errors import InvalidArgument, ProtocolError
 from .table_messages import Entry, Key
 from .wire import Reader, sized, varint
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 VALUES, COUNTERS, ENTRIES, KEYS, SIZE, DELETE = (bytes((code,)) for code in range(6))
 ITEMS_MAX = 4096
@@ -39,8 +34,8 @@ class Selection(NamedTuple):
     """The encoded name."""
     prefix: bytes
     start: bytes
-    end: Optional[bytes]
-    limit: Optional[int]
+    end: bytes | None
+    limit: int | None
     reverse: bool
     excludes_start: bool = False
     cursor: str = ""
@@ -64,9 +59,9 @@ class Selection(NamedTuple):
 def select(
     table: str,
     prefix: Key,
-    start: Optional[Key],
-    end: Optional[Key],
-    limit: Optional[int],
+    start: Key | None,
+    end: Key | None,
+    limit: int | None,
     reverse: bool = False,
 ) -> Selection:
     """Checks the arguments that name a range."""
@@ -91,7 +86,7 @@ class Progress:
         self.cursor = ""
         self.is_finished = False
         self.is_page = False
-        self.limited_table: Optional[bytes] = None
+        self.limited_table: bytes | None = None
         """The encoded name of the table, if the part is a range with a limit."""
 
     def encode(self, room: int, keys_max: int) -> tuple[bytes, int, bool]:
@@ -149,14 +144,14 @@ class RangeProgress(Progress):
         self.is_finished = not self.cursor or self.count == limit
 
 
-class Part(Generic[T_co]):
+class Part[T]:
     """One read of several that share a request. The functions of `seriatim.parts` make it, and it may be used many times."""
 
-    def __init__(self, start: Callable[[], Progress], result: Callable[[Progress], T_co]) -> None:
+    def __init__(self, start: Callable[[], Progress], result: Callable[[Progress], T]) -> None:
         self._start, self._result = start, result
 
 
-def range_part(kind: bytes, selection: Selection, result: Callable[[Progress], T], is_page: bool = False) -> Part[T]:
+def range_part[T](kind: bytes, selection: Selection, result: Callable[[Progress], T], is_page: bool = False) -> Part[T]:
     return Part(lambda: RangeProgress(kind, selection, is_page), result)
 
 

@@ -1,8 +1,6 @@
 """Repeats a request to a table server until it has a result, and knows when a commit is in doubt. Without I/O."""
 
-from __future__ import annotations
-
-from typing import Callable, Optional, Union
+from collections.abc import Callable
 
 from . import arguments
 from . import table_messages as fields
@@ -30,13 +28,13 @@ _EXTENDED = (Op.EXTENDED_TRANSACTION, Op.EXTENDED_FOLLOW, Op.JOB_TRANSACTION, Op
 
 
 def exchange(
-    ask: Union[Ask, Callable[[], Ask]],
-    read_failure: Callable[[Reader, int], Optional[Failure]] = fields.read_failure,
+    ask: Ask | Callable[[], Ask],
+    read_failure: Callable[[Reader, int], Failure | None] = fields.read_failure,
     deciding: int = 0,
     sent: bool = False,
-    then: Optional[Ask] = None,
+    then: Ask | None = None,
     read_decision: Callable[[Reader], object] = Reader.varint,
-) -> Steps[Union[Reader, Failure]]:
+) -> Steps[Reader | Failure]:
     """The result, or a failure other than Again. A function as `ask` makes each copy of the request anew.
 
     `deciding` is the pointer of a commit. Once a copy was `sent`, every error leaves its outcome unknown. `then` goes beside
@@ -81,7 +79,7 @@ def exchange(
     raise AssertionError("unreachable: pauses() is infinite")
 
 
-def result(answer: Union[Reader, Failure]) -> Reader:
+def result(answer: Reader | Failure) -> Reader:
     if isinstance(answer, Failure):
         raise answer.error
     return answer
@@ -91,7 +89,7 @@ def abort(pointer: int) -> Ask:
     return Ask(Op.TRANSACTION, u64(pointer) + fields.ABORT)
 
 
-def abort_late(reply: Reader) -> Optional[Ask]:
+def abort_late(reply: Reader) -> Ask | None:
     """Aborts the transaction of an abandoned begin, which may hold up a hot key's queue."""
     return None if reply.u8() else abort(fields.read_pointer(reply))
 

@@ -1,14 +1,13 @@
 """The attempts of one `run` on tables: their begins, the limits that end them, and their reports. Without I/O."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, Callable, Generic, NamedTuple, Optional, TypeVar
+from typing import Any, NamedTuple
 
 from . import arguments, table_nesting
 from . import table_messages as fields
@@ -33,8 +32,6 @@ from .table_messages import Data, Failure, Key
 from .table_spares import allows_spare
 from .table_transaction import ATTEMPTS, Writes
 
-T_co = TypeVar("T_co", covariant=True)
-
 _TIMEOUT_SECONDS_DEFAULT = 30.0
 _TIMEOUT_SECONDS_MIN = 0.001
 _SLOW_ATTEMPTS_MAX = 2
@@ -42,14 +39,14 @@ _runs = itertools.count(1)
 
 
 @dataclass(frozen=True)
-class Done(Generic[T_co]):
+class Done[T]:
     """What `commit` returns."""
 
-    result: T_co
+    result: T
     """That of the function."""
-    position: Optional[str]
+    position: str | None
     """The commit's position in the feed, or None if the transaction wrote nothing."""
-    pointer: Optional[int]
+    pointer: int | None
     """The transaction's ID, or None if the function made no request."""
     attempts: int
 
@@ -61,13 +58,13 @@ class Attempt:
     label: str
     number: int
     """From 1."""
-    pointer: Optional[int]
+    pointer: int | None
     """The transaction's ID, or None if no transaction has begun."""
     start: float
     """In seconds since the Unix epoch."""
     duration: float
     """In seconds."""
-    error: Optional[BaseException]
+    error: BaseException | None
     committed: bool
     """Whether the attempt is known to have committed writes."""
     will_retry: bool
@@ -80,14 +77,14 @@ class Options(NamedTuple):
     """The arguments of `run`."""
 
     serializable: bool = True
-    timeout: Optional[float] = None
-    label: Optional[str] = None
+    timeout: float | None = None
+    label: str | None = None
     attempts: int = ATTEMPTS
-    deadline: Optional[float] = None
-    idempotency_key: Optional[Key] = None
+    deadline: float | None = None
+    idempotency_key: Key | None = None
     independent: bool = False
-    fingerprint: Optional[Data] = None
-    write: Optional[bytes] = None
+    fingerprint: Data | None = None
+    write: bytes | None = None
     """The encoding of a single write, which takes the place of a fingerprint."""
 
 
@@ -111,7 +108,7 @@ def check_finished(result: object, function: object) -> None:
         raise WrongType("the function is a generator, which would run after the transaction's end: return a list")
 
 
-def unanswered(tx: Writes, error: BaseException) -> Optional[Unavailable]:
+def unanswered(tx: Writes, error: BaseException) -> Unavailable | None:
     """The error of a call of the transaction that no server has served in time, if `error` stems from that."""
     own = tx._error
     if tx._failure is None and isinstance(own, Unavailable) and own.retryable and stems_from(error, lambda it: it is own):
@@ -119,7 +116,7 @@ def unanswered(tx: Writes, error: BaseException) -> Optional[Unavailable]:
     return None
 
 
-def retryable_failure(tx: Writes, error: BaseException) -> Optional[Failure]:
+def retryable_failure(tx: Writes, error: BaseException) -> Failure | None:
     """The server's reply that allows another attempt, if `error` stems from that."""
     failure = tx._failure
     return failure if failure is not None and stems_from(error, lambda it: it is failure.error and it.retryable) else None
@@ -128,12 +125,12 @@ def retryable_failure(tx: Writes, error: BaseException) -> Optional[Failure]:
 class Run:
     """The attempts of one call of `run`. As a context manager, it is the block in which an attempt's function runs."""
 
-    _until: Optional[float] = None
+    _until: float | None = None
     _longest_pause = 0.001
     _slow_attempts = 0
     """Those whose function has outlasted the transaction's timeout."""
-    _unavailable_since: Optional[float] = None
-    _earlier_cause: Optional[SeriatimError] = None
+    _unavailable_since: float | None = None
+    _earlier_cause: SeriatimError | None = None
     _is_reported = False
     _started = (0.0, 0.0)
     """The attempt's start on the wall clock, and on the monotonic one."""
@@ -210,7 +207,7 @@ class Run:
         longest, self._longest_pause = self._longest_pause, min(2 * self._longest_pause, 0.25)
         return jitter(longest)
 
-    def failed(self, error: BaseException) -> Optional[float]:
+    def failed(self, error: BaseException) -> float | None:
         """Ends the attempt. Returns the pause before the next one in seconds, or None if the caller gets the error."""
         self._tx._end()
         pause = None
@@ -220,7 +217,7 @@ class Run:
             self.report(error, will_retry=pause is not None)
         return pause
 
-    def _pause_after(self, tx: Writes, error: BaseException) -> Optional[float]:
+    def _pause_after(self, tx: Writes, error: BaseException) -> float | None:
         self.spare_begin = None  # A retry needs a begin of its own, which the server puts into the queue of a hot key.
         if tx._outcome is not Outcome.NOT_COMMITTED:
             if not isinstance(error, UnknownOutcome):  # An interrupt or a cancellation has to keep its type.
@@ -247,7 +244,7 @@ class Run:
         self._earlier_cause = failure.error
         return pause
 
-    def _reached_limit(self, cause: SeriatimError, pause: float) -> Optional[Limit]:
+    def _reached_limit(self, cause: SeriatimError, pause: float) -> Limit | None:
         now, is_last = time.monotonic(), self.failures >= self._options.attempts
         if self._until is not None:
             if now + (0 if is_last else pause) >= self._until:
@@ -282,7 +279,7 @@ class Run:
             raise late from error
         cause.limit, cause._explanation = limit, explanation
 
-    def report(self, error: Optional[BaseException], will_retry: bool) -> None:
+    def report(self, error: BaseException | None, will_retry: bool) -> None:
         """Calls `on_attempt`, once for each attempt."""
         callback = self._on_attempt
         if callback is None or self._is_reported:

@@ -4,12 +4,11 @@
 spare to only one of them, and all else only decides whether spares are used.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import time
-from typing import Callable, NamedTuple, Optional
+from collections.abc import Callable
+from typing import NamedTuple
 
 from . import table_messages as fields
 from .messages import Op
@@ -28,7 +27,7 @@ _TIMER_SECONDS_MAX = 1.0
 """A timer that has not run for this long counts as lost to an interrupt."""
 
 
-def allows_spare(timeout: Optional[float]) -> bool:
+def allows_spare(timeout: float | None) -> bool:
     return timeout is None or _TIMEOUT_SECONDS_MIN <= timeout <= _TIMEOUT_SECONDS_MAX
 
 
@@ -68,7 +67,7 @@ class Spares:
                 return pointer, True
         return 0, self._committed_at.get(begin, -math.inf) > oldest
 
-    def ask(self, begin: bytes) -> Optional[Ask]:
+    def ask(self, begin: bytes) -> Ask | None:
         """The request for a spare, unless there are enough or the connection is lost. Call `claim_timer` next."""
         if self.is_lost or len(self._ready) + len(self._asked) >= _SPARES_MAX:
             return None
@@ -104,7 +103,7 @@ class Spares:
         self._timer_runs_until = now + _TIMER_SECONDS_MAX
         return True
 
-    def expire(self, post: Callable[[Ask], None]) -> Optional[float]:
+    def expire(self, post: Callable[[Ask], None]) -> float | None:
         """Aborts the old spares. Returns the seconds until the timer's next call, or None if the timer ends."""
         now = time.monotonic()
         self._timer_runs_until = now + _TIMER_SECONDS_MAX

@@ -5,14 +5,12 @@ each side sets its own flag or appends its write first, and then looks at the ot
 waits for the lock until it has succeeded, so an interrupt at any point cannot lead to a commit without the writes that it took.
 """
 
-from __future__ import annotations
-
 import math
 import time
 import weakref
 from collections import deque
-from collections.abc import Iterable, Sequence
-from typing import Any, Callable, NoReturn, Optional, TypeVar
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NoReturn
 
 from . import arguments, table_jobs, table_query
 from . import table_messages as fields
@@ -26,8 +24,6 @@ from .table_query import ITEMS_MAX, REQUEST_BYTES, Part, Progress, Query, RangeP
 from .table_requests import abort, abort_late, exchange
 from .table_spares import Spares
 from .wire import BODY_BYTES_MAX, Reader, sized, u64, varint
-
-T = TypeVar("T")
 
 ATTEMPTS = 32
 _HEAD_BYTES_MAX = 128
@@ -49,13 +45,13 @@ def _op_of(write: bytes) -> Op:
 class View:
     """The requests and the reads of a transaction or a snapshot."""
 
-    _until: Optional[float] = None
+    _until: float | None = None
     """The deadline of its `run`."""
     _is_near_deadline = False
     """Whether that deadline, and not the client's timeout, has limited the latest call."""
     _has_extended_write = False
     _wants_position = False
-    _position: Optional[str] = None
+    _position: str | None = None
     _has_committed_writes = False
 
     def __init__(self, client: BaseClient[Any], begin: bytes) -> None:
@@ -72,8 +68,8 @@ class View:
         """With asyncio, a count of the calls that have not started."""
         self._needs_abort = self._busy = self._ended = False
         self._outcome = Outcome.NOT_COMMITTED
-        self._error: Optional[SeriatimError] = None
-        self._failure: Optional[Failure] = None
+        self._error: SeriatimError | None = None
+        self._failure: Failure | None = None
         """The server's reply, if `_error` comes from one."""
 
     def __reduce__(self) -> NoReturn:
@@ -92,7 +88,7 @@ class View:
             self._needs_abort = False
             self._client._post(abort(self._pointer))
 
-    def _call_timeout(self) -> Optional[float]:
+    def _call_timeout(self) -> float | None:
         """The timeout of a call that starts now, or None for that of the client."""
         if self._until is None:
             return None
@@ -119,7 +115,7 @@ class View:
         elif self._error is None:
             self._error = TransactionLost("a call of the transaction was cancelled or interrupted, so it cannot go on")
 
-    def _call(self, steps: Steps[T]) -> Steps[T]:
+    def _call[T](self, steps: Steps[T]) -> Steps[T]:
         """Makes the failure of a read that of the transaction, before the next read gets the lock."""
         if self._busy and self._error is None:
             raise RuntimeError("the transaction is in a call that a signal handler has interrupted")
@@ -136,11 +132,11 @@ class View:
                 self._end()
         return found
 
-    def _request(
+    def _request[T](
         self,
         action: bytes,
         read: Callable[[Reader], T],
-        beside: Optional[Callable[[], Optional[Ask]]] = None,
+        beside: Callable[[], Ask | None] | None = None,
         op: Op = Op.TRANSACTION,
     ) -> Steps[T]:
         """Sends the action with the new writes. Those that do not fit go ahead. `beside` makes a request to go with it."""
@@ -178,7 +174,7 @@ class View:
             self._position = reply.text() or None
         self._has_committed_writes = csn != 0
 
-    def _get_many(self, table: str, keys: Iterable[Key], once: bool = False) -> Steps[list[Optional[bytes]]]:
+    def _get_many(self, table: str, keys: Iterable[Key], once: bool = False) -> Steps[list[bytes | None]]:
         encoded = fields.keys(keys)
         return self._call(self._look_up(fields.GET + fields.name(table), encoded, fields.read_value, once))
 
@@ -209,7 +205,7 @@ class View:
         yield from self._call(self._request(pages.action(), pages.read, op=Op.JOB_TRANSACTION))
         self._needs_abort = False
 
-    def _look_up(self, action: bytes, keys: list[bytes], read: Callable[[Reader], T], once: bool) -> Steps[list[T]]:
+    def _look_up[T](self, action: bytes, keys: list[bytes], read: Callable[[Reader], T], once: bool) -> Steps[list[T]]:
         values: list[T] = []
         while len(values) < len(keys):
             asked = fitting(keys, len(values), self._room - len(action)) or [keys[len(values)]]
@@ -227,19 +223,19 @@ class View:
 class Writes(View):
     """The writes and the commit of a transaction. A write copies its arguments, and travels with the next request."""
 
-    _idempotency_key: Optional[bytes] = None
+    _idempotency_key: bytes | None = None
     """Encoded, and followed by the kind and the hash of its request."""
-    _result: Optional[bytes] = None
+    _result: bytes | None = None
     """That of `set_result`, which is sent just before the commit."""
     _must_commit = False
     """Whether the server may have added writes of its own to the transaction."""
     _other_changes = 0
     """The number of calls that have changed the transaction without buffering a write."""
-    _work_ends: Optional[float] = None
+    _work_ends: float | None = None
     """The end of its lifetime, if it has a consumer's work that the server can make smaller."""
     _needs_less_work = _is_too_large = False
 
-    def put(self, table: str, key: Key, value: Data, *, time_to_live: Optional[float] = None) -> None:
+    def put(self, table: str, key: Key, value: Data, *, time_to_live: float | None = None) -> None:
         """Sets the value of a key. The key expires `time_to_live` seconds after the write has reached the server."""
         self._write(fields.put(table, key, value, time_to_live), table, key)
 
@@ -343,7 +339,7 @@ class Writes(View):
         return self._call(self._request(action, read, op=Op.JOB_TRANSACTION))
 
     def _delete_range(
-        self, table: str, prefix: Optional[Key], start: Optional[Key], end: Optional[Key], limit: Optional[int]
+        self, table: str, prefix: Key | None, start: Key | None, end: Key | None, limit: int | None
     ) -> Steps[int]:
         selection = table_query.select(table, b"" if prefix is None else prefix, start, end, limit)
         if not selection.prefix and (prefix is not None or not selection.start and selection.end is None):
@@ -390,9 +386,7 @@ class Writes(View):
         if self._ended:  # In another thread, whose commit may lack this write.
             self._check()
 
-    def _commit(
-        self, spare_begin: Optional[bytes], spares: Optional[Spares], start_timer: Callable[[], object]
-    ) -> Steps[None]:
+    def _commit(self, spare_begin: bytes | None, spares: Spares | None, start_timer: Callable[[], object]) -> Steps[None]:
         """`start_timer` has the unused `spares` of the current connection aborted in time."""
         self._check()
         self._ended = True
@@ -419,7 +413,7 @@ class Writes(View):
     def _commit_only_writes(self, begin: bytes, spares: Spares, start_timer: Callable[[], object]) -> Steps[None]:
         """Commits a transaction that has made no request, in a spare if there is one."""
 
-        def ask_for_next() -> Optional[Ask]:
+        def ask_for_next() -> Ask | None:
             ask = spares.ask(begin)
             if spares.claim_timer():
                 start_timer()
@@ -455,7 +449,7 @@ class Pages:
     def __init__(self, view: View, selection: Selection, keys_only: bool = False) -> None:
         view._check()
         self._view, self._selection, self._keys_only = view, selection, keys_only
-        self._last: Optional[bytes] = None
+        self._last: bytes | None = None
         """The key that the caller has got last."""
         self._cursor = ""
         """Where the last reply to a Query has stopped, which may be beyond its last key."""
@@ -517,7 +511,7 @@ class Pages:
             raise ProtocolError("a page of a scan does not advance")
         self._page, self._has_more, self._size = deque(page), has_more, min(4 * self._size, ITEMS_MAX)
 
-    def _take(self) -> Optional[Entry]:
+    def _take(self) -> Entry | None:
         if not self._page or not self._left:
             self._left = 0
             return None

@@ -6,16 +6,14 @@ is idle, and a lane that gets a job starts the missing lanes. A lane whose job e
 The rules are coroutines, so that one text serves both clients. With the blocking client they never suspend.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math
 import threading
 import time
 import traceback
-from collections.abc import Awaitable, Coroutine, Iterator
-from typing import Any, Callable, NamedTuple, Optional, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from typing import Any, NamedTuple
 
 from . import arguments, table_nesting
 from .base import BaseClient
@@ -43,8 +41,6 @@ from .table_jobs import Job, Requests, Taken, WaitEnded
 from .table_leases import Lease, leases_of
 from .table_run import Options, Run, check_finished
 
-T = TypeVar("T")
-
 LEASE_SECONDS = 60
 JOB_ATTEMPTS = 20
 _TIME_LIMIT_SECONDS = 3600.0
@@ -57,11 +53,11 @@ class Settings(NamedTuple):
     """The arguments of `work` that are not those of `run`."""
 
     concurrency: int
-    time_limit: Optional[float]
-    attempts: Optional[int]
-    retry_pause: Optional[float]
+    time_limit: float | None
+    attempts: int | None
+    retry_pause: float | None
     lease: float
-    idle: Optional[float]
+    idle: float | None
 
 
 class _NoAnswer(Exception):
@@ -88,7 +84,7 @@ class Worker:
         kind: type[BaseClient[Any]],
         queue: str,
         perform: Callable[[Job], Any],
-        save: Optional[Callable[[Any, Any], Any]],
+        save: Callable[[Any, Any], Any] | None,
         settings: Settings,
         options: Options,
     ) -> None:
@@ -126,7 +122,7 @@ class Worker:
         self._busy: set[Lease] = set()
         self._idle_at = time.monotonic() + self._idle
         self._is_failing = self._is_stopped = False
-        self._error: Optional[BaseException] = None
+        self._error: BaseException | None = None
         """The first error that has ended a lane. The caller gets it."""
         self._stand_in: Any = None
         """The client through which the running jobs end after a close."""
@@ -135,7 +131,7 @@ class Worker:
         """The result of a call of the client, or of one of the program's functions."""
         raise NotImplementedError
 
-    def _as_function(self, function: Callable[[Any], Coroutine[Any, Any, T]]) -> Callable[[Any], Any]:
+    def _as_function[T](self, function: Callable[[Any], Coroutine[Any, Any, T]]) -> Callable[[Any], Any]:
         """The function of a transaction, as the client takes it."""
         raise NotImplementedError
 
@@ -231,7 +227,7 @@ class Worker:
             self._taking.discard(lane)
             self._remove_lane(lane)
 
-    async def _next_job(self, lane: object) -> Optional[Taken]:
+    async def _next_job(self, lane: object) -> Taken | None:
         """None if the lane ends. After an interrupt, the lane stays in `_taking`, so that `stop` ends its Take."""
         while True:
             self._taking.add(lane)
@@ -256,7 +252,7 @@ class Worker:
             if taken is not None or not self._busy and time.monotonic() >= self._idle_at:
                 return taken
 
-    async def _take(self) -> Optional[Taken]:
+    async def _take(self) -> Taken | None:
         # While a job runs, the worker cannot become idle in less than its whole idle time.
         seconds = max(self._idle, _BUSY_WAIT_SECONDS_MIN) if self._busy else self._idle_at - time.monotonic()
         seconds = min(seconds, WAIT_SECONDS_MAX)
@@ -268,7 +264,7 @@ class Worker:
         # Only a Take that does not wait looks for a connection, so that an outage delays a stop by at most the client's timeout.
         return await self._ask(self.client, self.requests.take(0))
 
-    async def _ask(self, client: Any, steps: Steps[T], timeout: Optional[float] = None) -> T:
+    async def _ask[T](self, client: Any, steps: Steps[T], timeout: float | None = None) -> T:
         answer: T = await self._result(client._run(steps, timeout))
         return answer
 
@@ -310,7 +306,7 @@ class Worker:
             is_performed = True
             if lease.lane in self._lanes:
                 await self._keep_result(lease, result)
-        except (_NoAnswer, GeneratorExit):
+        except _NoAnswer, GeneratorExit:
             raise
         except BaseException as error:
             if lease.lane not in self._lanes:
@@ -331,7 +327,7 @@ class Worker:
         finish = functools.partial(self._finish, lease, result)
         try:
             return await self._persist(finish)
-        except (Exception, GeneratorExit):
+        except Exception, GeneratorExit:
             raise
         except BaseException as error:
             if lease.lane not in self._lanes or not await self._is_interrupt(lease, error):
@@ -377,7 +373,7 @@ class Worker:
             message = "job %s of queue %r was cancelled, or another worker has finished it, so its result is dropped"
             log.warning(message, lease.job.id, self._queue)
 
-    async def _report(self, client: Any, steps: Steps[T]) -> T:
+    async def _report[T](self, client: Any, steps: Steps[T]) -> T:
         try:
             return await self._ask(client, steps)
         except SeriatimError as error:
@@ -385,7 +381,7 @@ class Worker:
                 raise _NoAnswer from error
             raise
 
-    async def _persist(self, request: Callable[[Any], Awaitable[T]]) -> T:
+    async def _persist[T](self, request: Callable[[Any], Awaitable[T]]) -> T:
         """Repeats a request through an outage. A worker that is stopping does so only for the client's timeout."""
         until, has_warned = math.inf, False
         while True:
@@ -404,7 +400,7 @@ class Worker:
                 has_warned = True
             await self._pause()
 
-    async def _end_attempt(self, steps: Callable[[], Steps[T]]) -> T:
+    async def _end_attempt[T](self, steps: Callable[[], Steps[T]]) -> T:
         """Even a refusal only ends the report, because the end of the lease ends the attempt too."""
         try:
             return await self._persist(lambda client: self._report(client, steps()))
@@ -459,7 +455,7 @@ def _random_pause() -> float:
     return _PAUSE_SECONDS_MIN + jitter(_PAUSE_SECONDS_MAX - _PAUSE_SECONDS_MIN)
 
 
-def _is_outage(error: Optional[SeriatimError]) -> bool:
+def _is_outage(error: SeriatimError | None) -> bool:
     if isinstance(error, ServerError):
         return error.retryable
     return isinstance(error, (Unavailable, StoreFailed, UnknownOutcome))

@@ -1,18 +1,17 @@
 """The blocking client of a table server."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import math
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
+from typing import Any, Self
 
 from . import arguments, parts, table_feed, table_jobs, table_nesting, table_requests
 from . import table_messages as fields
+from .decorators import Decorator
 from .driver import Driver
 from .errors import SeriatimError, WrongType
 from .fork import process
@@ -34,11 +33,6 @@ from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_req
 from .thread_worker import ThreadWorker
 from .tls import Tls
 
-if TYPE_CHECKING:
-    from .decorators import Decorator
-
-T = TypeVar("T")
-
 
 class _Reads(View):
     _client: Tables
@@ -47,15 +41,15 @@ class _Reads(View):
         super().__init__(client, begin)
         self._lock = threading.RLock()
 
-    def get(self, table: str, key: Key) -> Optional[bytes]:
+    def get(self, table: str, key: Key) -> bytes | None:
         """The value of a key, or None if it is absent."""
         return self._read(self._get_many(table, (key,)))[0]
 
-    def get_text(self, table: str, key: Key) -> Optional[str]:
+    def get_text(self, table: str, key: Key) -> str | None:
         """As `get`, decoded as UTF-8."""
         return as_text(self.get(table, key))
 
-    def get_many(self, table: str, keys: Iterable[Key]) -> list[Optional[bytes]]:
+    def get_many(self, table: str, keys: Iterable[Key]) -> list[bytes | None]:
         """The values in the order of the keys, normally in one round trip."""
         return self._read(self._get_many(table, keys))
 
@@ -72,9 +66,9 @@ class _Reads(View):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         reverse: bool = False,
     ) -> Scan:
         """The entries whose keys have the prefix, from `start` and before `end`, in the order of their bytes or in reverse."""
@@ -85,9 +79,9 @@ class _Reads(View):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         reverse: bool = False,
     ) -> Iterator[bytes]:
         """As `scan`, but the server sends no values."""
@@ -98,9 +92,9 @@ class _Reads(View):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
     ) -> int:
         """The number of keys in a range, but at most `limit`. The server counts them."""
         return self.read(parts.count(table, prefix=prefix, start=start, end=end, limit=limit))[0]
@@ -111,10 +105,10 @@ class _Reads(View):
         *,
         limit: int,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
+        start: Key | None = None,
+        end: Key | None = None,
         reverse: bool = False,
-        cursor: Optional[str] = None,
+        cursor: str | None = None,
     ) -> Page:
         """Up to `limit` entries of a range: its first ones, or those after the page that has returned `cursor`."""
         return self.read(parts.page(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse, cursor=cursor))[
@@ -126,7 +120,7 @@ class _Reads(View):
         """The result of each part from `seriatim.parts`, normally in one round trip for all of them."""
         return results(wanted, self._read(self._query(wanted)))
 
-    def _read(self, steps: Steps[T]) -> T:
+    def _read[T](self, steps: Steps[T]) -> T:
         self._session.check_process()  # A fork may have left the lock held.
         try:
             self._reads.append(None)
@@ -149,10 +143,10 @@ class TableTransaction(_Reads, Writes):
         self,
         table: str,
         *,
-        prefix: Optional[Key] = None,
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
     ) -> int:
         """Deletes the keys of a range, or its first `limit` keys, and returns their number. Unlike other writes, it is a request."""
         return self._read(self._delete_range(table, prefix, start, end, limit))
@@ -169,7 +163,7 @@ class TableTransaction(_Reads, Writes):
 class TableSnapshot(_Reads):
     """A read-only view of all tables at one moment, for a `with` block."""
 
-    def __enter__(self) -> TableSnapshot:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -210,7 +204,7 @@ class Follower(table_feed.Following):
 
     _client: Tables
 
-    def __init__(self, client: Tables, holder: Optional[str], selected: Filter) -> None:
+    def __init__(self, client: Tables, holder: str | None, selected: Filter) -> None:
         super().__init__(client, holder, selected)
         self._locks: dict[int, threading.RLock] = {}
 
@@ -237,7 +231,7 @@ class Follower(table_feed.Following):
         """Lets the feed drop the holder's entries up to this position. The holder's next follower starts there."""
         self._client._run(self._acknowledge(position))
 
-    def first_copy(self, *, timeout: Optional[float] = None) -> TableSnapshot:
+    def first_copy(self, *, timeout: float | None = None) -> TableSnapshot:
         """A snapshot of all tables. The follower goes on with the first transaction that the snapshot lacks."""
         snapshot = TableSnapshot(self._client, begin(timeout))
         with self._lock:
@@ -257,7 +251,7 @@ class Follower(table_feed.Following):
 
 def _expire_spares(link: Link) -> None:
     """A thread that runs while the connection has spares."""
-    seconds: Optional[float] = AGE_SECONDS
+    seconds: float | None = AGE_SECONDS
     while seconds is not None and link.lost is None:
         time.sleep(seconds)
         link.read_if_idle()  # Without a caller, nothing else would read the reply to a begin.
@@ -269,23 +263,23 @@ class Tables(Driver):
 
     _TABLES = True
 
-    def __init__(self, address: Union[str, Sequence[str]], *, on_attempt: Optional[OnAttempt] = None, **settings: Any) -> None:
+    def __init__(self, address: str | Sequence[str], *, on_attempt: OnAttempt | None = None, **settings: Any) -> None:
         if on_attempt is not None and (not callable(on_attempt) or inspect.iscoroutinefunction(on_attempt)):
             raise WrongType("on_attempt must be a function, and not an async one")
         super().__init__(address, **settings)
         self._on_attempt = on_attempt
 
-    def run(
+    def run[T](
         self,
         function: Callable[[TableTransaction], T],
         *,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         attempts: int = ATTEMPTS,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
-        fingerprint: Optional[Data] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        fingerprint: Data | None = None,
         independent: bool = False,
     ) -> T:
         """Runs `function` in a transaction, commits, and returns its result. If it raises, nothing is written.
@@ -303,17 +297,17 @@ class Tables(Driver):
         options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent, fingerprint)
         return self._attempts(function, Run(self, function, options))
 
-    def commit(
+    def commit[T](
         self,
         function: Callable[[TableTransaction], T],
         *,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         attempts: int = ATTEMPTS,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
-        fingerprint: Optional[Data] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        fingerprint: Data | None = None,
         independent: bool = False,
     ) -> Done[T]:
         """As `run`, but also returns the position in the feed, the ID of the transaction and the number of attempts."""
@@ -321,7 +315,7 @@ class Tables(Driver):
         run = Run(self, function, options, wants_position=True)
         return run.done(self._attempts(function, run))
 
-    def _attempts(self, function: Callable[[TableTransaction], T], run: Run) -> T:
+    def _attempts[T](self, function: Callable[[TableTransaction], T], run: Run) -> T:
         while True:
             tx = TableTransaction(self, run.begin)
             run.start(tx)
@@ -363,10 +357,10 @@ class Tables(Driver):
         self,
         *,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         attempts: int = ATTEMPTS,
-        deadline: Optional[float] = None,
+        deadline: float | None = None,
         independent: bool = False,
     ) -> Decorator[TableTransaction]:
         """A decorator that calls the function through `run`, and supplies the transaction as its first argument, or after `self`.
@@ -394,15 +388,15 @@ class Tables(Driver):
 
         return decorate
 
-    def get(self, table: str, key: Key, *, independent: bool = False) -> Optional[bytes]:
+    def get(self, table: str, key: Key, *, independent: bool = False) -> bytes | None:
         """The committed value of a key, or None if it is absent."""
         return self.get_many(table, (key,), independent=independent)[0]
 
-    def get_text(self, table: str, key: Key, *, independent: bool = False) -> Optional[str]:
+    def get_text(self, table: str, key: Key, *, independent: bool = False) -> str | None:
         """As `get`, decoded as UTF-8."""
         return as_text(self.get(table, key, independent=independent))
 
-    def get_many(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[Optional[bytes]]:
+    def get_many(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[bytes | None]:
         """The committed values from one snapshot, normally in one round trip."""
         keys = arguments.collection("keys", keys)
         return self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)), independent)
@@ -421,9 +415,9 @@ class Tables(Driver):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         reverse: bool = False,
         independent: bool = False,
     ) -> list[Entry]:
@@ -437,9 +431,9 @@ class Tables(Driver):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         reverse: bool = False,
         independent: bool = False,
     ) -> list[bytes]:
@@ -453,9 +447,9 @@ class Tables(Driver):
         table: str,
         *,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
-        limit: Optional[int] = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
         independent: bool = False,
     ) -> int:
         """The number of keys in a range, but at most `limit`. The server counts them."""
@@ -467,10 +461,10 @@ class Tables(Driver):
         *,
         limit: int,
         prefix: Key = b"",
-        start: Optional[Key] = None,
-        end: Optional[Key] = None,
+        start: Key | None = None,
+        end: Key | None = None,
         reverse: bool = False,
-        cursor: Optional[str] = None,
+        cursor: str | None = None,
         independent: bool = False,
     ) -> Page:
         """Up to `limit` entries of a range: its first ones, or those after the page that has returned `cursor`."""
@@ -484,7 +478,7 @@ class Tables(Driver):
         """The result of each part from `seriatim.parts`, from one snapshot and normally in one round trip."""
         return results(wanted, self._read_once(lambda tx: self._run(tx._query(wanted, once=True)), independent))
 
-    def _read_once(self, read: Callable[[TableTransaction], T], independent: bool) -> T:
+    def _read_once[T](self, read: Callable[[TableTransaction], T], independent: bool) -> T:
         """Retries a read as `run` does. The program has passed no function, so `on_attempt` is not called."""
         return self._attempts(read, Run(self, read, Options(False, independent=independent), reports_attempts=False))
 
@@ -494,9 +488,9 @@ class Tables(Driver):
         key: Key,
         value: Data,
         *,
-        time_to_live: Optional[float] = None,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        time_to_live: float | None = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
         """Sets the value of a key, in a transaction of its own."""
@@ -508,8 +502,8 @@ class Tables(Driver):
         table: str,
         key: Key,
         *,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
         """Removes a key if it exists, in a transaction of its own."""
@@ -522,8 +516,8 @@ class Tables(Driver):
         key: Key,
         amount: int,
         *,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
         """Adds to a counter, in a transaction of its own."""
@@ -536,8 +530,8 @@ class Tables(Driver):
         payload: Data,
         *,
         delay: float = 0,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> str:
         """Adds a job in a transaction of its own, and returns its ID, which is also the result of the `idempotency_key`."""
@@ -549,8 +543,8 @@ class Tables(Driver):
         queue: str,
         id: str,
         *,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> bool:
         """As `TableTransaction.cancel_job`, in a transaction of its own."""
@@ -562,34 +556,34 @@ class Tables(Driver):
         queue: str,
         id: str,
         *,
-        deadline: Optional[float] = None,
-        idempotency_key: Optional[Key] = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> bool:
         """As `TableTransaction.retry_job`, in a transaction of its own."""
         write = table_jobs.change(fields.RETRY, queue, id)
         return self._alone(lambda tx: tx.retry_job(queue, id), write, deadline, idempotency_key, independent)
 
-    def failed_jobs(self, queue: str, *, limit: Optional[int] = FAILED_JOBS, independent: bool = False) -> list[FailedJob]:
+    def failed_jobs(self, queue: str, *, limit: int | None = FAILED_JOBS, independent: bool = False) -> list[FailedJob]:
         """The first `limit` jobs that are given up, or all with None, in the order of their last attempts."""
         pages = FailedJobs(queue, limit)
         while not pages.is_complete:
             self._read_once(lambda tx: self._run(tx._failed_jobs(pages)), independent)
         return pages.jobs
 
-    def _alone(
+    def _alone[T](
         self,
         function: Callable[[TableTransaction], T],
         write: bytes,
-        deadline: Optional[float],
-        key: Optional[Key],
+        deadline: float | None,
+        key: Key | None,
         independent: bool,
     ) -> T:
         options = Options(deadline=deadline, idempotency_key=key, independent=independent, write=write)
         return self._attempts(function, Run(self, function, options))
 
     def create_table(
-        self, name: str, *, counters: bool = False, time_to_live: Optional[float] = None, independent: bool = False
+        self, name: str, *, counters: bool = False, time_to_live: float | None = None, independent: bool = False
     ) -> bool:
         """Creates a table of values or of counters. False if it exists with this kind and time to live."""
         return self._manage(fields.create(name, counters, time_to_live), independent)
@@ -605,7 +599,7 @@ class Tables(Driver):
     def _manage(self, change: bytes, independent: bool) -> bool:
         return self.run(lambda tx: tx._read(tx._manage(change)), independent=independent)
 
-    def snapshot(self, *, timeout: Optional[float] = None, independent: bool = False) -> TableSnapshot:
+    def snapshot(self, *, timeout: float | None = None, independent: bool = False) -> TableSnapshot:
         """A read-only view, which ends after `timeout` seconds, by default 30, or with its connection."""
         table_nesting.refuse_inside(self, independent)
         snapshot = TableSnapshot(self, begin(timeout))
@@ -615,10 +609,10 @@ class Tables(Driver):
     def follow(
         self,
         *,
-        holder: Optional[str] = None,
-        after: Optional[str] = None,
-        tables: Optional[TableFilter] = None,
-        topics: Optional[Iterable[str]] = None,
+        holder: str | None = None,
+        after: str | None = None,
+        tables: TableFilter | None = None,
+        topics: Iterable[str] | None = None,
         drops: bool = False,
         independent: bool = False,
     ) -> Follower:
@@ -640,17 +634,17 @@ class Tables(Driver):
         name: str,
         function: Callable[[TableTransaction, Committed], object],
         *,
-        tables: Optional[TableFilter] = None,
-        topics: Optional[Iterable[str]] = None,
+        tables: TableFilter | None = None,
+        topics: Iterable[str] | None = None,
         drops: bool = False,
         copy: bool = True,
         pieces: bool = False,
         rebuilds: Iterable[str] = (),
-        idle: Optional[float] = None,
+        idle: float | None = None,
         batch: int = BATCH,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         attempts: int = ATTEMPTS,
         independent: bool = False,
     ) -> None:
@@ -688,21 +682,21 @@ class Tables(Driver):
                     raise
                 time.sleep(pause)
 
-    def work(
+    def work[T](
         self,
         queue: str,
         perform: Callable[[Job], T],
-        save: Optional[Callable[[TableTransaction, T], object]] = None,
+        save: Callable[[TableTransaction, T], object] | None = None,
         *,
         concurrency: int = 1,
-        time_limit: Optional[float] = None,
-        attempts: Optional[int] = JOB_ATTEMPTS,
-        retry_pause: Optional[float] = None,
+        time_limit: float | None = None,
+        attempts: int | None = JOB_ATTEMPTS,
+        retry_pause: float | None = None,
         lease: float = LEASE_SECONDS,
-        idle: Optional[float] = None,
+        idle: float | None = None,
         serializable: bool = True,
-        timeout: Optional[float] = None,
-        label: Optional[str] = None,
+        timeout: float | None = None,
+        label: str | None = None,
         independent: bool = False,
     ) -> None:
         """Calls `perform(job)` outside any transaction for each due job of a queue, for `concurrency` jobs at a time.
@@ -726,8 +720,8 @@ class Tables(Driver):
         stop_workers(self)
 
     def wait_for_change(
-        self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None, independent: bool = False
-    ) -> Optional[bytes]:
+        self, table: str, key: Key, seen: Data | None, *, timeout: float | None = None, independent: bool = False
+    ) -> bytes | None:
         """The key's value as soon as it differs from `seen`, or else after `timeout` seconds. None is an absent key."""
         table_nesting.refuse_inside(self, independent)
         watch = Watch(self, table, key, seen, timeout)
@@ -745,23 +739,23 @@ class Tables(Driver):
         table_nesting.refuse_inside(self, independent)
         return self._run(table_requests.tables())
 
-    def settle(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
+    def settle(self, pointer: int, *, timeout: float | None = None) -> bool:
         """Whether the transaction of an `UnknownOutcome` has committed. If not, it never will."""
         return self._run(table_requests.settle(pointer), timeout)
 
 
 def open_tables(
-    address: Union[str, Sequence[str]],
+    address: str | Sequence[str],
     *,
     label: str = "",
-    timeout: Optional[float] = None,
+    timeout: float | None = None,
     reply_timeout: float = 5.0,
     silence_timeout: float = 1.0,
-    store: Optional[bytes] = None,
-    token: Optional[str] = None,
+    store: bytes | None = None,
+    token: str | None = None,
     tls: Tls = None,
     trust_network: bool = False,
-    on_attempt: Optional[OnAttempt] = None,
+    on_attempt: OnAttempt | None = None,
 ) -> Tables:
     """Connects to a table server, or to one of several of the same database.
 

@@ -1,13 +1,11 @@
 """A throw-away table server for tests. It has its own port and data, and removes the data when it stops."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select
 import subprocess
 import tempfile
-from typing import Any, Optional
+from typing import Any
 
 from . import aio_tables, tables
 from .errors import Unavailable
@@ -76,7 +74,7 @@ def _not_started(message: str) -> Unavailable:
 class TemporaryTables(tables.Tables):
     """A client whose `close` also stops its server."""
 
-    _server: Optional[_Server] = None
+    _server: _Server | None = None
     """None in a pickled copy."""
 
     @property
@@ -95,7 +93,7 @@ class TemporaryTables(tables.Tables):
 class TemporaryAioTables(aio_tables.Tables):
     """An asyncio client whose `close` also stops its server."""
 
-    _server: Optional[_Server] = None
+    _server: _Server | None = None
     """None in a pickled copy."""
 
     @property

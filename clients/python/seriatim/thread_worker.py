@@ -1,21 +1,17 @@
 """The worker of the blocking client, whose lanes are daemon threads, or else the caller's own thread."""
 
-from __future__ import annotations
-
 import contextvars
 import threading
-from collections.abc import Coroutine
-from typing import Any, Callable, TypeVar
+from collections.abc import Callable, Coroutine
+from typing import Any
 
 from .keeper import TICK_SECONDS, Alarm
 from .logs import log
 from .table_leases import Lease
 from .table_worker import Worker
 
-T = TypeVar("T")
 
-
-def _complete(coroutine: Coroutine[Any, Any, T]) -> T:
+def _complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
     try:
         coroutine.send(None)
     except StopIteration as end:
@@ -60,7 +56,7 @@ class ThreadWorker(Worker):
     async def _result(self, called: Any) -> Any:
         return called
 
-    def _as_function(self, function: Callable[[Any], Coroutine[Any, Any, T]]) -> Callable[[Any], T]:
+    def _as_function[T](self, function: Callable[[Any], Coroutine[Any, Any, T]]) -> Callable[[Any], T]:
         return lambda tx: _complete(function(tx))
 
     def _start_lane(self, lane: object) -> None:

@@ -1,21 +1,19 @@
 """Trusted certificates, and TLS without a socket: `ssl.SSLSocket` does not let one thread read while another sends."""
 
-from __future__ import annotations
-
 import codecs
 import errno
 import os
 import re
 import ssl
 import threading
-from typing import Callable, Optional, Union
+from collections.abc import Callable
 
 from . import arguments
 from .errors import InvalidArgument
 from .fork import without_fork
 from .interrupts import reraise_interrupt
 
-Tls = Union[ssl.SSLContext, str, "os.PathLike[str]", bool, None]
+Tls = ssl.SSLContext | str | os.PathLike[str] | bool | None
 """A context, the path of a file with trusted certificates, or True for the system's certificates."""
 
 _READ_BYTES = 1 << 16
@@ -24,7 +22,7 @@ _LOCK_SECONDS_MAX = 1.0
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
 
 
-def context(tls: Tls) -> Optional[ssl.SSLContext]:
+def context(tls: Tls) -> ssl.SSLContext | None:
     if tls is None or isinstance(tls, bool):
         return ssl.create_default_context() if tls else None
     if isinstance(tls, (str, os.PathLike)):
@@ -69,7 +67,7 @@ class Cipher:
         self._tls = without_fork(lambda: context.wrap_bio(self._received, self._to_send, server_hostname=host))
         self._lock = threading.Lock()
 
-    def handshake(self, received: Optional[bytes]) -> bool:
+    def handshake(self, received: bytes | None) -> bool:
         """Continues the handshake; True when it is complete. Send `output` afterwards, also after an error."""
         if received == b"":
             raise ConnectionError("the server closed the connection during the TLS handshake: check that it uses TLS")
@@ -111,6 +109,6 @@ class Cipher:
         try:
             while (self._received.pending or self._tls.pending()) and (part := self._tls.read(_READ_BYTES)):
                 parts.append(part)
-        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+        except ssl.SSLWantReadError, ssl.SSLZeroReturnError:
             pass
         return b"".join(parts)

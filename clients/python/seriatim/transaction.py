@@ -6,18 +6,15 @@ exception at any point therefore leaves `outcome` right or unknown, and nothing 
 "How a transaction ends" in PROTOCOL.md has the rules for aborts, deadlines and snapshots.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
 import functools
-import gc
 import re
 import threading
 import time
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Callable, NoReturn, Optional, Union
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NoReturn
 
 from . import arguments
 from .chain import BaseChain
@@ -43,8 +40,8 @@ from .stores import Stores
 from .wire import u64
 from .xxh3 import adds_id, change_id
 
-Key = Union[bytes, str]
-Caller = Union[threading.Thread, "asyncio.Task[Any]"]
+Key = bytes | str
+Caller = threading.Thread | asyncio.Task[Any]
 
 _TIMEOUT = re.compile("timeout|timed out|deadline", re.IGNORECASE)
 """Drivers have their own types for a timeout, so names and messages count."""
@@ -63,9 +60,7 @@ def _is_running(caller: Caller) -> bool:
 
 
 def _inherited(task: asyncio.Task[Any]) -> tuple[int, int]:
-    # Before Python 3.12, only the garbage collector shows a task's context.
-    parts = [task.get_context()] if hasattr(task, "get_context") else gc.get_referents(task)
-    return next((part.get(_TAKEN, (0, 0)) for part in parts if isinstance(part, contextvars.Context)), (0, 0))
+    return task.get_context().get(_TAKEN, (0, 0))
 
 
 def _is_timeout(error: Exception) -> bool:
@@ -83,8 +78,8 @@ def _cuts_off(error: BaseException) -> bool:
             continue
         if not isinstance(each, Exception) or isinstance(each, (ConnectionError, EOFError)) or _is_timeout(each):
             return True
-        grouped = getattr(each, "exceptions", None)
-        for cause in (each.__cause__, each.__context__, *(grouped if isinstance(grouped, tuple) else ())):
+        grouped = each.exceptions if isinstance(each, ExceptionGroup) else ()
+        for cause in (each.__cause__, each.__context__, *grouped):
             if isinstance(cause, BaseException) and not any(cause is seen for seen in errors):
                 errors.append(cause)
     return False
@@ -94,18 +89,18 @@ class Changes:
     """The base class of the blocking and the asyncio transaction."""
 
     # Defaults stay in the class: CPython drops its compact layout for an object with 30 attributes or more.
-    csn: Optional[int] = None
+    csn: int | None = None
     """The commit number, once it is committed."""
     _lifetime: Lifetime
     _owner: Caller
-    _chain: Optional[BaseChain] = None
-    _snapshot: Optional[Snapshot] = None
-    _own_snapshot: Optional[Snapshot] = None
+    _chain: BaseChain | None = None
+    _snapshot: Snapshot | None = None
+    _own_snapshot: Snapshot | None = None
     _pointer_was_read = False
     _in_flight = False
     """A write may remain or still arrive, whatever the rollbacks report, so it must never be aborted."""
     _pointer_was_hidden = False
-    _telling: Optional[Caller] = None
+    _telling: Caller | None = None
     """The caller that runs the rollbacks, or the participants' `committed`."""
     _rolled_back = False
     _age_checked = False
@@ -114,15 +109,15 @@ class Changes:
     _flushing = False
     _unawaited: Sequence[None] = ()
     """With asyncio, an item for each call that has not started."""
-    _failed_record: Optional[Exception] = None
-    _lost: Optional[int] = None
+    _failed_record: Exception | None = None
+    _lost: int | None = None
     """The change ID of the conflict that refused its commit."""
 
     def __init__(self, session: Session, stores: Stores, options: Begin) -> None:
         self._session = session  # Replaced at the begin, which may be in another process.
         self._stores = stores
         self._options = options
-        self._pointer: Optional[int] = None
+        self._pointer: int | None = None
         self._checkpoints: list[int] = []
         self._writers: set[Caller] = set()
         """Those that have taken the pointer outside a flush, and may not have finished their writes."""
@@ -133,7 +128,7 @@ class Changes:
         """A flush has failed or the rollback has begun, so a commit would lack writes."""
         self._in_doubt = False
         self._committed = False
-        self._parts: Optional[dict[str, bytes]] = None
+        self._parts: dict[str, bytes] | None = None
         self._writes: dict[int, Key] = {}
         self._reads: dict[int, Key] = {}
         self._marks: dict[int, Key] = {}
@@ -141,7 +136,7 @@ class Changes:
         self._checked_adds: dict[int, Key] = {}
         self._rollbacks: list[Callable[[], Any]] = []
         self._participants: list[Participant] = []
-        self._store_names: list[Optional[str]] = []
+        self._store_names: list[str | None] = []
 
     def __reduce__(self) -> NoReturn:
         raise WrongType("cannot pickle or copy a transaction: pass its write_pointer and its snapshot instead")
@@ -259,7 +254,7 @@ class Changes:
         self._rollbacks.append(function)
         self._add_store(None)
 
-    def _enlist(self, participant: Participant) -> Optional[str]:
+    def _enlist(self, participant: Participant) -> str | None:
         """Returns the name of its store."""
         self._check_changeable()
         name = check_participant(participant)
@@ -269,7 +264,7 @@ class Changes:
             self._participants.append(participant)
         return name
 
-    def _add_store(self, name: Optional[str]) -> None:
+    def _add_store(self, name: str | None) -> None:
         if name not in self._store_names and self._stores.missing(self._session, name):
             self._store_names.append(name)
 
@@ -279,7 +274,7 @@ class Changes:
             yield from self._stores.ensure(self._session, name)
             self._store_names = [other for other in self._store_names if other != name]
 
-    def _flushes(self, register: Callable[[], Any], for_record: bool) -> Generator[Any, None, None]:
+    def _flushes(self, register: Callable[[], Any], for_record: bool) -> Generator[Any]:
         """Calls each participant's `flush`, and yields its result for the asyncio client to await. Close it after an error."""
         if (self._participants or self._store_names) and not (self._ended or self._in_doubt):
             self._check_process()
@@ -287,7 +282,7 @@ class Changes:
             # After a failed flush, the end of the block must not commit, even if the caller has caught the error.
             refused, self._refused = self._refused, True
             try:
-                participants: Iterable[Optional[Participant]] = self._participants if self._participants else (None,)
+                participants: Iterable[Participant | None] = self._participants if self._participants else (None,)
                 for participant in participants:
                     if participant is not None:
                         # If this process died, the server would abort, and a flushed write would be visible.
@@ -327,7 +322,7 @@ class Changes:
         self._rolled_back |= bool(rollbacks)
         return rollbacks
 
-    def _commit_listeners(self) -> Generator[Callable[[], Any], None, None]:
+    def _commit_listeners(self) -> Generator[Callable[[], Any]]:
         """The participants' `committed` methods, at most once, and only after a commit."""
         if not self._participants or self.csn is None or self._parts is not None:
             return
@@ -453,7 +448,7 @@ class Changes:
             raise self._failed_record
         return True
 
-    def _decide(self, parts: Optional[dict[str, bytes]], then: Optional[Ask] = None) -> Steps[int]:
+    def _decide(self, parts: dict[str, bytes] | None, then: Ask | None = None) -> Steps[int]:
         """Commits, or records if there are `parts`. Returns the commit number, or 0 for a record."""
         pointer = self._begun()
         self._session.check_process()
@@ -497,7 +492,7 @@ class Changes:
         self._in_doubt = False
         return self.csn or 0
 
-    def _must_end(self, error: Optional[BaseException]) -> bool:
+    def _must_end(self, error: BaseException | None) -> bool:
         """Whether the end of a block has work to do. In a forked child it raises rather than look like a commit."""
         return not self._ended and not self._committed and (error is None or not self._session.inherited())
 
@@ -536,7 +531,7 @@ class Changes:
     def _block_failed(self, error: BaseException) -> None:
         self._in_flight |= bool(self._writers) and not self._options.deferred and _cuts_off(error)
 
-    def _check_reads(self, error: Optional[BaseException]) -> None:
+    def _check_reads(self, error: BaseException | None) -> None:
         """After its block, whose result or error may rest on a read of cleaned versions."""
         if self._stale and self.outcome is Outcome.NOT_COMMITTED:
             if (

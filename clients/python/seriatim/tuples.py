@@ -1,15 +1,13 @@
 """Tuples as keys, in FoundationDB's tuple encoding: the bytes of two tuples sort as the tuples do, element by element."""
 
-from __future__ import annotations
-
 import struct
-from typing import Any, Union
+from typing import Any
 from uuid import UUID
 
 from . import arguments
 from .errors import InvalidArgument, WrongType
 
-Element = Union[None, bool, int, float, str, bytes, bytearray, memoryview, UUID, tuple[Any, ...]]
+Element = bool | int | float | str | bytes | bytearray | memoryview | UUID | tuple[Any, ...] | None
 
 _NULL, _BYTES, _TEXT, _NESTED = 0x00, 0x01, 0x02, 0x05
 _LONG_NEGATIVE, _ZERO, _LONG_POSITIVE = 0x0B, 0x14, 0x1D
@@ -26,7 +24,7 @@ class Float32(float):
     _bits: bytes
     """Kept beside the value, because converting a NaN to 64 bits and back may change it."""
 
-    def __new__(cls, value: float = 0.0) -> Float32:
+    def __new__(cls, value: float = 0.0) -> Float32:  # noqa: PYI034
         try:
             return _float32(struct.pack(">f", float(value)))
         except OverflowError:
@@ -109,7 +107,7 @@ def _float_bits(sortable: bytes) -> bytes:
     return _other_sign(sortable) if sortable[0] & 0x80 else _inverted(sortable)
 
 
-def unpack(key: Union[bytes, bytearray, memoryview]) -> tuple[Any, ...]:
+def unpack(key: bytes | bytearray | memoryview) -> tuple[Any, ...]:
     """The tuple that `pack` has turned into this key."""
     if not isinstance(key, (bytes, bytearray, memoryview)):
         raise arguments.wrong_type("the argument of unpack", "bytes", key)

@@ -1,13 +1,10 @@
 """Integer encodings and framing of the wire protocol, without I/O."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from struct import Struct
-from typing import Callable, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from .errors import ProtocolError
-
-T = TypeVar("T")
 
 _HEADER = Struct("<IBBHQ")
 _HEADER_BYTES = _HEADER.size
@@ -73,7 +70,7 @@ class Reader:
         if self.more():
             raise ProtocolError(f"{len(self._body) - self._at} bytes too many in a body")
 
-    def each(self, read: Callable[[Reader], T]) -> list[T]:
+    def each[T](self, read: Callable[[Reader], T]) -> list[T]:
         """The items that fill the rest of the body."""
         items = []
         while self._at < len(self._body):

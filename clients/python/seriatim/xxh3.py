@@ -4,11 +4,9 @@ Written after the specification of xxHash (https://github.com/Cyan4973/xxHash/bl
 `xxhash` is installed, it does the same some fifty times faster.
 """
 
-from __future__ import annotations
-
 import importlib
+from collections.abc import Callable
 from struct import Struct
-from typing import Callable, Union
 
 from . import arguments
 
@@ -154,7 +152,7 @@ except ImportError:
     pass
 
 
-def change_id(key: Union[bytes, bytearray, memoryview, str]) -> int:
+def change_id(key: bytes | bytearray | memoryview | str) -> int:
     """The 64-bit hash that represents a key in a change set. A str is hashed as UTF-8."""
     return _fastest(key.encode() if type(key) is str and key.isascii() else arguments.key(key))
 

@@ -1,9 +1,7 @@
 """One transaction as its program saw it, to be compared with the server's record."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import Any, Optional
+from typing import Any
 
 from seriatim import Outcome, SeriatimError, State, Status
 
@@ -12,7 +10,7 @@ class Attempt:
     def __init__(self, client: Any, key: str, **options: Any) -> None:
         self.tx = client.transaction(**options)
         self.key = key
-        self.pointer: Optional[int] = None
+        self.pointer: int | None = None
         self.rolled_back = False
         self.reported = Outcome.UNKNOWN
 
@@ -39,7 +37,7 @@ class Attempt:
         except SeriatimError as error:
             self.reported = error.outcome
 
-    def contradiction(self, status: Status) -> Optional[str]:
+    def contradiction(self, status: Status) -> str | None:
         """Describes how the program's view differs from the final `status`. A status that is forgotten counts as wrong."""
         claims = {self.reported, getattr(self.tx, "outcome", Outcome.UNKNOWN)}  # Older clients have no `outcome`.
         if self.rolled_back:

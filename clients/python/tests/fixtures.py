@@ -2,8 +2,8 @@
 
 import asyncio
 import unittest
-from collections.abc import Awaitable
-from typing import Any, Callable, Optional
+from collections.abc import Awaitable, Callable
+from typing import Any
 from unittest import mock
 
 import seriatim
@@ -70,15 +70,15 @@ def add(store: Versions, tx: Any) -> None:
     store.put(tx, "sum", store.get(tx, "sum") + 1)
 
 
-def commit_blocking(address: Any, **options: Any) -> Optional[int]:
+def commit_blocking(address: Any, **options: Any) -> int | None:
     with seriatim.Client(address, **options) as client:
         with client.transaction() as tx:
             tx.write("a")
         return tx.csn
 
 
-def commit_in_a_task(address: Any, **options: Any) -> Optional[int]:
-    async def run() -> Optional[int]:
+def commit_in_a_task(address: Any, **options: Any) -> int | None:
+    async def run() -> int | None:
         client = aio.Client(address, **options)
         try:
             async with client.transaction() as tx:

@@ -1,7 +1,5 @@
 """A real server for tests, and a plain connection that reads its own record."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket
@@ -10,7 +8,6 @@ import tempfile
 import unittest
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Optional
 
 import kit
 from proxy import ProxyThread
@@ -62,7 +59,7 @@ class TableServer(Server, kit.TableServer):
 class Observer:
     """Reads the server's own record over a plain connection, without the connection code that is under test."""
 
-    def __init__(self, address: str, tls: Optional[ssl.SSLContext] = None) -> None:
+    def __init__(self, address: str, tls: ssl.SSLContext | None = None) -> None:
         host, port = address.split(":")
         self._socket = socket.create_connection((host, int(port)), 60)
         if tls is not None:

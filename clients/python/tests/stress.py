@@ -6,8 +6,6 @@ Each process works in short rounds. After a round it compares every outcome with
 forgets it, and checks that the clients still work. Exit code 1: a wrong outcome, a dead client or an unexpected exception.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -23,8 +21,9 @@ import time
 import traceback
 from array import array
 from collections import Counter, deque
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Callable, Optional
+from typing import Any
 
 import seriatim
 from seriatim import Outcome, State, aio
@@ -48,7 +47,7 @@ INTERRUPTS = (TimeLimit, TimeoutError, KeyboardInterrupt)
 class Worker:
     """The load and the results of one process."""
 
-    def __init__(self, address: str, tls: Optional[ssl.SSLContext], client: seriatim.Client, tasks: aio.Client) -> None:
+    def __init__(self, address: str, tls: ssl.SSLContext | None, client: seriatim.Client, tasks: aio.Client) -> None:
         self.client, self.tasks = client, tasks
         self.observer = Observer(address, tls)
         self.attempts: deque[Attempt] = deque()
@@ -179,7 +178,7 @@ def child(create: Callable[[], Worker], until: float, results: Path) -> None:
         os._exit(1)
 
 
-def stress(address: str, tls: Optional[ssl.SSLContext], seconds: float, processes: int, results: Path) -> Counter[str]:
+def stress(address: str, tls: ssl.SSLContext | None, seconds: float, processes: int, results: Path) -> Counter[str]:
     client, tasks = seriatim.connect(address, tls=tls), aio.connect(address, tls=tls)
     parent, end = Worker(address, tls, client, tasks), time.monotonic() + seconds
     children: dict[int, float] = {}

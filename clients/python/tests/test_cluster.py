@@ -1,7 +1,7 @@
 """Leader discovery and failover, with a real server as the leader, and proxies of it as followers."""
 
 import collections
-from typing import Callable
+from collections.abc import Callable
 
 from proxy import ALWAYS, REPLY, Connection, Frame, cut, hold
 

@@ -1,11 +1,9 @@
 """How a transaction ends, in the cases that the conformance suite cannot express."""
 
 import asyncio
-import concurrent.futures
 import contextlib
 import pickle
 import re
-import socket
 import threading
 import time
 from pathlib import Path
@@ -38,11 +36,11 @@ class Ends(WithServer):
         of_drivers = type("ReadTimeout", (Exception,), {})(), RuntimeError("Command timed out"), ConnectionResetError()
         for error in (TimeoutError(), KeyboardInterrupt(), *of_drivers):
             fail(error, State.INVALID)
-        for timeout in (TimeoutError, socket.timeout, concurrent.futures.TimeoutError):
-            for link in ("__cause__", "__context__"):
-                wrapper = KeyError()
-                setattr(wrapper, link, timeout())
-                fail(wrapper, State.INVALID)
+        for link in ("__cause__", "__context__"):
+            wrapper = KeyError()
+            setattr(wrapper, link, TimeoutError())
+            fail(wrapper, State.INVALID)
+        fail(ExceptionGroup("tasks", [KeyError(), TimeoutError()]), State.INVALID)
 
     def test_first_example_leaves_nothing_after_a_conflict(self) -> None:
         page = (Path(__file__).parents[3] / "clients/python/SEQUENCER.md").read_text()

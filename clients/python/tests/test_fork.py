@@ -13,9 +13,10 @@ import sys
 import threading
 import traceback
 import warnings
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Callable
+from typing import Any
 
 from kit import wait_until
 from proxy import REPLY, hold

@@ -1,7 +1,5 @@
 """Signal handlers, simulated by a trace function that acts at each instruction of the client in turn."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -13,10 +11,10 @@ import ssl
 import sys
 import unittest
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
-from typing import Any, Callable, Optional
+from typing import Any
 from unittest import mock
 
 import seriatim
@@ -49,7 +47,6 @@ class Sweep:
 
     def __enter__(self) -> None:
         self.place = None
-        sys._getframe().f_trace_opcodes = self._opcodes  # Python 3.12 needs this before settrace.
         sys.settrace(self._trace)
 
     def __exit__(self, *_: object) -> None:
@@ -77,7 +74,7 @@ class Interrupts(unittest.TestCase):
         """
         return next(run(result) for run in [super().run])
 
-    def start(self, tls: Optional[ssl.SSLContext] = None) -> None:
+    def start(self, tls: ssl.SSLContext | None = None) -> None:
         self.server = Server("--dev", *(TLS_OPTIONS if tls else ()))
         stack = contextlib.ExitStack()
         self.addCleanup(stack.close)
@@ -91,7 +88,7 @@ class Interrupts(unittest.TestCase):
         self.observer = stack.enter_context(contextlib.closing(Observer(self.server.address, tls)))
         self.client = stack.enter_context(seriatim.connect(self.server.address, tls=tls))
         self.other_thread = stack.enter_context(ThreadPoolExecutor(1))
-        self.raised: Optional[BaseException] = None
+        self.raised: BaseException | None = None
         self.attempts: list[tuple[Attempt, object]] = []
         self.keys = map(str, itertools.count())
 

@@ -21,7 +21,7 @@ from .fixtures import WithServer
 
 
 @types.coroutine
-def _cancelling(coroutine: Any, at: tuple[int, ...]) -> Generator[Any, None, None]:
+def _cancelling(coroutine: Any, at: tuple[int, ...]) -> Generator[Any]:
     resume, value = coroutine.send, None
     for number in itertools.count():
         try:

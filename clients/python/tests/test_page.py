@@ -2,8 +2,9 @@
 
 import re
 import unittest
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Callable
+from typing import Any
 
 from seriatim import errors, messages
 from seriatim.messages import Begin, HotId, Op, State, Status

@@ -11,9 +11,10 @@ import textwrap
 import threading
 import time
 import unittest
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Callable
+from typing import Any
 from unittest import mock
 
 from kit import wait_until
@@ -207,19 +208,19 @@ class Errors(WithServer):
             except seriatim.Conflict as conflict:
                 wrap(conflict)
 
-        with contextlib.suppress(Wrapper):
+        with contextlib.suppress(RuntimeError, ExceptionGroup):
             client.run(lose_once)
         return len(attempts)
 
     def test_conflict_is_retried_as_a_cause_or_in_a_group(self) -> None:
         def caused(conflict: Exception) -> None:
-            raise Wrapper from conflict
+            raise RuntimeError from conflict
 
         def replaced(conflict: Exception) -> None:
-            raise Wrapper
+            raise RuntimeError
 
         def grouped(*errors: Exception) -> None:
-            raise Wrapper(*errors)
+            raise ExceptionGroup("tasks", errors)
 
         wraps = caused, grouped, replaced, lambda conflict: grouped(conflict, KeyError())
         self.assertEqual([self.attempts(wrap) for wrap in wraps], [2, 2, 1, 1])
@@ -245,11 +246,3 @@ class Errors(WithServer):
                     seriatim.connect(address, **options)
                 error, copy = caught.exception, pickle.loads(pickle.dumps(caught.exception))
                 self.assertEqual((type(copy), str(copy), vars(copy)), (type(error), str(error), vars(error)))
-
-
-class Wrapper(Exception):
-    """With arguments, it stands for `ExceptionGroup`, which Python 3.9 lacks."""
-
-    @property
-    def exceptions(self) -> tuple[Any, ...]:
-        return self.args

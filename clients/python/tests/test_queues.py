@@ -4,8 +4,9 @@ import asyncio
 import functools
 import socket
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Callable, Optional
+from typing import Any
 from unittest import mock
 
 from kit import wait_until
@@ -26,7 +27,7 @@ class WithQueues(WithServer):
     def setUp(self) -> None:
         super().setUp()
         self.other = self.connect(label="other")
-        self.begins: list[Optional[tuple[int, int]]] = []
+        self.begins: list[tuple[int, int] | None] = []
         """The change ID and the waiting time of each queued begin, and None for a plain one. Those of `other` are left out."""
         own_frame = session.Ask.own_frame
 
@@ -39,7 +40,7 @@ class WithQueues(WithServer):
 
         self.patch(session.Ask, "own_frame", record)
 
-    def queues(self) -> list[Optional[int]]:
+    def queues(self) -> list[int | None]:
         """The queues of the begins since the last call."""
         begins, self.begins = self.begins, []
         return [begin and begin[0] for begin in begins]

@@ -4,7 +4,6 @@ import errno
 import ssl
 import time
 import unittest
-from typing import Optional
 
 import seriatim
 from seriatim.address import Name, parse
@@ -18,7 +17,7 @@ def not_leader(leader: str) -> seriatim.ServerError:
     return seriatim.ServerError(11, True, 0, 0, leader)
 
 
-def turn(route: Route, why: BaseException) -> Optional[str]:
+def turn(route: Route, why: BaseException) -> str | None:
     """The address whose turn fails, or None for a pause, which is skipped."""
     candidate = route.next(list)
     if candidate is None:
@@ -67,7 +66,7 @@ class Turns(unittest.TestCase):
         self.assertEqual(limits, [1, 2, 4, 5, 5])
 
     def test_refusal_is_final_only_from_all_and_for_this_call(self) -> None:
-        def error(start: float) -> Optional[seriatim.SeriatimError]:
+        def error(start: float) -> seriatim.SeriatimError | None:
             return route.error(start, late=False, new=False, impatient=False)
 
         expired = ssl.SSLCertVerificationError()

@@ -1,7 +1,5 @@
 """Job queues, as far as the conformance suite cannot see them: arguments, threads, signals, cancellations and outages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import itertools

@@ -1,7 +1,5 @@
 """What only Python has around a run on tables: decorators, nesting in threads and tasks, callbacks, and test servers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -9,9 +7,10 @@ import os
 import pickle
 import time
 import unittest
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, Callable
+from typing import Any
 from unittest import mock
 
 import proxy

@@ -1,7 +1,5 @@
 """Tables, as far as the conformance suite cannot see them: arguments, misuse, malformed replies and interrupts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -10,9 +8,10 @@ import pickle
 import re
 import unittest
 import warnings
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Callable
+from typing import Any
 from unittest import mock
 
 import proxy

@@ -6,7 +6,8 @@ import select
 import socket
 import threading
 import time
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 from unittest import mock
 
 from proxy import ALWAYS, REPLIES, REPLY, Connection, Frame

@@ -1,7 +1,5 @@
 """The tuple encoding, against the vectors that all clients share."""
 
-from __future__ import annotations
-
 import pickle
 import struct
 import unittest

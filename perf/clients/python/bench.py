@@ -1,7 +1,5 @@
 """bench.py python|asyncio SIDE ADDRESS CALLERS WARMUP_SECS SECS: see perf/cells/clients.py. Neither client has its optional C extension."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,16 +1,14 @@
 """Starts a client's adapter, and exchanges the messages of ADAPTER.md with it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
 import json
 import os
 import subprocess
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Callable, Optional, Union
+from typing import Any
 
 from .network import name_service
 
@@ -22,7 +20,7 @@ BOTH_APIS = ("python", "java")
 BOTH_TABLE_APIS = ("python",)
 
 Json = dict[str, Any]
-Callee = Callable[[Json], Awaitable[Union[None, str, Json]]]
+Callee = Callable[[Json], Awaitable[None | str | Json]]
 """Answers an adapter's call: with None, with an operation, or with the reason why the caller must fail."""
 
 
@@ -59,7 +57,7 @@ class Adapter:
         self._reader = asyncio.create_task(self._read())
 
     @staticmethod
-    async def start(language: str, warnings: Optional[Path] = None) -> Adapter:
+    async def start(language: str, warnings: Path | None = None) -> Adapter:
         """`warnings` is a file for the client's warnings, which most adapters otherwise drop."""
         program = ROOT / "target/clients" / language / "adapter"
         pipe, environment = subprocess.PIPE, {**os.environ, **name_service(), "SERIATIM_BIN": BINARY}
@@ -104,7 +102,7 @@ class Adapter:
                     task.add_done_callback(self._answering.discard)
                 elif not (result := self._results.pop(message["id"])).done():
                     result.set_result(message)
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             why = f"it wrote {line!r}"
         for result in self._results.values():
             if not result.done():

@@ -1,7 +1,5 @@
 """A network between clients and a cluster in which lookups are slow, each name's first address is frozen, and connections are cut."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,15 +1,10 @@
 """Clients and transactions inside an adapter, as objects of the driver."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import Awaitable, Sequence
-from typing import Callable, Optional, TypeVar
+from collections.abc import Awaitable, Callable, Sequence
 
 from .adapter import Adapter, AdapterExited, Json, StepError
 from .servers import until
-
-T = TypeVar("T")
 
 PATIENT = 60_000
 """A deadline, in milliseconds, that a busy machine meets even during an election."""
@@ -17,7 +12,7 @@ NEVER = 600_000
 """Longer than a scenario may take."""
 
 
-async def patiently(step: Callable[[], Awaitable[T]]) -> T:
+async def patiently[T](step: Callable[[], Awaitable[T]]) -> T:
     """Repeats a step that only prepares a test, for a client whose deadline a busy machine can miss."""
     for _ in range(5):
         try:
@@ -108,12 +103,12 @@ class Client:
         await until(f"the client ends transaction {pointer}", ended, 15)
         return await self.status(pointer, timeout_ms=PATIENT)
 
-    async def run(self, function: Callable[[Transaction], Awaitable[Optional[str]]], **options: object) -> Json:
+    async def run(self, function: Callable[[Transaction], Awaitable[str | None]], **options: object) -> Json:
         """The client's retrying loop. If `function` returns a text, the attempt fails with it. What it raises is raised here."""
         step = self.adapter.number()
         raised: list[Exception] = []
 
-        async def attempt(call: Json) -> Optional[str]:
+        async def attempt(call: Json) -> str | None:
             try:
                 return await function(Transaction(self.adapter, call["tx"], int(call["pointer"])))
             except AdapterExited:
@@ -141,7 +136,7 @@ class Stores:
         self._failing = failing
         client.adapter.callees.update((name, self._answer) for name in self.names)
 
-    async def _answer(self, call: Json) -> Optional[str]:
+    async def _answer(self, call: Json) -> str | None:
         noted = f"{call['method']} {call['participant'].split('-')[0]}"
         self.calls.append(noted)
         await self.before_answer()

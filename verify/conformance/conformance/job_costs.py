@@ -1,7 +1,5 @@
 """The cost of a job early and late in a run of `job_queue.py`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 WINDOW = 1000

@@ -1,7 +1,5 @@
 """The record of the jobs of `job_queue.py`, and the requirements that it must meet."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections import Counter, defaultdict

@@ -1,11 +1,8 @@
 """The table servers of `job_queue.py`: one with its embedded store, or three members over Valkey."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path
-from typing import Optional
 
 import kit
 from perf.rounds import cpu_seconds
@@ -44,7 +41,7 @@ class JobServers:
     def _leader(self, among: list[kit.Server]) -> kit.Server:
         sequencers = {server.ports["sequencer"]: server for server in among}
 
-        def probe() -> Optional[kit.Server]:
+        def probe() -> kit.Server | None:
             status = asyncio.run(command("cluster", "status", "--addr", ",".join(sequencers))) or {"members": []}
             return next((sequencers.get(member["client"]) for member in status["members"] if member["leads"]), None)
 

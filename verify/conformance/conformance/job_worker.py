@@ -1,7 +1,5 @@
 """A worker process of `job_queue.py`, and the kinds of its jobs."""
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import os

@@ -1,11 +1,9 @@
 """What the programs of `table_bank.py` have read and were told, and whether that fits the tables."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from .adapter import Failure, Json
 from .ledger import OPENING_BALANCE
@@ -36,7 +34,7 @@ class Attempt:
     serializable: bool
     read: Accounts
     amounts: dict[str, int]
-    committed: Optional[bool] = False
+    committed: bool | None = False
     """By what its program was told. None during its commit, and for good if the program is killed meanwhile."""
 
 
@@ -96,7 +94,7 @@ def _reads(read: Accounts) -> list[Json]:
     return [{"key": key, "writer": account.writer} for key, account in read.items()]
 
 
-def accounts(program: str, rows: Iterable[tuple[str, Optional[str]]], newest: dict[str, int]) -> Accounts:
+def accounts(program: str, rows: Iterable[tuple[str, str | None]], newest: dict[str, int]) -> Accounts:
     """Decodes what a transaction has read. `newest` is the journal's from before its begin."""
     read = {key: Account(*map(int, (value or "0 0").split())) for key, value in rows}
     for key, account in read.items():

@@ -1,12 +1,9 @@
 """The accounts that all clients of `bank.py` share, and what each was told about its transfers."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Optional
 
 from .adapter import Failure
 from .handles import Snapshot
@@ -72,7 +69,7 @@ class Ledger:
     def acknowledged(self, transfer: Transfer) -> None:
         """Notes a commit, and removes the versions that are hidden from every reader by now."""
         self._acknowledged.append((next(self._clock), transfer))
-        oldest: Optional[int] = min(self._readers, default=None)
+        oldest: int | None = min(self._readers, default=None)
         while self._acknowledged and (oldest is None or self._acknowledged[0][0] < oldest):
             _, seen = self._acknowledged.pop(0)
             for account in seen.balances:

@@ -1,7 +1,5 @@
 """What stands between a client and its servers: a name service, and addresses at which no server answers."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib
@@ -12,7 +10,7 @@ import socket
 import subprocess
 import tempfile
 from pathlib import Path
-from typing import Literal, Optional
+from typing import Literal
 
 _NUMBERS = itertools.count()
 
@@ -34,7 +32,7 @@ def name_service() -> dict[str, str]:
 class Name:
     """A host name. Without hosts, its lookups fail."""
 
-    def __init__(self, *hosts: str, lookup_ms: int = 0, text: Optional[str] = None) -> None:
+    def __init__(self, *hosts: str, lookup_ms: int = 0, text: str | None = None) -> None:
         self.text = text or f"host-{next(_NUMBERS)}.test"
         self.resolves_to(*hosts, lookup_ms=lookup_ms)
 
@@ -61,7 +59,7 @@ class Impostor:
         self._manner, self.host = manner, host
         self._sockets = [socket.create_server((host, port), backlog=0 if manner == "silent" else 128)]
         self.address = "{}:{}".format(*self._sockets[0].getsockname())
-        self._listener: Optional[asyncio.AbstractServer] = None
+        self._listener: asyncio.AbstractServer | None = None
 
     async def start(self) -> Impostor:
         if self._manner == "silent":  # The kernel drops further connects while this one waits to be accepted.

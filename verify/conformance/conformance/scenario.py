@@ -1,14 +1,12 @@
 """What a scenario is, what it gets to work with, and how it states what it expects."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re
 import secrets
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
-from typing import Any, Callable, NamedTuple, Optional, Union
+from typing import Any, NamedTuple
 
 from proxy import Proxy
 
@@ -29,10 +27,10 @@ class Stage:
         """For its table, labels and holders on a shared server."""
         self._futures = futures
         self._numbers = itertools.count()
-        self._clients: list[Union[Client, Tables]] = []
-        self._started: list[Union[Server, Cluster, Proxy[Server], Impostor, Adapter]] = []
+        self._clients: list[Client | Tables] = []
+        self._started: list[Server | Cluster | Proxy[Server] | Impostor | Adapter] = []
 
-    async def server(self, *options: str, host: Optional[str] = None, kind: type[Server] = Server) -> Server:
+    async def server(self, *options: str, host: str | None = None, kind: type[Server] = Server) -> Server:
         server = kind(self.directory / f"server-{next(self._numbers)}", *options, host=host)
         self._started.append(server)
         return await server.start()
@@ -42,7 +40,7 @@ class Stage:
         self._started.append(cluster)
         return await cluster.start()
 
-    async def proxy(self, server: Server, port: int = 0, host: Optional[str] = None) -> Proxy[Server]:
+    async def proxy(self, server: Server, port: int = 0, host: str | None = None) -> Proxy[Server]:
         proxy = Proxy(server)
         self._started.append(proxy)
         return await proxy.start(host or own_host(), port)
@@ -52,7 +50,7 @@ class Stage:
         self._started.append(impostor)
         return await impostor.start()
 
-    async def other_process(self, warnings: Optional[Path] = None) -> Stage:
+    async def other_process(self, warnings: Path | None = None) -> Stage:
         """A stage with the same name, whose clients are in an adapter process of their own."""
         adapter = await Adapter.start(self.language, warnings)
         self._started.append(adapter)
@@ -123,7 +121,7 @@ class Scenario(NamedTuple):
     function: Function
     languages: tuple[str, ...]
     """Those that have what it tests."""
-    futures: Optional[bool]
+    futures: bool | None
     """The API that it needs, where a language has two. With None it runs on both."""
     alone: bool
     """It needs an adapter process of its own."""
@@ -135,7 +133,7 @@ SCENARIOS: list[Scenario] = []
 
 
 def scenario(
-    languages: tuple[str, ...] = LANGUAGES, futures: Optional[bool] = None, alone: bool = False, timed: bool = False
+    languages: tuple[str, ...] = LANGUAGES, futures: bool | None = None, alone: bool = False, timed: bool = False
 ) -> Callable[[Function], Function]:
     def register(function: Function) -> Function:
         SCENARIOS.append(Scenario(function.__name__.replace("_", " "), function, languages, futures, alone, timed))

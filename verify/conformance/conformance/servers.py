@@ -1,7 +1,5 @@
 """Real servers and clusters, and a plain connection that reads their own record."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -9,9 +7,8 @@ import json
 import secrets
 import signal
 import subprocess
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Callable, Optional
 
 import kit
 
@@ -50,7 +47,7 @@ async def until(what: str, condition: Callable[[], Awaitable[object]], seconds: 
         pause = min(pause * 2, 0.2)
 
 
-async def command(*arguments: str) -> Optional[Json]:
+async def command(*arguments: str) -> Json | None:
     """The result of a `seriatim` command, or None if it fails."""
     process = await asyncio.create_subprocess_exec(
         BINARY, *arguments, "-o", "json", stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
@@ -65,7 +62,7 @@ class Server(kit.Listener):
     _KIND = kit.Server
     _DEFAULTS: tuple[str, ...] = "--admin", "off", "--conflict-index-mb", "4", "--open-max", "16384", "--no-busy-poll"
 
-    def __init__(self, directory: Path, *options: str, host: Optional[str] = None) -> None:
+    def __init__(self, directory: Path, *options: str, host: str | None = None) -> None:
         directory.mkdir()
         self.directory, self.data = directory, directory / "data"
         self.address = self.peers = f"{host or own_host()}:0"
@@ -134,7 +131,7 @@ class TableServer(Server):
 class DirectTableServer(TableServer):
     """Serves a direct database, which only a Rust program can create. It therefore has the data of a compatibility test."""
 
-    def __init__(self, directory: Path, *options: str, host: Optional[str] = None) -> None:
+    def __init__(self, directory: Path, *options: str, host: str | None = None) -> None:
         super().__init__(directory, *options, host=host)
         fixture = ROOT / "verify/compat/stored-d59a238.tar.gz"
         unpack = ["tar", "-xzf", str(fixture), "--no-same-owner", "--strip-components=2", "direct/embedded/data"]
@@ -147,7 +144,7 @@ class Shared:
     def __init__(self, directory: Path) -> None:
         self._directory, self._lock = directory, asyncio.Lock()
         self._servers: dict[str, Server] = {}
-        self._store: Optional[kit.Store] = None
+        self._store: kit.Store | None = None
 
     async def _server(self, name: str, kind: type[Server], *options: str) -> Server:
         async with self._lock:

@@ -1,8 +1,6 @@
 """Reads a client's requests to a table server, and makes up failures, without the code of any client of tables."""
 
-from __future__ import annotations
-
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from proxy import Action, Proxy, answer
 
@@ -34,14 +32,14 @@ class Begin(NamedTuple):
 
 class Request(NamedTuple):
     pointer: int
-    begin: Optional[Begin]
+    begin: Begin | None
     action: str
     asked: int
     """The number of keys or entries."""
     writes: int
 
 
-def _head(reader: Reader) -> tuple[int, Optional[Begin], str]:
+def _head(reader: Reader) -> tuple[int, Begin | None, str]:
     """A request's pointer, begin and action."""
     pointer = reader.u64()
     begin = None if pointer else Begin(reader.u8(), reader.varint(), reader.varint(), reader.varint(), reader.text())
@@ -71,7 +69,7 @@ def requests(proxy: Proxy[Server]) -> list[Request]:
     return [_request(frame.body) for frame in proxy.seen(TRANSACTION)]
 
 
-def _heads(proxy: Proxy[Server]) -> list[tuple[int, Optional[Begin], str]]:
+def _heads(proxy: Proxy[Server]) -> list[tuple[int, Begin | None, str]]:
     return [_head(Reader(frame.body)) for frame in proxy.frames if frame.op in (TRANSACTION, EXTENDED_TRANSACTION)]
 
 

@@ -1,14 +1,11 @@
 """A client of tables inside an adapter, and the functions that it runs, as objects of the driver."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import Awaitable, Sequence
-from typing import Callable, Optional, Union
+from collections.abc import Awaitable, Callable, Sequence
 
 from .adapter import Adapter, Failure, Json, StepError
 
-Answer = Union[None, str, Json]
+Answer = str | Json | None
 
 
 class Scope:
@@ -16,7 +13,7 @@ class Scope:
 
     def __init__(self, db: Tables, op: str, options: Json) -> None:
         self._table, self._id = db.table, db.adapter.number()
-        self._calls: asyncio.Queue[Optional[Json]] = asyncio.Queue()
+        self._calls: asyncio.Queue[Json | None] = asyncio.Queue()
         self._answers: dict[int, asyncio.Future[Answer]] = {}
         """For the calls that wait, by their numbers. Only a worker has several."""
         self.current = 0
@@ -40,7 +37,7 @@ class Scope:
         self._calls.put_nowait(call)
         return await answer
 
-    async def _next_call(self) -> Optional[Json]:
+    async def _next_call(self) -> Json | None:
         """None if the step has succeeded. Raises its error."""
         call = await self._calls.get()
         if call is None:
@@ -83,7 +80,7 @@ class Scope:
         await self.end()
         return self._step.result()
 
-    async def each_commit(self, effect: Optional[Effect]) -> list[Json]:
+    async def each_commit(self, effect: Effect | None) -> list[Json]:
         """Plays a consumer's function until the consumer returns. Returns the commits of all its calls."""
         commits = []
         while (call := await self._next_call()) is not None:
@@ -91,7 +88,7 @@ class Scope:
             self.answer(None if effect is None else await effect(self, call["commit"]))
         return commits
 
-    async def next_job(self) -> Optional[Json]:
+    async def next_job(self) -> Json | None:
         """Waits until a worker calls `perform`. None if the worker returns."""
         call = await self._next_call()
         if call is not None and "job" not in call:
@@ -118,11 +115,11 @@ class Scope:
             self.answer("the scenario is over")
         self._step.cancel()
 
-    async def get(self, key: str, **fields: object) -> Optional[str]:
-        value: Optional[str] = (await self.do("get", key=key, **fields))["value"]
+    async def get(self, key: str, **fields: object) -> str | None:
+        value: str | None = (await self.do("get", key=key, **fields))["value"]
         return value
 
-    async def get_many(self, *keys: str) -> list[Optional[str]]:
+    async def get_many(self, *keys: str) -> list[str | None]:
         return list((await self.do("get_many", keys=keys))["values"])
 
     async def put(self, **values: str) -> Scope:
@@ -183,7 +180,7 @@ class Tables:
     async def follow(self, **options: object) -> Scope:
         return await Scope(self, "table_follow", options).entered()
 
-    async def consume(self, effect: Optional[Effect] = None, **options: object) -> list[Json]:
+    async def consume(self, effect: Effect | None = None, **options: object) -> list[Json]:
         """Runs the consumer that has the name of `table`. By default it follows only that table."""
         return await Scope(
             self, "table_consume", {"name": self.table, "tables": [{"table": self.table}], **options}
@@ -204,7 +201,7 @@ class Tables:
         while await tx.is_repeated():
             await tx.do("put", keys=keys, value=value, **fields)
 
-    async def get(self, *keys: str) -> list[Optional[str]]:
+    async def get(self, *keys: str) -> list[str | None]:
         return list((await self.step("table_get", table=self.table, keys=keys))["values"])
 
     async def put(self, **values: str) -> None:

@@ -1,7 +1,5 @@
 """What `bank.py` and `table_bank.py` share: programs that keep calling, faults in turn, and the report."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -10,7 +8,7 @@ import signal
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Coroutine, Sequence
-from typing import Any, Optional
+from typing import Any
 
 from .adapter import Adapter, AdapterExited, Failure
 from .servers import Cluster, until
@@ -25,7 +23,7 @@ def language_of(program: str) -> str:
     return "rust" if program == KV else program
 
 
-def options(description: Optional[str], programs: Sequence[str], bugs: dict[str, str]) -> argparse.ArgumentParser:
+def options(description: str | None, programs: Sequence[str], bugs: dict[str, str]) -> argparse.ArgumentParser:
     """`bugs` has a description for the name of each injected bug."""
     described = "; ".join(f"{name}: {description}" for name, description in bugs.items())
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)

@@ -1,11 +1,8 @@
 """TLS and tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
-from collections.abc import Awaitable
-from typing import Callable
+from collections.abc import Awaitable, Callable
 
 from ..handles import NEVER
 from ..scenario import Stage, equal, expect, fails, names, scenario

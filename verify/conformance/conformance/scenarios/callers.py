@@ -1,10 +1,7 @@
 """A client among its program's other work: functions that block, wrap or catch errors, and ends that the server cannot take yet."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
-from typing import Optional
 
 from proxy import hold, refuse
 
@@ -26,11 +23,11 @@ async def blocked_functions_stop_nobody(stage: Stage) -> None:
     stores.before_answer = release.wait
     attempts: list[int] = []
 
-    async def write(tx: Transaction) -> Optional[str]:
+    async def write(tx: Transaction) -> str | None:
         await tx.change(writes=[str(tx.pointer)])
         return None
 
-    async def lose_twice(tx: Transaction) -> Optional[str]:
+    async def lose_twice(tx: Transaction) -> str | None:
         attempts.append(tx.pointer)
         await tx.change(writes=["hot"])
         if len(attempts) <= 2:
@@ -54,7 +51,7 @@ async def wrapped_conflict_is_retried(stage: Stage) -> None:
     server, client = await stage.direct()
     attempts: list[int] = []
 
-    async def lose_once(tx: Transaction) -> Optional[str]:
+    async def lose_once(tx: Transaction) -> str | None:
         attempts.append(tx.pointer)
         await tx.change(writes=["hot"])
         if len(attempts) == 1:
@@ -71,7 +68,7 @@ async def caught_error_of_a_record(stage: Stage) -> None:
     server, client = await stage.direct()
     attempts: list[int] = []
 
-    async def carry_on(tx: Transaction) -> Optional[str]:
+    async def carry_on(tx: Transaction) -> str | None:
         attempts.append(tx.pointer)
         await tx.change(writes=["a"])
         await fails(tx.step("try_record", parts={"": "a=1"}), "invalid-argument")

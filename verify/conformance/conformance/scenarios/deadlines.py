@@ -1,7 +1,5 @@
 """Callers that stop waiting: deadlines, cancellation and interrupts. And forks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

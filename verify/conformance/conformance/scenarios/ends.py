@@ -1,11 +1,8 @@
 """The rules of "How a transaction ends" and "Registering participants" in PROTOCOL.md."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
-from typing import Optional
 
 from proxy import Proxy, answer
 
@@ -63,7 +60,7 @@ async def deferred_flush_cannot_write(stage: Stage) -> None:
 
     stores = Stores(client, "a")
     tx = await client.writing("other", participants=stores.names, deferred=True)
-    taken: list[Optional[int]] = []
+    taken: list[int | None] = []
 
     async def take_pointer() -> None:
         if stores.calls == ["flush a"]:
@@ -135,7 +132,7 @@ async def pointer_during_the_rollback(stage: Stage) -> None:
     await server.reaches(tx.pointer, "invalid")
 
 
-async def _usable_pointer(tx: Transaction) -> Optional[int]:
+async def _usable_pointer(tx: Transaction) -> int | None:
     try:
         pointer = int((await tx.step("pointer"))["pointer"])
     except StepError as error:
@@ -206,7 +203,7 @@ async def run_hides_stale_reads(stage: Stage) -> None:
         (False, "no such account", "failed"),
     ):
 
-        async def report(tx: Transaction, invalidated: bool = invalidated, result: Optional[str] = result) -> Optional[str]:
+        async def report(tx: Transaction, invalidated: bool = invalidated, result: str | None = result) -> str | None:
             if invalidated:
                 await server.ask(Op.INVALIDATE, u64(tx.pointer))
             await _outlive_snapshot_age(client)

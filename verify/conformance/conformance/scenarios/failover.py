@@ -1,7 +1,5 @@
 """Killed servers and changes of leader."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

@@ -1,7 +1,5 @@
 """Finding a server among names and addresses that are slow, dead or wrong, and staying connected to it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

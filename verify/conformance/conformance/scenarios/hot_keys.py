@@ -1,11 +1,8 @@
 """Callers that want one key: retries, queues, and the priority of a run that keeps losing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
-from typing import Optional
 
 from proxy import ALWAYS, REPLY, Frame, replace
 
@@ -35,7 +32,7 @@ async def run_retries_conflicts(stage: Stage) -> None:
     rival = await stage.connect(server.address)
     attempts: list[int] = []
 
-    async def lose_three_times(tx: Transaction) -> Optional[str]:
+    async def lose_three_times(tx: Transaction) -> str | None:
         attempts.append(tx.pointer)
         await tx.change(writes=["hot"])
         if len(attempts) <= 3:
@@ -73,7 +70,7 @@ async def slow_run_commits_beside_quick_writers(stage: Stage) -> None:
     rival, keys = await stage.connect(server.address), ["a", "b", "c"]
     refused: list[bool] = []
 
-    async def slow(tx: Transaction) -> Optional[str]:
+    async def slow(tx: Transaction) -> str | None:
         await tx.change(writes=keys[:2], reads=keys[2:])
         await asyncio.sleep(0.3)
         refused.append(await loses(rival, keys[len(refused) % 3]))
@@ -93,7 +90,7 @@ async def waiting_in_a_queue_uses_no_attempt(stage: Stage) -> None:
     async def has_asked_again() -> bool:
         return len(proxy.seen(Op.BEGIN)) >= 3
 
-    async def hold_the_key(tx: Transaction) -> Optional[str]:
+    async def hold_the_key(tx: Transaction) -> str | None:
         await tx.change(writes=["hot"])
         if await loses(rival, "hot"):
             holds.set()
@@ -102,7 +99,7 @@ async def waiting_in_a_queue_uses_no_attempt(stage: Stage) -> None:
             await asyncio.sleep(1.0)  # The lease is twice as long.
         return None
 
-    async def write(tx: Transaction) -> Optional[str]:
+    async def write(tx: Transaction) -> str | None:
         attempts.append(tx.pointer)
         await tx.change(writes=["hot"])
         return None
@@ -121,7 +118,7 @@ async def lost_reservation_is_not_repeated(stage: Stage) -> None:
     server, proxy, client = await stage.proxied()
     rival = await stage.connect(server.address)
 
-    async def wait_for_the_rival(tx: Transaction) -> Optional[str]:
+    async def wait_for_the_rival(tx: Transaction) -> str | None:
         await tx.change(writes=["hot"])
         while await loses(rival, "hot", queue="hot"):
             pass  # After a stall of the machine, the lease outlasts one wait.
@@ -137,7 +134,7 @@ async def large_run_reserves_the_keys_it_lost(stage: Stage) -> None:
     rival, keys = await stage.connect(server.address), sorted(map(str, range(5000)), key=change_id)
     hot = keys[-2:]
 
-    async def large(tx: Transaction) -> Optional[str]:
+    async def large(tx: Transaction) -> str | None:
         await tx.change(writes=keys)
         hot.reverse()
         for key in hot:
@@ -157,7 +154,7 @@ async def readers_of_a_hot_key_share_a_turn(stage: Stage) -> None:
     has_written, all_retry = asyncio.Event(), asyncio.Event()
 
     async def run(number: int) -> None:
-        async def read(tx: Transaction) -> Optional[str]:
+        async def read(tx: Transaction) -> str | None:
             await tx.change(reads=["hot"], writes=[f"own {number}"])
             attempts[number] += 1
             if attempts == [1] * readers:
@@ -182,7 +179,7 @@ async def lose(client: Client, rival: Client, times: int, **keys: list[str]) -> 
     """A run that declares these keys, and loses its first attempts to a writer of the key "hot"."""
     attempts = itertools.count()
 
-    async def function(tx: Transaction) -> Optional[str]:
+    async def function(tx: Transaction) -> str | None:
         await tx.change(**keys)
         if next(attempts) < times:
             await rival.committed("hot")

@@ -1,10 +1,7 @@
 """Lost and repeated frames, and commits in doubt."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
-from typing import Optional
 
 from proxy import REPLY, Action, Connection, answer, cut, hold, refuse, repeat, replace
 
@@ -194,7 +191,7 @@ async def run_stops_at_a_doubt(stage: Stage) -> None:
     server, proxy, client = await stage.proxied(timeout_ms=DEADLINE_MS)
     stores, attempts = Stores(client, "a"), []
 
-    async def write(tx: Transaction) -> Optional[str]:
+    async def write(tx: Transaction) -> str | None:
         attempts.append(tx.pointer)
         await tx.change(writes=["k"])
         return None

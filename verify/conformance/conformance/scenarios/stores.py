@@ -1,9 +1,6 @@
 """Participants, recorded batches and cleaning."""
 
-from __future__ import annotations
-
 import contextlib
-from typing import Optional
 
 from seriatim.messages import Op
 from seriatim.wire import u64
@@ -91,7 +88,7 @@ async def run_returns_its_own_failure(stage: Stage) -> None:
     server, client = await stage.direct()
     stores, attempts = Stores(client, "a"), []
 
-    async def refuse(tx: Transaction) -> Optional[str]:
+    async def refuse(tx: Transaction) -> str | None:
         attempts.append(tx.pointer)
         await tx.change(writes=["k"])
         return "no funds"

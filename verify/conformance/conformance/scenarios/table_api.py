@@ -1,7 +1,5 @@
 """Tables: reads, writes, counters, scans and their limits."""
 
-from __future__ import annotations
-
 import asyncio
 
 from ..scenario import Stage, equal, expect, fails, scenario

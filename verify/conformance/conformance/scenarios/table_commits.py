@@ -1,7 +1,5 @@
 """Tables: the position of a commit, idempotency keys, the limits that end a run, and the reports of its attempts."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Tables: consumers whose work is too much for one transaction."""
 
-from __future__ import annotations
-
 import contextlib
 
 from ..adapter import Json, StepError

@@ -1,7 +1,5 @@
 """Tables: filtered followers, waiting for a change, and consumers that act exactly once."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tables: timeouts, lost frames, commits in doubt, and the choice of a server."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proxy import ALWAYS, REPLY, Proxy, cut, hold, refuse

@@ -1,7 +1,5 @@
 """Tables: messages and followers."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proxy import REPLY

@@ -1,11 +1,8 @@
 """Tables: conflicts, hot keys, and the anomalies of Hermitage (https://github.com/ept/hermitage) at both levels."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
-from collections.abc import Awaitable
-from typing import Callable
+from collections.abc import Awaitable, Callable
 
 from ..adapter import Json
 from ..scenario import Function, Stage, equal, expect, fails, scenario

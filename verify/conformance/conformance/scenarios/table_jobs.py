@@ -1,7 +1,5 @@
 """Tables: job queues and their workers."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

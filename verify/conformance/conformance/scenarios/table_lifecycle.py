@@ -1,10 +1,7 @@
 """Tables: creating, emptying and dropping them, keys that expire, and the throw-away server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
-from typing import Optional
 
 from seriatim import messages
 from seriatim.messages import Op
@@ -19,7 +16,7 @@ from ..tables import Tables
 _HOUR_MS = 3_600_000
 
 
-async def _listed(db: Tables) -> Optional[Json]:
+async def _listed(db: Tables) -> Json | None:
     return next((table for table in (await db.step("table_list"))["tables"] if table["name"] == db.table), None)
 
 

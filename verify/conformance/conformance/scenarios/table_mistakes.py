@@ -1,7 +1,5 @@
 """Tables: the mistakes of a program that would give a wrong result, and that every client refuses with a way out."""
 
-from __future__ import annotations
-
 from proxy import REPLY, hold
 
 from ..adapter import Json

@@ -1,9 +1,7 @@
 """Tables: reverse scans, counts, pages, range deletes, and several reads in one request."""
 
-from __future__ import annotations
-
 import re
-from typing import Callable, Optional
+from collections.abc import Callable
 
 from proxy import REPLY, replace
 
@@ -63,7 +61,7 @@ async def table_pages(stage: Stage) -> None:
     await first.fill(["j", *KEYS[:6], "l"], "v")
     for reverse, limit, sizes in ((False, 4, [4, 2]), (True, 2, [2, 2, 2]), (False, 9, [6])):
         pages: list[list[str]] = []
-        cursor: Optional[str] = None
+        cursor: str | None = None
         while not pages or cursor is not None:
             db = (first, second)[len(pages) % 2]
             page = await db.call("page", prefix="k", limit=limit, reverse=reverse, **({"cursor": cursor} if cursor else {}))

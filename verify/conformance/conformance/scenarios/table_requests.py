@@ -1,7 +1,5 @@
 """Tables: what a client sends, and what it does about each failure."""
 
-from __future__ import annotations
-
 import time
 
 from proxy import ALWAYS, REPLY, hold

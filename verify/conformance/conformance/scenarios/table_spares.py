@@ -4,12 +4,9 @@ A spare lasts for 100 ms, and a busy machine may take longer between two steps. 
 has met a spare. Its checks hold either way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
-from collections.abc import Awaitable
-from typing import Callable
+from collections.abc import Awaitable, Callable
 
 from proxy import REPLY, Proxy, hold
 

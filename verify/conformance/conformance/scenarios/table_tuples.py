@@ -1,7 +1,5 @@
 """Tables: tuples have the same bytes and order in every language, and serializable scans protect only their own prefix."""
 
-from __future__ import annotations
-
 import random
 import struct
 from typing import Any

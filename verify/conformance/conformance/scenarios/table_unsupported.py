@@ -1,9 +1,6 @@
 """Tables: the extended calls with an earlier release's server, a direct database, and a token that lacks their rights."""
 
-from __future__ import annotations
-
-from collections.abc import Awaitable
-from typing import Callable
+from collections.abc import Awaitable, Callable
 
 from proxy import ALWAYS, refuse
 

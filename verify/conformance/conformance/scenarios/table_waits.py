@@ -1,7 +1,5 @@
 """Tables: waiting watches and workers do not exhaust the request and memory limits of other calls."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proxy import REPLY, Proxy

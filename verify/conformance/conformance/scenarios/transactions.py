@@ -1,7 +1,5 @@
 """Begins, snapshots and conflicts, with a healthy server."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

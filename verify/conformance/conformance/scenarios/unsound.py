@@ -1,7 +1,5 @@
 """Servers that must not be believed: damaged replies, another sequencer, lost state."""
 
-from __future__ import annotations
-
 import shutil
 
 from proxy import REPLY, replace
