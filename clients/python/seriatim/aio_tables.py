@@ -2,20 +2,20 @@
 
 import asyncio
 import functools
-import inspect
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator, Sequence
-from typing import Any, Self
+from types import CoroutineType
+from typing import Any, Self, cast
 
-from . import aio_calls, arguments, parts, table_feed, table_jobs, table_nesting, table_requests
+from . import aio_calls, arguments, parts, table_feed, table_nesting, table_requests, table_single
 from . import table_messages as fields
 from .aio_driver import Driver
 from .aio_link import Link
 from .aio_worker import TaskWorker
 from .aio_worker import awaitable as _awaitable
 from .decorators import AsyncDecorator
-from .errors import SeriatimError, WrongType
+from .errors import SeriatimError
 from .hot_keys import bind, transaction_place
 from .interrupts import reraise_interrupt
 from .messages import Op
@@ -26,7 +26,7 @@ from .table_feed import Filter, TableFilter, Watch
 from .table_jobs import FAILED_JOBS, FailedJob, FailedJobs, Job
 from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_text, begin
 from .table_query import results, select
-from .table_run import Done, OnAttempt, Options, Run, check_finished
+from .table_run import Done, OnAttempt, Options, Run, check_finished, check_on_attempt
 from .table_spares import CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, View, Writes
 from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
@@ -270,8 +270,7 @@ class Tables(Driver):
     _TABLES = True
 
     def __init__(self, address: str | Sequence[str], *, on_attempt: OnAttempt | None = None, **settings: Any) -> None:
-        if on_attempt is not None and (not callable(on_attempt) or inspect.iscoroutinefunction(on_attempt)):
-            raise WrongType("on_attempt must be a function, and not an async one")
+        check_on_attempt(on_attempt)
         super().__init__(address, **settings)
         self._on_attempt = on_attempt
 
@@ -495,7 +494,7 @@ class Tables(Driver):
         return results(wanted, await self._read_once(lambda tx: self._run(tx._query(wanted, once=True)), independent))
 
     async def _read_once[T](self, read: Callable[[TableTransaction], Awaitable[T]], independent: bool) -> T:
-        return await self._attempts(read, Run(self, read, Options(False, independent=independent), reports_attempts=False))
+        return await self._attempts(read, table_single.read(self, read, independent))
 
     @aio_calls.of_client
     async def put(
@@ -509,8 +508,7 @@ class Tables(Driver):
         idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
-        write = fields.put(table, key, value, time_to_live)
-        await self._write(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
+        await self._alone(table_single.put(table, key, value, time_to_live), deadline, idempotency_key, independent)
 
     @aio_calls.of_client
     async def delete(
@@ -522,8 +520,7 @@ class Tables(Driver):
         idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
-        write = fields.write(fields.DELETE, table, key)
-        await self._write(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
+        await self._alone(table_single.delete(table, key), deadline, idempotency_key, independent)
 
     @aio_calls.of_client
     async def add(
@@ -536,8 +533,7 @@ class Tables(Driver):
         idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
-        write = fields.add(table, key, amount)
-        await self._write(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
+        await self._alone(table_single.add(table, key, amount), deadline, idempotency_key, independent)
 
     @aio_calls.of_client
     async def enqueue(
@@ -550,10 +546,7 @@ class Tables(Driver):
         idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> str:
-        write = fields.enqueue(queue, payload, delay)
-        return await self._write(
-            lambda tx: tx._enqueue_alone(queue, payload, delay), write, deadline, idempotency_key, independent
-        )
+        return await self._alone(table_single.enqueue(queue, payload, delay), deadline, idempotency_key, independent)
 
     @aio_calls.of_client
     async def cancel_job(
@@ -565,8 +558,7 @@ class Tables(Driver):
         idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> bool:
-        write = table_jobs.change(fields.CANCEL, queue, id)
-        return await self._alone(lambda tx: tx.cancel_job(queue, id), write, deadline, idempotency_key, independent)
+        return await self._alone(table_single.cancel_job(queue, id), deadline, idempotency_key, independent)
 
     @aio_calls.of_client
     async def retry_job(
@@ -578,8 +570,7 @@ class Tables(Driver):
         idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> bool:
-        write = table_jobs.change(fields.RETRY, queue, id)
-        return await self._alone(lambda tx: tx.retry_job(queue, id), write, deadline, idempotency_key, independent)
+        return await self._alone(table_single.retry_job(queue, id), deadline, idempotency_key, independent)
 
     @aio_calls.of_client
     async def failed_jobs(self, queue: str, *, limit: int | None = FAILED_JOBS, independent: bool = False) -> list[FailedJob]:
@@ -588,30 +579,12 @@ class Tables(Driver):
             await self._read_once(lambda tx: self._run(tx._failed_jobs(pages)), independent)
         return pages.jobs
 
-    async def _write[T](
-        self,
-        function: Callable[[TableTransaction], T],
-        write: bytes,
-        deadline: float | None,
-        key: Key | None,
-        independent: bool,
-    ) -> T:
-        @functools.wraps(function)  # The server tells this call from others by that function.
-        async def buffer(tx: TableTransaction) -> T:
-            return function(tx)
+    async def _alone[T](self, write: table_single.Write[T], deadline: float | None, key: Key | None, independent: bool) -> T:
+        async def perform(tx: TableTransaction) -> T:
+            result = write.perform(tx)
+            return await result if isinstance(result, CoroutineType) else cast(T, result)
 
-        return await self._alone(buffer, write, deadline, key, independent)
-
-    async def _alone[T](
-        self,
-        function: Callable[[TableTransaction], Awaitable[T]],
-        write: bytes,
-        deadline: float | None,
-        key: Key | None,
-        independent: bool,
-    ) -> T:
-        options = Options(deadline=deadline, idempotency_key=key, independent=independent, write=write)
-        return await self._attempts(function, Run(self, function, options))
+        return await self._attempts(perform, write.run(self, deadline, key, independent))
 
     @aio_calls.of_client
     async def create_table(

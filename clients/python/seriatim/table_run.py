@@ -1,6 +1,7 @@
 """The attempts of one `run` on tables: their begins, the limits that end them, and their reports. Without I/O."""
 
 import asyncio
+import inspect
 import itertools
 import math
 import time
@@ -71,6 +72,11 @@ class Attempt:
 
 
 OnAttempt = Callable[[Attempt], object]
+
+
+def check_on_attempt(callback: OnAttempt | None) -> None:
+    if callback is not None and (not callable(callback) or inspect.iscoroutinefunction(callback)):
+        raise WrongType("on_attempt must be a function, and not an async one")
 
 
 class Options(NamedTuple):

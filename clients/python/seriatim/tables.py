@@ -7,9 +7,9 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import Any, Self
+from typing import Any, Self, cast
 
-from . import arguments, parts, table_feed, table_jobs, table_nesting, table_requests
+from . import arguments, parts, table_feed, table_nesting, table_requests, table_single
 from . import table_messages as fields
 from .decorators import Decorator
 from .driver import Driver
@@ -26,7 +26,7 @@ from .table_feed import Filter, TableFilter, Watch
 from .table_jobs import FAILED_JOBS, FailedJob, FailedJobs, Job
 from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_text, begin
 from .table_query import results, select
-from .table_run import Done, OnAttempt, Options, Run, check_finished
+from .table_run import Done, OnAttempt, Options, Run, check_finished, check_on_attempt
 from .table_spares import AGE_SECONDS, CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, View, Writes
 from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
@@ -264,8 +264,7 @@ class Tables(Driver):
     _TABLES = True
 
     def __init__(self, address: str | Sequence[str], *, on_attempt: OnAttempt | None = None, **settings: Any) -> None:
-        if on_attempt is not None and (not callable(on_attempt) or inspect.iscoroutinefunction(on_attempt)):
-            raise WrongType("on_attempt must be a function, and not an async one")
+        check_on_attempt(on_attempt)
         super().__init__(address, **settings)
         self._on_attempt = on_attempt
 
@@ -479,8 +478,7 @@ class Tables(Driver):
         return results(wanted, self._read_once(lambda tx: self._run(tx._query(wanted, once=True)), independent))
 
     def _read_once[T](self, read: Callable[[TableTransaction], T], independent: bool) -> T:
-        """Retries a read as `run` does. The program has passed no function, so `on_attempt` is not called."""
-        return self._attempts(read, Run(self, read, Options(False, independent=independent), reports_attempts=False))
+        return self._attempts(read, table_single.read(self, read, independent))
 
     def put(
         self,
@@ -494,8 +492,7 @@ class Tables(Driver):
         independent: bool = False,
     ) -> None:
         """Sets the value of a key, in a transaction of its own."""
-        write = fields.put(table, key, value, time_to_live)
-        self._alone(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
+        self._alone(table_single.put(table, key, value, time_to_live), deadline, idempotency_key, independent)
 
     def delete(
         self,
@@ -507,8 +504,7 @@ class Tables(Driver):
         independent: bool = False,
     ) -> None:
         """Removes a key if it exists, in a transaction of its own."""
-        write = fields.write(fields.DELETE, table, key)
-        self._alone(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
+        self._alone(table_single.delete(table, key), deadline, idempotency_key, independent)
 
     def add(
         self,
@@ -521,8 +517,7 @@ class Tables(Driver):
         independent: bool = False,
     ) -> None:
         """Adds to a counter, in a transaction of its own."""
-        write = fields.add(table, key, amount)
-        self._alone(lambda tx: tx._buffer(write), write, deadline, idempotency_key, independent)
+        self._alone(table_single.add(table, key, amount), deadline, idempotency_key, independent)
 
     def enqueue(
         self,
@@ -535,8 +530,7 @@ class Tables(Driver):
         independent: bool = False,
     ) -> str:
         """Adds a job in a transaction of its own, and returns its ID, which is also the result of the `idempotency_key`."""
-        write = fields.enqueue(queue, payload, delay)
-        return self._alone(lambda tx: tx._enqueue_alone(queue, payload, delay), write, deadline, idempotency_key, independent)
+        return self._alone(table_single.enqueue(queue, payload, delay), deadline, idempotency_key, independent)
 
     def cancel_job(
         self,
@@ -548,8 +542,7 @@ class Tables(Driver):
         independent: bool = False,
     ) -> bool:
         """As `TableTransaction.cancel_job`, in a transaction of its own."""
-        write = table_jobs.change(fields.CANCEL, queue, id)
-        return self._alone(lambda tx: tx.cancel_job(queue, id), write, deadline, idempotency_key, independent)
+        return self._alone(table_single.cancel_job(queue, id), deadline, idempotency_key, independent)
 
     def retry_job(
         self,
@@ -561,8 +554,7 @@ class Tables(Driver):
         independent: bool = False,
     ) -> bool:
         """As `TableTransaction.retry_job`, in a transaction of its own."""
-        write = table_jobs.change(fields.RETRY, queue, id)
-        return self._alone(lambda tx: tx.retry_job(queue, id), write, deadline, idempotency_key, independent)
+        return self._alone(table_single.retry_job(queue, id), deadline, idempotency_key, independent)
 
     def failed_jobs(self, queue: str, *, limit: int | None = FAILED_JOBS, independent: bool = False) -> list[FailedJob]:
         """The first `limit` jobs that are given up, or all with None, in the order of their last attempts."""
@@ -571,16 +563,8 @@ class Tables(Driver):
             self._read_once(lambda tx: self._run(tx._failed_jobs(pages)), independent)
         return pages.jobs
 
-    def _alone[T](
-        self,
-        function: Callable[[TableTransaction], T],
-        write: bytes,
-        deadline: float | None,
-        key: Key | None,
-        independent: bool,
-    ) -> T:
-        options = Options(deadline=deadline, idempotency_key=key, independent=independent, write=write)
-        return self._attempts(function, Run(self, function, options))
+    def _alone[T](self, write: table_single.Write[T], deadline: float | None, key: Key | None, independent: bool) -> T:
+        return cast(T, self._attempts(write.perform, write.run(self, deadline, key, independent)))
 
     def create_table(
         self, name: str, *, counters: bool = False, time_to_live: float | None = None, independent: bool = False
