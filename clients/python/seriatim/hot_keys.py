@@ -4,6 +4,7 @@ import functools
 import inspect
 import itertools
 import time
+from annotationlib import Format
 from collections.abc import Callable, Mapping
 from types import CodeType
 from typing import Any
@@ -118,7 +119,8 @@ def stems_from(error: object, test: Callable[[SeriatimError], bool], depth: int 
 def transaction_place(function: Callable[..., object]) -> int:
     """The index of the argument in which a decorated function gets its transaction: after `self` or `cls`, else first."""
     try:
-        first = next(iter(inspect.signature(function).parameters), None)
+        # An annotation may name what only a type checker imports.
+        first = next(iter(inspect.signature(function, annotation_format=Format.STRING).parameters), None)
     except TypeError, ValueError:  # It has no signature, or is not callable, which its first run reports.
         return 0
     return 1 if first in ("self", "cls") else 0
