@@ -16,6 +16,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
+_reserved: list[socket.socket] = []
+"""Keeps the sockets alive in a child of `multiprocessing`, which drops the handlers of `atexit`."""
+
 
 def wait_until(what: str, probe: Callable[[], Any], seconds: float = 60) -> Any:
     """Polls until `probe` returns a true value, and returns that value."""
@@ -34,6 +37,7 @@ def reserved_address() -> str:
     It refuses connections whenever no server listens there.
     """
     reserved = socket.socket()
+    _reserved.append(reserved)
     atexit.register(reserved.close)
     reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     reserved.bind(("127.0.0.1", 0))

@@ -19,6 +19,7 @@ import struct
 import sys
 import threading
 import uuid
+import warnings
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
@@ -738,7 +739,8 @@ class Adapter:
 
     async def do_fork(self, step: Json) -> Json:
         reading, writing = os.pipe()
-        child = os.fork()
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # About a fork beside threads.
+            child = os.fork()
         if child == 0:
             try:
                 with self._named[step["client"]] as client, client.transaction() as tx:

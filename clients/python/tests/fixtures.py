@@ -2,6 +2,7 @@
 
 import asyncio
 import unittest
+import warnings
 from collections.abc import Awaitable, Callable
 from typing import Any
 from unittest import mock
@@ -10,6 +11,11 @@ import seriatim
 from seriatim import State, aio
 
 from .server import Server
+
+
+def forking() -> warnings.catch_warnings[None]:
+    """A block without Python's warning about a fork beside threads, which the client is made to survive."""
+    return warnings.catch_warnings(action="ignore", category=DeprecationWarning)
 
 
 class WithServer(unittest.TestCase):

@@ -16,7 +16,7 @@ from seriatim.link import Link
 from seriatim.messages import Op
 from seriatim.wire import CHAINED, Reader
 
-from .fixtures import WithServer
+from .fixtures import WithServer, forking
 
 BEGIN, COMMIT, ABORT, CHAINED_BEGIN = (Op.BEGIN, 0), (Op.COMMIT, 0), (Op.ABORT, 0), (Op.BEGIN, CHAINED)
 
@@ -167,7 +167,8 @@ class Chains(WithServer):
     def test_forked_child_leaves_the_spare_to_its_parent(self) -> None:
         with self.client.chain() as transactions:
             transactions.run(write)
-            child = os.fork()
+            with forking():
+                child = os.fork()
             if child == 0:
                 try:
                     transactions.run(lambda tx: write(tx, "bob"), retries=0)

@@ -12,7 +12,6 @@ import subprocess
 import sys
 import threading
 import traceback
-import warnings
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -25,7 +24,7 @@ import seriatim
 from seriatim import Outcome, State, aio, errors, fork
 from seriatim.messages import Op
 
-from .fixtures import WithServer
+from .fixtures import WithServer, forking
 from .server import CA_FILE, TLS_OPTIONS, Server
 
 
@@ -35,8 +34,7 @@ def commit(client: seriatim.Client) -> int:
 
 class Forks(WithServer):
     def in_child(self, function: Callable[[], object]) -> None:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # About a fork with threads.
+        with forking():
             pid = os.fork()
         if not pid:
             try:
@@ -128,7 +126,7 @@ class Forks(WithServer):
 
     def test_process_pool_takes_a_pickled_client(self) -> None:
         client = self.connect()
-        with multiprocessing.get_context("fork").Pool(2) as pool:
+        with forking(), multiprocessing.get_context("fork").Pool(2) as pool:
             pointers = pool.map(commit_and_close, [client] * 4)
         self.assertEqual([client.status(pointer).state for pointer in set(pointers)], [State.COMMITTED] * 4)
         self.assertNotEqual(pickle.loads(pickle.dumps(client))._session._id, client._session._id)

@@ -7,7 +7,6 @@ import os
 import pickle
 import re
 import unittest
-import warnings
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,6 +21,7 @@ from seriatim import InvalidArgument, ProtocolError, UnknownOutcome, WrongType, 
 from seriatim.messages import Op
 from seriatim.table_messages import ABORT, COMMIT
 
+from .fixtures import forking
 from .server import BINARY, TableServer
 from .test_interrupts import Sweep
 
@@ -174,8 +174,7 @@ class Tables(WithTables):
     def test_child_has_the_database_but_not_the_transaction(self) -> None:
         def function(tx: Any) -> None:
             tx.put(self.table, "parent", tx.get(self.table, "parent") or "1")
-            with warnings.catch_warnings():
-                warnings.simplefilter("ignore", DeprecationWarning)
+            with forking():
                 child = os.fork()
             if child == 0:
                 try:
