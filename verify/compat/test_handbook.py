@@ -101,18 +101,19 @@ class Pages(Case):
     def test_rust_programs_compile_and_run(self) -> None:
         """The pages become the documentation tests of a crate, which uses the libraries of the workspace's tests."""
         built = run("cargo", "test", "--workspace", "--no-run", "--locked", "--message-format=json", cwd=ROOT, timeout=3600)
-        libraries = {
-            message["target"]["name"]: file
+        files = [
+            (message["target"]["name"], Path(file))
             for message in map(json.loads, built.splitlines())
             for file in message.get("filenames", ())
-            if file.endswith(".rlib")
-        }
+        ]
+        libraries = {name: file for name, file in files if file.suffix == ".rlib"}
         crate = self.box.directory / "handbook.rs"
         items = (
             f'#[doc = include_str!("{TREE / page}")]\npub struct Page{number};\n' for number, page in enumerate(RUST_PAGES)
         )
         crate.write_text("".join(items))
         externs = [f"--extern={name}={libraries[name]}" for name in RUST_CRATES]
-        search = f"-Ldependency={Path(libraries['tokio']).parent}"
-        report = run("rustdoc", "--test", "--edition=2024", search, *externs, crate, cwd=self.box.directory, timeout=600)
+        # Cargo gives each crate a directory of its own.
+        search = sorted({f"-Ldependency={file.parent}" for _, file in files if file.suffix in (".rlib", ".so")})
+        report = run("rustdoc", "--test", "--edition=2024", *search, *externs, crate, cwd=self.box.directory, timeout=600)
         self.assertGreater(report.count(" ... ok\n"), 30)
