@@ -2,14 +2,20 @@
 
 import asyncio
 import unittest
-from collections.abc import Awaitable
-from typing import Any, Callable, Optional
+import warnings
+from collections.abc import Awaitable, Callable
+from typing import Any
 from unittest import mock
 
 import seriatim
 from seriatim import State, aio
 
 from .server import Server
+
+
+def forking() -> warnings.catch_warnings[None]:
+    """A block without Python's warning about a fork beside threads, which the client is made to survive."""
+    return warnings.catch_warnings(action="ignore", category=DeprecationWarning)
 
 
 class WithServer(unittest.TestCase):
@@ -70,15 +76,15 @@ def add(store: Versions, tx: Any) -> None:
     store.put(tx, "sum", store.get(tx, "sum") + 1)
 
 
-def commit_blocking(address: Any, **options: Any) -> Optional[int]:
+def commit_blocking(address: Any, **options: Any) -> int | None:
     with seriatim.Client(address, **options) as client:
         with client.transaction() as tx:
             tx.write("a")
         return tx.csn
 
 
-def commit_in_a_task(address: Any, **options: Any) -> Optional[int]:
-    async def run() -> Optional[int]:
+def commit_in_a_task(address: Any, **options: Any) -> int | None:
+    async def run() -> int | None:
         client = aio.Client(address, **options)
         try:
             async with client.transaction() as tx:
