@@ -41,7 +41,7 @@ class Step(NamedTuple):
     entry: str
 
 
-STEPS: tuple[Step, ...] = ()
+STEPS: tuple[Step, ...] = (Step("examples/shop/orders/go.mod", "go 1.21", "go 1.27", "The Go client needs Go 1.27"),)
 
 
 def setUpModule() -> None:  # noqa: N802

@@ -28,7 +28,7 @@ from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_tex
 from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished, check_on_attempt
 from .table_spares import CLOSE_SECONDS
-from .table_transaction import ATTEMPTS, Pages, View, Writes
+from .table_transaction import ATTEMPTS, Lazy, Pages, View, Writes
 from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
 from .tls import Tls
 
@@ -210,7 +210,7 @@ class Scan(Pages):
         return entry
 
 
-class _Keys:
+class _Keys(Lazy):
     def __init__(self, scan: Scan) -> None:
         self._scan = scan
 
@@ -319,7 +319,7 @@ class Tables(Driver):
                     await tx._read(tx._call(tx._claim()))
                 with run:
                     result = await _awaitable(function(tx))
-                check_finished(result, function)
+                check_finished(result, function, tx)
                 await self._run(self._commit(tx, run), tx._call_timeout())
                 run.succeeded()
                 return result
@@ -658,7 +658,7 @@ class Tables(Driver):
                 with run:
                     for commit in commits:
                         tx._check_work()
-                        check_finished(await _awaitable(function(tx, commit)), function)
+                        check_finished(await _awaitable(function(tx, commit)), function, tx)
                 await self._run(self._commit(tx, run))
                 if not consumer.goes_on(tx, commits):
                     return

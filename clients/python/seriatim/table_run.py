@@ -101,8 +101,8 @@ def _not_committed(other: SeriatimError) -> SeriatimError:
     return error
 
 
-def check_finished(result: object, function: object) -> None:
-    """Refuses the result of a function whose work has yet to run."""
+def check_finished(result: object, function: object, ending: Writes | None = None) -> None:
+    """Refuses the result of a function whose work has yet to run. `ending` is the transaction that ends with the function."""
     if result is None:
         return
     if isinstance(result, CoroutineType):
@@ -112,6 +112,9 @@ def check_finished(result: object, function: object) -> None:
         raise WrongType("the function returned a future that is not done: await it in the function")
     if isinstance(result, AsyncGeneratorType) or isinstance(result, GeneratorType) and result.gi_code is code_of(function):
         raise WrongType("the function is a generator, which would run after the transaction's end: return a list")
+    frame = result.gi_frame if ending is not None and isinstance(result, GeneratorType) else None
+    if frame is not None and any(value is ending for value in frame.f_locals.values()):
+        raise WrongType("the function returned a generator that would use the transaction after its end: return a list")
 
 
 def unanswered(tx: Writes, error: BaseException) -> Unavailable | None:

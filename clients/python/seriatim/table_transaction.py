@@ -446,7 +446,14 @@ class Writes(View):
         spares.note_commit(begin, used_spare=False)
 
 
-class Pages:
+class Lazy:
+    """An iterator over rows that are not read yet. Python would take it for true, even if it has no row."""
+
+    def __bool__(self) -> NoReturn:
+        raise WrongType("a scan is neither true nor false: read its rows into a list, or call `count`")
+
+
+class Pages(Lazy):
     """The state of a scan.
 
     A loop that moves each row to a later key would meet that row again, and showing the row's old value would lose the loop's

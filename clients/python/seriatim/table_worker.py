@@ -40,6 +40,7 @@ from .table_feed import WAIT_SECONDS_MAX
 from .table_jobs import Job, Requests, Taken, WaitEnded
 from .table_leases import Lease, leases_of
 from .table_run import Options, Run, check_finished
+from .table_transaction import Writes
 
 LEASE_SECONDS = 60
 JOB_ATTEMPTS = 20
@@ -344,7 +345,7 @@ class Worker:
             result = await self._result(function(*given))
         finally:
             lease.overdue_at, lease.running = math.inf, None
-        check_finished(result, function)
+        check_finished(result, function, given[0] if isinstance(given[0], Writes) else None)
         return result
 
     async def _finish(self, lease: Lease, result: object, client: Any) -> None:

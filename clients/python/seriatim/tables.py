@@ -6,7 +6,6 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from operator import itemgetter
 from typing import Any, Self, cast
 
 from . import arguments, parts, table_feed, table_nesting, table_requests, table_single
@@ -28,7 +27,7 @@ from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_tex
 from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished, check_on_attempt
 from .table_spares import AGE_SECONDS, CLOSE_SECONDS
-from .table_transaction import ATTEMPTS, Pages, View, Writes
+from .table_transaction import ATTEMPTS, Lazy, Pages, View, Writes
 from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
 from .thread_worker import ThreadWorker
 from .tls import Tls
@@ -85,7 +84,7 @@ class _Reads(View):
         reverse: bool = False,
     ) -> Iterator[bytes]:
         """As `scan`, but the server sends no values."""
-        return map(itemgetter(0), Scan(self, select(table, prefix, start, end, limit, reverse), keys_only=True))
+        return _Keys(Scan(self, select(table, prefix, start, end, limit, reverse), keys_only=True))
 
     def count(
         self,
@@ -197,6 +196,17 @@ class Scan(Pages):
         if entry is None:
             raise StopIteration
         return entry
+
+
+class _Keys(Lazy):
+    def __init__(self, scan: Scan) -> None:
+        self._scan = scan
+
+    def __iter__(self) -> _Keys:
+        return self
+
+    def __next__(self) -> bytes:
+        return next(self._scan).key
 
 
 class Follower(table_feed.Following):
@@ -324,7 +334,7 @@ class Tables(Driver):
                     tx._read(tx._call(tx._claim()))
                 with run:
                     result = function(tx)
-                check_finished(result, function)
+                check_finished(result, function, tx)
                 self._run(self._commit(tx, run), tx._call_timeout())
                 run.succeeded()
                 return result
@@ -656,7 +666,7 @@ class Tables(Driver):
                 with run:
                     for commit in commits:
                         tx._check_work()
-                        check_finished(function(tx, commit), function)
+                        check_finished(function(tx, commit), function, tx)
                 self._run(self._commit(tx, run))
                 if not consumer.goes_on(tx, commits):
                     return

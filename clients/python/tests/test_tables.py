@@ -150,6 +150,26 @@ class Tables(WithTables):
         for function in (coroutine, generator):
             self.assertRaises(WrongType, self.db.transactional()(function))
 
+    def test_generator_that_has_yet_to_use_the_transaction_is_refused(self) -> None:
+        with self.assertRaisesRegex(WrongType, "return a list"):
+            self.db.run(lambda tx: (tx.put(self.table, key, "") for key in "ab"))
+        self.put("a")
+        self.assertEqual(list(self.db.run(lambda tx: (key.upper() for key in list(tx.keys(self.table))))), [b"A"])
+
+    def test_scan_is_neither_true_nor_false(self) -> None:
+        async def ask_async(call: str) -> None:
+            async def ask(tx: Any) -> bool:
+                return bool(getattr(tx, call)(self.table))
+
+            async with aio.open_tables(self.server.address) as db:
+                await db.run(ask)
+
+        for call in ("scan", "keys"):
+            with self.assertRaisesRegex(WrongType, "count"):
+                self.db.run(lambda tx, call=call: bool(getattr(tx, call)(self.table)))
+            with self.assertRaisesRegex(WrongType, "count"):
+                asyncio.run(ask_async(call))
+
     def test_conflict_of_a_nested_run_is_not_retried(self) -> None:
         def lose(tx: Any) -> None:
             tx.get(self.table, "k")
