@@ -323,7 +323,7 @@ fn verify(args: &DirectoryArgs) -> Outcome {
             recovered.loss.take_if(|_| verified.archive);
             verified.last_record = Some(recovered.durable.0);
             verified.notes.extend(recovered.notes());
-            match SavedState::replay(&recovered, |_| {}) {
+            match SavedState::verify(&recovered, &inspection) {
                 Ok(state) => verified.state = Some(StateRow::of(&recovered, &state)),
                 Err(error) => verified.refuse(&error),
             }

@@ -504,6 +504,48 @@ fn cut_log_is_served_only_after_each_loss_was_accepted() {
 }
 
 #[test]
+fn log_that_is_behind_its_history_fails_the_verification() {
+    let home = tempfile::tempdir().unwrap();
+    let [data, copy] = ["data", "copy"].map(|name| home.path().join(name));
+    let put = || {
+        let db = seriatim_kv::Db::open(&data).unwrap();
+        db.run(|tx| tx.put(&db.table("t"), b"key", b"value")).unwrap();
+    };
+    let copy_over = |part: &str| {
+        let mut cp = std::process::Command::new("cp");
+        assert!(cp.arg("-aT").args([&data, &copy].map(|root| root.join(part))).status().unwrap().success());
+    };
+    let verify = || run(&format!("wal verify {}", copy.join("log").display()));
+    put();
+    copy_over("");
+    verify().prints(0, "would start");
+    put();
+    copy_over("log/history");
+    verify().prints(3, "the folder `history` has commit");
+}
+
+#[test]
+fn missing_identity_is_written_again_as_the_error_says() {
+    let served = Served::start(&[]);
+    let tx = commit(&served.connect(), [1]);
+    let (data, directory) = (served.data(), served.kill());
+    std::fs::remove_file(data.join("identity")).unwrap();
+    run(&format!("serve --data {} --listen 127.0.0.1:0 --admin off", data.display())).fails(1, "create the empty file");
+    std::fs::write(data.join("identity"), "").unwrap();
+    let served = Served::start_in(directory, &[]);
+    assert!(matches!(client_status(&served, tx.0), Status::Committed(_)));
+}
+
+#[test]
+fn repair_of_the_identity_is_reported() {
+    let home = tempfile::tempdir().unwrap();
+    drop(seriatim_kv::Db::open(home.path()).unwrap());
+    std::fs::write(home.path().join("log/identity"), "").unwrap();
+    let put = command("tables").args(["put", "t", "k", "v", "--data"]).arg(home.path()).output().unwrap();
+    assert!(put.status.success() && String::from_utf8_lossy(&put.stderr).contains("identity was damaged"), "{put:?}");
+}
+
+#[test]
 fn only_voter_with_a_cut_log_starts_after_a_forced_recovery() {
     let flags = ["--cluster-init", "--peers", "127.0.0.1:0", "--admin", "off"];
     let served = Served::start(&flags);

@@ -155,6 +155,8 @@ fn open<S: Storage>(
         let history = History::open(history_files);
         replay(recovered, &history).map(|replayed| (replayed, history))
     })?;
+    // The log repairs its identity file only after the replay.
+    replayed.report.notes.splice(..0, recovered.notes());
     if options.read_only_history {
         history.make_read_only();
     }
@@ -268,7 +270,6 @@ pub(crate) fn replay(
     mut each: impl FnMut(u64),
 ) -> Result<Replayed, StartError> {
     let mut report = RecoveryReport { new_store: recovered.last_stamp.is_none(), ..RecoveryReport::default() };
-    report.notes.extend(recovered.notes());
 
     let mut tails = memory_check::RecoveredTails::new();
     // Only tails make an image large.

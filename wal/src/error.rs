@@ -24,7 +24,7 @@ pub enum OpenError {
         directory: String,
     },
     /// The directory, or a file in it, belongs to something else.
-    #[error("{file} {reason}: name another directory, or remove the file if you know where it came from")]
+    #[error("{file} {reason}: {}", reason.way_out())]
     Foreign {
         /// The file.
         file: String,
@@ -132,6 +132,24 @@ pub enum ForeignReason {
     /// The file has the name of a log file but other content.
     #[error("has the name of a log file but other content")]
     OtherFile,
+}
+
+impl ForeignReason {
+    /// None of these advises to remove a file, which may be the only copy of commits.
+    fn way_out(self) -> &'static str {
+        match self {
+            ForeignReason::NoIdentity | ForeignReason::NoStore => {
+                "name another directory. If this one has a sequencer's segments, create the empty file `identity` in it"
+            }
+            ForeignReason::OtherStore { .. } => {
+                "check the directory's name, and keep its files. A member gets this error too if the server that it \
+                 joins belongs to another cluster"
+            }
+            ForeignReason::Misnamed { .. } | ForeignReason::OtherFile => {
+                "name another directory, or move the file aside if you know where it came from"
+            }
+        }
+    }
 }
 
 /// The location of a write that started after an earlier one was durable.

@@ -13,6 +13,7 @@ use crate::error::{ForeignReason, OpenError};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::group::{Fault, GROUP_HEADER_BYTES, Group};
+use crate::history::{HistoryDirectory, HistoryFiles};
 use crate::identity::SequencerId;
 use crate::image::{ImageFile, ImageFileError};
 use crate::lsn::Lsn;
@@ -109,6 +110,11 @@ impl Inspection {
             }
             None => Err(OpenError::Foreign { file: files.directory(), reason: ForeignReason::NoStore }),
         }
+    }
+
+    /// The directory's folder for the history of feeds.
+    pub fn history(&self) -> Arc<dyn HistoryFiles> {
+        Arc::new(HistoryDirectory::of(self.files.0.path()))
     }
 
     /// The directory's sequencer ID.

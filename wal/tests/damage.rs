@@ -389,6 +389,7 @@ fn files_of_another_sequencer_are_refused() {
         let mixed = storage.fork();
         mixed.set_file(file, other.file(file));
         let refused = refusal(&mixed);
+        assert!(refused.to_string().contains("keep its files"), "{refused}");
         let OpenError::Foreign { reason: ForeignReason::OtherStore { .. }, .. } = refused else { panic!("{refused}") };
     }
     let refused = refusal(&without(&storage, FileName::Identity));

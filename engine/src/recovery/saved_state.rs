@@ -3,7 +3,7 @@
 use std::io;
 
 use seriatim_core::{ImageError, Limits, OUTCOMES_MAX_DEFAULT, Published};
-use seriatim_wal::{ImageFile, ImageFileError, Recovered};
+use seriatim_wal::{ImageFile, ImageFileError, Inspection, Recovered};
 use seriatim_wire::SequencerId;
 
 use super::cut_log::refuse_loss;
@@ -62,9 +62,25 @@ impl SavedState {
     /// # Errors
     /// If the image or a record cannot be decoded, or is inconsistent with the state before it, or if the log has lost its
     /// end. A start would fail too.
-    pub fn replay(recovered: &Recovered, mut each: impl FnMut(u64)) -> Result<SavedState, StartError> {
+    pub fn replay(recovered: &Recovered, each: impl FnMut(u64)) -> Result<SavedState, StartError> {
+        SavedState::replay_beside(recovered, &History::default(), each)
+    }
+
+    /// As [`SavedState::replay`], and also compares the log with the history in its directory, as a start does.
+    ///
+    /// # Errors
+    /// Also if the history has a commit that the log lacks.
+    pub fn verify(recovered: &Recovered, directory: &Inspection) -> Result<SavedState, StartError> {
+        SavedState::replay_beside(recovered, &History::open(Some(directory.history())), |_| ())
+    }
+
+    fn replay_beside(
+        recovered: &Recovered,
+        history: &History,
+        mut each: impl FnMut(u64),
+    ) -> Result<SavedState, StartError> {
         let replayed = replay_offline(recovered, &mut each)?;
-        refuse_loss(recovered, &History::default(), &replayed)?;
+        refuse_loss(recovered, history, &replayed)?;
         let published = replayed.published;
         #[cfg(feature = "cluster")]
         let published = super::member::replay_entries(published, &replayed.raft_state, recovered.store, each)?;
