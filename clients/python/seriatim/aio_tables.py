@@ -273,7 +273,6 @@ class Tables(Driver):
         check_on_attempt(on_attempt)
         super().__init__(address, **settings)
         self._on_attempt = on_attempt
-        table_nesting.follow_into_pools()
 
     @aio_calls.of_client
     async def run[T](

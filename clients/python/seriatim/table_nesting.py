@@ -4,17 +4,10 @@ A context variable holds those transactions. A task inherits the variable from t
 attempt, so only a transaction that has not ended counts. For the same reason, a decorated function in such a task does not join
 the transaction by itself: the transaction's function need not wait for the task.
 
-A thread pool passes no context variables on, so `follow_into_pools` carries this one along with each piece of work. A plain
-thread gets none, because it may be the worker of some other pool, which goes on to serve other callers.
-
 A call of the client is refused, and never joins, because a program may poll with it for a value that the transaction's snapshot
 will never have.
 """
 
-import concurrent.futures
-import functools
-from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar, Token
 from typing import Any, NamedTuple
 
@@ -31,8 +24,6 @@ class _Entered(NamedTuple):
 
 
 _running: ContextVar[tuple[_Entered, ...]] = ContextVar("seriatim transactions", default=())
-_POOL = object()
-"""The `caller` as a thread pool's work sees it, which therefore never joins."""
 
 
 def enter(tx: Writes) -> Token[tuple[_Entered, ...]]:
@@ -51,29 +42,6 @@ def leave(entered: Token[tuple[_Entered, ...]]) -> None:
         _running.reset(entered)
     except ValueError:  # The garbage collector closes an abandoned coroutine in another context.
         pass
-
-
-@functools.cache
-def follow_into_pools() -> None:
-    """Wraps `ThreadPoolExecutor.submit`, which `map` and `run_in_executor` use too. Python has no hook for it."""
-    submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
-
-    @functools.wraps(submit)
-    def follow(pool: ThreadPoolExecutor, function: Callable[..., Any], /, *args: Any, **named: Any) -> Future[Any]:
-        inside = tuple(_Entered(each.tx, _POOL) for each in _running.get() if not each.tx._ended)
-        # Work for another interpreter is pickled, and has no access to the transactions of this one.
-        if not inside or isinstance(pool, getattr(concurrent.futures, "InterpreterPoolExecutor", ())):
-            return submit(pool, function, *args, **named)
-
-        def work(*args: Any, **named: Any) -> Any:
-            with _running.set(inside):
-                return function(*args, **named)
-
-        # In a free-threaded build, a new thread of the pool inherits the variable, and would keep it for the work of others.
-        with _running.set(()):
-            return submit(pool, work, *args, **named)
-
-    ThreadPoolExecutor.submit = follow  # type: ignore[method-assign, assignment]
 
 
 def _belongs_to(tx: Writes, db: object) -> bool:
@@ -98,18 +66,12 @@ def _enclosing(db: BaseClient[Any]) -> _Entered | None:
 
 def refuse_inside(db: BaseClient[Any], independent: object) -> None:
     """The start of each call of a client."""
-    if arguments.flag("independent", independent) or (outer := _enclosing(db)) is None:
-        return
-    if outer.caller is _POOL:
-        # A future that nobody reads drops its exception, so the commit has to report the refusal.
-        outer.tx._has_refused_pool = True
-        if outer.tx._ended:  # The commit may have missed the flag.
-            return refuse_inside(db, independent)
-    raise InvalidArgument(
-        "a client was called in the function of a transaction, and would read or commit outside that transaction: "
-        "call tx instead of the client, pass tx to a decorated function, or move the call out of the function; "
-        "if the call is meant to be separate, pass independent=True"
-    )
+    if not arguments.flag("independent", independent) and _enclosing(db) is not None:
+        raise InvalidArgument(
+            "a client was called in the function of a transaction, and would read or commit outside that transaction: "
+            "call tx instead of the client, pass tx to a decorated function, or move the call out of the function; "
+            "if the call is meant to be separate, pass independent=True"
+        )
 
 
 def to_join(db: BaseClient[Any], args: tuple[Any, ...], place: int) -> tuple[Writes | None, tuple[Any, ...]]:

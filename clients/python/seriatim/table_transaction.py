@@ -227,8 +227,6 @@ class Writes(View):
     """Encoded, and followed by the kind and the hash of its request."""
     _result: bytes | None = None
     """That of `set_result`, which is sent just before the commit."""
-    _has_refused_pool = False
-    """Whether work that its function has given to a thread pool has called a client."""
     _must_commit = False
     """Whether the server may have added writes of its own to the transaction."""
     _other_changes = 0
@@ -394,11 +392,6 @@ class Writes(View):
         self._ended = True
         if self._reads or self._unawaited:
             raise RuntimeError("the function returned before a call of its transaction had ended: wait for every call")
-        if self._has_refused_pool:
-            raise InvalidArgument(
-                "work that the transaction's function gave to a thread pool called a client, and was refused: "
-                "pass tx to that work, submit it after the transaction, or pass independent=True to its call"
-            )
         if self._writes or self._must_commit:
             try:
                 if self._result is not None:

@@ -277,7 +277,6 @@ class Tables(Driver):
         check_on_attempt(on_attempt)
         super().__init__(address, **settings)
         self._on_attempt = on_attempt
-        table_nesting.follow_into_pools()
 
     def run[T](
         self,

@@ -2,15 +2,13 @@
 
 import asyncio
 import contextlib
-import contextvars
 import inspect
 import os
 import pickle
-import threading
 import time
 import unittest
 from collections.abc import Callable
-from concurrent.futures import InterpreterPoolExecutor, ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 from unittest import mock
@@ -75,6 +73,7 @@ class Decorators(WithTables):
         def outer(tx: Any) -> None:
             self.db.transactional()(put)("joined")
             thread.submit(self.db.transactional()(put), tx, "passed").result()
+            thread.submit(self.db.transactional()(put), "other thread").result()
             self.db.transactional(independent=True)(put)("independent")
             self.assertEqual(tx.get_many(self.table, ["joined", "passed"]), [b"1", b"1"])
             raise LookupError
@@ -82,15 +81,7 @@ class Decorators(WithTables):
         with ThreadPoolExecutor(1) as thread:
             self.assertRaises(LookupError, self.db.run, outer)
         self.assertEqual(self.db.get_many(self.table, ["joined", "passed"]), [None, None])
-        self.assertEqual(self.db.get(self.table, "independent"), b"1")
-
-    def test_annotations_of_a_function_are_not_evaluated(self) -> None:
-        @self.db.transactional()
-        def put(tx: OnlyForTypeCheckers) -> None:  # noqa: F821
-            tx.put(self.table, "k", "1")
-
-        put()
-        self.assertEqual(self.db.get(self.table, "k"), b"1")
+        self.assertEqual(self.db.get_many(self.table, ["other thread", "independent"]), [b"1", b"1"])
 
     def test_half_done_joined_function_prevents_the_commit(self) -> None:
         @self.db.transactional()
@@ -299,56 +290,6 @@ class CallsBeside(WithTables):
 
     def test_options_of_a_missing_save_are_refused(self) -> None:
         self.assertRaisesRegex(InvalidArgument, "time_limit", self.db.work, self.table, print, idle=0, timeout=60)
-
-
-class Pools(WithTables):
-    def setUp(self) -> None:
-        super().setUp()
-        self.pool = self.enterContext(ThreadPoolExecutor(1))
-
-    def test_submitted_call_is_refused_unless_independent(self) -> None:
-        for call in calls_of(self.db, self.table):
-            with self.subTest(call):
-                with self.assertRaisesRegex(InvalidArgument, "independent=True"):
-                    self.db.run(lambda _, call=call: self.pool.submit(call).result())
-                self.db.run(lambda _, call=call: self.pool.submit(call, independent=True).result())
-
-    def test_refusal_that_nobody_reads_prevents_the_commit(self) -> None:
-        def outer(tx: Any) -> None:
-            tx.put(self.table, "debit", "1")
-            wait([self.pool.submit(self.db.transactional()(lambda tx: tx.put(self.table, "credit", "1")))])
-
-        self.assertRaisesRegex(InvalidArgument, "thread pool.*independent=True", self.db.run, outer)
-        self.assertEqual(self.db.keys(self.table), [])
-
-    @in_a_loop
-    async def test_call_through_run_in_executor_is_refused(self, db: aio.Tables, _: Any) -> None:
-        async def outer(_: Any) -> None:
-            await asyncio.get_running_loop().run_in_executor(None, self.db.get, self.table, "a")
-
-        with self.assertRaisesRegex(InvalidArgument, "independent=True"):
-            await db.run(outer)
-
-    def test_work_that_outlives_the_attempt_may_call(self) -> None:
-        def later() -> None:
-            ended.wait(20)
-            self.db.put(self.table, "later", "1")
-
-        ended = threading.Event()
-        work = self.db.run(lambda _: self.pool.submit(later))
-        ended.set()
-        work.result()
-
-    def test_work_of_other_callers_of_the_pool_may_call(self) -> None:
-        def outer(_: Any) -> None:
-            self.pool.submit(int).result()  # Starts the pool's thread.
-            contextvars.Context().run(self.pool.submit, self.db.put, self.table, "other", "1").result()
-
-        self.db.run(outer)
-
-    def test_work_for_another_interpreter_is_still_pickled(self) -> None:
-        with InterpreterPoolExecutor(1) as pool:
-            self.assertEqual(self.db.run(lambda _: pool.submit(abs, -1).result()), 1)
 
 
 class Limits(WithTables):
