@@ -76,7 +76,7 @@ kubernetes() {
     local interpreter=python3
     if ! python3 -c "import yaml" 2>/dev/null; then
         python3 -m venv "$scratch/yaml"
-        "$scratch/yaml/bin/pip" install --quiet --disable-pip-version-check PyYAML==6.0.3
+        "$scratch/yaml/bin/pip" install --quiet --disable-pip-version-check PyYAML==6.0.5
         interpreter=$scratch/yaml/bin/python
     fi
     "$interpreter" packaging/kubernetes/check.py

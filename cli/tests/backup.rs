@@ -516,6 +516,7 @@ fn log_that_is_behind_its_history_fails_the_verification() {
         assert!(cp.arg("-aT").args([&data, &copy].map(|root| root.join(part))).status().unwrap().success());
     };
     let verify = || run(&format!("wal verify {}", copy.join("log").display()));
+    run(&format!("tables init --data {}", data.display())).prints(0, "created");
     put();
     copy_over("");
     verify().prints(0, "would start");
@@ -539,10 +540,13 @@ fn missing_identity_is_written_again_as_the_error_says() {
 #[test]
 fn repair_of_the_identity_is_reported() {
     let home = tempfile::tempdir().unwrap();
-    drop(seriatim_kv::Db::open(home.path()).unwrap());
+    run(&format!("tables init --data {}", home.path().display())).prints(0, "created");
     std::fs::write(home.path().join("log/identity"), "").unwrap();
-    let put = command("tables").args(["put", "t", "k", "v", "--data"]).arg(home.path()).output().unwrap();
-    assert!(put.status.success() && String::from_utf8_lossy(&put.stderr).contains("identity was damaged"), "{put:?}");
+    let read = command("tables").args(["export", "--data"]).arg(home.path()).output().unwrap();
+    assert!(
+        read.status.success() && String::from_utf8_lossy(&read.stderr).contains("identity was damaged"),
+        "{read:?}"
+    );
 }
 
 #[test]
