@@ -316,7 +316,7 @@ class Tables(Driver):
             try:
                 if tx._idempotency_key is not None:
                     await tx._read(tx._call(tx._claim()))
-                with run:
+                with run, table_nesting.Call(tx):
                     result = await _awaitable(function(tx))
                 check_finished(result, function, tx)
                 await self._run(self._commit(tx, run), tx._call_timeout())
@@ -657,7 +657,8 @@ class Tables(Driver):
                 with run:
                     for commit in commits:
                         tx._check_work()
-                        check_finished(await _awaitable(function(tx, commit)), function, tx)
+                        with table_nesting.Call(tx):
+                            check_finished(await _awaitable(function(tx, commit)), function, tx)
                 await self._run(self._commit(tx, run))
                 if not consumer.goes_on(tx, commits):
                     return

@@ -1,7 +1,7 @@
 """Knows in which transactions' functions the current thread or task is, and what a nested call may do there.
 
-A context variable holds those transactions. A task inherits the variable from the task that has created it, and may outlive the
-attempt, so only a transaction that has not ended counts. For the same reason, a decorated function in such a task does not join
+A context variable holds the calls of those functions. A task inherits the variable from the task that has created it, and may
+outlive the call, so only a call that is still running counts. For the same reason, a decorated function in such a task does not join
 the transaction by itself: the transaction's function need not wait for the task.
 
 A call of the client is refused, and never joins, because a program may poll with it for a value that the transaction's snapshot
@@ -9,7 +9,7 @@ will never have.
 """
 
 from contextvars import ContextVar, Token
-from typing import Any, NamedTuple
+from typing import Any
 
 from . import arguments
 from .base import BaseClient
@@ -17,27 +17,38 @@ from .errors import InvalidArgument, SeriatimError
 from .table_transaction import Writes
 
 
-class _Entered(NamedTuple):
-    tx: Writes
-    caller: object
-    """The thread or task in which the function runs."""
+class Call:
+    """The block of one call of a transaction's function. A consumer makes several calls in one transaction."""
+
+    __slots__ = ("_token", "caller", "has_returned", "tx")
+
+    def __init__(self, tx: Writes) -> None:
+        self.tx, self.has_returned = tx, False
+        self.caller = tx._current_caller()
+        """The thread or task in which the function runs."""
+
+    def is_running(self) -> bool:
+        return not self.has_returned and not self.tx._ended
+
+    def __enter__(self) -> None:
+        outer = _running.get()
+        self._token = _running.set((self, *(each for each in outer if each.is_running())) if outer else (self,))
+
+    def __exit__(self, *error: object) -> None:
+        self.has_returned = True
+        leave(self._token)
+        del self._token  # It refers to the context, which a task that inherits this call would keep alive.
 
 
-_running: ContextVar[tuple[_Entered, ...]] = ContextVar("seriatim transactions", default=())
+_running: ContextVar[tuple[Call, ...]] = ContextVar("seriatim transactions", default=())
 
 
-def enter(tx: Writes) -> Token[tuple[_Entered, ...]]:
-    """Notes that the transaction's function starts. The result is for `leave`."""
-    outer, entered = _running.get(), _Entered(tx, tx._current_caller())
-    return _running.set((entered, *(each for each in outer if not each.tx._ended)) if outer else (entered,))
-
-
-def step_outside(db: BaseClient[Any]) -> Token[tuple[_Entered, ...]]:
+def step_outside(db: BaseClient[Any]) -> Token[tuple[Call, ...]]:
     """Hides the transactions of this client's database from the code that follows. The result is for `leave`."""
     return _running.set(tuple(each for each in _running.get() if not _is_in_database_of(each.tx, db)))
 
 
-def leave(entered: Token[tuple[_Entered, ...]]) -> None:
+def leave(entered: Token[tuple[Call, ...]]) -> None:
     try:
         _running.reset(entered)
     except ValueError:  # The garbage collector closes an abandoned coroutine in another context.
@@ -55,11 +66,11 @@ def _is_in_database_of(tx: Writes, db: BaseClient[Any]) -> bool:
     return own == other if own and other else not set(tx._client._addresses).isdisjoint(db._addresses)
 
 
-def _enclosing(db: BaseClient[Any]) -> _Entered | None:
+def _enclosing(db: BaseClient[Any]) -> Call | None:
     """The innermost transaction of this client's database in whose function the caller is, or was created."""
     for entered in _running.get():
         tx = entered.tx
-        if not tx._ended and not tx._session.inherited() and _is_in_database_of(tx, db):
+        if entered.is_running() and not tx._session.inherited() and _is_in_database_of(tx, db):
             return entered
     return None
 
@@ -104,11 +115,12 @@ class Joined:
                 "pass serializable=False to both, or to neither"
             )
             raise tx._error
-        self._entered = enter(tx)
+        self._call = Call(tx)
+        self._call.__enter__()
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         tx = self._tx
-        leave(self._entered)
+        self._call.__exit__()
         if error is not None and tx._error is None and tx._changes() != self._changes_before:
             tx._error = SeriatimError(
                 f"the transaction cannot commit, because a function that had joined it raised {type(error).__name__} after "

@@ -132,7 +132,7 @@ def retryable_failure(tx: Writes, error: BaseException) -> Failure | None:
 
 
 class Run:
-    """The attempts of one call of `run`. As a context manager, it is the block in which an attempt's function runs."""
+    """The attempts of one call of `run`. As a context manager, it measures how long an attempt's function runs."""
 
     _until: float | None = None
     _longest_pause = 0.001
@@ -193,10 +193,8 @@ class Run:
 
     def __enter__(self) -> None:
         self._called_at = time.monotonic()
-        self._entered = table_nesting.enter(self._tx)
 
     def __exit__(self, *error: object) -> None:
-        table_nesting.leave(self._entered)
         if time.monotonic() - self._called_at >= self._timeout:
             self._slow_attempts += 1
 

@@ -331,7 +331,7 @@ class Tables(Driver):
             try:
                 if tx._idempotency_key is not None:
                     tx._read(tx._call(tx._claim()))
-                with run:
+                with run, table_nesting.Call(tx):
                     result = function(tx)
                 check_finished(result, function, tx)
                 self._run(self._commit(tx, run), tx._call_timeout())
@@ -665,7 +665,8 @@ class Tables(Driver):
                 with run:
                     for commit in commits:
                         tx._check_work()
-                        check_finished(function(tx, commit), function, tx)
+                        with table_nesting.Call(tx):
+                            check_finished(function(tx, commit), function, tx)
                 self._run(self._commit(tx, run))
                 if not consumer.goes_on(tx, commits):
                     return

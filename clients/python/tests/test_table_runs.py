@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import inspect
 import os
 import pickle
@@ -356,6 +357,53 @@ class Consumers(WithTables):
     async def test_async_consumer_is_refused_in_a_transaction(self, db: aio.Tables, _: Any) -> None:
         with self.assertRaisesRegex(InvalidArgument, "independent=True"):
             await db.run(lambda _: db.consume(self.table, mock.AsyncMock(), tables=[self.table], idle=0))
+
+    def test_thread_of_an_earlier_call_may_use_the_client(self) -> None:
+        left: list[tuple[object, contextvars.Context]] = []
+
+        @self.db.transactional()
+        def leave_behind(tx: Any) -> None:
+            left.append((tx, contextvars.copy_context()))
+
+        def function(tx: Any, _: object) -> None:
+            for earlier, context in left:
+                self.assertIs(earlier, tx, "both commits are in one batch")
+                self.assertEqual(pool.submit(context.run, self.db.get, self.table, "a").result(), b"1")
+            self.assertRaises(seriatim.InvalidArgument, self.db.get, self.table, "a")
+            leave_behind()
+
+        self.db.consume(self.table, function, tables=[self.table], idle=0, copy=False)
+        for key in "ab":
+            self.db.put(self.table, key, "1")
+        with ThreadPoolExecutor(1) as pool:
+            self.db.consume(self.table, function, tables=[self.table], idle=0, copy=False)
+        self.assertEqual(len(left), 2)
+
+    @in_a_loop
+    async def test_task_of_an_earlier_call_may_use_the_client(self, db: aio.Tables, _: Any) -> None:
+        left: list[tuple[object, asyncio.Task[bytes | None]]] = []
+        in_second_call = asyncio.Event()
+
+        async def read() -> bytes | None:
+            await in_second_call.wait()
+            return await db.get(self.table, "a")
+
+        async def function(tx: Any, _: object) -> None:
+            if not left:
+                left.append((tx, asyncio.create_task(read())))
+                return
+            earlier, task = left.pop()
+            self.assertIs(earlier, tx, "both commits are in one batch")
+            in_second_call.set()
+            self.assertEqual(await task, b"1")
+            with self.assertRaises(seriatim.InvalidArgument):
+                await asyncio.create_task(read())
+
+        await db.consume(self.table, function, tables=[self.table], idle=0, copy=False)
+        for key in "ab":
+            await db.put(self.table, key, "1")
+        await db.consume(self.table, function, tables=[self.table], idle=0, copy=False)
+        self.assertTrue(in_second_call.is_set())
 
     def test_rebuilds_takes_only_a_collection_of_names(self) -> None:
         for wrong in ("index", [b"index"], 1):
