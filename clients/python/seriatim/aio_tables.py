@@ -212,7 +212,7 @@ class Scan(Pages):
 
 class _Keys(Lazy):
     def __init__(self, scan: Scan) -> None:
-        self._scan = scan
+        self._scan, self._view = scan, scan._view
 
     def __aiter__(self) -> _Keys:
         return self

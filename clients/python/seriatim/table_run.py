@@ -31,7 +31,7 @@ from .logs import log
 from .session import jitter
 from .table_messages import Data, Failure, Key
 from .table_spares import allows_spare
-from .table_transaction import ATTEMPTS, Writes
+from .table_transaction import ATTEMPTS, Lazy, Writes
 
 _TIMEOUT_SECONDS_DEFAULT = 30.0
 _TIMEOUT_SECONDS_MIN = 0.001
@@ -101,6 +101,11 @@ def _not_committed(other: SeriatimError) -> SeriatimError:
     return error
 
 
+def _uses(value: object, tx: Writes | None) -> bool:
+    """A generator expression evaluates its first iterable at once, so its frame may hold a scan and not the transaction."""
+    return value is tx or isinstance(value, Lazy) and value._view is tx
+
+
 def check_finished(result: object, function: object, ending: Writes | None = None) -> None:
     """Refuses the result of a function whose work has yet to run. `ending` is the transaction that ends with the function."""
     if result is None:
@@ -113,7 +118,7 @@ def check_finished(result: object, function: object, ending: Writes | None = Non
     if isinstance(result, AsyncGeneratorType) or isinstance(result, GeneratorType) and result.gi_code is code_of(function):
         raise WrongType("the function is a generator, which would run after the transaction's end: return a list")
     frame = result.gi_frame if ending is not None and isinstance(result, GeneratorType) else None
-    if frame is not None and any(value is ending for value in frame.f_locals.values()):
+    if frame is not None and any(_uses(value, ending) for value in frame.f_locals.values()):
         raise WrongType("the function returned a generator that would use the transaction after its end: return a list")
 
 

@@ -442,6 +442,8 @@ class Writes(View):
 class Lazy:
     """An iterator over rows that are not read yet. Python would take it for true, even if it has no row."""
 
+    _view: View
+
     def __bool__(self) -> NoReturn:
         raise WrongType("a scan is neither true nor false: read its rows into a list, or call `count`")
 

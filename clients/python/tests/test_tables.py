@@ -156,6 +156,18 @@ class Tables(WithTables):
         self.put("a")
         self.assertEqual(list(self.db.run(lambda tx: (key.upper() for key in list(tx.keys(self.table))))), [b"A"])
 
+    def test_generator_over_a_scan_of_the_transaction_is_refused(self) -> None:
+        def write_and_list(tx: Any, call: str) -> object:
+            tx.put(self.table, "b", "")
+            return (row for row in getattr(tx, call)(self.table))
+
+        self.put("a")
+        for call in ("scan", "keys"):
+            with self.subTest(call), self.assertRaisesRegex(WrongType, "return a list"):
+                self.db.run(lambda tx, call=call: write_and_list(tx, call))
+        with self.db.snapshot() as snapshot:
+            self.assertEqual(list(self.db.run(lambda _: (key.upper() for key in snapshot.keys(self.table)))), [b"A"])
+
     def test_scan_is_neither_true_nor_false(self) -> None:
         async def ask_async(call: str) -> None:
             async def ask(tx: Any) -> bool:
