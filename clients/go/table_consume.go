@@ -292,7 +292,10 @@ func (c *consumer) attempt(tx *TableTx, commits []Commit, err error, tries *atte
 			for _, commit := range commits {
 				if tx.run.work.needsLess(false) {
 					return tx.refuse(errTooMuchWork)
-				} else if err := c.handle(tx, commit); err != nil || tx.err() != nil {
+				}
+				err := c.handle(tx, commit)
+				tx.run.callNumber.Add(1) // A goroutine that this call has left behind is no part of the next call.
+				if err != nil || tx.err() != nil {
 					return err
 				}
 			}

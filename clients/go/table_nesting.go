@@ -80,15 +80,21 @@ func (n *nesting) isInside(ctx context.Context) bool {
 	return n.shardOf(id).contains(id) || n.isInContext(ctx)
 }
 
-func (n *nesting) isInContext(ctx context.Context) bool {
-	tx, ok := ctx.Value(n).(*TableTx)
-	return ok && !tx.run.hasReturned.Load()
+// A callMark tells from which call of a transaction's function a context stems.
+type callMark struct {
+	run    *runState
+	number uint64
 }
 
-// Context returns the context of the run, marked as being inside this transaction until its function returns. Give it to the
-// goroutines that the function starts, so that a call of the [DB] is refused there as it is in the function's own goroutine.
+func (n *nesting) isInContext(ctx context.Context) bool {
+	mark, ok := ctx.Value(n).(callMark)
+	return ok && !mark.run.hasReturned.Load() && mark.number == mark.run.callNumber.Load()
+}
+
+// Context returns the context of the run, marked as being inside this transaction until the current call of its function returns.
+// Give it to the goroutines that the function starts, so that a call of the [DB] is refused there as it is in the function's own goroutine.
 func (tx *TableTx) Context() context.Context {
-	return context.WithValue(tx.run.ctx, tx.run.nesting, tx)
+	return context.WithValue(tx.run.ctx, tx.run.nesting, callMark{run: &tx.run, number: tx.run.callNumber.Load()})
 }
 
 // Independent returns a view of the database whose calls are all [Independent]. It serves the calls that take no options, as in

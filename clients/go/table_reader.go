@@ -50,8 +50,9 @@ type runState struct {
 	nesting       *nesting
 	claim         claim
 	wantsPosition bool
-	isLoneRead    bool        // a read without a function of the program, which the observer of attempts does not see
-	hasReturned   atomic.Bool // the function has
+	isLoneRead    bool          // a read without a function of the program, which the observer of attempts does not see
+	hasReturned   atomic.Bool   // the function has
+	callNumber    atomic.Uint64 // increases after each call of a consumer's function, which shares the transaction with its batch
 	functionEnd   time.Time
 	interrupted   context.Context // of the worker whose save this is, or nil: see contextOfCall
 	work          *assignment     // nil unless the transaction is a consumer's

@@ -53,6 +53,27 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 	}
 }
 
+func TestAContextOfAConsumersEarlierCallIsOutside(t *testing.T) {
+	db := openTables(t, realTableServer(t))
+	put := func(ctx context.Context) error {
+		return <-inBackground(func() error { return db.PutString(ctx, "other", "a", "1") })
+	}
+	var batches []*TableTx
+	var earlier context.Context
+	consume := func() error {
+		return db.Consume(ctx, "c", func(tx *TableTx, _ Commit) error {
+			if earlier != nil {
+				check(t, put(earlier))
+			}
+			batches, earlier = append(batches, tx), tx.Context()
+			is(t, put(earlier), ErrInvalidArgument)
+			return nil
+		}, FromTables("t"), UntilIdle(0))
+	}
+	check(t, errors.Join(consume(), db.PutString(ctx, "t", "a", "1"), db.PutString(ctx, "t", "b", "1"), consume()))
+	equal(t, len(batches) == 2 && batches[0] == batches[1], true)
+}
+
 func TestAGoroutineLeavesAFunctionThatNeverReturns(t *testing.T) {
 	db := openTables(t, realTableServer(t))
 	for _, leave := range []func(){func() { panic("bug") }, runtime.Goexit} {
