@@ -153,7 +153,7 @@ final class ConsumerLoop<E extends Exception> {
                 transaction -> {
                     for (Commit commit : commits) {
                         tx.checkWork(false);
-                        function.accept(transaction, commit);
+                        applyOne(transaction, commit);
                     }
                     return null;
                 };
@@ -174,6 +174,16 @@ final class ConsumerLoop<E extends Exception> {
         if (!commits.isEmpty()) {
             idleAt = Time.now() + options.idleNanos();
         }
+    }
+
+    /** Each call has its own scope, because a thread that it leaves is no part of the next. */
+    private void applyOne(TableTransaction transaction, Commit commit) throws E {
+        TableFunction<Void, E> call =
+                tx -> {
+                    function.accept(tx, commit);
+                    return null;
+                };
+        runner.nesting().call(call, transaction);
     }
 
     /** Whether the transaction has failed in a way that less work may avoid. */

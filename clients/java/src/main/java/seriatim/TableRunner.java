@@ -43,13 +43,14 @@ final class TableRunner {
             TableFunction<T, E> function,
             boolean wantsPosition)
             throws E {
+        TableFunction<T, E> guarded = transaction -> nesting.call(function, transaction);
         long run = newRun();
         Retries retries = new Retries(options, timeout);
         while (true) {
             HostedTransaction tx = begin(timeout, options, retries, run, site);
             T result;
             try {
-                result = attempt(tx, function, retries.attempt() > 1, wantsPosition);
+                result = attempt(tx, guarded, retries.attempt() > 1, wantsPosition);
             } catch (Throwable e) {
                 tx.close();
                 boolean again = retries.allowAnotherAfter(tx.sourceOf(e), tx.wasSlow());
@@ -97,7 +98,10 @@ final class TableRunner {
                 engine, timeout, deadline, options.endingBy(deadline), run, site);
     }
 
-    /** Calls the function, commits, and closes the transaction unless that fails. */
+    /**
+     * Calls the function, commits, and closes the transaction unless that fails. The function has
+     * to make each call of the program's code through {@link Nesting#call}.
+     */
     <T, E extends Exception> T attempt(
             HostedTransaction tx,
             TableFunction<T, E> function,
@@ -107,7 +111,7 @@ final class TableRunner {
         tx.claimIfKeyed();
         T result;
         try {
-            result = nesting.call(function, new TableTransaction(tx));
+            result = function.apply(new TableTransaction(tx));
         } catch (SeriatimException e) {
             throw statesForeignOutcome(e, tx) ? new FunctionException(Outcome.NOT_COMMITTED, e) : e;
         } finally {

@@ -382,6 +382,36 @@ public final class TableCallsTest {
                 .withIdle(Duration.ZERO);
     }
 
+    /** The thread calls the client and ends during the second call, which did not start it. */
+    @Test
+    public void threadOfAConsumersEarlierCallAllowsTheCommit() throws Exception {
+        CompletableFuture<Void> inSecondCall = new CompletableFuture<>();
+        FutureTask<Optional<String>> background =
+                new FutureTask<>(() -> {
+                    inSecondCall.join();
+                    return db.get("batched", "a");
+                });
+        List<TableTransaction> batches = new ArrayList<>();
+        List<Thread> left = new ArrayList<>();
+        ConsumerFunction<InterruptedException> function =
+                (tx, _) -> {
+                    batches.add(tx);
+                    refused(() -> db.get("batched", "a"));
+                    if (left.isEmpty()) {
+                        left.add(Thread.ofPlatform().daemon().start(background));
+                    } else {
+                        inSecondCall.complete(null);
+                        left.getFirst().join();
+                    }
+                };
+        db.consume("leaves", untilIdle("batched"), function);
+        db.put("batched", "a", "1");
+        db.put("batched", "b", "1");
+        db.consume("leaves", untilIdle("batched"), function);
+        assertSame(batches.get(0), batches.get(1));
+        assertEquals(Optional.of("1"), background.get());
+    }
+
     /** Both processes write one key, so the conflicts name the application's table. */
     @Test
     public void consumerThatLosesToItsTwinDoesNotGiveUp() {
