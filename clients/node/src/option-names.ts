@@ -83,9 +83,22 @@ export function checkNoOptions(call: string, surplus: unknown): void {
 
 /** For a call that takes one item, and has got several arguments. It stays usable as the callback of `map` or `forEach`. */
 export function checkOneItem(call: string, item: string, given: IArguments): void {
-  const [first, second, collection] = given;
-  const isCallback = Array.isArray(collection) ? typeof second === "number" : collection instanceof Set && second === first;
-  if (!isCallback && [...given].slice(1).some((each) => each !== undefined)) throw tooMany(call, `pass one ${item} in each call`);
+  if (!isCallback(given) && [...given].slice(1).some((each) => each !== undefined)) throw tooMany(call, `pass one ${item} in each call`);
+}
+
+/** As `checkOneItem`, for a call in which a number after the key is more likely an amount than the index of an iterator. */
+export function checkNoAmount(call: string, given: IArguments): void {
+  if (typeof given[1] === "number" && given[2] === undefined) throw tooMany(call, "pass only the key, and keep the amount in your store");
+  checkOneItem(call, "key", given);
+}
+
+/** Whether the arguments are those that a collection or an iterator passes to a callback. */
+function isCallback([item, place, collection]: IArguments): boolean {
+  if (collection instanceof Set) return place === item;
+  if (collection instanceof Map) return collection.has(place);
+  // `Array.from` and the methods of an iterator pass only the index.
+  const isIndexed = collection === undefined || Array.isArray(collection) || ArrayBuffer.isView(collection);
+  return isIndexed && Number.isInteger(place) && place >= 0;
 }
 
 function tooMany(call: string, advice: string): InvalidArgumentError {

@@ -153,3 +153,21 @@ test("a call that takes one item refuses a second, and works as a callback", asy
   assert.equal(tx.changeSet().size, 3);
   assert.deepEqual([["a"], ["b"]].map(pack).map(unpack), [["a"], ["b"]]);
 });
+
+test("a call of one item is a callback for any collection", async () => {
+  await using server = await Scripted.start();
+  const tx = await server.begin();
+  const tuples = [["a"], ["b"]];
+  assert.deepEqual(Array.from(tuples, pack), tuples.map(pack));
+  assert.deepEqual([...new Set(tuples).values().map(pack)], tuples.map(pack));
+  const map = new Map(Object.entries({ a: "c", b: "d" }));
+  map.keys().forEach(tx.write.bind(tx));
+  map.forEach(tx.write, tx);
+  assert.equal(tx.changeSet().size, 4);
+  const versions = BigUint64Array.of(1n, 2n);
+  const visible = versions.filter((version) => tx.snapshot.isVisible(version));
+  assert.deepEqual(versions.filter(tx.snapshot.isVisible, tx.snapshot), visible);
+  ["m", "n"].forEach(tx.add, tx);
+  for (const amount of [0, 5]) assert.throws(() => Reflect.apply(tx.add, tx, ["n", amount]), TOO_MANY);
+  for (const surplus of [["b"], [-1], [0.5], [1, "b"]]) assert.throws(() => Reflect.apply(tx.write, tx, ["a", ...surplus]), TOO_MANY);
+});
