@@ -90,7 +90,8 @@ fn spawn<T: Send + 'static>(
     work: impl FnOnce(&Sequencer) -> T + Send + 'static,
 ) -> thread::JoinHandle<T> {
     let sequencer = sequencer.clone();
-    thread::spawn(move || work(&sequencer))
+    // The unoptimised frames of a bulk overflow loom's default stack of 32 KiB.
+    thread::Builder::new().stack_size(1 << 16).spawn(move || work(&sequencer)).unwrap()
 }
 
 /// Fails if a pointer other than those in `handed_out` is in progress.
