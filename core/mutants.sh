@@ -31,8 +31,8 @@ mutant() { # mutant NAME MODEL FILE FROM TO
     local code=0
     (cd "$copy" && MUTANT=1 cargo loom --quiet --config "build.target-dir='$target'" "$model" -- --nocapture >../output 2>&1) || code=$?
     cp "core/src/$file" "$copy/core/src/$file"
-    # Only a model that ran and failed has found anything.
-    if ((code != 0)) && ! grep -qE '^(fault: |test result: FAILED. 0 passed; 1 failed;)' target/mutants/output; then
+    # Only a model that ran and failed has found anything. After loom's own findings, the unwinding aborts the test without a result.
+    if ((code != 0)) && ! grep -qE '^(fault: |Causality violation: |deadlock; |test result: FAILED. 0 passed; 1 failed;)' target/mutants/output; then
         echo "$name failed before its model ran:" >&2
         head -n 20 target/mutants/output >&2
         exit 2
