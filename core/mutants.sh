@@ -87,7 +87,7 @@ mutant "a commit does not count the checkpoints before it" a_commit_counts_the_c
 mutant "a checked set is taken whatever its digest" two_step_commit_takes_the_set_with_its_digest pending.rs \
     '|_, set| set.digest == digest' '|_, set| set.digest == digest || true'
 mutant "capacity is checked and reserved in two steps" racing_checks_keep_the_limit_exact pending.rs \
-    'self.usage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()' \
+    'self.usage.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()' \
     'add(self.usage.load(Ordering::Relaxed)).map(|_| self.usage.fetch_add(amount, Ordering::Relaxed)).is_some()'
 mutant "the label limit is not checked under the lock" racing_labels_keep_the_limit_exact labels.rs \
     'Entry::Vacant(_) if texts.len() == CAPACITY' 'Entry::Vacant(_) if false'
