@@ -21,7 +21,7 @@ from perf.runner.servers import InPostgres, OnStores
 from perf.runner.turns import Load, Side, at_once
 from perf.table_report import SETUPS
 
-BRIEF = ["--jobs 5000 --workers 2 --rounds 1 --secs 0.05"]
+BRIEF = ["--jobs 5000 --workers 2 --rounds 1 --secs 0.3"]
 RATE_MIN = 2
 START_COMMITS_MAX = 3
 IDLE_WORKERS = 100

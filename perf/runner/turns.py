@@ -68,6 +68,8 @@ class Turn:
         [1000, 500, 500, 3500, 2000]
         """
         operations = self.load["operations"]
+        if not operations:
+            fail("no operation has ended within a turn: raise --secs")
         load_only = self.load["per_second"]
         deferred_seconds = sum(sum(part.values()) for part in deferred)
         figures = {name: value for name, value in self.load.items() if name not in ("operations", "client_seconds")}
