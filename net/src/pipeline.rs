@@ -170,12 +170,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     fn run_turn(&mut self) -> Result<(), Failure> {
         let idle = self.wait()?;
         self.step_cluster()?;
+        self.large.begin_turn();
         // Publish first, so that this turn's begins see the group that became durable during the wait. Its clients
         // then work while this turn decides.
         if self.publish()? {
             self.reply();
         }
         self.resume_after_rest();
+        self.answer_confirmed();
         let is_slice_due = self.is_slice_due();
         self.read(idle);
         self.step(Self::decide, Self::around_decide);
@@ -305,7 +307,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     fn decide(&mut self) {
         self.note_reads();
         self.tick();
-        self.large.begin_turn();
         self.update_turn_sizes();
         // Connections that wait for a scan go ahead of the one that just had one, so that none starves.
         let mut later = Vec::new();
@@ -345,6 +346,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.workers.iter_mut().for_each(|workers| workers.consider(&connection));
             self.connections.put_back(connection);
         }
+        self.request_round();
         self.decide_collected(None);
         self.workers.iter_mut().for_each(|workers| workers.resume());
         self.connections.schedule(later);

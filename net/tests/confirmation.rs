@@ -147,9 +147,16 @@ fn request_does_not_join_a_round_that_is_under_way() {
         // The second request of a connection is no older than its read.
         let third = cluster.members[0].send_begin(early, SHORT, 1);
         cluster.turn_first();
-        assert_eq!(cluster.sent_tags(), [ASKS]);
+        assert_eq!(cluster.sent_tags(), [ASKS; 2], "the second round does not wait for the first");
+        let second_round = cluster.links.lock().unwrap().messages.pop().unwrap();
+        cluster.members[1..].iter_mut().for_each(Harness::turn);
+        cluster.turn_first();
         let asked = [(early, first), (late, second), (early, third)];
-        for expected in [[true, false, false], [true, true, false], [true; 3]] {
+        assert_eq!(asked.map(|(client, id)| cluster.members[0].has_reply(client, id)), [true, false, false]);
+        cluster.turn_first();
+        let third_round = std::mem::take(&mut cluster.links.lock().unwrap().messages);
+        for (round, expected) in [(vec![second_round], [true, true, false]), (third_round, [true; 3])] {
+            cluster.links.lock().unwrap().messages = round;
             cluster.exchange();
             cluster.turn_first();
             assert_eq!(asked.map(|(client, id)| cluster.members[0].has_reply(client, id)), expected);
@@ -204,6 +211,20 @@ fn round_rides_on_a_group_and_is_repeated_if_ignored() {
         cluster.exchange();
         assert!(cluster.members[0].has_reply(reader, begin));
     }
+}
+
+#[test]
+fn round_leaves_before_many_commits_are_decided() {
+    let mut cluster = Cluster::at_rest(0);
+    let open = [(); 64].map(|()| cluster.begin());
+    cluster.pass_ms(50);
+    cluster.pass_to_a_heartbeat();
+    let [writer, reader] = [(); 2].map(|()| cluster.client());
+    let changes = change_set(&[]);
+    cluster.members[0].send(writer, |out, id| request::commit(out, id, open.map(|tx| (tx, &changes))));
+    cluster.members[0].send_begin(reader, SHORT, 1);
+    cluster.turn_first();
+    assert_eq!(cluster.sent_tags(), [ASKS, CORE, CORE]);
 }
 
 #[test]

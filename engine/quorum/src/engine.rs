@@ -88,6 +88,15 @@ impl<S: Storage> Quorum<S> {
         }
     }
 
+    /// Whether callers wait for a majority to confirm this leader. Never on a standalone server.
+    pub fn awaits_round(&self) -> bool {
+        match self {
+            Quorum::Solo(_) => false,
+            #[cfg(feature = "raft")]
+            Quorum::Raft(member) => member.awaits_round(),
+        }
+    }
+
     /// Whether groups are prepared, and the open group could be prepared beside them. That takes a slow volume which
     /// writes several groups at a time.
     pub fn may_overlap(&self) -> bool {

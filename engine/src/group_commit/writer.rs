@@ -147,7 +147,10 @@ impl Writer {
                 && log.open_bytes() < UNAWAITED_BYTES_MAX
                 && !appender.has_queued()
                 && !appender.is_sync_requested();
-            if (may_wait && !self.is_awaited()) || self.gathering.waits(commits, !may_wait, now.monotonic) {
+            if (may_wait && !self.is_awaited())
+                || self.gathering.waits(commits, !may_wait, now.monotonic)
+                || self.gathering.waits_for_round(log.awaits_round(), !may_wait, now.monotonic)
+            {
                 return Ok(false);
             }
             let overlaps = may_overlap && self.overlap_due_in(log, now) == Some(Duration::ZERO);

@@ -17,6 +17,9 @@ use crate::request_handler::{AnyRequest, NO_ROUND};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::Network;
 
+/// Deciding this many commits takes about as long as a round to a member nearby.
+const COMMITS_OF_A_ROUND: usize = 64;
+
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Attaches the transport to the other members. Until then a cluster member takes no part in Raft.
     ///
@@ -66,20 +69,36 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if let Some(cluster) = &mut self.cluster {
             cluster.resume(self.handler.group_commit.member_mut(), &mut self.connections, self.clock.now().monotonic);
         }
-        self.resume_confirmed();
+        self.handler.confirmation.note_confirmed(self.handler.group_commit.member().confirmed_round());
         self.send_to_members();
         Ok(())
     }
 
-    /// Has the requests decided in this turn whose rounds are confirmed.
-    fn resume_confirmed(&mut self) {
-        self.handler.confirmation.note_confirmed(self.handler.group_commit.member().confirmed_round());
-        for id in self.handler.confirmation.take_resumed() {
-            if let Some(connection) = self.connections.get_mut(id) {
+    /// Has the requests decided whose rounds are confirmed. If other input waits, they are answered before it is read: they
+    /// have waited for a round trip already, and their clients can then work while this turn decides.
+    #[inline]
+    pub(super) fn answer_confirmed(&mut self) {
+        if !self.handler.confirmation.has_paused() {
+            return;
+        }
+        let resumed = Vec::from_iter(self.handler.confirmation.take_resumed());
+        for id in &resumed {
+            if let Some(connection) = self.connections.get_mut(*id) {
                 connection.reading.start_waiting(self.clock.now().monotonic);
-                self.connections.schedule([id]);
             }
         }
+        if resumed.is_empty() || (self.connections.ready().is_empty() && !self.buffers.has_backlog()) {
+            return self.connections.schedule(resumed);
+        }
+        // The paused ones need no read, and keep their places in the order of scans.
+        let mut unread = self.connections.take_ready();
+        let is_paused = |id: &mut _| self.connections.get_mut(*id).is_some_and(|other| other.reading.is_paused());
+        let paused = Vec::from_iter(unread.extract_if(.., is_paused));
+        self.connections.schedule(paused.into_iter().chain(resumed));
+        self.step(Self::decide, Self::around_decide);
+        // Before the replies, which would schedule a connection again whose full output they drain.
+        self.connections.schedule(unread);
+        self.reply();
     }
 
     fn update_role(&mut self) -> Result<(), Failure> {
@@ -150,17 +169,31 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.confirmation.note_reads(round, core.next_ticket());
     }
 
-    /// After a turn's decisions: starts the round that requests wait for, so that it leaves together with the turn's group.
+    /// Before the collected commits are decided: asks for the round that requests wait for. If the commits are many, the round
+    /// starts at once and travels meanwhile. Otherwise it can leave together with their group.
+    #[inline]
+    pub(super) fn request_round(&mut self) {
+        if self.cluster.is_some() && self.want_round() && self.collected.commits_len() >= COMMITS_OF_A_ROUND {
+            self.send_group_and_round();
+        }
+    }
+
+    /// Passes the rounds that any thread waits for to Raft. Returns whether one is not confirmed yet.
+    fn want_round(&mut self) -> bool {
+        let of_workers = self.workers.as_ref().map_or(NO_ROUND, |workers| workers.wanted_round());
+        let member = self.handler.group_commit.member_mut();
+        member.want_round(self.handler.confirmation.wanted().max(of_workers));
+        member.awaits_round()
+    }
+
+    /// Starts the round that requests wait for, and sends it together with any group that was just submitted.
     #[inline]
     pub(super) fn send_group_and_round(&mut self) {
         if self.cluster.is_none() {
             return;
         }
-        let of_workers = self.workers.as_ref().map_or(NO_ROUND, |workers| workers.wanted_round());
-        let member = self.handler.group_commit.member_mut();
-        member.want_round(self.handler.confirmation.wanted().max(of_workers));
-        if member.awaits_round() {
-            member.start_round(self.clock.monotonic());
+        if self.want_round() {
+            self.handler.group_commit.member_mut().start_round(self.clock.monotonic());
         }
         self.send_to_members();
     }

@@ -18,6 +18,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     pub(super) fn note_reads(&mut self) {}
 
+    pub(super) fn answer_confirmed(&mut self) {}
+
+    pub(super) fn request_round(&mut self) {}
+
     pub(super) fn send_group_and_round(&mut self) {}
 
     pub(super) fn awaits_members(&self) -> bool {

@@ -106,6 +106,11 @@ impl Turn {
         Turn::collects(op) || DECIDED_ALONE.iter().any(|alone| *alone as u8 == op)
     }
 
+    #[cfg(feature = "cluster")]
+    pub fn commits_len(&self) -> usize {
+        self.frames.last().map_or(0, |frame| frame.end)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty() && self.begins.is_empty()
     }

@@ -37,11 +37,6 @@ impl Peers {
         self.outbox.push((to, message));
     }
 
-    /// Whether an append to this member has not been sent yet.
-    pub fn has_append(&self, to: MemberId) -> bool {
-        self.outbox.iter().any(|(member, message)| *member == to && is_append(message))
-    }
-
     /// Lets a round ride on the first unsent append to this member. Returns false if there is none.
     pub fn add_round_to_append(&mut self, to: MemberId, number: u64) -> bool {
         let first = self.outbox.iter_mut().find(|(member, message)| *member == to && is_append(message));

@@ -8,9 +8,10 @@
 //! majority. So no later leader existed at that moment. Time only decides when a round is repeated.
 //!
 //! A round is sent only if the caller wants it, and is made cheap in three ways:
-//! - One round is under way at a time, and all requests that arrive meanwhile share the next one.
-//! - A round rides on an append that goes out anyway, and then need not wait for the round before it. The follower
-//!   answers at once, before its disk has the entries.
+//! - All requests of a turn share one round. It does not wait for the rounds that are under way, which would cost a
+//!   request up to a second round trip.
+//! - A round rides on an append that goes out anyway. The follower answers at once, before its disk has the entries. An
+//!   answer that waited for the acknowledgement of the entries would save a message, but measured no faster.
 //! - Only the voters that confirmed the last round are asked. If they take longer than [`PATIENCE`], all are asked, each
 //!   in a message of its own. That also reaches a member that ignores the round of an append.
 //!
@@ -26,7 +27,7 @@ use super::Raft;
 use super::members::MemberId;
 use super::message::PeerMessage;
 
-/// How long a round may hold up the next one, and how long some voters may take before all are asked: 1 ms.
+/// How long some voters may take before all are asked: 1 ms.
 const PATIENCE: Duration = Duration::from_millis(1);
 
 /// The leader's record of sent and answered rounds.
@@ -128,9 +129,7 @@ impl<S: Storage> Raft<S> {
         while let Some(overdue) = rounds.under_way.pop_front_if(|asked| asked.overdue_at <= now) {
             is_repeated |= !overdue.is_to_all;
         }
-        let has_ride = || !rounds.quickest.is_empty() && rounds.quickest.iter().all(|to| self.peers.has_append(*to));
-        let is_due = rounds.wanted > rounds.last && (rounds.under_way.is_empty() || has_ride());
-        if !is_due && !is_repeated {
+        if rounds.wanted <= rounds.last && !is_repeated {
             return;
         }
         let is_to_all = is_repeated || rounds.quickest.len() < voters.len() / 2;
