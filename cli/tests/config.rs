@@ -134,6 +134,7 @@ fn setting_that_would_be_ignored_is_refused() {
         ("tables serve --dev --data d", "--data"),
         ("tables serve --backup-keep 30d", "--backup-keep"),
         ("tables serve --accept-volatile", "--accept-volatile"),
+        ("tables serve --feed-strict-replicas", "--feed-strict-replicas"),
         ("tables serve --threads 2", "--threads"),
         ("tables serve --connections-max 4000000000", "--connections-max"),
         ("tables serve --stores s --feed-history-secs 9", "--feed-history-secs"),

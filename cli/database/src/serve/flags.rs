@@ -233,7 +233,8 @@ impl TableServerArgs {
         self.built_in.refuse_ignored(given)?;
         match mode {
             Mode::InMemory | Mode::Embedded => {
-                given.refuse_ignored(&["timeout-secs", "accept-volatile"], "leave that out, or add --stores")?;
+                let of_stores = ["timeout-secs", "accept-volatile", "feed-strict-replicas"];
+                given.refuse_ignored(&of_stores, "leave that out, or add --stores")?;
                 SequencerArgs::refuse_ignored_by_embedded(given)
             }
             Mode::BuiltInSequencer => Ok(()),
