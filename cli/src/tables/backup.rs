@@ -16,7 +16,7 @@ use clap::{Arg, Args};
 use seriatim_console::output::{Outcome, note};
 use seriatim_core::Full;
 use seriatim_database::backup::copying::Interrupted;
-use seriatim_database::backup::follow::Follower;
+use seriatim_database::backup::follow::{Follower, LastWriter};
 use seriatim_database::backup::report::Report;
 use seriatim_database::backup::retention::Age;
 use seriatim_database::backup::settings::{LAG_DEFAULT, Settings};
@@ -152,7 +152,15 @@ pub fn run(args: &BackupArgs) -> Outcome {
     };
     common.output.print(&report, Report::write)?;
     if appender.is_some() {
-        Follower::new(db, Settings { wants_copy: false, takes_over: false, ..settings }, appender).run(&is_stopping)?;
+        let follower =
+            Follower::new(db.clone(), Settings { wants_copy: false, takes_over: false, ..settings }, appender);
+        if follower.run(&is_stopping)? == LastWriter::Another {
+            // The exit code says that the backup is whole, whichever process has written it.
+            update::bring_up_to_date(&db, to)?;
+            if !Backup::open(to)?.catalog().is_whole() {
+                return Err(format!("the end of the backup in {to} cannot be restored: run the backup again").into());
+            }
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -67,6 +67,15 @@ enum Role {
     Standby(Box<Standby>),
 }
 
+/// Which process wrote the backup when a follower stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LastWriter {
+    /// The backup is whole.
+    This,
+    /// The follower stood by, and cannot tell whether the backup is whole.
+    Another,
+}
+
 /// When the next round is due.
 struct Rounds {
     /// When the backup was last found to lack nothing.
@@ -125,7 +134,7 @@ impl Follower {
 
     /// Works until `is_stopping`, and then appends the last commits. Unparking the thread ends a pause early. The error
     /// is that of the last round.
-    pub fn run(mut self, is_stopping: IsStopping<'_>) -> Result<(), Box<dyn Error>> {
+    pub fn run(mut self, is_stopping: IsStopping<'_>) -> Result<LastWriter, Box<dyn Error>> {
         if !self.has_opened {
             self.note_lag_at_start();
         }
@@ -145,7 +154,7 @@ impl Follower {
             self.role = Role::Closed;
             self.open()?;
         }
-        let Role::Writer(appender) = &mut self.role else { return Ok(()) };
+        let Role::Writer(appender) = &mut self.role else { return Ok(LastWriter::Another) };
         // The next writer need not wait for this one.
         appender.writer.id = None;
         let broken = appender.catch_up(&|| began.elapsed() > LAST_ROUND_MAX)?;
@@ -153,7 +162,7 @@ impl Follower {
         if !is_whole || (began.elapsed() > LAST_ROUND_MAX && appender.is_behind()?) {
             return Err(self.incomplete());
         }
-        Ok(())
+        Ok(LastWriter::This)
     }
 
     /// Asks only the sequencer, because the location may hang.

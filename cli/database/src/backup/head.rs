@@ -16,7 +16,9 @@ use super::catalog::{Catalog, EntriesFile, FORMAT, Point, Stored, decode_line};
 use super::claim;
 use super::holders::Holders;
 use super::location::{Location, Names};
-use super::names::{CATALOG_PREFIX, CatalogId, ENTRIES_PREFIX, FORMAT_FILE, FileName, OLD_SPARE_CATALOG, StepId, Term};
+use super::names::{
+    CATALOG_PREFIX, CatalogId, END_PREFIX, ENTRIES_PREFIX, FORMAT_FILE, FileName, OLD_SPARE_CATALOG, StepId, Term,
+};
 use super::pauses::Pauses;
 use crate::lead::Leads;
 
@@ -126,6 +128,8 @@ impl Head {
     }
 
     fn load_once(location: &Location) -> Result<Option<Head>, Box<dyn Error>> {
+        // Listed before the steps, so that a writer's newer mark is never ahead of their list.
+        let marked_end = marked_end(location)?;
         let mut catalogs = Vec::new();
         for file in location.list(Names { prefix: CATALOG_PREFIX, after: "" })? {
             if let Some(FileName::Catalog { id, .. }) = FileName::parse(&file.name) {
@@ -167,7 +171,9 @@ impl Head {
                 let last = if id.term == newest.term { newest.number } else { highest };
                 id.term >= newest.term && id.step > last + 1
             });
-            unreadable.extend(lost.map(|id| FileName::Step(StepId { term: id.term, number: id.step - 1 }).to_string()));
+            let lost = lost.map(|id| StepId { term: id.term, number: id.step - 1 });
+            let lost = lost.max(marked_end.filter(|end| *end > newest));
+            unreadable.extend(lost.map(|step| FileName::Step(step).to_string()));
             // A writer of format 3 ignores claims, and may go on for good.
             let later_claim =
                 Some(claim::newest(location)?).filter(|term| *term > newest.term && !newest.term.is_none());
@@ -233,6 +239,13 @@ impl Head {
 fn read_header(location: &Location, step: StepId) -> Result<Option<Header>, Box<dyn Error>> {
     let start = location.read(&FileName::Step(step).to_string(), 0, HEADER_BYTES_MAX)?.unwrap_or_default();
     Ok(decode_line::<Header>(&start).map(|(header, _)| header).filter(|header| header.id() == step))
+}
+
+/// The newest step that a writer has marked as the end.
+fn marked_end(location: &Location) -> Result<Option<StepId>, Box<dyn Error>> {
+    let files = location.list(Names { prefix: END_PREFIX, after: "" })?;
+    let step_of = |name: &str| if let FileName::End(step) = FileName::parse(name)? { Some(step) } else { None };
+    Ok(files.iter().filter_map(|file| step_of(&file.name)).max())
 }
 
 /// The steps of all terms from this number on, in the order in which they count.

@@ -11,6 +11,8 @@ pub const FORMAT_FILE: &str = "backup.json";
 pub const OLD_SPARE_CATALOG: &str = "backup-spare.json";
 pub const CATALOG_PREFIX: &str = "catalog-";
 pub const CLAIM_PREFIX: &str = "claim-";
+/// It sorts before the entries, so a tool that copies the files by name and is interrupted has copied it.
+pub const END_PREFIX: &str = "end-";
 pub const ENTRIES_PREFIX: &str = "entries-";
 const COPY_PREFIX: &str = "copy-";
 const MERGED_PREFIX: &str = "merged-";
@@ -46,6 +48,8 @@ pub enum FileName {
         is_spare: bool,
     },
     Step(StepId),
+    /// An empty file that says that this step was made. Nothing else would show the loss of the newest steps.
+    End(StepId),
     /// The blocks of consecutive steps.
     Merged {
         number: u64,
@@ -112,6 +116,7 @@ impl fmt::Display for FileName {
                 write!(f, "{CATALOG_PREFIX}{number:0STEP_DIGITS$}-{random:08x}{term}{spare}.json")
             }
             FileName::Step(_) => write!(f, "{ENTRIES_PREFIX}{number:0STEP_DIGITS$}{term}"),
+            FileName::End(_) => write!(f, "{END_PREFIX}{number:0STEP_DIGITS$}{term}"),
             FileName::Merged { .. } => write!(f, "{MERGED_PREFIX}{number:0STEP_DIGITS$}{term}"),
             FileName::Copy { part: 0, .. } => write!(f, "{COPY_PREFIX}{number:08}{term}"),
             FileName::Copy { part, .. } => write!(f, "{COPY_PREFIX}{number:08}{term}.{part}"),
@@ -138,6 +143,9 @@ impl FileName {
             } else {
                 FileName::OldEntries(number)
             }
+        } else if let Some(rest) = name.strip_prefix(END_PREFIX) {
+            let (number, term) = Term::split_off(rest)?;
+            FileName::End(StepId { term, number: number.parse().ok()? })
         } else if let Some(rest) = name.strip_prefix(MERGED_PREFIX) {
             let (number, term) = Term::split_off(rest)?;
             FileName::Merged { number: number.parse().ok()?, term }
@@ -155,16 +163,16 @@ impl FileName {
         match self {
             FileName::Claim(_) => 0,
             FileName::Catalog { id, .. } => id.step,
-            FileName::Step(StepId { number, .. }) | FileName::OldEntries(number) => number,
-            FileName::Merged { number, .. } | FileName::Copy { number, .. } => number,
+            FileName::Step(step) | FileName::End(step) => step.number,
+            FileName::Merged { number, .. } | FileName::Copy { number, .. } | FileName::OldEntries(number) => number,
         }
     }
 
     pub fn term(self) -> Term {
         match self {
             FileName::Catalog { id, .. } => id.term,
-            FileName::Claim(term) | FileName::Step(StepId { term, .. }) => term,
-            FileName::Merged { term, .. } | FileName::Copy { term, .. } => term,
+            FileName::Step(step) | FileName::End(step) => step.term,
+            FileName::Claim(term) | FileName::Merged { term, .. } | FileName::Copy { term, .. } => term,
             FileName::OldEntries(_) => Term::NONE,
         }
     }

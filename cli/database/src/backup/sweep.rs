@@ -125,9 +125,11 @@ impl Listing {
         // The last step without a term is the fence, at which a paused writer of format 3 stops whenever it wakes.
         let fence = self.written_at.keys().filter(|file| matches!(file, FileName::Step(step) if step.term.is_none()));
         let fence = fence.copied().max_by_key(|file| file.number());
+        let newest_end = self.written_at.keys().rfind(|file| matches!(file, FileName::End(_)));
         let may_go = |file: FileName, written_at: &SystemTime| match file {
             _ if needed.contains(&file) || Some(file) == fence => false,
             FileName::Claim(term) => term < writer.term(),
+            FileName::End(_) => Some(&file) != newest_end,
             // A step that has failed or come too late. Its catalog could fill a disk if each attempt left one.
             _ if file.number() > writer.step().number => is_catalog(&file) && !file.term().is_none(),
             // The newest state could not be read, or is not saved yet, and may need any file.

@@ -213,8 +213,7 @@ fn any_flip_cut_loss_or_swap_is_noticed() {
             flipped[at] ^= 1 << (at % 8);
             variants.extend([Some(flipped), Some(intact[..at].to_vec())]);
         }
-        // Nothing shows that a further step was made.
-        variants.extend((*file != newest).then_some(None));
+        variants.push(None);
         variants.push(fs::read(foreign.path(foreign_file)).ok());
         let others = files.iter().map(|other| fs::read(site.path(*other)).ok());
         variants.extend(others.filter(|other| other.as_ref() != Some(&intact)));

@@ -2,7 +2,8 @@
 //!
 //! **Durability.** A step's file is created last, after the copy, the merged file and the catalog that the step refers
 //! to. Files are removed only after a step without them. So a kill or a power cut leaves the old state or the new one,
-//! each with all its files.
+//! each with all its files. A copy of the backup may lack its newest steps, and would look like an older backup. So the
+//! writer *marks* a confirmed step as the end, with an empty file.
 //!
 //! **Concurrency.** In a directory, a writer holds a lock. A bucket has no locks: there, a writer that finds a later
 //! term has been displaced, and stops. `claim.rs` says why that is safe.
@@ -12,6 +13,7 @@
 
 use std::error::Error;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use seriatim_core::feed::FeedPiece;
@@ -29,6 +31,8 @@ use crate::files::MANIFEST;
 
 /// A file of entries ends after this many steps. With a step every second, a week has about 2 000 such files.
 pub const STEPS_PER_FILE: u64 = 300;
+/// A writer that stays marks its steps at most this often, because each mark costs a bucket an upload.
+const MARK_END_EVERY: Duration = Duration::from_secs(5);
 /// The most characters of the location's name that go into the name of the backup's holder.
 const NAME_CHARACTERS_MAX: usize = 32;
 
@@ -49,6 +53,7 @@ pub struct Writer {
     saved: Option<(CatalogId, Catalog)>,
     open_file: Option<OpenFile>,
     has_format_file: bool,
+    end_marked_at: Option<Instant>,
 }
 
 /// The last file of entries, while further entries may go into it.
@@ -137,6 +142,7 @@ impl Writer {
             saved: None,
             open_file: None,
             has_format_file: false,
+            end_marked_at: None,
         };
         let Some(head) = head else { return writer };
         writer.catalog = head.catalog;
@@ -288,7 +294,21 @@ impl Writer {
         // The success of a last step is reported to an operator, and a new catalog lets files go.
         self.claim.confirm(self.id.is_none() || catalog.step == step)?;
         self.step = header.id();
-        self.write_format_file()
+        self.write_format_file()?;
+        self.mark_end()
+    }
+
+    fn mark_end(&mut self) -> Result<(), Box<dyn Error>> {
+        if self.id.is_some() && self.end_marked_at.is_some_and(|at| at.elapsed() < MARK_END_EVERY) {
+            return Ok(());
+        }
+        match self.create(FileName::End(self.step), &[]) {
+            Ok(()) => self.end_marked_at = Some(Instant::now()),
+            // This step may be the one after which pruning makes room.
+            Err(error) if LocationError::is_lack_of_space(&*error) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Takes the name of the next step of format 3, and refers there to a catalog of the present format. Writers of

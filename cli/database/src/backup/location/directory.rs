@@ -120,8 +120,9 @@ pub struct WritersLock {
 impl WritersLock {
     /// Whether a writer may leave a file of this name in a directory that has no backup yet.
     pub fn may_leave(name: &str) -> bool {
-        let is_of_backup =
-            ["backup", "catalog-", "claim-", "copy-", "entries-", "merged-"].iter().any(|of| name.starts_with(of));
+        let is_of_backup = ["backup", "catalog-", "claim-", "copy-", "end-", "entries-", "merged-"]
+            .iter()
+            .any(|of| name.starts_with(of));
         name == LOCK || (is_of_backup && name.ends_with(TEMPORARY_SUFFIX))
     }
 

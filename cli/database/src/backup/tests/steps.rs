@@ -12,7 +12,7 @@ use seriatim_net::{Clock, SystemClock};
 use super::{Site, contents, site_with_two_copies};
 use crate::backup::catalog::Stored;
 use crate::backup::copying::Copying;
-use crate::backup::follow::Follower;
+use crate::backup::follow::{Follower, LastWriter};
 use crate::backup::maintenance::Maintenance;
 use crate::backup::names::{FileName, StepId, Term};
 use crate::backup::retention::{Age, Reason};
@@ -61,10 +61,33 @@ fn no_file_is_ever_changed() {
     let before = site.files();
     site.put(7, b"later");
     site.back_up();
-    assert_eq!(site.files().len(), before.len() + 1, "a round is one file");
+    assert_eq!(site.files().len(), before.len() + 1, "a round is one file, and its claim and mark replace others");
     site.take_copy();
     let after = site.files();
-    assert!(before.iter().all(|(name, bytes)| name.starts_with("claim-") || after[name] == *bytes));
+    assert!(before.iter().all(|(name, bytes)| bytes.is_empty() || after[name] == *bytes));
+}
+
+#[test]
+fn backup_without_its_newest_steps_has_no_end() {
+    let mut site = site_with_two_copies();
+    let kept = *site.model.keys().next_back().unwrap();
+    let mut appender = site.appender();
+    let lost = [5, 6].map(|key| {
+        site.put(key, b"later");
+        appender.catch_up(&|| false).unwrap();
+        FileName::Step(appender.writer.step())
+    });
+    drop(appender);
+    for file in lost {
+        fs::remove_file(site.path(file)).unwrap();
+    }
+    assert_eq!(site.verify(), [lost[1].to_string()]);
+    assert!(site.refusal(Moment::End).contains(&lost[1].to_string()));
+    site.assert_restores(kept);
+
+    site.back_up();
+    assert_eq!(site.verify(), [""; 0]);
+    assert_eq!(Some(&contents(&mut site.at(Moment::End).unwrap())), site.model.values().next_back());
 }
 
 #[test]
@@ -215,6 +238,7 @@ fn second_follower_stands_by_and_takes_over() {
     first.turn(&|| false);
     second.turn(&|| false);
     assert!(!second.health().state().is_failing);
+    assert_eq!(Follower::new(site.db.clone(), hasty, None).run(&|| true).unwrap(), LastWriter::Another);
     drop(first);
     let last = site.put(1, b"after the first has died");
     seriatim_kit::wait_until("the second has appended", || {

@@ -211,7 +211,7 @@ fn rewrite_in_format_3(store: &Imitation) {
         }
     }
     let objects = &mut store.state().objects;
-    for (name, mut content) in std::mem::take(objects).into_iter().filter(|(name, _)| !name.starts_with("claim-")) {
+    for (name, mut content) in std::mem::take(objects).into_iter().filter(|(_, content)| !content.is_empty()) {
         if let Some((mut json, length)) = decode_line::<Value>(&content) {
             strip(&mut json);
             content.splice(..length, encode_line(&json).into_bytes());
