@@ -12,6 +12,7 @@ from . import aio_calls, arguments, parts, table_feed, table_nesting, table_requ
 from . import table_messages as fields
 from .aio_driver import Driver
 from .aio_link import Link
+from .aio_tasks import AsyncCall
 from .aio_worker import TaskWorker
 from .aio_worker import awaitable as _awaitable
 from .decorators import AsyncDecorator
@@ -316,7 +317,7 @@ class Tables(Driver):
             try:
                 if tx._idempotency_key is not None:
                     await tx._read(tx._call(tx._claim()))
-                with run, table_nesting.Call(tx):
+                with run, AsyncCall(tx):
                     result = await _awaitable(function(tx))
                 check_finished(result, function, tx)
                 await self._run(self._commit(tx, run), tx._call_timeout())
@@ -657,7 +658,7 @@ class Tables(Driver):
                 with run:
                     for commit in commits:
                         tx._check_work()
-                        with table_nesting.Call(tx):
+                        with AsyncCall(tx):
                             check_finished(await _awaitable(function(tx, commit)), function, tx)
                 await self._run(self._commit(tx, run))
                 if not consumer.goes_on(tx, commits):

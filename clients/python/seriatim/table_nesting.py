@@ -8,7 +8,7 @@ A call of the client is refused, and never joins, because a program may poll wit
 will never have.
 """
 
-from contextvars import ContextVar, Token
+from contextvars import Context, ContextVar, Token
 from typing import Any
 
 from . import arguments
@@ -29,6 +29,10 @@ class Call:
 
     def is_running(self) -> bool:
         return not self.has_returned and not self.tx._ended
+
+    def has_created(self, context: Context) -> bool:
+        """Whether the task with this context was created by the function."""
+        return self in context.get(_running, ())
 
     def __enter__(self) -> None:
         outer = _running.get()

@@ -101,7 +101,7 @@ def _not_committed(other: SeriatimError) -> SeriatimError:
     return error
 
 
-def _uses(value: object, tx: Writes | None) -> bool:
+def uses(value: object, tx: Writes | None) -> bool:
     """A generator expression evaluates its first iterable at once, so its frame may hold a scan and not the transaction."""
     return value is tx or isinstance(value, Lazy) and value._view is tx
 
@@ -118,7 +118,7 @@ def check_finished(result: object, function: object, ending: Writes | None = Non
     if isinstance(result, AsyncGeneratorType) or isinstance(result, GeneratorType) and result.gi_code is code_of(function):
         raise WrongType("the function is a generator, which would run after the transaction's end: return a list")
     frame = result.gi_frame if ending is not None and isinstance(result, GeneratorType) else None
-    if frame is not None and any(_uses(value, ending) for value in frame.f_locals.values()):
+    if frame is not None and any(uses(value, ending) for value in frame.f_locals.values()):
         raise WrongType("the function returned a generator that would use the transaction after its end: return a list")
 
 

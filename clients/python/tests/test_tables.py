@@ -291,6 +291,33 @@ class Tables(WithTables):
             await db.snapshot().get("t", "k")
 
     @in_a_loop
+    async def test_unawaited_task_with_the_transaction_prevents_the_commit(self, db: aio.Tables, between: Any) -> None:
+        async def credit(tx: aio.TableTransaction) -> None:
+            await may_go_on.wait()
+            tx.put(self.table, "credit", "")
+
+        async def decorated(*args: Any) -> None:
+            await credit(*args)
+
+        async def pay(tx: aio.TableTransaction, start: Any, has_started: bool) -> None:
+            tx.put(self.table, "debit", "")
+            tasks.append(asyncio.create_task(start(tx)))
+            if has_started:
+                await asyncio.sleep(0)
+
+        tasks, may_go_on = [], asyncio.Event()
+        for start in (credit, lambda tx: asyncio.wait_for(credit(tx), 60), decorated):
+            for has_started in (False, True):
+                with self.assertRaisesRegex(RuntimeError, "a task that uses"):
+                    await db.transactional()(pay)(start, has_started)
+        self.assertEqual(await db.get_many(self.table, ["debit", "credit"]), [None, None])
+        with mock.patch("asyncio.all_tasks", side_effect=AssertionError("an ordinary transaction has searched all tasks")):
+            await db.transactional()(pay)(lambda tx: may_go_on.wait(), True)
+            self.assertEqual(await db.run(lambda tx: tx.get(self.table, "debit")), b"")
+        for task in tasks:
+            task.cancel()
+
+    @in_a_loop
     async def test_unfinished_or_cancelled_read_prevents_the_commit(self, db: aio.Tables, between: Any) -> None:
         async def function(tx: aio.TableTransaction, cancels: bool) -> None:
             tx.put(self.table, "k", "")
