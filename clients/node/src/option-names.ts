@@ -86,10 +86,10 @@ export function checkOneItem(call: string, item: string, given: IArguments): voi
   if (!isCallback(given) && [...given].slice(1).some((each) => each !== undefined)) throw tooMany(call, `pass one ${item} in each call`);
 }
 
-/** As `checkOneItem`, for a call in which a number after the key is more likely an amount than the index of an iterator. */
-export function checkNoAmount(call: string, given: IArguments): void {
-  if (typeof given[1] === "number" && given[2] === undefined) throw tooMany(call, "pass only the key, and keep the amount in your store");
-  checkOneItem(call, "key", given);
+/** As `checkOneItem`, for a call in which a number after the item is more likely the program's own than the index of an iterator. */
+export function checkNoNumber(call: string, item: string, advice: string, given: IArguments): void {
+  if (typeof given[1] === "number" && given[2] === undefined) throw tooMany(call, advice);
+  checkOneItem(call, item, given);
 }
 
 /** Whether the arguments are those that a collection or an iterator passes to a callback. */

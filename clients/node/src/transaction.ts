@@ -14,7 +14,7 @@ import {
   withOutcome,
 } from "./errors.js";
 import { Lifetime } from "./lifetime.js";
-import { CALL, checkNames, checkNoAmount, checkOneItem } from "./option-names.js";
+import { CALL, checkNames, checkNoNumber, checkOneItem } from "./option-names.js";
 import { type ParticipantOf, Participants } from "./participant.js";
 import { Pending } from "./pending.js";
 import { abort, askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
@@ -180,7 +180,7 @@ export class Transaction {
 
   /** Declares an add to a counter. It conflicts with writes of the key, and with other adds only if the key is also read or written. */
   add(key: Key): void {
-    if (arguments.length > 1) checkNoAmount("tx.add", arguments);
+    if (arguments.length > 1) checkNoNumber("tx.add", "key", "pass only the key, and keep the amount in your store", arguments);
     if (this.#flags & LONG) throw new CommitRefusedError("a long transaction has no conflict detection, so it cannot add to a counter");
     this.#declare("adds", key);
   }

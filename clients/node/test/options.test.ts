@@ -158,8 +158,10 @@ test("a call of one item is a callback for any collection", async () => {
   await using server = await Scripted.start();
   const tx = await server.begin();
   const tuples = [["a"], ["b"]];
-  assert.deepEqual(Array.from(tuples, pack), tuples.map(pack));
-  assert.deepEqual([...new Set(tuples).values().map(pack)], tuples.map(pack));
+  assert.deepEqual(Array.from(tuples.map(pack), unpack), tuples);
+  assert.deepEqual([...new Set(tuples.map(pack)).values().map(unpack)], tuples);
+  // Without the refusal, all users would have one key.
+  assert.throws(() => Reflect.apply(pack, undefined, [["user"], 7]), TOO_MANY);
   const map = new Map(Object.entries({ a: "c", b: "d" }));
   map.keys().forEach(tx.write.bind(tx));
   map.forEach(tx.write, tx);

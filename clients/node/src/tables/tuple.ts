@@ -4,7 +4,7 @@ import { isUtf8 } from "node:buffer";
 import { isUint8Array } from "node:util/types";
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
-import { checkOneItem } from "../option-names.js";
+import { checkNoNumber, checkOneItem } from "../option-names.js";
 
 /** A `number` must be a safe integer. Floats need a wrapper, because all floats sort after all integers. */
 export type TupleElement = null | boolean | number | bigint | string | Uint8Array | Float32 | Float64 | Uuid | Tuple;
@@ -100,7 +100,7 @@ function checkNumber(value: unknown): number {
 
 /** The bytes of a tuple. Every call that takes a key also takes the tuple itself. */
 export function pack(tuple: Tuple): Uint8Array {
-  if (arguments.length > 1) checkOneItem("pack", "tuple", arguments);
+  if (arguments.length > 1) checkNoNumber("pack", "tuple", "put the number into the array, or wrap the callback", arguments);
   const out: number[] = [];
   for (const element of check.array("a tuple", tuple)) packElement(out, element, 0);
   return Buffer.from(out);
