@@ -326,11 +326,12 @@ struct JsonLine<'a> {
 }
 
 /// The cells `NAME` and `NAME_hex` of a field. An apostrophe before a formula would do for a spreadsheet, but an import could not
-/// tell it from one that belongs to the text.
+/// tell it from one that belongs to the text. Without their prefix, a spreadsheet would round hexadecimal digits such as 0012 or 12e5.
 fn csv_cells<'a>(field: &Bytes<'a>) -> (&'a str, String) {
     match field.text().filter(|text| csv::is_inert(text)) {
         Some(text) => (text, String::new()),
-        None => ("", hex(field.bytes)),
+        None if field.bytes.is_empty() => ("", String::new()),
+        None => ("", format!("0x{}", hex(field.bytes))),
     }
 }
 
