@@ -126,7 +126,8 @@ impl FileArgs {
         let is_json = matches!(text.first_visible()?, Some(b'{' | b'['));
         match self.format.or(FileFormat::of(name)).map_or(is_json, |format| format == FileFormat::Jsonl) {
             true if self.csv != CsvArgs::default() || self.grid != GridArgs::default() => Err(
-                "the file is JSON: remove --delimiter, --quoting, --columns, --spaces and --skip-footer, or add --format csv"
+                "the file is JSON: remove --delimiter, --quoting, --columns, --spaces, --skip-footer and --keep-totals, or \
+                 add --format csv"
                     .to_owned(),
             ),
             true => json::read(text, wanted, each, notes),

@@ -5,10 +5,25 @@ use seriatim_core::text::quote;
 use super::columns::Problem;
 use super::text::NOT_UTF8;
 
+/// The most cells of a record, or members of a JSON object. That is sixty-four times as many as a spreadsheet has.
+pub const CELLS_MAX: usize = 1 << 20;
+
 /// A source of such records.
 pub trait Records {
     /// Reads the next record that is not blank. False at the end.
     fn read(&mut self, cells: &mut Cells) -> Result<bool, String>;
+
+    /// Tells the source what the header has shown, before the first row is read.
+    fn start_rows(&mut self, shape: Shape);
+}
+
+/// The form of the rows below a header.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    /// The number of columns up to the last one with a name.
+    pub width: usize,
+    /// In an export every record is a row, whatever its text.
+    pub is_export: bool,
 }
 
 #[derive(Default)]

@@ -7,14 +7,12 @@ use std::io::{self, Write};
 use clap::{Args, ValueEnum};
 use seriatim_core::text::needs_escape;
 
-use super::cells::{Cell, Cells, Form, Records};
+use super::cells::{CELLS_MAX, Cell, Cells, Form, Records, Shape};
 use super::columns::{ColumnArgs, Each};
 use super::grid::{self, GridArgs, Header};
 use super::text::{RECORD_BYTES_MAX, Text, is_line_end};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
-/// Sixty-four times as many as a spreadsheet has.
-const CELLS_MAX: usize = 1 << 20;
 /// The bytes that are read ahead to find out how the file is written.
 const SAMPLE_BYTES: usize = 64 << 10;
 /// A spreadsheet takes a cell that starts with one of these for a formula. Those for East Asia also take the wide forms.
@@ -54,7 +52,6 @@ enum Doubt {
     QuotesKept,
     QuotesRemoved,
     BackslashesKept,
-    LinesJoined,
 }
 
 impl Doubt {
@@ -66,9 +63,6 @@ impl Doubt {
             }
             Doubt::BackslashesKept => {
                 "has a backslash, which is kept: if it starts an escape, as from COPY TO or mysql, use --quoting backslash"
-            }
-            Doubt::LinesJoined => {
-                "opens a quote that joins lines which look like rows: if the file does not quote its cells, use --quoting none"
             }
         };
         format!("line {line} {what}")
@@ -82,6 +76,8 @@ struct Reader<'a> {
     /// Whether no flag has chosen the quoting.
     is_guess: bool,
     has_read_quotes: bool,
+    /// `None` up to the header.
+    shape: Option<Shape>,
     /// Each with the first line that has raised it.
     doubts: Vec<(Doubt, u64)>,
 }
@@ -102,6 +98,10 @@ impl Records for Reader<'_> {
             }
             cells.follows_blank = true;
         }
+    }
+
+    fn start_rows(&mut self, shape: Shape) {
+        self.shape = Some(shape);
     }
 }
 
@@ -128,7 +128,7 @@ impl Place {
 impl<'a> Reader<'a> {
     fn new(text: Text<'a>, delimiter: u8, args: &CsvArgs) -> Reader<'a> {
         let (quoting, is_guess) = (args.quoting.unwrap_or(Quoting::Quotes), args.quoting.is_none());
-        Reader { text, delimiter, quoting, is_guess, has_read_quotes: false, doubts: Vec::new() }
+        Reader { text, delimiter, quoting, is_guess, has_read_quotes: false, shape: None, doubts: Vec::new() }
     }
 
     /// Spreadsheets quote the cells of tab-separated text, and databases do not.
@@ -216,24 +216,30 @@ impl<'a> Reader<'a> {
 
     /// In a file without quoting, two stray quotes would make one cell of all rows between them.
     fn check_quoted(&mut self, cell: &[u8], place: Place) -> Result<(), String> {
-        let (last_line, delimiter) = (self.text.position.line, self.delimiter);
-        if last_line > place.line && cell.contains(&delimiter) {
-            if self.may_lack_quoting() {
-                return Err(place.failed(&format!(
-                    "the quote joins the lines up to {last_line}, which may be rows: say which with --quoting none or \
-                     --quoting quotes"
-                )));
-            }
-            let end = cell.rsplit(|byte| is_line_end(*byte)).next().unwrap_or_default();
-            if end.iter().filter(|byte| **byte == delimiter).count() == place.column - 1 {
-                self.doubt(Doubt::LinesJoined, place);
-            }
+        let last_line = self.text.position.line;
+        let is_suspect = self.is_guess && last_line > place.line && cell.contains(&self.delimiter);
+        if is_suspect && (self.may_lack_quoting() || self.has_rows_in(cell, place)) {
+            return Err(place.failed(&format!(
+                "the quote joins the lines up to {last_line}, which may be rows: say which with --quoting none or \
+                 --quoting quotes"
+            )));
         }
         let is_needless = || !cell.iter().any(|byte| b"\",\t\r\n".contains(byte));
         if self.may_lack_quoting() && is_needless() {
             self.doubt(Doubt::QuotesRemoved, place);
         }
         Ok(())
+    }
+
+    /// Whether the lines of a quoted cell would be whole rows, together with the cells before and after it.
+    fn has_rows_in(&self, cell: &[u8], place: Place) -> bool {
+        let Some(Shape { width, is_export: false }) = self.shape else { return false };
+        let cells_in = |line: &[u8]| line.split(|byte| *byte == self.delimiter).count();
+        let mut lines = cell.split(|byte| is_line_end(*byte));
+        let (Some(first), Some(last)) = (lines.next(), lines.next_back()) else { return false };
+        place.column - 1 + cells_in(first) >= width
+            && cells_in(last) == place.column
+            && lines.all(|line| line.trim_ascii().is_empty() || cells_in(line) >= width)
     }
 
     /// Reads the rest of the cell that starts at `bytes[start]`.

@@ -1,6 +1,7 @@
 //! Finds records that may be no data: totals, comments and closing notes.
 //!
-//! A key may well be called "total", so such a record is imported, and the report names it.
+//! A key may well be called "total", so no such record is left out unasked. If the file ends with one, the import is refused. Weaker
+//! signs only get a note: a label among ordinary rows, a blank line near the end, or a number that is the sum of only two others.
 
 use super::cells::Cells;
 
@@ -28,6 +29,8 @@ pub struct Footers {
     sums: Vec<f64>,
     /// The suspect records that no other has followed yet.
     trailing: Option<Run>,
+    /// Whether one of those has a label, or the sum of more than two rows.
+    is_trailing_footer: bool,
     /// The records with a label, or with only a sentence.
     labelled: Option<Run>,
     /// The records since the first blank line between two rows.
@@ -72,6 +75,7 @@ impl Footers {
             true => extend(&mut self.trailing, cells),
             false => self.trailing = None,
         }
+        self.is_trailing_footer = has_label || (has_sum && (self.is_trailing_footer || self.rows > 2));
         self.gaps += u64::from(cells.follows_blank && self.rows > 0);
         if self.gaps == 1 {
             extend(&mut self.after_gap, cells);
@@ -92,26 +96,31 @@ impl Footers {
         has_sum
     }
 
-    /// The note for the report, once all records are added.
-    pub fn note(self) -> Option<String> {
+    /// The refusal, or else any note for the report, once all records are added. `skipped` further records are left out already.
+    pub fn check(self, skipped: usize) -> Result<Option<String>, String> {
         let is_footer = |run: &Run| run.rows <= ROWS_MAX && 2 * run.rows <= self.rows;
         let after_gap = self.after_gap.filter(|run| self.gaps == 1 && is_footer(run));
         let trailing = self.trailing.filter(|run| run.rows <= ROWS_MAX);
+        // A file in which all rows look like that has no footer.
+        let is_refused = self.is_trailing_footer && trailing.as_ref().is_some_and(|run| run.rows < self.rows);
         let footer = after_gap.into_iter().chain(trailing).max_by_key(|run| run.rows);
         let (run, remedy) = match (footer, self.labelled) {
             (Some(footer), labelled) if labelled.as_ref().is_none_or(|labelled| labelled.rows <= footer.rows) => {
-                let remedy = format!("use --skip-footer {}", footer.rows);
+                let remedy = format!("use --skip-footer {}", skipped as u64 + footer.rows);
                 (footer, remedy)
             }
-            (_, labelled) => (labelled?, "remove such lines from the file".to_owned()),
+            (_, Some(labelled)) => (labelled, "remove such lines from the file".to_owned()),
+            (_, None) => return Ok(None),
         };
-        let what = match run.rows {
-            1 => "looks like a total or a note, and counts as a row".to_owned(),
-            rows => format!("and {} more look like totals or notes, and count as rows", rows - 1),
+        let (what, count) = match run.rows {
+            1 => (format!("{} looks like a total or a note", run.first), "counts as a row"),
+            rows => (format!("{} and {} more look like totals or notes", run.first, rows - 1), "count as rows"),
         };
-        Some(format!(
-            "{} {what}. If that is no data, {remedy}; `seriatim tables delete` removes an imported key",
-            run.first
-        ))
+        if is_refused {
+            return Err(format!("{what}: if that is no data, {remedy}, and otherwise use --keep-totals"));
+        }
+        Ok(Some(format!(
+            "{what}, and {count}. If that is no data, {remedy}; `seriatim tables delete` removes an imported key"
+        )))
     }
 }

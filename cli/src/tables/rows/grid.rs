@@ -1,19 +1,20 @@
 //! The records of CSV or of a sheet as rows: a title, the header, the data and a footer.
 //!
-//! Whatever is left out, or may be no data, gets a note in the report.
+//! Whatever is left out gets a note in the report.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
 use clap::{Args, ValueEnum};
 use seriatim_core::text::quote;
 
-use super::cells::{Cells, Form, Records};
+use super::cells::{Cells, Form, Records, Shape};
 use super::columns::{ColumnArgs, Each, NULL, Problem, Record};
 use super::footer::{Footers, is_row_count};
 
-/// The most records of a title.
+/// The most records of a title, and the most bytes and cells of all of them together.
 const TITLE_RECORDS_MAX: usize = 30;
+const TITLE_SIZE_MAX: usize = 1 << 20;
 /// A refused record may start a footer if at most this many follow it.
 const FOOTER_RECORDS_MAX: usize = 10;
 
@@ -28,6 +29,9 @@ pub struct GridArgs {
     /// Rows to skip at the end of CSV or a sheet, such as a total. Blank ones do not count
     #[arg(long, value_name = "N", default_value_t = 0)]
     skip_footer: usize,
+    /// Import the last rows of CSV or a sheet even if they look like a total or a closing note
+    #[arg(long)]
+    keep_totals: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -45,14 +49,17 @@ pub struct Header {
 impl Header {
     /// Reads up to the header. If there is none, this gives the first record instead, unless there is no record at all.
     pub fn find(records: &mut dyn Records, wanted: &ColumnArgs) -> Result<Result<Header, Option<Cells>>, String> {
-        let mut title = Vec::new();
-        while title.len() <= TITLE_RECORDS_MAX {
+        let (mut title, mut size) = (Vec::new(), 0);
+        while title.len() <= TITLE_RECORDS_MAX && size <= TITLE_SIZE_MAX {
             let mut cells = Cells::default();
             match records.read(&mut cells) {
                 Ok(true) if cells.names().is_ok_and(|names| wanted.are_among(&names)) => {
                     return Ok(Ok(Header { cells, title }));
                 }
-                Ok(true) => title.push(cells),
+                Ok(true) => {
+                    size += cells.bytes.len() + cells.all.len();
+                    title.push(cells);
+                }
                 Err(why) if title.is_empty() => return Err(why),
                 // The first record may be a header that lacks a column, and that is the earlier mistake.
                 Ok(false) | Err(_) => break,
@@ -84,6 +91,7 @@ impl Header {
 
 struct Line<'a> {
     cells: &'a Cells,
+    /// Up to the last column with a name.
     names: &'a [String],
     spaces: Option<Spaces>,
 }
@@ -103,8 +111,7 @@ impl Line<'_> {
 
     /// Checks the record against the header. Spreadsheets add empty cells at the end of either.
     fn check(&self, uses_all: bool) -> Result<(), Problem> {
-        let (count, width) =
-            (self.cells.all.len(), self.names.iter().rposition(|name| !name.is_empty()).map_or(0, |at| at + 1));
+        let (count, width) = (self.cells.all.len(), self.names.len());
         let is_filled = |at: &usize| !self.cells.bytes(*at).trim_ascii().is_empty();
         let (at, why) = if count < width {
             (
@@ -176,7 +183,7 @@ struct WithoutFooter<'a> {
     held: VecDeque<Cells>,
 }
 
-impl Records for WithoutFooter<'_> {
+impl WithoutFooter<'_> {
     fn read(&mut self, cells: &mut Cells) -> Result<bool, String> {
         if self.footer_records == 0 {
             return self.records.read(cells);
@@ -190,9 +197,7 @@ impl Records for WithoutFooter<'_> {
         }
         Ok(false)
     }
-}
 
-impl WithoutFooter<'_> {
     /// Advice for a refused record, if it is near the end.
     fn footer_hint(&mut self) -> String {
         for rest in 0..=FOOTER_RECORDS_MAX {
@@ -246,15 +251,16 @@ pub fn read(
         cells.locate(&names, problem) + hint
     })?;
     let uses_all = wanted.value.is_none();
-    let is_repeated = |at: &usize| uses_all && !names[*at].is_empty() && names[..*at].contains(&names[*at]);
-    if let Some(at) = (0..names.len()).find(is_repeated) {
+    let mut earlier = HashSet::new();
+    if let Some(at) = names.iter().position(|name| uses_all && !name.is_empty() && !earlier.insert(name)) {
         let why = "an earlier column has the same name: rename one, or use --skip-lines 1 and --columns";
         return Err(cells.locate(&names, Problem(Some(at), why.to_owned())));
     }
+    let width = names.iter().rposition(|name| !name.is_empty()).map_or(0, |at| at + 1);
+    let is_export = columns.has_table();
+    records.start_rows(Shape { width, is_export });
     let mut records = WithoutFooter { records, footer_records: args.skip_footer, held: VecDeque::new() };
     let (mut footers, mut rows) = (Footers::default(), 0);
-    // In an export every record is a row, whatever its text.
-    let is_export = columns.has_table();
     let mut may_be_rule = args.columns.is_empty() && !is_export;
     while records.read(&mut cells)? {
         if std::mem::take(&mut may_be_rule) && is_rule(&cells) {
@@ -262,18 +268,18 @@ pub fn read(
         } else if is_row_count(&cells, rows) {
             notes.push(format!("{} counts the rows above it, and is left out", cells.describe()));
         } else {
-            let line = Line { cells: &cells, names: &names, spaces };
+            let line = Line { cells: &cells, names: &names[..width], spaces };
             if let Err(problem) = line.check(uses_all).and_then(|()| columns.pass(&line, each)) {
                 let hint = if rows > 0 && !is_export { records.footer_hint() } else { String::new() };
                 return Err(cells.locate(&names, problem) + &hint);
             }
-            if !is_export {
+            if !is_export && !args.keep_totals {
                 footers.add(&cells);
             }
             rows += 1;
         }
     }
-    notes.extend(footers.note());
+    notes.extend(footers.check(args.skip_footer)?);
     notes.extend(records.held.front().map(|first| format!("the footer from {} on is left out", first.describe())));
     Ok(())
 }

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use serde::de::IgnoredAny;
 
+use super::cells::CELLS_MAX;
 use super::columns::{ColumnArgs, Columns, Each, NULL, Problem, Record};
 use super::text::{NOT_UTF8, Position, RECORD_BYTES_MAX, Text, is_line_end};
 
@@ -57,7 +58,7 @@ impl Object {
             if at >= check_at && byte == b',' {
                 self.check(false)?;
                 check_at = 2 * at;
-            } else if at > RECORD_BYTES_MAX {
+            } else if at > RECORD_BYTES_MAX || self.members.len() > CELLS_MAX {
                 return Err(format!("{}: the object is too long for a row: write one object for each row", self.start));
             }
             match byte {
@@ -135,7 +136,10 @@ impl Object {
                 continue;
             }
             let (start, mut inner) = (value.end - first.len(), Object::new(self.start));
-            inner.read(&mut self.part(start..value.end)?)?;
+            // Finding the position of each member would take quadratic time, so errors name the outer object's.
+            let mut text = Text::new(&self.bytes[start..value.end], None)?;
+            text.position = self.start;
+            inner.read(&mut text)?;
             let name = String::from_utf8_lossy(self.bytes[name.clone()].trim_ascii()).into_owned();
             if elements.is_some() && inner.has_columns(wanted) {
                 arrays.push(Array { path: name, range: value.clone() });

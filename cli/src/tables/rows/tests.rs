@@ -222,11 +222,20 @@ fn titles_and_layout_are_left_out_with_a_note() {
 fn footers_are_named_and_can_be_left_out() {
     assert_reads(&[
         ("", "id,name\na,1\nb,2\nc,3\n", "a=1|b=2|c=3", ""),
-        ("", "id,name\na,1\nb,2\nTotal:,3\n", "a=1|b=2|Total:=3", "line 4 (\"Total:\") looks like a total"),
+        ("", "id,name\na,1\nb,2\nTotal:,3\n", "line 4 (\"Total:\") looks like a total or a note: if that", ""),
+        ("--keep-totals", "id,name\na,1\nb,2\nTotal:,3\n", "a=1|b=2|Total:=3", ""),
+        (
+            "--skip-footer 1",
+            "id,name\na,1\nTotal,1\nEnd,\n",
+            "use --skip-footer 2, and otherwise use --keep-totals",
+            "",
+        ),
+        ("", "id,name\na,12\nb,7\nc,1\nYhteensä,20\n", "use --skip-footer 1, and otherwise", ""),
+        ("", "id,name\ntotal,1\ncount,2\n", "total=1|count=2", "look like totals"),
         ("", "id,name\na,12\nb,7\nYhteensä,19\n", "a=12|b=7|Yhteensä=19", "--skip-footer 1"),
         ("", "id,name\na,1\nEast total,1\nb,2\n", "a=1|East total=1|b=2", "line 3"),
         ("", "id,name\n1,a\n2,b\n\nSource,ERP\n", "1=a|2=b|Source=ERP", "--skip-footer 1"),
-        ("", "id,name\n1,a\nMade in May,\nBy Bo,\n", "1=a|Made in May=|By Bo=", "--skip-footer 2"),
+        ("", "id,name\n1,a\nMade in May,\nBy Bo,\n", "use --skip-footer 2, and otherwise", ""),
         ("", "id,name\r\r\n1,a\r\r\n2,b\r\r\n3,c\r\r\n", "1=a|2=b|3=c", ""),
         ("", "id,name\n1,a\n2,b\n(2 rows)\n", "1=a|2=b", "line 4 (\"(2 rows)\") counts the rows"),
         ("", "id,name\n1,a\n(2 rows)\n", "use --skip-footer 1", ""),
@@ -242,7 +251,9 @@ fn quotes_in_tab_separated_text_lose_no_row() {
         ("", stray, "line 2, column 2: the quote joins the lines up to 4", ""),
         ("--quoting none", stray, "1=\"a|2=b|3=12\"", ""),
         ("--quoting quotes", stray, "1=a\n2\tb\n3\t12", ""),
-        ("", &stray.replace('\t', ","), "1=a\n2,b\n3,12", "line 2 opens a quote that joins lines"),
+        ("", &stray.replace('\t', ","), "line 2, column 2: the quote joins the lines up to 4", ""),
+        ("--quoting quotes", &stray.replace('\t', ","), "1=a\n2,b\n3,12", ""),
+        ("", "id,name\n1,\"Bo\nMain Street\nBern, CH\"\n", "1=Bo\nMain Street\nBern, CH", ""),
         ("", "id\tname\n1\t\"a\" (live)\n2\t\"b\n", "1=\"a\" (live)|2=\"b", "taken as text"),
         ("", "id\tname\n1\t\"a\"\n2\t\"b\" c\n", "use --quoting none", ""),
         ("", "id\tname\n1\t\"a\"\n", "1=a", "--quoting none"),
@@ -252,6 +263,7 @@ fn quotes_in_tab_separated_text_lose_no_row() {
         ("--quoting backslash", "id\tname\n1\t\\N\n", "cannot be null", ""),
         ("--quoting backslash", "id\tname\n1\tC:\\Users\n", "no known escape", ""),
     ]);
+    assert_eq!(read("", "table,key,value\nt,a,\"1\n2,3,4\"\n"), "a=1\n2,3,4", "an export has no stray quote");
     assert_eq!(read("--key id --quoting backslash", "id\tname\n1\t\\N\n"), r#"1={"id":"1","name":null}"#);
 }
 
@@ -309,6 +321,11 @@ fn compressed_files_are_read_whole_or_refused() {
 
 /// A workbook with the sheets `s0`, `s1` and so on. A row is a line, and its cells are separated by commas. A cell is text, or XML.
 fn workbook(sheets: &[&str]) -> Vec<u8> {
+    workbook_with(sheets, "", "")
+}
+
+/// As [`workbook`], with further XML after the rows of each sheet, and after the list of sheets.
+fn workbook_with(sheets: &[&str], after_rows: &str, after_sheets: &str) -> Vec<u8> {
     let (mut parts, mut listed, mut links) = (Vec::new(), String::new(), String::new());
     let kinds = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
     for (at, sheet) in sheets.iter().enumerate() {
@@ -322,16 +339,21 @@ fn workbook(sheets: &[&str]) -> Vec<u8> {
             }
             rows += "</row>";
         }
-        parts
-            .push((format!("xl/worksheets/{at}.xml"), format!("<worksheet><sheetData>{rows}</sheetData></worksheet>")));
+        parts.push((
+            format!("xl/worksheets/{at}.xml"),
+            format!("<worksheet><sheetData>{rows}</sheetData>{after_rows}</worksheet>"),
+        ));
         listed += &format!("<sheet name='s{at}' sheetId='{at}' r:id='r{at}'/>");
         links += &format!("<Relationship Id='r{at}' Type='{kinds}/worksheet' Target='worksheets/{at}.xml'/>");
     }
     let root = format!("<Relationship Id='r' Type='{kinds}/officeDocument' Target='xl/workbook.xml'/>");
-    let styles = "<styleSheet><cellXfs><xf numFmtId='0'/><xf numFmtId='14'/></cellXfs></styleSheet>";
+    let styles = "<styleSheet><cellXfs><xf numFmtId='0'/><xf numFmtId='14'/><xf numFmtId='46'/></cellXfs></styleSheet>";
     parts.extend([
         ("_rels/.rels".into(), format!("<Relationships>{root}</Relationships>")),
-        ("xl/workbook.xml".into(), format!("<workbook xmlns:r='{kinds}'><sheets>{listed}</sheets></workbook>")),
+        (
+            "xl/workbook.xml".into(),
+            format!("<workbook xmlns:r='{kinds}'><sheets>{listed}</sheets>{after_sheets}</workbook>"),
+        ),
         ("xl/_rels/workbook.xml.rels".into(), format!("<Relationships>{links}</Relationships>")),
         ("xl/styles.xml".into(), styles.into()),
     ]);
@@ -356,6 +378,82 @@ fn workbooks_give_the_stored_values_of_one_sheet() {
         ("", workbook(&["id,name\n1,t='e'><v>#N/A</v>"]), "the cell shows an error", ""),
         ("", workbook(&["id,name\n><v>9007199254740993</v>,a"]), "may be rounded", ""),
     ]);
+}
+
+#[test]
+fn sheet_gives_no_value_that_it_does_not_show() {
+    let (formula, asks_for_calculation) = (["id,name\n1,><f>1+1</f><v>0</v>"], "<calcPr fullCalcOnLoad='1'/>");
+    let merged =
+        |cells: &str, rows| workbook_with(&[rows], &format!("<mergeCells><mergeCell ref='{cells}'/></mergeCells>"), "");
+    assert_reads(&[
+        ("", workbook_with(&formula, "", asks_for_calculation), "the formula has no stored result", ""),
+        ("", workbook_with(&formula, "", "<calcPr fullCalcOnLoad='0'/>"), "1=0", ""),
+        ("", workbook_with(&["id,name,x\n1,a,><f>1+1</f><v>0</v>"], "", asks_for_calculation), "1=a", ""),
+        ("", workbook(&["id,name\n1,s='1'><v>0.00096527777777</v>"]), "1=00:01:23.400", ""),
+        ("", workbook(&["id,name\n1,s='2'><v>-1.5</v>"]), "1=-36:00:00", ""),
+        ("", workbook(&["id,name\n1,s='1'><v>-400</v>"]), "the date is before 1900", ""),
+        ("", workbook(&["id,name\n1,s='1'><v>3000000</v>"]), "or after 9999", ""),
+        (
+            "--key shop",
+            merged("A2:A3", "shop,id,name\nBern,1,a\n,2,b"),
+            "line 3, column 1 (\"shop\"): the cell is a part",
+            "",
+        ),
+        ("", merged("A2:A3", "shop,id,name\nBern,1,a\n,2,b"), "1=a|2=b", ""),
+        ("", merged("B2:B3", "id,name\n1,a\n2"), "line 3, column 2 (\"name\"): the cell is a part", ""),
+        ("", merged("A1:B1", "People\nid,name\n1,a"), "1=a", "the header is in line 2"),
+    ]);
+}
+
+/// An OpenDocument workbook with a header, and then these rows.
+fn open_document(rows: &str) -> Vec<u8> {
+    let sheet = format!("<table:table table:name='a&amp;b'><r><t>id</t><t>name</t></r>{rows}</table:table>");
+    let sheet = (sheet.replace("<t>", "<c office:value-type='string'><text:p>").replace("</t>", "</text:p></c>"))
+        .replace("<r", "<table:table-row")
+        .replace("</r>", "</table:table-row>")
+        .replace("<c", "<table:table-cell")
+        .replace("</c>", "</table:table-cell>");
+    zipped(&[
+        ("mimetype", "application/vnd.oasis.opendocument.spreadsheet"),
+        ("META-INF/manifest.xml", "<manifest:manifest/>"),
+        ("content.xml", &format!("<office:spreadsheet>{sheet}</office:spreadsheet>")),
+    ])
+}
+
+#[test]
+fn open_document_has_the_same_refusals() {
+    let tall = "<c table:number-rows-spanned='2' office:value-type='float' office:value='5'/>";
+    let far = "<r table:number-rows-repeated='6000'><c table:number-columns-repeated='16000'/><t>x</t></r>";
+    assert_reads(&[
+        ("", open_document("<r><t>1</t><t>a</t></r><r table:number-rows-repeated='1000000'><c/></r>"), "1=a", ""),
+        (
+            "",
+            open_document(&format!("<r><t>1</t>{tall}</r><r><t>2</t><table:covered-table-cell/></r>")),
+            "line 3, column 2",
+            "",
+        ),
+        ("", open_document("<r><t>1</t><c table:formula='of:=1+1'/></r>"), "the formula has no stored result", ""),
+        ("", open_document(far), "save the sheet as .xlsx or CSV", ""),
+    ]);
+}
+
+#[test]
+fn records_that_can_be_no_rows_are_refused_early() {
+    /// The rest of a file, which a reader that gives up in time never asks for.
+    struct Unread;
+    impl Read for Unread {
+        fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
+            panic!("the whole file was read")
+        }
+    }
+    let members = format!("{{\"id\":1{}", ",\"\":0".repeat(1_100_000));
+    let lines = format!("{}\n", "x".repeat(600_000)).repeat(3);
+    for (start, expected) in [(members, "the object is too long"), (lines, "there is no column")] {
+        let Flags { file, columns } = Flags::parse_from(["import", "--key", "id"]);
+        let input = start.as_bytes().chain(Unread);
+        let error = file.read(Path::new("in"), input, &std::env::temp_dir(), &columns, &mut |_| Ok(())).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn csv_export_has_no_formula_and_no_control_character() {
     drop(db);
     run_in(&home, "export --data old --to all.csv").prints(0, "13 rows");
     let text = fs::read_to_string(home.path().join("all.csv")).unwrap();
-    let is_hex = |line: &&str| line.bytes().all(|byte| byte == b',' || byte.is_ascii_hexdigit());
+    let is_hex = |line: &&str| line.split(',').all(|cell| cell.is_empty() || cell.starts_with("0x"));
     assert_eq!(Vec::from_iter(text.lines().skip(1).filter(|line| !is_hex(line))), ["t,,a=b,,-1.5,,"]);
     run_in(&home, "init --data new").prints(0, "");
     run_in(&home, "import all.csv --data new").prints(0, "13 new");
@@ -153,7 +153,7 @@ fn table_without_rows_keeps_its_kind_in_a_move() {
 }
 
 #[test]
-fn import_reports_a_total_and_takes_the_flags_it_names() {
+fn import_refuses_a_total_and_takes_the_flags_it_names() {
     let home = tempfile::tempdir().unwrap();
     fs::write(home.path().join("in.csv"), "Visits\n\npage;visits\nhome;1.200\nabout; 7,00\nTotal;1.207\n").unwrap();
     run_in(&home, "init --data db").prints(0, "");
@@ -161,7 +161,8 @@ fn import_reports_a_total_and_takes_the_flags_it_names() {
         run_in(&home, &format!("import in.csv --data db --table t --key page --value visits --kind counters {flags}"))
     };
     import("").fails(1, "--decimal-mark comma");
-    import("--decimal-mark comma --dry-run").prints(0, "note: line 6 (\"Total\") looks like a total");
+    import("--decimal-mark comma").fails(1, "line 6 (\"Total\") looks like a total");
+    import("--decimal-mark comma --keep-totals --dry-run").prints(0, "3 rows");
     import("--decimal-mark comma --skip-footer 1").prints(0, "imported 2 rows");
     run_in(&home, "export --data db --format csv").prints(0, "t,counters,about,,7,\nt,counters,home,,1200,\n");
 
