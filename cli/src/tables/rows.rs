@@ -51,7 +51,7 @@ pub struct FileArgs {
     /// Format of the file [default: by its extension, or else by its first character]
     #[arg(id = "file_format", long = "format", value_name = "FORMAT", value_enum)]
     pub format: Option<FileFormat>,
-    /// Encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252 or shift_jis
+    /// Encoding of a file that is neither UTF-8 nor UTF-16 with a byte-order mark, such as windows-1252 or shift_jis
     #[arg(long, value_name = "NAME", value_parser = text::encoding)]
     encoding: Option<&'static Encoding>,
     /// Lines to skip at the start. A title above a header is usually found without it

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, Read as _};
 
 use serde::de::Error as _;
 use seriatim_files::secret::redact_serde;
-use seriatim_files::text::{BOM, NOT_UTF8, utf8_reader};
+use seriatim_files::text::{BOM, NOT_UTF8};
 
 use crate::full_row::FullRow;
 use crate::history::{History, RowError};
@@ -50,14 +50,13 @@ pub enum ReadError {
 
 impl History {
     /// Reads rows to the end of `input`; blank lines are skipped. `progress` is called after each row with the number
-    /// of rows so far. The input is UTF-8 or UTF-16; any line may start with a byte-order mark.
+    /// of rows so far. The input is UTF-8, and any line may start with a byte-order mark.
     ///
     /// Apart from the history itself, only one line and one row are in memory at a time.
     ///
     /// # Errors
     /// Fails at the first invalid line and reports its number.
-    pub fn read(input: impl BufRead, mut progress: impl FnMut(u64)) -> Result<History, ReadError> {
-        let mut input = utf8_reader(input).map_err(|source| ReadError::Io { line: 1, source })?;
+    pub fn read(mut input: impl BufRead, mut progress: impl FnMut(u64)) -> Result<History, ReadError> {
         let mut history = History::new();
         let mut bytes = Vec::new();
         for line in 1.. {
@@ -108,14 +107,6 @@ mod tests {
         let history = read("\n{\"outcome\":\"aborted\"}\n  \r\n{\"tx\":1,\"outcome\":\"unknown\"}").unwrap();
         assert_eq!(history.len(), 2);
         assert!(read("").unwrap().is_empty());
-    }
-
-    #[test]
-    fn utf16_surrogate_pairs_survive_chunk_boundaries() {
-        let row = |pad: &str| format!("{BOM}{{\"outcome\":\"aborted\",\"label\":\"{pad}{}\"}}\r\n", "𝄞".repeat(5000));
-        let bytes: Vec<u8> = (row("") + &row("x")).encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(History::read(io::BufReader::with_capacity(1, &bytes[..]), |_| ()).unwrap().len(), 2);
-        assert!(matches!(History::read(&bytes[..bytes.len() - 1], |_| ()), Err(ReadError::Io { line: 2, .. })));
     }
 
     #[test]

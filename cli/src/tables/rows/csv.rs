@@ -13,6 +13,8 @@ use super::grid::{self, GridArgs, Header};
 use super::text::{RECORD_BYTES_MAX, Text, is_line_end};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
+/// The most bytes of a header, or of a line of the title.
+const HEADER_BYTES_MAX: usize = 4 << 20;
 /// The bytes that are read ahead to find out how the file is written.
 const SAMPLE_BYTES: usize = 64 << 10;
 /// A spreadsheet takes a cell that starts with one of these for a formula. Those for East Asia also take the wide forms.
@@ -110,6 +112,8 @@ impl Records for Reader<'_> {
 struct Place {
     line: u64,
     column: usize,
+    /// The most bytes of its record.
+    bytes_max: usize,
 }
 
 impl Place {
@@ -120,8 +124,8 @@ impl Place {
     #[inline]
     fn push(self, bytes: &mut Vec<u8>, byte: u8) -> Result<(), String> {
         bytes.push(byte);
-        let why = "the row is too long for a value: look for a quote that is not closed";
-        if bytes.len() > RECORD_BYTES_MAX { Err(self.failed(why)) } else { Ok(()) }
+        let why = "the line is too long for a row or a header: look for a quote that is not closed";
+        if bytes.len() > self.bytes_max { Err(self.failed(why)) } else { Ok(()) }
     }
 }
 
@@ -145,7 +149,8 @@ impl<'a> Reader<'a> {
     /// True if another cell follows.
     fn read_cell(&mut self, cells: &mut Cells) -> Result<bool, String> {
         let (start, delimiter) = (cells.bytes.len(), self.delimiter);
-        let place = Place { line: self.text.position.line, column: cells.all.len() + 1 };
+        let bytes_max = if self.shape.is_some() { RECORD_BYTES_MAX } else { HEADER_BYTES_MAX };
+        let place = Place { line: self.text.position.line, column: cells.all.len() + 1, bytes_max };
         while let Some(space) = self.text.take_if(|byte| is_space(byte, delimiter))? {
             place.push(&mut cells.bytes, space)?;
         }
@@ -318,13 +323,13 @@ fn declared_delimiter(text: &mut Text<'_>) -> Result<Option<u8>, String> {
 
 /// The delimiter with which the earliest line has the wanted columns.
 fn find_delimiter(text: &mut Text<'_>, args: &CsvArgs, grid: &GridArgs, wanted: &ColumnArgs) -> Result<u8, String> {
-    let (first_line, sample) = (text.position.line, text.ahead(SAMPLE_BYTES)?);
+    let (start, sample) = (text.position, text.ahead(SAMPLE_BYTES)?);
     // Each has the line of the header, and whether that has a mistake such as a repeated name.
     let mut fitting = Vec::new();
     // Without one, the caller says what is missing among the most cells.
     let (mut fallback, mut cells_max) = (b',', 1);
     for delimiter in DELIMITERS {
-        let (mut reader, count) = (Reader::new(Text::new(sample, None)?, delimiter, args), grid.columns.len());
+        let (mut reader, count) = (Reader::new(Text::decoded(sample, start), delimiter, args), grid.columns.len());
         let (cells, fits) = if count == 0 {
             match Header::find(&mut reader, wanted) {
                 Ok(Ok(header)) => (header.cells, true),
@@ -348,10 +353,9 @@ fn find_delimiter(text: &mut Text<'_>, args: &CsvArgs, grid: &GridArgs, wanted: 
     fitting.sort();
     match fitting[..] {
         [] => Ok(fallback),
-        [(best @ (line, _), _), (second, _), ..] if best == second => Err(format!(
-            "line {}: more than one character could separate the cells: choose one with --delimiter",
-            first_line + line - 1
-        )),
+        [(best @ (line, _), _), (second, _), ..] if best == second => {
+            Err(format!("line {line}: more than one character could separate the cells: choose one with --delimiter"))
+        }
         [(_, delimiter), ..] => Ok(delimiter),
     }
 }

@@ -1,113 +1,97 @@
 //! JSON objects: one per line, spread over lines, or in an array, which may be wrapped in an object.
 //!
-//! This file finds the bounds of an object and of its members, and `serde_json` checks them. Numbers are never converted, so they
-//! keep every digit.
+//! Values stay as they are written, so numbers keep every digit.
 
 use std::borrow::Cow;
-use std::ops::Range;
+use std::fmt;
 
-use serde::de::IgnoredAny;
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
+use serde_json::value::RawValue;
 
 use super::cells::CELLS_MAX;
 use super::columns::{ColumnArgs, Columns, Each, NULL, Problem, Record};
-use super::text::{NOT_UTF8, Position, RECORD_BYTES_MAX, Text, is_line_end};
+use super::text::{Position, RECORD_BYTES_MAX, Text, is_line_end};
 
+const TOO_LONG: &str = "the object is too long for a row: write one object for each row";
 /// The most objects around an array of rows.
 const WRAPPERS_MAX: usize = 4;
 
-/// Tells the bytes of strings from the others.
+/// The names and values of an object, in their order. A map would hide a repeated name.
 #[derive(Default)]
-struct Strings {
-    is_inside: bool,
-    is_escaped: bool,
-}
+struct Members<'a>(Vec<(&'a RawValue, &'a RawValue)>);
 
-impl Strings {
-    /// Whether the next byte belongs to a string or its quotes.
-    fn has(&mut self, byte: u8) -> bool {
-        let was_inside = self.is_inside;
-        self.is_inside ^= byte == b'"' && !self.is_escaped;
-        self.is_escaped = self.is_inside && byte == b'\\' && !self.is_escaped;
-        was_inside || self.is_inside
+impl<'a> Deserialize<'a> for Members<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Members::default())
     }
 }
 
-struct Object {
+impl<'a> Visitor<'a> for Members<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+            if self.0.len() > CELLS_MAX {
+                return Err(A::Error::custom(TOO_LONG));
+            }
+        }
+        Ok(self)
+    }
+}
+
+struct Object<'a> {
     start: Position,
-    bytes: Vec<u8>,
-    /// The places of each member's name and value.
-    members: Vec<(Range<usize>, Range<usize>)>,
+    bytes: &'a [u8],
+    members: Vec<(&'a RawValue, &'a RawValue)>,
 }
 
-impl Object {
-    fn new(start: Position) -> Object {
-        Object { start, bytes: Vec::new(), members: Vec::new() }
+/// The position of the byte after a text that begins at `start`.
+fn position_after(mut start: Position, bytes: &[u8]) -> Position {
+    let mut previous = 0;
+    for byte in bytes {
+        start.advance(std::mem::replace(&mut previous, *byte), *byte);
+    }
+    start
+}
+
+impl<'a> Object<'a> {
+    /// Parses the object with which `bytes` begin. `None` if they end before it does.
+    fn parse(bytes: &'a [u8], start: Position) -> Result<Option<Object<'a>>, String> {
+        let mut objects = serde_json::Deserializer::from_slice(bytes).into_iter();
+        let error = match objects.next() {
+            Some(Ok(Members(members))) => {
+                return Ok(Some(Object { start, bytes: &bytes[..objects.byte_offset()], members }));
+            }
+            Some(Err(error)) if error.is_data() => return Err(format!("{start}: {}", reason(&error))),
+            Some(Err(error)) if !error.is_eof() => error,
+            _ => return Ok(None),
+        };
+        let lines = bytes.split_inclusive(|byte| *byte == b'\n').take(error.line() - 1);
+        let read = lines.map(<[u8]>::len).sum::<usize>() + error.column();
+        // A number that is cut off, such as `1e`, counts as wrong and not as unfinished.
+        if read >= bytes.len() && matches!(bytes.last(), Some(b'-' | b'+' | b'.' | b'e' | b'E')) {
+            return Ok(None);
+        }
+        let at = position_after(start, &bytes[..read.saturating_sub(1)]);
+        Err(format!("{at}: {}: correct the object that starts in line {}", reason(&error), start.line))
     }
 
-    /// Reads the object that starts at the next byte.
-    fn read(&mut self, text: &mut Text<'_>) -> Result<(), String> {
-        self.start = text.position;
-        self.bytes.clear();
-        self.members.clear();
-        let (mut strings, mut depth, mut member, mut colon) = (Strings::default(), 0, 1, None);
-        let mut check_at = 64 << 10;
-        while let Some(byte) = text.take()? {
-            let at = self.bytes.len();
-            self.bytes.push(byte);
-            // A damaged line must not make it read all that follows. No number is cut in two at a comma.
-            if at >= check_at && byte == b',' {
-                self.check(false)?;
-                check_at = 2 * at;
-            } else if at > RECORD_BYTES_MAX || self.members.len() > CELLS_MAX {
-                return Err(format!("{}: the object is too long for a row: write one object for each row", self.start));
-            }
-            match byte {
-                _ if strings.has(byte) => {}
-                b'{' | b'[' => depth += 1,
-                b':' if depth == 1 => colon = Some(at),
-                b',' | b'}' | b']' if depth == 1 => {
-                    self.members.extend(colon.take().map(|colon| (member..colon, colon + 1..at)));
-                    member = at + 1;
-                    if byte != b',' {
-                        break;
-                    }
-                }
-                b'}' | b']' => depth -= 1,
-                _ => {}
-            }
-        }
-        self.check(true)
-    }
-
-    fn check(&self, is_whole: bool) -> Result<(), String> {
-        if let (true, Err(error)) = (is_whole, str::from_utf8(&self.bytes)) {
-            return Err(format!("{}: {NOT_UTF8}", self.position(error.valid_up_to())));
-        }
-        match serde_json::from_slice::<IgnoredAny>(&self.bytes) {
-            Ok(_) => Ok(()),
-            Err(error) if error.is_eof() && !is_whole => Ok(()),
-            Err(error) if error.is_eof() => {
-                Err(format!("{}: the object does not end: check that the file is complete", self.start))
-            }
-            Err(error) => {
-                let lines = self.bytes.split_inclusive(|byte| *byte == b'\n').take(error.line() - 1);
-                let at = self.position((lines.map(<[u8]>::len).sum::<usize>() + error.column()).saturating_sub(1));
-                Err(format!("{at}: {}: correct the object that starts in line {}", reason(&error), self.start.line))
-            }
-        }
-    }
-
-    fn position(&self, offset: usize) -> Position {
-        let mut position = self.start;
-        self.bytes.iter().take(offset).fold(0, |previous, byte| {
-            position.advance(previous, *byte);
-            *byte
-        });
-        position
+    /// The position of a name or a value. It takes a pass over the object.
+    fn position(&self, part: &RawValue) -> Position {
+        position_after(self.start, &self.bytes[..part.get().as_ptr().addr() - self.bytes.as_ptr().addr()])
     }
 
     fn name(&self, at: usize) -> Result<Cow<'_, [u8]>, Problem> {
-        string(self.bytes[self.members[at].0.clone()].trim_ascii()).map_err(|why| Problem(Some(at), why))
+        string(self.members[at].0.get().as_bytes()).map_err(|why| Problem(Some(at), why))
+    }
+
+    fn value(&self, at: usize) -> &[u8] {
+        self.members[at].1.get().as_bytes()
     }
 
     fn names(&self) -> Result<Vec<String>, Problem> {
@@ -118,54 +102,44 @@ impl Object {
         self.names().is_ok_and(|names| wanted.are_among(&names))
     }
 
-    /// A part of its bytes, with the positions that they have in the file.
-    fn part(&self, range: Range<usize>) -> Result<Text<'_>, String> {
-        let mut text = Text::new(&self.bytes[range.clone()], None)?;
-        text.position = self.position(range.start);
-        Ok(text)
-    }
-
     /// The arrays in it whose first element has the wanted columns.
-    fn arrays_of_rows(&self, wanted: &ColumnArgs, depth: usize) -> Result<Vec<Array>, String> {
+    fn arrays_of_rows(&self, wanted: &ColumnArgs, depth: usize) -> Result<Vec<Array<'a>>, String> {
         let mut arrays = Vec::new();
-        for (name, value) in &self.members {
-            let written = self.bytes[value.clone()].trim_ascii_start();
-            let elements = written.strip_prefix(b"[").map(<[u8]>::trim_ascii_start);
-            let first = elements.unwrap_or(written);
-            if !first.starts_with(b"{") {
+        for &(name, value) in &self.members {
+            let elements = value.get().strip_prefix('[').map(str::trim_ascii_start);
+            let first = elements.unwrap_or(value.get());
+            if !first.starts_with('{') {
                 continue;
             }
-            let (start, mut inner) = (value.end - first.len(), Object::new(self.start));
             // Finding the position of each member would take quadratic time, so errors name the outer object's.
-            let mut text = Text::new(&self.bytes[start..value.end], None)?;
-            text.position = self.start;
-            inner.read(&mut text)?;
-            let name = String::from_utf8_lossy(self.bytes[name.clone()].trim_ascii()).into_owned();
+            let inner = Object::parse(first.as_bytes(), self.start)?.expect("the outer object is whole");
             if elements.is_some() && inner.has_columns(wanted) {
-                arrays.push(Array { path: name, range: value.clone() });
+                arrays.push(Array { path: name.to_string(), value });
             } else if elements.is_none() && depth < WRAPPERS_MAX {
-                arrays.extend(inner.arrays_of_rows(wanted, depth + 1)?.into_iter().map(|Array { path, range }| {
-                    Array { path: format!("{name}.{path}"), range: start + range.start..start + range.end }
-                }));
+                let within = inner.arrays_of_rows(wanted, depth + 1)?.into_iter();
+                arrays.extend(within.map(|array| Array { path: format!("{name}.{}", array.path), ..array }));
+            }
+            // A second array is refused, whatever follows.
+            if arrays.len() > 1 {
+                break;
             }
         }
         Ok(arrays)
     }
 
     fn locate(&self, Problem(at, why): Problem) -> String {
-        let Some((name, _)) = at.map(|at| &self.members[at]) else { return format!("{}: {why}", self.start) };
-        let written = self.bytes[name.clone()].trim_ascii_start();
-        let position = self.position(name.end - written.len());
-        format!("{position} ({}): {why}", String::from_utf8_lossy(written.trim_ascii_end()))
+        match at.map(|at| self.members[at]) {
+            Some((name, _)) => format!("{} ({name}): {why}", self.position(name)),
+            None => format!("{}: {why}", self.start),
+        }
     }
 }
 
 /// An array of rows in a wrapping object.
-struct Array {
+struct Array<'a> {
     /// The names that lead to it.
     path: String,
-    /// Its place among the bytes of the object.
-    range: Range<usize>,
+    value: &'a RawValue,
 }
 
 /// The message of an error, without its position.
@@ -184,13 +158,18 @@ fn string(written: &[u8]) -> Result<Cow<'_, [u8]>, String> {
 
 /// Valid JSON without the spaces between its tokens.
 fn compact(written: &[u8]) -> Vec<u8> {
-    let mut strings = Strings::default();
-    written.iter().copied().filter(|byte| strings.has(*byte) || !byte.is_ascii_whitespace()).collect()
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    let is_kept = |byte: &u8| {
+        is_in_string ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        is_in_string || !byte.is_ascii_whitespace()
+    };
+    written.iter().copied().filter(is_kept).collect()
 }
 
-impl Record for Object {
+impl Record for Object<'_> {
     fn field(&self, at: usize) -> Result<Cow<'_, [u8]>, String> {
-        match self.bytes[self.members[at].1.clone()].trim_ascii() {
+        match self.value(at) {
             b"null" => Err(NULL.to_owned()),
             written @ [b'"', ..] => string(written),
             written => Ok(compact(written).into()),
@@ -198,19 +177,19 @@ impl Record for Object {
     }
 
     fn is_null(&self, at: usize) -> bool {
-        self.bytes[self.members[at].1.clone()].trim_ascii() == b"null"
+        self.value(at) == b"null"
     }
 
     fn is_number(&self, at: usize) -> bool {
-        matches!(self.bytes[self.members[at].1.clone()].trim_ascii(), [b'-' | b'0'..=b'9', ..])
+        matches!(self.value(at), [b'-' | b'0'..=b'9', ..])
     }
 
     fn may_be_text(&self, at: usize) -> bool {
-        self.bytes[self.members[at].1.clone()].trim_ascii().starts_with(b"\"")
+        self.value(at).starts_with(b"\"")
     }
 
     fn object(&self) -> Result<Vec<u8>, Problem> {
-        Ok(compact(&self.bytes))
+        Ok(compact(self.bytes))
     }
 
     fn origin(&self) -> u64 {
@@ -227,7 +206,7 @@ struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    fn pass(&mut self, object: &Object, each: Each) -> Result<(), Problem> {
+    fn pass(&mut self, object: &Object<'_>, each: Each) -> Result<(), Problem> {
         let count = object.members.len();
         let is_same = |at: usize| object.name(at).is_ok_and(|name| *name == *self.names[at].as_bytes());
         let has_same_names = self.names.len() == count && (0..count).all(is_same);
@@ -244,7 +223,7 @@ impl Rows<'_> {
 
 pub fn read(text: Text<'_>, wanted: &ColumnArgs, each: Each, notes: &mut Vec<String>) -> Result<(), String> {
     let mut rows = Rows { wanted, names: Vec::new(), columns: None };
-    let mut pass = |object: &Object| rows.pass(object, each).map_err(|problem| object.locate(problem));
+    let mut pass = |object: &Object<'_>| rows.pass(object, each).map_err(|problem| object.locate(problem));
     // Among plain rows, an object without the columns is a mistake, whatever it holds.
     let (mut has_plain_rows, mut note) = (false, None);
     each_object(text, &mut |object| {
@@ -255,11 +234,11 @@ pub fn read(text: Text<'_>, wanted: &ColumnArgs, each: Each, notes: &mut Vec<Str
                 has_plain_rows = true;
                 pass(object)
             }
-            [Array { path, range }] => {
+            [Array { path, value }] => {
                 note.get_or_insert_with(|| {
                     format!("the rows are those of the array {path}; all around it is left out")
                 });
-                each_object(object.part(range.clone())?, &mut pass)
+                each_object(Text::decoded(value.get().as_bytes(), object.position(value)), &mut pass)
             }
             [first, second, ..] => Err(format!(
                 "{}: both {} and {} are arrays of rows: import one at a time, as from jq '.{}'",
@@ -272,14 +251,13 @@ pub fn read(text: Text<'_>, wanted: &ColumnArgs, each: Each, notes: &mut Vec<Str
 }
 
 /// Passes on the objects of the text, and those of its arrays.
-fn each_object(mut text: Text<'_>, pass: &mut dyn FnMut(&Object) -> Result<(), String>) -> Result<(), String> {
-    let (mut object, mut array) = (Object::new(text.position), None);
+fn each_object(mut text: Text<'_>, pass: &mut dyn FnMut(&Object<'_>) -> Result<(), String>) -> Result<(), String> {
+    let mut array = None;
     loop {
         text.skip_marks()?;
         match (text.peek()?, array) {
             (Some(b'{'), _) => {
-                object.read(&mut text)?;
-                pass(&object)?;
+                take_object(&mut text, pass)?;
                 continue;
             }
             (Some(b'['), None) => array = Some(text.position),
@@ -298,5 +276,30 @@ fn each_object(mut text: Text<'_>, pass: &mut dyn FnMut(&Object) -> Result<(), S
             (None, None) => return Ok(()),
         }
         text.take()?;
+    }
+}
+
+/// Passes on the object that starts at the next byte. The parser needs it in memory, so each attempt reads twice as far ahead.
+fn take_object(text: &mut Text<'_>, pass: &mut dyn FnMut(&Object<'_>) -> Result<(), String>) -> Result<(), String> {
+    let (start, mut wanted) = (text.position, 1);
+    loop {
+        let bytes = text.ahead(wanted)?;
+        let available = bytes.len();
+        if let Some(object) = Object::parse(bytes, start)? {
+            pass(&object)?;
+            let taken = object.bytes.len();
+            text.skip(taken);
+            return Ok(());
+        }
+        if available < wanted {
+            // The text has ended, or has failed with an error that says more.
+            text.skip(available);
+            text.peek()?;
+            return Err(format!("{start}: the object does not end: check that the file is complete"));
+        }
+        if available >= RECORD_BYTES_MAX {
+            return Err(format!("{start}: {TOO_LONG}"));
+        }
+        wanted = RECORD_BYTES_MAX.min(2 * available);
     }
 }

@@ -121,7 +121,7 @@ fn dialects_of_csv_give_the_same_rows() {
         ("", format!("\u{feff}{}", plain.replace('\n', "\r\n")).into()),
         ("", plain.replace('\n', "\r").trim_end().into()),
         ("", utf16(&format!("\u{feff}{plain}"), u16::to_le_bytes)),
-        ("", utf16(plain, u16::to_be_bytes)),
+        ("--encoding utf-16be", utf16(plain, u16::to_be_bytes)),
         ("", "id;name\n1;Zoë €\n2;a,\"b\"\n".into()),
         ("", "\"id\"\t\"name\"\tx,y,z\n1\tZoë €\t\n2\ta,\"b\"\t\n".into()),
         ("", "sep=^\r\nid^name\r\n1^Zoë €\r\n2^a,\"b\"\r\n".into()),
@@ -160,9 +160,36 @@ fn forms_of_json_keep_every_digit() {
 }
 
 #[test]
+fn rows_do_not_depend_on_where_reads_end() {
+    /// A pipe that gives one byte at a time.
+    struct Trickle<'a>(&'a [u8]);
+    impl Read for Trickle<'_> {
+        fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
+            self.0.by_ref().take(1).read(into)
+        }
+    }
+    let object = r#"{"key":"é𝄞","value":[-1.5e+10,true,null,"\u00e9\""]}"#;
+    let expected = format!("é𝄞={}", &object[object.find('[').unwrap()..object.len() - 1]);
+    for cut in 0..object.len() {
+        let padding = " ".repeat(text::CHUNK_BYTES - cut);
+        assert_eq!(read("--format jsonl", format!("{padding}{object}")), expected, "cut at {cut}");
+    }
+    let marked = format!("\u{feff}{}", object.repeat(100));
+    let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+    for bytes in [marked.as_bytes(), &utf16] {
+        let (Flags { file, columns }, mut keys) = (Flags::parse_from(["import"]), Vec::new());
+        let read = file.read(Path::new("in"), Trickle(bytes), &std::env::temp_dir(), &columns, &mut |row| {
+            keys.push(row.key.to_vec());
+            Ok(())
+        });
+        assert_eq!((read.unwrap(), keys), (vec![], vec!["é𝄞".into(); 100]));
+    }
+}
+
+#[test]
 fn bad_input_is_refused_with_its_place() {
     let cases: &[(&str, &[u8], &str)] = &[
-        ("", b"key,value\ra,b\rc,Zo\xeb", "line 3, column 2 (\"value\"): the text is not UTF-8"),
+        ("", b"key,value\ra,b\rc,Zo\xeb", "line 3, column 5: the text is not UTF-8"),
         ("", b"key,value\na,\"1\n2\"\nb,\"c\nd,e\n", "line 4, column 2: the quote is not closed"),
         ("", b"key,value\na,\"b\"c\n", "line 2, column 2: text follows the closing quote"),
         ("", b"key,value\r\n\r\na,1,5\r\n", "line 3, column 3: the header has only 2 columns"),
@@ -180,6 +207,7 @@ fn bad_input_is_refused_with_its_place() {
         ("--key id", b"a;b\n", "line 1: there is no column \"id\", only \"a\", \"b\""),
         ("", b"key,value_hex\na,abc\n", "line 2, column 2 (\"value_hex\"): \"abc\" is not hexadecimal"),
         ("", b"key,value\na,\0\n", "line 2, column 3: a zero byte"),
+        ("", b"k\0e\0y\0", "line 1, column 2: a zero byte"),
         ("", b"\x1f\x8b\x08", "cannot unpack the file"),
         ("--encoding latin1", b"\xef\xbb\xbfkey", "the file starts with the byte-order mark of UTF-8"),
         ("--encoding shift_jis", b"key,value\na,\x82", "line 2, column 3: the text is not Shift_JIS"),
@@ -446,9 +474,11 @@ fn records_that_can_be_no_rows_are_refused_early() {
             panic!("the whole file was read")
         }
     }
-    let members = format!("{{\"id\":1{}", ",\"\":0".repeat(1_100_000));
+    let members = format!("{{\"id\":1{}", ",\"\":0".repeat(2_400_000));
     let lines = format!("{}\n", "x".repeat(600_000)).repeat(3);
-    for (start, expected) in [(members, "the object is too long"), (lines, "there is no column")] {
+    for (start, expected) in
+        [(members, "the object is too long"), (lines, "there is no column"), ("x".repeat(5 << 20), "too long")]
+    {
         let Flags { file, columns } = Flags::parse_from(["import", "--key", "id"]);
         let input = start.as_bytes().chain(Unread);
         let error = file.read(Path::new("in"), input, &std::env::temp_dir(), &columns, &mut |_| Ok(())).unwrap_err();

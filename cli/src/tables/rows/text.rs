@@ -1,18 +1,20 @@
 //! A file as a stream of UTF-8 bytes, with the line and the column of each. Line ends are kept, because a quoted one is data.
 
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{BufReader, Cursor, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
-use seriatim_files::text::utf8_reader;
+use encoding_rs::{Encoding, UTF_8};
+use encoding_rs_rw::{DecodingReader, MalformedError};
 use seriatim_kv::VALUE_BYTES_MAX;
 
 /// The longest value with every byte escaped, and room for the rest of its record.
 pub const RECORD_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
 pub const NOT_UTF8: &str =
     "the text is not UTF-8: save the file as UTF-8, or name its encoding, as in --encoding windows-1252";
+const ZERO_BYTE: &str = "a zero byte is no text: save the file as UTF-8, with binary data as hexadecimal digits in a column \
+                         NAME_hex. UTF-16 without a byte-order mark needs --encoding utf-16le or utf-16be";
 const BOM: &[u8] = "\u{feff}".as_bytes();
-const CHUNK_BYTES: usize = 64 << 10;
+pub const CHUNK_BYTES: usize = 64 << 10;
 
 /// A line, and a character in it. Both count from 1.
 #[derive(Clone, Copy)]
@@ -41,11 +43,13 @@ impl fmt::Display for Position {
 
 pub struct Text<'a> {
     input: Box<dyn Read + 'a>,
+    /// As the operator has named it.
+    encoding: Option<&'static Encoding>,
     /// The bytes from `at` on are read, and not taken yet.
     buffer: Vec<u8>,
     at: usize,
     /// A failure that comes after those bytes.
-    failure: Option<io::Error>,
+    failure: Option<String>,
     has_ended: bool,
     previous: u8,
     /// That of the next byte.
@@ -68,32 +72,51 @@ impl<'a> Text<'a> {
             return Err(format!("the file starts with the byte-order mark of {}: remove --encoding", marked.name()));
         }
         let input = BufReader::new(Cursor::new(head).chain(input));
-        let input: Box<dyn Read> = match encoding.filter(|encoding| *encoding != UTF_8) {
-            Some(encoding) => {
-                let (decoder, decoded) = (encoding.new_decoder(), Cursor::default());
-                Box::new(Decoding { input, decoder, decoded, has_ended: false, is_malformed: false })
-            }
-            None => utf8_reader(input).map_err(|error| error.to_string())?,
-        };
-        let position = Position { line: 1, column: 1 };
-        let mut text =
-            Text { input, buffer: Vec::new(), at: 0, failure: None, has_ended: false, previous: 0, position };
+        let input = DecodingReader::new(input, encoding.unwrap_or(UTF_8).new_decoder());
+        let mut text = Text { encoding, ..Text::decoded(input, Position { line: 1, column: 1 }) };
         text.skip_marks()?;
         Ok(text)
+    }
+
+    /// A part of a text that is UTF-8 already, and starts at `position`.
+    pub fn decoded(input: impl Read + 'a, position: Position) -> Text<'a> {
+        let (input, buffer) = (Box::new(input), Vec::new());
+        Text { input, encoding: None, buffer, at: 0, failure: None, has_ended: false, previous: 0, position }
     }
 
     /// The next bytes: at least `count`, unless the file ends or fails before.
     pub fn ahead(&mut self, count: usize) -> Result<&[u8], String> {
         while self.buffer.len() - self.at < count && !self.has_ended {
             self.buffer.drain(..std::mem::take(&mut self.at));
-            let read = self.input.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut self.buffer);
-            self.has_ended = !matches!(read, Ok(CHUNK_BYTES));
-            self.failure = read.err();
+            self.fill();
         }
         match &self.failure {
             Some(error) if self.at == self.buffer.len() => Err(format!("{}: {error}", self.position)),
             _ => Ok(&self.buffer[self.at..]),
         }
+    }
+
+    fn fill(&mut self) {
+        let start = self.buffer.len();
+        let read = self.input.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut self.buffer);
+        self.has_ended = !matches!(read, Ok(CHUNK_BYTES));
+        self.failure = read.err().map(|error| match (MalformedError::wrapped_in(&error), self.encoding) {
+            (Some(_), Some(encoding)) => format!("the text is not {}: correct --encoding", encoding.name()),
+            (Some(_), None) => NOT_UTF8.to_owned(),
+            (None, _) => error.to_string(),
+        });
+        if self.buffer[start..].contains(&0) {
+            self.buffer.truncate(self.buffer.iter().take_while(|byte| **byte != 0).count());
+            (self.failure, self.has_ended) = (Some(ZERO_BYTE.to_owned()), true);
+        }
+    }
+
+    /// Takes bytes that [`Self::ahead`] has returned.
+    pub fn skip(&mut self, count: usize) {
+        for byte in &self.buffer[self.at..self.at + count] {
+            self.position.advance(std::mem::replace(&mut self.previous, *byte), *byte);
+        }
+        self.at += count;
     }
 
     #[inline]
@@ -107,13 +130,6 @@ impl<'a> Text<'a> {
     #[inline]
     pub fn take(&mut self) -> Result<Option<u8>, String> {
         let Some(byte) = self.peek()? else { return Ok(None) };
-        if byte == 0 {
-            return Err(format!(
-                "{}: a zero byte is no text (UTF-32, or mixed encodings?): save the file as UTF-8, with binary data as \
-                 hexadecimal digits in a column NAME_hex",
-                self.position
-            ));
-        }
         self.position.advance(self.previous, byte);
         (self.at, self.previous) = (self.at + 1, byte);
         Ok(Some(byte))
@@ -155,31 +171,4 @@ impl<'a> Text<'a> {
 
 pub fn is_line_end(byte: u8) -> bool {
     matches!(byte, b'\n' | b'\r')
-}
-
-/// A stream in a legacy encoding that reads as UTF-8. Bytes that the encoding lacks are an error, and never replaced.
-struct Decoding<R> {
-    input: R,
-    decoder: Decoder,
-    decoded: Cursor<String>,
-    has_ended: bool,
-    is_malformed: bool,
-}
-
-impl<R: BufRead> Read for Decoding<R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.decoded.fill_buf()?.is_empty() && !self.has_ended {
-            if self.is_malformed {
-                let name = self.decoder.encoding().name();
-                return Err(io::Error::other(format!("the text is not {name}: correct --encoding")));
-            }
-            let (bytes, mut text) = (self.input.fill_buf()?, String::with_capacity(CHUNK_BYTES));
-            let (result, read) = self.decoder.decode_to_string_without_replacement(bytes, &mut text, bytes.is_empty());
-            self.is_malformed = matches!(result, DecoderResult::Malformed(..));
-            self.has_ended = bytes.is_empty() && !self.is_malformed;
-            self.input.consume(read);
-            self.decoded = Cursor::new(text);
-        }
-        self.decoded.read(into)
-    }
 }
