@@ -26,11 +26,12 @@ PAGE, IMAGES = ROOT / "perf/RESULTS.md", ROOT / "docs/images"
 # In pixels: the picture's width, the ends of the axis, the top of the first row, and the height of each.
 WIDTH, LEFT, RIGHT, TOP, ROW = 900, 400, 860, 64, 19
 BLUE, ORANGE, GREY = "#1f6fb5", "#c8500a", "#555"
-PALE_BLUE, PALE_GREY = "#a5c5e1", "#c4c4c4"
 # In pixels, for the charts with bars: the picture's width, the space for a bar's label and for its figure, and a bar's height.
 BARS_WIDTH, LABEL, FIGURE, BAR = 760, 190, 70, 18
 # In pixels, for the charts with lines.
 PANEL_TOP, PANEL_BOTTOM = 80, 280
+EARLIER_RELEASE_COLUMNS = {"earlier release": 1, "earlier release: commits": 2}
+"""How many columns are about an earlier release, by the title of the first of them."""
 
 
 class Point(NamedTuple):
@@ -58,6 +59,25 @@ def table(header: str) -> list[list[str]]:
     return [[cell.strip(" *").replace("`", "") for cell in line.split("|")[1:-1]] for line in lines]
 
 
+def as_recorded(printed: str) -> str:
+    r"""The part of a benchmark's table that the page records.
+
+    The benchmarks also print the course of a long run, and columns for an earlier release. The page has only today's results.
+
+    >>> as_recorded("| load | earlier release: commits | p99 | steal |\n|-|-|-|-|\n| 1 | 2 | 3 | 4 |\n")
+    '| load | steal |\n|-|-|\n| 1 | 4 |\n'
+    >>> as_recorded("| until second | rate |\n|-|-|\n| 30 | 1 |\n")
+    ''
+    """
+    if printed.startswith("| until second |"):
+        return ""
+    rows = [line.split("|") for line in printed.splitlines()]
+    left_out: set[int] = set()
+    for first, title in enumerate(rows[0]):
+        left_out.update(range(first, first + EARLIER_RELEASE_COLUMNS.get(title.strip(), 0)))
+    return "".join("|".join(cell for column, cell in enumerate(row) if column not in left_out) + "\n" for row in rows)
+
+
 def with_tables(page: str, output: str, day: date | None = None) -> str:
     r"""The page with the output's tables, and the date below each. Tables with the same header are joined.
 
@@ -69,7 +89,8 @@ def with_tables(page: str, output: str, day: date | None = None) -> str:
     ValueError: the page has no table with this header, and is unchanged: |b|
     """
     tables: dict[str, str] = {}
-    for header, rule, rows in re.findall(r"^(\|.*)\n(\|.*\n)((?:\|.*\n)+)", output, re.MULTILINE):
+    recorded = re.sub(r"(?:^\|.*\n)+", lambda printed: as_recorded(printed[0]), output, flags=re.MULTILINE)
+    for header, rule, rows in re.findall(r"^(\|.*)\n(\|.*\n)((?:\|.*\n)+)", recorded, re.MULTILINE):
         tables[header] = tables.get(header, rule) + rows
     if not tables or "FAILED" in output:
         raise ValueError("the input has no table of a run that passed: the page is unchanged")
@@ -125,14 +146,6 @@ def sequencer() -> Iterator[tuple[str, list[Bar]]]:
         yield title, [ours, *(Bar(row[0], [rate(row[3])]) for row in rows)]
 
 
-class Curve(NamedTuple):
-    """A line of a panel, with a value for each position on the panel's horizontal axis."""
-
-    label: str
-    colour: str
-    values: list[float]
-
-
 class Axis(NamedTuple):
     """The horizontal axis of a panel. It starts at 0, and has a mark at each whole number."""
 
@@ -152,47 +165,18 @@ def overload_chart() -> str:
     """Two panels over the same offered loads: the commits on a linear scale, and their p99 on a logarithmic scale."""
     rows = table("| load, of the closed-loop rate |")
     loads = Axis("offered load, times the closed-loop rate", [number(row[0]) for row in rows])
-
-    def curves(column: int, unit: float) -> list[Curve]:
-        releases = ("this release", BLUE, column), ("the earlier release", ORANGE, column + 2)
-        return [
-            Curve(label, colour, [number(row[at]) / unit for row in rows])
-            for label, colour, at in releases
-            if rows[0][at] != "-"
-        ]
-
-    commits = curves(2, 1e6)
-    most = max(value for curve in commits for value in curve.values)
-    ticks = [step / 2 for step in range(math.ceil(2 * most) + 1)]
+    commits, p99s = [number(row[2]) / 1e6 for row in rows], [number(row[3]) for row in rows]
+    ticks = [step / 2 for step in range(math.ceil(2 * max(commits)) + 1)]
     parts = panel(0, "million commits a second", loads, commits, ticks, float)
-    parts += panel(BARS_WIDTH // 2, "p99 of a commit, ms", loads, curves(3, 1), [0.1, 1, 10, 100, 1000, 10000], math.log)
-    legend = ". ".join(f"{'Blue' if curve.colour == BLUE else 'Orange'}: {curve.label}" for curve in commits) + "."
+    parts += panel(BARS_WIDTH // 2, "p99 of a commit, ms", loads, p99s, [1, 10, 100, 1000], math.log)
+    legend = "The p99 leaves out the wait for a begin."
     return picture(BARS_WIDTH, PANEL_BOTTOM + 48, 13, "A sequencer under rising load", legend, parts)
 
 
-def sustained_chart() -> str:
-    """Two panels over the minutes of a turn: the full rate on a linear scale, and the p99 at a fixed rate on a logarithmic scale."""
-    rows = table("| until second |")
-    minutes = Axis("minutes", [number(row[0]) / 60 for row in rows])
-
-    def curves(column: int, colours: tuple[str, str], unit: float) -> list[Curve]:
-        sides = zip(("Seriatim", "PostgreSQL"), colours, (column, column + 3))
-        return [Curve(label, colour, [number(row[at]) / unit for row in rows]) for label, colour, at in sides]
-
-    rates = curves(2, (PALE_BLUE, PALE_GREY), 1e3) + curves(1, (BLUE, GREY), 1e3)
-    most = max(value for curve in rates for value in curve.values)
-    ticks = [5.0 * step for step in range(math.ceil(most / 5) + 1)]
-    parts = panel(0, "thousand transfers a second, 64 callers", minutes, rates, ticks, float)
-    p99s = curves(3, (BLUE, GREY), 1)
-    parts += panel(BARS_WIDTH // 2, "highest p99 at 1 000 a second, ms", minutes, p99s, [1, 10, 100, 1000], math.log)
-    legend = "Blue: Seriatim, embedded. Grey: PostgreSQL alone. Pale: the slowest second of each period."
-    return picture(BARS_WIDTH, PANEL_BOTTOM + 48, 13, "Transfers on 2 GB without a pause", legend, parts)
-
-
 def panel(
-    offset: int, heading: str, axis: Axis, curves: list[Curve], ticks: list[float], scale: Callable[[float], float]
+    offset: int, heading: str, axis: Axis, values: list[float], ticks: list[float], scale: Callable[[float], float]
 ) -> list[str]:
-    """The axes and the lines of one panel. A value beyond the ticks is drawn at the edge."""
+    """The axes and the line of one panel, with a value for each position. A value beyond the ticks is drawn at the edge."""
     left, right = offset + 56, offset + BARS_WIDTH // 2 - 20
     end = axis.positions[-1]
 
@@ -210,11 +194,10 @@ def panel(
     for mark in range(math.floor(end) + 1):
         parts.append(f'<text x="{x(mark)}" y="{PANEL_BOTTOM + 18}" text-anchor="middle">{mark}</text>')
     parts.append(f'<text x="{x(end / 2)}" y="{PANEL_BOTTOM + 36}" text-anchor="middle" fill="{GREY}">{axis.label}</text>')
-    for curve in curves:
-        points = [(x(position), y(value)) for position, value in zip(axis.positions, curve.values)]
-        line = " ".join(f"{across},{down}" for across, down in points)
-        parts.append(f'<polyline points="{line}" fill="none" stroke="{curve.colour}" stroke-width="2"/>')
-        parts += [f'<circle cx="{across}" cy="{down}" r="3" fill="{curve.colour}"/>' for across, down in points]
+    points = [(x(position), y(value)) for position, value in zip(axis.positions, values)]
+    line = " ".join(f"{across},{down}" for across, down in points)
+    parts.append(f'<polyline points="{line}" fill="none" stroke="{BLUE}" stroke-width="2"/>')
+    parts += [f'<circle cx="{across}" cy="{down}" r="3" fill="{BLUE}"/>' for across, down in points]
     return parts
 
 
@@ -278,7 +261,6 @@ def drawn() -> Iterator[tuple[Path, str]]:
     columns = ["10 000 rows, cached", "500 000 rows, mostly not cached"]
     yield IMAGES / "tables-1.svg", bar_chart("Operations a second, one caller", columns, tables(1))
     yield IMAGES / "tables-64.svg", bar_chart("Operations a second, 64 callers", columns, tables(64))
-    yield IMAGES / "sustained.svg", sustained_chart()
     yield IMAGES / "sequencer.svg", bar_chart("Commits a second", [""], sequencer())
     yield IMAGES / "overload.svg", overload_chart()
     title = "Each benchmark divided by its baseline"
