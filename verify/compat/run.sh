@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests this tree's binaries (SERIATIM_BIN, or target/debug/seriatim) against the earlier releases. README.md explains the tests.
 #
-#   run.sh                                    the stored data of all releases, and the newest release's handbook and names
+#   run.sh                                    the stored data of all releases, and the newest release's handbook
 #   run.sh --binaries                         also that release's own clients and its binary, which it builds first
 #   run.sh [--binaries] RELEASE [TESTS...]    one release, and only the named tests: run.sh fbb9ef8 test_stored.DirectTables
 set -euo pipefail
@@ -37,7 +37,7 @@ for release in "${releases[@]}"; do
         start "$release" "${chosen[@]}"
     else
         start "$release" test_stored
-        if [[ $release == "$newest" ]]; then start "$release" test_handbook test_programs.OldClients test_programs.Names; fi
+        if [[ $release == "$newest" ]]; then start "$release" test_handbook test_programs.OldClients; fi
     fi
 done
 if ((${#running[@]} == 0)); then

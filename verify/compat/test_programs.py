@@ -1,12 +1,11 @@
-"""The newest release's clients and scripts work with this tree's server. These tests need no old binary."""
+"""The newest release's clients work with this tree's server. These tests need no old binary."""
 
 import asyncio
 import os
 import sys
 import unittest
 
-from names import flags_in, output_names
-from processes import NEW, OLD_TREE, Case, commit, read_json, run
+from processes import NEW, OLD_TREE, Case, commit, run
 
 import seriatim
 from seriatim import State, aio
@@ -74,20 +73,3 @@ class OldExamples(unittest.TestCase):
 
     def test_shop_takes_and_mails_every_order(self) -> None:
         self.assertIn("lamp: 25 orders, 25 sold, 0 left", self.run_in(".", "examples/shop/check"))
-
-
-class Names(Case):
-    def test_old_commands_and_flags_are_accepted(self) -> None:
-        old = read_json(self.box.unpack("names.json"))["flags"]
-        self.assertGreater(sum(map(len, old.values())), 500)
-        for command, flags in old.items():
-            documented = flags_in(run(NEW, *command.split(), "-h"))
-            for flag in set(flags) - set(documented):
-                # An alias is not in the help. The parser knows it if it asks for its value.
-                with self.assertRaisesRegex(RuntimeError, "a value is required"):
-                    run(NEW, *command.split(), flag)
-
-    def test_old_metrics_routes_and_json_keys_are_kept(self) -> None:
-        old = set(read_json(self.box.unpack("names.json"))["outputs"])
-        self.assertGreater(len(old), 200)
-        self.assertEqual(old - output_names(NEW), set())

@@ -3,13 +3,14 @@
 import itertools
 import shutil
 import unittest
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import kit
 from cluster import Cluster, claim_stored_ports
 from direct import NEW_PROGRAM, TEN_KILLS, Database, open_embedded, open_stores
 from logged import Shop
-from names import leaves
 from processes import HAS_LAYOUT_2, HAS_TABLE_SERVER, NEW, RELEASE, Case, Killer, commit, read_json, run, run_json, wait_until
 from services import Services
 
@@ -19,6 +20,15 @@ from seriatim import State
 # Interrupted conversions are slow, so two releases stand for all: fbb9ef8 for stores without identity records, and the newest
 # release, in test_newest_direct.py, for stores with them.
 KILLS = TEN_KILLS if RELEASE.startswith("fbb9ef8") else []
+
+
+def leaves(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+    """The scalars of a JSON value, each with its path."""
+    if isinstance(value, (dict, list)):
+        for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from leaves(inner, f"{path}.{key}")
+    else:
+        yield path, value
 
 
 def assert_image_reads_the_same(case: Case, directory: Path) -> None:

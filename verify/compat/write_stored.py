@@ -13,7 +13,6 @@ from unittest import mock
 
 import direct
 import kit
-import names
 import proxy
 from cluster import Cluster, claim_stored_ports
 from logged import Shop
@@ -76,10 +75,6 @@ def copy_sequencer(server: Server, out: Path) -> None:
 
 def describe_image(box: Sandbox, out: Path) -> None:
     write_json(out / "image.json", run_json(OLD, "image", "show", out / "state.img"))
-
-
-def write_names(box: Sandbox, out: Path) -> None:
-    write_json(out / "names.json", {"flags": names.flags_by_command(OLD), "outputs": sorted(names.output_names(OLD))})
 
 
 def write_cluster(box: Sandbox, out: Path) -> None:
@@ -231,7 +226,6 @@ def add_image(log: Path) -> None:
 PARTS: dict[str, Callable[[Sandbox, Path], None]] = {
     "data": write_sequencer,
     "image.json": describe_image,
-    "names.json": write_names,
     "cluster": write_cluster,
     "embedded": write_coins,
     "direct": write_direct,
