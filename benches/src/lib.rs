@@ -9,7 +9,3 @@ mod harness;
 
 pub use core_harness::NOW;
 pub use harness::{Decider, Harness, TURN, change_sets, in_turns, options};
-
-/// Former name of [`Harness`].
-#[deprecated(note = "renamed to `Harness`")]
-pub type House = Harness;

@@ -148,7 +148,6 @@ mod blocking;
 mod config;
 mod connection;
 mod context;
-mod deprecated;
 mod error;
 mod protocol;
 pub mod tables;
@@ -181,8 +180,6 @@ pub use context::retry::{Retries, RetryOn, RetryPolicy};
 pub use context::service::TransactionService;
 pub use context::start_options::{CommitForm, StartOptions};
 pub use context::transaction_context::{Committed, SETTLE_FOR_DEFAULT, TransactionContext};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::{Cause, Error, Outcome, ServerError};
 pub use protocol::requests::AnswerPlace;
 pub use protocol::session::feeds::AnyAnswer;

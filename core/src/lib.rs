@@ -11,7 +11,6 @@ mod bulk;
 mod conflict;
 #[allow(unsafe_code)]
 mod current;
-mod deprecated;
 mod doorbell;
 mod entry_rows;
 pub mod event;
@@ -61,8 +60,6 @@ use seriatim_types::{
 pub use batch::{BATCH_LEASE_MS_MAX, Batch, BatchPart};
 pub use bulk::{BulkEnds, Decided};
 pub use conflict::Scratch;
-#[doc(hidden)]
-pub use deprecated::*;
 #[doc(hidden)]
 pub use doorbell::Doorbell;
 pub use feed_record::{EncodedRecord, FeedChange, FeedRecord, HolderChange, LoggedEntry};

@@ -28,7 +28,6 @@
 #[cfg(feature = "admin")]
 mod admin;
 mod cluster;
-mod deprecated;
 mod fair_queue;
 mod loop_clock;
 mod monitoring;
@@ -50,8 +49,6 @@ pub use admin::{Admin, AdminThread};
 #[cfg(feature = "tls")]
 pub use cluster::peers::PeerTls;
 pub use cluster::peers::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecret, PeerSockets, Peers};
-#[doc(hidden)]
-pub use deprecated::*;
 #[doc(hidden)]
 pub use monitoring::process::ProcessAlarms;
 #[doc(hidden)]

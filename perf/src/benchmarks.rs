@@ -207,16 +207,6 @@ pub fn benchmarks() -> Vec<Benchmark> {
     ]
 }
 
-/// Former name of [`Benchmark`].
-#[deprecated(note = "renamed to `Benchmark`")]
-pub type Bar = Benchmark;
-
-/// Former name of [`benchmarks()`].
-#[deprecated(note = "renamed to `benchmarks`")]
-pub fn bars() -> Vec<Benchmark> {
-    benchmarks()
-}
-
 /// Adjusts the requested number of rounds: multiplied by `times`, then clamped to `least..=most`.
 #[derive(Clone, Copy)]
 struct Rounds {

@@ -27,7 +27,3 @@ pub use seriatim_load::{
 };
 #[doc(hidden)]
 pub use seriatim_load::{Steal, cpu, server_process_of};
-
-// Former names, for programs that use them.
-#[doc(hidden)]
-pub use {baseline as yardstick, benchmarks as bars, scenarios as situations};

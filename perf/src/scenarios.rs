@@ -67,15 +67,6 @@ pub fn measure_scenarios(side: Duration, seed: u64) -> Result<Vec<Measured>, Err
     measured.collect()
 }
 
-/// Former name of [`measure_scenarios`].
-///
-/// # Errors
-/// As for [`measure_scenarios`].
-#[deprecated(note = "renamed to `measure_scenarios`")]
-pub fn measure_situations(side: Duration, seed: u64) -> Result<Vec<Measured>, Error> {
-    measure_scenarios(side, seed)
-}
-
 impl Scenario {
     pub fn measure(&self, turn: usize, side: Duration, seed: u64) -> Result<f64, Error> {
         let sequencer = Embedded::in_memory(&server_options())?;

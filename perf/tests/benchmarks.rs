@@ -52,13 +52,3 @@ fn former_subcommand_names_are_aliases() {
         assert_eq!((code, output.stdout), (0, run(name, &["--help"]).1.stdout), "{alias}");
     }
 }
-
-#[test]
-#[allow(deprecated)]
-fn former_library_names_still_compile() {
-    use seriatim_perf::{bars, benchmarks, situations, yardstick};
-
-    let all: Vec<bars::Bar> = bars::bars();
-    assert_eq!(all.len(), benchmarks::benchmarks().len());
-    let _ = (situations::measure_situations, yardstick::echo::echo);
-}

@@ -54,7 +54,6 @@ mod archive;
 mod archive_end;
 mod backlog;
 mod chain;
-mod deprecated;
 mod detached_group;
 mod error;
 mod field;
@@ -86,8 +85,6 @@ mod verification;
 mod volume;
 
 pub use archive::{ArchiveError, Archived, archive};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use detached_group::DetachedGroup;
 pub use error::{AppendError, ForeignReason, ImageFailed, OpenError, Poisoned, SaveError, SubmitError, Successor};
 pub use field::BLOCK_BYTES;

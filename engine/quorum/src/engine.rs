@@ -205,7 +205,7 @@ impl<S: Storage> ReplicatedLog for Quorum<S> {
 }
 
 impl<S: Storage> QuorumCommit for Quorum<S> {
-    fn token(&self) -> Option<Term> {
+    fn leader_term(&self) -> Option<Term> {
         each!(self, member => member.leader_term())
     }
 

@@ -27,7 +27,6 @@
 
 #![forbid(unsafe_code)]
 
-mod deprecated;
 mod engine;
 #[cfg(feature = "raft")]
 pub mod raft;
@@ -35,8 +34,6 @@ mod solo;
 mod stall;
 mod two_phase;
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use engine::Quorum;
 pub use solo::Solo;
 pub use stall::{Activity, STALLED_AFTER, StallDetector};

@@ -55,9 +55,6 @@ pub use catch_up::NotCaughtUp;
 pub use changes::{ChangeRefusal, MemberStatus};
 pub use deliveries::SharedGroup;
 pub use injected_bugs::RaftBug;
-// Its former name.
-#[doc(hidden)]
-pub use injected_bugs::RaftBug as RaftPlant;
 pub use lease::{LEASE, PROMISE};
 pub use members::{Change, Member, MemberId, Members};
 pub use offers::LARGE_STATE_BYTES;
@@ -255,12 +252,6 @@ impl<S: Storage> Raft<S> {
     /// The current term.
     pub fn term(&self) -> Term {
         Term(self.core.raft.term)
-    }
-
-    /// Former name of [`Raft::term`].
-    #[deprecated(note = "renamed to `term`")]
-    pub fn epoch(&self) -> Term {
-        self.term()
     }
 
     /// Commit time of the last delivered group, in ms since the Unix epoch; 0 if there was none.

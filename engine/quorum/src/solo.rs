@@ -121,7 +121,7 @@ impl<S: Storage> ReplicatedLog for Solo<S> {
 }
 
 impl<S: Storage> QuorumCommit for Solo<S> {
-    fn token(&self) -> Option<Term> {
+    fn leader_term(&self) -> Option<Term> {
         Some(Term(0))
     }
 

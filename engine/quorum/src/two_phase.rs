@@ -223,14 +223,7 @@ pub trait ReplicatedLog {
 pub trait QuorumCommit: ReplicatedLog {
     /// The term in which this member is the leader and may serve, having published all earlier commits. Otherwise
     /// `None`.
-    fn leader_term(&self) -> Option<Term> {
-        #[allow(deprecated, reason = "existing implementations define only `token`")]
-        self.token()
-    }
-
-    /// Former name of [`QuorumCommit::leader_term`], and still the method to implement.
-    #[deprecated(note = "call `leader_term`")]
-    fn token(&self) -> Option<Term>;
+    fn leader_term(&self) -> Option<Term>;
 
     /// Seals the open group and sends it to the members. Returns `None` if it is empty or the previous group is in
     /// flight.

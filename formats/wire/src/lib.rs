@@ -21,7 +21,6 @@ mod alarm;
 mod batches;
 mod bytes;
 mod constants;
-mod deprecated;
 mod error;
 mod error_reply;
 pub mod feed;
@@ -46,8 +45,6 @@ pub use admin::{Fenced, IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Truncated
 pub use alarm::{Alarm, AlarmInfo, Alarms};
 pub use batches::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, RecordRequest, Recorded};
 pub use constants::{BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, HEADER_BYTES, HELLO_BYTES_MAX, MAGIC, VERSION};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::{DecodeError, ErrorCode};
 pub use error_reply::ErrorReply;
 pub use frame::{

@@ -55,12 +55,6 @@ pub enum Order {
 }
 
 impl History {
-    /// Former name of [`History::check`].
-    #[deprecated(note = "renamed to `check`")]
-    pub fn judge(&self, kept_max: u64) -> Report {
-        self.check(kept_max)
-    }
-
     /// Checks the history. Up to `kept_max` anomalies of each kind are kept with their evidence; all are counted.
     pub fn check(&self, kept_max: u64) -> Report {
         let mut findings = Findings::new(self, kept_max);

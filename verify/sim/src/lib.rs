@@ -56,7 +56,6 @@ mod call;
 mod campaign;
 mod chain;
 mod clock;
-mod deprecated;
 mod disk;
 mod frame_fuzz;
 mod hot_keys;
@@ -84,8 +83,6 @@ mod workers;
 mod world;
 
 pub use campaign::{Campaign, Tally};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use hot_keys::{HOT_KEY_BUGS, HotKeyBug};
 pub use injected_bugs::{BUGS, Bug, CLUSTER_BUGS, bugs_of_cluster};
 pub use job_queue::bugs::{JOB_BUGS, JobBug};

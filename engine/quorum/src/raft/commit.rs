@@ -171,7 +171,7 @@ impl<S: Storage> ReplicatedLog for Raft<S> {
 }
 
 impl<S: Storage> QuorumCommit for Raft<S> {
-    fn token(&self) -> Option<Term> {
+    fn leader_term(&self) -> Option<Term> {
         match self.standing() {
             Standing::Leads(term) => Some(term),
             _ => None,

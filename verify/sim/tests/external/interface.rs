@@ -1,9 +1,7 @@
-//! The command line and the public names.
+//! The command line, and the example of the crate's documentation.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
-
-use seriatim_sim::BUGS;
 
 /// Runs the binary. Returns its exit code, standard output and standard error.
 fn binary(arguments: &[&str], stdout: impl Into<Stdio>) -> (Option<i32>, String, String) {
@@ -45,24 +43,6 @@ fn binary_reports_an_error_if_stdout_is_full() {
     assert_eq!(code, Some(1));
     assert!(stderr.contains("cannot write to standard output"), "{stderr}");
 }
-
-#[test]
-#[allow(deprecated)]
-fn former_public_names_still_work() {
-    use seriatim_sim::PlantName::LostUpdate;
-    assert_eq!((seriatim_sim::PLANTS, seriatim_sim::PLANTS[0].1), (BUGS, LostUpdate));
-    assert_eq!(seriatim_sim::CLUSTER_PLANTS, seriatim_sim::CLUSTER_BUGS);
-    assert!(seriatim_sim::plants_of_cluster().eq(seriatim_sim::bugs_of_cluster()));
-}
-
-// The names of the first release. In `verify/compat` they would make every `cargo test` compile the simulator.
-#[allow(deprecated, unused_imports)]
-const _: () = {
-    use seriatim_sim::{
-        CLUSTER_PLANTS, Campaign, Outcome, PLANTS, PlantName, Probe, Probes, RunOptions, Tally, Violation,
-        plants_of_cluster, run,
-    };
-};
 
 /// The example of the crate's documentation.
 #[test]
