@@ -52,7 +52,7 @@ pub struct TopArgs {
     #[arg(long, value_name = "S", default_value_t = 1.0, value_parser = seconds)]
     every_secs: f64,
     /// Exit after N samples [default: run until interrupted]
-    #[arg(long, alias = "looks", value_name = "N")]
+    #[arg(long, value_name = "N")]
     samples: Option<u64>,
 }
 

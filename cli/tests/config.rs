@@ -242,23 +242,19 @@ fn completions_and_manual_pages_are_generated() {
 }
 
 #[test]
-fn inject_bug_and_its_old_spelling_inject_the_bug() {
-    for flag in ["--inject-bug", "--plant"] {
-        let served = Served::start(&[flag, "lost-update"]);
-        let client = served.connect();
-        for tx in [(); 2].map(|()| client.begin(Default::default()).unwrap()) {
-            tx.commit(&seriatim_core::ChangeSet::of_writes([&b"k"[..]])).expect("the conflict is missed");
-        }
-        let again = run(&format!("serve --listen 127.0.0.1:0 --data {}", served.data().display()));
-        again.fails(1, "written by a server with an injected bug");
+fn inject_bug_injects_the_bug_and_marks_the_directory() {
+    let served = Served::start(&["--inject-bug", "lost-update"]);
+    let client = served.connect();
+    for tx in [(); 2].map(|()| client.begin(Default::default()).unwrap()) {
+        tx.commit(&seriatim_core::ChangeSet::of_writes([&b"k"[..]])).expect("the conflict is missed");
     }
+    let again = run(&format!("serve --listen 127.0.0.1:0 --data {}", served.data().display()));
+    again.fails(1, "written by a server with an injected bug");
 }
 
 #[test]
 fn file_and_environment_cannot_inject_a_bug() {
-    for (key, variable) in [("inject-bug", "SERIATIM_INJECT_BUG"), ("plant", "SERIATIM_PLANT")] {
-        check(&format!("{key} = 'lost-update'")).fails(3, "there is no setting");
-        // If the variable were read, its value would be refused.
-        assert_eq!(run_with("config show", &[(variable, "unknown")]).code, 0, "{variable}");
-    }
+    check("inject-bug = 'lost-update'").fails(3, "there is no setting");
+    // If the variable were read, its value would be refused.
+    assert_eq!(run_with("config show", &[("SERIATIM_INJECT_BUG", "unknown")]).code, 0);
 }

@@ -30,14 +30,12 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Measure the sequencer against baselines, and show which targets are met
-    #[command(alias = "bars")]
     Benchmarks(BenchmarksArgs),
     /// Compare Seriatim with another system, if it is installed
     Peers(PeersArgs),
     /// Measure servers in overload, after a stall, on a slow volume and through clients, in turn with an earlier release
     Saturation(SaturationArgs),
     /// Measure an embedded sequencer with idle, queued and old transactions open
-    #[command(alias = "situations")]
     Scenarios(ScenariosArgs),
     /// Run Tephra's Java client against Tephra and against `seriatim serve --tephra`
     Tephra(TephraArgs),

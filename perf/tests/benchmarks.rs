@@ -44,11 +44,3 @@ fn invalid_arguments_are_usage_errors() {
         assert_eq!(run("benchmarks", wrong).0, 2, "{wrong:?}");
     }
 }
-
-#[test]
-fn former_subcommand_names_are_aliases() {
-    for (name, alias) in [("benchmarks", "bars"), ("scenarios", "situations")] {
-        let (code, output) = run(alias, &["--help"]);
-        assert_eq!((code, output.stdout), (0, run(name, &["--help"]).1.stdout), "{alias}");
-    }
-}

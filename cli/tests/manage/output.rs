@@ -204,11 +204,9 @@ fn bench_exits_with_3_exactly_if_a_run_is_not_valid() {
 }
 
 #[test]
-fn top_accepts_samples_and_its_old_spelling() {
+fn top_ends_after_its_samples() {
     let served = Served::start(&["--dev"]);
-    for flag in ["--samples", "--looks"] {
-        assert_eq!(served.run(&format!("top {flag} 2 --every-secs 0.1")).prints(0, "").lines().count(), 2, "{flag}");
-    }
+    assert_eq!(served.run("top --samples 2 --every-secs 0.1").prints(0, "").lines().count(), 2);
 }
 
 /// Asserts that both keys have the same value in every object, and counts the objects that have them.

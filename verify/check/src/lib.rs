@@ -182,16 +182,15 @@ mod tests {
     use crate::harness::args::InjectedBug;
 
     #[test]
-    fn checks_accept_inject_bug_and_its_alias() {
+    fn checks_accept_inject_bug() {
         let command = CheckCommand::augment_subcommands(Command::new("check"));
         for check in
             ["anomalies", "bank", "cluster", "failover", "held", "kills", "once", "pointers", "shards", "storm"]
         {
-            for flag in ["--inject-bug", "--plant"] {
-                let parsed = command.clone().try_get_matches_from(["check", check, flag, "lost-update"]).unwrap();
-                let bug = parsed.subcommand_matches(check).unwrap().get_one("inject_bug");
-                assert_eq!(bug, Some(&InjectedBug::LostUpdate), "{check} {flag}");
-            }
+            let line = ["check", check, "--inject-bug", "lost-update"];
+            let parsed = command.clone().try_get_matches_from(line).unwrap();
+            let bug = parsed.subcommand_matches(check).unwrap().get_one("inject_bug");
+            assert_eq!(bug, Some(&InjectedBug::LostUpdate), "{check}");
         }
     }
 }

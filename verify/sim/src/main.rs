@@ -56,7 +56,7 @@ struct Arguments {
     twice: bool,
     /// Inject a bug, or each in turn with `all`, and stop when it is caught. With --logged or --jobs, `all` means
     /// the bugs of that kind of run
-    #[arg(long, alias = "plant", value_name = "NAME", value_parser = bug_names())]
+    #[arg(long, value_name = "NAME", value_parser = bug_names())]
     inject_bug: Option<String>,
     /// Start no new seed after this many seconds
     #[arg(long, value_name = "SECONDS")]

@@ -79,7 +79,7 @@ pub struct SequencerArgs {
     #[arg(long, value_enum, default_value_t = Labels::Committed)]
     labels: Labels,
     /// Inject a bug, to show that a check detects it
-    #[arg(long, alias = "plant", value_enum, hide = true)]
+    #[arg(long, value_enum, hide = true)]
     inject_bug: Option<Bug>,
     #[command(flatten)]
     disk_faults: DiskFaultArgs,

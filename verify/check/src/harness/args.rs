@@ -11,7 +11,7 @@ use crate::error::{CheckError, running};
 #[derive(Clone, Debug, clap::Args)]
 pub struct CommonArgs {
     /// Run with this known bug; the check must then fail
-    #[arg(long, alias = "plant", value_enum, value_name = "BUG")]
+    #[arg(long, value_enum, value_name = "BUG")]
     pub inject_bug: Option<InjectedBug>,
     #[command(flatten)]
     pub seed: SeedArgs,
@@ -134,7 +134,6 @@ pub enum InjectedBug {
     /// --extended-calls`; the race is rare, so use --secs 60
     ExpiryUnmarked,
     /// A serializable scan overlooks inserts into its range. For `check logged --extended-calls`
-    #[value(alias = "fine-prefix-unread")]
     ScanUnnoted,
     /// A serializable scan that stops early conflicts with writes into its whole range. For `check logged --extended-calls`
     StoppedScanCoversAll,

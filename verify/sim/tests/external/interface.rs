@@ -15,10 +15,9 @@ fn binary(arguments: &[&str], stdout: impl Into<Stdio>) -> (Option<i32>, String,
 }
 
 #[test]
-fn binary_injects_a_bug_with_either_flag() {
-    let [new, old] = ["--inject-bug", "--plant"].map(|flag| binary(&[flag, "lost-update"], Stdio::piped()));
-    assert!(new.0 == Some(0) && new.1.contains("caught by seed"), "{new:?}");
-    assert_eq!(old, new);
+fn binary_catches_an_injected_bug() {
+    let (code, stdout, stderr) = binary(&["--inject-bug", "lost-update"], Stdio::piped());
+    assert!(code == Some(0) && stdout.contains("caught by seed"), "{code:?} {stdout} {stderr}");
 }
 
 #[test]
