@@ -113,7 +113,7 @@ fn default_file(server: &Settings) -> String {
          # Relative paths are resolved against the server's working directory.\n",
         server.serve
     );
-    for arg in all(&server.command()).filter(|arg| !arg.is_hide_set()) {
+    for arg in all(&server.command()) {
         file += &format!("\n# {}", description(arg));
         let choices = choices(arg);
         if !choices.is_empty() {
@@ -151,7 +151,7 @@ fn page() -> String {
 
 fn table(server: &Settings) -> String {
     let mut page = "| setting | default | description |\n|---|---|---|\n".to_owned();
-    for arg in all(&server.command()).filter(|arg| !arg.is_hide_set()) {
+    for arg in all(&server.command()) {
         let default =
             default_of(arg).filter(|value| !value.is_empty()).map_or(String::new(), |value| format!("`{value}`"));
         let choices: Vec<_> = choices(arg).iter().map(|choice| format!("`{choice}`")).collect();

@@ -22,9 +22,9 @@ fn file(text: &str) -> tempfile::NamedTempFile {
 
 #[test]
 fn flag_overrides_environment_overrides_file() {
-    let file = file("open-max = 10\nspin-us = 10\nio-threads = 1\nlabels = \"off\"\n");
+    let file = file("open-max = 10\nwrite-delay-secs = 10\nlabels = \"off\"\n");
     let path = file.path().to_str().unwrap();
-    let environment = [("SERIATIM_OPEN_MAX", "20"), ("SERIATIM_SPIN_US", "20"), ("SERIATIM_CONFIG", path)];
+    let environment = [("SERIATIM_OPEN_MAX", "20"), ("SERIATIM_WRITE_DELAY_SECS", "20"), ("SERIATIM_CONFIG", path)];
     let shown = run_with("config show --origin --open-max 30", &environment).prints(0, "");
     let line = |name: &str| {
         let line =
@@ -32,8 +32,7 @@ fn flag_overrides_environment_overrides_file() {
         line.split_whitespace().collect::<Vec<_>>().join(" ")
     };
     assert_eq!(line("open-max"), "open-max = 30 # flag");
-    assert_eq!(line("spin-us"), "spin-us = 20 # SERIATIM_SPIN_US");
-    assert_eq!(line("io-threads"), format!("io-threads = 1 # {path}"));
+    assert_eq!(line("write-delay-secs"), "write-delay-secs = 20 # SERIATIM_WRITE_DELAY_SECS");
     assert_eq!(line("labels"), format!("labels = \"off\" # {path}"));
     assert_eq!(line("storage"), "storage = \"disk\" # default");
 }
@@ -130,7 +129,6 @@ fn setting_that_would_be_ignored_is_refused() {
         ("tables serve --feed-history-mb 0 --feed-history-secs 9", "--feed-history-secs"),
         ("serve --dev --cluster-init --peers 127.0.0.1:0 --advertise localhost", "--advertise"),
         ("serve --dev --tephra-admin", "--tephra-admin"),
-        ("serve --dev --threads 2 --io-threads 1", "--io-threads"),
         ("tables serve --dev --data d", "--data"),
         ("tables serve --backup-keep 30d", "--backup-keep"),
         ("tables serve --accept-volatile", "--accept-volatile"),

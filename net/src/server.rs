@@ -73,13 +73,6 @@ pub struct ServerOptions {
     pub pipeline: Options,
     /// Limits on connections and their buffers.
     pub limits: ServerLimits,
-    /// How long the server busy-polls before every sleep. Default 0: it polls by itself when that pays; see
-    /// [`Server::disable_busy_poll`].
-    #[doc(hidden)]
-    pub spin: Duration,
-    /// Unless 0, the number of workers: the same as [`Server::set_threads`] with one more.
-    #[doc(hidden)]
-    pub io_threads: usize,
     /// Where the other members of a cluster reach this one. Only for members: see [`Options::cluster`].
     #[cfg(feature = "cluster")]
     pub peers: PeerPort,
@@ -124,8 +117,6 @@ impl ServerOptions {
             storage,
             pipeline: Options::default(),
             limits: ServerLimits::default(),
-            spin: Duration::ZERO,
-            io_threads: 0,
             #[cfg(feature = "cluster")]
             peers: PeerPort {
                 listen: SocketAddr::from(([127, 0, 0, 1], 0)),
@@ -263,7 +254,6 @@ impl Server {
             |address| sockets.listen_for_tephra(address).map_err(|source| not_listening(address, source));
         let tephra_address = tephra.map(|tephra| listen_for_tephra(tephra.listen)).transpose()?;
         let connector = sockets.connector(&stop);
-        sockets.spin_for(options.spin);
         #[cfg_attr(
             not(any(feature = "cluster", feature = "tls")),
             expect(unused_mut, reason = "for members and certificates")
@@ -301,10 +291,7 @@ impl Server {
         }
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         pipeline.adapt_waits(cores > 1);
-        let threads = match options.io_threads {
-            0 => default_threads(cores),
-            workers => workers.saturating_add(1).min(THREADS_MAX),
-        };
+        let threads = default_threads(cores);
         Ok(Server {
             address,
             tephra_address,
@@ -550,12 +537,6 @@ mod tests {
     #[test]
     fn default_threads_are_half_the_cores_up_to_eight() {
         assert_eq!([1, 2, 4, 16, 64].map(default_threads), [1, 1, 2, 8, 8]);
-    }
-
-    #[test]
-    fn io_threads_select_workers() {
-        let options = ServerOptions { io_threads: 2, ..ServerOptions::new(StorageKind::Memory) };
-        assert_eq!(Server::start(options).unwrap().threads(), 3);
     }
 
     #[test]

@@ -169,15 +169,12 @@ impl Settings {
     }
 }
 
-/// Hidden flags that existing files and environments may still set.
-const RETIRED: [&str; 2] = ["io-threads", "spin-us"];
-
 /// Every setting: all flags except those hidden for tests, `--config`, `--temporary`, `--help`, `--version` and `--output`.
 pub fn all(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let name = arg.get_long().unwrap_or("help");
         let is_setting = ![FILE_FLAG, TEMPORARY_FLAG, "help", "version", "output"].contains(&name);
-        is_setting && (!arg.is_hide_set() || RETIRED.contains(&name))
+        is_setting && !arg.is_hide_set()
     })
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -91,8 +91,6 @@ pub struct Sockets {
     internal: Option<Receiver<std::os::unix::net::UnixStream>>,
     /// Accept again after this time, even without an event from a listener.
     accept_again: Option<Duration>,
-    /// Time to busy-poll before sleeping.
-    spin: Duration,
     keepalive: Keepalive,
 }
 
@@ -199,7 +197,6 @@ impl Sockets {
             opened: 0,
             internal: None,
             accept_again: None,
-            spin: Duration::ZERO,
             keepalive: Keepalive::USUAL,
         };
         Ok((sockets, Stop::new(waker)))
@@ -250,11 +247,6 @@ impl Sockets {
                 Err(error) => tracing::warn!("cannot accept an in-process connection: {error}"),
             }
         }
-    }
-
-    /// Sets the time to busy-poll before sleeping.
-    pub fn spin_for(&mut self, spin: Duration) {
-        self.spin = spin;
     }
 
     /// See [`Server::expect_nearby_clients`](crate::Server::expect_nearby_clients).
@@ -343,7 +335,7 @@ impl Network for Sockets {
     fn poll(&mut self, timeout: Option<Duration>, out: &mut Vec<NetworkEvent>) -> io::Result<()> {
         let again = self.accept_again.take();
         let timeout = again.map_or(timeout, |after| Some(timeout.map_or(after, |timeout| timeout.min(after))));
-        match await_events(&mut self.poll, &mut self.events, timeout, self.spin) {
+        match await_events(&mut self.poll, &mut self.events, timeout) {
             Ok(()) => {}
             // Task work for the log's io_uring interrupts the wait: the caller should check for completions.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {
@@ -461,17 +453,8 @@ impl Network for Sockets {
 /// A shorter timeout is kept exactly, for a second system call. Groups on a slow volume are timed in fractions of a millisecond.
 const EXACT_TIMEOUT_MAX: Duration = Duration::from_millis(2);
 
-/// Waits for events, busy-polling for `spin` first.
-fn await_events(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>, spin: Duration) -> io::Result<()> {
-    if !spin.is_zero() && timeout != Some(Duration::ZERO) {
-        let started = Instant::now();
-        while started.elapsed() < spin {
-            poll.poll(events, Some(Duration::ZERO))?;
-            if !events.is_empty() {
-                return Ok(());
-            }
-        }
-    }
+/// Waits until there are events, or until the timeout has passed.
+fn await_events(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
     let Some(short) = timeout.filter(|timeout| !timeout.is_zero() && *timeout < EXACT_TIMEOUT_MAX) else {
         return poll.poll(events, timeout);
     };

@@ -425,9 +425,7 @@ impl OverTcp {
 
 impl System for OverTcp {
     fn start(storage: StorageKind, options: &Options) -> OverTcp {
-        // Busy-polling exercises more paths through a turn.
-        let spin = Duration::from_micros(100);
-        let server = Running::start(ServerOptions { pipeline: options.clone(), spin, ..ServerOptions::new(storage) });
+        let server = Running::start(ServerOptions { pipeline: options.clone(), ..ServerOptions::new(storage) });
         let raw = std::cell::RefCell::new(server.connect());
         OverTcp { server, raw }
     }

@@ -24,7 +24,7 @@ use super::trust::{ExposedPort, PortName};
 use super::warnings::{self, Given, Ignored, MEMBER_ONLY};
 
 /// The settings that only the event loop of a [`Server`] has, besides those of clusters and of Tephra.
-const EVENT_LOOP_ONLY: [&str; 5] = ["threads", "always-use-workers", "spin-us", "io-threads", "inject-bug"];
+const EVENT_LOOP_ONLY: [&str; 3] = ["threads", "always-use-workers", "inject-bug"];
 
 /// The flags of a sequencer, except for its directory, its size and its addresses.
 #[derive(Args)]
@@ -69,12 +69,6 @@ pub struct SequencerArgs {
     /// Do not busy-poll for fast syncs and quick clients; saves CPU time, and adds two wake-ups to each commit
     #[arg(long)]
     pub no_busy_poll: bool,
-    /// Microseconds to busy-poll before every sleep. Not needed: the server polls by itself when that pays
-    #[arg(long, hide = true, value_name = "US", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100_000))]
-    spin_us: u32,
-    /// Unless 0, the deciding threads beyond the first. Use --threads
-    #[arg(long, hide = true, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
-    io_threads: u8,
     /// Retention of transaction labels
     #[arg(long, value_enum, default_value_t = Labels::Committed)]
     labels: Labels,
@@ -229,9 +223,6 @@ impl SequencerArgs {
         if !given.has("rack") {
             given.refuse_ignored(&["two-racks"], "this server names no rack; leave that out, or add --rack")?;
         }
-        if self.io_threads > 0 && self.threads > 0 {
-            given.refuse_ignored(&["io-threads"], "--threads sets the number of threads; keep only that")?;
-        }
         Ok(())
     }
 
@@ -267,8 +258,6 @@ impl SequencerArgs {
         options.pipeline = self.options(sizes, open_max);
         // In-memory servers are for experiments and start often, so they skip huge pages.
         options.pipeline.limits.large_pages = matches!(options.storage, StorageKind::Disk(_));
-        options.spin = Duration::from_micros(self.spin_us.into());
-        options.io_threads = self.io_threads.into();
         self.member.describe(options)?;
         self.inject_bug.inspect(|bug| bug.configure(options));
         self.tephra.check(given, options.gate.is_some())
