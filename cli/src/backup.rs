@@ -17,7 +17,7 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
 use seriatim_database::directory::{is_embedded_log, log_in, once_created, require_directory};
 use seriatim_kv::is_of_embedded_database;
 use seriatim_net::{Clock, SavedState, SystemClock};
-use seriatim_values::format::{SequencerIdKeys, utc};
+use seriatim_values::format::utc;
 use seriatim_wal::{Inspection, LogRange, Lsn, OpenError, archive};
 
 use self::damage::Damage;
@@ -145,8 +145,7 @@ impl fmt::Display for Point {
 /// The contents of an archive.
 #[derive(Serialize)]
 struct Contents {
-    #[serde(flatten)]
-    sequencer: SequencerIdKeys,
+    sequencer_id: String,
     /// A single part, unless the server recycled segments before they were copied.
     parts: Vec<Part>,
 }
@@ -173,14 +172,14 @@ impl Contents {
         // restorable part, such a part means lost data and is reported.
         let first = parts.iter().position(|part| part.from.is_some()).unwrap_or(0);
         parts.drain(..first);
-        Ok(Contents { sequencer: SequencerIdKeys::of(inspection.store()), parts })
+        Ok(Contents { sequencer_id: inspection.store().to_string(), parts })
     }
 
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.parts.is_empty() {
-            return writeln!(out, "the archive of sequencer ID {} is empty", self.sequencer);
+            return writeln!(out, "the archive of sequencer ID {} is empty", self.sequencer_id);
         }
-        writeln!(out, "archive of sequencer ID {}", self.sequencer)?;
+        writeln!(out, "archive of sequencer ID {}", self.sequencer_id)?;
         let mut before: Option<&Part> = None;
         for part in &self.parts {
             if let Some(before) = before {

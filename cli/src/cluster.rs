@@ -84,8 +84,6 @@ pub struct Report {
     told_by: u64,
     leader: Option<u64>,
     term: u64,
-    /// The older key for `term`.
-    token: u64,
     committed: u64,
     applied: u64,
     members: Vec<Row>,
@@ -118,15 +116,7 @@ impl From<Members> for Report {
             heard_ms: line.heard_ms,
         };
         let leader = Some(leader).filter(|id| *id != 0);
-        Report {
-            told_by: me,
-            leader,
-            term: token,
-            token,
-            committed,
-            applied,
-            members: lines.into_iter().map(row).collect(),
-        }
+        Report { told_by: me, leader, term: token, committed, applied, members: lines.into_iter().map(row).collect() }
     }
 }
 

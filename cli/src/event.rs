@@ -59,11 +59,10 @@ impl Row {
         group.records().map(row).collect()
     }
 
-    /// As one JSON object. A term is repeated under the older key `token`.
+    /// As one JSON object.
     pub fn json(&self) -> Value {
         let head = [("record", self.lsn.into()), ("event", self.what.as_str().into())];
-        let token = self.fields.iter().find(|(name, _)| *name == "term").map(|(_, term)| ("token", term.clone()));
-        let fields = head.into_iter().chain(self.fields.iter().cloned()).chain(token);
+        let fields = head.into_iter().chain(self.fields.iter().cloned());
         Value::Object(fields.map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>())
     }
 }

@@ -17,7 +17,7 @@ use seriatim_console::target::TargetArgs;
 use seriatim_core::feed::{FeedInfo, FeedPosition};
 use seriatim_database::directory::{DirectoryArgs, open_directory};
 use seriatim_net::SavedState;
-use seriatim_values::format::{SequencerIdKeys, duration};
+use seriatim_values::format::duration;
 use seriatim_wal::{FoundImage, ImageFile};
 
 #[derive(Subcommand)]
@@ -64,8 +64,7 @@ pub struct ShowArgs {
 
 #[derive(Serialize)]
 struct Shown {
-    #[serde(flatten)]
-    sequencer: SequencerIdKeys,
+    sequencer_id: String,
     record: u64,
     written_ms: u64,
     stopped_cleanly: bool,
@@ -245,7 +244,7 @@ fn show(args: &ShowArgs) -> Outcome {
     let SavedState { store, lsn, written_ms, published, .. } =
         SavedState::read(&file).map_err(|error| named(&error))?;
     let shown = Shown {
-        sequencer: SequencerIdKeys::of(store),
+        sequencer_id: store.to_string(),
         record: lsn,
         written_ms,
         stopped_cleanly: published.stopped_cleanly(),
@@ -261,7 +260,7 @@ fn show(args: &ShowArgs) -> Outcome {
     };
     args.output.finish(&shown, |shown, out| {
         let stop = if shown.stopped_cleanly { ", after a clean stop" } else { "" };
-        writeln!(out, "sequencer ID {}, up to record {}{stop}", shown.sequencer, shown.record)?;
+        writeln!(out, "sequencer ID {}, up to record {}{stop}", shown.sequencer_id, shown.record)?;
         writeln!(out, "{} commits, read pointer {}", shown.commits, shown.read_pointer)?;
         writeln!(
             out,

@@ -6,7 +6,7 @@ use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_console::output::{Outcome, escape, quoted};
 use seriatim_core::WritePointer;
-use seriatim_values::format::{SequencerIdKeys, duration, kind_name};
+use seriatim_values::format::{duration, kind_name};
 use seriatim_wire::{ListKind, ListRequest};
 
 use crate::args::CommonArgs;
@@ -20,8 +20,7 @@ struct Report {
     /// The address is that of a table server, and all else describes its sequencer.
     via_tables: bool,
     version: String,
-    #[serde(flatten)]
-    sequencer: SequencerIdKeys,
+    sequencer_id: String,
     durable: bool,
     storage: String,
     uptime_ms: u64,
@@ -83,7 +82,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
         address,
         via_tables: client.is_via_tables(),
         version: state.version,
-        sequencer: SequencerIdKeys::of(state.store),
+        sequencer_id: state.store.to_string(),
         durable: state.durable,
         storage: state.storage,
         uptime_ms: state.uptime_ms,
@@ -137,7 +136,7 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         escape(&report.address),
         duration(report.uptime_ms)
     )?;
-    writeln!(out, "sequencer ID   {}", report.sequencer)?;
+    writeln!(out, "sequencer ID   {}", report.sequencer_id)?;
     writeln!(out, "log            {durable}: {}", escape(&report.storage))?;
     if let Some(cluster) = &report.cluster {
         writeln!(out, "cluster        {}", cluster.summary())?;

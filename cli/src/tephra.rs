@@ -15,7 +15,7 @@ use seriatim_database::directory::{check_empty, open_directory, storage_in, writ
 use seriatim_net::{Clock, START_AHEAD_MS_MAX, SavedState, SystemClock};
 use seriatim_server::serve::tephra::check_not_restored;
 use seriatim_tephra::SnapshotFile;
-use seriatim_values::format::{SequencerIdKeys, utc};
+use seriatim_values::format::utc;
 
 /// The largest snapshot file that is read: 4 GiB.
 const FILE_BYTES_MAX: u64 = 4 << 30;
@@ -56,8 +56,7 @@ pub struct SnapshotArgs {
 
 #[derive(Serialize)]
 struct Imported {
-    #[serde(flatten)]
-    sequencer: SequencerIdKeys,
+    sequencer_id: String,
     /// When Tephra took the snapshot.
     as_of_ms: i64,
     last_pointer: u64,
@@ -105,15 +104,15 @@ fn import(args: &ImportArgs) -> Outcome {
         },
     )?;
     let imported = Imported {
-        sequencer: SequencerIdKeys::of(id),
+        sequencer_id: id.to_string(),
         as_of_ms: file.time_ms,
         last_pointer: file.write_pointer.0,
         invalid: state.invalid().len(),
         were_in_progress: file.in_progress.len(),
     };
     args.output.print_with_ids(&imported, &["last_pointer"], |imported, out| {
-        let Imported { sequencer, last_pointer, invalid, were_in_progress, .. } = imported;
-        writeln!(out, "created sequencer ID {sequencer}, which continues after pointer {last_pointer}")?;
+        let Imported { sequencer_id, last_pointer, invalid, were_in_progress, .. } = imported;
+        writeln!(out, "created sequencer ID {sequencer_id}, which continues after pointer {last_pointer}")?;
         writeln!(out, "{invalid} pointers are invalid, of which {were_in_progress} were in progress")?;
         writeln!(out, "next:  make sure that no Tephra server starts again")?;
         writeln!(out, "       seriatim serve --data {} --tephra ADDR --tephra-zookeeper ADDR", args.data.display())

@@ -13,7 +13,6 @@ use seriatim_console::output::json::write_line;
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, chain, escape, stdout_result};
 use seriatim_database::directory::{DirectoryArgs, open_directory};
 use seriatim_net::SavedState;
-use seriatim_values::format::SequencerIdKeys;
 use seriatim_wal::{Group, Recovered, SegmentFile, SegmentState};
 
 use crate::event::{ID_KEYS, Row};
@@ -84,8 +83,7 @@ fn lines(write: impl FnOnce(&mut dyn Write) -> Result<(), Box<dyn Error>>) -> Ou
 
 #[derive(Serialize)]
 struct Listed {
-    #[serde(flatten)]
-    sequencer: SequencerIdKeys,
+    sequencer_id: String,
     segments: Vec<SegmentRow>,
 }
 
@@ -101,8 +99,6 @@ struct SegmentRow {
     /// Byte offset of the end of the last group.
     end: Option<u64>,
     term: Option<u64>,
-    /// The older key for `term`.
-    token: Option<u64>,
     begun_ms: Option<u64>,
 }
 
@@ -124,13 +120,13 @@ fn list(args: &DirectoryArgs) -> Outcome {
             row.first = Some(first.0);
             row.last = last.filter(|last| *last >= first.0);
             (row.groups, row.end) = (groups.iter().count() as u64, Some(groups.end.0));
-            (row.term, row.token, row.begun_ms) = (Some(token), Some(token), Some(created_ms));
+            (row.term, row.begun_ms) = (Some(token), Some(created_ms));
         }
         segments.push(row);
     }
-    let listed = Listed { sequencer: SequencerIdKeys::of(inspection.store()), segments };
+    let listed = Listed { sequencer_id: inspection.store().to_string(), segments };
     args.output.finish(&listed, |listed, out| {
-        writeln!(out, "sequencer ID {}", listed.sequencer)?;
+        writeln!(out, "sequencer ID {}", listed.sequencer_id)?;
         writeln!(
             out,
             "{:>10} {:<10} {:>12} {:>12} {:>8} {:>14} {:>14}",
@@ -207,7 +203,6 @@ fn write_group(
                 "records": header.records,
                 "payload_bytes": header.payload_bytes,
                 "term": stamp.token,
-                "token": stamp.token,
                 "first_csn": stamp.first_csn,
                 "commits": stamp.commits,
                 "commit_time_ms": stamp.commit_time_ms,
@@ -265,8 +260,7 @@ fn tail(args: &TailArgs) -> Outcome {
 /// The result of a read-only recovery.
 #[derive(Serialize)]
 struct Verified {
-    #[serde(flatten)]
-    sequencer: SequencerIdKeys,
+    sequencer_id: String,
     /// True if a server would start.
     ok: bool,
     /// True for a backup archive, which is restored and not served.
@@ -299,7 +293,7 @@ struct StateRow {
 fn verify(args: &DirectoryArgs) -> Outcome {
     let mut inspection = open_directory(&args.data)?;
     let mut verified = Verified {
-        sequencer: SequencerIdKeys::of(inspection.store()),
+        sequencer_id: inspection.store().to_string(),
         ok: true,
         archive: false,
         refusals: Vec::new(),
@@ -348,7 +342,7 @@ impl Verified {
     }
 
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "sequencer ID {}", self.sequencer)?;
+        writeln!(out, "sequencer ID {}", self.sequencer_id)?;
         for image in &self.images {
             writeln!(out, "{image}")?;
         }

@@ -33,6 +33,9 @@ def leaves(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 
 def assert_image_reads_the_same(case: Case, directory: Path) -> None:
     old = dict(leaves(read_json(directory / "image.json")))
+    # The fixtures have the sequencer's ID under the key `store`, and that of 8ad96bf under no other key.
+    if ".store" in old:
+        old[".sequencer_id"] = old.pop(".store")
     new = dict(leaves(run_json(NEW, "image", "show", directory / "state.img")))
     case.assertGreater(len(old), 5)
     case.assertEqual({key: new.get(key) for key in old}, old)

@@ -17,7 +17,6 @@ use seriatim_database::directory::{check_empty, storage_in, write_directory};
 use seriatim_kv::is_of_embedded_database;
 use seriatim_net::{Clock, SavedState, SystemClock, Until};
 use seriatim_server::serve::tephra::RESTORED_MARK;
-use seriatim_values::format::SequencerIdKeys;
 use seriatim_values::time_arg::{TimeArg, TimeArgError};
 use seriatim_wal::{Inspection, LogRange, Lsn, OpenError};
 
@@ -84,8 +83,7 @@ impl RestorePoint {
 
 #[derive(Serialize)]
 struct Report {
-    #[serde(flatten)]
-    sequencer: SequencerIdKeys,
+    sequencer_id: String,
     /// Write time of the last restored group.
     as_of_ms: u64,
     commits: u64,
@@ -172,7 +170,7 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     };
     let published = &state.published;
     let report = Report {
-        sequencer: SequencerIdKeys::of(state.store),
+        sequencer_id: state.store.to_string(),
         as_of_ms: state.written_ms,
         commits: published.csn().0,
         were_open: published.open_len(),
@@ -199,9 +197,9 @@ pub fn mark_restored(directory: &Path) -> io::Result<()> {
 }
 
 fn text(report: &Report, args: &RestoreArgs, out: &mut dyn Write) -> io::Result<()> {
-    let Report { sequencer, as_of_ms, commits, were_open, batches, written, notes, .. } = report;
+    let Report { sequencer_id, as_of_ms, commits, were_open, batches, written, notes, .. } = report;
     let done = if *written { "restored" } else { "would restore" };
-    writeln!(out, "{done} sequencer ID {sequencer} as of {}, with {commits} commits", utc(*as_of_ms))?;
+    writeln!(out, "{done} sequencer ID {sequencer_id} as of {}, with {commits} commits", utc(*as_of_ms))?;
     if *were_open > 0 {
         let become_invalid = if *written { "are invalid now" } else { "would be invalid" };
         writeln!(out, "{were_open} transactions were open then and {become_invalid}")?;

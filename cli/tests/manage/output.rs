@@ -209,33 +209,31 @@ fn top_ends_after_its_samples() {
     assert_eq!(served.run("top --samples 2 --every-secs 0.1").prints(0, "").lines().count(), 2);
 }
 
-/// Asserts that both keys have the same value in every object, and counts the objects that have them.
-fn count_key_pairs(value: &Value, old: &str, new: &str) -> usize {
-    assert_eq!(value.get(old), value.get(new), "{value}");
+/// Whether an object at any depth of `value` has this key.
+fn has_key(value: &Value, key: &str) -> bool {
     let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
-    let children = value.as_array().into_iter().flatten().chain(fields);
-    usize::from(value.get(old).is_some()) + children.map(|child| count_key_pairs(child, old, new)).sum::<usize>()
+    let mut children = value.as_array().into_iter().flatten().chain(fields);
+    value.get(key).is_some() || children.any(|child| has_key(child, key))
 }
 
 #[test]
-fn json_has_sequencer_id_and_term_beside_the_old_keys() {
-    let expect = |line: String, (old, new)| {
+fn json_has_the_sequencer_id_and_the_term() {
+    let expect = |line: String, key: &str| {
         let out = run(&format!("{line} -o json")).prints(0, "");
-        let values = out.lines().map(|value| value.parse::<Value>().unwrap()).collect();
-        assert!(count_key_pairs(&values, old, new) > 0, "{line}: {out}");
+        assert!(out.lines().any(|value| has_key(&value.parse().unwrap(), key)), "{line}: {out}");
     };
-    let (id, term) = (("store", "sequencer_id"), ("token", "term"));
+    let (id, term) = ("sequencer_id", "term");
     let served = Served::start(&["--cluster-init", "--peers", "127.0.0.1:0"]);
     for _ in 0..2 {
         commit(&served.connect(), "k");
     }
-    for (line, keys) in [("status", id), ("status", term), ("cluster status", term)] {
-        expect(format!("{line} --addr {}", served.address), keys);
+    for (line, key) in [("status", id), ("status", term), ("cluster status", term)] {
+        expect(format!("{line} --addr {}", served.address), key);
     }
     let directory = served.kill();
     let root = directory.path().to_str().unwrap();
     assert_eq!(run(&format!("image dump {root}/image --data {root}/data")).code, 0);
-    for (line, keys) in [
+    for (line, key) in [
         ("wal ls ROOT/data", id),
         ("wal ls ROOT/data", term),
         ("wal inspect ROOT/data --records", term),
@@ -245,6 +243,6 @@ fn json_has_sequencer_id_and_term_beside_the_old_keys() {
         ("backup create --data ROOT/data --to ROOT/archive", id),
         ("backup restore ROOT/archive --to ROOT/new --dry-run", id),
     ] {
-        expect(line.replace("ROOT", root), keys);
+        expect(line.replace("ROOT", root), key);
     }
 }

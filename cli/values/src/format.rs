@@ -1,28 +1,6 @@
 //! Formats of the values that several commands print.
 
-use std::fmt;
-
-use serde::Serialize;
 use seriatim_core::{InvalidCause, Kind};
-
-/// A sequencer ID, to be flattened into a report. JSON repeats it under the older key `store`.
-#[derive(Serialize)]
-pub struct SequencerIdKeys {
-    sequencer_id: String,
-    store: String,
-}
-
-impl SequencerIdKeys {
-    pub fn of(id: impl fmt::Display) -> SequencerIdKeys {
-        SequencerIdKeys { sequencer_id: id.to_string(), store: id.to_string() }
-    }
-}
-
-impl fmt::Display for SequencerIdKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sequencer_id)
-    }
-}
 
 /// Formats a duration, such as `1 min 5 s`.
 pub fn duration(ms: u64) -> String {

@@ -282,7 +282,6 @@ impl Collector for ServerMetrics {
             ("log_shortage", "1 while the next log segment cannot be created, else 0", counts.log_shortage.get()),
             ("leads", "1 on a leader or standalone server, else 0", counts.leads.get()),
             ("term", "Current Raft term, 0 for a standalone server", counts.token.get()),
-            ("token", "Deprecated name of seriatim_term", counts.token.get()),
             ("voters", "Voting members of the cluster", counts.voters.get()),
             ("voters_heard", "Voters heard from in the last 2 s, this one included", counts.voters_heard.get()),
         ] {
@@ -422,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn term_is_exported_under_both_names() {
+    fn term_is_exported() {
         let counts = Arc::new(Counts::default());
         counts.token.set(7);
         let reports = seriatim_engine::driver::Monitor::default().reports(counts, Arc::default());
@@ -432,6 +431,6 @@ mod tests {
         registry.register_collector(Box::new(metrics));
         let mut page = String::new();
         prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
-        assert!(page.contains("\nseriatim_term 7\n") && page.contains("\nseriatim_token 7\n"), "{page}");
+        assert!(page.contains("\nseriatim_term 7\n"), "{page}");
     }
 }
