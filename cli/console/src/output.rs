@@ -33,7 +33,7 @@ pub const EXIT_FAILED: u8 = 3;
 pub enum Format {
     /// Human-readable text.
     #[default]
-    #[value(name = "table", alias = "text")]
+    #[value(name = "table")]
     Text,
     /// One JSON value per line. Read IDs from the keys that end in _str: jq and JavaScript round large numbers.
     Json,
