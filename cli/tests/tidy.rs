@@ -36,7 +36,7 @@ const CRATES: [(&str, &str); 30] = [
     ("cli/generator", "net load console server"),
     ("cli/values", "core"),
     ("cli/database", "core files wal quorum wire net client kv tables console server values kit"),
-    ("verify/check", "core wal wire net client kv perf history console kit"),
+    ("verify/check", "core files wal wire net client kv perf history console kit"),
     ("cli", "console server generator values database check core files wal quorum wire tephra net client kv perf kit"),
 ];
 

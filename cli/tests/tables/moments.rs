@@ -176,7 +176,7 @@ fn export_and_put_back_judge_expiry_then_and_now() {
         shop.run(&format!("import then.csv --data {data}")).prints(0, "1 rows have expired already");
         assert_eq!(shop.open(data).run(|tx| tx.get(&sessions, b"f81d")).unwrap(), None);
     }
-    assert_eq!(rows(export("--table visits --prefix-hex ff")), ["visits,counters,,ff,5,"]);
+    assert_eq!(rows(export("--table visits --prefix-hex ff")), ["visits,counters,,0xff,5,"]);
     export("--table orders").fails(1, "there is no table");
     shop.run(&format!("export --data shop --at commit:{moment}")).fails(1, "give --backup");
     let live = shop.run("export --data shop --format csv --prefix h");

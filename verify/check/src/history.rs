@@ -4,7 +4,9 @@ use std::fs::File;
 use std::io::{self, BufReader, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
-use seriatim_history::History;
+use encoding_rs_rw::{DecodingReader, MalformedError};
+use seriatim_files::text::NOT_UTF8;
+use seriatim_history::{History, ReadError};
 
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, note};
 
@@ -26,6 +28,15 @@ pub struct HistoryArgs {
     output: OutputArgs,
 }
 
+fn explain(error: &ReadError) -> String {
+    match error {
+        ReadError::Io { line, source } if MalformedError::wrapped_in(source).is_some() => {
+            format!("line {line} is {NOT_UTF8}")
+        }
+        error => chain(error),
+    }
+}
+
 /// Checks the history and prints the report.
 pub fn run(args: &HistoryArgs) -> Outcome {
     let file = args.file.display();
@@ -34,8 +45,10 @@ pub fn run(args: &HistoryArgs) -> Outcome {
     } else {
         Box::new(File::open(&args.file).map_err(|error| format!("cannot open {file}: {error}"))?)
     };
+    // PowerShell redirects output as UTF-16, which the decoder tells by its byte-order mark.
+    let input = DecodingReader::new(BufReader::new(input), encoding_rs::UTF_8.new_decoder());
     let history = History::read(BufReader::with_capacity(1 << 20, input), say_progress)
-        .map_err(|error| escape(&format!("cannot read the history {file}: {}", chain(&error))).into_owned())?;
+        .map_err(|error| escape(&format!("cannot read the history {file}: {}", explain(&error))).into_owned())?;
     if history.is_empty() {
         // It would pass, although its recorder has most likely failed.
         return Err(format!("the history {file} has no transactions: there is nothing to check").into());
