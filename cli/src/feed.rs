@@ -175,7 +175,7 @@ fn acknowledge(AckArgs { holder, position }: &AckArgs) -> Outcome {
         runs.check(*position, info.timeline)?;
     }
     ask(FeedRequest::Release(Release { feed, holder: name, to: *position, replicas: 0, confirmed: 0, map: 0 }))?;
-    // The command cannot refuse such a name, which a plain follower of an earlier release may have too.
+    // The command cannot refuse such a name, which a plain follower may have too.
     if holder.name.as_str().ends_with(seriatim_kv::hosted::HOLDER_SUFFIX) {
         tracing::warn!(
             "the function of `consume` may never get the commits up to this position. To start over, stop the \

@@ -25,7 +25,6 @@ mod invalid;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code)]
 mod name_service;
-mod replay;
 mod status;
 mod store;
 mod tables;
@@ -122,11 +121,6 @@ enum Command {
         after_help = "Examples:\n  seriatim batch ls --quarantined\n  seriatim batch show 1797628749706000000\n  seriatim batch retry --store bern"
     )]
     Batch(batch::BatchCommand),
-    /// Apply atomic batches that their clients left unfinished
-    #[command(
-        after_help = "Examples:\n  seriatim replay --stores stores.toml\n  seriatim replay --store bern=redis://127.0.0.1:6379 --once"
-    )]
-    Replay(replay::ReplayArgs),
     /// Show and change the members and the leader of a cluster
     #[command(
         subcommand,
@@ -194,7 +188,7 @@ fn main() -> ExitCode {
 }
 
 fn run(Arguments { command }: Arguments) -> Outcome {
-    if matches!(command, Command::Replay(_) | Command::Tables(tables::TablesCommand::Clean(_))) {
+    if matches!(command, Command::Tables(tables::TablesCommand::Clean(_))) {
         entry::log_in_background()?;
     }
     // A server logs its activity; other commands log only problems.
@@ -214,7 +208,6 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Tables(mut command) => tables::run(&mut command),
         Command::Feed(command) => feed::run(&command),
         Command::Batch(command) => batch::run(&command),
-        Command::Replay(args) => replay::run(&args),
         Command::Cluster(command) => cluster::run(&command),
         Command::Fence(args) => fence::run(&args),
         Command::Image(command) => image::run(&command),

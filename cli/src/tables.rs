@@ -1,10 +1,8 @@
 //! `seriatim tables`: the data that `seriatim-kv` keeps in stores.
 
-mod attach;
 mod backup;
 mod backups;
 mod clean;
-mod convert;
 mod entries;
 mod export;
 mod holder;
@@ -22,7 +20,6 @@ mod salvage;
 mod selection;
 mod setup;
 mod status;
-mod upgrade;
 mod verify;
 
 use clap::Subcommand;
@@ -45,29 +42,17 @@ pub enum TablesCommand {
     /// List the job queues; list, retry and cancel their jobs
     #[command(subcommand)]
     Jobs(jobs::JobsCommand),
-    /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
+    /// Create a database in empty stores. It can be repeated
     #[command(after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables init --data bank")]
     Init(init::InitArgs),
-    /// Turn a direct database into a logged one, in its own stores. Programs fail meanwhile. It can be killed and repeated; exit code 3
-    /// if a check stops it
-    #[command(after_help = "Examples:\n  seriatim tables convert --stores bank.toml --dry-run\n  \
-        seriatim tables convert --stores bank.toml --yes\n  seriatim tables convert --data bank --yes")]
-    Convert(convert::ConvertArgs),
-    /// Take a logged database's stores to layout 2, which is faster, and which drops, expiring keys, idempotency keys
-    /// and consumers need. Reads from one store at a time fail meanwhile. It
-    /// can be killed and repeated; exit code 3 if a check stops it
-    #[command(after_help = "First stop all programs of earlier releases: they cannot use layout 2.\n\n\
-        Examples:\n  seriatim tables upgrade --dry-run\n  \
-        seriatim tables upgrade --yes\n  seriatim tables upgrade --data bank --yes")]
-    Upgrade(upgrade::UpgradeArgs),
-    /// Compare the positions of a logged database's stores with its feed, without reading rows; exit code 3 if a store needs an operator
+    /// Compare the positions of a database's stores with its feed, without reading rows; exit code 3 if a store needs an operator
     #[command(after_help = "Examples:\n  seriatim tables verify\n  seriatim tables verify --stores bank.toml")]
     Verify(verify::VerifyArgs),
-    /// Show each store's identity record and layout, and the kinds of tables; exit code 3 if stores and sequencer do
+    /// Show each store's identity record, and the kinds of tables; exit code 3 if stores and sequencer do
     /// not match
     #[command(after_help = "Examples:\n  seriatim tables status\n  seriatim tables status --stores bank.toml")]
     Status(status::StatusArgs),
-    /// Remove obsolete versions, so that the sequencer can forget invalid transactions; exit code 3 if stores and
+    /// Remove obsolete versions now, which a database otherwise does by itself; exit code 3 if stores and
     /// sequencer do not match
     #[command(after_help = "Examples:\n  seriatim tables clean --once\n  \
         seriatim tables clean --stores bank.toml")]
@@ -90,12 +75,12 @@ pub enum TablesCommand {
     /// in service; exit code 3 if commits are missing
     #[command(after_help = rebuild::EXAMPLES)]
     Rebuild(rebuild::RebuildArgs),
-    /// Add an empty store to a logged database, and move its share of the partitions there, while transactions go on
+    /// Add an empty store to a database, and move its share of the partitions there, while transactions go on
     #[command(after_help = "First let every program reach the store. The command can be killed and repeated.\n\n\
         Examples:\n  seriatim tables add-store oslo --dry-run\n  \
         seriatim tables add-store oslo")]
     AddStore(moves::MoveArgs),
-    /// Move a store's partitions to the other stores of a logged database, and take it out, while transactions go on
+    /// Move a store's partitions to the other stores of a database, and take it out, while transactions go on
     #[command(after_help = "The command can be killed and repeated.\n\n\
         Example: seriatim tables remove-store bern")]
     RemoveStore(moves::MoveArgs),
@@ -115,9 +100,6 @@ pub enum TablesCommand {
     /// Make a backup from the stores of a database whose sequencer is lost; exit code 3 until the loss is accepted
     #[command(after_help = salvage::EXAMPLES)]
     Salvage(salvage::SalvageArgs),
-    /// Accept stores as they are, although they do not match the sequencer or each other
-    #[command(after_help = "Example: seriatim tables attach --stores bank.toml --dry-run")]
-    Attach(attach::AttachArgs),
 }
 
 /// Runs a command.
@@ -129,8 +111,6 @@ pub fn run(command: &mut TablesCommand) -> Outcome {
         TablesCommand::Manage(command) => manage::run(command),
         TablesCommand::Jobs(command) => jobs::run(command),
         TablesCommand::Init(args) => init::run(args),
-        TablesCommand::Convert(args) => convert::run(args),
-        TablesCommand::Upgrade(args) => upgrade::run(args),
         TablesCommand::Verify(args) => verify::run(args),
         TablesCommand::Status(args) => status::run(args),
         TablesCommand::Clean(args) => clean::run(args),
@@ -145,6 +125,5 @@ pub fn run(command: &mut TablesCommand) -> Outcome {
         TablesCommand::Import(args) => import::run(args),
         TablesCommand::Export(args) => export::run(args),
         TablesCommand::Salvage(args) => salvage::run(args),
-        TablesCommand::Attach(args) => attach::run(args),
     }
 }

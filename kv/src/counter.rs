@@ -23,8 +23,7 @@
 //!   tells readers to ignore those adds (`logged/garbage/deleted.rs`).
 //!
 //! Change this folder for how counters are stored, summed, scanned and folded, and for [`Stock`](crate::Stock). Which
-//! reads and adds conflict is decided in `tx/`. When a fold happens is decided in `direct/clean.rs` and
-//! `logged/garbage/`.
+//! reads and adds conflict is decided in `tx/`. When a fold happens is decided in `logged/garbage/`.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,22 +1,18 @@
 //! The entry point of the crate: a [`Db`] joins stores and a sequencer, and runs transactions over both.
 //!
-//! Programs should not have to care whether their database is logged or direct, nor write their own retries. This
-//! folder hides both. Each public method of [`Db`] asks the shared [`Backend`] for the [`Mode`], which is the kind of
-//! database that the stores hold. The mode passes the call on to `logged/` or to `direct/`.
-//!
 //! [`Db::run_with`] is the life of a transaction. It begins an attempt, calls the program's closure with a [`Tx`], and
-//! commits through the mode. If the attempt fails with a retryable error, the next attempt follows after a pause, or
+//! commits through the driver. If the attempt fails with a retryable error, the next attempt follows after a pause, or
 //! waits in the sequencer's queue for the contended key.
 //!
-//! Change this folder to add a method or a way of opening to [`Db`], and for the retry loop, the recognition of the
-//! kind of database, and the schedule of the background cleaner. The methods of a transaction are in `tx/`. What a
-//! commit or a cleaning pass does to the stores is in `logged/` and `direct/`. Further methods of [`Db`] are in
+//! Change this folder to add a method or a way of opening to [`Db`], and for the retry loop, the finding and creating of
+//! the database, and the schedule of the background cleaner. The methods of a transaction are in `tx/`. What a
+//! commit or a cleaning pass does to the stores is in `logged/`. Further methods of [`Db`] are in
 //! `logged/follower.rs` for following the feed, and in `admin/` for adding and removing stores and for opening from a
 //! stores file.
 //!
 //! | file | job |
 //! |---|---|
-//! | `backend.rs` | the state that clones share; recognises the kind of database, and passes calls on accordingly |
+//! | `backend.rs` | the state that clones share; finds the database in the stores, or creates it |
 //! | `cleaned.rs` | the result of a cleaning pass, and the extra name under which a pass can report |
 //! | `cleaner.rs` | the thread of [`Db::clean_in_background`], and its pauses between passes |
 //! | `halves.rs` | opening the store and the log of an embedded database, and checking that they match |
@@ -47,28 +43,27 @@ use seriatim_core::{BeginOptions, CommitNumber, StoreName, WritePointer, nesting
 #[cfg(feature = "embedded")]
 use seriatim_engine::machine::{Machine, Part};
 
-use crate::db::backend::{Backend, Mode};
+use crate::db::backend::Backend;
 use crate::db::cleaned::Cleaned;
 use crate::db::cleaner::Cleaner;
-use crate::direct::recorded::{Replayed, replay};
 use crate::error::Error;
 use crate::identity::guard::Guarded;
-use crate::identity::guard::despite_new_run;
 use crate::identity::shards::Shards;
 use crate::identity::{Identity, StoreIdentity};
+use crate::logged::blocking::checked_runs::despite_new_run;
 use crate::logged::blocking::holds::HeldSnapshot;
 use crate::logged::blocking::report::{self, FeedReport};
 use crate::logged::{Manifest, Map, PARTITIONS_DEFAULT, TokenName};
 use crate::read::Lifetime;
 use crate::read::internal::is_internal_table;
 use crate::read::row::Table;
-use crate::sequencer::Coordinator;
+use crate::sequencer::{Coordinator, DEFERRED};
 use crate::store::AnyStore;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use crate::store::BoxError;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use crate::store::fjall::beside_log::Sizes;
-use crate::store::partitions::{Layout, LocalFiles};
+use crate::store::partitions::LocalFiles;
 use crate::tx::Tx;
 use crate::tx::attempt::{Beginning, Origin};
 use crate::tx::contest::{Contest, Loss};
@@ -80,8 +75,9 @@ use crate::tx::view::View;
 /// A database: tables in one or more stores, with transactions that a sequencer orders. Clones share the stores and the
 /// sequencer.
 ///
-/// A database is either [logged](Db::init_logged) or direct. A `Db` finds out the kind from its stores when it is first
-/// used.
+/// The first transaction creates the database if the stores are empty. The stores then record the sequencer, and the
+/// sequencer the stores. From then on, using either with another partner, or using an older copy of either, fails with
+/// [`Error::Mismatch`].
 #[derive(Clone)]
 pub struct Db {
     backend: Arc<Backend>,
@@ -101,15 +97,12 @@ pub struct Done<T> {
     /// The ID of the transaction in which the last, successful attempt ran.
     pub tx: WritePointer,
     /// The commit number, which is the transaction's place in the commit order. It is `None` if the transaction wrote
-    /// nothing, or is an atomic batch that is still pending.
+    /// nothing.
     pub csn: Option<CommitNumber>,
     /// The number of attempts that were made, including the successful attempt.
     pub attempts: u32,
     /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
-    /// True for an [atomic batch](RunOptions::recorded) that a store failed to write, or for which the sequencer did
-    /// not answer that it has committed. The batch commits and becomes visible once [`Db::replay`] has applied it.
-    pub pending: bool,
 }
 
 /// What a view is to read.
@@ -122,20 +115,13 @@ enum Purpose {
 }
 
 impl Db {
-    /// Creates a database over one store and a sequencer.
-    ///
-    /// The first write records the sequencer's identity in the store, and enters the store in the sequencer's list of
-    /// stores. From then on, using the store with another sequencer fails with [`Error::Mismatch`], and so does using
-    /// an older copy of the store or of the sequencer. [`Db::verify`] makes this check at once.
+    /// Opens the database in one store and a sequencer. No store is called yet: [`Db::verify`] finds a wrong address at once.
     pub fn new<C: Coordinator>(store: impl Into<AnyStore>, coordinator: C) -> Db {
         Db::over(coordinator, |sequencer| Shards::one(store.into(), sequencer))
     }
 
-    /// Creates a database that is sharded over several named stores. A row's store follows from its key and from the
-    /// list of names. So each store records the list, and using a different list fails with [`Error::Mismatch`]. To mix
-    /// kinds of stores, convert each store to an [`AnyStore`].
-    ///
-    /// The list for a logged database may also have stores that are yet to be [added](Db::add_store), or were removed.
+    /// Opens a database that is spread over several named stores. To mix kinds of stores, convert each store to an
+    /// [`AnyStore`]. The list may also have stores that are yet to be [added](Db::add_store), or were removed.
     ///
     /// # Panics
     /// If there is no store, or two have the same name.
@@ -159,11 +145,11 @@ impl Db {
         }
     }
 
-    /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
+    /// Opens an embedded database: an embedded store in `store` and a durable sequencer in `log`, below `directory`.
     /// Missing directories are created with mode 0700. Existing data is read and verified whole, and then recovered.
     ///
     /// A commit is durable before it is acknowledged. The last clone to be dropped stops the store and the sequencer
-    /// cleanly. If a crash has interrupted [`Db::init_logged`], opening completes that call.
+    /// cleanly. If a crash has interrupted the database's creation, opening completes it.
     ///
     /// # Errors
     /// If the directory cannot be used: another process has it open, or synced data is damaged or missing. The source
@@ -234,13 +220,10 @@ impl Db {
         if outlasts_losses {
             db.shards().losses.outlast();
         }
-        match db.check_snapshot() {
-            Ok(()) => {}
-            Err(error) if !options.read_only_history && db.backend.complete_creation(&error) => {}
-            Err(error) => return Err(failed(error.into())),
-        }
+        let found = if options.read_only_history { db.backend.find() } else { db.backend.find_completing() };
+        found.and_then(|_| db.check_snapshot()).map_err(|error| failed(error.into()))?;
         // An empty store must not pass for a new database if the log cannot tell the number of partitions.
-        if is_store_lost && !db.backend.known_mode().is_logged() {
+        if is_store_lost && db.backend.opened().is_none() {
             let wiped = crate::Mismatch::Wiped { store: db.shards().all()[0].name.clone() };
             return Err(failed(Error::from(wiped).into()));
         }
@@ -280,7 +263,7 @@ impl Db {
     #[cfg(feature = "embedded")]
     #[doc(hidden)]
     pub fn embedded_sequencer(&self) -> Option<seriatim_engine::Embedded> {
-        self.shards().sequencer().built_in().and_then(|built_in| built_in.embedded()).cloned()
+        self.shards().sequencer().embedded().cloned()
     }
 
     /// Sets all limits of the feed, for a database whose sequencer runs in this process. The limits in
@@ -293,56 +276,40 @@ impl Db {
     #[cfg(feature = "embedded")]
     pub fn set_feed_settings(&self, settings: crate::FeedSettings) -> Result<(), Error> {
         let refused = |why: crate::BoxError| Error::Transport(crate::sequencer::TransportError::new(why, false));
-        match self.shards().sequencer().built_in().and_then(|built_in| built_in.embedded()) {
+        match self.shards().sequencer().embedded() {
             Some(sequencer) => sequencer.set_feed_settings(settings).map_err(|error| refused(error.into())),
             None => Err(refused("a server has the feed's settings as flags: pass them to `seriatim serve`".into())),
         }
     }
 
-    /// Makes empty stores a logged database, with 16 partitions and at least one partition for each store. If the
-    /// stores already are a logged database, the call only completes a creation that was interrupted, and fails if a
-    /// store does not match the sequencer. So a program may call it at every start, and many programs may call it at
-    /// once.
-    ///
-    /// A commit then carries its writes to the sequencer, and takes one sync. The stores get them afterwards, from
-    /// threads that the first commit starts. A store that loses its newest writes is repaired, old versions go by
-    /// themselves, and consumers can [follow](Db::follow) the commits. The sequencer's log, saved states and backups
-    /// then hold the keys and values, so protect them as you do the stores.
+    /// Creates the database now, with 16 partitions and at least one partition for each store. Without this call, the
+    /// first transaction does that. If the stores have a database already, the call only completes a creation that was
+    /// interrupted, and fails if a store does not match the sequencer. So a program may call it at every start, and many
+    /// programs may call it at once.
     ///
     /// # Errors
-    /// [`Mismatch::Direct`](crate::Mismatch::Direct) if a store has been written before,
-    /// [`Mismatch::ListedTwice`](crate::Mismatch::ListedTwice) and [`Error::CannotBeLogged`]. After these errors
-    /// nothing has changed. The call can also fail as [`Db::verify`] does, and should then be repeated.
+    /// [`Mismatch::ListedTwice`](crate::Mismatch::ListedTwice), or if a store has data in an older format. After these
+    /// errors nothing has changed. The call can also fail as [`Db::verify`] does, and should then be repeated.
     pub fn init_logged(&self) -> Result<Identity, Error> {
-        self.backend.init_logged(Layout::Two, PARTITIONS_DEFAULT)
+        self.backend.init(PARTITIONS_DEFAULT)
     }
 
-    /// Makes empty stores a logged database as [`Db::init_logged`] does, with the given number of partitions. An
+    /// Creates the database as [`Db::init_logged`] does, with the given number of partitions. An
     /// existing database keeps its number of partitions.
     ///
     /// # Errors
     /// As for [`Db::init_logged`], and [`Error::Partitions`].
     pub fn init_logged_with(&self, partitions: u16) -> Result<Identity, Error> {
-        self.backend.init_logged(Layout::Two, partitions.into())
+        self.backend.init(partitions.into())
     }
 
-    /// Makes empty stores a logged database as [`Db::init_logged_with`] does, but in the stores' first layout, which is
-    /// slower. Use it while programs of release `d59a2388` have to share the database, and call
-    /// [`Db::upgrade_stores`] once they are gone. An existing database keeps its layout.
-    ///
-    /// # Errors
-    /// As for [`Db::init_logged_with`].
-    pub fn init_logged_in_first_layout(&self, partitions: u16) -> Result<Identity, Error> {
-        self.backend.init_logged(Layout::One, partitions.into())
-    }
-
-    /// Whether the database is logged. Empty stores are not.
+    /// Whether the stores have a database. It is false for empty stores, in which the first transaction creates one.
     ///
     /// # Errors
     /// As for [`Db::snapshot`].
-    pub fn is_logged(&self) -> Result<bool, Error> {
-        self.check_snapshot()?;
-        Ok(self.backend.known_mode().is_logged())
+    pub fn exists(&self) -> Result<bool, Error> {
+        self.backend.find_completing()?;
+        Ok(self.view(Purpose::Settings)?.driver().is_some())
     }
 
     /// Returns a clone whose transactions have this label instead of the client's label. The label appears in lists of
@@ -365,7 +332,7 @@ impl Db {
     /// The default is 64 MiB, or less on a small machine, and 0 turns the cache off. The call empties the cache.
     ///
     /// The feed keeps cached rows up to date, so a read returns the same result with and without the cache. Scans,
-    /// counters and tables with a time to live are not cached, and neither is a direct database.
+    /// counters and tables with a time to live are not cached.
     pub fn set_cache_bytes(&self, bytes: usize) {
         self.backend.set_cache_bytes(bytes);
     }
@@ -427,21 +394,14 @@ impl Db {
         loop {
             // The attempt's reads and writes. After a conflict they decide how the next attempt queues, and what it reserves.
             let mut committed = None;
-            let result = backend.mode().and_then(|mode| {
-                self.refuse_nested(mode)?;
-                // A deferred transaction promises that no write reaches a store before its commit is decided.
-                let deferred = options.recorded || mode.is_logged();
-                let begin = BeginOptions { timeout_ms: options.timeout_ms, deferred, ..BeginOptions::default() };
-                let beginning = Beginning {
-                    backend,
-                    mode,
-                    options: begin,
-                    timeout_ms: begin.timeout_ms,
-                    label: self.label.as_deref(),
-                };
+            let result = backend.find_or_create().and_then(|driver| {
+                self.refuse_nested(driver)?;
+                let begin = BeginOptions { timeout_ms: options.timeout_ms, ..DEFERRED };
+                let beginning =
+                    Beginning { backend, driver, options: begin, timeout_ms: begin.timeout_ms, label: self.label.as_deref() };
                 let attempt = beginning.attempt(&mut contest)?;
-                let mut tx = Tx::new(&backend.store, mode, Origin::Borrowed(&attempt), options.isolation);
-                let value = match nesting::inside(self.nesting_id(mode), || closure(&mut tx)) {
+                let mut tx = Tx::new(driver, Origin::Borrowed(&attempt), options.isolation);
+                let value = match nesting::inside(nested::id_of(driver), || closure(&mut tx)) {
                     Ok(value) => value,
                     Err(error) => return Err(attempt.fail(error, &mut contest)),
                 };
@@ -452,12 +412,12 @@ impl Db {
                 let (open, snapshot) = attempt.into_open(&mut contest)?;
                 contest.check_guess(touched);
                 let tx = open.tx();
-                let End { csn, settled, pending } = mode.commit(open, &snapshot, touched, &options)?;
-                Ok(Done { value, tx, csn, attempts: 1, settled, pending })
+                let End { csn, settled } = driver.commit(open, &snapshot, touched, &options.retry)?;
+                Ok(Done { value, tx, csn, attempts: 1, settled })
             });
             let error = match result {
                 Ok(done) => return Ok(Done { attempts: contest.attempts.failures().saturating_add(1), ..done }),
-                Err(error) if !error.is_retryable() && !backend.has_become_logged(&error) => return Err(error),
+                Err(error) if !error.is_retryable() => return Err(error),
                 Err(error) => error,
             };
             let allowed = |failures| options.retry.limits().pause(failures, error.retry_after(), fastrand::u64(..));
@@ -483,7 +443,7 @@ impl Db {
     /// If the sequencer does not answer, or does not [belong](Error::Mismatch) to the stores. Inside the closure of a
     /// transaction the call needs [`Db::independent`].
     pub fn snapshot(&self) -> Result<View, Error> {
-        self.refuse_nested(self.backend.mode()?)?;
+        self.refuse_nested_read()?;
         self.view(Purpose::Rows)
     }
 
@@ -497,22 +457,26 @@ impl Db {
     }
 
     fn try_view(&self, purpose: Purpose) -> Result<View, Error> {
-        let mode = self.backend.mode()?;
+        let backend = &self.backend;
         let taken = Instant::now();
-        let held = match (mode, purpose) {
-            (Mode::Logged(driver), Purpose::Rows) => driver.held_snapshot()?,
-            _ => HeldSnapshot::without_hold(&*self.backend.coordinator)?,
-        };
-        let lifetime = Lifetime { taken, age_max: self.backend.coordinator.snapshot_age_max(), holder: None };
-        match mode.admit(&held.snapshot, taken) {
-            Ok(()) => {
-                let is_direct = !mode.is_logged();
-                Ok(View::new(Arc::clone(&self.backend), held, lifetime, is_direct))
+        let lifetime = || Lifetime { taken, age_max: backend.coordinator.snapshot_age_max(), holder: None };
+        let driver = match backend.opened() {
+            Some(driver) => driver,
+            None => {
+                // The snapshot comes first: if the stores are still empty afterwards, it includes no commit of theirs.
+                let held = HeldSnapshot::without_hold(&*backend.coordinator)?;
+                match backend.find()? {
+                    Some(driver) => driver,
+                    None => return Ok(View::new(None, held, lifetime())),
+                }
             }
-            // Another client has just made the stores a logged database, so the view must be taken in that mode.
-            Err(error) if !mode.is_logged() && self.backend.has_become_logged(&error) => self.view(purpose),
-            Err(error) => Err(error),
-        }
+        };
+        let held = match purpose {
+            Purpose::Rows => driver.held_snapshot()?,
+            Purpose::Settings => HeldSnapshot::without_hold(&*backend.coordinator)?,
+        };
+        driver.admit(&held.snapshot, taken)?;
+        Ok(View::new(Some(Arc::clone(backend)), held, lifetime()))
     }
 
     /// Writes everything committed so far to the stores of a logged database, and tells the sequencer, once those
@@ -520,11 +484,11 @@ impl Db {
     /// this method, because background threads do the same work.
     ///
     /// # Errors
-    /// [`Error::NotLogged`], or the first failure of a store. If a store fails, the other stores have still caught up.
+    /// The first failure of a store. If a store fails, the other stores have still caught up.
     /// A store's replica that lacks commits is a failure only if the sequencer keeps no history of the feed on disk, or
     /// is set to keep each commit until all replicas have it (`strict_replicas`).
     pub fn catch_up(&self) -> Result<(), Error> {
-        let driver = self.backend.logged("apply the feed")?;
+        let Some(driver) = self.backend.find()? else { return Ok(()) };
         self.check_snapshot()?;
         driver.catch_up()
     }
@@ -534,7 +498,7 @@ impl Db {
     #[doc(hidden)]
     pub fn warn_of_risks(&self) {
         for store in self.shards().all() {
-            if let Some(risk) = store.unguarded().partitions().and_then(|partitions| partitions.risk()) {
+            if let Some(risk) = store.driver().risk() {
                 tracing::warn!("store {} may lose writes: {risk}", seriatim_core::text::quote(store.name.as_str()));
             }
         }
@@ -551,38 +515,29 @@ impl Db {
     /// no such bound. It is meant for benchmarks, and is not a stable API.
     #[doc(hidden)]
     pub fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
-        let Some(built_in) = self.backend.coordinator.built_in() else { return Ok(None) };
-        built_in.short_bound().map_err(Error::Transport)
+        Ok(self.backend.coordinator.short_bound()?)
     }
 
     /// Compares each store of a logged database with the database's identity and with the feed. The call changes
     /// nothing. A store that is down, or that belongs to another database, is listed in the report and is no error.
     ///
     /// # Errors
-    /// [`Error::NotLogged`]. The call also fails if no store names the database, if the sequencer does not answer, or
+    /// [`Error::NoDatabase`]. The call also fails if no store names the database, if the sequencer does not answer, or
     /// if the sequencer does not have the database.
     pub fn feed_report(&self) -> Result<FeedReport, Error> {
         if let Some(report) = report::of(&self.backend.store, &self.backend.coordinator)? {
             return Ok(report);
         }
-        // A store that is down or wiped explains the missing report better than `NotLogged` does.
-        self.backend.store.examine()?;
-        Err(Error::NotLogged { action: "verify the feed" })
+        // A wiped store explains the missing report better than `NoDatabase` does.
+        self.backend.store.are_new()?;
+        Err(Error::NoDatabase { action: "verify the feed" })
     }
 
-    /// Collects garbage in one pass: versions of invalid transactions (ended without a commit or a clean rollback) that
-    /// can no longer write, and old versions and tombstones that no reader needs. It also folds the [adds](Tx::add)
-    /// that all readers see into one version. The pass reads every version once, while transactions and views continue.
-    /// The sequencer forgets an invalid transaction only when every database has reported that it has removed the
-    /// transaction's versions.
+    /// Collects garbage in one pass, which the database otherwise does by itself, a row at a time. The pass applies the
+    /// feed to the stores, and removes the old versions, tombstones and expired values that no reader needs. It also folds
+    /// the [adds](Tx::add) that all readers see into one version. Transactions and views continue meanwhile.
     ///
-    /// A logged database collects its garbage by itself, a row at a time. There a pass also applies the feed to the
-    /// stores, and at once removes everything that is due.
-    ///
-    /// The sequencer keeps a list of the stores whose reports it waits for. A database enters itself there, and the
-    /// pass reports under that entry. The pass also enters `name` and reports under that name, as earlier releases of
-    /// Seriatim did. The report tells the sequencer that the versions are gone for good, so
-    /// [`Store::flush`](crate::Store::flush) must make the removals durable.
+    /// The pass is reported to the sequencer under the database's own entry in its list of stores, and also under `name`.
     ///
     /// # Errors
     /// If the store fails, or the sequencer does not answer or its list of stores is full. Completed removals stay;
@@ -591,25 +546,27 @@ impl Db {
         self.clean_with(name, &[])
     }
 
-    /// As [`Db::clean`], and also removes values whose [time to live](Table::with_time_to_live) has expired in these
-    /// tables.
+    /// As [`Db::clean`], and fails if one of these tables is stored with another
+    /// [time to live](Table::with_time_to_live).
     ///
     /// # Errors
     /// As for [`Db::clean`].
     pub fn clean_with(&self, name: &StoreName, expiring: &[Table]) -> Result<Cleaned, Error> {
-        self.backend.mode()?.clean(Some(name), expiring, &mut |_| ControlFlow::Continue(()))
+        let Some(driver) = self.backend.find()? else { return Ok(Cleaned::default()) };
+        driver.clean(Some(name), expiring, &mut |_| ControlFlow::Continue(()))
     }
 
     /// Collects garbage as [`Db::clean`] does, but reports to the sequencer only under the name that the database chose
-    /// at its creation, and under no second name. The pass also removes expired values, by the time to live that is
-    /// stored with each table. `progress` is called after each page of rows, and can stop the pass. A stopped pass
+    /// at its creation, and under no second name.
+    /// `progress` is called after each page of rows, and can stop the pass. A stopped pass
     /// reports nothing to the sequencer.
     ///
     /// # Errors
     /// As for [`Db::clean`].
     pub fn clean_pass(&self, progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>) -> Result<Cleaned, Error> {
+        let Some(driver) = self.backend.find()? else { return Ok(Cleaned::default()) };
         let tables = self.tables()?;
-        self.backend.mode()?.clean(None, &tables, progress)
+        driver.clean(None, &tables, progress)
     }
 
     /// Repeats [`Db::clean_pass`] on a thread, until the last clone of this database is dropped. That drop waits until
@@ -628,42 +585,23 @@ impl Db {
         self.cleaner.start(move |progress| db.clean_pass(progress))
     }
 
-    /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many batches as the
-    /// sequencer hands out at a time. Call it periodically; several clients may do so at once. A store that times out
-    /// is skipped for a while, so that it does not delay the other stores. A logged database has pending batches only
-    /// from programs that still treated it as direct after its conversion.
-    ///
-    /// # Errors
-    /// If the sequencer does not answer, or a store does not [belong](Error::Mismatch) to it. A store's failure is no
-    /// error: the batch is offered again later. A batch whose keys are no rows of tables is quarantined: the sequencer
-    /// keeps it, but no longer offers it.
-    pub fn replay(&self) -> Result<Replayed, Error> {
-        match self.backend.mode()? {
-            Mode::Direct(shards) => {
-                replay(shards, &*self.backend.coordinator, &self.backend.backoff, WritePointer::MAX)
-            }
-            Mode::Logged(driver) => driver.replay(self.shards()),
-        }
-    }
-
     /// Fails if a store belongs to another database or sequencer, was wiped, or is an older copy, or if the sequencer
-    /// is an older copy. Otherwise returns the database's identity. Empty stores become a direct database. Stores that
-    /// an earlier release of Seriatim wrote, which have no identity record yet, are given one. Every transaction makes
+    /// is an older copy. Otherwise returns the database's identity. In empty stores the call creates the database. Every transaction makes
     /// this check too, but a program can call this method at its start to fail early.
     ///
     /// # Errors
     /// [`Error::Mismatch`], or if a store or the sequencer does not answer.
     pub fn verify(&self) -> Result<Identity, Error> {
-        self.backend.mode()?.verify()
+        self.backend.find_or_create()?.verify()
     }
 
     /// Fails if a store or the sequencer is the wrong one or an older copy, as [`Db::verify`] does, but writes nothing.
-    /// Returns `None` if the stores have no identity yet.
+    /// Returns `None` if the stores are empty.
     ///
     /// # Errors
     /// As for [`Db::verify`].
     pub fn examine(&self) -> Result<Option<Identity>, Error> {
-        self.backend.mode()?.examine()
+        self.backend.find()?.map(|driver| driver.verify()).transpose()
     }
 
     /// Reads the identity record of each store, and returns it with the name under which the store was passed to this
@@ -688,49 +626,23 @@ impl Db {
                 let shards = names.into_iter().collect();
                 Ok(Some(StoreIdentity::new(Identity { shards, ..manifest.identity }, place)))
             }
-            None => match shard.record() {
-                Err(error) if matches!(error.mismatch(), Some(crate::Mismatch::Wiped { .. })) => Ok(None),
-                record => record,
-            },
+            None => Ok::<_, Error>(None),
         };
         self.backend.store.all().iter().map(|shard| Ok((shard.name.clone(), record(shard)?))).collect()
     }
 
-    /// Rewrites the stores' identity records to name this `Db`'s sequencer and stores, so that programs accept the
-    /// stores with whatever rows they have. The call overrides every [`Mismatch`](crate::Mismatch) without repairing
-    /// its cause: keys may be absent afterwards, and writes that never committed may be visible.
-    ///
-    /// # Errors
-    /// If a store or the sequencer fails; repeat the call then. The call reads all rows, and waits up to 150 s for the
-    /// sequencer's transaction IDs, which follow its clock, to pass the newest stored version. If that would take
-    /// longer, it fails with [`Error::VersionsAhead`]. It fails with [`Error::NotDirect`] if a store is logged.
-    pub fn attach(&self) -> Result<Identity, Error> {
-        self.direct("attach the stores")?.attach().cloned()
-    }
-
-    /// Marks the stores as incomplete, so that every client refuses them until [`Db::attach`].
-    ///
-    /// # Errors
-    /// If a store fails; repeat the call then. [`Error::NotDirect`] if a store is logged.
-    pub fn detach(&self) -> Result<(), Error> {
-        self.direct("detach the stores")?.detach(None)
-    }
-
     /// Lists the tables of the database, each with its stored table kind: ordinary values, counters, or values with a
-    /// time to live. A table is missing if it was written only by earlier releases of Seriatim, which stored no table
-    /// kinds.
+    /// time to live. A table is missing if it was restored or migrated without a kind, and has not been written since.
     ///
     /// # Errors
     /// If the first store does not answer, or as for [`Db::snapshot`].
     pub fn tables(&self) -> Result<Vec<Table>, Error> {
-        self.refuse_nested(self.backend.mode()?)?;
+        self.refuse_nested_read()?;
         let view = self.view(Purpose::Settings)?;
-        let stored = self.backend.known_mode().tables(view.snapshot())?;
-        let mut tables = Vec::from_iter(stored.iter().map(Table::without_generation));
+        let Some(driver) = view.driver() else { return Ok(Vec::new()) };
+        let mut tables = Vec::from_iter(driver.tables(view.snapshot())?.iter().map(Table::without_generation));
+        tables.retain(|table| !is_internal_table(table.name()));
         tables.sort_by(Table::compare_names);
-        if self.backend.known_mode().is_logged() {
-            tables.retain(|table| !is_internal_table(table.name()));
-        }
         Ok(tables)
     }
 
@@ -742,20 +654,9 @@ impl Db {
         &self.backend.store
     }
 
-    /// Returns the ID of the database's feed. If the database is not logged, it fails with an error that names
+    /// Returns the ID of the database's feed. If the stores are empty, it fails with an error that names
     /// `action`.
     pub(crate) fn feed(&self, action: &'static str) -> Result<FeedId, Error> {
         Ok(self.backend.logged(action)?.feed())
-    }
-
-    /// Returns the stores for an `action` that would damage a logged database, and fails if any store is part of a
-    /// logged database. It does not check that the stores belong together.
-    pub(crate) fn direct(&self, action: &'static str) -> Result<&Shards, Error> {
-        for shard in self.shards().all() {
-            if shard.manifest()?.is_some() {
-                return Err(Error::NotDirect { action });
-            }
-        }
-        Ok(self.shards())
     }
 }

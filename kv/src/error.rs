@@ -8,19 +8,18 @@
 //! Change this file to add a variant, to reword its message, or to change which errors are retried. A message must name
 //! the next step, or have a row in the handbook's pages about errors. The messages of wrapped errors are kept with
 //! their types: [`StoreError`] in `seriatim-stores`, [`Mismatch`] in `identity/`, [`TransportError`] in `sequencer.rs`,
-//! [`MoveError`] in `logged/moves/`, and [`UpgradeError`] in `admin/upgrade/`.
+//! and [`MoveError`] in `logged/moves/`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedPosition};
-use seriatim_core::text::{conflict_winner, escape, invalid_reason, quote, quote_key, with_causes};
+use seriatim_core::text::{conflict_winner, invalid_reason, quote, quote_key, with_causes};
 use seriatim_core::tuple::TupleError;
-use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreName, StoreRefusal, WritePointer};
+use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRefusal, WritePointer};
 pub use seriatim_stores::BoxError;
 
-use crate::admin::upgrade::error::UpgradeError;
 use crate::identity::mismatch::Mismatch;
 use crate::logged::moves::change::MoveError;
 use crate::read::lost::LostKeys;
@@ -66,7 +65,7 @@ pub enum Error {
         label: Option<Arc<str>>,
     },
     /// This serializable transaction scanned a range. Another transaction has since committed a key inside that
-    /// range or, in a direct database, a key with the same prefix. Run the transaction again.
+    /// range. Run the transaction again.
     #[error(
         "transaction {tx} conflicts on a scan of table {}{} with {}",
         quote(table), key_prefix(prefix),
@@ -134,22 +133,9 @@ pub enum Error {
         /// The reason why the transaction became invalid.
         cause: InvalidCause,
     },
-    /// An atomic batch was used with a store that has no name. Batches need named stores, so that another client that
-    /// finishes a batch can identify the stores. Use [`Db::sharded`](crate::Db::sharded), even for one store.
-    #[error("atomic batches need named stores: open the database with Db::sharded")]
-    Unnamed,
-    /// The call needs a logged database, but the stores are empty or hold a direct database.
-    #[error(
-        "cannot {action}: the database is not logged. Convert it with `seriatim tables convert`, or create one in \
-         empty stores with Db::init_logged or `seriatim tables init`"
-    )]
-    NotLogged {
-        /// The action that was refused, as a verb and its object that follow "cannot" in the message.
-        action: &'static str,
-    },
-    /// The call needs stores of layout 2. Programs of release `d59a2388` can open layout 1, and would misread the result.
-    #[error("cannot {action}: a store of the database has layout 1. Run `seriatim tables upgrade`")]
-    NeedsUpgrade {
+    /// The call needs a database, but the stores are empty.
+    #[error("cannot {action}: the stores hold no database. Check their addresses, or create one with `seriatim tables init`")]
+    NoDatabase {
         /// The action that was refused, as a verb and its object that follow "cannot" in the message.
         action: &'static str,
     },
@@ -187,25 +173,6 @@ pub enum Error {
         /// The position of the commit.
         position: FeedPosition,
     },
-    /// The call needs a direct database, but the stores hold a logged database.
-    #[error(
-        "cannot {action}: the database is logged, and its stores are complete only with their feed. \
-         `seriatim tables verify` shows what they lack"
-    )]
-    NotDirect {
-        /// The action that was refused, as a verb and its object that follow "cannot" in the message.
-        action: &'static str,
-    },
-    /// A store cannot be part of a logged database, because it is a program's own implementation of
-    /// [`Store`](crate::Store). Only the stores of this crate can be logged.
-    #[error(
-        "store {} cannot be logged: use fjall, Redis, PostgreSQL or memory, or keep the database direct",
-        quote(store.as_str())
-    )]
-    CannotBeLogged {
-        /// The name of the store that cannot be logged.
-        store: StoreName,
-    },
     /// The topic of a message is too long.
     #[error("a topic of {len} bytes is over the limit of {max}")]
     TopicTooLong {
@@ -231,13 +198,6 @@ pub enum Error {
     /// The checkpoint (savepoint) belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,
-    /// An atomic batch with the option [`if_available`](crate::RunOptions::if_available) found that some of its stores
-    /// do not answer. Nothing was written, neither to the sequencer's log nor to a store.
-    #[error("the batch was not recorded because these stores do not answer: {}", escape(&stores.join(", ")))]
-    StoresDown {
-        /// The names of the stores that do not answer.
-        stores: Vec<String>,
-    },
     /// Another client or an operator aborted the transaction before its commit was decided.
     #[error("transaction {tx} was aborted by another client or an operator")]
     AbortedByOther {
@@ -306,18 +266,6 @@ pub enum Error {
         /// The name of the table.
         table: String,
     },
-    /// [`Db::attach`](crate::Db::attach) did not attach the stores, because they hold a version far above the
-    /// transaction IDs (write pointers) that the sequencer issues now.
-    #[error(
-        "the stores hold version {version}, which is {ahead:.0?} ahead of the sequencer: correct its clock, or wait \
-         that long"
-    )]
-    VersionsAhead {
-        /// The newest version in the stores.
-        version: WritePointer,
-        /// The time until the sequencer's write pointers, which follow its clock, reach the newest stored version.
-        ahead: Duration,
-    },
     /// [`Db::alter_table`](crate::Db::alter_table) did not change a table's kind (its adds or its time to live),
     /// because a transaction that may use the old table kind has not ended.
     #[error("cannot change table {} while transaction {tx} is open: end it, or wait for it", quote(table))]
@@ -350,9 +298,6 @@ pub enum Error {
     /// A store could not be added to a logged database, or removed from it.
     #[error(transparent)]
     Move(Box<MoveError>),
-    /// The stores of a logged database could not be upgraded to the second layout.
-    #[error(transparent)]
-    Upgrade(Box<UpgradeError>),
     /// A key is too long.
     #[error("a key of {len} bytes for table {table:?} is over the limit of {max}")]
     KeyTooLong {
@@ -489,20 +434,16 @@ impl From<MoveError> for Error {
     }
 }
 
-impl From<UpgradeError> for Error {
-    fn from(refusal: UpgradeError) -> Error {
-        Error::Upgrade(Box::new(refusal))
-    }
-}
-
-/// The checks that a store was not wiped or replaced run inside the calls to that store, and so can report an [`Error`]
-/// only by wrapping it in a [`StoreError`]. This conversion unwraps such an error again.
+/// Connecting to an unlisted store happens inside a call to that store, and so can report an [`Error`] only by wrapping
+/// it in a [`StoreError`]. This conversion unwraps such an error again.
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
         match error {
             StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } if source.is::<Error>() => {
                 *source.downcast().expect("it has this type")
             }
+            // As a failure of a store, it would pass for an outage, which the other stores could outlast.
+            error if error.is_old_format() => Mismatch::OldFormat { why: error.to_string() }.into(),
             error => match error.lost_range() {
                 Some(range) => Error::Damaged(Box::new(LostKeys::of(range))),
                 None => Error::Store(error),
@@ -517,6 +458,12 @@ impl From<FeedError> for Error {
             FeedError::Commit(refusal) => Error::Refused(refusal),
             refusal => Error::Feed(refusal),
         }
+    }
+}
+
+impl From<TransportError> for Error {
+    fn from(failure: TransportError) -> Error {
+        Error::Transport(failure)
     }
 }
 
@@ -607,7 +554,6 @@ impl Error {
             Error::Begin(BeginError::Overloaded(_)) => true,
             Error::Feed(FeedError::TailFull { .. } | FeedError::Overloaded(_)) | Error::SnapshotUndone => true,
             Error::Transport(transport) => transport.transient,
-            Error::Store(failure) => failure.is_upgrading(),
             Error::RetriesExhausted { .. } | Error::SnapshotTooOld { .. } => true,
             Error::StoreRefused(refusal) => !matches!(refusal, StoreRefusal::TooMany { .. }),
             _ => false,
@@ -624,7 +570,7 @@ impl Error {
         }
     }
 
-    /// The minimum pause before a retry, if the sequencer was overloaded or a store is being upgraded.
+    /// The minimum pause before a retry, if the sequencer was overloaded.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Error::Refused(CommitError::Overloaded(full))
@@ -633,7 +579,6 @@ impl Error {
             // The sequencer's buffer of commits that the stores still lack is full. The pause gives a store time to
             // sync, which frees space in that buffer.
             Error::Feed(FeedError::TailFull { .. }) => Some(Duration::from_millis(250)),
-            Error::Store(failure) if failure.is_upgrading() => Some(Duration::from_millis(250)),
             _ => None,
         }
     }

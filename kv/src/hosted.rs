@@ -90,7 +90,6 @@ use self::timeout_margin::TimeoutMargin;
 pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::admin::transfer;
 use crate::db::Db;
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::served_id;
@@ -178,28 +177,18 @@ fn never_settling() -> RetryPolicy {
 }
 
 impl Host {
-    /// Prepares the database for remote transactions. Fails if the sequencer does not answer or does not match the
-    /// stores, or if a store of a direct database is down. Empty stores become a direct database. The database's
-    /// sequencer must be the built-in client of a server or an embedded sequencer, because other coordinators lack the
-    /// calls that begin or commit many transactions in one round trip.
+    /// Prepares the database for remote transactions, and creates it if the stores are empty. Fails if the sequencer does
+    /// not answer or does not match the stores. A table server has to start even while a store is down, so the call does
+    /// not verify that all stores answer.
     pub fn new(db: Db) -> Result<Host, Error> {
+        let driver = db.backend().find_or_create()?;
         db.check_snapshot()?;
-        let identity = match db.backend().known_mode() {
-            // A table server has to start even while a store is down, so this does not verify that all stores answer.
-            Mode::Logged(driver) => {
-                // If this fails, `maintain` repeats it, and requests ask the stores for table kinds until then.
-                drop(driver.keep_catalog());
-                // Only a rebuild after the loss of all stores needs this record, and it can be told the number instead.
-                drop(driver.record_partitions());
-                driver.identity()?
-            }
-            Mode::Direct(_) => db.verify()?,
-        };
-        let Some(built_in) = db.backend().coordinator.built_in() else {
-            return Err(Error::Transport(TransportError::new("it does not tell its ID", false)));
-        };
-        let id = served_id(built_in.sequencer(), identity.database);
-        let has_local_sequencer = built_in.is_local();
+        // If this fails, `maintain` repeats it, and requests ask the stores for table kinds until then.
+        drop(driver.keep_catalog());
+        // Only a rebuild after the loss of all stores needs this record, and it can be told the number instead.
+        drop(driver.record_partitions());
+        let id = served_id(driver.sequencer().id(), driver.identity()?.database);
+        let has_local_sequencer = driver.sequencer().is_local();
         Ok(Host {
             db,
             id,
@@ -224,12 +213,6 @@ impl Host {
         self.id
     }
 
-    /// Whether this process has found the database to be logged, which means that its commits carry their writes to the
-    /// sequencer. The call does not ask the stores.
-    pub fn is_logged(&self) -> bool {
-        self.db.backend().known_mode().is_logged()
-    }
-
     /// Whether the sequencer and the store run inside this process. They then do not recover from a failure until the
     /// process is restarted.
     pub fn is_embedded(&self) -> bool {
@@ -239,41 +222,45 @@ impl Host {
     /// Whether the database has a store outside this process. An embedded database may have moved to such stores.
     pub fn has_external_stores(&self) -> bool {
         !self.is_embedded()
-            || matches!(self.db.backend().known_mode(), Mode::Logged(driver) if driver.has_further_stores())
+            || self.driver().has_further_stores()
     }
 
     /// The reason why the store inside this process accepts no more writes, if it has failed. Commits do not show that
     /// failure at first: they succeed until the sequencer's buffer of unapplied writes (the tail) is full.
     pub fn embedded_failure(&self) -> Option<&str> {
-        let Mode::Logged(driver) = self.db.backend().known_mode() else { return None };
+        let driver = self.driver();
         driver.store_failure().filter(|_| self.is_embedded())
     }
 
     /// The database's sequencer, if it runs inside this process.
     #[cfg(feature = "embedded")]
     pub fn embedded_sequencer(&self) -> Option<&seriatim_engine::Embedded> {
-        self.built_in().embedded()
+        self.sequencer().embedded()
     }
 
     /// The database's client of its sequencer, if that is a server or a cluster.
     #[cfg(feature = "client")]
     pub fn sequencer_client(&self) -> Option<&seriatim_client::Client> {
-        self.built_in().client()
+        self.sequencer().client()
     }
 
-    fn built_in(&self) -> &dyn BuiltInSequencer {
-        self.db.backend().coordinator.built_in().expect("it was checked")
+    #[inline]
+    fn driver(&self) -> &Driver {
+        self.db.backend().opened().expect("`Host::new` has opened the database")
+    }
+
+    #[inline]
+    fn sequencer(&self) -> &dyn Coordinator {
+        &*self.db.backend().coordinator
     }
 
     /// Fails unless the sequencer answers. If an earlier error suggests that the sequencer's disk is full, it also
     /// fails unless a transaction can begin.
     pub fn probe(&self) -> Result<(), Error> {
         self.db.backend().coordinator.clean_bound().map_err(Error::Transport)?;
-        if let Mode::Logged(driver) = self.db.backend().known_mode() {
-            // The threads that also follow the feed may be waiting for a store. A failure here says nothing new about
-            // the sequencer, and those threads report it.
-            drop(driver.follow_feed());
-        }
+        // The threads that also follow the feed may be waiting for a store. A failure here says nothing new about the
+        // sequencer, and those threads report it.
+        drop(self.driver().follow_feed());
         if self.lacks_space.load(Ordering::Relaxed) {
             self.begin_unqueued(&Start::default())?;
             self.lacks_space.store(false, Ordering::Relaxed);
@@ -296,26 +283,14 @@ impl Host {
     }
 
     /// Does the work that other clients of the database may have left undone: applies their commits to the stores,
-    /// removes old versions, and replays their atomic batches. The table server calls this every few seconds.
+    /// and removes old versions. The table server calls this every few seconds.
     pub fn maintain(&self) -> Result<(), Error> {
         self.kinds.age();
         self.consumers.forget_unused();
-        match self.db.backend().mode()? {
-            Mode::Logged(driver) => {
-                driver.keep_up();
-                driver.keep_catalog()?;
-                self.forget_unused_queues();
-                self.sweep_job_records()?;
-            }
-            Mode::Direct(_) => {
-                self.db.clean_in_background().map_err(|error| Error::Transport(TransportError::new(error, true)))?
-            }
-        }
-        match self.db.replay() {
-            // Atomic batches need stores with names, so a database without names has no batches to replay.
-            Ok(_) | Err(Error::Unnamed) => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.driver().keep_up();
+        self.driver().keep_catalog()?;
+        self.forget_unused_queues();
+        self.sweep_job_records()
     }
 
     /// Whether another attempt may succeed after this error.
@@ -346,13 +321,13 @@ impl Host {
     }
 
     /// Translates a remote client's options into the form with which a local transaction begins.
-    fn beginning<'h, 's>(&'h self, mode: Mode<'h>, start: &'s Start) -> Beginning<'h, 's> {
+    fn beginning<'h, 's>(&'h self, start: &'s Start) -> Beginning<'h, 's> {
         let with_margin = |timeout_ms| self.timeout_margin.add_to(timeout_ms);
-        let timeout_ms = if mode.is_logged() { start.timeout_ms.map(with_margin) } else { start.timeout_ms };
+        let timeout_ms = start.timeout_ms.map(with_margin);
         Beginning {
             backend: self.db.backend(),
-            mode,
-            options: BeginOptions { timeout_ms, deferred: mode.is_logged(), ..BeginOptions::default() },
+            driver: self.driver(),
+            options: BeginOptions { timeout_ms, ..DEFERRED },
             timeout_ms: start.timeout_ms,
             label: start.label.as_deref(),
         }
@@ -365,8 +340,7 @@ impl Host {
     }
 
     fn begin_at_sequencer(&self, start: &Start, run: &mut Run) -> Result<Held<'_>, Error> {
-        let mode = self.db.backend().mode()?;
-        let mut begin = || self.beginning(mode, start).begin(&mut run.contest, None);
+        let mut begin = || self.beginning(start).begin(&mut run.contest, None);
         let begun = match begin() {
             Err(Error::Begin(BeginError::TimeoutTooLong { max_ms, .. })) => {
                 self.timeout_margin.limit_to(max_ms);
@@ -374,7 +348,7 @@ impl Host {
             }
             begun => begun?,
         };
-        let mut held = Held::new(self, mode, begun, start.isolation);
+        let mut held = Held::new(self, begun, start.isolation);
         Held::prepare_reads([&mut held].into_iter());
         Ok(held)
     }
@@ -391,14 +365,10 @@ impl Host {
         if starts.is_empty() {
             return Vec::new();
         }
-        let Ok(mode) = self.db.backend().mode() else {
-            // An error cannot be cloned, so each transaction tries on its own and gets its own error.
-            return starts.iter().map(|start| self.begin_unqueued(start).map(Box::new)).collect();
-        };
         let requests: Vec<_> =
-            starts.iter().map(|start| (self.beginning(mode, start).options, start.label.clone())).collect();
+            starts.iter().map(|start| (self.beginning(start).options, start.label.clone())).collect();
         let sent_at = Instant::now();
-        let answers = self.built_in().begin_all(&requests);
+        let answers = self.sequencer().begin_all(&requests);
         let transactions = starts.iter().zip(answers).map(|(start, answer)| {
             let begun = match answer {
                 Ok(begun) => begun,
@@ -409,8 +379,8 @@ impl Host {
                 Err(refusal) => return self.begin_read_only(start, refusal.into()).map(Box::new),
             };
             let is_queued = false;
-            let begun = self.beginning(mode, start).start(begun, sent_at, is_queued)?;
-            Ok(Box::new(Held::new(self, mode, begun, start.isolation)))
+            let begun = self.beginning(start).start(begun, sent_at, is_queued)?;
+            Ok(Box::new(Held::new(self, begun, start.isolation)))
         });
         let mut transactions: Vec<_> = transactions.collect();
         Held::prepare_reads(transactions.iter_mut().flatten().map(Box::as_mut));
@@ -419,7 +389,7 @@ impl Host {
 
     /// Whether a read of these keys outside a transaction can probably do without a transaction. Never waits.
     pub fn suits_single_read(&self, Keys { table, keys }: &Keys<'_>) -> bool {
-        let Mode::Logged(driver) = self.db.backend().known_mode() else { return false };
+        let driver = self.driver();
         if keys.len() > memory::KEYS_MAX {
             return false;
         }
@@ -433,7 +403,7 @@ impl Host {
 
     /// Takes a snapshot for a single read, if that needs no waiting. `arrived` is the time at which the request was read.
     pub fn single_read_at_once(&self, arrived: Instant) -> Option<SingleRead<'_>> {
-        let Mode::Logged(driver) = self.db.backend().known_mode() else { return None };
+        let driver = self.driver();
         if !self.has_local_sequencer {
             return None;
         }
@@ -445,7 +415,7 @@ impl Host {
     /// Takes one snapshot for all single reads whose requests have arrived, and may wait for the sequencer. Returns
     /// `None` if these reads need transactions.
     pub fn single_read(&self) -> Result<Option<SingleRead<'_>>, Error> {
-        let Mode::Logged(driver) = self.db.backend().known_mode() else { return Ok(None) };
+        let driver = self.driver();
         let coordinator = &self.db.backend().coordinator;
         let taken = Instant::now();
         let snapshot = driver.admitted_snapshot(taken)?;
@@ -474,21 +444,20 @@ impl Host {
     /// The new snapshot may include commits of other processes. This call does not fetch those, because the outcomes
     /// would wait for that. The caller fetches them later, with [`Held::prepare_reads`].
     pub fn commit_all_and_begin<'h>(&'h self, all: Vec<(Box<Held<'h>>, &mut Run)>, start: &Start) -> Chained<'h> {
-        let mode = self.db.backend().known_mode();
-        let beginning = self.beginning(mode, start);
+        let beginning = self.beginning(start);
         let mut chained = ChainedBegin { options: beginning.options, label: start.label.clone(), begun: None };
         let sent_at = Instant::now();
         let committed = self.commit_all_before(all, Some(&mut chained));
         let next = chained.begun.and_then(|begun| {
             // The first snapshot after a restart of the sequencer is checked against the stores. The outcomes of the
             // commits must not wait for a store.
-            if !matches!(mode, Mode::Logged(driver) if driver.has_admitted(&begun.snapshot)) {
+            if !self.driver().has_admitted(&begun.snapshot) {
                 self.db.backend().coordinator.abandon(begun.tx);
                 return None;
             }
             let is_queued = false;
             let begun = beginning.start(begun, sent_at, is_queued).ok()?;
-            let mut held = Box::new(Held::new(self, mode, begun, start.isolation));
+            let mut held = Box::new(Held::new(self, begun, start.isolation));
             held.prepare_reads_at_once();
             Some(held)
         });
@@ -502,14 +471,12 @@ impl Host {
         next: Option<&mut ChainedBegin>,
     ) -> Committed<'h> {
         let can_share = all.iter().all(|(held, _)| held.can_share_commit());
-        let first_mode = all.first().map(|(held, _)| held.mode());
         let mut postponed = Vec::new();
-        let ends: Vec<Result<End, Error>> = match first_mode {
-            Some(Mode::Logged(driver)) if can_share => {
+        let ends: Vec<Result<End, Error>> = if can_share && !all.is_empty() {
                 let (all, mut runs): (Vec<_>, Vec<_>) = all.into_iter().unzip();
                 let commits = all.into_iter().zip(&mut runs).map(|(held, run)| run.prepare_commit(held));
                 let mut lost = Vec::new();
-                let ends = driver.commit_all(self.built_in(), commits, next, |index, setback| match setback {
+                let ends = self.driver().commit_all(commits, next, |index, setback| match setback {
                     Setback::Lost(touched) => lost.push((index, touched)),
                     Setback::Postponed(commit) => postponed.push((index, commit)),
                 });
@@ -517,21 +484,17 @@ impl Host {
                     runs[index].failed_commit = Some(touched);
                 }
                 ends
-            }
-            _ => {
-                let options = RunOptions { retry: never_settling(), ..RunOptions::default() };
+            } else {
                 let commit_alone = |(held, run): (Box<Held<'_>>, &mut Run)| {
                     if held.tx.has_writes() {
                         held.check_can_commit()?;
                     }
-                    let mode = held.mode();
                     let ToCommit { open, snapshot, mut touched } = run.prepare_commit(held);
-                    let end = mode.commit(open, &snapshot, &mut touched, &options);
+                    let end = self.driver().commit(open, &snapshot, &mut touched, &never_settling());
                     run.failed_commit = end.is_err().then_some(touched);
                     end
                 };
                 all.into_iter().map(commit_alone).collect()
-            }
         };
         Committed { outcomes: ends.into_iter().map(|end| Ok(end?.csn.unwrap_or_default())).collect(), postponed }
     }
@@ -550,7 +513,7 @@ impl Host {
         if is_read_only(tx) {
             return Ok(Status::Refused);
         }
-        match self.built_in().status(tx)? {
+        match self.sequencer().status(tx)? {
             open @ (Status::Open | Status::Deciding) if may_end => {
                 Ok(self.db.backend().coordinator.settle(tx).unwrap_or(open))
             }
@@ -571,9 +534,8 @@ impl Host {
     }
 
     /// The position in the feed of a commit that this server has just made.
-    pub fn position_of(&self, csn: CommitNumber) -> Option<FeedPosition> {
-        let Mode::Logged(driver) = self.db.backend().known_mode() else { return None };
-        Some(self.marked(driver.position_of(csn)))
+    pub fn position_of(&self, csn: CommitNumber) -> FeedPosition {
+        self.marked(self.driver().position_of(csn))
     }
 
     /// A position as clients get it, with the mark of the run that has made its commit.

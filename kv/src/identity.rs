@@ -1,34 +1,20 @@
-//! Makes sure that a database's stores, its sequencer and the program belong together, and spreads the rows of a direct
-//! database over its stores.
+//! The identity of a database, by which its stores, its sequencer and a program find out whether they belong together.
 //!
-//! A version in a store means something only to the sequencer that issued its write pointer. A key is found only with
-//! the list of stores (*shards*) that placed it. So a wrong address, a wiped store, or an old copy of a store or of the
-//! sequencer would silently give wrong values. To prevent that, each store keeps two things in reserved rows:
-//!
-//! - The *identity record* names the database, the sequencer and all shards.
-//! - The *stamp* is a number that is raised shortly after the store changes. The sequencer keeps the same number in a
-//!   *bookmark*, a named entry of its registry. The side with the lower number is an old copy.
-//!
-//! A transaction of a direct database first shows its snapshot to `Shards::admit`, which runs the *full check* of all
-//! records when that is due. `Shards` then routes each read and write to one store by the row's hash. A `Guarded`
-//! around that store fails the call if the store's stamp has fallen. Every refusal is a [`Mismatch`].
+//! A version in a store means something only to the sequencer that issued its write pointer. So a wrong address, a wiped
+//! store, or an old copy of a store or of the sequencer would silently give wrong values. To prevent that, each store has
+//! an *identity record* in its manifest, which names the database, the sequencer and the stores. The sequencer has the
+//! database in its registry, with a hash of the stores' addresses. `logged/setup/` compares them, and every refusal is a
+//! [`Mismatch`].
 //!
 //! | file | job |
 //! |---|---|
 //! | `identity.rs` | the identity record and its encoding |
-//! | `identity/mismatch.rs` | the reasons for a refusal, with their messages, also for logged databases |
-//! | `identity/records.rs` | the reserved rows, and how clients agree on a value without a compare-and-set |
-//! | `identity/guard.rs` | the checks of one store, around each of its calls |
-//! | `identity/guard/stamper.rs` | the thread that raises a store's stamp after changes |
-//! | `identity/shards.rs` | routes rows to stores, and merges the scans of several stores |
-//! | `identity/shards/binding.rs` | creates a direct database and runs the full check; `attach` and `detach` |
-//! | `identity/shards/adoption.rs` | the checks of stores that have no identity record |
-//! | `identity/shards/losses.rs` | whether a process goes on while a logged database has lost partitions |
-//! | `identity/shards/kinds.rs` | stores, checks and changes table kinds (plain, with adds, with a time to live) |
-//!
-//! Change this folder to detect another kind of mix-up, to reword such an error, or to change how a direct database is
-//! sharded. A logged database shares the `Identity` and the errors, but checks its stores in `logged/setup/` and places
-//! its partitions in `logged/moves/`. The drivers of the stores are in `store/`.
+//! | `identity/mismatch.rs` | the reasons for a refusal, with their messages |
+//! | `identity/records.rs` | the keys of reserved rows |
+//! | `identity/guard.rs` | one store with its name |
+//! | `identity/shards.rs` | all stores of a `Db`, and the checks before a database is created in them |
+//! | `identity/shards/losses.rs` | whether a process goes on while the database has lost partitions |
+//! | `identity/shards/kinds.rs` | checks table kinds (plain, with adds, with a time to live) |
 
 pub(crate) mod guard;
 pub(crate) mod mismatch;
@@ -36,7 +22,7 @@ pub(crate) mod records;
 pub(crate) mod shards;
 
 use seriatim_core::feed::FeedId;
-use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName, WritePointer};
+use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName};
 use seriatim_wire::{SequencerId, Writes, put_write};
 
 pub use self::mismatch::Mismatch;
@@ -58,15 +44,14 @@ pub(crate) fn served_id(sequencer: SequencerId, database: u64) -> SequencerId {
 pub struct Identity {
     /// A random number, chosen when the database is created.
     pub database: u64,
-    /// The ID of the database's sequencer. `None` if the [`Coordinator`](crate::Coordinator) that created the database
-    /// did not reveal an ID.
+    /// The ID of the database's sequencer. `None` if the record has none, so that any sequencer passes.
     pub sequencer: Option<SequencerId>,
     /// The names of all stores of the database, in ascending order.
     pub shards: Vec<StoreName>,
     /// The database's name in the sequencer's registry, the list of the stores whose cleaning the sequencer waits for.
     pub registration: StoreName,
-    /// The feed in which the sequencer logs the database's writes. `None` for a direct database.
-    pub feed: Option<FeedId>,
+    /// The feed in which the sequencer logs the database's writes. Its ID is the database's number.
+    pub feed: FeedId,
 }
 
 /// The identity record of one store.
@@ -77,27 +62,6 @@ pub struct StoreIdentity {
     pub identity: Identity,
     /// The store's position in [`Identity::shards`].
     pub place: usize,
-    /// Whether the store may be used. It is false from [`Db::detach`](crate::Db::detach) until
-    /// [`Db::attach`](crate::Db::attach), for example while a backup is being restored.
-    pub is_complete: bool,
-    /// How far the store has been written and cleaned.
-    pub progress: Progress,
-}
-
-/// How far a store has been written and cleaned. Each number only rises.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct Progress {
-    /// The store's stamp: a number that is raised shortly after every change to the store, and then reported to the
-    /// sequencer. A copy of the store with a lower stamp lacks changes.
-    pub stamp: WritePointer,
-    /// The highest `stamp` of this store that the sequencer has acknowledged. A sequencer that knows only a lower stamp
-    /// is an old copy, and lacks decisions about versions in the store.
-    pub confirmed: WritePointer,
-    /// The store has no version of an invalid transaction up to this pointer.
-    pub cleaned: WritePointer,
-    /// Up to this pointer, the store may have kept only the newest version of each key.
-    pub collected: WritePointer,
 }
 
 impl Identity {
@@ -117,19 +81,8 @@ impl Identity {
             sequencer,
             shards,
             registration: StoreName::new(&name).expect("at most 64 bytes"),
-            feed: None,
+            feed: FeedId(database),
         }
-    }
-
-    /// Turns this identity into that of a logged database. The ID of the feed is the database's number.
-    pub(crate) fn logged(self) -> Identity {
-        Identity { feed: Some(FeedId(self.database)), ..self }
-    }
-
-    /// The name of the bookmark (an entry of the sequencer's registry) in which the sequencer keeps a store's stamp.
-    /// `place` is the store's position in [`Identity::shards`].
-    pub fn bookmark(&self, place: usize) -> StoreName {
-        StoreName::bookmark(&format!("tables/{:016x}/{place}", self.database)).expect("a short name")
     }
 
     /// The name of a bookmark in the sequencer that records that this database has a store at `location`, so that the
@@ -138,12 +91,6 @@ impl Identity {
     /// address.
     pub(crate) fn location_bookmark(&self, location: &Location) -> Option<StoreName> {
         StoreName::bookmark(&format!("tables/{:016x}/{}", self.database, location_suffix(location)?)).ok()
-    }
-
-    /// The name of the bookmark (an entry of the sequencer's registry) that the conversion to a logged database sets
-    /// once it has dropped the direct database's rows.
-    pub(crate) fn converted(&self) -> StoreName {
-        StoreName::bookmark(&format!("tables/{:016x}/converted", self.database)).expect("a short name")
     }
 
     /// Whether a program that opens its `Db` with the stores `names` finds each row in the store where this database
@@ -163,11 +110,10 @@ pub(crate) fn location_suffix(location: &Location) -> Option<String> {
 
 impl StoreIdentity {
     pub(crate) fn new(identity: Identity, place: usize) -> StoreIdentity {
-        StoreIdentity { identity, place, is_complete: true, progress: Progress::default() }
+        StoreIdentity { identity, place }
     }
 
     /// Encodes the record as pairs of field name and text, in the format that atomic batches use for keys and values.
-    /// `progress` is left out, because it is stored in separate rows.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let identity = &self.identity;
         let mut out = Vec::new();
@@ -182,7 +128,7 @@ impl StoreIdentity {
             put("shard", name.as_str());
         }
         put("place", &format!("{:x}", self.place));
-        put("complete", if self.is_complete { "1" } else { "0" });
+        put("complete", "1");
         out
     }
 
@@ -201,15 +147,16 @@ impl StoreIdentity {
             return Err(Mismatch::Format { store: store.clone(), format, supported: FORMAT }.into());
         }
         let decode = || {
+            let database = number("database")?.try_into().ok()?;
             let identity = Identity {
-                database: number("database")?.try_into().ok()?,
+                database,
                 sequencer: number("sequencer").map(SequencerId),
                 shards: texts("shard").map(|name| StoreName::new(name).ok()).collect::<Option<_>>()?,
                 registration: StoreName::new(texts("registration").next()?).ok()?,
-                feed: None,
+                feed: FeedId(database),
             };
             let place = usize::try_from(number("place")?).ok().filter(|place| *place < identity.shards.len())?;
-            Some(StoreIdentity { is_complete: number("complete")? == 1, ..StoreIdentity::new(identity, place) })
+            (number("complete")? == 1).then(|| StoreIdentity::new(identity, place))
         };
         Ok(decode().ok_or_else(corrupt)?)
     }

@@ -1,6 +1,6 @@
 //! Transactional key-value tables, with MVCC over fjall, Redis, PostgreSQL or memory.
 //!
-//! A [`Store`] keeps versions of rows and knows nothing of transactions. A [`Coordinator`] is the interface to the
+//! A *store* keeps versions of rows and knows nothing of transactions. A [`Coordinator`] is the interface to the
 //! sequencer, which orders transactions and detects their conflicts. A [`Db`] puts the two together, and gives serializable
 //! transactions across keys, tables and machines.
 //!
@@ -17,7 +17,6 @@
 //! # fn main() -> Result<(), seriatim_kv::Error> {
 //! # let directory = tempfile::tempdir().unwrap();
 //! let db = seriatim_kv::Db::open(&directory)?;
-//! db.init_logged()?;
 //! let purses = db.table("purses");
 //! db.run(|tx| {
 //!     let alice = tx.get(&purses, b"alice")?.map_or(0, |coins| coins[0]);
@@ -30,13 +29,7 @@
 //!
 //! With a server, use `Db::new(store, seriatim_client::Client::connect(…)?)` and a store that all clients can reach.
 //!
-//! The diagram and the example show a *logged* database, whose commits carry their writes to the sequencer. Without
-//! [`Db::init_logged`], the first write makes empty stores a *direct* database. There a transaction writes to its
-//! stores and syncs them first, then commits, and rolls back if the commit is refused. A direct commit takes two syncs
-//! and has no [feed](Db::follow), but it works over any [`Store`], and the sequencer sees only hashes of keys. A `Db`
-//! recognises which kind of database its stores hold, and programs are the same for both kinds.
-//!
-//! For stores that do not implement [`Store`], use a [`TransactionContext`](seriatim_client::TransactionContext) with a
+//! For a store of another kind, use a [`TransactionContext`](seriatim_client::TransactionContext) with a
 //! participant for each store. The context works with a client of a server, or with an embedded sequencer through
 //! [`EmbeddedService`].
 //!
@@ -45,12 +38,8 @@
 //! - By default a commit checks each key that was read, present or not, and the part of a range that each scan has covered,
 //!   against all later commits. [`Isolation::Snapshot`] checks only the written keys. It retries less, but two transactions
 //!   that each read what the other writes may then both commit (write skew).
-//! - A direct database tracks a range only by the first 0, 4, 8, 16 or 32 bytes that all its keys share. A scan there also
-//!   conflicts with a write that only has the same prefix.
-//! - In a logged database the sequencer's log, saved states and backups hold keys and values, so protect them as you do
+//! - The sequencer's log, saved states and backups hold keys and values, so protect them as you do
 //!   the stores. Every `Db` also receives every write of the database.
-//! - In a direct database, obsolete versions and those of clients that died stay until they are cleaned, by
-//!   [`Db::clean_in_background`] or by `seriatim tables clean`. Each pass reads the whole store once.
 //! - Calls block. From async code use `spawn_blocking`: everything here is `Send + Sync + 'static`.
 //!
 //! # The source code
@@ -59,24 +48,22 @@
 //!
 //! | folder | job |
 //! |---|---|
-//! | `db/` | [`Db`]: opening, the retry loop of a transaction, and the choice between logged and direct |
+//! | `db/` | [`Db`]: opening or creating the database, and the retry loop of a transaction |
 //! | `tx/` | [`Tx`] and [`View`]: the begin, the write buffer, what a commit declares, and the commit's outcome |
 //! | `read/` | the encoding of tables and keys as rows, and the choice of the version that a snapshot sees |
 //! | `counter/` | counters that transactions add to without conflicts, and [`Stock`] |
-//! | `logged/` | logged databases: the feed, the cache, applying commits to stores, garbage, moving partitions |
-//! | `direct/` | direct databases: the store writes of a commit, atomic batches, cleaning |
-//! | `identity/` | the checks that stores, sequencer and table kinds belong together; the placement of rows in shards |
-//! | `store/` | the [`Store`] trait and its drivers, from `seriatim-stores`; the stores of a running table server |
+//! | `logged/` | the feed, the cache, applying commits to stores, garbage, moving partitions |
+//! | `identity/` | the checks that stores, sequencer and table kinds belong together |
+//! | `store/` | the drivers of the stores, from `seriatim-stores`; the stores of a running table server |
 //! | `sequencer/` | the [`Coordinator`] trait, for a server and for an embedded sequencer |
 //! | `hosted/` | the transactions that a table server runs for its remote clients |
-//! | `admin/` | the work behind operators' commands: backup, conversion, upgrade, transfer, changes of the stores |
+//! | `admin/` | the work behind operators' commands: backup, transfer, changes of the stores |
 //! | `error.rs` | [`Error`], its messages, and which errors are retried |
 #![forbid(unsafe_code)]
 
 mod admin;
 mod counter;
 mod db;
-mod direct;
 mod error;
 #[doc(hidden)]
 pub mod hosted;
@@ -92,13 +79,11 @@ pub mod store;
 pub mod testing;
 mod tx;
 
-pub use admin::upgrade::error::UpgradeError;
 pub use counter::stock::Stock;
 pub use db::cleaned::Cleaned;
 pub use db::{Db, Done};
-pub use direct::recorded::Replayed;
 pub use error::{BoxError, Error, Outcome};
-pub use identity::{Identity, Mismatch, Progress, StoreIdentity};
+pub use identity::{Identity, Mismatch, StoreIdentity};
 pub use logged::blocking::report::{FeedReport, PartitionReport, PartitionState, StoreReport};
 pub use logged::follower::{Change, ChangeKind, Cleared, Committed, FollowOptions, Follower, Message};
 pub use logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
@@ -108,9 +93,8 @@ pub use read::lost::LostKeys;
 pub use read::row::{KEY_BYTES_MAX, TABLE_BYTES_MAX, Table};
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub use sequencer::embedded_service::EmbeddedService;
-pub use sequencer::registry::Registry;
 pub use sequencer::{
-    BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,
     WritesFailure,
 };
 #[cfg(feature = "fjall")]
@@ -121,7 +105,7 @@ pub use store::postgres::PostgresStore;
 #[cfg(feature = "redis")]
 pub use store::redis::RedisStore;
 pub use store::{
-    AnyStore, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write,
+    AnyStore, Durability, Location, Page, PageLimits, Row, StoreError, Version, Versions, Write,
 };
 pub use tx::options::RunOptions;
 pub use tx::retry::RetryPolicy;
@@ -142,7 +126,7 @@ pub use admin::running;
 #[doc(hidden)]
 pub use admin::stores_file;
 #[doc(hidden)]
-pub use admin::{backup, convert, history, salvage, transfer, upgrade};
+pub use admin::{backup, history, salvage, transfer};
 #[doc(hidden)]
 pub use db::cleaner;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
@@ -173,6 +157,4 @@ mod pages {
     struct ClientSequencer;
     #[doc = include_str!("../pages/embedded.md")]
     struct Embedded;
-    #[doc = include_str!("../pages/older.md")]
-    struct Older;
 }

@@ -10,7 +10,7 @@
 //! 1. Each process follows the feed, and keeps the recent entries in memory, in its *mirror* (`feed/`).
 //! 2. A read merges the versions in a partition with the newer versions in the mirror (`reads/`).
 //! 3. Any process *applies* the entry to the partitions, in commit order, in atomic writes called *steps* (`applier/`).
-//!    If the store has the second layout, that waits for about a second, until no reader needs the values that the
+//!    That waits for about a second, until no reader needs the values that the
 //!    entry replaces. The step then *overwrites* them. Otherwise the step adds versions.
 //! 4. Once a store has the entry durably, a process *releases* the entry for that store (`applier/`). When all stores
 //!    have released the entry, it leaves the sequencer's memory, the *tail*. It may stay in the *history* on disk.
@@ -33,8 +33,8 @@
 //! | `moves/` | adding and removing stores: the map, each process's copy of it, and the move of a partition |
 //! | `reads/` | the merged view of stores and mirror; the cache of rows; reads from a store that is far behind |
 //! | `rebuild/` | bringing a lost store or partition back, from a backup and the feed's history |
-//! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup or a direct database |
-//! | `draft.rs` | how a move, an upgrade, a conversion, a rebuild or a restore takes partitions over and writes to them |
+//! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup |
+//! | `draft.rs` | how a move, a rebuild or a restore takes partitions over and writes to them |
 //! | `validation.rs` | how a transaction is validated against the commits that the sequencer has forgotten |
 //! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
 //! | `generations.rs` | how a table is emptied or dropped, and which generation of its rows a snapshot sees |
@@ -121,11 +121,11 @@ use crate::lock;
 pub use crate::read::range::Entries;
 pub use crate::read::{Buffer, BufferedWrites, Had, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::TransportError;
-use crate::store::partitions::{Header, Layout, Partition};
+use crate::store::partitions::{Header, Partition};
 
 /// How often a call starts over because the feed or a partition has changed while the call was running. After that the
 /// call fails with the error of [`unsteady`].
-const ATTEMPTS_MAX: usize = 16;
+pub(crate) const ATTEMPTS_MAX: usize = 16;
 /// A process fetches even its own commit from the sequencer if the entry is larger than this. Decoding such an entry
 /// takes so long that another thread would fetch it meanwhile, and the entry would then be in memory four times.
 const NOTED_BYTES_MAX: usize = 8 << 20;
@@ -407,20 +407,6 @@ impl Logged {
         self.routes.partitions_in(store)
     }
 
-    /// Whether every store with partitions has layout 2, which programs of release `d59a2388` cannot open.
-    pub async fn has_second_layout(&self, io: &impl Io) -> Result<bool, Error> {
-        for store in self.members() {
-            if self.partitions_in(store).is_empty() {
-                continue;
-            }
-            let wiped = || Mismatch::Wiped { store: self.routes.name_of(store) };
-            if io.layout(store).await?.ok_or_else(wiped)? < Layout::Two {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
     /// The numbers of the stores that belong to the database, in the order of their names.
     pub fn members(&self) -> Vec<usize> {
         self.routes.members()
@@ -507,6 +493,6 @@ impl Logged {
 }
 
 /// The error of a call that has started over [`ATTEMPTS_MAX`] times because the feed or a partition kept changing.
-fn unsteady() -> Error {
+pub(crate) fn unsteady() -> Error {
     Error::Transport(TransportError::new("the feed and the stores did not reach a common position: try again", true))
 }

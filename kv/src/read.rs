@@ -1,7 +1,7 @@
 //! Reading at a snapshot: finds the version of a key that a transaction or a view must see.
 //!
 //! A store keeps several versions of each row, each under the write pointer of the transaction that wrote it. Some of
-//! those transactions committed after the reader's snapshot was taken, and in a direct database some never commit. A
+//! those transactions committed after the reader's snapshot was taken. A
 //! read must return the newest version that the snapshot includes, unless that version has expired, or the reading
 //! transaction has written the key itself.
 //!
@@ -9,8 +9,7 @@
 //!
 //! 1. [`Table`] encodes the table's name and the key as one string of bytes, the *row*.
 //! 2. A [`Reader`] looks for the row in the transaction's write buffer, and otherwise asks its [`Source`] for the row's
-//!    newest versions. The source is either the stores of a direct database, or the merged view of a logged database,
-//!    which combines the stores with the recent commits from the feed.
+//!    newest versions. The source is the merged view, which combines the stores with the recent commits from the feed.
 //! 3. The reader checks the snapshot's [`Lifetime`], because the versions of an old snapshot may have been removed as
 //!    garbage. The check comes after the source has answered: a read that finished in time has missed no version.
 //! 4. The reader chooses the newest visible version, and asks for older versions if none is visible.
@@ -70,9 +69,6 @@ use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 /// The number of versions that a read requests in a further call, if the snapshot sees none of the versions from the
 /// first call.
 const VERSIONS_MORE: usize = 64;
-
-/// The action in the error with which a direct database refuses a reverse scan.
-pub(crate) const SCAN_IN_REVERSE: &str = "scan in reverse";
 
 /// A key and its visible value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,16 +137,10 @@ impl Holder<'_> {
     /// the transaction is still open.
     #[cold]
     fn check(&self, age: Duration, too_old: Error) -> Result<(), Error> {
-        let checked = match self.coordinator.built_in() {
-            _ if age > self.timeout => Err(too_old),
-            Some(built_in) => match built_in.status(self.tx) {
-                Ok(Status::Open) => return Ok(()),
-                Ok(_) => Err(too_old),
-                Err(transport) => Err(Error::Transport(transport)),
-            },
-            // This coordinator cannot be asked for a status. The read passes for now, and the end of the transaction
-            // shows whether the transaction was still open.
-            None => Ok(()),
+        let checked = match (age <= self.timeout).then(|| self.coordinator.status(self.tx)) {
+            Some(Ok(Status::Open)) => return Ok(()),
+            Some(Err(transport)) => Err(Error::Transport(transport)),
+            Some(Ok(_)) | None => Err(too_old),
         };
         self.has_doubtful_read.store(true, Ordering::Relaxed);
         checked
@@ -164,8 +154,8 @@ fn check_age(age: Duration, max: Duration) -> Result<(), Error> {
     Err(Error::SnapshotTooOld { age_ms: age.as_millis() as u64, max_ms: max.as_millis() as u64 })
 }
 
-/// The provider of the versions that a [`Reader`] chooses from. In a direct database these are the stores. In a logged
-/// database it is the merged view, which combines the stores with the recent commits from the feed.
+/// The provider of the versions that a [`Reader`] chooses from. For a transaction that is
+/// the merged view, which combines the stores with the recent commits from the feed.
 #[expect(async_fn_in_trait, reason = "each driver knows its source, and whether its futures are `Send`")]
 pub trait Source: Copy {
     /// Reads the newest visible and unexpired version of each of these rows at once. The version of a counter lacks
@@ -181,23 +171,18 @@ pub trait Source: Copy {
         None
     }
 
-    /// Reads the newest `limit` versions of a row up to the pointer `at_most`, as
-    /// [`Store::versions`](crate::Store::versions) does.
+    /// Reads versions of a row, newest first, up to the pointer `at_most`. It may stop before `limit` to keep the reply small,
+    /// and then sets [`Versions::more`].
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error>;
 
-    /// Reads versions of a row, newest first, and may stop before `limit` to keep the reply small, as
-    /// [`Store::versions_page`](crate::Store::versions_page) does.
-    async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error>;
-
-    /// Reads one page of the rows from `start` up to, but not including, `end`, as [`Store::scan`](crate::Store::scan)
-    /// does.
+    /// Reads one page of the rows from `start` up to, but not including, `end`.
     async fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, Error>;
 
     /// Reads the next page of a scan whose caller may stop at any row. `had` gives the scan's order, and says how much
     /// the scan has read so far, so that a source can begin with small pages and let them grow. The default reads a
-    /// page of the full size, and refuses the descending order.
+    /// page of the full size, and serves only the ascending order.
     async fn read_ahead(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
-        had.require_ascending()?;
+        assert_eq!(had.order, Order::Ascending, "this source cannot scan in reverse");
         self.scan(start, end, at_most, PageLimits::default()).await
     }
 
@@ -277,14 +262,6 @@ impl Had {
             let values = versions.newest.iter().flat_map(|version| &version.value);
             self.rows += 1;
             self.bytes += row.len() + values.map(Vec::len).sum::<usize>();
-        }
-    }
-
-    /// The check of a source that can read only in ascending order, as the stores of a direct database do.
-    fn require_ascending(self) -> Result<(), Error> {
-        match self.order {
-            Order::Ascending => Ok(()),
-            Order::Descending => Err(Error::NotLogged { action: SCAN_IN_REVERSE }),
         }
     }
 }
@@ -368,7 +345,7 @@ impl<S: Source> Reader<'_, S> {
             self.source.check()?;
             return self.entry_of(table, key, found);
         }
-        let versions = self.source.versions_page(row, self.snapshot.read_pointer, VERSIONS_FIRST).await?;
+        let versions = self.source.versions(row, self.snapshot.read_pointer, VERSIONS_FIRST).await?;
         self.source.check()?;
         let found = self.choose(row, versions, self.oldest_unexpired(table)).await?;
         self.entry_of(table, key, found)
@@ -433,7 +410,7 @@ impl<S: Source> Reader<'_, S> {
             match self.choose_among(versions, oldest_unexpired) {
                 Choice::Made(version) => return Ok(version),
                 Choice::NeedsOlder { at_most } => {
-                    versions = self.source.versions_page(row, at_most, VERSIONS_MORE).await?;
+                    versions = self.source.versions(row, at_most, VERSIONS_MORE).await?;
                     self.source.check()?;
                 }
             }

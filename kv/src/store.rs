@@ -1,4 +1,4 @@
-//! The stores that keep the rows of a database: the trait [`Store`], and the drivers for fjall, Redis, PostgreSQL and
+//! The stores that keep the rows of a database: the drivers for fjall, Redis, PostgreSQL and
 //! memory.
 //!
 //! They are defined in the crate `seriatim-stores`. Only the driver that reaches a store through a running table server
@@ -16,10 +16,10 @@ pub use seriatim_stores::postgres;
 #[cfg(feature = "redis")]
 pub use seriatim_stores::redis;
 pub use seriatim_stores::{
-    AnyStore, Durability, Location, Page, PageLimits, RequiredVersionMissing, Row, RowVersion, Store, StoreError,
+    AnyStore, Durability, Location, Page, PageLimits, Row, StoreError,
     Version, Versions, Write, memory,
 };
 pub(crate) use seriatim_stores::{
-    BoxError, DynStore, PAGE_BYTES_MAX, RESERVED, ROWS_PER_DEADLINE_CHECK, VERSIONS_FIRST, calls, first_rows, fork,
+    BoxError, PAGE_BYTES_MAX, RESERVED, VERSIONS_FIRST, calls, fork,
     is_reserved,
 };

@@ -8,8 +8,7 @@
 //!
 //! 1. `attempt.rs` begins a transaction at the sequencer, which returns a write pointer and a snapshot.
 //! 2. The program's closure calls the methods of [`Tx`], in this file.
-//! 3. [`Tx::into_touched`] hands over the buffer and the read set. `logged/blocking/commit.rs` or `direct/commit.rs`
-//!    sends the commit, depending on the kind of database.
+//! 3. [`Tx::into_touched`] hands over the buffer and the read set. `logged/blocking/commit.rs` sends the commit.
 //! 4. `finish.rs` turns the sequencer's answer into a result, and ends a transaction that did not commit.
 //!
 //! Change this folder for the methods and size limits of a transaction or a view, for savepoints, isolation levels and
@@ -25,11 +24,11 @@
 //! | `deletes.rs` | deletes in a table without a stored kind, which decide nothing about that kind |
 //! | `expiring.rs` | the put of a value that has a time to live, and the start of that time |
 //! | `expiry_marks.rs` | makes an expiry conflict with the serializable readers of the value |
-//! | `finish.rs` | the end that both kinds of database share: the change set, the outcome, settling and aborting |
+//! | `finish.rs` | the end of a transaction: the change set, the outcome, settling and aborting |
 //! | `hot_keys.rs` | remembers the keys over which transactions have lately lost conflicts |
 //! | `manage.rs` | creates, empties and drops a table; changes its owner; finds the generation of a table's rows |
 //! | `options.rs`, `retry.rs` | the options of a transaction, and the limits of its retries |
-//! | `predicate.rs` | represents scanned ranges as key prefixes, for direct databases |
+//! | `predicate.rs` | the key prefixes by which conflicts over ranges are named and queued |
 //! | `ranges.rs` | reverse scans, counts and deletions of ranges of keys |
 //! | `scan.rs` | the iterator that a scan returns |
 //! | `scanned.rs` | the parts of their ranges that a serializable transaction's scans have covered |
@@ -64,9 +63,8 @@ use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 use crate::counter;
 use crate::counter::range;
 use crate::counter::rows::{self, Kind};
-use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::identity::shards::Shards;
+use crate::logged::blocking::Driver;
 use crate::logged::expiry::has_indexed_time_to_live;
 use crate::read::envelope;
 use crate::read::expiry::expiry_time;
@@ -74,10 +72,8 @@ use crate::read::key_range::KeyRange;
 use crate::read::row::{self, Table};
 use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready};
-use crate::store::DynStore;
 use crate::tx::attempt::{Origin, Started};
 use crate::tx::expiry_marks::ExpiryMarks;
-use crate::tx::predicate::{Predicate, mark};
 use crate::tx::scan::Scan;
 use crate::tx::scanned::{ScanNote, Scans};
 use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
@@ -109,10 +105,9 @@ struct CheckpointState {
 
 /// An open transaction, as passed to the closure of [`Db::run`](crate::Db::run).
 ///
-/// The transaction buffers its writes. No write reaches a store before the closure has returned.
+/// The transaction buffers its writes. No write reaches a store before the transaction has committed.
 pub struct Tx<'a> {
-    store: &'a Shards,
-    mode: Mode<'a>,
+    driver: &'a Driver,
     /// Provides the write pointer and the snapshot.
     source: Origin<'a>,
     isolation: Isolation,
@@ -159,10 +154,9 @@ pub struct Checkpoint {
 }
 
 impl<'a> Tx<'a> {
-    pub(crate) fn new(store: &'a Shards, mode: Mode<'a>, source: Origin<'a>, isolation: Isolation) -> Tx<'a> {
+    pub(crate) fn new(driver: &'a Driver, source: Origin<'a>, isolation: Isolation) -> Tx<'a> {
         Tx {
-            store,
-            mode,
+            driver,
             source,
             isolation,
             writes: Buffer::new(),
@@ -275,7 +269,7 @@ impl<'a> Tx<'a> {
         range::checked(table, ready(self.reader(started, table)?.entry(table, key, &row, &self.writes))?)
     }
 
-    /// The values of several keys, in the order of `keys`. A logged database reads all the keys with one round trip to
+    /// The values of several keys, in the order of `keys`. All the keys are read with one round trip to
     /// each store. Counters usually take two round trips, which up to 128 counters share.
     ///
     /// ```
@@ -335,7 +329,7 @@ impl<'a> Tx<'a> {
     /// the whole table.
     ///
     /// A [serializable](Isolation::Serializable) transaction has read the range up to the last entry that it has taken, or
-    /// the whole range once the iterator has ended. In a direct database the whole range counts as read at once.
+    /// the whole range once the iterator has ended.
     ///
     /// # Errors
     /// If a bound is too long. A failure of the store comes from the iterator.
@@ -350,24 +344,12 @@ impl<'a> Tx<'a> {
     pub(crate) fn note_scan(&self, table: &Table, range: &impl KeyRange) -> Result<NotedScan, Error> {
         let (start, end) = table.rows(range)?;
         let mut note = None;
-        if (table.has_adds()? || self.is_serializable()) && start < end {
-            if !self.mode.is_logged() {
-                self.note_direct_scan(table, range)?;
-            } else if self.mode.hooks().notes_scans() {
-                let added = self.reads.borrow_mut().scans.add(table, range)?;
-                self.mode.hooks().start_scan(&added);
-                note = Some(added);
-            }
+        if (table.has_adds()? || self.is_serializable()) && start < end && self.driver.hooks().notes_scans() {
+            let added = self.reads.borrow_mut().scans.add(table, range)?;
+            self.driver.hooks().start_scan(&added);
+            note = Some(added);
         }
         Ok((start..end, note))
-    }
-
-    /// In a direct database, a scan has read its whole range, however far it comes.
-    fn note_direct_scan(&self, table: &Table, range: &impl KeyRange) -> Result<(), Error> {
-        if self.is_serializable() {
-            self.reads.borrow_mut().note_predicate(Predicate::covering(table, range))?;
-        }
-        if table.has_adds()? { self.note_counters_in(table, range) } else { Ok(()) }
     }
 
     /// Notes that the transaction has read all counters in a range of keys.
@@ -388,7 +370,7 @@ impl<'a> Tx<'a> {
         if table.has_adds()? && value.len() != size_of::<i64>() {
             return Err(Error::NotACounter { table: table.name().to_owned(), key: key.to_vec(), len: value.len() });
         }
-        if envelope::is_envelope(value) && self.mode.is_logged() {
+        if envelope::is_envelope(value) {
             return self.write(table, key, Some(&envelope::seal(value, None)));
         }
         self.write(table, key, Some(value))
@@ -463,12 +445,10 @@ impl<'a> Tx<'a> {
     /// Consumers get it if and only if the transaction commits, even if the transaction writes nothing else.
     ///
     /// # Errors
-    /// [`Error::NotLogged`] in a direct database, or if the topic, the payload or the transaction exceeds its size
-    /// limit. The payload may be as long as a value. The call then has no effect.
+    /// If the topic, the payload or the transaction exceeds its size limit.
+    /// The payload may be as long as a value. The call then has no effect.
     pub fn emit(&mut self, topic: &str, payload: &[u8]) -> Result<(), Error> {
-        if !self.mode.is_logged() {
-            return Err(Error::NotLogged { action: "emit a message" });
-        } else if topic.len() > TOPIC_BYTES_MAX {
+        if topic.len() > TOPIC_BYTES_MAX {
             return Err(Error::TopicTooLong { len: topic.len(), max: TOPIC_BYTES_MAX });
         } else if payload.len() > VALUE_BYTES_MAX {
             return Err(Error::ValueTooLong { len: payload.len(), max: VALUE_BYTES_MAX });
@@ -529,7 +509,7 @@ impl<'a> Tx<'a> {
             self.reads.get_mut().check_adds(&row)?;
         }
         self.buffer(table, key, &row, value)?;
-        if value.is_some() && has_indexed_time_to_live(table) && self.mode.is_logged() {
+        if value.is_some() && has_indexed_time_to_live(table) {
             self.table_delay_ms = self.age_ms();
         }
         Ok(())
@@ -538,17 +518,12 @@ impl<'a> Tx<'a> {
     /// Enters a write into the buffer. Fails without effect if the row is too long for the stores, or the transaction
     /// would exceed its size limit. `row` is the row of `key`, or the row of an add to `key`.
     fn buffer(&mut self, table: &Table, key: &[u8], row: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
-        table.check_row(key, row, self.store.row_bytes_max())?;
+        table.check_row(key, row, self.driver.row_bytes_max())?;
         let replaced = entry_bytes(row, self.writes.get(row));
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
-        // A direct database checks a scan against these marks, so every writer sets them, whatever its isolation level.
-        if !self.mode.is_logged() {
-            mark(table, key, &mut self.marks)?;
-        }
-        if self.mode.needs_table(table)
-            && let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity)
+        if let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity)
         {
             self.tables.insert(place, table.clone());
         }
@@ -587,7 +562,7 @@ impl<'a> Tx<'a> {
 
     fn reader<'s>(&'s self, started: &'s Started<'s>, table: &Table) -> Result<Reader<'s, Stores<'s>>, Error> {
         let snapshot = &*started.snapshot;
-        let source = self.mode.source(table, snapshot, started.lifetime())?;
+        let source = Stores::of_table(self.driver, table, snapshot, started.lifetime())?;
         Ok(Reader { source: source.marking_expiries(self.expiry_marks.as_ref()), snapshot })
     }
 }

@@ -256,11 +256,8 @@ fn answer_commit(
 }
 
 /// Answers an extended commit or settle. A transaction without writes has the commit number 0, and no position.
-fn answer_with_position(request: &Request<'_>, tx: WritePointer, position: Option<FeedPosition>, out: &mut Vec<u8>) {
-    let answer = match position.filter(|position| position.csn.0 > 0) {
-        Some(position) => Answer::Committed(position.csn, position.to_string()),
-        None => Answer::Committed(CommitNumber(0), String::new()),
-    };
+fn answer_with_position(request: &Request<'_>, tx: WritePointer, position: FeedPosition, out: &mut Vec<u8>) {
+    let answer = Answer::Committed(position.csn, if position.csn.0 > 0 { position.to_string() } else { String::new() });
     request.answer_extended(&ExtendedReply::Transaction(Ok((tx, answer))), out);
 }
 
@@ -291,7 +288,7 @@ fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
         (Call::Follow(asked), _) => return follow::answer(host, request, &asked, extension.filter(), work),
         (Call::Transaction(Step { target: Target::Open(tx), .. }), _) => match settle(host, tx, request) {
             Ok(csn) if request.op.is_extended() => match host.position_of_settled(csn) {
-                Ok(position) => return answer_with_position(request, tx, Some(position), &mut work.reply),
+                Ok(position) => return answer_with_position(request, tx, position, &mut work.reply),
                 Err(error) => Reply::Transaction(Err(again(error))),
             },
             settled => Reply::Transaction(settled.map(|csn| (tx, Found::Committed(csn)))),

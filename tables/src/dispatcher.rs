@@ -36,7 +36,7 @@ use self::workers::IdleWorkers;
 use crate::consume::failure_without_memory;
 use crate::counts::TableCounts;
 use crate::detours::Detours;
-use crate::failure::{again, invalid, lost, needs_logged_database, unavailable};
+use crate::failure::{again, invalid, lost, unavailable};
 use crate::job::{ClientRun, Job, Request, SpareJobs, Task, Wait, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
 use crate::monitoring::transactions::Origin;
@@ -315,12 +315,6 @@ impl<'h> Dispatcher<'h> {
             self.last_abort = Some(AnsweredAbort { connection, requests: self.requests });
             return request.answer(&Reply::Transaction(Ok((tx, Found::Nothing))), out);
         }
-        if request.op.is_extended() && !self.host.is_logged() {
-            if let Call::Transaction(Step { target: Target::Open(tx), .. }) = *call {
-                self.remove(connection, tx);
-            }
-            return request.fail(needs_logged_database(), out);
-        }
         if let Some(limited) = request.limited()
             && let Err(refusal) = self.check_rights(limited, connection, call, extension)
         {
@@ -528,7 +522,7 @@ impl<'h> Dispatcher<'h> {
             return Err(failure);
         }
         if request.bytes > SMALL_BYTES {
-            work.lane = Lane::alone(self.host.is_logged());
+            work.lane = Lane::Alone;
         }
         let slot = self.client(connection).transactions.get_mut(&tx).expect("it was found");
         slot.is_committing = *action == Action::Commit;

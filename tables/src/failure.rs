@@ -36,11 +36,6 @@ pub(crate) fn invalid(why: impl ToString) -> Failure {
     Failure::new(FailureKind::Invalid, why)
 }
 
-/// The failure of every extended request to a direct database.
-pub(crate) fn needs_logged_database() -> Failure {
-    Failure::new(FailureKind::Unsupported, Error::NotLogged { action: "make this call" })
-}
-
 /// Whether a store has not served a call, as while the store restarts or fails over.
 pub(crate) fn is_store_unreachable(error: &Error) -> bool {
     matches!(error, Error::Store(StoreError::Refused { .. } | StoreError::Doubtful { .. }))
@@ -89,7 +84,6 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
                 label: label.as_deref().unwrap_or_default().to_owned(),
             }))
         }
-        Error::NeedsUpgrade { .. } => FailureKind::Unsupported,
         Error::AlreadyCommitted { result } => FailureKind::Repeated(result.clone()),
         Error::IdempotencyKeyReused => FailureKind::KeyReused,
         Error::TableCleared { position, .. } => FailureKind::Feed(FeedReason::Cleared, position.to_string()),

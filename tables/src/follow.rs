@@ -136,7 +136,7 @@ pub(crate) fn answer<'h>(
         // Every request of a consumer can safely be repeated, so after a transient failure the client is told to send
         // it again.
         (Err(failure @ Failure { kind: FailureKind::Unavailable, is_retryable: true, .. }), _) => Err(again(failure)),
-        // Programs of earlier releases know this reason, and recover from it with a first copy.
+        // Clients recover from this reason with a first copy.
         (Err(Failure { kind: FailureKind::Feed(FeedReason::Cleared, at), message, .. }), _) if filter.is_none() => {
             Err(Failure::new(FailureKind::Feed(FeedReason::Gone, at.clone()), message))
         }

@@ -58,8 +58,8 @@ pub(crate) enum Lane {
     Queue,
     /// Begins, writes and commits of a logged database that are too large or slow for a batch. They seldom need a store.
     Alone,
-    /// Requests that make their own calls to the stores: scans, counters, large reads, and all requests to a direct
-    /// database. Each request has a thread to itself. The number is that of the store, if a request needs only one.
+    /// Requests that make their own calls to the stores: scans, counters and large reads.
+    /// Each request has a thread to itself. The number is that of the store, if a request needs only one.
     Store(Option<usize>),
     /// Scans and queries that may read large values from an embedded store. Each has a thread to itself, and the
     /// number of these threads fits the memory.
@@ -100,11 +100,6 @@ struct Limits {
 }
 
 impl Lane {
-    /// The work queue for a begin, a write or a commit that needs a thread to itself.
-    pub fn alone(is_logged: bool) -> Lane {
-        if is_logged { Lane::Alone } else { Lane::Store(None) }
-    }
-
     fn limits(self, is_embedded: bool) -> Limits {
         let one_by_one =
             |batches, batches_if_slow| Limits { jobs_per_batch: 1, batches, batches_if_slow, slow_after: SLOW_AFTER };

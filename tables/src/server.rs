@@ -109,8 +109,8 @@ pub struct TableServer {
 }
 
 impl TableServer {
-    /// Starts to listen. Fails first if the sequencer does not answer or does not match the stores, or if a store of a
-    /// direct database is down. Only the addresses, the credentials and the limits of connections are taken from
+    /// Starts to listen. Fails first if the sequencer does not answer or does not match the stores.
+    /// Only the addresses, the credentials and the limits of connections are taken from
     /// `options`.
     ///
     /// # Errors
@@ -522,7 +522,6 @@ impl<'h> Shared<'h> {
             Ok(Reach::Enough)
         };
         self.counts.monitoring.note_store_troubles(watch.troubles());
-        let is_upgrading = matches!(&reach, Ok(Reach::Lost(Error::Store(cause))) if cause.is_upgrading());
         let obstacle = match reach {
             Ok(Reach::Lost(error)) => Some(not_ready(&error)),
             Ok(Reach::Enough) => None,
@@ -532,8 +531,6 @@ impl<'h> Shared<'h> {
         };
         let previous = self.counts.replace_lost_stores(obstacle.clone());
         match (previous, obstacle) {
-            // The error says what to do.
-            (None, Some(why)) if is_upgrading => tracing::warn!("{why}"),
             (None, Some(why)) => tracing::warn!("{why}; check the store, and the network from here to it"),
             (Some(_), None) if self.counts.obstacle().is_none() => tracing::info!("the table server is ready again"),
             _ => {}

@@ -112,16 +112,15 @@ impl<'h> Stepper<'_, 'h> {
         let Work { held, has_written, misses, run, is_spare, .. } = work;
         let held: &mut Held<'h> = held.as_mut().expect("the caller has checked");
         let tx = held.tx();
-        let lane_for_long_work = Lane::alone(self.host.is_logged());
         if !*has_written && !held.write(step.writes, self.patience())? {
-            return Ok(Outcome::GoesOn(lane_for_long_work));
+            return Ok(Outcome::GoesOn(Lane::Alone));
         }
         *has_written = true;
         held.check_spare(step, *is_spare)?;
         let found = match &step.action {
             Action::Commit if self.patience() == Patience::Full => return Ok(Outcome::MayCommit),
             Action::Commit if held.can_share_commit() => return Ok(Outcome::GoesOn(Lane::Commit)),
-            Action::Commit => return Ok(Outcome::GoesOn(lane_for_long_work)),
+            Action::Commit => return Ok(Outcome::GoesOn(Lane::Alone)),
             Action::Get(keys) if self.may_read_stores() => held.get(keys)?,
             Action::Count(keys) if self.may_read_stores() => held.count(keys)?,
             Action::Scan(range) if self.may_read_stores() => held.scan(range)?,

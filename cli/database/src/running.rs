@@ -17,16 +17,6 @@ pub fn connect(target: &TargetArgs) -> Result<RunningServer, Box<dyn Error>> {
     Ok(RunningServer { tables, sequencer: target.connect()? })
 }
 
-/// Opens the server's database, and refuses a direct one.
-pub fn open(server: &RunningServer) -> Result<Db, Box<dyn Error>> {
-    server.open()?.ok_or_else(|| {
-        "the table server has a direct database, which commands cannot use through the server. Name the database as in \
-         `seriatim tables status --stores FILE --addr SEQUENCER`, or stop the server and name its directory as in \
-         `seriatim tables status --data DIR`. `seriatim tables convert` ends this restriction"
-            .into()
-    })
-}
-
 /// If the embedded database in `data` could not be opened because another process has it open, says how to go through
 /// that process. Any other error is returned as it is.
 pub fn advise_if_locked(error: Box<dyn Error>, data: &Path) -> Box<dyn Error> {

@@ -114,8 +114,7 @@ pub enum Sequencer {
 /// What a command may do to the history of an embedded database's feed.
 #[derive(Clone, Copy)]
 pub enum History {
-    /// Leave it as it is. Beginning a history would lock earlier releases out, and maintaining one on a nearly full
-    /// disk would delete its entries.
+    /// Leave it as it is. Maintaining a history on a nearly full disk would delete its entries.
     ReadOnly,
     /// Begin, write and expire it as a server does. Commands that write rows need this.
     Maintained,
@@ -168,22 +167,16 @@ impl DatabaseArgs {
 
 /// Refuses empty stores: their address is probably wrong, and a command that went on would register a database in them.
 pub fn require_database(db: &Db) -> Result<(), Box<dyn Error>> {
-    // This adopts the stores of an earlier release.
-    db.snapshot()?;
-    match db.identities()?.iter().any(|(_, record)| record.is_some()) {
+    match db.exists()? {
         true => Ok(()),
         false => Err("the stores hold no database: check their addresses, or let a program write to them first".into()),
     }
 }
 
-/// Opens the halves of an embedded database without comparing them. `with_log` creates a missing log; without it, the sequencer is a
-/// new one in memory.
-pub fn open_halves(data: &Path, with_log: bool, history: History) -> Result<(Db, Sequencer), Box<dyn Error>> {
+/// Opens the halves of an embedded database without comparing them. A missing log is created.
+pub fn open_halves(data: &Path, history: History) -> Result<(Db, Sequencer), Box<dyn Error>> {
     let store = FjallStore::open(data.join("store"), Durability::Sync)?;
-    let embedded = Arc::new(match with_log {
-        true => Embedded::open(data.join("log"), &history.options())?,
-        false => Embedded::in_memory(&Options::default())?,
-    });
+    let embedded = Arc::new(Embedded::open(data.join("log"), &history.options())?);
     Ok((Db::new(store, Arc::clone(&embedded)).with_moved_stores(data), Sequencer::Embedded(embedded)))
 }
 
@@ -213,7 +206,7 @@ fn enclosing_database(folder: &Path) -> Option<PathBuf> {
     (is_half && is_database).then(|| database.to_owned())
 }
 
-/// Opens an embedded database, which may be new. It completes the creation of a logged one that was cut off.
+/// Opens an embedded database, which may be new. It registers the database again if the sequencer has lost its entry.
 /// With `outlasts_losses`, the database also opens if its store has lost partitions or is gone.
 pub fn open_or_create(
     data: &Path,
@@ -225,7 +218,7 @@ pub fn open_or_create(
     let open = || Db::open_embedded(data, options, store_cache_bytes, outlasts_losses);
     match open() {
         Err(error) if matches!(error.mismatch(), Some(Mismatch::NoFeed { .. } | Mismatch::Unregistered { .. })) => {
-            open_halves(data, true, History::Maintained)?.0.init_logged().map_err(|_| error)?;
+            open_halves(data, History::Maintained)?.0.init_logged().map_err(|_| error)?;
             Ok(open()?)
         }
         opened => Ok(opened?),
@@ -285,7 +278,7 @@ impl Place<'_> {
                 {
                     return Err(running::advise_if_locked(error.into(), data));
                 }
-                open_halves(data, true, history)
+                open_halves(data, history)
             }
             Place::Served(stores, target) => {
                 let client = target.connect()?;
@@ -293,7 +286,7 @@ impl Place<'_> {
             }
             Place::Running(target) => {
                 let server = running::connect(target)?;
-                Ok((running::open(&server)?, Sequencer::Served(server.sequencer)))
+                Ok((server.open()?, Sequencer::Served(server.sequencer)))
             }
         }
     }
@@ -334,14 +327,6 @@ impl Sequencer {
         match self {
             Sequencer::Embedded(embedded) => Ok(embedded.feed(request)?),
             Sequencer::Served(client) => Ok(client.feed(&request)?),
-        }
-    }
-
-    /// Removes a registration.
-    pub fn remove(&self, name: &StoreName) -> Result<(), Box<dyn Error>> {
-        match self {
-            Sequencer::Embedded(embedded) => Ok(embedded.remove_store(name).map(drop)?),
-            Sequencer::Served(client) => Ok(client.remove_store(name).map(drop)?),
         }
     }
 }
@@ -406,7 +391,7 @@ impl Stores {
 
     /// Connects to all stores, or fails. That writes nothing.
     pub fn connect(&self) -> Result<Vec<(StoreName, AnyStore)>, String> {
-        self.connect_each(AnyStore::connect_lazily).collect()
+        self.connect_each(AnyStore::connect).collect()
     }
 }
 

@@ -127,7 +127,7 @@ fn pass(db: &Db, stop: &AtomicBool, output: OutputArgs) -> Result<Report, Box<dy
     })?;
     // A pass applies a feed, but releases nothing, and no other program may be running.
     match done.then(|| db.catch_up()) {
-        None | Some(Ok(()) | Err(seriatim_kv::Error::NotLogged { .. })) => {}
+        None | Some(Ok(())) => {}
         Some(Err(error)) => tracing::warn!("the feed keeps its tail: {}", escape(&chain(&error))),
     }
     Ok(Report::of(&cleaned, started, done))

@@ -123,7 +123,7 @@ fn export(args: &ExportArgs) -> Outcome {
     // An export of some keys does not tell whether a table is empty.
     let empty = if selection.keys == Keys::All { empty_with_kind(&view, &all)? } else { Vec::new() };
     let may_have_expiring_keys =
-        all.iter().any(|table| table.time_to_live().is_some()) || transfer::may_have_expiring_keys(&db, &view)?;
+        all.iter().any(|table| table.time_to_live().is_some()) || transfer::may_have_expiring_keys(&view)?;
     let lead = match &unpacked {
         _ if !may_have_expiring_keys => Lead::default(),
         Some(unpacked) => args.clock.choose_lead(unpacked.lead, unpacked.date_lead)?,
@@ -134,8 +134,8 @@ fn export(args: &ExportArgs) -> Outcome {
     let stored = db.tables()?;
     for table in tables.all.iter().filter(|table| !table.is_counters() && !stored.contains(table)) {
         tracing::warn!(
-            "an earlier release has stored no kind for table {}, so it is exported as plain, with any expired values: if it has \
-             a time to live, let an upgraded program write to it first",
+            "table {} has no stored kind, so it is exported as plain, with any expired values: if it has a time to live, let \
+             a program write to it first",
             quote(table.name())
         );
     }

@@ -254,8 +254,7 @@ fn source_failed(error: StoreError) -> String {
 
 /// No other program may be running that would release the feed's tail.
 pub(super) fn apply_feed(db: &Db) {
-    match db.catch_up() {
-        Ok(()) | Err(seriatim_kv::Error::NotLogged { .. }) => {}
-        Err(error) => tracing::warn!("the feed keeps its tail: {}", escape(&chain(&error))),
+    if let Err(error) = db.catch_up() {
+        tracing::warn!("the feed keeps its tail: {}", escape(&chain(&error)));
     }
 }

@@ -1,13 +1,11 @@
-//! `seriatim tables init`: creates a logged database, or completes or checks one.
+//! `seriatim tables init`: creates a database, or completes or checks one.
 
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
 use seriatim_database::running::advise_if_locked;
 use seriatim_database::stores::{DatabaseArgs, History, Place, fail_on_mismatch, open_or_create};
-use seriatim_kv::StoreName;
 use seriatim_kv::logged::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
-use seriatim_kv::upgrade::{self, UpgradeStage};
 
 /// No table server could serve a second database on the sequencer that is built into an embedded one.
 const SEQUENCER_IS_TAKEN: &str = "this table server's sequencer belongs to its embedded database: give the address of \
@@ -20,9 +18,6 @@ pub struct InitArgs {
     /// Number of partitions, which is permanent [default: 16, and at least one for each store]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=PARTITIONS_MAX as i64))]
     partitions: Option<u16>,
-    /// Layout of new stores. Layout 1 is slower, but programs of release d59a2388 can use it
-    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=2))]
-    layout: u8,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -31,7 +26,7 @@ pub struct InitArgs {
 struct Report {
     /// False if all stores were parts of this database before.
     changed: bool,
-    feed: Option<String>,
+    feed: String,
     sequencer_id: Option<String>,
     registration: String,
     stores: Vec<String>,
@@ -61,16 +56,11 @@ fn init(args: &InitArgs) -> Outcome {
     };
     let changed = db.feed_report().is_err();
     let partitions = args.partitions.unwrap_or(PARTITIONS_DEFAULT as u16);
-    let identity =
-        if args.layout == 1 { db.init_logged_in_first_layout(partitions)? } else { db.init_logged_with(partitions)? };
-    let is_upgraded = |store: &StoreName| matches!(upgrade::stage(&db, store), Ok(Some(UpgradeStage::Done)));
-    if args.layout == 1 && identity.shards.iter().any(is_upgraded) {
-        tracing::warn!("--layout 1 has no effect: the database has layout 2 already");
-    }
+    let identity = db.init_logged_with(partitions)?;
     db.warn_of_risks();
     let report = Report {
         changed,
-        feed: identity.feed.map(|feed| feed.to_string()),
+        feed: identity.feed.to_string(),
         sequencer_id: identity.sequencer.map(|id| id.to_string()),
         registration: identity.registration.to_string(),
         stores: identity.shards.iter().map(ToString::to_string).collect(),
@@ -82,7 +72,7 @@ fn init(args: &InitArgs) -> Outcome {
     }
     args.output.finish(&report, |Report { changed, feed, stores, partitions, .. }, out| {
         let done = if *changed { "created" } else { "nothing was done: there is already" };
-        let (feed, stores) = (feed.as_deref().unwrap_or_default(), stores.join(", "));
-        writeln!(out, "{done} a logged database with feed {feed} and {partitions} partitions in {}", escape(&stores))
+        let stores = stores.join(", ");
+        writeln!(out, "{done} a database with feed {feed} and {partitions} partitions in {}", escape(&stores))
     })
 }

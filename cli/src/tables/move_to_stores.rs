@@ -57,7 +57,7 @@ fn move_to_stores(args: &MoveToStoresArgs) -> Outcome {
     let options = &args.options;
     let stores = Stores::in_file(&args.file, args.durability)?;
     let server = running::connect(&args.target)?;
-    let db = running::open(&server)?;
+    let db = server.open()?;
     let offer =
         |is_dry_run| server.offer_stores(stores.addresses(), stores.durability(), is_dry_run).map_err(as_failure);
     let checked = offer(true)?;

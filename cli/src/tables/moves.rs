@@ -117,7 +117,7 @@ fn open_to_add(place: &Place<'_>, store: &StoreName) -> Result<Db, Box<dyn Error
         Place::Served(..) => place.open(History::Maintained),
         Place::Running(target) => {
             let server = running::connect(target)?;
-            let db = running::open(&server)?;
+            let db = server.open()?;
             if server.has_store(store)? {
                 return Ok(db);
             }

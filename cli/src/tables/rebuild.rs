@@ -55,10 +55,6 @@ pub struct RebuildArgs {
     /// The number of the database's partitions. The command asks for it if nothing else tells it
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=PARTITIONS_MAX as i64))]
     partitions: Option<u16>,
-    /// Do not wait for the snapshot age in a store of layout 1. First stop or restart all programs of release d59a2388,
-    /// whose older snapshots would read wrong values
-    #[arg(long)]
-    no_old_readers: bool,
     /// Show what is lost and whether all of it can be rebuilt, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -76,7 +72,6 @@ impl RebuildArgs {
             accepts_loss: self.accept_loss,
             is_unattended: false,
             partitions: self.partitions.map(usize::from),
-            has_no_old_readers: self.no_old_readers,
         }
     }
 }
@@ -140,7 +135,7 @@ fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
     }
     let outlasts_losses = true;
     match Db::open_embedded(data, &history.options(), None, outlasts_losses) {
-        Err(error) if error.mismatch().is_some() => Ok(open_halves(data, true, history)?.0),
+        Err(error) if error.mismatch().is_some() => Ok(open_halves(data, history)?.0),
         opened => Ok(opened?),
     }
 }

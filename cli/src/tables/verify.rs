@@ -95,7 +95,7 @@ fn open(place: &Place<'_>) -> Result<(Db, Unreachable), Box<dyn Error>> {
         return Ok((place.open_unchecked(History::ReadOnly)?.0, unreachable));
     };
     let client = target.connect()?;
-    let connected = stores.names().zip(stores.connect_each(AnyStore::connect_lazily)).map(|(name, connected)| {
+    let connected = stores.names().zip(stores.connect_each(AnyStore::connect)).map(|(name, connected)| {
         connected.unwrap_or_else(|why| {
             unreachable.insert(name.clone(), why);
             (name.clone(), MemoryStore::new().into())

@@ -11,7 +11,6 @@ use crate::logged::blocking::io::Blocking;
 use crate::logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
 use crate::logged::{CheckedChange, Settings};
 use crate::read::ready;
-use crate::store::partitions::{StoreIsUpgrading, UpgradeStage};
 use crate::store::{AnyStore, StoreError};
 
 impl Db {
@@ -60,7 +59,7 @@ impl Db {
     /// fails with [`Mismatch::Unlisted`](crate::Mismatch::Unlisted).
     ///
     /// # Errors
-    /// [`Error::Move`], [`Error::NotLogged`] and [`Error::Mismatch`]. Or if the sequencer, a store or a replica fails:
+    /// [`Error::Move`], [`Error::NoDatabase`] and [`Error::Mismatch`]. Or if the sequencer, a store or a replica fails:
     /// call it again.
     // Inline, like its callers, so that only a program that moves partitions compiles the mover.
     #[inline]
@@ -77,7 +76,7 @@ impl Db {
         // entry (a *bookmark*) with its address. Otherwise, if all stores were wiped later, they would pass for a new
         // database.
         let bookmark_of = |store| {
-            let location = io.store(store).ok()?.unguarded().location();
+            let location = io.store(store).ok()?.driver().location();
             checked.manifest().identity.location_bookmark(&location)
         };
         let remaining_stores = other_stores.into_iter().chain(is_added.then_some(changed_store));
@@ -89,9 +88,8 @@ impl Db {
         if moved.is_done
             && !is_added
             && let Some(bookmark) = changed_bookmark
-            && let Some(built_in) = io.sequencer.built_in()
         {
-            built_in.try_remove(&bookmark);
+            io.sequencer.try_remove(&bookmark);
         }
         Ok(moved)
     }
@@ -105,7 +103,7 @@ impl Db {
         Ok(checked.plan)
     }
 
-    /// Plans the moves for a change of stores. Fails if the database is not logged, if a store is being upgraded, if a
+    /// Plans the moves for a change of stores. Fails if the stores are empty, if a
     /// store to add has other data or would get no partition, or if a store to remove is the last one or no part of the
     /// database. The database is opened afresh, without this `Db`'s state, because a change must also work on a
     /// database that this `Db` refuses to use.
@@ -114,27 +112,11 @@ impl Db {
         let Some(checked) =
             ready(CheckedChange::new(&io, &io.names(), io.sequencer_id(), Settings::default(), change))?
         else {
-            return Err(Error::NotLogged { action: "change the stores" });
+            return Err(Error::NoDatabase { action: "change the stores" });
         };
-        let (changed_store, other_stores) = checked.stores(&io);
-        for store in other_stores.into_iter().chain([changed_store]) {
-            // A store that is merely down is no reason to refuse, because the change may not need that store.
-            let Ok(store) = io.store(store) else { continue };
-            if matches!(store.upgradable().and_then(|store| store.stage()), Ok(UpgradeStage::Fenced)) {
-                let refusal = StoreError::Refused { action: "move partitions", source: StoreIsUpgrading.into() };
-                return Err(store.named(refusal).into());
-            }
-        }
         if let StoreChange::Add(name) = change {
-            let store = io.named(name)?;
-            if store.unguarded().partitions().is_none() {
-                return Err(Error::CannotBeLogged { store: name.clone() });
-            }
-            match store.has_direct_rows() {
-                Ok(true) => return Err(MoveError::NotEmpty(name.clone()).into()),
-                Err(error) if !error.is_logged() => return Err(store.named(error).into()),
-                _ => {}
-            }
+            // This fails if the store is down, or has data in an older format.
+            io.named(name)?.manifest()?;
         }
         Ok((checked, io))
     }

@@ -57,7 +57,7 @@ impl History {
     /// Finds the history of `db`, and prepares to collect its evidence about the selected keys of the named tables.
     ///
     /// # Errors
-    /// [`Error::NotLogged`], or if the sequencer or a store fails.
+    /// [`Error::NoDatabase`], or if the sequencer or a store fails.
     pub fn open(db: &Db, selection: &Selection) -> Result<(History, Evidence), Error> {
         let driver = db.backend().logged("read rows from the history")?;
         let manifest = Manifest::of(driver.identity()?, driver.partitions())?;

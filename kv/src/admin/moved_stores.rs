@@ -32,7 +32,6 @@ use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
 use crate::lock;
 use crate::logged::Manifest;
-use crate::logged::moves::change::MoveError;
 use crate::store::calls::{Accepted, NamedAddress, Offer};
 use crate::store::{AnyStore, BoxError, Durability};
 
@@ -142,7 +141,7 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<Accepted, BoxError> {
         if *name == embedded {
             return Err(format!("the embedded store has the name {quoted}: give the new store another name").into());
         }
-        let store = AnyStore::connect_lazily(address, durability(after.is_volatile));
+        let store = AnyStore::connect(address, durability(after.is_volatile));
         let store = store.map_err(|error| error.in_store(name))?;
         let store = Guarded::new(name.clone(), store, Arc::clone(&db.backend().coordinator));
         if !has_joined(db, &store)? {
@@ -150,12 +149,12 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<Accepted, BoxError> {
                 let why = "correct the address, or give the new store another name";
                 return Err(format!("the table server knows store {quoted} at another address: {why}").into());
             }
-            let store_id = store.call_logged(|store| store.check_creation())?;
+            let store_id = store.call(|store| store.check_creation())?;
             if let Some(other) = empty_stores.insert(store_id, name.clone()) {
                 return Err(Error::from(Mismatch::ListedTwice { store: name.clone(), other }).into());
             }
         }
-        row_bytes_max = row_bytes_max.min(store.unguarded().row_bytes_max());
+        row_bytes_max = row_bytes_max.min(store.driver().row_bytes_max());
         after.addresses.insert(name.clone(), address.clone());
     }
     if !offer.is_dry_run && !after.addresses.is_empty() {
@@ -172,13 +171,7 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<Accepted, BoxError> {
 
 /// Whether a store has joined the database under its name. Fails unless it has, or is empty.
 fn has_joined(db: &Db, store: &Guarded) -> Result<bool, BoxError> {
-    let Some(bytes) = store.manifest()? else {
-        return match store.has_direct_rows() {
-            Ok(true) => Err(MoveError::NotEmpty(store.name.clone()).into()),
-            Err(error) if !error.is_logged() => Err(store.named(error).into()),
-            _ => Ok(false),
-        };
-    };
+    let Some(bytes) = store.manifest().map_err(Error::from)? else { return Ok(false) };
     let (manifest, own_name) = Manifest::decode(&store.name, &bytes)?;
     let quoted = quote(store.name.as_str());
     if manifest.feed() != db.feed("move to other stores")? {

@@ -32,15 +32,15 @@ pub struct RunningServer {
 }
 
 impl RunningServer {
-    /// Opens the server's database. Returns `None` if it is a direct database.
+    /// Opens the server's database.
     ///
     /// # Errors
     /// If the server does not answer, or reaches none of its stores.
-    pub fn open(&self) -> Result<Option<Db>, Error> {
+    pub fn open(&self) -> Result<Db, Error> {
         let refused = |source: BoxError| StoreError::Refused { action: "connect", source };
-        let listed: Result<Option<Vec<StoreName>>, String> =
+        let listed: Result<Vec<StoreName>, String> =
             call_server(&self.tables, Operation::ListStores, &[]).map_err(refused)?;
-        let Some(names) = listed.map_err(|why| refused(why.into()))? else { return Ok(None) };
+        let names = listed.map_err(|why| refused(why.into()))?;
         // A store that the server cannot reach now is left to the connector, which asks again at each use.
         let mut stores = Vec::new();
         let mut failure = None;
@@ -57,7 +57,7 @@ impl RunningServer {
         let token_name: Option<String> = call_server(&self.tables, Operation::TokenName, &[]).map_err(refused)?;
         let mut db = Db::sharded(stores, self.sequencer.clone());
         db.token_name = token_name.map(Into::into);
-        Ok(Some(db.with_connector(move |name| RemoteStore::find(&tables, name))))
+        Ok(db.with_connector(move |name| RemoteStore::find(&tables, name)))
     }
 
     /// Whether the server has an address for the store with this name.
@@ -141,7 +141,7 @@ impl MoveToStores {
 
 fn open(io: &Blocking) -> Result<Logged, Error> {
     let opened = ready(Logged::open(io, &io.names(), io.sequencer_id(), Settings::default()))?;
-    opened.ok_or(Error::NotLogged { action: "move to other stores" })
+    opened.ok_or(Error::NoDatabase { action: "move to other stores" })
 }
 
 /// Reads all tables, and fails at the first key whose row has more than `row_bytes_max`. `progress` gets the number of

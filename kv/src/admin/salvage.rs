@@ -38,10 +38,7 @@ use crate::store::{AnyStore, BoxError, PAGE_BYTES_MAX, Page, PageLimits, StoreEr
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
     /// No store has a manifest, or no store has a whole partition.
-    #[error(
-        "the stores hold no rows of a logged database: check their addresses. For a direct database, use `seriatim \
-         tables attach`"
-    )]
+    #[error("the stores hold no rows of a database: check their addresses")]
     NoDatabase,
     /// A partition has changed since the survey.
     #[error(
@@ -376,10 +373,6 @@ struct GroupSource<'a> {
 
 impl Source for GroupSource<'_> {
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
-        self.versions_page(row, at_most, limit).await
-    }
-
-    async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         let group = self.group;
         let partition = if is_reserved(row) { group.partitions[0] } else { group.manifest.partition_of(row) };
         let mut page = group.ask(partition, Query::Row { row: row.to_vec(), at_most, limit })?;

@@ -54,19 +54,17 @@ fn address_of(file: &Path, name: &StoreName) -> Result<Option<String>, StoreErro
 
 /// Makes a store look up its address in the stores file for each new connection, so that it uses the current user and
 /// password.
-fn follow_login(store: Option<&dyn Partitions>, file: &Path, name: &StoreName) {
+fn follow_login(store: &dyn Partitions, file: &Path, name: &StoreName) {
     let file = file.to_owned();
     let name = name.clone();
-    if let Some(store) = store {
-        store.follow_login(Box::new(move || address_of(&file, &name).ok()?));
-    }
+    store.follow_login(Box::new(move || address_of(&file, &name).ok()?));
 }
 
 /// Connects to the store that the file now lists under this name. Returns `None` if the file has no such store.
 pub(super) fn connect(file: &Path, name: &StoreName, durability: Durability) -> Result<Option<AnyStore>, StoreError> {
     let Some(address) = address_of(file, name)? else { return Ok(None) };
-    let store = AnyStore::connect_lazily(&address, durability)?;
-    follow_login(store.0.partitions(), file, name);
+    let store = AnyStore::connect(&address, durability)?;
+    follow_login(&*store.0, file, name);
     Ok(Some(store))
 }
 
@@ -99,7 +97,7 @@ impl Db {
         // again.
         let file = std::path::absolute(&file).unwrap_or_else(|_| PathBuf::from(file.as_ref()));
         for store in self.shards().all() {
-            follow_login(store.unguarded().partitions(), &file, &store.name);
+            follow_login(store.driver(), &file, &store.name);
         }
         self.with_connector(move |name| connect(&file, name, durability))
     }

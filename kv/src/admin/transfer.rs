@@ -6,7 +6,6 @@ use seriatim_core::{POINTERS_PER_MS, WritePointer};
 pub use crate::admin::selection::{Bounds, Keys, Selection};
 use crate::counter::range;
 use crate::db::Db;
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::jobs::JobId;
 use crate::jobs::plain_rows::{ApparentJob, ProvenJob, has_mark, job_of, proven_jobs};
@@ -16,9 +15,7 @@ use crate::read::catalog;
 pub use crate::read::expiry::expiry_time;
 use crate::read::internal::is_internal_table;
 use crate::read::row::{GENERATION_BYTES_MAX, Table};
-use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, Reader, envelope, ready};
-use crate::store::DynStore;
 use crate::tx::Tx;
 use crate::tx::view::View;
 
@@ -48,9 +45,9 @@ impl Life {
     }
 }
 
-/// Takes apart an entry that was read from a logged database with its envelope, or from a direct database.
-fn open(mut entry: Entry, is_logged: bool) -> (Entry, Life) {
-    if !(is_logged && envelope::is_envelope(&entry.value)) {
+/// Takes apart an entry that was read with its envelope.
+fn open(mut entry: Entry) -> (Entry, Life) {
+    if !envelope::is_envelope(&entry.value) {
         let life = Life { start: entry.version, own_end: None };
         return (entry, life);
     }
@@ -113,7 +110,7 @@ pub fn is_empty(view: &View, table: &Table) -> Result<bool, Error> {
 /// As for [`Tx::get_many`].
 pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option<(Entry, Life)>>, Error> {
     let entries = tx.get_many_in_envelopes(table, keys)?;
-    Ok(entries.into_iter().map(|entry| entry.map(|entry| open(entry, tx.is_logged()))).collect())
+    Ok(entries.into_iter().map(|entry| entry.map(open)).collect())
 }
 
 /// Sets a value that expires at `expires_ms`, or a value without a time to live of its own for `None`.
@@ -123,7 +120,7 @@ pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option
 pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
     put_value(tx, table, key, value, expires_ms)?;
     match ApparentJob::all_of(table.name(), key).next() {
-        Some(job) if tx.is_logged() => job.put_record(tx, false),
+        Some(job) => job.put_record(tx, false),
         _ => Ok(()),
     }
 }
@@ -213,22 +210,12 @@ pub fn is_past(expires_ms: u64, now: WritePointer) -> bool {
     expires_ms.saturating_mul(POINTERS_PER_MS) < now.0
 }
 
-/// Fails if the keys of this database cannot have times to live of their own.
-///
-/// # Errors
-/// [`Error::NotLogged`] and [`Error::NeedsUpgrade`], or if a store does not answer.
-pub fn check_expiring_keys(db: &Db) -> Result<(), Error> {
-    let action = "give a key its own time to live";
-    let driver = db.backend().logged(action)?;
-    if driver.may_have_index(db.snapshot()?.snapshot())? { Ok(()) } else { Err(Error::NeedsUpgrade { action }) }
-}
-
 /// Fails if a consumer owns the table with this name, so that an import could not write there.
 ///
 /// # Errors
 /// The error that a write would get, or if a store does not answer.
 pub fn check_unowned(db: &Db, table: &str) -> Result<(), Error> {
-    let Mode::Logged(driver) = db.backend().mode()? else { return Ok(()) };
+    let Some(driver) = db.backend().find()? else { return Ok(()) };
     let owner = driver.owner(table, db.snapshot()?.snapshot())?;
     owner.map_or(Ok(()), |owner| Err(owners::refusal(table, &owner)))
 }
@@ -237,11 +224,8 @@ pub fn check_unowned(db: &Db, table: &str) -> Result<(), Error> {
 ///
 /// # Errors
 /// If a store does not answer.
-pub fn may_have_expiring_keys(db: &Db, view: &View) -> Result<bool, Error> {
-    match db.backend().mode()? {
-        Mode::Logged(driver) => driver.check_kind(&INDEX, view.snapshot()),
-        Mode::Direct(_) => Ok(false),
-    }
+pub fn may_have_expiring_keys(view: &View) -> Result<bool, Error> {
+    view.driver().map_or(Ok(false), |driver| driver.check_kind(&INDEX, view.snapshot()))
 }
 
 /// Takes a snapshot whose view never expires, for an export that may take long.
@@ -272,25 +256,10 @@ pub fn view_of_moment(db: &Db) -> Result<View, Error> {
 /// If a store fails.
 pub fn all_tables(db: &Db) -> Result<Vec<Table>, Error> {
     let view = db.snapshot()?;
-    let snapshot = &**view.snapshot();
-    let shards = match db.backend().mode()? {
-        Mode::Direct(shards) => shards,
-        Mode::Logged(driver) => {
-            let mut tables = driver.all_tables(snapshot)?;
-            tables.retain(|table| !is_internal_table(table.name()));
-            return Ok(tables.iter().map(Table::without_generation).collect());
-        }
-    };
-    let stored = db.tables()?;
-    let source = Stores::direct(shards, Lifetime::unlimited());
-    let reader = Reader { source, snapshot };
-    let mut tables = Vec::new();
-    for found in ready(catalog::all_tables(reader, stored))?.0 {
-        if found.has_kind || ready(catalog::has_values(reader, &found.table))? {
-            tables.push(found.table);
-        }
-    }
-    Ok(tables)
+    let Some(driver) = view.driver() else { return Ok(Vec::new()) };
+    let mut tables = driver.all_tables(view.snapshot())?;
+    tables.retain(|table| !is_internal_table(table.name()));
+    Ok(tables.iter().map(Table::without_generation).collect())
 }
 
 /// Checks that a key is short enough for the table and the database's stores, as a write would, but writes nothing.
@@ -302,7 +271,7 @@ pub fn check_key(db: &Db, table: &Table, key: &[u8]) -> Result<(), Error> {
     let mut row = table.row(key)?;
     // The rows of a table that was emptied or dropped are longer, which matters only this close to the limit.
     if row.len() + GENERATION_BYTES_MAX > row_bytes_max
-        && let Mode::Logged(driver) = db.backend().mode()?
+        && let Some(driver) = db.backend().find()?
     {
         let generation = driver.generation(table.name(), db.snapshot()?.snapshot())?;
         row = table.in_generation(generation).row(key)?;

@@ -1,7 +1,6 @@
 //! Folds a counter: sums its old adds into one plain version in the key's own row, so that the adds can be removed.
 //!
-//! This file only computes the version. The cleaners in `direct/clean.rs` and `logged/garbage/` write it and remove the
-//! adds.
+//! This file only computes the version. `logged/garbage/` commits it and removes the adds.
 //!
 //! Several cleaners may run at once. Two cleaners that fold up to the same add write the same value. A cleaner that is
 //! overtaken by another with a higher bound may compute a wrong value, but it writes that value below the other
@@ -26,28 +25,11 @@ pub(crate) enum Summed {
 }
 
 impl<S: Source> Reader<'_, S> {
-    /// Sums a counter's adds for the cleaner of a direct database. It includes the adds up to `visible`, the pointer up
-    /// to which every reader sees the same commits.
-    ///
-    /// If the result has a value, the caller must write that value to the counter's row, under the result's pointer.
-    /// Once the store is flushed, the adds and running totals up to that pointer are obsolete.
-    pub(crate) async fn fold(&self, row: &[u8], visible: WritePointer) -> Result<Version, Error> {
-        let Plain { pointer: base, value } = self.plain(row, visible).await?;
-        // The sum is used only if the version in the row of the counter's key is unchanged afterwards. Otherwise
-        // another cleaner has folded meanwhile, and may have removed adds before this cleaner read them.
-        if let Summed::Complete(Some(folded)) = self.add_up(row, base, value.as_deref(), visible, || false).await?
-            && self.plain(row, visible).await?.pointer == base
-        {
-            return Ok(folded);
-        }
-        Ok(Version { pointer: base, value: None })
-    }
-
-    /// Computes the plain version (a value for the key's own row) that the garbage collector of a logged database
+    /// Computes the plain version (a value for the key's own row) that the garbage collector
     /// commits, so that a counter's adds up to `visible` can be removed. `is_time_over` is asked between pages of adds.
     ///
-    /// If a plain version at or below `visible` already hides stored adds, the result repeats that version. Unlike
-    /// [`Reader::fold`], this needs no second look for concurrent cleaners: it runs in a transaction, whose open
+    /// If a plain version at or below `visible` already hides stored adds, the result repeats that version. The call runs
+    /// in a transaction, whose open
     /// snapshot keeps everything that it reads from being removed.
     pub(crate) async fn restate(
         &self,

@@ -27,8 +27,8 @@ const ROWS_MIN: usize = 32;
 /// A total with many gaps is large. So its successor must also spare the next read one row for every 32 of those gaps,
 /// which limits the space that totals take for each add.
 const GAPS_PER_ROW: usize = 32;
-/// The maximum number of open transactions that a total may list, if earlier releases are to understand the total.
-const STRAGGLERS_COMPATIBLE: usize = 16;
+/// A total with more gaps than this joins them where it can.
+const GAPS_APART_MAX: usize = 16;
 /// An open transaction counts as young for 100 ms, here as a distance between write pointers. A young transaction will
 /// probably end soon, and later readers would then have to look for its add. So a new total preferably ends below all
 /// young transactions.
@@ -98,9 +98,8 @@ impl Total {
         }
         let stragglers = open().take_while(|straggler| *straggler < pointer);
         let mut gaps: Vec<_> = stragglers.map(|straggler| Gap { first: straggler, last: straggler, open: 1 }).collect();
-        if gaps.len() > STRAGGLERS_COMPATIBLE {
-            // Earlier releases cannot use a total with this many gaps anyway. To make the total smaller, join
-            // neighbouring gaps that have no add between them.
+        if gaps.len() > GAPS_APART_MAX {
+            // To make the total smaller, join neighbouring gaps that have no add between them.
             let adds_below = |end: WritePointer| pointers.partition_point(|add| *add < end);
             gaps.dedup_by(|next, gap| {
                 let joins = adds_below(gap.last) == adds_below(next.first)
@@ -133,15 +132,13 @@ impl Total {
                 _ => words.extend([first.0 | IS_RANGE, last.0, *open]),
             }
         }
-        let is_compatible = self.gaps.len() <= STRAGGLERS_COMPATIBLE && self.gaps.iter().all(|gap| gap.open == 1);
-        let skip_marker = if is_compatible { None } else { Some(0) };
-        words.into_iter().flat_map(u64::to_be_bytes).chain(skip_marker).collect()
+        words.into_iter().flat_map(u64::to_be_bytes).collect()
     }
 
     /// Decodes the running total that is stored under `pointer`. Returns `None` if the bytes are malformed, or if the
     /// sequencer has restarted or changed its leader between the total's snapshot and `snapshot`.
     pub fn decode(pointer: WritePointer, bytes: Option<&[u8]>, snapshot: &Snapshot) -> Option<Total> {
-        let (words, [] | [0]) = bytes?.as_chunks() else { return None };
+        let (words, []) = bytes?.as_chunks() else { return None };
         let mut words = words.iter().map(|word| u64::from_be_bytes(*word));
         let value = words.next()?.cast_signed();
         let boot = words.next()?;

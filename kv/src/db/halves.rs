@@ -20,11 +20,10 @@ use seriatim_core::feed::HistoryMode;
 use seriatim_core::{Published, StoreName};
 use seriatim_engine::{Embedded, Options, RecoveryReport, StartError};
 
-use crate::identity::guard::check_before_start;
 use crate::sequencer::registry::Entries;
 use crate::store::BoxError;
 use crate::store::fjall::beside_log::{
-    self, Lock, Sizes, Verified, create_private, failed_to, if_found, missing, previewed_headers, reserved_rows,
+    self, Lock, Sizes, Verified, create_private, failed_to, if_found, missing, previewed_headers,
 };
 use crate::store::fjall::{FjallStore, OpenError};
 use crate::store::partitions::Header;
@@ -84,19 +83,14 @@ pub(crate) fn open_database(
             }
             // The log may have lost its newest commits, for example if its last segment is missing. Only the store's
             // rows can show that, so read them before opening the store changes its files.
-            if let Some(rows) = reserved_rows(&store, &store_path) {
-                check_before_start(&rows, state)?;
-                check_positions(&previewed_headers(&rows)?, state, &log_path)?;
+            if let Some(headers) = previewed_headers(&store, &store_path) {
+                check_positions(&headers?, state, &log_path)?;
             }
             let store = open_store(store)?;
             // Check again, on the open store, that no partition has a commit that the log lacks, because the rows
             // cannot always be read beforehand, for example on a full disk. A refusal here still leaves the log
             // unchanged.
-            if let Some(headers) = beside_log::headers(&store)? {
-                check_positions(&headers, state, &log_path)?;
-            } else {
-                check_before_start(&store, state)?;
-            }
+            check_positions(&beside_log::headers(&store)?, state, &log_path)?;
             opened.set(Some(store));
             Ok(())
         };
@@ -110,7 +104,7 @@ pub(crate) fn open_database(
         if verified.has_data() {
             return Err(missing(if log_path.exists() { &identity } else { &log_path }, STORE_HAS_DATA).into());
         }
-        // Create the store and the log in parallel, because fjall alone takes about 30 syncs to create its files.
+        // Create the store and the log in parallel, because each takes several syncs.
         thread::scope(|scope| {
             let store = thread::Builder::new().spawn_scoped(scope, || open_store(verified))?;
             let sequencer = Embedded::open(&log_path, options);
@@ -140,7 +134,7 @@ pub fn is_of_embedded_database(state: &Published) -> bool {
 }
 
 /// Whether a store that lacks records which, according to the log, were synced can be repaired instead of refused. It
-/// must be an undamaged older copy of this log's own store, the database must be logged, and the feed must keep a
+/// must be an undamaged older copy of this log's own store, and the feed must keep a
 /// history of commits to repair it from.
 ///
 /// This does not check that the history reaches back far enough. The first read of the database finds that out.
@@ -153,10 +147,7 @@ fn is_repairable_copy(store: &Verified, store_path: &Path, state: &Published) ->
     if !is_older_copy || !state.feeds().ids().any(has_history) || store.has_records_after_damage()? {
         return Ok(false);
     }
-    match reserved_rows(store, store_path) {
-        Some(rows) => Ok(!previewed_headers(&rows)?.is_empty()),
-        None => Ok(false),
-    }
+    Ok(previewed_headers(store, store_path).transpose()?.is_some_and(|headers| !headers.is_empty()))
 }
 
 /// Fails if a partition has applied a commit that the log does not have, because the log's next commits would reuse

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use seriatim_core::text::quote;
 
 use super::Db;
-use super::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::jobs::plain_rows::{ApparentJob, is_record, side_rows_of};
@@ -37,10 +36,9 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`Error::TableExists`] if the table has another kind, [`Error::TableReserved`], [`Error::NotLogged`], or as for
+    /// [`Error::TableExists`] if the table has another kind, [`Error::TableReserved`], or as for
     /// [`Db::run`].
     pub fn create_table(&self, table: &Table) -> Result<bool, Error> {
-        self.backend.logged(CREATE)?;
         self.run(|tx| tx.create_table(table)).map_err(|error| match error.mismatch() {
             // Another transaction has given the table a kind between this transaction's snapshot and its commit.
             Some(Mismatch::TableKind { stored, .. }) => exists(stored, table),
@@ -57,8 +55,7 @@ impl Db {
     /// one commit with [`Committed::cleared`](crate::Committed::cleared), and no deletes.
     ///
     /// # Errors
-    /// [`Error::TableReserved`], [`Error::TableTooLong`], [`Error::NotLogged`], [`Error::NeedsUpgrade`] if a store has
-    /// the first layout, or as for [`Db::run`].
+    /// [`Error::TableReserved`], [`Error::TableTooLong`], or as for [`Db::run`].
     pub fn empty_table(&self, name: &str) -> Result<bool, Error> {
         self.clear_table(name, Clearing::Empty)
     }
@@ -103,7 +100,7 @@ impl Db {
 
     /// Whether the table that has the name of `new` may be a queue, whose jobs would not last in a table of that kind.
     fn could_lose_jobs(&self, new: &Table) -> Result<bool, Error> {
-        let is_harmful = (new.is_counters() || new.expires()) && self.backend.known_mode().is_logged();
+        let is_harmful = new.is_counters() || new.expires();
         // Only plain tables are queues, and a table without a stored kind becomes one with its first job.
         Ok(is_harmful && self.tables()?.iter().all(|it| it.name() != new.name() || *it == Table::new(new.name())))
     }
@@ -118,7 +115,7 @@ impl Db {
 
     /// Whether the table's first row is a job that is not given up. Jobs that are given up may expire.
     fn starts_with_job(&self, table: &Table, has_records: bool) -> Result<bool, Error> {
-        // The rows that an earlier release has written without a kind may be counters.
+        // The rows that were restored or migrated without a kind may be counters.
         if !self.tables()?.contains(table) {
             return Ok(false);
         }
@@ -128,13 +125,10 @@ impl Db {
     }
 
     fn replace_kind(&self, table: &Table) -> Result<(), Error> {
+        let driver = self.backend.find_or_create()?;
         let mut current = self.in_current_generation(table)?;
         loop {
-            let mode = self.backend.known_mode();
-            let Err(error) = self.backend.store.alter_kind(mode.kinds(), &current) else {
-                let Mode::Logged(driver) = mode else { return Ok(()) };
-                return driver.remind_of_values(&[current]);
-            };
+            let Err(error) = driver.alter_kind(&current) else { return driver.remind_of_values(&[current]) };
             // If the table was emptied or dropped meanwhile, the change starts over with the new generation.
             match self.in_current_generation(table) {
                 Ok(now) if now.generation() != current.generation() => current = now,
@@ -144,14 +138,13 @@ impl Db {
     }
 
     fn clear_table(&self, name: &str, clearing: Clearing) -> Result<bool, Error> {
-        self.backend.logged(clearing.action())?;
         self.run(|tx| tx.clear_table(name, clearing))
     }
 
     /// Returns `table` in the generation that a new snapshot sees.
     pub(crate) fn in_current_generation(&self, table: &Table) -> Result<Table, Error> {
         let view = self.view(super::Purpose::Settings)?;
-        Ok(table.in_generation(self.backend.known_mode().generation(table.name(), view.snapshot())?))
+        Ok(view.resolve(table)?.into_owned())
     }
 }
 

@@ -3,29 +3,29 @@
 //! Such a call is not part of the transaction. What it reads causes no conflict there, and what it writes commits by itself,
 //! in each attempt, even if the transaction fails.
 
-use std::sync::Arc;
 
 use seriatim_core::nesting;
 
 use crate::db::Db;
-use crate::db::backend::Mode;
 use crate::error::Error;
+use crate::logged::blocking::Driver;
+
+/// The number by which [`nesting`] knows a database. It is the same for each `Db` of the database.
+#[inline]
+pub(super) fn id_of(driver: &Driver) -> u64 {
+    driver.feed().0
+}
 
 impl Db {
-    /// The number by which [`nesting`] knows this database. Each `Db` of a logged database has the same number, and so
-    /// have the clones of any `Db`.
-    #[inline]
-    pub(super) fn nesting_id(&self, mode: Mode<'_>) -> u64 {
-        match mode {
-            Mode::Logged(driver) => driver.feed().0,
-            Mode::Direct(_) => Arc::as_ptr(&self.backend).addr() as u64,
-        }
+    /// Finds the database for a read, and fails as [`Db::refuse_nested`] does.
+    pub(super) fn refuse_nested_read(&self) -> Result<(), Error> {
+        self.backend.find_completing()?.map_or(Ok(()), |driver| self.refuse_nested(driver))
     }
 
     /// Fails if this thread is in the closure of a transaction on this database, unless the `Db` is independent.
     #[inline]
-    pub(super) fn refuse_nested(&self, mode: Mode<'_>) -> Result<(), Error> {
-        if !self.is_independent && nesting::is_inside(self.nesting_id(mode)) { Err(nested_call()) } else { Ok(()) }
+    pub(super) fn refuse_nested(&self, driver: &Driver) -> Result<(), Error> {
+        if !self.is_independent && nesting::is_inside(id_of(driver)) { Err(nested_call()) } else { Ok(()) }
     }
 }
 

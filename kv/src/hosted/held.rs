@@ -23,7 +23,6 @@ use super::read_only::is_read_only;
 use super::rebuilt::RebuiltTables;
 use super::single::SingleRead;
 use crate::counter;
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::jobs::plain_rows::job_of;
@@ -54,8 +53,7 @@ const TABLE_BYTES: usize = 1 << 10;
 pub enum Patience {
     /// For nothing, because the thread runs the server's loop.
     None,
-    /// Only to read the kind of a direct database's table again, which happens once a second. The thread works on a
-    /// batch of requests, which all wait with it.
+    /// For nothing either, but it may do more work in memory. The thread works on a batch of requests.
     Little,
     /// For the sequencer and the stores, because the thread has this request alone.
     Full,
@@ -65,13 +63,13 @@ pub enum Patience {
 /// the transaction.
 pub struct Held<'h> {
     pub(super) host: &'h Host,
-    mode: Mode<'h>,
+    driver: &'h Driver,
     /// The snapshot, the noted reads and the buffered writes, as a local program has them.
     pub(super) tx: Tx<'h>,
     open: Open<'h>,
     /// Keeps the values of a [read-only](super::read_only) transaction's snapshot from being overwritten.
     pub(super) hold: Option<Arc<Hold>>,
-    /// `None` if the transaction cannot read without waiting, as in a direct database.
+    /// `None` if the transaction cannot read without waiting.
     pub(super) memory: Option<Memory<'h>>,
     /// The tables that the transaction has written, in the order of their names, each with the table kind that the
     /// first write used. Later reads and writes of the transaction use the same table kind.
@@ -98,14 +96,14 @@ pub struct Held<'h> {
 impl<'h> Held<'h> {
     pub(super) fn new(
         host: &'h Host,
-        mode: Mode<'h>,
         (started, open): (Started<'h>, Open<'h>),
         isolation: Isolation,
     ) -> Held<'h> {
-        let tx = Tx::new(host.db.shards(), mode, Origin::Owned(started), isolation);
+        let driver = host.driver();
+        let tx = Tx::new(driver, Origin::Owned(started), isolation);
         Held {
             host,
-            mode,
+            driver,
             tx,
             open,
             hold: None,
@@ -130,7 +128,7 @@ impl<'h> Held<'h> {
     {
         // The last snapshot is the newest, so one fetch serves all the transactions.
         for (index, held) in all.rev().enumerate() {
-            let Mode::Logged(driver) = held.mode else { return };
+            let driver = held.driver;
             let snapshot = &held.tx.started().snapshot;
             if index == 0 {
                 driver.prepare_reads(snapshot);
@@ -142,7 +140,7 @@ impl<'h> Held<'h> {
     /// Like [`Held::prepare_reads`], but does nothing if this process lacks commits of the snapshot. Waits only for the
     /// lock of the cache.
     pub(super) fn prepare_reads_at_once(&mut self) {
-        let Mode::Logged(driver) = self.mode else { return };
+        let driver = self.driver;
         self.memory = Memory::at(driver, Arc::clone(&self.tx.started().snapshot), true);
     }
 
@@ -162,8 +160,7 @@ impl<'h> Held<'h> {
         self.open.tx()
     }
 
-    /// Has the commit record the name of the client's token in the feed. Call it after the last write. A direct
-    /// database records nothing.
+    /// Has the commit record the name of the client's token in the feed. Call it after the last write.
     pub fn record_token(&mut self, name: &str) {
         // A transaction that only emits has no table of its own, and the database may have none at all.
         let known = self.written.first().cloned().or_else(|| self.memory.as_ref()?.catalog.any());
@@ -211,10 +208,9 @@ impl<'h> Held<'h> {
     }
 
     /// Whether the commit can go to the sequencer in one round trip with other commits. It must have writes, be small,
-    /// and need no call to a store, so the database must be logged and each written table must have a stored kind.
+    /// and need no call to a store, so each written table must have a stored kind.
     pub fn can_share_commit(&self) -> bool {
-        self.mode.is_logged()
-            && self.tx.has_writes()
+        self.tx.has_writes()
             && !is_read_only(self.tx())
             && self.bytes() <= SHARED_BYTES_MAX
             && self.written.iter().all(|known| known.is_stored)
@@ -302,20 +298,13 @@ impl<'h> Held<'h> {
             Err(place) => place,
         };
         let found = self.table(new.name())?;
-        // The followers of release d59a2388, which may run on layout 1, would get the table's rows as ordinary changes.
-        if let Mode::Logged(driver) = self.mode
-            && !found.is_stored
-            && !driver.has_second_layout()?
-        {
-            return Err(Error::NeedsUpgrade { action: "store an idempotency key or the position of a consumer" });
-        }
         let known = if found.is_stored { found } else { Known::assumed(new) };
         self.written.insert(place, Arc::clone(&known));
         Ok(known)
     }
 
     /// Prepares the transaction for writes to the table of job records. `None` if that would take more patience than the
-    /// caller has. Unlike [`Held::internal_table`], this accepts layout 1, in which release `d8ee047b` has had queues.
+    /// caller has.
     #[inline(never)]
     pub(super) fn job_records(&mut self, patience: Patience) -> Result<Option<Arc<Known>>, Error> {
         let place = match place_of(&self.written, JOB_RECORDS) {
@@ -345,9 +334,6 @@ impl<'h> Held<'h> {
         let known = match (self.stored_table(name), patience) {
             (Some(known), _) => known,
             (None, Patience::Full) => self.table_to_write(name)?,
-            (None, Patience::Little) if !self.mode.is_logged() && self.host.kinds.get(name).is_some() => {
-                self.table_to_write(name)?
-            }
             (None, _) => return Ok(false),
         };
         self.written.insert(place, known);
@@ -588,10 +574,6 @@ impl<'h> Held<'h> {
         })
     }
 
-    pub(super) fn mode(&self) -> Mode<'h> {
-        self.mode
-    }
-
     /// The number of the last commit that the transaction's snapshot includes.
     pub(super) fn csn(&self) -> CommitNumber {
         self.tx.snapshot().csn
@@ -606,8 +588,8 @@ impl<'h> Held<'h> {
         ToCommit { open: self.open, snapshot, touched }
     }
 
-    /// Whether a table has any rows at the transaction's snapshot. A table without a stored kind has rows only if an
-    /// earlier release of Seriatim wrote them, and must then not become a table of counters.
+    /// Whether a table has any rows at the transaction's snapshot. A table without a stored kind has rows only if it
+    /// was restored or migrated without one, and must then not become a table of counters.
     fn has_rows(&self, table: &Table) -> Result<bool, Error> {
         let first_entry = self.unchecked_reader().scan(table, ..)?.next().transpose()?;
         Ok(first_entry.is_some())
@@ -615,7 +597,7 @@ impl<'h> Held<'h> {
 
     /// Reads the transaction's snapshot without its writes. The commit does not check these reads for conflicts.
     pub(super) fn unchecked_reader(&self) -> Tx<'_> {
-        Tx::new(self.host.db.shards(), self.mode, Origin::Borrowed(self.tx.started()), Isolation::Snapshot)
+        Tx::new(self.driver, Origin::Borrowed(self.tx.started()), Isolation::Snapshot)
     }
 
     fn note_counted(&mut self, table: &str) {
@@ -651,7 +633,7 @@ impl<'h> Held<'h> {
                 Some(known) => Ok(known),
                 None => Ok(Known::assumed(self.tx.resolve(&Table::new(name))?.into_owned().pinned())),
             },
-            None => self.host.kinds.resolve(name, self.mode, self.tx.snapshot()),
+            None => self.host.kinds.resolve(name, self.driver, self.tx.snapshot()),
         }
     }
 

@@ -1,8 +1,8 @@
 //! The table server's guesses at table kinds: whether a table holds plain values or counters, and whether its values
 //! expire.
 //!
-//! A local program states the kind of each table, but a remote client sends only the table's name. A logged database
-//! usually has all kinds in its catalog. A direct database has no catalog, and a logged one may not have read it yet.
+//! A local program states the kind of each table, but a remote client sends only the table's name. The server
+//! usually has all kinds in its catalog, but may not have read the catalog yet.
 //! The server then keeps a guess, which every use compares with the stored kind, and corrects if they differ.
 
 use std::collections::HashMap;
@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex};
 
 use seriatim_core::Snapshot;
 
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::lock;
+use crate::logged::blocking::Driver;
 use crate::logged::reads::catalog::Known;
 use crate::read::row::Table;
 
@@ -40,16 +40,15 @@ impl KnownKinds {
 
     /// Finds the table of this name with its stored kind, and updates the cache. A table that has no stored kind is
     /// returned as a table without counters or expiry. This may read from a store. The name must not be too long.
-    pub fn resolve(&self, name: &str, mode: Mode<'_>, snapshot: &Snapshot) -> Result<Arc<Known>, Error> {
-        let generation = mode.generation(name, snapshot)?;
+    pub fn resolve(&self, name: &str, driver: &Driver, snapshot: &Snapshot) -> Result<Arc<Known>, Error> {
+        let generation = driver.generation(name, snapshot)?;
         let cached = self.get(name).filter(|known| known.table.generation() == generation);
         let guess = cached.unwrap_or_else(|| Known::assumed(Table::new(name).in_generation(generation).pinned()));
-        let stored = match mode.check_kind(&guess.table, snapshot) {
+        let stored = match driver.check_kind(&guess.table, snapshot) {
             Ok(is_stored) if is_stored == guess.is_stored => return Ok(guess),
             Ok(true) => guess.table.clone(),
-            // The cache has a table kind that the database has not stored. Either a restore from a backup has undone
-            // the commit that stored it, or it was only inferred from counter rows that an earlier release of Seriatim
-            // wrote.
+            // The cache has a table kind that the database has not stored. A restore from a backup has undone
+            // the commit that stored it.
             Ok(false) => {
                 lock(&self.by_name).remove(name);
                 return self.resolve(name, mode, snapshot);

@@ -16,7 +16,6 @@ use std::time::Instant;
 use seriatim_core::{BeginError, CommitError, Full, WritePointer};
 
 use super::{Held, Host, ISSUED_POINTER_MIN, Start};
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::logged::blocking::holds::HeldSnapshot;
 use crate::read::expiry::machine_time;
@@ -60,7 +59,7 @@ impl Host {
             },
             _ => false,
         };
-        lacks_space && self.is_logged()
+        lacks_space
     }
 
     /// Begins a read-only transaction in place of a begin that has failed with `refusal`. Returns that refusal unless the
@@ -72,7 +71,6 @@ impl Host {
         }
         self.note_error(&refusal);
         let driver = self.db.backend().logged("read on a full disk")?;
-        let mode = Mode::Logged(driver);
         let taken = Instant::now();
         let now = machine_time();
         let HeldSnapshot { snapshot, hold } = driver.held_snapshot()?;
@@ -82,7 +80,7 @@ impl Host {
         // The sequencer has nothing to abort.
         open.set_ended();
         started.holder.time = now.max(started.snapshot.read_pointer);
-        let mut held = Held::new(self, mode, (started, open), start.isolation);
+        let mut held = Held::new(self, (started, open), start.isolation);
         held.hold = hold;
         Held::prepare_reads([&mut held].into_iter());
         Ok(held)

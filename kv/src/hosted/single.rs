@@ -52,7 +52,7 @@ impl SingleRead<'_> {
             return Ok(None);
         };
         let lifetime = Lifetime { taken: self.taken, age_max: self.age_max, holder: None };
-        let reader = Reader { source: Stores::logged(driver, snapshot, lifetime), snapshot };
+        let reader = Reader { source: Stores::new(driver, snapshot, lifetime), snapshot };
         let entries = match ready(reader.get_many(&known.table, keys, &NO_WRITES)) {
             Err(Error::SnapshotTooOld { .. }) => return Ok(None),
             entries => entries?,

@@ -46,7 +46,7 @@ impl Host {
     /// Lists the tables that clients have written, in the order of their names.
     ///
     /// # Errors
-    /// [`Error::NotLogged`], or if the sequencer or a store fails.
+    /// [`Error::NoDatabase`], or if the sequencer or a store fails.
     pub fn tables_to_measure(&self) -> Result<Vec<Table>, Error> {
         let driver = self.db.backend().logged("measure tables")?;
         let mut tables = self.at_new_snapshot(driver, |snapshot| driver.all_tables(snapshot))?;

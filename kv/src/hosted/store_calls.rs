@@ -5,10 +5,8 @@ use seriatim_core::StoreName;
 use seriatim_core::text::with_causes;
 
 use super::Host;
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::logged::blocking::Driver;
 use crate::store::StoreError;
 use crate::store::calls::answer::{StoreCall, fail, succeed};
 use crate::store::calls::encoding::{Encode, Input, Unreadable};
@@ -30,40 +28,30 @@ impl Host {
     ) -> Result<(), Unreadable> {
         let mut input = Input(call.strip_prefix(&[FORMAT]).ok_or(Unreadable)?);
         let operation: Operation = input.take()?;
-        let driver = match self.db.backend().known_mode() {
-            Mode::Logged(driver) => Some(driver),
-            Mode::Direct(_) => None,
-        };
-        match (operation, driver) {
-            (Operation::ListStores, _) => {
-                driver.map(Driver::store_names).transpose().map_err(|error| with_causes(&error)).encode_to(out);
-            }
-            (Operation::TokenName, _) => token_name.encode_to(out),
-            (Operation::KeepAddresses, _) => self.keep_addresses(&input.take_last()?).encode_to(out),
+        let driver = self.driver();
+        match operation {
+            Operation::ListStores => driver.store_names().map_err(|error| with_causes(&error)).encode_to(out),
+            Operation::TokenName => token_name.encode_to(out),
+            Operation::KeepAddresses => self.keep_addresses(&input.take_last()?).encode_to(out),
             // A command that accepts a loss would give up the rows that this server is about to bring back.
-            (Operation::Restore | Operation::RemoveUnrestored | Operation::EndLoss, _)
+            Operation::Restore | Operation::RemoveUnrestored | Operation::EndLoss
                 if self.db.shards().losses.is_healing_expected() =>
             {
                 let source =
                     "the table server is repairing them itself: try again once its log tells the result".into();
                 fail(StoreError::Refused { action: "repair its rows", source }, out);
             }
-            (_, Some(driver)) => {
+            _ => {
                 let name: StoreName = input.take()?;
-                let side = input.take()?;
                 match driver.store_named(&name) {
                     Ok(store) => {
-                        StoreCall { operation, side, arguments: input, is_stopping }.answer(store.unguarded(), out)?
+                        StoreCall { operation, arguments: input, is_stopping }.answer(store.driver(), out)?
                     }
                     Err(error) if operation == Operation::Describe && lacks_address(&error) => {
                         succeed(None::<Description>, out);
                     }
                     Err(error) => fail(error, out),
                 }
-            }
-            (_, None) => {
-                let source = Error::NotLogged { action: "use the stores of a table server" }.into();
-                fail(StoreError::Refused { action: "connect", source }, out);
             }
         }
         Ok(())

@@ -18,10 +18,8 @@ use seriatim_core::feed::FeedInfo;
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::Host;
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::identity::guard::Guarded;
 use crate::logged::blocking::probe::{Depth, Probed};
 
 /// If the sequencer shows this many advances of a store that this server cannot read, another process must be writing
@@ -82,7 +80,7 @@ struct LastRead {
 /// The progress that the sequencer has shown for a store while this server could not read that store.
 #[derive(Clone, Copy)]
 struct Outage {
-    /// The commit up to which the store was last reported to have all writes. `None` in a direct database.
+    /// The commit up to which the store was last reported to have all writes.
     released: Option<CommitNumber>,
     /// How often `released` has changed since the outage began.
     releases: u32,
@@ -90,13 +88,11 @@ struct Outage {
 
 impl Host {
     /// The state of the database's feed, with the positions of its stores and consumers. Asks only the sequencer.
-    /// Returns `None` for a direct database.
     ///
     /// # Errors
     /// If the sequencer does not answer, or does not know the feed.
-    pub fn feed_info(&self) -> Result<Option<FeedInfo>, Error> {
-        let Mode::Logged(driver) = self.db.backend().known_mode() else { return Ok(None) };
-        driver.feed_info().map(Some)
+    pub fn feed_info(&self) -> Result<FeedInfo, Error> {
+        self.driver().feed_info()
     }
 }
 
@@ -114,11 +110,7 @@ impl StoreWatch {
         let depth = self.claim_read(usage, Instant::now());
         let depth_of =
             |store: &StoreName| if self.troubles.contains_key(store) { Some(Depth::Thorough) } else { depth };
-        let probed = match host.db.backend().known_mode() {
-            Mode::Logged(driver) => driver.probe_stores(depth_of),
-            Mode::Direct(_) if depth.is_none() => Ok(Vec::new()),
-            Mode::Direct(shards) => Ok(shards.all().iter().map(|store| probe_direct(store)).collect()),
-        };
+        let probed = host.driver().probe_stores(depth_of);
         if let Ok(probed) = &probed {
             // Every store with a trouble was read again, unless it has left the database.
             self.troubles = probed.iter().filter_map(trouble_of).collect();
@@ -163,12 +155,8 @@ impl StoreWatch {
                 None => 0,
             };
             self.outages.insert(store, Outage { released, releases });
-            let is_upgrading = matches!(&failure, Error::Store(cause) if cause.is_upgrading());
             if !reads_any || releases >= RELEASES_OF_OTHERS {
                 reach = Reach::Lost(failure);
-            } else if is_upgrading && is_new {
-                // The upgrade may have died, and then only the operator brings the store back.
-                tracing::warn!("{failure}");
             }
         }
         reach
@@ -180,25 +168,10 @@ fn trouble_of(probed: &Probed) -> Option<(StoreName, StoreTrouble)> {
     Some((probed.store.clone(), StoreTrouble { has_lost_data: failure.mismatch().is_some(), why: failure.to_string() }))
 }
 
-/// Probes a store of a direct database by reading the record that identifies the store. If the record is missing, the
-/// store was wiped or its address leads to another server, so the next call connects again.
-fn probe_direct(store: &Guarded) -> Probed {
-    let failure = match store.record() {
-        Ok(Some(_)) => None,
-        Ok(None) => {
-            store.reconnect();
-            Some(Mismatch::Wiped { store: store.name.clone() }.into())
-        }
-        Err(error) => Some(error),
-    };
-    Probed { store: store.name.clone(), failure, has_intact_partition: false, released: None }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::store::StoreError;
-    use crate::store::partitions::StoreIsUpgrading;
 
     #[test]
     fn reads_follow_the_use_of_the_server() {
@@ -214,20 +187,8 @@ mod tests {
         assert_eq!(read_at(603, 2, 1), Some(Depth::Thorough));
 
         let store = StoreName::new("a").unwrap();
-        watch.judge(vec![Probed { store, failure: Some(Error::Unnamed), has_intact_partition: false, released: None }]);
+        watch.judge(vec![Probed { store, failure: Some(Error::NoCheckpoint), has_intact_partition: false, released: None }]);
         assert!(watch.claim_read(Usage { requests: 2, failures: 1 }, start + Duration::from_secs(604)).is_some());
-    }
-
-    #[test]
-    fn upgrade_of_one_store_leaves_the_others_in_service() {
-        let upgrading = StoreError::Refused { action: "read", source: Box::new(StoreIsUpgrading) };
-        let probed = [("a", Some(Error::Store(upgrading))), ("b", None)].map(|(name, failure)| Probed {
-            store: StoreName::new(name).unwrap(),
-            failure,
-            has_intact_partition: false,
-            released: None,
-        });
-        assert!(matches!(StoreWatch::default().judge(probed.into()), Reach::Enough));
     }
 
     #[test]
@@ -244,7 +205,7 @@ mod tests {
         let mut look = |answers: [bool; 2], released| {
             let probed = ["a", "b"].into_iter().zip(answers).map(|(name, answers)| Probed {
                 store: StoreName::new(name).unwrap(),
-                failure: (!answers).then_some(Error::Unnamed),
+                failure: (!answers).then_some(Error::NoCheckpoint),
                 has_intact_partition: false,
                 released: Some(CommitNumber(released)),
             });

@@ -9,12 +9,9 @@ use seriatim_wire::SequencerId;
 
 use crate::read::row::Table;
 
-/// The last resort that many of the messages below end with.
-const ATTACH: &str = "`seriatim tables attach` accepts the stores of a direct database as they are";
-
 /// The way out if the sequencer that a logged database needs is gone.
 const SALVAGE: &str =
-    "If the right sequencer is lost, `seriatim tables salvage` gets the rows of a logged database out";
+    "If the right sequencer is lost, `seriatim tables salvage` gets the rows out";
 
 /// An injected bug for testing the checkers. Once this function is set, every database of the process ignores the
 /// mismatches for which the function returns true.
@@ -30,7 +27,7 @@ pub enum Mismatch {
     /// The store was written with another sequencer.
     #[error(
         "store {} belongs to sequencer {stored}, but this is sequencer {found}: connect to the right one, or restore \
-         its data directory; {ATTACH}. {SALVAGE}",
+         its data directory. {SALVAGE}",
         name(store)
     )]
     Sequencer {
@@ -85,7 +82,7 @@ pub enum Mismatch {
     /// another store.
     #[error(
         "store {} has no identity record, but should be a part of {}: correct its address. If it was wiped, use \
-         `seriatim tables rebuild`, or `seriatim tables restore` for a direct database; {ATTACH}",
+         `seriatim tables rebuild`",
         name(store),
         name(registration)
     )]
@@ -95,85 +92,33 @@ pub enum Mismatch {
         /// The database's name in the sequencer's registry, the list of the stores that use this sequencer.
         registration: StoreName,
     },
-    /// The store is a part of a logged database, but this `Db` has used it as a direct one.
-    #[error("store {} is a part of a logged database, but is used in a direct one: correct its address", name(store))]
-    Logged {
-        /// The name of the store that was refused.
-        store: StoreName,
-    },
-    /// The database is being converted from direct to logged, or has been converted since this call's snapshot was
-    /// taken. The same `Db` works again once the conversion has ended.
-    #[error(
-        "the database is being converted to a logged one: try again when `seriatim tables convert` has ended. If that \
-         was interrupted, repeat it"
-    )]
-    Converting,
-    /// The store has the layout of a logged database, but no manifest (the record that names that database). This
-    /// happens when a PostgreSQL table is truncated.
-    #[error(
-        "store {} was a part of a logged database, but was wiped: use `seriatim tables rebuild` or `seriatim \
-         tables restore`. To use it for a direct database, drop its table seriatim_versions first",
-        name(store)
-    )]
+    /// The embedded store is empty, although the log beside it has a database.
+    #[error("store {} was wiped: use `seriatim tables rebuild` or `seriatim tables restore`", name(store))]
     Wiped {
         /// The name of the store that was refused.
         store: StoreName,
     },
-    /// The store has the rows of a direct database, and so cannot become a part of a logged one.
-    #[error(
-        "store {} is a part of a direct database: make it logged with `seriatim tables convert`, or name empty stores",
-        name(store)
-    )]
-    Direct {
-        /// The name of the store that was refused.
-        store: StoreName,
+    /// A store has data in a format that only `seriatim tables migrate` reads.
+    #[error("{why}")]
+    OldFormat {
+        /// The store's refusal, which names the way out.
+        why: String,
     },
-    /// The sequencer's registry of stores has no entry for the database, so the sequencer may have forgotten invalid
-    /// transactions that wrote to it.
+    /// The sequencer's registry of stores has no entry for the database.
     #[error(
         "the stores belong to {}, which the sequencer has not registered: it was removed, or the sequencer is another \
-         one or an older copy. Use the right sequencer; {ATTACH}",
+         one or an older copy. Use the right sequencer, or register the database again with `seriatim tables init`",
         name(registration)
     )]
     Unregistered {
         /// The database's name in the sequencer's registry, the list of the stores that use this sequencer.
         registration: StoreName,
     },
-    /// The store lacks changes that it once had, so it was replaced by an older copy.
-    #[error(
-        "store {} is an older copy: it has reached {stored}, but the sequencer has seen it at {expected}. Use the \
-         current store, or restore both with `seriatim tables restore`; {ATTACH}",
-        name(store)
-    )]
-    StoreBehind {
-        /// The name of the store that was refused.
-        store: StoreName,
-        /// The store's stamp (a number that rises after each change), or the write pointer up to which the store has
-        /// been cleaned, whichever is too low.
-        stored: WritePointer,
-        /// The value that `stored` has already reached according to the sequencer.
-        expected: WritePointer,
-    },
-    /// The sequencer lacks decisions about versions in the store, so it runs on an older copy of its data.
-    #[error(
-        "the sequencer is an older copy: it has seen store {} at {found}, but has acknowledged {stored} to that store. \
-         Use the current data directory, or one made by `seriatim backup restore`; {ATTACH}",
-        name(store)
-    )]
-    SequencerBehind {
-        /// The name of the store that was refused.
-        store: StoreName,
-        /// The store's stamp (a number that rises after each change) that the sequencer once acknowledged.
-        stored: WritePointer,
-        /// The lower stamp that the sequencer now has for the store.
-        found: WritePointer,
-    },
     /// The sequencer was restored to an earlier point, and the store has since removed old versions that were current
     /// at that point.
     #[error(
         "store {} was cleaned up to {collected}, but the sequencer was restored to {restored}, and needs versions that \
-         are gone. Restore it to a later point. {SALVAGE}. Otherwise restore both with `seriatim tables restore`; \
-         {ATTACH}",
+         are gone. Restore it to a later point. {SALVAGE}. Otherwise restore both with `seriatim tables restore`",
         name(store)
     )]
     CleanedBeyondRestore {
@@ -183,12 +128,6 @@ pub enum Mismatch {
         collected: WritePointer,
         /// The write pointer up to which all transactions had ended at the point to which the sequencer was restored.
         restored: WritePointer,
-    },
-    /// A restore into the store has begun and not ended.
-    #[error("store {} is incomplete: let `seriatim tables restore` finish, or repeat it", name(store))]
-    Incomplete {
-        /// The name of the store that was refused.
-        store: StoreName,
     },
     /// The store was set up by a later release.
     #[error("store {} has format {format}, but this release reads formats up to {supported}: upgrade it", name(store))]
@@ -200,39 +139,10 @@ pub enum Mismatch {
         /// The newest format that this release reads.
         supported: u64,
     },
-    /// The store has no identity record, and a sample of its rows shows that they were written with another list of
-    /// shards.
-    #[error(
-        "store {} has no identity record, and its rows do not fit the shards {}: list all shards under the names that \
-         they were written with; {ATTACH}",
-        name(store),
-        list(listed)
-    )]
-    Placement {
-        /// The name of the store that was refused.
-        store: StoreName,
-        /// The names of the stores that the program passed when it opened the `Db`.
-        listed: Vec<StoreName>,
-    },
-    /// The store has no identity record, and a sample of its versions shows that they were written with another
-    /// sequencer.
-    #[error(
-        "store {} has no identity record, and holds version {version}, which sequencer {found} has never issued: \
-         connect to the right one, or restore its data directory; {ATTACH}",
-        name(store)
-    )]
-    UnknownVersions {
-        /// The name of the store that was refused.
-        store: StoreName,
-        /// A version in the store that this sequencer has never issued.
-        version: WritePointer,
-        /// The sequencer in use.
-        found: SequencerId,
-    },
     /// The stores belong to a logged database, but the sequencer does not have the feed with that database's writes.
     #[error(
-        "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` or \
-         `convert` if it was interrupted, or else use the right sequencer. {SALVAGE}, also after the feed was removed. \
+        "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` \
+         if it was interrupted, or else use the right sequencer. {SALVAGE}, also after the feed was removed. \
          Use `seriatim tables restore` only if a backup is further"
     )]
     NoFeed {

@@ -1,69 +1,52 @@
-//! All stores of a database, behind the interface of a single store. Each store is a *shard*, and a row's hash decides
-//! which shard has the row.
-//!
-//! The rows that hold the adds to a counter are placed in the same shard as the row of the counter's key. So a *fold*,
-//! which replaces old adds with their sum, stays within one store.
+//! The stores that a program has passed to its `Db`, and the checks before a database is created in them.
 
-mod adoption;
-mod binding;
 pub(crate) mod kinds;
 pub(crate) mod losses;
 
-use std::convert::Infallible;
-use std::sync::{Arc, OnceLock, atomic};
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
-use seriatim_core::{ChangeId, StoreName, WritePointer};
+use seriatim_core::{ChangeId, StoreName};
 
-use self::binding::Binding;
-use self::kinds::Kinds;
 use self::losses::Losses;
-use crate::counter::rows::{all_of, key_row};
+use crate::counter::rows::key_row;
 use crate::error::Error;
-use crate::identity::Identity;
 use crate::identity::guard::{Guarded, UNNAMED};
+use crate::identity::{Identity, Mismatch, location_suffix};
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::Entries;
-use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
+use crate::store::{AnyStore, Location, StoreError};
 
 /// The function with which a program connects to a store that it did not pass when it opened the `Db`, given the
 /// store's name. It is empty until `Db::with_connector` sets it.
 pub(crate) type Connector = Arc<OnceLock<Box<Connect>>>;
 type Connect = dyn Fn(&StoreName) -> Result<Option<AnyStore>, StoreError> + Send + Sync;
 
-/// The stores of a database, with the sequencer that their identity records must name.
+/// The stores of a database, with the sequencer that their manifests must name.
 pub(crate) struct Shards {
     all: Vec<Arc<Guarded>>,
-    /// Whether the program gave names to the stores. Atomic batches need names: several databases of one sequencer can
-    /// each have an unnamed store, so a batch could not say which store it is for.
-    are_named: bool,
     sequencer: Arc<dyn Coordinator>,
     /// Whether no other database uses the sequencer.
     pub owns_sequencer: bool,
     /// The directory of an embedded database, in which it can keep the addresses of external stores.
     #[cfg(feature = "_servers")]
     pub directory: Option<std::path::PathBuf>,
-    pub binding: Binding,
-    pub kinds: Kinds,
     pub connector: Connector,
     pub losses: Arc<Losses>,
-    /// The process that opened the database.
-    pub pid: u32,
 }
 
-/// The hash that decides where a row is stored. The position of the row's shard is this hash modulo the number of
-/// shards. The row of an add has the hash of its counter's row.
+/// The hash that decides where a row is stored. The row's partition is this hash modulo the number of partitions. The
+/// row of an add has the hash of its counter's row, so that a fold stays within one partition.
 pub(crate) fn placement(row: &[u8]) -> u64 {
     ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0
 }
 
 impl Shards {
     pub fn one(store: AnyStore, sequencer: Arc<dyn Coordinator>) -> Shards {
-        let mut shards = Shards::new(vec![(StoreName::new(UNNAMED).expect("a name"), store)], sequencer);
-        shards.are_named = false;
-        shards
+        Shards::new(vec![(StoreName::new(UNNAMED).expect("a name"), store)], sequencer)
     }
 
-    /// Wraps each of the named stores in a guard. No store is called yet.
+    /// No store is called yet.
     ///
     /// # Panics
     /// If `shards` is empty, or two stores have the same name.
@@ -73,19 +56,15 @@ impl Shards {
         shards.sort_by(|(left, _), (right, _)| left.cmp(right));
         let has_distinct_names = shards.is_sorted_by(|(left, _), (right, _)| left < right);
         assert!(has_distinct_names, "two stores of a database have the same name");
-        let all = shards.into_iter().map(|(name, store)| Guarded::new(name, store, Arc::clone(&sequencer))).collect();
+        let all = shards.into_iter().map(|(name, store)| Guarded::new(name, store)).collect();
         Shards {
             all,
-            are_named: true,
             sequencer,
             owns_sequencer: false,
             #[cfg(feature = "_servers")]
             directory: None,
-            binding: Binding::default(),
-            kinds: Kinds::default(),
             connector: Connector::default(),
             losses: Arc::default(),
-            pid: std::process::id(),
         }
     }
 
@@ -102,143 +81,59 @@ impl Shards {
         &*self.sequencer
     }
 
-    /// True if the stores have names, which atomic batches need.
-    pub fn are_named(&self) -> bool {
-        self.are_named
+    /// The longest row that all these stores can hold.
+    pub fn row_bytes_max(&self) -> usize {
+        self.all.iter().map(|store| store.driver().row_bytes_max()).min().expect("a database has a store")
     }
 
-    /// Whether a call has found that the database is being converted from direct to logged, or has been converted.
-    #[inline]
-    pub fn is_converting(&self) -> bool {
-        self.all.iter().any(|shard| shard.is_converting.load(atomic::Ordering::Relaxed))
+    /// Whether the database's rows are lost when this value is dropped, because every store is in memory and is shared
+    /// with no other owner.
+    pub fn is_temporary(&self) -> bool {
+        self.all.iter().all(|store| store.driver().location() == Location::Memory { is_shared: false })
     }
 
-    /// Whether the database with this identity was converted from direct to logged, according to the entry that a
-    /// conversion leaves in the sequencer's registry.
-    pub fn was_converted(&self, identity: &Identity) -> Result<bool, Error> {
-        let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
-        Ok(entries.is_some_and(|entries| entries.get(&identity.converted()).is_some()))
+    pub fn new_identity(&self) -> Identity {
+        Identity::new(Some(self.sequencer.id()), self.names(), &self.all[0].driver().location())
     }
 
-    /// The store with this name.
-    pub fn named(&self, name: &StoreName) -> Option<&Guarded> {
-        self.all.iter().find(|shard| shard.name == *name).map(|shard| &**shard)
-    }
-
-    /// The store that a row is in.
-    pub fn of(&self, row: &[u8]) -> &Guarded {
-        &self.all[self.place(row)]
-    }
-
-    /// The position of the store that a row is in.
-    pub fn place(&self, row: &[u8]) -> usize {
-        match self.all.len() {
-            1 => 0,
-            count => (placement(row) % count as u64) as usize,
+    /// Whether no store has a manifest. Fails if the stores were wiped, which shows in that the sequencer's registry has a
+    /// database at the address of one of them.
+    pub fn are_new(&self) -> Result<bool, Error> {
+        // The registry is read before the manifests. A client that is creating the database right now adds it to the
+        // registry last, so its new stores are never mistaken for wiped ones.
+        let entries = Entries::of(self.sequencer())?;
+        for store in &self.all {
+            if store.manifest()?.is_some() {
+                return Ok(false);
+            }
         }
+        for store in &self.all {
+            if let Some(registration) = registration_at(&store.driver().location(), &entries) {
+                Mismatch::Missing { store: store.name.clone(), registration: registration.clone() }.refuse()?;
+            }
+        }
+        Ok(true)
     }
 
-    /// Groups the items `all` by the store that has their row, which `row` extracts from an item. Calls `act` with each
-    /// store that has items, and stops at the first error. A database with a single store always gets one call.
-    pub fn by_store<'r, T: Copy, E>(
-        &self,
-        all: &[T],
-        row: impl Fn(&T) -> &'r [u8],
-        mut act: impl FnMut(&dyn DynStore, &[T]) -> Result<(), E>,
-    ) -> Result<(), E> {
-        if let [store] = &self.all[..] {
-            return act(&**store, all);
-        }
-        let mut parts = vec![Vec::new(); self.all.len()];
-        for item in all {
-            parts[self.place(row(item))].push(*item);
-        }
-        for (store, part) in self.all.iter().zip(&parts) {
-            if !part.is_empty() {
-                act(&**store, part)?;
+    /// Fails if a store's settings or the user's rights do not allow creating a database there, or if two of the `Db`'s
+    /// addresses lead to the same store. It changes nothing, so that a creation does not fail halfway.
+    pub fn check_creation(&self) -> Result<(), Error> {
+        let mut seen = BTreeMap::new();
+        for store in &self.all {
+            let store_id = store.call(|store| store.check_creation())?;
+            if let Some(other) = seen.insert(store_id, &store.name) {
+                return Err(Mismatch::ListedTwice { store: store.name.clone(), other: other.clone() }.into());
             }
         }
         Ok(())
     }
 }
 
-impl Drop for Shards {
-    fn drop(&mut self) {
-        self.close();
-    }
-}
-
-impl DynStore for Shards {
-    fn row_bytes_max(&self) -> usize {
-        self.all.iter().map(|store| store.row_bytes_max()).min().expect("a database has a store")
-    }
-
-    fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        self.by_store(writes, |(row, _)| row, |store, writes| store.put_all(version, writes))
-    }
-
-    fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        // When one store fails, go on with the others, so that a rollback removes as many versions as it can. The first
-        // error is returned.
-        let mut removed = Ok(());
-        let Ok(()) = self.by_store(
-            versions,
-            |(row, _)| row,
-            |store, versions| {
-                let result = store.remove_all(versions);
-                if removed.is_ok() {
-                    removed = result;
-                }
-                Ok::<(), Infallible>(())
-            },
-        );
-        removed
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.of(row).versions(row, at_most, limit)
-    }
-
-    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.of(row).versions_page(row, at_most, limit)
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        if let [store] = &self.all[..] {
-            return store.scan(start, end, at_most, limits);
-        }
-        // A range within the adds of a single counter is stored in that counter's shard alone.
-        if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
-            return self.of(&counter).scan(start, end, at_most, limits);
-        }
-        let mut rows = Vec::new();
-        let mut next: Option<Vec<u8>> = None;
-        for store in &self.all {
-            let part = store.scan(start, end, at_most, limits)?;
-            // Each store's page ends at a different row. The merged page is complete only below the lowest row at which
-            // any store would continue.
-            next = match (next, part.next) {
-                (Some(lowest), Some(of_store)) => Some(lowest.min(of_store)),
-                (lowest, of_store) => lowest.or(of_store),
-            };
-            rows.extend(part.rows);
-        }
-        rows.sort_unstable_by(|left, right| left.row.cmp(&right.row));
-        if let Some(next) = &next {
-            rows.retain(|found| found.row < *next);
-        }
-        let rows_max = limits.rows.max(1);
-        if rows.len() > rows_max {
-            next = Some(rows.swap_remove(rows_max).row);
-            rows.truncate(rows_max);
-        }
-        Ok(Page { rows, next })
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        for store in &self.all {
-            store.flush()?;
-        }
-        Ok(())
-    }
+/// The registration of the database that has a store at this location.
+fn registration_at<'e>(location: &Location, entries: &'e Entries) -> Option<&'e StoreName> {
+    let suffix = location_suffix(location)?;
+    let mut texts = entries.names().map(|name| name.bookmark_text().unwrap_or(name.as_str()));
+    let entry_here = texts.find(|text| text.starts_with("tables/") && text.ends_with(&suffix))?;
+    let database_prefix = entry_here.get(.."tables/0123456789abcdef/".len())?;
+    entries.names().find(|name| name.as_str().starts_with(database_prefix))
 }

@@ -49,7 +49,7 @@ use super::garbage::Encoded;
 use super::io::Io;
 use super::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::error::Error;
-use crate::store::partitions::{Header, Layout, Partition, Query, Read, Step};
+use crate::store::partitions::{Header, Partition, Query, Read, Step};
 
 /// For checks: a function that is called with the steps of each write of entries that a store has accepted whole.
 pub static ON_APPLIED: OnceLock<fn(&[Step<'_>])> = OnceLock::new();
@@ -128,12 +128,6 @@ impl<'a, I: Io> Applier<'a, I> {
     /// Makes this applier stop early, once all threads of the process together have applied a total of `stop` bytes to the store.
     pub fn stopping_at(self, stop: Option<u64>) -> Applier<'a, I> {
         Applier { stop, ..self }
-    }
-
-    /// The layout of a store. A store that is not logged counts as of the first layout, and is refused for its missing
-    /// partitions.
-    pub async fn layout_of(&self, store: usize) -> Result<Layout, Error> {
-        Ok(self.io.layout(store).await?.unwrap_or(Layout::One))
     }
 
     /// Brings all partitions of a store up to the position `end`. If the call fails because a partition has moved to
@@ -238,14 +232,13 @@ impl<'a, I: Io> Applier<'a, I> {
         end: CommitNumber,
     ) -> Result<(), Error> {
         let mut entries = self.entries_after(reached).await?;
-        let layout = self.layout_of(catch_up.store).await?;
-        catch_up.terms = match self.short_bound.filter(|_| layout >= Layout::Two) {
+        catch_up.terms = match self.short_bound {
             Some(bound) => {
                 // The entries after `end` are held back, or have come since. They can be overwrites in a later call.
                 entries.truncate(entries.partition_point(|entry| entry.csn < end) + 1);
                 Terms::overwriting(self.io, catch_up.store, catch_up.partitions, reached, &entries, bound).await?
             }
-            None => Terms::versions_only(layout),
+            None => Terms::versions_only(),
         };
         catch_up.entries = entries;
         catch_up.entries_after = reached.csn;
@@ -266,7 +259,7 @@ impl<'a, I: Io> Applier<'a, I> {
         let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect();
         let answers = self.io.read(store, &reads).await?;
         let answered = answers.into_iter().map(|answer| answer.header).collect();
-        let terms = Terms::versions_only(Layout::One);
+        let terms = Terms::versions_only();
         Ok(CatchUp {
             store,
             partitions,

@@ -20,6 +20,7 @@
 //! | `blocking/checked_runs.rs` | remembers the runs of the sequencer for which that check has passed |
 //! | `blocking/io.rs` | the core's I/O, as calls to the coordinator and the stores |
 //! | `blocking/commit.rs` | the commit, and the storing and checking of table kinds |
+//! | `blocking/alter.rs` | changing the kind of a table |
 //! | `blocking/expiry.rs` | which commits write reminders for the deletion of expired values |
 //! | `blocking/memory.rs` | the calls with which a table server reads from memory, and gathers what it lacks |
 //! | `blocking/threads.rs` | the background threads, and their pauses |
@@ -28,7 +29,6 @@
 //! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
 //! | `blocking/holds.rs` | the holds that keep the values of views from being overwritten |
 //! | `blocking/fork_witness.rs` | notices forked children, whose views still need their parent's holds |
-//! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
 //! | `blocking/bookmarks.rs` | what the sequencer remembers of the database, for the day that all stores are wiped |
 //! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
 //! | `blocking/unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
@@ -41,9 +41,9 @@
 //! state, so it never touches its parent's state. It appends a state of its own to a linked list of [`Process`] values
 //! instead.
 
-mod batches;
+mod alter;
 pub(crate) mod bookmarks;
-mod checked_runs;
+pub(crate) mod checked_runs;
 mod commit;
 mod expiry;
 mod failures;
@@ -70,7 +70,7 @@ use std::time::Instant;
 use seriatim_core::feed::{FeedId, FeedPosition, FeedRequest, Timeline};
 use seriatim_core::{CommitNumber, Snapshot, StoreName};
 
-use self::checked_runs::CheckedRuns;
+use self::checked_runs::{CheckedRuns, check_same_run, despite_new_run};
 pub use self::commit::Postponed;
 pub(crate) use self::commit::{Setback, ToCommit};
 use self::holds::Holds;
@@ -81,7 +81,6 @@ use self::throttle::Throttle;
 use crate::db::cleaned::{Cleaned, register_alias};
 use crate::error::Error;
 use crate::identity::Identity;
-use crate::identity::guard::{check_same_run, despite_new_run};
 use crate::identity::shards::Shards;
 use crate::identity::shards::kinds::Kinds;
 use crate::logged::expiry::reaper::Reaper;
@@ -91,7 +90,6 @@ use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::briefly;
 use crate::store::fork::process_id;
-use crate::store::partitions::Layout;
 
 /// An open logged database, with blocking methods for a [`Db`](crate::Db) to call.
 pub(crate) struct Driver {
@@ -117,6 +115,8 @@ pub(crate) struct Driver {
     timeline: AtomicU64,
     /// Whether all stores exist only in this process's memory, so that the data ends when the driver is dropped.
     is_temporary: bool,
+    /// The longest row that the stores can hold which the program has passed to its `Db`.
+    row_bytes_max: usize,
 }
 
 /// The state of the database that belongs to one operating system process. A forked child creates its own.
@@ -153,12 +153,11 @@ impl Driver {
     pub fn create(
         shards: &Shards,
         sequencer: &Arc<dyn Coordinator>,
-        layout: Layout,
         partitions: usize,
     ) -> Result<(), Error> {
         let proposal = Manifest::of(shards.new_identity(), partitions)?;
         let io = Blocking::of(shards, sequencer);
-        let created = ready(logged::create(&io, layout, &proposal)).map_err(|error| io.explain(error));
+        let created = ready(logged::create(&io, &proposal)).map_err(|error| io.explain(error));
         // The proposal's ID is random, so stores that have it got their empty partitions from this call. That holds
         // even if the call has failed later, and another call completes the creation.
         let is_own = match &created {
@@ -203,7 +202,18 @@ impl Driver {
             second: AtomicU64::new(0),
             timeline: AtomicU64::new(0),
             is_temporary: shards.is_temporary(),
+            row_bytes_max: shards.row_bytes_max(),
         }))
+    }
+
+    /// Drops a second driver of an open database. Unlike the last driver, it must not remove a temporary database.
+    pub fn discard(mut self) {
+        self.is_temporary = false;
+    }
+
+    #[inline]
+    pub fn row_bytes_max(&self) -> usize {
+        self.row_bytes_max
     }
 
     /// The newest state in the list of processes. Just after a fork this is still the parent's state, so callers may
@@ -250,12 +260,6 @@ impl Driver {
         let (_, map) = ready(core.learn_map(io))?;
         let shards = map.stores.iter().cloned().collect();
         Ok(Identity { shards, ..core.manifest().identity.clone() })
-    }
-
-    /// See [`Logged::has_second_layout`]. May wait for a store, although its driver usually knows the answer.
-    pub fn has_second_layout(&self) -> Result<bool, Error> {
-        let Process { core, io, .. } = self.process();
-        ready(core.has_second_layout(io))
     }
 
     /// The position of a commit that belongs to an admitted snapshot, or to a transaction with such a snapshot.
@@ -414,10 +418,10 @@ impl Driver {
         ready(core.collect(io))
     }
 
-    /// Makes one cleaning pass over all stores, as [`clean`](crate::direct::clean::clean) does for a direct database,
-    /// and also reports the pass to the sequencer under `alias`, a second name for the database.
+    /// Makes one cleaning pass over all stores, and also
+    /// reports the pass to the sequencer under `alias`, a second name for the database.
     ///
-    /// In a logged database, values expire by the time to live that is stored with their table. The tables in
+    /// Values expire by the time to live that is stored with their table. The tables in
     /// `expiring` therefore do not decide what expires. The call only compares them with the stored settings, and fails
     /// if they differ.
     pub fn clean(
@@ -465,18 +469,14 @@ impl Drop for Driver {
                 continue;
             }
             process.threads.stop();
-            if let Some(built_in) = process.io.sequencer.built_in() {
-                built_in.end_abandoned();
-            }
+            process.io.sequencer.end_abandoned();
             if is_temporary {
                 // The data ends with this process. Remove the database's feed and its entry in the registry of stores
                 // too, or a sequencer server would keep them for good.
                 let manifest = process.core.manifest();
                 briefly(&*process.io.sequencer, |sequencer| {
                     drop(sequencer.feed(FeedRequest::Remove(manifest.feed())));
-                    if let Some(built_in) = sequencer.built_in() {
-                        built_in.try_remove(&manifest.identity.registration);
-                    }
+                    sequencer.try_remove(&manifest.identity.registration);
                 });
             }
         }

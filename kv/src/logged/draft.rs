@@ -1,4 +1,4 @@
-//! The one way to fill partitions that no client uses. A move, an upgrade, a conversion, a rebuild and a restore each
+//! The one way to fill partitions that no client uses. A move, a rebuild and a restore each
 //! have their own source of rows, and all write those rows through a [`Draft`].
 //!
 //! The header of a draft has a random *number* in place of a timeline. Clients therefore refuse the partition, and the
@@ -51,86 +51,38 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::read::catalog;
 use crate::store::partitions::{
-    Answer, Header, Layout, Order, Partition, Position, Put, Query, Reach, Read, Removal, Scanned, Step, StoreScan,
+    Answer, Header, Order, Partition, Position, Put, Query, Reach, Read, Removal, Scanned, Step, StoreScan,
 };
 use crate::store::{PAGE_BYTES_MAX, PageLimits, Row, StoreError};
 
 /// A bound for ranges of rows that sorts after every row of a partition, reserved rows included.
 pub(crate) const END: [u8; 9] = [0xff; 9];
-/// The `bound` in the drafts of a conversion. All other drafts have the next higher value, `WritePointer::MAX`.
-pub(crate) const CONVERTING: WritePointer = WritePointer(WritePointer::MAX.0 - 1);
-/// The value of `position.writes` in the drafts of an upgrade. It tells them from the drafts that a move has left in
-/// the store, which an upgrade copies like any other partition.
-pub(crate) const UPGRADING: u32 = 1 << 30;
 /// How often a mover tries a call to a store whose outcome is in doubt. Giving up at once would waste all that was
 /// copied of the partition so far.
 pub(crate) const MOVE_CALLS_MAX: usize = 3;
 
-/// The calls of [`Io`] that a draft needs. An upgrade implements only these, because `Io` does not reach a fenced store.
-pub(crate) trait DraftIo {
-    async fn layout(&self, store: usize) -> Result<Option<Layout>, StoreError>;
-    async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
-    async fn scan(&self, store: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError>;
-    async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError>;
-    async fn replace_header(&self, target: &Target, new: Header) -> Result<Option<Header>, StoreError>;
-    fn random(&self) -> u64;
-}
-
-impl<I: Io> DraftIo for I {
-    async fn layout(&self, store: usize) -> Result<Option<Layout>, StoreError> {
-        Io::layout(self, store).await
-    }
-
-    async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        Io::read(self, store, reads).await
-    }
-
-    async fn scan(&self, store: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        Io::scan(self, store, scan).await
-    }
-
-    async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        Io::apply(self, store, steps).await
-    }
-
-    async fn replace_header(&self, target: &Target, new: Header) -> Result<Option<Header>, StoreError> {
-        Io::replace_header(self, target.store, target.partition, target.header, new).await
-    }
-
-    fn random(&self) -> u64 {
-        Io::random(self)
-    }
-}
-
-/// The work that a draft is for. It decides the form of the draft's headers, which earlier releases read too.
+/// The work that a draft is for. It decides the form of the draft's headers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Move,
-    Upgrade,
-    Conversion,
     /// A restore or a rebuild.
     Recovery,
 }
 
-impl Purpose {
-    /// The first header under a new random number.
-    pub fn new_header(self, io: &impl DraftIo) -> Header {
-        let header = Header::draft(Timeline(io.random()));
-        match self {
-            Purpose::Move | Purpose::Recovery => header,
-            Purpose::Upgrade => Header { position: Position { csn: CommitNumber(0), writes: UPGRADING }, ..header },
-            Purpose::Conversion => Header { bound: CONVERTING, ..header },
-        }
-    }
+/// The first header under a new random number.
+pub(crate) fn new_header(io: &impl Io) -> Header {
+    Header::draft(Timeline(io.random()))
+}
 
+impl Purpose {
     /// The position of a partition with this header after one more step.
     fn next_position(self, header: Header) -> Position {
         let Position { csn, writes } = header.position;
         match self {
             // Only an injected bug sends steps to a copy that it has not seized.
             Purpose::Move if !header.is_draft() => header.position,
-            Purpose::Move | Purpose::Upgrade => Position { csn: CommitNumber(csn.0 + 1), writes },
-            Purpose::Conversion | Purpose::Recovery => Position { csn, writes: writes + 1 },
+            Purpose::Move => Position { csn: CommitNumber(csn.0 + 1), writes },
+            Purpose::Recovery => Position { csn, writes: writes + 1 },
         }
     }
 
@@ -149,7 +101,7 @@ impl Purpose {
 
 /// One store's copy of a partition, with the header that the copy is expected to have.
 pub(crate) struct Target {
-    /// The number by which [`DraftIo`] knows the store.
+    /// The number by which [`Io`] knows the store.
     pub store: usize,
     /// The store's name, for errors.
     pub store_name: StoreName,
@@ -165,8 +117,8 @@ impl Target {
         Err(DraftError::Lost { store: self.store_name.clone(), partition: self.partition })
     }
 
-    async fn replace_header(&mut self, io: &impl DraftIo, new: Header) -> Result<(), DraftError> {
-        let after = io.replace_header(self, new).await?;
+    async fn replace_header(&mut self, io: &impl Io, new: Header) -> Result<(), DraftError> {
+        let after = io.replace_header(self.store, self.partition, self.header, new).await?;
         self.header = new;
         self.check(after)
     }
@@ -259,7 +211,7 @@ impl Takeover<'_> {
 impl Draft {
     /// Seizes partitions, **removes all their rows**, and renumbers them.
     pub async fn take_over<E: From<DraftError>>(
-        io: &impl DraftIo,
+        io: &impl Io,
         takeover: Takeover<'_>,
         mut notify: impl AsyncFnMut(Event) -> Result<(), E>,
     ) -> Result<Draft, E> {
@@ -268,7 +220,7 @@ impl Draft {
         if !is_known_empty {
             let seized = draft.renumber(io).await?;
             notify(Event::Numbered(seized)).await?;
-            // Only a recovery has several partitions in a store of the second layout.
+            // Only a recovery has several partitions in a store.
             if purpose == Purpose::Recovery {
                 draft.empty_tables(io, manifest).await?;
             }
@@ -282,7 +234,7 @@ impl Draft {
     /// Seizes partitions, **removes all their rows**, and records in their headers that they are empty. Returns false
     /// if a partition could not be seized, because its header has changed.
     pub async fn discard<E: From<DraftError>>(
-        io: &impl DraftIo,
+        io: &impl Io,
         takeover: Takeover<'_>,
         mut notify: impl AsyncFnMut(Event) -> Result<(), E>,
     ) -> Result<bool, E> {
@@ -299,7 +251,7 @@ impl Draft {
         for target in &draft.targets {
             // If the header has changed meanwhile, nothing is recorded, and the partition will be searched again.
             let emptied = Header::empty_draft(Timeline(io.random()));
-            io.replace_header(target, emptied).await.map_err(DraftError::Store)?;
+            io.replace_header(target.store, target.partition, target.header, emptied).await.map_err(DraftError::Store)?;
         }
         Ok(true)
     }
@@ -307,7 +259,7 @@ impl Draft {
     /// Gives up, and removes the rows that this attempt has written. The partitions stay drafts.
     pub async fn abandon<E: From<DraftError>>(
         mut self,
-        io: &impl DraftIo,
+        io: &impl Io,
         mut notify: impl AsyncFnMut(Event) -> Result<(), E>,
     ) -> Result<(), E> {
         self.empty(io, &mut notify).await
@@ -323,7 +275,7 @@ impl Draft {
     }
 
     /// Makes one step in each of some partitions, with one call to each store.
-    pub async fn write(&mut self, io: &impl DraftIo, all: Vec<Writes<'_>>) -> Result<(), DraftError> {
+    pub async fn write(&mut self, io: &impl Io, all: Vec<Writes<'_>>) -> Result<(), DraftError> {
         self.check_no_step_failed()?;
         let mut steps = Vec::with_capacity(all.len());
         for Writes { partition, puts, overwrites } in all {
@@ -333,12 +285,12 @@ impl Draft {
     }
 
     /// Makes one step that adds versions to one partition.
-    pub async fn put(&mut self, io: &impl DraftIo, partition: Partition, puts: Vec<Put<'_>>) -> Result<(), DraftError> {
+    pub async fn put(&mut self, io: &impl Io, partition: Partition, puts: Vec<Put<'_>>) -> Result<(), DraftError> {
         self.write(io, vec![Writes { partition, puts, overwrites: Vec::new() }]).await
     }
 
     /// Gives a complete partition its final header. The partition then no longer belongs to the draft.
-    pub async fn publish(&mut self, io: &impl DraftIo, partition: Partition, header: Header) -> Result<(), DraftError> {
+    pub async fn publish(&mut self, io: &impl Io, partition: Partition, header: Header) -> Result<(), DraftError> {
         self.check_no_step_failed()?;
         let index = self.indexes.remove(&partition).expect("a partition is published once");
         self.targets[index].replace_header(io, header).await
@@ -349,8 +301,8 @@ impl Draft {
     }
 
     /// Gives all partitions the first header under a new number, and returns that header.
-    async fn renumber(&mut self, io: &impl DraftIo) -> Result<Header, DraftError> {
-        let header = self.purpose.new_header(io);
+    async fn renumber(&mut self, io: &impl Io) -> Result<Header, DraftError> {
+        let header = new_header(io);
         for target in &mut self.targets {
             target.replace_header(io, header).await?;
         }
@@ -360,7 +312,7 @@ impl Draft {
     /// Removes all rows, a page at a time, so that each store goes on serving its other partitions.
     async fn empty<E: From<DraftError>>(
         &mut self,
-        io: &impl DraftIo,
+        io: &impl Io,
         notify: &mut impl AsyncFnMut(Event) -> Result<(), E>,
     ) -> Result<(), E> {
         for index in 0..self.targets.len() {
@@ -382,17 +334,14 @@ impl Draft {
         Ok(())
     }
 
-    /// Removes the rows of tables from the stores of the second layout, in one pass over each store. Such a store keeps
+    /// Removes the rows of tables in one pass over each store. A store keeps
     /// the rows of all partitions in one order, so [`Draft::empty`] would pass over each row many times.
-    async fn empty_tables(&mut self, io: &impl DraftIo, manifest: &Manifest) -> Result<(), DraftError> {
+    async fn empty_tables(&mut self, io: &impl Io, manifest: &Manifest) -> Result<(), DraftError> {
         let mut by_store = BTreeMap::<usize, Vec<Partition>>::new();
         for (&partition, &index) in &self.indexes {
             by_store.entry(self.targets[index].store).or_default().push(partition);
         }
         for (&store, partitions) in &by_store {
-            if io.layout(store).await? != Some(Layout::Two) {
-                continue;
-            }
             let mut next = Some(Vec::new());
             while let Some(start) = &next {
                 let scan = StoreScan {
@@ -436,7 +385,7 @@ impl Draft {
     }
 
     /// Sends steps, of which each partition has at most one.
-    async fn apply(&mut self, io: &impl DraftIo, steps: Vec<Step<'_>>) -> Result<(), DraftError> {
+    async fn apply(&mut self, io: &impl Io, steps: Vec<Step<'_>>) -> Result<(), DraftError> {
         let mut by_store = BTreeMap::<usize, Vec<Step<'_>>>::new();
         for step in steps {
             by_store.entry(self.targets[self.indexes[&step.partition]].store).or_default().push(step);

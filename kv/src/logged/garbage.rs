@@ -14,7 +14,7 @@
 //!
 //! Change this folder for which versions are removed and in what portions, for expiry by a time to live, for the
 //! folding of counters, and for getting a full store to work again. `maintenance.rs` decides how often to collect,
-//! `applier/` removes the versions that a restore has undone, and `kv/src/direct/` cleans direct databases.
+//! and `applier/` removes the versions that a restore has undone.
 //!
 //! | file | job |
 //! |---|---|
@@ -81,7 +81,7 @@ use crate::counter::rows;
 use crate::identity::records;
 use crate::read::envelope;
 use crate::read::row::table_end;
-use crate::store::partitions::{GARBAGE_TAGS, Header, Layout, Position, Put, Reach, Removal};
+use crate::store::partitions::{GARBAGE_TAGS, Header, Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};
 
 /// The tag in the rows of ordinary garbage records, which list all versions that were written.
@@ -195,12 +195,11 @@ pub(crate) fn is_record(row: &[u8]) -> bool {
 
 /// Builds the garbage records for one atomic write to a partition, while the versions of that write are gathered.
 #[derive(Default)]
+#[derive(Default)]
 pub(crate) struct Garbage<'a> {
     /// The key `None` has the ordinary record, which lists every version. The prefix of a table with a time to live has
     /// a further record, which lists that table's versions again.
     records: BTreeMap<Option<&'a [u8]>, UnfinishedRecord>,
-    /// Whether the records tell the deletion of a counter from its other values.
-    marks_deletions: bool,
 }
 
 #[derive(Default)]
@@ -234,11 +233,6 @@ impl Encoded {
 }
 
 impl<'a> Garbage<'a> {
-    /// Begins the records for a store of this layout. Deleted counters stay in a store of the first layout.
-    pub fn new(layout: Layout) -> Garbage<'a> {
-        Garbage { records: BTreeMap::new(), marks_deletions: layout >= Layout::Two }
-    }
-
     /// Adds a version to the records. `writer` is the transaction that wrote the version, and `csn` its commit number.
     pub fn list(&mut self, write: &Write<'a>, writer: WritePointer, csn: CommitNumber) {
         let kind = match write.kind {
@@ -248,8 +242,7 @@ impl<'a> Garbage<'a> {
             Kind::Plain if rows::is_beside(write.row) => Listed::Add,
             _ => Listed::Value,
         };
-        let is_deletion = self.marks_deletions
-            && matches!(kind, Listed::Fold | Listed::Counter)
+        let is_deletion = matches!(kind, Listed::Fold | Listed::Counter)
             && write.value.is_some_and(<[u8]>::is_empty);
         let fields = ItemFields { kind, csn, version: write.version, writer, is_deletion };
         self.list_in(None, write.row, fields, writer);
@@ -389,7 +382,7 @@ mod tests {
         let row = Table::new("t").row(b"k").unwrap();
         let value = Some(&[][..]);
         let restatement = Write { kind: Kind::Fold(version), row: &row, version, value, partition: None };
-        let mut garbage = Garbage::new(Layout::Two);
+        let mut garbage = Garbage::default();
         let to = Position { csn: CommitNumber(2), writes: 0 };
         garbage.list(&restatement, writer, to.csn);
         let decode = |encoded: &Encoded| decode_record(&encoded.row, encoded.due, &encoded.value).unwrap();

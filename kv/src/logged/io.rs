@@ -16,7 +16,7 @@ use super::setup::manifest::Manifest;
 use crate::error::Error;
 use crate::sequencer::{Begun, TransportError};
 use crate::store::StoreError;
-use crate::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Read, Scanned, Step, StoreScan};
+use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Scanned, Step, StoreScan};
 
 /// Access to the sequencer, the stores, the clock and randomness, for the logic of a logged database.
 ///
@@ -122,13 +122,10 @@ pub trait Io {
     async fn create(
         &self,
         store: usize,
-        layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError>;
-    /// The layout of a store, or `None` if the store is not logged. Usually the driver knows it without a call.
-    async fn layout(&self, store: usize) -> Result<Option<Layout>, StoreError>;
     /// Gives a store an empty partition with this header, unless the store has that partition already. Returns the
     /// partition's header afterwards.
     async fn add(&self, store: usize, partition: Partition, header: Header) -> Result<Option<Header>, StoreError>;

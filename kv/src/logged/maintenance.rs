@@ -14,7 +14,7 @@
 //! thread. If the feed needs all replicas and one is absent, the background thread goes on asking, and committing
 //! threads leave that store to the background thread.
 //!
-//! **Holding back.** Routine work leaves the newest entries out for a store of the second layout, until they can be
+//! **Holding back.** Routine work leaves the newest entries out, until they can be
 //! applied as overwrites (`feed/holdback.rs`). A committing thread neither applies these entries nor waits for them. A
 //! request of the program, a full tail and the end of the process hold nothing back.
 //!
@@ -96,8 +96,8 @@ struct Goal {
 
 impl Goal {
     /// The position that a store has to reach.
-    fn target(self, takes_overwrites: bool) -> FeedPosition {
-        if takes_overwrites { FeedPosition { csn: self.due, ..self.end } } else { self.end }
+    fn target(self) -> FeedPosition {
+        FeedPosition { csn: self.due, ..self.end }
     }
 }
 
@@ -194,8 +194,6 @@ struct StoreSchedule {
     /// The lowest position of the store's partitions when this process last applied entries to the store, or tried to
     /// and found nothing to do.
     last_seen: Option<CommitNumber>,
-    /// Whether the store had the second layout when entries were last held back.
-    takes_overwrites: bool,
     /// When the feed last grew, or the store last seemed to lack entries.
     active_at: Duration,
     /// When a background thread reads the store's positions even if the store seems to have every entry.
@@ -340,8 +338,8 @@ impl Maintenance {
     /// Decides what a committing thread does next about a store, for which it has begun `wait`.
     fn advise(&self, store: usize, goal: Goal, wait: &Wait, now: Duration) -> Advice<'_> {
         let mut schedule = lock(&self.schedule);
-        let StoreSchedule { last_seen, takes_overwrites, attendance, pace, .. } = schedule.of(store);
-        let is_behind = *last_seen < Some(goal.target(*takes_overwrites).csn);
+        let StoreSchedule { last_seen, attendance, pace, .. } = schedule.of(store);
+        let is_behind = *last_seen < Some(goal.target().csn);
         if !is_behind || pace.has_reached(wait) || attendance.is_silent(now) {
             Advice::GoOn
         } else if attendance.is_attended() {
@@ -512,13 +510,9 @@ mod tests {
         let maintenance = Maintenance::new();
         let _visit = maintenance.visit(0, Duration::ZERO);
         let wait = begin_wait(&maintenance, 100);
-        for takes_overwrites in [false, true] {
-            let mut schedule = lock(&maintenance.schedule);
-            schedule.of(0).last_seen = Some(GOAL.due);
-            schedule.of(0).takes_overwrites = takes_overwrites;
-            drop(schedule);
-            assert_eq!(is_waiting(&maintenance, &wait, Duration::ZERO), !takes_overwrites);
-        }
+        assert!(is_waiting(&maintenance, &wait, Duration::ZERO));
+        lock(&maintenance.schedule).of(0).last_seen = Some(GOAL.due);
+        assert!(!is_waiting(&maintenance, &wait, Duration::ZERO));
     }
 
     #[test]

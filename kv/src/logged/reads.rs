@@ -14,7 +14,7 @@
 //!    to the store. If the store refuses them, as a full store does, the read searches the feed itself.
 //!
 //! Change this folder to alter how a get or a scan finds its versions, the size of a scan's pages, or what a process
-//! caches. The choice of the visible version among a row's versions is shared with direct databases, and is in
+//! caches. The choice of the visible version among a row's versions is in
 //! `kv/src/read/`. Fetching and keeping entries belongs to `feed/`, and checking a partition that looks wrong to
 //! `applier/`.
 //!

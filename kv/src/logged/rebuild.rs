@@ -15,7 +15,6 @@
 //! | `rebuild/coverage.rs` | decides which commits the backup and the history have, and makes the plan |
 //! | `rebuild/attempt.rs` | one attempt: takes the partitions over, fills them, and puts them into service |
 //! | `rebuild/rows.rs` | writes the rows again that damage to the embedded store's files has cost |
-//! | `rebuild/converting.rs` | gives up the rows that such damage has cost during a conversion |
 //! | `rebuild/gap.rs` | what an accepted loss needs besides: table kinds, older copies, and the notice in the feed |
 //!
 //! **Crashes.** All state is in the stores' manifests and headers, so a rebuild can be killed and repeated.
@@ -45,14 +44,13 @@
 //!
 //! With a long snapshot age, the short bound may need days to pass the base. So after two seconds the rebuild records the
 //! base in the bookmark `rebuilt-from` instead, by which a snapshot from before the base fails although the sequencer
-//! still protects it. Earlier releases ignore that bookmark, so in the first layout this needs the operator's word.
+//! still protects it.
 //!
 //! **Garbage.** The loader lists adds, folds, deletions and expiring values in garbage records, and the horizons are
 //! among the reserved rows. The partition is then like one that has fallen back to the base and was repaired: it may
 //! have adds again that were removed before, but also the folds and horizons that hide them.
 
 mod attempt;
-mod converting;
 mod coverage;
 mod gap;
 mod report;
@@ -62,7 +60,6 @@ mod search;
 use std::ops::ControlFlow;
 
 use self::attempt::Attempt;
-use self::converting::ConversionLoss;
 use self::coverage::Coverage;
 pub use self::report::{
     Base, Damage, Gap, LostPartition, Namesakes, Outcome, Plan, Progress, RebuildError, Rebuilt, Request, Stage,
@@ -122,9 +119,6 @@ pub fn expect_healing(db: &Db, is_likely: bool) {
 /// # Errors
 /// If the stores do not belong to the sequencer or to each other, or the backup belongs to neither.
 pub fn plan(db: &Db, request: &Request<'_>) -> Result<Plan, RebuildError> {
-    if let Some(loss) = ConversionLoss::find(db) {
-        return Ok(loss.plan);
-    }
     let mut never_stop = |_: &Progress| ControlFlow::Continue(());
     match examine(db, request, &mut Tracker::new(&mut never_stop), |_| true) {
         Ok((found, coverage)) => coverage.plan(&found),
@@ -174,9 +168,6 @@ pub fn run(
     mut request: Request<'_>,
     progress: &mut dyn FnMut(&Progress) -> ControlFlow<()>,
 ) -> Result<Rebuilt, RebuildError> {
-    if let Some(loss) = ConversionLoss::find(db) {
-        return loss.end(&request);
-    }
     let mut tracker = Tracker::new(progress);
     while tracker.setbacks < ATTEMPTS_MAX as u32 {
         let outcome = match advance(db, &mut request, &mut tracker) {

@@ -1,4 +1,4 @@
-//! Creating, opening and verifying a logged database, and filling a new one from a backup or from a direct database.
+//! Creating, opening and verifying a logged database, and filling a new one from a backup.
 //!
 //! A logged database consists of several stores and a feed in the sequencer, which cannot be changed in one atomic
 //! step. Any process may die at any point, and a program may be given the wrong stores. So each store records a
@@ -19,13 +19,9 @@
 //! is added and after a store is removed. Each store with partitions must have the manifest under its own name. Each
 //! other store must have either that manifest or none.
 //!
-//! Each store has its own [`Layout`]. All stores of a new database get the layout of the first store, so that
-//! concurrent creators agree. A store that joins later gets the lowest layout of the others, so that it shuts out no
-//! program.
-//!
 //! Change this folder to alter what a store records about its database, the checks at opening, or how new partitions
 //! are filled. Adding and removing stores later belongs to `moves/`, and judging a partition's position to `applier/`.
-//! The commands for backups and conversions, and their file formats, are in `kv/src/admin/`.
+//! The commands for backups, and their file formats, are in `kv/src/admin/`.
 //!
 //! | file | contents |
 //! |---|---|
@@ -35,9 +31,7 @@
 //! | `loader.rs` | writing the rows and entries of a backup into partitions that are not in service |
 //! | `oversized.rs` | the keys of a backup that are too long for the new stores |
 //! | `restore.rs` | the steps before and after that loading, for a database that is not open yet |
-//! | `conversion.rs` | the partitions' part in turning a direct database into a logged one |
 
-pub(crate) mod conversion;
 pub(crate) mod loader;
 pub(crate) mod manifest;
 mod oversized;
@@ -58,7 +52,7 @@ use super::setup::manifest::Manifest;
 use super::{ATTEMPTS_MAX, Logged, Settings, unsteady};
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::store::partitions::{Confirmation, Header, Layout, Partition};
+use crate::store::partitions::{Confirmation, Header, Partition};
 
 /// The state of a logged database, as [`verify`] has found it.
 #[derive(Debug)]
@@ -197,34 +191,31 @@ async fn existing_feed(io: &impl Io, manifest: &Manifest) -> Result<FeedInfo, Er
     feed_info(io, feed).await?.ok_or_else(|| Mismatch::NoFeed { feed }.into())
 }
 
-/// Gives an empty store this layout, the manifest, and its partitions with this header. A store that has the manifest
+/// Gives an empty store the manifest, and its partitions with this header. A store that has the manifest
 /// already is left as it is. Fails if the store belongs to another database, or has another place in this database.
 pub(crate) async fn create_store(
     io: &impl Io,
-    layout: Layout,
     manifest: &Manifest,
     listed: &[StoreName],
     store: usize,
     header: Header,
 ) -> Result<(), Error> {
-    let bytes = io.create(store, layout, &manifest.encode(store), &manifest.partitions_in(store), header).await?;
+    let bytes = io.create(store, &manifest.encode(store), &manifest.partitions_in(store), header).await?;
     check_store(manifest, listed, store, Some(&StoredManifest::decode(&listed[store], &bytes)?))
 }
 
 /// Creates the logged database that `proposal` describes, or completes an interrupted creation. Returns the database's
-/// manifest. If an earlier or concurrent call has come first, that is the other call's manifest, and the stores get the
-/// other call's layout instead of `layout`.
-pub async fn create(io: &impl Io, layout: Layout, proposal: &Manifest) -> Result<Manifest, Error> {
+/// manifest. If an earlier or concurrent call has come first, that is the other call's manifest.
+pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error> {
     let listed = proposal.stores();
     let sequencer = proposal.identity.sequencer;
-    // This request fails if the sequencer is too old to support feeds. In that case, and if a store does not answer, no
-    // store must be changed.
+    // No store must be changed if the sequencer does not answer, or refuses requests about feeds.
     feed_info(io, proposal.feed()).await?;
     let manifest = match choose(&mut read_manifests(io, listed).await, listed, sequencer)? {
         Some(manifest) => manifest,
         None => {
             let partitions = proposal.partitions_in(0);
-            let bytes = io.create(0, layout, &proposal.encode(0), &partitions, proposal.first_header()).await?;
+            let bytes = io.create(0, &proposal.encode(0), &partitions, proposal.first_header()).await?;
             let kept = StoredManifest::decode(&listed[0], &bytes)?;
             choose(&mut vec![Ok(Some(kept))], listed, sequencer)?.expect("it has one")
         }
@@ -257,8 +248,7 @@ pub async fn create(io: &impl Io, layout: Layout, proposal: &Manifest) -> Result
     for (store, holder) in manifest.stores().iter().enumerate() {
         let partitions = manifest.partitions_in(store);
         if all[store].is_none() {
-            let layout_of_first = io.layout(0).await?.ok_or_else(unsteady)?;
-            create_store(io, layout_of_first, &manifest, listed, store, manifest.first_header()).await?;
+            create_store(io, &manifest, listed, store, manifest.first_header()).await?;
         }
         let Confirmation { headers, replicas, confirmed } =
             io.confirm(store, &partitions, 0, Settings::default().confirm_wait).await?;
@@ -305,11 +295,7 @@ pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName)
     let stored = if map.partitions_in(name).is_empty() {
         // `create` is called even if the store has the manifest already, because it also waits for the replicas.
         let draft = Header::empty_draft(Timeline(io.random()));
-        let layout = match io.layout(store).await? {
-            Some(own) => own,
-            None => lowest_layout(io, db).await?,
-        };
-        let bytes = io.create(store, layout, &db.manifest.encode_added(name), &[0], draft).await?;
+        let bytes = io.create(store, &db.manifest.encode_added(name), &[0], draft).await?;
         Some(StoredManifest::decode(name, &bytes)?)
     } else {
         read_manifest(io, store, name).await?
@@ -317,22 +303,6 @@ pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName)
     let (listed, _) = &db.routes.first;
     let expected = Expected { manifest: &db.manifest, members: &members, listed };
     expected.check(name, name, stored.as_ref())
-}
-
-/// The lowest layout of the database's stores. Fails only if no store tells its layout.
-///
-/// A store that is down is passed over, because the change of stores may not need that store. If another store has the
-/// second layout, the programs that know only the first are shut out already.
-pub(crate) async fn lowest_layout(io: &impl Io, db: &Logged) -> Result<Layout, Error> {
-    let mut layouts = Vec::new();
-    let mut failure = None;
-    for store in db.members() {
-        match io.layout(store).await {
-            Ok(layout) => layouts.extend(layout),
-            Err(error) => failure = Some(Error::from(error)),
-        }
-    }
-    layouts.into_iter().min().ok_or_else(|| failure.unwrap_or_else(unsteady))
 }
 
 /// The result of [`survey`]: a database, and for each store whether it has this database's manifest under the right

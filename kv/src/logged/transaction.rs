@@ -54,7 +54,7 @@ impl<'a, I: Io> Transaction<'a, I> {
         Ok(())
     }
 
-    /// Sets the value of a key. `deadline` is the last time at which the value is alive, and needs the second layout.
+    /// Sets the value of a key. `deadline` is the last time at which the value is alive.
     pub fn put(
         &mut self,
         table: &Table,
@@ -99,7 +99,7 @@ impl<'a, I: Io> Transaction<'a, I> {
     pub async fn prepare(self) -> Result<Prepared, Error> {
         let Transaction { db, io, tx, snapshot, has_deadlines, mut touched, .. } = self;
         let may_expire = has_deadlines || touched.tables.iter().any(has_indexed_time_to_live);
-        if may_expire && db.has_second_layout(io).await? {
+        if may_expire {
             touched.tables.push(INDEX.clone());
         }
         let mut new_kinds = Vec::new();

@@ -22,8 +22,8 @@ pub(crate) const END: [u8; 1] = [0xff];
 /// A table that was found in the stores, because it has rows or a stored table kind.
 pub(crate) struct Found {
     pub table: Table,
-    /// Whether the table kind is known, because it is stored or because the table has rows of adds. If it is false, an
-    /// earlier release wrote the table, and programs may use the table as any kind until its next write stores one.
+    /// Whether the table kind is known, because it is stored or because the table has rows of adds. If it is false, the
+    /// table was restored or migrated without one, and programs may use the table as any kind until its next write stores one.
     pub has_kind: bool,
     /// Whether the table has rows that hold adds to counters.
     pub has_add_rows: bool,

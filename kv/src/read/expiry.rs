@@ -13,8 +13,7 @@
 //!
 //! No reader's time is below the settled pointer of its snapshot, and garbage collection goes by a bound that is at most
 //! that pointer. So the stores remove only what every reader takes for expired. The merged view leaves out the values
-//! that have expired at the settled pointer, and the reader then applies its own time. A direct database goes by the
-//! settled pointer alone.
+//! that have expired at the settled pointer, and the reader then applies its own time.
 
 use std::sync::OnceLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -31,7 +30,7 @@ use crate::store::Version;
 /// What a reader does with the envelopes in which values carry their deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Envelopes {
-    /// The reader returns each value as it is stored. A direct database has no envelopes, and a backup copies them.
+    /// The reader returns each value as it is stored. A backup copies the envelopes.
     Ignored,
     /// The reader leaves out the values whose deadline has passed, and takes the others out of their envelopes.
     Opened,

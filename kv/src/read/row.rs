@@ -117,12 +117,8 @@ impl Table {
     /// the table, and using the table with a different time fails. [`Db::alter_table`](crate::Db::alter_table) changes
     /// the stored time.
     ///
-    /// In a logged database, a transaction or a view reads the values that had not expired at its begin, by the
+    /// A transaction or a view reads the values that had not expired at its begin, by the
     /// sequencer's clock. Expired values are then deleted in the background.
-    ///
-    /// A direct database measures a value's age at the settled pointer of the reader's snapshot: the write pointer up to
-    /// which all transactions have ended. Its values therefore live longer while older transactions are open or nothing
-    /// commits, and use space until [`Db::clean_with`](crate::Db::clean_with) removes them.
     pub fn with_time_to_live(self, time: Duration) -> Table {
         Table { time_to_live: Some(time), ..self }.fingerprinted()
     }
@@ -130,8 +126,8 @@ impl Table {
     /// Makes the table's values counters, to which transactions can [add](crate::Tx::add) without conflicts. A counter
     /// is a big-endian `i64`. The database stores that the table has adds, and using the table without them then fails.
     ///
-    /// A read then takes two calls to the store instead of one. A deleted counter leaves an empty row. A logged
-    /// database removes that row after a few minutes, unless its stores still have the first layout. The table cannot
+    /// A read then takes two calls to the store instead of one. A deleted counter leaves an empty row, which
+    /// is removed after a few minutes. The table cannot
     /// have a time to live.
     pub fn with_adds(self) -> Table {
         Table { has_adds: true, ..self }.fingerprinted()

@@ -8,14 +8,14 @@ use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::retry::Backoff;
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginError, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError,
+    BeginError, BeginOptions, ChangeSet, CleanBound, CommitError,
     CommitNumber, Full, Priority, RegisteredStore, Snapshot, Status, StoreName, WritePointer,
 };
-use seriatim_wire::{BatchInfo, RecordRequest, SequencerId};
+use seriatim_wire::SequencerId;
 
-use super::registry::{self, BuiltInSequencer, ChainedBegin, Registry};
+use super::registry;
 use super::{
-    BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
 };
 
 /// How long a begin is repeated while a saturated sequencer refuses it, and the longest pause in between.
@@ -35,16 +35,6 @@ impl Coordinator for Client {
         Client::has_queues(self)
     }
 
-    fn begin_queued(
-        &self,
-        options: BeginOptions,
-        label: Option<&str>,
-        id: ChangeId,
-        unused: Option<WritePointer>,
-    ) -> Result<Begun, BeginFailure> {
-        begun(self.with_registered_stores().begin_queued_instead_of(unused, options, label, id))
-    }
-
     fn begin_with_priority(
         &self,
         options: BeginOptions,
@@ -56,19 +46,8 @@ impl Coordinator for Client {
         answer.transpose().map(begun).transpose()
     }
 
-    fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
-        Client::commit(self, tx, &changes).map_err(failure_of)
-    }
-
-    fn commit_validating(
-        &self,
-        tx: WritePointer,
-        changes: &ChangeSet,
-        feed: FeedId,
-        writes: &[u8],
-        validation: &Validation,
-    ) -> Result<CommitNumber, WritesFailure> {
-        self.commit_to_feed(tx, changes, feed, writes, Some(validation))
+    fn commit_empty(&self, tx: WritePointer) -> Result<CommitNumber, CommitFailure> {
+        Client::commit(self, tx, &ChangeSet::default()).map_err(failure_of)
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
@@ -77,10 +56,6 @@ impl Coordinator for Client {
 
     fn abandon(&self, tx: WritePointer) {
         self.abort_later(tx);
-    }
-
-    fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
-        Ok(Client::invalidate(self, tx)?)
     }
 
     fn settle(&self, tx: WritePointer) -> Result<Status, TransportError> {
@@ -95,29 +70,6 @@ impl Coordinator for Client {
         Client::snapshot_age_max(self)
     }
 
-    fn record(&self, tx: WritePointer, changes: ChangeSet, parts: Vec<BatchPart>) -> Result<(), CommitFailure> {
-        let parts = parts.iter().map(|part| (part.store.as_str(), &part.writes[..])).collect();
-        let request = RecordRequest { tx, blind: false, checkpoints: 0, changes, parts };
-        self.record_as(request).map_err(failure_of)?;
-        Ok(())
-    }
-
-    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchInfo>, TransportError> {
-        Ok(Client::lease_batches(self, stores, u32::MAX, BATCH_LEASE_MS_MAX)?)
-    }
-
-    fn batch_applied(&self, tx: WritePointer, parts: u64) -> Result<Status, TransportError> {
-        match Client::batch_applied(self, tx, parts) {
-            Ok(csn) => Ok(csn.map_or(Status::Recorded, Status::Committed)),
-            Err(Error::NotCommitted { ended, .. }) => Ok(ended),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn batch_failed(&self, tx: WritePointer, unreadable: bool) -> Result<Status, TransportError> {
-        Ok(Client::batch_failed(self, tx, unreadable)?)
-    }
-
     fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {
         Ok(Client::register_store(self, name)?)
     }
@@ -130,22 +82,16 @@ impl Coordinator for Client {
         Ok(Client::store_cleaned(self, name, bound)?)
     }
 
-    fn registry_access(&self) -> Option<Registry<'_>> {
-        Some(Registry(self))
-    }
-}
-
-impl BuiltInSequencer for Client {
     fn client(&self) -> Option<&Client> {
         Some(self)
     }
 
-    fn sequencer(&self) -> SequencerId {
+    fn id(&self) -> SequencerId {
         self.hello().store
     }
 
-    fn entries(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, TransportError> {
-        Ok(self.registry()?)
+    fn entries(&self) -> Result<Vec<(StoreName, RegisteredStore)>, TransportError> {
+        Ok(self.registry()?.unwrap_or_default())
     }
 
     fn limited_to(&self, limit: Duration) -> Option<Box<dyn Coordinator>> {
@@ -162,10 +108,6 @@ impl BuiltInSequencer for Client {
 
     fn status(&self, tx: WritePointer) -> Result<Status, TransportError> {
         Ok(Client::status(self, tx)?)
-    }
-
-    fn outcomes(&self) -> Result<u64, TransportError> {
-        Ok(self.state()?.outcomes)
     }
 
     fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
@@ -215,7 +157,7 @@ impl BuiltInSequencer for Client {
         committed.into_iter().map(|outcome| outcome.map_err(writes_failure_of)).collect()
     }
 
-    fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
+    fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
         Client::feed(self, &request).map_err(|error| match error {
             Error::Feed(refusal) => refusal.into(),
             Error::Commit(refusal) => FeedError::Commit(refusal).into(),

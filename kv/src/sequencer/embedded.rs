@@ -7,15 +7,14 @@ use std::time::Duration;
 use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedLimit, FeedReply, FeedRequest, FeedWrites, PIECE_BYTES_MAX};
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
+    BeginOptions, ChangeSet, CleanBound, CommitNumber, Priority,
     RegisteredStore, Scratch, Snapshot, Status, StoreName, WritePointer, Writer,
 };
 use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
-use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest, SequencerId};
+use seriatim_wire::SequencerId;
 
-use super::registry::{BuiltInSequencer, ChainedBegin, Registry};
 use super::{
-    BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
 };
 
 impl Coordinator for Embedded {
@@ -29,19 +28,6 @@ impl Coordinator for Embedded {
 
     fn has_queues(&self) -> bool {
         true
-    }
-
-    fn begin_queued(
-        &self,
-        options: BeginOptions,
-        label: Option<&str>,
-        id: ChangeId,
-        unused: Option<WritePointer>,
-    ) -> Result<Begun, BeginFailure> {
-        if let Some(tx) = unused {
-            Coordinator::abandon(self, tx);
-        }
-        begun(self.begin_registered(&options, label, Some(id)))
     }
 
     fn begin_with_priority(
@@ -58,24 +44,13 @@ impl Coordinator for Embedded {
         answer.transpose().map(begun).transpose()
     }
 
-    fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
-        Embedded::commit(self, tx, &changes).map_err(|error| match error {
+    fn commit_empty(&self, tx: WritePointer) -> Result<CommitNumber, CommitFailure> {
+        Embedded::commit(self, tx, &ChangeSet::default()).map_err(|error| match error {
             EmbeddedError::Refused(refusal) => CommitFailure::Refused(refusal),
             // The sequencer has failed, but the commit may have reached the disk before that. Only the recovery at the
             // sequencer's next start can show whether it did.
             EmbeddedError::Failed(failure) => CommitFailure::Unknown(TransportError::new(failure, false)),
         })
-    }
-
-    fn commit_validating(
-        &self,
-        tx: WritePointer,
-        changes: &ChangeSet,
-        feed: FeedId,
-        writes: &[u8],
-        validation: &Validation,
-    ) -> Result<CommitNumber, WritesFailure> {
-        self.commit_to_feed(tx, changes, feed, writes, Some(validation))
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
@@ -85,10 +60,6 @@ impl Coordinator for Embedded {
     fn abandon(&self, tx: WritePointer) {
         let may_have_written = false;
         Embedded::abandon(self, tx, may_have_written);
-    }
-
-    fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
-        Ok(Embedded::invalidate(self, tx)?)
     }
 
     fn settle(&self, tx: WritePointer) -> Result<Status, TransportError> {
@@ -104,40 +75,6 @@ impl Coordinator for Embedded {
         Embedded::snapshot_age_max(self)
     }
 
-    fn record(&self, tx: WritePointer, changes: ChangeSet, parts: Vec<BatchPart>) -> Result<(), CommitFailure> {
-        let parts = parts.iter().map(|part| (part.store.as_str(), &part.writes[..])).collect();
-        let request = RecordRequest { tx, blind: false, checkpoints: 0, changes, parts };
-        match self.batch(BatchRequest::Record(Box::new(request))) {
-            Ok(BatchReply::Recorded(Ok(_))) => Ok(()),
-            Ok(BatchReply::Recorded(Err(refusal))) => Err(refusal.into()),
-            Ok(other) => unreachable!("unexpected reply to a record request: {other:?}"),
-            Err(EmbeddedError::Refused(full)) => Err(CommitError::Overloaded(full).into()),
-            Err(error) => Err(CommitFailure::Unknown(error.into())),
-        }
-    }
-
-    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchInfo>, TransportError> {
-        let asked = BatchRequest::Lease { stores: stores.to_vec(), max: u32::MAX, lease_ms: BATCH_LEASE_MS_MAX };
-        match self.batch(asked)? {
-            BatchReply::Leased(batches) => Ok(batches),
-            other => unreachable!("unexpected reply to a lease request: {other:?}"),
-        }
-    }
-
-    fn batch_applied(&self, tx: WritePointer, parts: u64) -> Result<Status, TransportError> {
-        match self.batch(BatchRequest::Applied { tx, parts })? {
-            BatchReply::Applied(status) => Ok(status),
-            other => unreachable!("unexpected reply to an applier's report: {other:?}"),
-        }
-    }
-
-    fn batch_failed(&self, tx: WritePointer, unreadable: bool) -> Result<Status, TransportError> {
-        match self.batch(BatchRequest::Failed { tx, unreadable })? {
-            BatchReply::Failed(status) => Ok(status),
-            other => unreachable!("unexpected reply to an applier's report: {other:?}"),
-        }
-    }
-
     fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {
         Ok(self.register_for_tables(name)?)
     }
@@ -150,12 +87,6 @@ impl Coordinator for Embedded {
         Ok(Embedded::store_cleaned(self, name, bound)?)
     }
 
-    fn registry_access(&self) -> Option<Registry<'_>> {
-        Some(Registry(self))
-    }
-}
-
-impl BuiltInSequencer for Embedded {
     fn is_local(&self) -> bool {
         true
     }
@@ -164,12 +95,12 @@ impl BuiltInSequencer for Embedded {
         Some(self)
     }
 
-    fn sequencer(&self) -> SequencerId {
+    fn id(&self) -> SequencerId {
         self.sequencer_id()
     }
 
-    fn entries(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, TransportError> {
-        self.registry().map(Some).map_err(|failure| TransportError::new(failure, false))
+    fn entries(&self) -> Result<Vec<(StoreName, RegisteredStore)>, TransportError> {
+        self.registry().map_err(|failure| TransportError::new(failure, false))
     }
 
     fn limited_to(&self, _: Duration) -> Option<Box<dyn Coordinator>> {
@@ -183,10 +114,6 @@ impl BuiltInSequencer for Embedded {
     fn status(&self, tx: WritePointer) -> Result<Status, TransportError> {
         self.check_process().map_err(|failure| TransportError::new(failure, false))?;
         Ok(Embedded::status(self, tx))
-    }
-
-    fn outcomes(&self) -> Result<u64, TransportError> {
-        Ok(self.statistics().map_err(|failure| TransportError::new(failure, false))?.outcomes)
     }
 
     fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
@@ -205,7 +132,7 @@ impl BuiltInSequencer for Embedded {
         // Sends the writes that remain in pieces of `piece_bytes`. The last piece goes with the commit.
         let mut in_pieces = |piece_bytes| {
             while let Some((stage, left)) = rest.next_piece(tx, piece_bytes)? {
-                self.ask_feed(stage).map_err(|error| match error {
+                Coordinator::feed(self, stage).map_err(|error| match error {
                     FeedFailure::Refused(refusal) => WritesFailure::from(refusal),
                     FeedFailure::Transport(failure) => CommitFailure::Transport(failure).into(),
                 })?;
@@ -276,7 +203,7 @@ impl BuiltInSequencer for Embedded {
         }
     }
 
-    fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
+    fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
         Embedded::feed(self, request).map_err(|error| match error {
             EmbeddedError::Refused(refusal) => refusal.into(),
             EmbeddedError::Failed(failure) => TransportError::new(failure, false).into(),

@@ -7,7 +7,6 @@
 
 mod files;
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -15,17 +14,16 @@ use std::time::Duration;
 
 use seriatim_client::tables::{StoreCall, Tables};
 use seriatim_core::text::with_causes;
-use seriatim_core::{StoreName, WritePointer};
+use seriatim_core::StoreName;
 
 use self::files::RemoteFiles;
 use super::calls::encoding::{Decode, Encode, Input, Unreadable};
 use super::calls::{Confirmed, Description, FORMAT, Operation};
-use super::partitions::convertible::{Room, Size};
 use super::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, LocalFiles, Partition, Partitions, READ,
-    REPLACE, Read, Scanned, Step, StoreIsLogged, StoreScan, Upgradable, UpgradeStage, Wait,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Partitions, READ,
+    REPLACE, Read, Scanned, Step, StoreScan, Wait,
 };
-use super::{AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write};
+use super::{AnyStore, Location, StoreError};
 use crate::lock;
 use crate::store::BoxError;
 
@@ -37,7 +35,6 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const STEPS_BYTES: usize = 2 << 20;
 /// How often a caller that waits for a long call is asked whether it wants to stop.
 const STOP_CHECK_EVERY: Duration = Duration::from_millis(100);
-const UPGRADE: &str = "be upgraded";
 
 /// Carries calls to the process that has the stores. Outside of checks, that process is a table server.
 pub(crate) trait Carrier: Send + Sync {
@@ -61,7 +58,7 @@ where
     let mut bytes = vec![FORMAT];
     operation.encode_to(&mut bytes);
     fields.iter().for_each(|field| field.encode_to(&mut bytes));
-    let is_long = matches!(operation, Operation::ReclaimSpace | Operation::DropOld | Operation::FinishUpgrade);
+    let is_long = operation == Operation::ReclaimSpace;
     let call = StoreCall {
         bytes: &bytes,
         is_repeatable: operation != Operation::ReplaceHeader,
@@ -77,8 +74,6 @@ where
 struct Route {
     server: Arc<dyn Carrier>,
     store: StoreName,
-    /// The layout whose partitions the calls mean, during an upgrade.
-    side: Option<Layout>,
 }
 
 impl Route {
@@ -86,7 +81,7 @@ impl Route {
     where
         T: for<'a> Decode<'a>,
     {
-        let mut fields: Vec<&dyn Encode> = vec![&self.store, &self.side];
+        let mut fields: Vec<&dyn Encode> = vec![&self.store];
         fields.extend_from_slice(arguments);
         call_server(&*self.server, operation, &fields)
     }
@@ -112,9 +107,6 @@ impl Route {
 pub(crate) struct RemoteStore {
     route: Route,
     description: Description,
-    /// Whether the store is known to have [`Layout::Two`], which no upgrade changes. Accesses are relaxed, because the
-    /// flag only saves a call.
-    has_second_layout: AtomicBool,
     why_unconfirmed: Mutex<Option<String>>,
     files: Option<RemoteFiles>,
 }
@@ -127,7 +119,7 @@ impl RemoteStore {
 
     /// As [`RemoteStore::find`], with any carrier.
     pub fn find_through(server: Arc<dyn Carrier>, store: &StoreName) -> Result<Option<AnyStore>, StoreError> {
-        let route = Route { server, store: store.clone(), side: None };
+        let route = Route { server, store: store.clone() };
         let description: Option<Description> = route.ask(Operation::Describe, "connect", &[])?;
         let Some(description) = description else { return Ok(None) };
         let files = RemoteFiles::find(&route)?;
@@ -138,7 +130,6 @@ impl RemoteStore {
         RemoteStore {
             route,
             description,
-            has_second_layout: AtomicBool::new(false),
             why_unconfirmed: Mutex::default(),
             files: None,
         }
@@ -158,46 +149,15 @@ fn bytes_of(step: &Step<'_>) -> usize {
     puts.chain(removals).map(|bytes| bytes + OTHER_FIELDS_BYTES).sum()
 }
 
-/// The calls of a direct database. Only the reads are made, by which a `Db` tells an empty store from a used one.
-impl DynStore for RemoteStore {
-    fn row_bytes_max(&self) -> usize {
-        self.description.row_bytes_max
-    }
-
-    fn put_all(&self, _: WritePointer, _: &[Write<'_>]) -> Result<(), StoreError> {
-        Err(StoreIsLogged::refusal("write a version"))
-    }
-
-    fn remove_all(&self, _: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        Err(StoreIsLogged::refusal("remove a version"))
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.versions_page(row, at_most, limit)
-    }
-
-    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.route.ask(Operation::Versions, "read a row", &[&row, &at_most, &limit])
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.route.ask(Operation::Scan, "scan", &[&start, &end, &at_most, &limits])
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        Err(StoreIsLogged::refusal("sync"))
-    }
-
+impl Partitions for RemoteStore {
     fn location(&self) -> Location {
         self.description.location.clone()
     }
 
-    fn partitions(&self) -> Option<&dyn Partitions> {
-        Some(self)
+    fn row_bytes_max(&self) -> usize {
+        self.description.row_bytes_max
     }
-}
 
-impl Partitions for RemoteStore {
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
         self.route.ask(Operation::Manifest, READ, &[])
     }
@@ -208,22 +168,11 @@ impl Partitions for RemoteStore {
 
     fn create(
         &self,
-        layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
-        self.has_second_layout.store(false, Ordering::Relaxed);
-        self.route.change(Operation::Create, CREATE, &[&layout, &manifest, &partitions, &header])
-    }
-
-    fn layout(&self) -> Result<Option<Layout>, StoreError> {
-        if self.has_second_layout.load(Ordering::Relaxed) {
-            return Ok(Some(Layout::Two));
-        }
-        let layout: Option<Layout> = self.route.ask(Operation::Layout, READ, &[])?;
-        self.has_second_layout.store(layout == Some(Layout::Two), Ordering::Relaxed);
-        Ok(layout)
+        self.route.change(Operation::Create, CREATE, &[&manifest, &partitions, &header])
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
@@ -296,7 +245,6 @@ impl Partitions for RemoteStore {
     }
 
     fn reconnect(&self) {
-        self.has_second_layout.store(false, Ordering::Relaxed);
         // The next call to the store meets the same failure.
         drop(self.route.ask::<()>(Operation::Reconnect, "connect", &[]));
     }
@@ -323,41 +271,7 @@ impl Partitions for RemoteStore {
         }
     }
 
-    fn upgradable(&self) -> Option<&dyn Upgradable> {
-        Some(self)
-    }
-
     fn local_files(&self) -> Option<&dyn LocalFiles> {
         Some(self.files.as_ref()?)
-    }
-}
-
-impl Upgradable for RemoteStore {
-    fn stage(&self) -> Result<UpgradeStage, StoreError> {
-        self.route.ask(Operation::UpgradeStage, UPGRADE, &[])
-    }
-
-    fn room(&self, at_once: Size, all: Size) -> Result<Room, StoreError> {
-        self.route.ask(Operation::UpgradeRoom, UPGRADE, &[&at_once, &all])
-    }
-
-    fn check_rights(&self, partitions: &[Partition]) -> Result<(), StoreError> {
-        self.route.ask(Operation::CheckUpgradeRights, UPGRADE, &[&partitions])
-    }
-
-    fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
-        self.route.change(Operation::Fence, UPGRADE, &[&partitions])
-    }
-
-    fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {
-        Box::new(RemoteStore::new(Route { side: Some(layout), ..self.route.clone() }, self.description.clone()))
-    }
-
-    fn drop_old(&self, partition: Partition) -> Result<(), StoreError> {
-        self.route.change(Operation::DropOld, UPGRADE, &[&partition])
-    }
-
-    fn finish(&self) -> Result<(), StoreError> {
-        self.route.change(Operation::FinishUpgrade, UPGRADE, &[])
     }
 }

@@ -11,8 +11,9 @@ use crate::BoxError;
 use crate::store::calls::FORMAT;
 use crate::store::calls::answer::StoreCall;
 use crate::store::calls::encoding::{Input, Unreadable};
+use crate::store::partitions::Partitions;
 use crate::store::remote::{Carrier, RemoteStore};
-use crate::store::{AnyStore, Store, StoreError};
+use crate::store::{AnyStore, StoreError};
 
 struct Relay<F>(F);
 
@@ -38,12 +39,11 @@ pub fn connect(
 ///
 /// # Errors
 /// If `call` does not come from [`connect`].
-pub fn answer(store: &impl Store, call: &[u8]) -> Result<Vec<u8>, BoxError> {
+pub fn answer(store: &impl Partitions, call: &[u8]) -> Result<Vec<u8>, BoxError> {
     let mut input = Input(call.strip_prefix(&[FORMAT]).ok_or(Unreadable)?);
     let operation = input.take()?;
     let _only_store: StoreName = input.take()?;
-    let side = input.take()?;
     let mut answer = Vec::new();
-    StoreCall { operation, side, arguments: input, is_stopping: &|| false }.answer(store, &mut answer)?;
+    StoreCall { operation, arguments: input, is_stopping: &|| false }.answer(store, &mut answer)?;
     Ok(answer)
 }

@@ -1,7 +1,6 @@
 //! Reads of a transaction that are made ahead of their turn (`read/ahead.rs`).
 
 use crate::counter::range;
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::read::ahead::{Ahead, Planned};
 use crate::read::row::Table;
@@ -19,10 +18,7 @@ impl Tx<'_> {
 
     /// Makes reads ahead, with shared calls to the stores. Notes nothing for conflicts.
     pub(crate) fn read_together(&self, planned: &[Planned]) -> Result<Vec<Ahead>, Error> {
-        let Mode::Logged(driver) = self.mode else {
-            return Err(Error::NotLogged { action: "make several reads together" });
-        };
-        Stores::read_together(driver, self.snapshot(), self.started().lifetime(), planned)
+        Stores::read_together(self.driver, self.snapshot(), self.started().lifetime(), planned)
     }
 
     /// Does the work of [`Tx::get`] for a key whose `stored` version was read ahead.

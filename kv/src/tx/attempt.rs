@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, ChangeId, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
 
-use crate::db::backend::{Backend, Mode};
+use crate::db::backend::Backend;
 use crate::error::Error;
 use crate::lock;
+use crate::logged::blocking::Driver;
 use crate::read::{Holder, Lifetime};
 use crate::sequencer::Begun;
 use crate::tx::contest::Contest;
@@ -94,7 +95,7 @@ impl TransactionSource for Started<'_> {
 #[derive(Clone, Copy)]
 pub(crate) struct Beginning<'a, 'l> {
     pub backend: &'a Backend,
-    pub mode: Mode<'a>,
+    pub driver: &'a Driver,
     pub options: BeginOptions,
     /// The timeout that this process enforces. That of `options`, for the sequencer, may be longer.
     pub timeout_ms: Option<u64>,
@@ -184,10 +185,9 @@ impl<'a> Beginning<'a, '_> {
         let timeout = Duration::from_millis(self.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
         // From here on, an error or a panic drops this guard, which ends the transaction.
         let mut open = Open::new(coordinator, begun.tx, taken, timeout);
-        // The abort may be delayed, except in two cases. In a queue, the next transaction waits for this abort. In a
-        // direct database, a lost abort leaves an invalid transaction, which all snapshots must exclude until cleaning.
-        open.may_linger = self.mode.is_logged() && !is_queued;
-        self.mode.admit(&begun.snapshot, taken)?;
+        // The abort may be delayed, except in a queue, where the next transaction waits for it.
+        open.may_linger = !is_queued;
+        self.driver.admit(&begun.snapshot, taken)?;
         let holder = Holder { coordinator, tx: begun.tx, time: begun.tx, timeout, has_doubtful_read: false.into() };
         Ok((Started { holder, snapshot: begun.snapshot, taken, answered, age_max: open.age_max }, open))
     }

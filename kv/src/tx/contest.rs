@@ -10,7 +10,7 @@ use seriatim_core::{ChangeId, ChangeSet, CommitError, Contender};
 use super::finish::changes_of;
 use super::hot_keys::{CallSite, Guess};
 use super::touched::Touched;
-use crate::db::backend::{Backend, Mode};
+use crate::db::backend::Backend;
 use crate::error::Error;
 use crate::read::row::Table;
 
@@ -65,8 +65,7 @@ impl Contest {
     /// Notes a failed attempt. `allowed` maps the number of failures to a pause, or to `None` if the run ends.
     pub fn failed(&mut self, backend: &Backend, loss: Loss<'_>, allowed: impl FnOnce(u32) -> Option<Duration>) -> Next {
         self.guess = None;
-        let mode = backend.known_mode();
-        let lost = contended_id(loss.error, mode).filter(|_| backend.coordinator.has_queues());
+        let lost = contended_id(loss.error).filter(|_| backend.coordinator.has_queues());
         let mut changes = ChangeSet::default();
         if let (Some(id), Some(touched)) = (lost, loss.touched) {
             changes = changes_in(touched);
@@ -77,7 +76,7 @@ impl Contest {
             backend.hot_keys.lost(self.site, id, changes.contends_for(id));
         }
         let next = self.attempts.failed(lost, &changes, Instant::now(), allowed);
-        if let (Mode::Logged(driver), Some(touched)) = (mode, loss.touched) {
+        if let Some((driver, touched)) = backend.opened().zip(loss.touched) {
             self.attempts.contender.reserve_ranges(|| {
                 let scans = if loss.may_reserve_reads { &touched.reads.scans } else { &Default::default() };
                 let ranges = scans.covered(&self.lost_ranges, RESERVED_BYTES_MAX).ok()?;
@@ -114,13 +113,13 @@ fn changes_in(touched: &Touched) -> ChangeSet {
 
 /// If `error` says that the transaction lost to another transaction, returns the change ID (the hash) of the contended
 /// key or key prefix. The next attempt can wait in the sequencer's queue for that ID.
-fn contended_id(error: &Error, mode: Mode<'_>) -> Option<ChangeId> {
+fn contended_id(error: &Error) -> Option<ChangeId> {
     match error {
         Error::Conflict { table, key, .. } => Table::new(table).change_id(key).ok(),
         Error::RangeConflict { table, prefix, csn, .. } => {
             let predicate = Table::new(table).predicate_id(prefix).ok()?;
             // Writers outside an exact range may mark its predicate, and a reservation must not refuse them.
-            let is_exact = mode.is_logged() && csn.0 > 0;
+            let is_exact = csn.0 > 0;
             Some(if is_exact { ChangeId(!predicate.0) } else { predicate })
         }
         Error::Refused(CommitError::Held { change_id, .. }) => Some(ChangeId(*change_id)),

@@ -33,9 +33,8 @@ impl Tx<'_> {
     /// ```
     ///
     /// # Errors
-    /// As for [`Tx::put`]. [`Error::NotLogged`] in a direct database, and [`Error::AddsWithTimeToLive`] in a table of counters.
+    /// As for [`Tx::put`]. [`Error::AddsWithTimeToLive`] in a table of counters.
     /// An error of the argument for the key of a job in a queue.
-    /// The commit fails with [`Error::NeedsUpgrade`] if a store still has the first layout.
     pub fn put_expiring(
         &mut self,
         table: &Table,
@@ -96,9 +95,7 @@ impl Tx<'_> {
         value: &[u8],
         deadline: WritePointer,
     ) -> Result<(), Error> {
-        if !self.mode.is_logged() {
-            return Err(Error::NotLogged { action: "give a key its own time to live" });
-        } else if table.has_adds()? {
+        if table.has_adds()? {
             return Err(Error::AddsWithTimeToLive { table: table.name().to_owned() });
         } else if value.len() > VALUE_BYTES_MAX {
             return Err(Error::ValueTooLong { len: value.len(), max: VALUE_BYTES_MAX });
@@ -127,9 +124,5 @@ impl Tx<'_> {
     #[inline]
     pub(crate) fn may_write_expiring(&self) -> bool {
         self.tables.iter().any(|table| table.expires() || is_index(table))
-    }
-
-    pub(crate) fn is_logged(&self) -> bool {
-        self.mode.is_logged()
     }
 }

@@ -1,13 +1,12 @@
-//! The end of a transaction, as far as logged and direct databases share it.
+//! The end of a transaction.
 //!
 //! [`changes_of`] builds the change set, which is the list of hashed keys that the sequencer checks for conflicts. The
-//! commit itself is sent by `logged/blocking/commit.rs` or `direct/commit.rs`. [`conclude`] then turns the sequencer's
+//! commit itself is sent by `logged/blocking/commit.rs`. [`conclude`] then turns the sequencer's
 //! answer into a result. If the answer was lost, the commit is in doubt, and [`settle`] asks the sequencer for the
 //! outcome. The outcome is never guessed.
 //!
-//! The guard [`Open`] ends every transaction that does not commit. It aborts the transaction only if no store can hold
-//! one of its versions, because snapshots do not exclude an aborted transaction. Otherwise it invalidates the
-//! transaction, which hides the versions from all snapshots.
+//! The guard [`Open`] aborts every transaction that does not commit. Nothing has to be rolled back, because no store gets a
+//! write before its commit.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -17,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::feed::rows::RANGES_BYTES_MAX;
 use seriatim_core::{
-    BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
+    CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
 };
 
 use crate::counter::rows::key_row;
@@ -25,7 +24,7 @@ use crate::error::Error;
 use crate::logged::generations::{clearing_id, tables_of};
 use crate::read::Buffer;
 use crate::read::row::{self, Table};
-use crate::sequencer::{CommitFailure, Coordinator, TransportError};
+use crate::sequencer::{CommitFailure, Coordinator, DEFERRED, TransportError};
 use crate::store::fork::process_id;
 use crate::tx::predicate::Predicate;
 use crate::tx::retry::RetryPolicy;
@@ -33,17 +32,14 @@ use crate::tx::touched::Reads;
 
 /// The result of a successful commit.
 pub(crate) struct End {
-    /// The commit number. It is `None` if the transaction wrote nothing, or is an atomic batch that is still pending.
+    /// The commit number. It is `None` if the transaction wrote nothing.
     pub csn: Option<CommitNumber>,
     /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
-    /// True for an atomic batch that is in the sequencer's log, but may not have been applied to all its stores yet.
-    /// The batch commits once it is applied.
-    pub pending: bool,
 }
 
 /// The guard of an open transaction, which makes sure that an error or a panic does not leave the transaction open.
-/// Dropping the guard aborts the transaction, or invalidates it if a store may hold its writes.
+/// Dropping the guard aborts the transaction.
 pub(crate) struct Open<'a> {
     coordinator: &'a dyn Coordinator,
     tx: WritePointer,
@@ -56,25 +52,14 @@ pub(crate) struct Open<'a> {
     /// The maximum snapshot age that applied when the transaction began. It is kept here because the sequencer may
     /// announce another age after a restart.
     pub age_max: Duration,
-    written: Written,
+    /// The transaction has ended, or must not be ended by this client, so the guard does nothing.
+    has_ended: bool,
     /// True if the abort of this transaction may be sent later, without waiting for a reply. That requires that no
     /// other transaction waits for the abort, and that no harm is done if a crash loses the abort.
     pub may_linger: bool,
     /// The ID of the process that began the transaction. A forked child inherits this guard, but must neither write for
     /// the transaction nor end it.
     pid: u32,
-}
-
-/// Whether the stores may hold versions of a transaction. This decides how dropping its [`Open`] guard ends the
-/// transaction.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Written {
-    /// No store holds a version of the transaction, so the guard aborts it.
-    Nothing,
-    /// A store may hold versions of the transaction, or its commit is in doubt, so the guard invalidates it.
-    Perhaps,
-    /// The transaction has ended, or must not be ended by this client, so the guard does nothing.
-    Ended,
 }
 
 impl<'a> Open<'a> {
@@ -87,7 +72,7 @@ impl<'a> Open<'a> {
             timeout,
             deadline: since.checked_add(timeout),
             age_max,
-            written: Written::Nothing,
+            has_ended: false,
             may_linger: false,
             pid: process_id(),
         }
@@ -95,9 +80,9 @@ impl<'a> Open<'a> {
 
     /// Begins a transaction that this crate needs for its internal work, and returns its guard and its snapshot. The
     /// guard does not check the transaction's timeout; only the sequencer enforces it.
-    pub fn begin(coordinator: &'a dyn Coordinator, options: BeginOptions) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
+    pub fn begin(coordinator: &'a dyn Coordinator) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
         let since = Instant::now();
-        let begun = coordinator.begin(options)?;
+        let begun = coordinator.begin(DEFERRED)?;
         Ok((Open::new(coordinator, begun.tx, since, Duration::MAX), begun.snapshot))
     }
 
@@ -112,28 +97,11 @@ impl<'a> Open<'a> {
     /// Makes dropping the guard do nothing. Call it when the transaction has ended, or must not be ended by this
     /// client.
     pub fn set_ended(&mut self) {
-        self.written = Written::Ended;
-    }
-
-    /// Makes dropping the guard invalidate the transaction, which hides its writes from all snapshots. Call it before a
-    /// write is sent to a store.
-    pub fn set_perhaps_written(&mut self) {
-        self.written = Written::Perhaps;
-    }
-
-    /// Makes dropping the guard abort the transaction. Call it only once all the transaction's versions are durably
-    /// removed from the stores, and none can arrive later.
-    pub fn set_nothing_written(&mut self) {
-        self.written = Written::Nothing;
-    }
-
-    /// True if the transaction has not ended, and no store can hold one of its versions.
-    pub fn has_nothing_written(&self) -> bool {
-        self.written == Written::Nothing
+        self.has_ended = true;
     }
 
     /// Fails if the caller is a forked child of the process that began the transaction. The child's writes would be
-    /// mixed with the parent's under one write pointer, and a rollback in the child would remove the parent's writes.
+    /// mixed with the parent's under one write pointer.
     pub fn check_process(&self) -> Result<(), Error> {
         if self.pid == process_id() {
             return Ok(());
@@ -148,7 +116,7 @@ impl<'a> Open<'a> {
     pub fn confirm_snapshot(&mut self) -> Result<(), Error> {
         self.check_process()?;
         let tx = self.tx;
-        self.coordinator.commit(tx, ChangeSet::default()).map_err(|failure| match failure {
+        self.coordinator.commit_empty(tx).map_err(|failure| match failure {
             CommitFailure::Refused(CommitError::NotInProgress { ended: Status::Invalid(cause), .. }) => {
                 Error::Invalidated { tx, cause }
             }
@@ -158,7 +126,7 @@ impl<'a> Open<'a> {
             CommitFailure::Refused(refusal) => Error::Refused(refusal),
             CommitFailure::Unknown(transport) | CommitFailure::Transport(transport) => Error::Transport(transport),
         })?;
-        self.written = Written::Ended;
+        self.has_ended = true;
         Ok(())
     }
 
@@ -169,7 +137,7 @@ impl<'a> Open<'a> {
         if self.since.elapsed() > self.age_max {
             self.confirm_snapshot()?;
         }
-        Ok(End { csn: None, settled: false, pending: false })
+        Ok(End { csn: None, settled: false })
     }
 
     pub fn time_left(&self) -> Duration {
@@ -192,32 +160,24 @@ impl<'a> Open<'a> {
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        if self.pid != process_id() {
+        if self.has_ended || self.pid != process_id() {
             return;
         }
-        // A request that fails here need not be repeated. The transaction then stays open, so snapshots keep excluding
-        // it, until the sequencer invalidates it at its deadline.
-        match self.written {
-            Written::Nothing if self.may_linger => self.coordinator.abandon(self.tx),
-            Written::Nothing => drop(self.coordinator.abort(self.tx)),
-            Written::Perhaps => drop(self.coordinator.invalidate(self.tx)),
-            Written::Ended => {}
-        }
+        // A request that fails here need not be repeated. The transaction then stays open until its deadline.
+        if self.may_linger { self.coordinator.abandon(self.tx) } else { drop(self.coordinator.abort(self.tx)) }
     }
 }
 
 /// Turns the sequencer's answer to a commit into the transaction's result. If the answer leaves the outcome open, the
 /// function asks the sequencer until the outcome is known.
 ///
-/// `roll_back` is called, with the guard, only if the transaction has certainly not committed. `writes` and `reads`
-/// serve to name the key of a conflict.
-pub(crate) fn conclude<'a>(
-    mut open: Open<'a>,
+/// `writes` and `reads` serve to name the key of a conflict.
+pub(crate) fn conclude(
+    mut open: Open<'_>,
     answer: Result<CommitNumber, CommitFailure>,
     writes: &Buffer,
     reads: &Reads,
     policy: &RetryPolicy,
-    roll_back: impl FnOnce(Open<'a>),
 ) -> Result<End, Error> {
     let tx = open.tx;
     let mut settled = false;
@@ -226,13 +186,8 @@ pub(crate) fn conclude<'a>(
         // The transaction had already ended when this request arrived: by an earlier copy of the same commit request,
         // or because another client aborted or invalidated it.
         Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => ended,
-        Err(CommitFailure::Refused(refusal)) => {
-            let error = refused(refusal, writes, reads);
-            roll_back(open);
-            return Err(error);
-        }
+        Err(CommitFailure::Refused(refusal)) => return Err(refused(refusal, writes, reads)),
         Err(CommitFailure::Transport(transport)) => {
-            roll_back(open);
             return Err(Error::Transport(transport));
         }
         Err(CommitFailure::Unknown(_)) => Status::Deciding,
@@ -246,33 +201,27 @@ pub(crate) fn conclude<'a>(
     };
     match status {
         Status::Committed(csn) => {
-            open.written = Written::Ended;
-            Ok(End { csn: Some(csn), settled, pending: false })
+            open.has_ended = true;
+            Ok(End { csn: Some(csn), settled })
         }
         Status::Invalid(cause) => {
-            roll_back(open);
             Err(Error::Invalidated { tx, cause })
         }
         Status::Refused => {
-            roll_back(open);
             Err(Error::RefusalLost { tx })
         }
         Status::Aborted => {
-            // Another client aborted the transaction. In a direct database its versions are still in the stores, and
-            // have to be removed.
-            roll_back(open);
             Err(Error::AbortedByOther { tx })
         }
         Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded => {
-            open.written = Written::Ended;
+            open.has_ended = true;
             Err(Error::Unknown { tx, source: None })
         }
     }
 }
 
 /// Builds the change set of a transaction: the change IDs (hashes) of its writes, its reads and its `marks`, which the
-/// sequencer checks for conflicts. `marks` are the change IDs of the prefixes of written keys. Fails if there are more
-/// IDs than one commit may carry.
+/// sequencer checks for conflicts. Fails if there are more IDs than one commit may carry.
 pub(crate) fn changes_of(writes: &Buffer, marks: &BTreeSet<ChangeId>, reads: &Reads) -> Result<ChangeSet, Error> {
     let mut changes = ChangeSet::default();
     if reads.has_any() || !marks.is_empty() {
@@ -310,9 +259,9 @@ pub(crate) fn settle(open: &mut Open<'_>, policy: &RetryPolicy) -> Result<Status
         may_wait
     };
     retry::settle(|| open.coordinator.settle(open.tx), |transport| transport.transient, wait).map_err(|source| {
-        // The outcome is still unknown. Dropping the guard will try to invalidate the transaction, which has no effect
-        // if the commit did arrive.
-        open.written = Written::Perhaps;
+        // The outcome is still unknown. Dropping the guard will try to abort the transaction, which has no effect if the
+        // commit did arrive.
+        open.may_linger = false;
         Error::Unknown { tx: open.tx, source }
     })
 }
@@ -330,7 +279,7 @@ pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> E
     if let Some(table) = used_table(writes, reads, |table| clearing_id(table, tx) == id) {
         return Error::DropConflict { tx, table };
     }
-    match conflicting_range(id, writes, reads) {
+    match conflicting_range(id, reads) {
         Some(Predicate { table, prefix, .. }) => {
             Error::RangeConflict { tx, table: table.name().to_owned(), prefix, csn, winner, label: label.clone() }
         }
@@ -362,21 +311,14 @@ fn used_table(writes: &Buffer, reads: &Reads, is_wanted: impl Fn(&Table) -> bool
     used.find(|table| is_wanted(table)).map(|table| table.name().to_owned())
 }
 
-/// Finds the key prefix over which a transaction lost a conflict with this change ID. Usually it stands for a range
-/// that the transaction has scanned. It can also be a prefix of a written key, if another transaction has reserved that
-/// prefix.
-fn conflicting_range(id: ChangeId, writes: &Buffer, reads: &Reads) -> Option<Predicate> {
+/// Finds the key prefix of the range over which a transaction lost a conflict with this change ID.
+fn conflicting_range(id: ChangeId, reads: &Reads) -> Option<Predicate> {
     if let Some(read) = reads.predicates.get(&id) {
         return Some(read.clone());
     }
     let covered = reads.scans.covered(&[], RANGES_BYTES_MAX).ok()?;
-    if let Some(range) = covered.iter().find(|range| range.id() == id) {
-        return reads.scans.asked_for(range.start).map(|scan| scan.asked.clone());
-    }
-    writes.rows().find_map(|row| {
-        let (table, key) = row::split(&row_of_key(row)).ok()?;
-        Predicate::of_mark(&Table::new(&table), &key, id)
-    })
+    let range = covered.iter().find(|range| range.id() == id)?;
+    reads.scans.asked_for(range.start).map(|scan| scan.asked.clone())
 }
 
 /// Maps the row of an add to the row of its counter. Any other row is returned unchanged.
@@ -386,39 +328,21 @@ fn row_of_key(row: &[u8]) -> Cow<'_, [u8]> {
 
 #[cfg(all(test, feature = "embedded"))]
 mod tests {
-    use seriatim_core::StoreName;
-    use seriatim_engine::{Embedded, Options};
-
     use super::*;
-    use crate::db::backend::Mode;
-    use crate::identity::shards::Shards;
-    use crate::store::DynStore;
-    use crate::store::memory::MemoryStore;
-    use crate::tx::options::RunOptions;
+    use crate::Db;
     use crate::tx::touched::Touched;
 
     #[test]
-    fn forked_child_neither_writes_nor_ends_a_transaction() {
-        let sequencer = Arc::new(Embedded::in_memory(&Options::default()).unwrap());
-        let shards = Shards::new(vec![(StoreName::new("a").unwrap(), MemoryStore::new().into())], sequencer);
-        let sequencer = shards.sequencer();
-        let tx = sequencer.begin(BeginOptions::default()).unwrap().tx;
-        let options = RunOptions::default();
-        let inherited = |written| {
-            let mut open = Open::new(sequencer, tx, Instant::now(), Duration::MAX);
-            open.written = written;
-            open.pid += 1;
-            open
-        };
-        let touched = || Touched { writes: Buffer::from_iter([(b"row".to_vec(), None)]), ..Touched::default() };
-        drop(inherited(Written::Perhaps));
-        let snapshot = sequencer.snapshot().unwrap();
-        let [finished, recorded] = [false, true].map(|recorded| {
-            let options = RunOptions { recorded, ..options };
-            Mode::Direct(&shards).commit(inherited(Written::Nothing), &snapshot, &mut touched(), &options)
-        });
-        assert!(matches!((finished, recorded), (Err(Error::Unknown { .. }), Err(Error::Unknown { .. }))));
-        assert!(shards.versions(b"row", tx, 1).unwrap().newest.is_empty());
-        sequencer.commit(tx, ChangeSet::of_writes([b"row".as_slice()])).unwrap();
+    fn forked_child_neither_commits_nor_ends_a_transaction() {
+        let db = Db::in_memory().unwrap();
+        let driver = db.backend().find_or_create().unwrap();
+        let (mut inherited, snapshot) = Open::begin(driver.sequencer()).unwrap();
+        let tx = inherited.tx();
+        inherited.pid += 1;
+        let row = Table::new("t").row(b"key").unwrap();
+        let mut touched = Touched { writes: Buffer::from_iter([(row, None)]), ..Touched::default() };
+        let end = driver.commit(inherited, &snapshot, &mut touched, &RetryPolicy::default());
+        assert!(matches!(end, Err(Error::Unknown { .. })));
+        assert_eq!(driver.sequencer().status(tx).unwrap(), Status::Open);
     }
 }

@@ -5,9 +5,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use super::Tx;
-use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::logged::blocking::Driver;
 use crate::logged::generations::{Generations, all_clearing_ids};
 use crate::logged::{Clearing, kind_write, owners};
 use crate::read::catalog;
@@ -15,9 +13,6 @@ use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::read::source::Stores;
 use crate::read::{Reader, ready};
 
-/// The words that follow "cannot" if a table cannot be created.
-pub(crate) const CREATE: &str = "create a table";
-const OWN: &str = "run a consumer";
 
 /// The table of this name, if a program may create, empty and drop that table.
 pub(crate) fn manageable(name: &str) -> Result<Table, Error> {
@@ -40,7 +35,7 @@ impl<'a> Tx<'a> {
     /// rows with the result.
     #[inline]
     pub(crate) fn resolve<'t>(&self, table: &'t Table) -> Result<Cow<'t, Table>, Error> {
-        if table.is_pinned() || !self.mode.is_logged() {
+        if table.is_pinned() {
             return Ok(Cow::Borrowed(table));
         }
         let generation = self.generation_of(table)?;
@@ -56,39 +51,31 @@ impl<'a> Tx<'a> {
         {
             return Ok(generation);
         }
-        let generation = self.mode.generation(table.name(), self.snapshot())?;
+        let generation = self.driver.generation(table.name(), self.snapshot())?;
         self.last_generation.set(Some((table.name_id(), generation)));
         Ok(generation)
     }
 
-    fn driver(&self, action: &'static str) -> Result<&'a Driver, Error> {
-        match self.mode {
-            Mode::Logged(driver) => Ok(driver),
-            Mode::Direct(_) => Err(Error::NotLogged { action }),
-        }
-    }
-
     /// A reader for tables of any kind, or without a stored kind.
-    fn catalog_reader(&self, driver: &'a Driver) -> Reader<'_, Stores<'_>> {
+    fn catalog_reader(&self) -> Reader<'_, Stores<'_>> {
         let snapshot = self.snapshot();
-        Reader { source: Stores::logged(driver, snapshot, self.started().lifetime()), snapshot }
+        Reader { source: Stores::new(self.driver, snapshot, self.started().lifetime()), snapshot }
     }
 
     /// Makes the commit create a table, and returns true. Returns false if the table exists with that kind. The
     /// transaction must do nothing else.
     pub(crate) fn create_table(&mut self, wanted: &Table) -> Result<bool, Error> {
         debug_assert!(!self.has_writes(), "the transaction does more than create a table");
-        let driver = self.driver(CREATE)?;
         let named = self.resolve(&manageable(wanted.name())?)?.into_owned();
         let has_adds = wanted.has_adds()?;
         if wanted.time_to_live() == Some(Duration::ZERO) {
             return Err(Error::argument("a time to live cannot be 0: choose at least 1 ms".to_owned()));
         }
-        if let Some(stored) = driver.kind_at(&named, self.snapshot())? {
+        if let Some(stored) = self.driver.kind_at(&named, self.snapshot())? {
             return if stored == *wanted { Ok(false) } else { Err(exists(&stored, wanted)) };
         }
-        // An earlier release may have written the table without storing a kind. Its values need not be numbers.
-        let has_values = ready(catalog::has_values(self.catalog_reader(driver), &named))?;
+        // A table may have been restored or migrated without a kind. Its values need not be numbers.
+        let has_values = ready(catalog::has_values(self.catalog_reader(), &named))?;
         if has_values && has_adds {
             return Err(exists(&named, wanted));
         }
@@ -105,9 +92,8 @@ impl<'a> Tx<'a> {
     /// transaction must do nothing else.
     pub(crate) fn clear_table(&mut self, name: &str, clearing: Clearing) -> Result<bool, Error> {
         debug_assert!(!self.has_writes(), "the clearing of a table would drop other writes");
-        let driver = self.driver(clearing.action())?;
         let old = self.resolve(&manageable(name)?)?.into_owned();
-        let Some(commit) = driver.plan_clearing(self.catalog_reader(driver), &old, clearing)? else { return Ok(false) };
+        let Some(commit) = self.driver.plan_clearing(self.catalog_reader(), &old, clearing)? else { return Ok(false) };
         self.writes = commit.writes;
         self.marks = commit.marks;
         Ok(true)
@@ -116,12 +102,12 @@ impl<'a> Tx<'a> {
     /// The table with this name, in the kind that is stored at the transaction's snapshot, or else as a plain table.
     pub(crate) fn table_named(&self, name: &str) -> Result<Table, Error> {
         let named = self.resolve(&Table::new(name))?.into_owned();
-        Ok(self.driver("look up a table")?.kind_at(&named, self.snapshot())?.unwrap_or(named))
+        Ok(self.driver.kind_at(&named, self.snapshot())?.unwrap_or(named))
     }
 
     /// The consumer that owns a table at the transaction's snapshot.
     pub(crate) fn owner_of(&self, table: &str) -> Result<Option<Box<str>>, Error> {
-        self.driver(OWN)?.owner(table, self.snapshot())
+        self.driver.owner(table, self.snapshot())
     }
 
     /// Makes the commit give a table to a consumer, and refuse the transactions that are writing to the table.
@@ -132,7 +118,7 @@ impl<'a> Tx<'a> {
 
     /// The names of the tables that a consumer owns at the transaction's snapshot, in ascending order.
     pub(crate) fn tables_of(&self, consumer: &str) -> Result<Vec<String>, Error> {
-        let Generations { owners, .. } = ready(Generations::read(self.catalog_reader(self.driver(OWN)?)))?;
+        let Generations { owners, .. } = ready(Generations::read(self.catalog_reader(self.driver)))?;
         let mut tables = Vec::from_iter(owners.tables_of(consumer).map(str::to_owned));
         tables.sort_unstable();
         Ok(tables)

@@ -15,16 +15,6 @@ pub struct RunOptions {
     pub timeout_ms: Option<u64>,
     /// The limits on the number of attempts, and on the pauses between attempts.
     pub retry: RetryPolicy,
-    /// If true, the transaction commits as an atomic batch: the writes go to the sequencer's log first, and then to the
-    /// stores. If the client or a store fails in between, [`Db::replay`](crate::Db::replay) applies the rest. The
-    /// default is false: the writes go only to the stores, before the commit, which is cheaper. The option changes
-    /// nothing in a logged database.
-    pub recorded: bool,
-    /// If true, an atomic batch (see `recorded`) first probes the stores that it writes to, and fails with
-    /// [`Error::StoresDown`](crate::Error::StoresDown) if a store is unavailable. A store can still fail after the
-    /// probe, so this only makes pending batches rarer. The default is false. The option changes nothing in a logged
-    /// database.
-    pub if_available: bool,
 }
 
 impl Default for RunOptions {
@@ -33,8 +23,6 @@ impl Default for RunOptions {
             isolation: Isolation::Serializable,
             timeout_ms: None,
             retry: RetryPolicy::default(),
-            recorded: false,
-            if_available: false,
         }
     }
 }

@@ -9,22 +9,12 @@ use std::ops::Bound;
 use seriatim_core::CHANGE_IDS_MAX;
 use seriatim_core::text::quote;
 
-use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::read::SCAN_IN_REVERSE;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
-use crate::store::DynStore;
 use crate::tx::scan::Scan;
 use crate::tx::touched::TX_BYTES_MAX;
 use crate::tx::{Tx, entry_bytes};
-
-/// The action in the error with which a direct database refuses to count keys.
-pub(super) const COUNT: &str = "count the keys of a range";
-
-pub(super) fn require_logged(mode: Mode<'_>, action: &'static str) -> Result<(), Error> {
-    if mode.is_logged() { Ok(()) } else { Err(Error::NotLogged { action }) }
-}
 
 /// Fails for the ranges that an empty text or tuple makes by accident, and that would take all keys of a table.
 fn check_bounded(table: &Table, range: &impl KeyRange) -> Result<(), Error> {
@@ -56,9 +46,8 @@ impl Tx<'_> {
     /// ```
     ///
     /// # Errors
-    /// As for [`Tx::scan`], and [`Error::NotLogged`] in a direct database.
+    /// As for [`Tx::scan`].
     pub fn scan_reverse(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
-        require_logged(self.mode, SCAN_IN_REVERSE)?;
         Ok(self.scan(table, range)?.reversed())
     }
 
@@ -66,9 +55,8 @@ impl Tx<'_> {
     /// [scan](Tx::scan) of the range, and conflicts as that scan would.
     ///
     /// # Errors
-    /// If a bound is too long or the store fails, and [`Error::NotLogged`] in a direct database.
+    /// If a bound is too long or the store fails.
     pub fn count(&self, table: &Table, range: impl KeyRange) -> Result<u64, Error> {
-        require_logged(self.mode, COUNT)?;
         self.scan(table, range)?.count_entries()
     }
 
@@ -83,11 +71,10 @@ impl Tx<'_> {
     /// [`Error::Argument`] if the range is that of an empty prefix, or its only bound is an empty start: write `..` for all
     /// keys. The call then deletes nothing.
     pub fn delete_range(&mut self, table: &Table, range: impl KeyRange) -> Result<u64, Error> {
-        require_logged(self.mode, "delete a range")?;
         check_bounded(table, &range)?;
         let table = &*self.resolve(table)?;
         let keys = self.deletable_keys(table, range)?;
-        for key in self.mode.hooks().deleted_of_range(&keys) {
+        for key in self.driver.hooks().deleted_of_range(&keys) {
             self.delete(table, key)?;
         }
         Ok(keys.len() as u64)
@@ -105,7 +92,7 @@ impl Tx<'_> {
         for entry in scan {
             let key = entry?.key;
             let row = table.row(&key)?;
-            table.check_row(&key, &row, self.store.row_bytes_max())?;
+            table.check_row(&key, &row, self.driver.row_bytes_max())?;
 
             let replaced = self.writes.get(&row);
             let replaced_bytes = entry_bytes(&row, replaced);

@@ -16,7 +16,7 @@ use crate::tx::scanned::ScanNote;
 /// An iterator over the entries of a range of keys, in ascending order or in reverse. It reads from the stores a page
 /// at a time, and ends after the first error.
 pub struct Scan<'a> {
-    /// The entries that are still to come. It is `None` once the scan has returned an error.
+    /// The entries that are still to come. It is `None` if there can be none, as after an error.
     entries: Option<Entries<'a, Stores<'a>>>,
     /// Set if the commit checks the part of the range that the scan has covered.
     note: Option<Arc<ScanNote>>,
@@ -37,6 +37,11 @@ impl<'a> Scan<'a> {
         let entries = Some(Entries::new(reader, table, own, rows)?);
         let checked_counters = table.is_counters().then(|| table.clone());
         Ok(Scan { entries, note: None, order: Order::Ascending, checked_counters })
+    }
+
+    /// A scan without entries.
+    pub(crate) fn empty() -> Scan<'a> {
+        Scan { entries: None, note: None, order: Order::Ascending, checked_counters: None }
     }
 
     /// Makes the scan return a wide sum in its stored form, for a caller that hands no values to an application.

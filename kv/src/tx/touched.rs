@@ -75,10 +75,10 @@ impl DerefMut for Reads {
 pub(crate) struct NotedReads {
     /// The rows of the keys that a serializable transaction has read, whether they were present or not.
     pub rows: Buffer,
-    /// The scans in a logged database. A transaction that is not serializable notes only its scans of counters, and drops them
+    /// The scans. A transaction that is not serializable notes only its scans of counters, and drops them
     /// before its commit.
     pub scans: Scans,
-    /// The key prefixes that the commit reads, by their change IDs. In a direct database they stand for the scans.
+    /// The key prefixes that the commit reads, by their change IDs. They stand for the expiries in a table.
     pub predicates: BTreeMap<ChangeId, Predicate>,
     /// The first expiry among the values that a serializable transaction has read.
     pub first_expiry: Option<FirstExpiry>,
@@ -97,13 +97,11 @@ pub(crate) struct NotedReads {
 #[derive(Default)]
 pub(crate) struct Touched {
     pub writes: Buffer,
-    /// The change IDs that the commit changes besides its keys: of prefixes in a direct database, of expired values,
-    /// or of a dropped table.
+    /// The change IDs that the commit changes besides its keys: of expired values, or of a dropped table.
     pub marks: BTreeSet<ChangeId>,
     pub reads: Reads,
     /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
     /// compare with the stored kind. The commit fails if they differ.
-    /// [`Mode::needs_table`](crate::db::backend::Mode::needs_table) selects them.
     pub tables: WrittenTables,
     /// The topic and the payload of each message that the transaction has emitted for the feed.
     pub messages: Vec<(String, Vec<u8>)>,
@@ -188,15 +186,6 @@ impl NotedReads {
             let is_covered = |row: &Vec<u8>| covered.hit_by(ChangedRow { row, is_delete: false }).is_some();
             self.adds.extend(added_to.into_iter().filter(is_covered));
         }
-    }
-
-    pub fn note_predicate(&mut self, predicate: Predicate) -> Result<(), Error> {
-        let id = predicate.id()?;
-        if !self.predicates.contains_key(&id) {
-            self.reserve(predicate.prefix.len())?;
-            self.predicates.insert(id, predicate);
-        }
-        Ok(())
     }
 
     fn reserve(&mut self, more: usize) -> Result<(), Error> {

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use seriatim_core::Snapshot;
 
 use crate::counter::{self, range};
-use crate::db::backend::{Backend, Mode};
+use crate::db::backend::Backend;
 use crate::error::Error;
+use crate::logged::blocking::Driver;
 use crate::logged::blocking::holds::{HeldSnapshot, Hold};
 use crate::read::expiry::ViewClock;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
 use crate::read::source::Stores;
-use crate::read::{Entry, Lifetime, NO_WRITES, Reader, SCAN_IN_REVERSE, ready};
-use crate::tx::ranges::{COUNT, require_logged};
+use crate::read::{Entry, Lifetime, NO_WRITES, Reader, ready};
 use crate::tx::scan::Scan;
 
 /// A read-only view of the database. It sees exactly the transactions that committed before the view was taken. A view
@@ -27,12 +27,10 @@ use crate::tx::scan::Scan;
 pub struct View {
     /// Keeps the snapshot's values from being overwritten.
     _hold: Option<Arc<Hold>>,
-    backend: Arc<Backend>,
+    /// `None` if the stores were still empty when the view was taken. The view then has no rows.
+    backend: Option<Arc<Backend>>,
     snapshot: Arc<Snapshot>,
     lifetime: Lifetime<'static>,
-    /// True if the database was direct when the view was taken. Such a view must not switch to logged reads if the
-    /// database is converted later, because a conversion keeps no versions for earlier snapshots.
-    is_direct: bool,
     /// Clones share the clock, so that they agree on which values have expired.
     clock: Arc<ViewClock>,
     /// Whether reads leave the values of a logged database in their envelopes, which have the deadlines.
@@ -40,17 +38,9 @@ pub struct View {
 }
 
 impl View {
-    pub(crate) fn new(
-        backend: Arc<Backend>,
-        HeldSnapshot { snapshot, hold }: HeldSnapshot,
-        lifetime: Lifetime<'static>,
-        is_direct: bool,
-    ) -> View {
-        // Stores that are still empty count as direct, but may yet become a logged database. A view of empty stores
-        // sees no row in either kind of database, so it need not insist on direct reads.
-        let is_direct = is_direct && backend.store.binding.is_direct();
+    pub(crate) fn new(backend: Option<Arc<Backend>>, HeldSnapshot { snapshot, hold }: HeldSnapshot, lifetime: Lifetime<'static>) -> View {
         let clock = Arc::new(ViewClock::taken_at(lifetime.taken));
-        View { _hold: hold, backend, snapshot, lifetime, is_direct, clock, keeps_envelopes: false }
+        View { _hold: hold, backend, snapshot, lifetime, clock, keeps_envelopes: false }
     }
 
     /// Makes the view judge expiry by the time at which its snapshot's last transaction began, and not by the present.
@@ -58,10 +48,9 @@ impl View {
         View { clock: Arc::new(ViewClock::stopped_at(self.snapshot.settled())), ..self }
     }
 
-    /// A clone whose reads leave values in their envelopes. `None` in a direct database, which has no envelopes.
-    pub(crate) fn keeping_envelopes(&self) -> Option<View> {
-        let is_logged = !self.is_direct && self.backend.known_mode().is_logged();
-        is_logged.then(|| View { keeps_envelopes: true, ..self.clone() })
+    /// A clone whose reads leave values in their envelopes.
+    pub(crate) fn keeping_envelopes(&self) -> View {
+        View { keeps_envelopes: true, ..self.clone() }
     }
 
     /// Removes the limit on the view's age. The caller must make sure by other means that the versions of the snapshot
@@ -90,7 +79,8 @@ impl View {
     /// As for [`View::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
         let table = &*self.resolve(table)?;
-        range::checked(table, ready(self.reader(table)?.get(table, key, &NO_WRITES))?)
+        let Some(reader) = self.reader(table)? else { return table.row(key).map(|_| None) };
+        range::checked(table, ready(reader.get(table, key, &NO_WRITES))?)
     }
 
     /// The values of several keys, as [`Tx::get_many`](crate::Tx::get_many) reads them.
@@ -99,7 +89,8 @@ impl View {
     /// As for [`View::get`].
     pub fn get_many<K: AsRef<[u8]>>(&self, table: &Table, keys: &[K]) -> Result<Vec<Option<Vec<u8>>>, Error> {
         let table = &*self.resolve(table)?;
-        range::checked_values(table, ready(self.reader(table)?.get_many(table, keys, &NO_WRITES))?)
+        let Some(reader) = self.reader(table)? else { return keys.iter().map(|key| self.get(table, key.as_ref())).collect() };
+        range::checked_values(table, ready(reader.get_many(table, keys, &NO_WRITES))?)
     }
 
     /// The value of a counter; 0 if the key is absent.
@@ -118,43 +109,43 @@ impl View {
         let table = &*self.resolve(table)?;
         let reader = self.reader(table)?;
         let (start, end) = table.rows(&range)?;
-        Scan::new(reader, table, &NO_WRITES, start..end)
+        reader.map_or_else(|| Ok(Scan::empty()), |reader| Scan::new(reader, table, &NO_WRITES, start..end))
     }
 
     /// The entries of a range of keys in descending order, as [`Tx::scan_reverse`](crate::Tx::scan_reverse) reads them.
     ///
     /// # Errors
-    /// As for [`View::scan`], and [`Error::NotLogged`] in a direct database.
+    /// As for [`View::scan`].
     pub fn scan_reverse(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
-        require_logged(self.mode(), SCAN_IN_REVERSE)?;
         Ok(self.scan(table, range)?.reversed())
     }
 
     /// The number of keys in a range. The call takes as long as a scan of the range.
     ///
     /// # Errors
-    /// As for [`View::get`], and [`Error::NotLogged`] in a direct database.
+    /// As for [`View::get`].
     pub fn count(&self, table: &Table, range: impl KeyRange) -> Result<u64, Error> {
-        require_logged(self.mode(), COUNT)?;
         self.scan(table, range)?.count_entries()
     }
 
-    fn mode(&self) -> Mode<'_> {
-        if self.is_direct { Mode::Direct(&self.backend.store) } else { self.backend.known_mode() }
+    /// The database, unless the stores were still empty when the view was taken.
+    pub(crate) fn driver(&self) -> Option<&Driver> {
+        self.backend.as_ref()?.opened()
     }
 
     /// Returns `table` in the generation that the view sees. Every read must encode its rows with the result.
-    fn resolve<'t>(&self, table: &'t Table) -> Result<Cow<'t, Table>, Error> {
-        let generation = self.mode().generation(table.name(), &self.snapshot)?;
+    pub(crate) fn resolve<'t>(&self, table: &'t Table) -> Result<Cow<'t, Table>, Error> {
+        let generation = self.driver().map_or(Ok(0), |driver| driver.generation(table.name(), &self.snapshot))?;
         if generation == table.generation() {
             return Ok(Cow::Borrowed(table));
         }
         Ok(Cow::Owned(table.in_generation(generation)))
     }
 
-    fn reader(&self, table: &Table) -> Result<Reader<'_, Stores<'_>>, Error> {
-        let source = self.mode().source(table, &self.snapshot, self.lifetime)?.timed_by(&self.clock);
+    fn reader(&self, table: &Table) -> Result<Option<Reader<'_, Stores<'_>>>, Error> {
+        let Some(driver) = self.driver() else { return table.has_adds().map(|_| None) };
+        let source = Stores::of_table(driver, table, &self.snapshot, self.lifetime)?.timed_by(&self.clock);
         let source = if self.keeps_envelopes { source.keeping_envelopes() } else { source };
-        Ok(Reader { source, snapshot: &self.snapshot })
+        Ok(Some(Reader { source, snapshot: &self.snapshot }))
     }
 }

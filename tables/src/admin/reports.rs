@@ -46,7 +46,7 @@ pub(super) fn database(monitoring: &Monitoring) -> Value {
     let state = lock(&monitoring.database);
     let holding = holders(&state).filter(|holder| is_store(holder));
     let mut stores = Vec::from_iter(holding.map(|holder| store(&state, &holder.name, Some(holder))));
-    // The stores of a direct database hold nothing in a feed.
+    // A store with a trouble is listed even before the sequencer has told the feed's holders.
     let others = state.troubles.keys().filter(|name| !holders(&state).any(|holder| holder.name == **name));
     stores.extend(others.map(|name| store(&state, name, None)));
     let now_ms = SystemClock::default().wall_ms();

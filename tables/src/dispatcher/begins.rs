@@ -70,7 +70,7 @@ impl<'h> Dispatcher<'h> {
         work.lane = if attempts.turn().is_some() {
             Lane::Queue
         } else if request.bytes > SMALL_BYTES || has_long_timeout(begin) {
-            Lane::alone(self.host.is_logged())
+            Lane::Alone
         } else {
             Lane::Begin
         };

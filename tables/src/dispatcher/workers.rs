@@ -18,7 +18,7 @@ use seriatim_wire::tables::{Failure, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
 use super::{Dispatcher, Sender};
-use crate::failure::{again, invalid, needs_logged_database};
+use crate::failure::{again, invalid, };
 use crate::job::{Job, Request, Wait, Work};
 use crate::lanes::Lane;
 use crate::waiting::WAIT_MAX;
@@ -78,9 +78,6 @@ impl<'h> Dispatcher<'h> {
         call: &WorkerCall<'_>,
         work: &mut Work<'h>,
     ) -> Result<(), Failure> {
-        if !self.host.is_logged() {
-            return Err(needs_logged_database());
-        }
         if let Some(limited) = request.limited() {
             limited.check_worker(call)?;
         }

@@ -23,7 +23,7 @@ const DAMAGE_ALARM_LASTS: Duration = Duration::from_secs(24 * 3600);
 /// The latest knowledge of the database.
 #[derive(Default)]
 pub(crate) struct DatabaseState {
-    /// The feed with its stores and consumers. `None` for a direct database, and until the sequencer has answered.
+    /// The feed with its stores and consumers. `None` until the sequencer has answered.
     pub feed: Option<FeedInfo>,
     /// The time at which `feed` was read, in ms since the Unix epoch.
     pub feed_read_ms: u64,
@@ -55,7 +55,7 @@ impl Monitoring {
         let now_ms = SystemClock::default().wall_ms();
         let mut state = lock(&self.database);
         if let Ok(feed) = feed {
-            state.feed = feed;
+            state.feed = Some(feed);
             state.feed_read_ms = now_ms;
         }
         let Ok(last_backup_ms) = last_backup else { return };
@@ -67,11 +67,9 @@ impl Monitoring {
 
     fn watch_files(&self, host: &Host) {
         let (Some(setup), Some(files)) = (self.setup.get(), host.db().local_files()) else { return };
-        // A direct database refuses no row for its volume.
-        let is_logged = lock(&self.database).feed.is_some();
         let volume = files.volume();
         setup.alarms.set(AlarmInfo::VOLUME_NEARLY_FULL, volume.is_some_and(|volume| volume.is_nearly_full()));
-        setup.alarms.set(AlarmInfo::VOLUME_FULL, is_logged && volume.is_some_and(|volume| volume.is_full()));
+        setup.alarms.set(AlarmInfo::VOLUME_FULL, volume.is_some_and(|volume| volume.is_full()));
         let damage = files.damage();
         let is_recent = damage.found_at.is_some_and(|at| at.elapsed() < DAMAGE_ALARM_LASTS);
         setup.alarms.set(AlarmInfo::STORE_DAMAGED, is_recent || !damage.lost.is_empty());

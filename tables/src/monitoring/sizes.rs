@@ -240,7 +240,7 @@ impl Sizes {
             pace.start();
             let listed = host.tables_to_measure();
             if lock(&self.state).found.count.is_none() {
-                // Only the first list searches between all tables for rows of earlier releases. Resting for that search
+                // Only the first list searches between all tables for rows without a kind. Resting for that search
                 // would keep the page of a database with many tables empty.
                 pace.start();
             }

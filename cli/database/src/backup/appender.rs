@@ -95,12 +95,7 @@ pub struct Appender {
 pub fn identify(db: &Db, location: &Location) -> Result<u64, Box<dyn Error>> {
     match database_id(db) {
         Ok(database) => Ok(database),
-        Err(seriatim_kv::Error::NotLogged { .. }) => {
-            let why = "only a logged database has the feed that such a backup needs: convert a direct database with \
-                       `seriatim tables convert`, or take the older kind of backup with \
-                       `seriatim tables backup --stores FILE --to DIR`";
-            Err(why.into())
-        }
+        Err(error @ seriatim_kv::Error::NoDatabase { .. }) => Err(error.into()),
         Err(error) => {
             let head = Head::load(location)?;
             let backed_up = head.and_then(|head| Some(head.catalog.restorable().next_back()?.origin.database));
@@ -222,7 +217,7 @@ impl Appender {
         self.must_end = must_branch.then_some(Reason::Branch);
         if !must_branch && self.tap.end()?.timeline.0 == last.timeline {
             // Format 2 did not record the ID.
-            self.writer.stretch_mut().origin.set_served_id(self.tap.served_id());
+            self.writer.stretch_mut().origin.set_served_id(Some(self.tap.served_id()));
         }
         Ok(())
     }

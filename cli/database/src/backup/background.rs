@@ -130,13 +130,8 @@ impl BackgroundArgs {
     }
 
     /// Starts the thread, if the flags ask for a backup.
-    pub fn start(&self, db: &Db, is_logged: bool) -> Result<Option<Background>, Box<dyn Error>> {
+    pub fn start(&self, db: &Db) -> Result<Option<Background>, Box<dyn Error>> {
         let Some(location) = self.backup_to.clone() else { return Ok(None) };
-        if !is_logged {
-            let why = "backup-to needs a logged database, and this one is direct: convert it with \
-                       `seriatim tables convert`, or leave the setting out";
-            return Err(why.into());
-        }
         let (keep, lag_max) = (Some(self.backup_keep), self.backup_lag.duration());
         let follower = Follower::new(db.clone(), Settings { keep, lag_max, ..Settings::of(&location) }, None);
         let health = follower.health();

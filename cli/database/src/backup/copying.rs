@@ -79,7 +79,7 @@ impl Copying<'_> {
         let holders = Holders::of(&appender.tap.info()?);
         let mut copier = self.through_outage(|| Ok(Copier::begin(self.db)?))?;
         let position = copier.start();
-        let origin = Origin::new(appender.database, copier.partitions(), appender.tap.served_id());
+        let origin = Origin::new(appender.database, copier.partitions(), Some(appender.tap.served_id()));
         let start = Point { commit: held_after.unwrap_or(0).min(position.csn.0), at_ms: appender.tap.now_ms()? };
         let new_stretch = reason.cause().map(|cause| Stretch::new(cause, origin, position.timeline.0, start));
         appender.begin_copy(position.csn.0, new_stretch)?;

@@ -50,7 +50,7 @@ pub fn check(
         return Ok(());
     }
     // Two replacements of one original are known to clients alike.
-    let mut is_restored = last.origin.served_id().is_some_and(|served| Some(served) == tap.served_id());
+    let mut is_restored = last.origin.served_id() == Some(tap.served_id());
     for stretch in &catalog.stretches {
         let timeline = Timeline(stretch.timeline);
         for timeline in [timeline, timeline_in_copy(timeline)] {

@@ -184,10 +184,8 @@ impl TableServerArgs {
     }
 
     pub(super) fn sizes(&self) -> Sizes<'_> {
-        let store = self.data.join("store");
-        let is_logged = self.mode() == Mode::Embedded && (!store.exists() || beside_log::is_logged(&store));
-        let index =
-            if is_logged && self.built_in.has_history() { Part::IndexBesideHistory } else { Part::IndexBesideTables };
+        let has_history = self.mode() == Mode::Embedded && self.built_in.has_history();
+        let index = if has_history { Part::IndexBesideHistory } else { Part::IndexBesideTables };
         Sizes::new(&self.given, self.directory(), index)
     }
 

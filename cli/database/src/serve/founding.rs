@@ -226,7 +226,7 @@ fn tiny_sequencer() -> Options {
 pub fn holds_database(stores: &Stores) -> Result<bool, Box<dyn Error>> {
     let unrelated = Embedded::in_memory(&tiny_sequencer())?;
     let mut failure: Option<Box<dyn Error>> = None;
-    for store in stores.connect_each(AnyStore::connect_lazily) {
+    for store in stores.connect_each(AnyStore::connect) {
         let records = store.map_err(Box::<dyn Error>::from);
         match records.and_then(|store| Ok(Db::sharded([store], unrelated.clone()).identities()?)) {
             Ok(records) if records.iter().any(|(_, record)| record.is_some()) => return Ok(true),

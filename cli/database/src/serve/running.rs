@@ -37,10 +37,10 @@ impl Running<'_> {
     /// Serves until a signal or a failure. The database is closed when this call returns.
     pub fn serve(self) -> Result<(), Box<dyn Error>> {
         let Running { args, options, stores, database, mut own_sequencer, admin, lifecycle } = self;
-        let Database { db, is_logged, is_new } = database;
+        let Database { db, is_new } = database;
         db.fit_to(args.sizes().machine);
         db.set_cache_bytes(args.cache_bytes());
-        let backup = args.backup.start(&db, is_logged)?;
+        let backup = args.backup.start(&db)?;
         let healer = Healer::start(&db, args.backup.location())?;
         let mut server = TableServer::start(db.clone(), &options, args.limits())?;
         if args.built_in.no_busy_poll {
@@ -61,7 +61,6 @@ impl Running<'_> {
             data: args.directory().map(Path::to_owned),
             stores: stores.iter().flat_map(Stores::names).map(ToString::to_string).collect(),
             database_id: database.to_string(),
-            kind: if is_logged { "logged" } else { "direct" },
             created: is_new,
             connections_max: options.limits.connections_max,
             tls: options.identity.is_some(),
@@ -76,7 +75,7 @@ impl Running<'_> {
             (None, Some(_)) => "an embedded store",
             (None, None) => "memory",
         };
-        let storage = format!("{} database in {place}", started.kind);
+        let storage = format!("database in {place}");
         let about = About { revision: REVISION, address, database, storage, durable: args.is_durable() };
         let member = own_sequencer.as_mut().and_then(|own| own.observed.take());
         if args.monitoring.public_queue_names {

@@ -18,7 +18,6 @@ pub struct Started {
     pub data: Option<PathBuf>,
     pub stores: Vec<String>,
     pub database_id: String,
-    pub kind: &'static str,
     pub created: bool,
     pub connections_max: usize,
     pub tls: bool,
@@ -37,7 +36,7 @@ pub struct Started {
 }
 
 pub fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
-    let Started { version, address, kind, connections_max, .. } = started;
+    let Started { version, address, connections_max, .. } = started;
     let place = match (&started.data, &started.stores[..]) {
         (Some(directory), []) => directory.display().to_string(),
         (Some(directory), stores) => format!("{}, with its log in {}", stores.join(", "), directory.display()),
@@ -46,7 +45,7 @@ pub fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
     };
     writeln!(
         out,
-        "seriatim {version} serves {} {kind} database in {place}",
+        "seriatim {version} serves {} database in {place}",
         if started.created { "a new" } else { "the" }
     )?;
     writeln!(out, "listening on {address} for up to {connections_max} connections")?;

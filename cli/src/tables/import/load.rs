@@ -124,11 +124,7 @@ impl Load<'_> {
             Step::Write => "writing",
             Step::Compare(_) => "comparing",
         };
-        let keeps_deadlines = match transfer::check_expiring_keys(self.db) {
-            Err(seriatim_kv::Error::NotLogged { .. } | seriatim_kv::Error::NeedsUpgrade { .. }) => false,
-            checked => checked.map(|()| true)?,
-        };
-        let look_up = |tx: &mut Tx<'_>, part: &[Item]| self.look_up(tx, step, keeps_deadlines, part);
+        let look_up = |tx: &mut Tx<'_>, part: &[Item]| self.look_up(tx, step, part);
         let (sorted, progress) = (self.rows.sorted(), Progress::new());
         let pass = Mutex::new(Pass { sorted, progress, done: 0, found: Found::default(), failure: None });
         let (lock, has_warned) = (|| pass.lock().unwrap_or_else(PoisonError::into_inner), AtomicBool::new(false));
@@ -325,12 +321,10 @@ impl Load<'_> {
         }
     }
 
-    /// `keeps_deadlines` says whether a key of the database can have a time to live of its own.
     fn look_up(
         &self,
         tx: &mut Tx<'_>,
         step: Step,
-        keeps_deadlines: bool,
         batch: &[Item],
     ) -> Result<Found, seriatim_kv::Error> {
         let mut found = Found::default();
@@ -344,7 +338,7 @@ impl Load<'_> {
             for ((row, value), known_job) in rows.iter().zip(values).zip(known_jobs) {
                 let has_expired = row.expires_ms.is_some_and(|ms| transfer::is_past(ms, tx.write_pointer()));
                 let can_expire = table.time_to_live().is_some() || row.expires_ms.is_some();
-                let expires_ms = row.expires_ms.filter(|_| keeps_deadlines);
+                let expires_ms = row.expires_ms;
                 // An export does not say whether a deadline is the key's own or follows from its table.
                 let has_same_end = |life: Life| life.own_end_ms() == expires_ms || life.end_ms(table) == row.expires_ms;
                 let is_to_write = match value {

@@ -34,7 +34,7 @@ impl TableArgs {
 pub struct Targets<'a> {
     db: &'a Db,
     args: &'a TableArgs,
-    /// The kind of each table of the database; `None` if only an earlier release has written to it.
+    /// The kind of each table of the database; `None` if it has rows without a stored kind.
     existing: HashMap<String, Option<Kind>>,
     tables: Vec<Table>,
     /// The indices of those that the source gives as empty.
@@ -184,7 +184,7 @@ impl<'a> Targets<'a> {
             }
             (Some(None), None) => {
                 let why =
-                    format!("an earlier release has stored no kind for table {}: name it with --kind", quote(&name));
+                    format!("table {} has no stored kind: name it with --kind", quote(&name));
                 return Err((Part::None, why));
             }
             (present, wanted) => present.flatten().or(wanted).unwrap_or(Kind::Plain),

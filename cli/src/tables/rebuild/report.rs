@@ -293,7 +293,7 @@ impl Report {
             writeln!(out, "  {partitions}: commits {first} to {last}, from {from} until {until}")?;
         }
         if missing.may_lack_first_rows {
-            writeln!(out, "  any rows from a restore or a conversion: nothing proves that the database began empty")?;
+            writeln!(out, "  any rows from a restore or a migration: nothing proves that the database began empty")?;
         }
         if !missing.following_backups.is_empty() && self.result != Verdict::Rebuilt {
             let backups = names(&missing.following_backups);

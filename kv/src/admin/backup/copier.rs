@@ -104,7 +104,7 @@ impl Copier {
     /// Takes the snapshot, and finds the tables.
     ///
     /// # Errors
-    /// [`Error::NotLogged`], or if the sequencer or a store fails.
+    /// [`Error::NoDatabase`], or if the sequencer or a store fails.
     pub fn begin(db: &Db) -> Result<Copier, Error> {
         let driver = db.backend().logged(ACTION)?;
         let tap = Tap::new(db, driver.feed().0);
@@ -181,9 +181,7 @@ impl Copier {
 
 /// Ends a transaction. Fails if the transaction has ended already, and so may not have protected its reads.
 fn end_if_still_open(transaction: Open<'_>) -> Result<(), Error> {
-    // Only tests copy through another kind of sequencer, which has no call for a transaction's status.
-    let Some(built_in) = transaction.coordinator().built_in() else { return Ok(()) };
-    if built_in.status(transaction.tx()).map_err(Error::Transport)? == Status::Open {
+    if transaction.coordinator().status(transaction.tx()).map_err(Error::Transport)? == Status::Open {
         return Ok(());
     }
     let why = "the transaction in which a backup lists the tables has ended too early: run the backup again";

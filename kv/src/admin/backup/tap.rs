@@ -16,7 +16,6 @@ use seriatim_core::{BeginOptions, RegisteredStore, StoreName, StoreRefusal, Writ
 use seriatim_wire::SequencerId;
 
 use crate::db::Db;
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::served_id;
 use crate::logged::follower::{find_feed, page};
@@ -48,11 +47,8 @@ impl Db {
     /// # Errors
     /// If the sequencer does not answer.
     pub fn last_backup_ms(&self) -> Result<Option<u64>, Error> {
-        let feed = match self.backend().mode()? {
-            Mode::Logged(driver) => driver.feed(),
-            Mode::Direct(_) => return Ok(None),
-        };
-        let recorded = Tap::new(self, feed.0).read_bookmark("")?;
+        let Some(driver) = self.backend().find()? else { return Ok(None) };
+        let recorded = Tap::new(self, driver.feed().0).read_bookmark("")?;
         // The bookmark stays in the future after a clock that was ahead. No backup is newer than its last report.
         let complete_ms = recorded.map(|bookmark| bookmark.bound.ms_since_epoch().min(bookmark.acknowledged_ms));
         Ok(complete_ms.filter(|ms| *ms > 0))
@@ -62,7 +58,7 @@ impl Db {
 /// The ID of a logged database.
 ///
 /// # Errors
-/// [`Error::NotLogged`], or if the stores do not tell which database they hold.
+/// [`Error::NoDatabase`], or if the stores do not tell which database they hold.
 pub fn database_id(db: &Db) -> Result<u64, Error> {
     Ok(db.feed("keep a backup up to date")?.0)
 }
@@ -70,7 +66,7 @@ pub fn database_id(db: &Db) -> Result<u64, Error> {
 impl Tap {
     /// Uses the sequencer of `db` to reach the feed of the database with this ID.
     pub fn new(db: &Db, database: u64) -> Tap {
-        let limited = db.shards().sequencer().built_in().and_then(|built_in| built_in.limited_to(CALL_LIMIT));
+        let limited = db.shards().sequencer().limited_to(CALL_LIMIT);
         Tap { db: db.clone(), feed: FeedId(database), limited }
     }
 
@@ -103,8 +99,8 @@ impl Tap {
     /// The ID by which the clients of a table server know the database. `None` if the sequencer does not tell its own
     /// ID. Not a stable API.
     #[doc(hidden)]
-    pub fn served_id(&self) -> Option<SequencerId> {
-        self.sequencer().built_in().map(|built_in| served_id(built_in.sequencer(), self.feed.0))
+    pub fn served_id(&self) -> SequencerId {
+        served_id(self.sequencer().id(), self.feed.0)
     }
 
     /// The next pieces after a position, without the first `skip` pieces of the first entry. It does not wait for any.
@@ -164,8 +160,7 @@ impl Tap {
     }
 
     fn read_bookmark(&self, suffix: &str) -> Result<Option<RegisteredStore>, Error> {
-        let Some(built_in) = self.sequencer().built_in() else { return Ok(None) };
-        let entries = built_in.entries().map_err(Error::Transport)?.unwrap_or_default();
+        let entries = self.sequencer().entries()?;
         let bookmark = self.bookmark(suffix);
         Ok(entries.into_iter().find(|(name, _)| *name == bookmark).map(|(_, entry)| entry))
     }

@@ -1,6 +1,6 @@
 //! Builds the steps that write entries to partitions, in one pass over the entries for all partitions of a store.
 //!
-//! A write normally becomes a *version*, and is listed in a garbage record. A store of the second layout can instead
+//! A write normally becomes a *version*, and is listed in a garbage record. A store can instead
 //! take an *overwrite*, which replaces the row's newest version and leaves no garbage. Of the overwrites of one row, a
 //! step sends only the last. A write is an overwrite if all of this holds:
 //!
@@ -43,7 +43,7 @@ use crate::logged::injected_bugs::Hooks;
 use crate::logged::io::Io;
 use crate::logged::{Logged, Settings};
 use crate::read::row::{Table, table_end};
-use crate::store::partitions::{Answer, Header, Layout, Partition, Position, Put, Query, Read, Step};
+use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Read, Step};
 
 /// The most versions of a table's kind that are read. If there are more, the table's deletes leave tombstones.
 const KIND_VERSIONS_MAX: usize = 64;
@@ -58,7 +58,6 @@ pub(crate) struct NextStep<'a> {
 
 /// Says which writes of some consecutive entries a store may take as overwrites.
 pub(crate) struct Terms {
-    layout: Layout,
     /// The short bound. `None` if every write becomes a version.
     bound: Option<WritePointer>,
     /// The prefixes of the tables whose deletes may be overwrites, in ascending order.
@@ -66,11 +65,11 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    pub fn versions_only(layout: Layout) -> Terms {
-        Terms { layout, bound: None, plain_tables: Vec::new() }
+    pub fn versions_only() -> Terms {
+        Terms { bound: None, plain_tables: Vec::new() }
     }
 
-    /// The terms for these partitions of a store of the second layout. `entries` follow `after`, the lowest position of
+    /// The terms for these partitions of a store. `entries` follow `after`, the lowest position of
     /// the partitions. If they delete keys, the call reads the tables' kinds from the partitions of these keys.
     pub async fn overwriting(
         io: &impl Io,
@@ -80,7 +79,7 @@ impl Terms {
         entries: &[Decoded],
         bound: WritePointer,
     ) -> Result<Terms, Error> {
-        let mut terms = Terms { layout: Layout::Two, bound: Some(bound), plain_tables: Vec::new() };
+        let mut terms = Terms { bound: Some(bound), plain_tables: Vec::new() };
         let mut deleting = BTreeMap::<&[u8], BTreeSet<Partition>>::new();
         let mut reserved = Vec::new();
         for write in entries.iter().flat_map(Decoded::writes) {
@@ -230,7 +229,7 @@ struct Builder<'e> {
 
 impl<'e> Builder<'e> {
     /// `overwrites` is the number of overwritten rows that the step is expected to have.
-    fn new(partition: Partition, header: &Header, layout: Layout, overwrites: usize, hooks: Hooks) -> Builder<'e> {
+    fn new(partition: Partition, header: &Header, overwrites: usize, hooks: Hooks) -> Builder<'e> {
         let step = Step {
             partition,
             timeline: header.timeline,
@@ -246,7 +245,7 @@ impl<'e> Builder<'e> {
             is_closed: false,
             last_entry: CommitNumber(0),
             size: Size::default(),
-            garbage: Garbage::new(layout),
+            garbage: Garbage::default(),
             overwrites: Vec::with_capacity(overwrites),
             overwritten_rows: HashMap::with_capacity(overwrites),
             hooks,
@@ -273,7 +272,6 @@ impl<'e> Builder<'e> {
         }
         self.last_entry = entry.csn;
         if is_overwriting && terms.allow(write) {
-            debug_assert_eq!(terms.layout, Layout::Two, "only the second layout takes overwrites");
             debug_assert!(write.is_ordinary(), "only ordinary puts and deletes commit in the order of their versions");
             self.add_overwrite(Written { entry, write });
         } else {
@@ -355,7 +353,7 @@ pub(crate) fn next_steps<'e>(
     let expected_overwrites = if terms.bound.is_some() { share } else { 0 };
     for (&partition, header) in partitions.iter().zip(headers) {
         index_of[usize::from(partition)] = Some(builders.len());
-        builders.push(Builder::new(partition, header, terms.layout, expected_overwrites, db.hooks()));
+        builders.push(Builder::new(partition, header, expected_overwrites, db.hooks()));
     }
     let mut open_count = headers.iter().filter(|header| header.position.csn < last).count();
     let lowest = headers.iter().map(|header| header.position).min().unwrap_or_default();
@@ -417,7 +415,7 @@ mod tests {
         let manifest = Manifest::new(FeedId(1), None, vec![StoreName::new("a").unwrap()], 1).unwrap();
         let db = Logged::new(manifest, Settings { step_rows, ..Settings::default() });
         let plain_tables = vec![table_prefix(A).to_vec()];
-        let terms = Terms { layout: Layout::Two, bound: Some(WritePointer(bound)), plain_tables };
+        let terms = Terms { bound: Some(WritePointer(bound)), plain_tables };
         let header = Header { timeline: Timeline(1), position: from, bound: WritePointer(0), undoing: None };
         next_steps(&db, &terms, &[0], &[header], entries).remove(0)
     }

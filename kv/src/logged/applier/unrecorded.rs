@@ -1,7 +1,7 @@
 //! Searches a copy of a partition for versions that a restore of the sequencer could not undo.
 //!
-//! A restore undoes the versions that garbage records list (`standing.rs`). A mover of release `d59a2388` or `d8ee047b`
-//! could miss a record if its source failed over (`moves/source.rs`). The record matters only to a restore to a point
+//! A restore undoes the versions that garbage records list (`standing.rs`). A stored partition may lack a record, because
+//! it was moved without the witness row of `moves/source.rs` while its source failed over. The record matters only to a restore to a point
 //! before that move. A partition that has moved away and back again shows no trace of its moves, and the restored map
 //! names the store where it is. So every copy that holds undone commits is searched, which reads the whole copy.
 

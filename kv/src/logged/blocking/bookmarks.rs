@@ -9,9 +9,8 @@
 //! tables/ID/rebuilt-from   its value is a commit number; a rebuilt partition may lack the values of older snapshots
 //! ```
 //!
-//! Only the process that has created a database in empty stores sets `began-empty`. A restored or converted database
-//! never has that bookmark, and neither has a database of an earlier release. A table server sets `partitions` at each
-//! start, so older databases get it too.
+//! Only the process that has created a database in empty stores sets `began-empty`. A restored or migrated database
+//! never has that bookmark. A table server sets `partitions` at each start.
 
 use std::sync::Arc;
 
@@ -74,17 +73,13 @@ pub(crate) struct Recorded {
 impl Recorded {
     /// All logged databases of a sequencer. `listed` are the stores that the program passed to its `Db`.
     pub fn all(sequencer: &dyn Coordinator, listed: &[Arc<Guarded>]) -> Result<Vec<Recorded>, Error> {
-        let Some(entries) = Entries::of(sequencer).map_err(Error::Transport)? else { return Ok(Vec::new()) };
-        // A sequencer of a release without feeds would refuse the request below.
-        if !entries.names().any(|name| name.as_str().starts_with("tables/")) {
-            return Ok(Vec::new());
-        }
+        let entries = Entries::of(sequencer)?;
         let feeds = match sequencer.feed(FeedRequest::List(None)).map_err(Error::from) {
             Ok(FeedReply::Feeds(feeds)) => feeds,
             Ok(_) | Err(Error::Feed(_)) => Vec::new(),
             Err(error) => return Err(error),
         };
-        let addresses = listed.iter().filter_map(|store| location_suffix(&store.unguarded().location()));
+        let addresses = listed.iter().filter_map(|store| location_suffix(&store.driver().location()));
         let addresses = Vec::from_iter(addresses);
         Ok(feeds.iter().filter_map(|info| Recorded::of(info, &entries, &addresses)).collect())
     }

@@ -50,6 +50,29 @@ impl CheckedRuns {
     }
 }
 
+
+/// Fails with a transient error unless the stores were compared with the sequencer's run `wanted`. The comparison with
+/// one run says nothing about another, because either run may have started from an older copy of the data.
+pub(crate) fn check_same_run(compared: u64, wanted: u64) -> Result<(), TransportError> {
+    if compared == wanted { Ok(()) } else { Err(TransportError::new(RunEnded, true)) }
+}
+
+/// Calls `attempt`, which takes a new snapshot, again if [`check_same_run`] has failed it.
+pub(crate) fn despite_new_run<T>(attempt: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+    const ATTEMPTS_MAX: usize = 8;
+    for _ in 1..ATTEMPTS_MAX {
+        match attempt() {
+            Err(Error::Transport(error)) if error.source.is::<RunEnded>() => {}
+            result => return result,
+        }
+    }
+    attempt()
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("it started another run while the stores were checked")]
+struct RunEnded;
+
 #[cfg(test)]
 mod tests {
     use super::CheckedRuns;

@@ -1,8 +1,8 @@
-//! The commit of a logged database, and the storing and checking of table kinds.
+//! The commit, and the storing and checking of table kinds.
 //!
 //! A commit carries its writes to the sequencer, as one *entry* of the feed. No store has any of the writes before the
 //! commit is durable. So a refused commit leaves nothing to roll back, and a commit in doubt is resolved by asking the
-//! sequencer, as in any other database.
+//! sequencer.
 //!
 //! A *table kind* says whether a table holds ordinary values or counters, and whether its values expire. It is stored
 //! in a reserved row, which the first transaction that puts or adds to the table writes too.
@@ -12,27 +12,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, PIECE_BYTES_MAX, TailCause};
-use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{ChangeSet, CommitNumber, Snapshot, WritePointer};
 
-use super::holds::HeldSnapshot;
+use super::expiry::plan_reminders;
 use super::throttle::{self, Committed};
 use super::{Driver, Process};
-use crate::counter::horizon::Horizon;
-use crate::counter::rows::{self, Kind, beside, key_row};
+use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::identity::shards::kinds::{self, KindStore};
-use crate::logged::garbage::retired::retire_adds;
+use crate::identity::shards::kinds;
 use crate::logged::generations::clearing::{Clearing, ClearingCommit};
-use crate::logged::generations::{all_clearing_ids, former_expiry};
+use crate::logged::generations::former_expiry;
 use crate::logged::io::Io;
 use crate::logged::moves::marker_id;
 use crate::logged::prepared::Prepared;
 use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
-use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
-use crate::sequencer::{CommitFailure, WritesFailure};
-use crate::store::{DynStore, PageLimits};
+use crate::sequencer::{ChainedBegin, CommitFailure, WritesFailure};
 use crate::tx::finish::{End, Open, conclude, refused};
 use crate::tx::retry::RetryPolicy;
 use crate::tx::touched::{Touched, WrittenTables};
@@ -102,7 +98,8 @@ fn answer_of(outcome: Result<CommitNumber, WritesFailure>) -> Result<Result<Comm
 
 impl Driver {
     /// Commits one transaction with its writes. If the sequencer's answer is lost, `policy` says for how long the
-    /// outcome is asked for.
+    /// outcome is asked for. A transaction without writes only ends.
+    #[inline]
     pub fn commit(
         &self,
         open: Open<'_>,
@@ -110,7 +107,11 @@ impl Driver {
         touched: &mut Touched,
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
-        self.plan_reminders(touched, snapshot)?;
+        open.check_process()?;
+        if touched.is_empty() {
+            return open.end_without_writes();
+        }
+        plan_reminders(touched);
         self.check_owners(&touched.tables, &touched.writes, snapshot)?;
         let new_kinds = self.new_kinds(touched, snapshot)?;
         let prepared = self.prepare(open.tx(), touched, &new_kinds)?;
@@ -135,7 +136,6 @@ impl Driver {
     /// passes a [`Setback`] to `note`, with the commit's index. The result of a postponed commit has no meaning.
     pub fn commit_all<'a>(
         &self,
-        built_in: &dyn BuiltInSequencer,
         all: impl Iterator<Item = ToCommit<'a>>,
         next: Option<&mut ChainedBegin>,
         mut note: impl FnMut(usize, Setback<'a>),
@@ -157,7 +157,7 @@ impl Driver {
             }
         }
         let under_way = io.own_commits.enter();
-        let mut outcomes = built_in.commit_all(&requests, next).into_iter();
+        let mut outcomes = self.sequencer().commit_all(&requests, next).into_iter();
         let mut committed = Committed::default();
         let mut ends = Vec::with_capacity(batch.len());
         ends.extend(batch.into_iter().zip(&mut preparations).enumerate().map(|(index, (commit, preparation))| {
@@ -170,7 +170,7 @@ impl Driver {
                 // A sequencer with small log segments may not take the writes in one piece. This call sends the commit
                 // alone, in smaller pieces.
                 outcome =
-                    built_in.commit_to_feed(tx, &prepared.changes, feed, &prepared.entry, Some(prepared.validation()));
+                    self.sequencer().commit_to_feed(tx, &prepared.changes, feed, &prepared.entry, Some(prepared.validation()));
             }
             let answer = match outcome {
                 Err(WritesFailure::Feed(refusal @ FeedError::NeedsValidation { .. })) => {
@@ -185,7 +185,7 @@ impl Driver {
                 outcome => answer_of(outcome)?,
             };
             let ToCommit { open, snapshot, touched } = commit;
-            let end = conclude(open, answer, &touched.writes, &touched.reads, &RetryPolicy::default(), drop);
+            let end = conclude(open, answer, &touched.writes, &touched.reads, &RetryPolicy::default());
             match &end {
                 Ok(End { csn: Some(csn), .. }) => {
                     core.note_commit(&snapshot, tx, *csn, &prepared.entry);
@@ -217,7 +217,7 @@ impl Driver {
         // If the commit is refused, its abort may be sent later, because no transaction waits for that abort. The
         // refusal itself already lets the next transaction that is queued for a contended key begin.
         open.may_linger = true;
-        self.plan_reminders(touched, snapshot)?;
+        plan_reminders(touched);
         let mut new_kinds = Vec::new();
         if !touched.tables.iter().map(Table::identity).eq(checked_tables.iter().map(Table::identity)) {
             let are_unowned = self.check_owners(&touched.tables, &touched.writes, snapshot)?;
@@ -297,7 +297,7 @@ impl Driver {
 
     /// Encodes a commit as [`Prepared::new`] does. Fails if a key is too long for a store.
     #[inline(always)]
-    fn prepare(&self, tx: WritePointer, touched: &mut Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
+    pub(super) fn prepare(&self, tx: WritePointer, touched: &mut Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
         // If background work has found a store that does not match the database, the stores are compared with the feed
         // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no
         // store, so it would not notice, and would add writes that can never be applied.
@@ -378,7 +378,7 @@ impl Driver {
 
     /// Sends one commit to the sequencer and waits for its outcome. `refusal` is the feed's answer if the commit has been sent
     /// before. The commit is sent again after each refusal that this process can mend.
-    fn send(
+    pub(super) fn send(
         &self,
         (mut open, snapshot): (Open<'_>, &Snapshot),
         touched: &mut Touched,
@@ -414,13 +414,13 @@ impl Driver {
             open.check_deadline()?;
             let under_way = io.own_commits.enter();
             let Prepared { changes, entry, .. } = &prepared;
-            match open.coordinator().commit_validating(tx, changes, self.feed(), entry, prepared.validation()) {
+            match open.coordinator().commit_to_feed(tx, changes, self.feed(), entry, Some(prepared.validation())) {
                 Ok(csn) => break (Ok(csn), under_way),
                 Err(WritesFailure::Commit(failure)) => break (Err(failure), under_way),
                 Err(WritesFailure::Feed(error)) => refusal = Some(error),
             }
         };
-        let end = conclude(open, answer, &touched.writes, &touched.reads, policy, drop)?;
+        let end = conclude(open, answer, &touched.writes, &touched.reads, policy)?;
         if let Some(csn) = end.csn {
             core.note_commit(snapshot, tx, csn, &prepared.entry);
         }
@@ -460,7 +460,7 @@ impl Driver {
         let Process { core, io, .. } = self.process();
         ready(core.learn_map(io))?;
         for store in core.members() {
-            let excess = row.len().saturating_sub(io.store(store)?.row_bytes_max());
+            let excess = row.len().saturating_sub(io.store(store)?.driver().row_bytes_max());
             if excess > 0 {
                 let (table, key) = split(key_row(row).as_deref().unwrap_or(row))?;
                 return Err(Error::KeyTooLong { table, len: key.len(), max: key.len().saturating_sub(excess) });
@@ -518,74 +518,5 @@ impl Driver {
     pub fn generation(&self, name: &str, snapshot: &Snapshot) -> Result<u64, Error> {
         let Process { core, io, .. } = self.process();
         ready(core.generation(io, snapshot, name))
-    }
-}
-
-impl KindStore for Driver {
-    fn stored_kind(&self, table: &Table) -> Result<Option<Table>, Error> {
-        let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
-        self.kind_at(table, &snapshot)
-    }
-
-    fn replace_kind(&self, table: &Table) -> Result<(), Error> {
-        let policy = RetryPolicy::default();
-        let mut attempts = 0;
-        loop {
-            let (open, snapshot) =
-                Open::begin(self.sequencer(), BeginOptions { deferred: true, ..Default::default() })?;
-            attempts += 1;
-            if self.generation(table.name(), &snapshot)? != table.generation() {
-                return Err(Error::DropConflict { tx: open.tx(), table: table.name().to_owned() });
-            }
-            let touched = &mut Touched::default();
-            // A new time to live can end values that an open transaction has read without noting their deadlines.
-            if table.expires() {
-                touched.marks.extend(all_clearing_ids(table));
-            }
-            let prepared = self.prepare(open.tx(), touched, std::slice::from_ref(table));
-            match prepared.and_then(|prepared| self.send((open, &snapshot), touched, prepared, None, &policy)) {
-                Err(error) if error.is_retryable() && attempts < policy.attempts_max => {
-                    std::thread::sleep(error.retry_after().unwrap_or(policy.pause_first));
-                }
-                Err(error) => return Err(error),
-                Ok(_) => return Ok(()),
-            }
-        }
-    }
-
-    /// Whether any counter of the table has an add that is not yet *folded*, which means summed into the value in the
-    /// counter's main row. The row of an add stays for a while after its fold, so only an add that is newer than that
-    /// value and than the table's horizon counts.
-    fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
-        let HeldSnapshot { snapshot, hold: _hold } = self.held_snapshot()?;
-        let (start, end) = table.rows(&..)?;
-        let reader = Reader { source: self.view(&snapshot), snapshot: &snapshot };
-        let top = snapshot.read_pointer;
-        let horizon = ready(reader.source.horizon(table.prefix()))?;
-        let mut next = Some(beside(&start));
-        while let Some(start) = next {
-            let page = ready(reader.source.scan(&start, &beside(&end), top, PageLimits::default()))?;
-            for add in page.rows.iter().filter(|found| rows::kind(&found.row) == Kind::Add) {
-                let Some(counter) = key_row(&add.row) else { continue };
-                let Some(add) = add.versions.newest.first().filter(|add| add.pointer > horizon) else { continue };
-                let plain = ready(reader.newest_version(&counter, top))?;
-                if snapshot.is_visible(add.pointer) && plain.is_none_or(|plain| plain.pointer < add.pointer) {
-                    return Ok(true);
-                }
-            }
-            next = page.next;
-        }
-        Ok(false)
-    }
-
-    fn retire_adds(&self, table: &Table, earlier: &Snapshot, is_unfinished: bool) -> Result<(), Error> {
-        let Process { core, io, .. } = self.process();
-        ready(retire_adds(core, io, table, earlier, is_unfinished))
-    }
-
-    fn is_change_unfinished(&self, table: &Table) -> Result<bool, Error> {
-        let HeldSnapshot { snapshot, hold: _hold } = self.held_snapshot()?;
-        let reader = Reader { source: self.view(&snapshot), snapshot: &snapshot };
-        Ok(ready(Horizon::read(reader, table.prefix()))?.is_change_unfinished)
     }
 }

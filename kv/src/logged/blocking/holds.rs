@@ -5,7 +5,7 @@
 //! snapshot. An open transaction would do that too, but would also delay expiry and changes of table kinds.
 //!
 //! Views that are taken within a short time share one hold, so a program makes only a few holds a second, however many
-//! views it takes. A view goes without a hold if nothing can be overwritten. The sequencer respects a hold across its
+//! views it takes. The sequencer respects a hold across its
 //! own restarts and elections.
 //!
 //! **The thread.** Dropping a view must not wait for the sequencer, so a thread ends the holds that no view uses any
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use seriatim_core::feed::{FeedError, FeedReply, FeedRequest};
+use seriatim_core::feed::{FeedReply, FeedRequest};
 use seriatim_core::{Snapshot, WritePointer};
 
 use super::fork_witness::ForkWitness;
@@ -34,16 +34,11 @@ use crate::logged::Io;
 use crate::read::ready;
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::BRIEFLY;
-use crate::store::partitions::Layout;
 
 /// A new view shares the newest hold if that is younger than this.
 const SHARED_FOR: Duration = Duration::from_millis(250);
 /// The pause between two rounds of the thread, while the process has holds.
 const TEND_EVERY: Duration = Duration::from_millis(250);
-/// How long a process relies on its finding that nothing can be overwritten. An upgrade of the sequencer or the stores
-/// changes that.
-const NEEDLESS_FOR: Duration = Duration::from_secs(5);
-
 /// A hold on the sequencer's short bound. It lasts while a view has a share of it, for at most the snapshot age.
 pub(crate) struct Hold {
     /// The random number by which the sequencer knows the hold.
@@ -88,21 +83,11 @@ type Listed = Mutex<Vec<Arc<Hold>>>;
 /// The holds of one process.
 #[derive(Default)]
 pub(super) struct Holds {
-    /// Neither mutex is held during a call to the sequencer or a store.
-    need: Mutex<Need>,
+    /// The mutex is not held during a call to the sequencer or a store.
     listed: Arc<Listed>,
     /// The thread's handle. It is unset before the first hold, and `None` if the thread could not be started.
     thread: OnceLock<Option<JoinHandle<()>>>,
     is_stopping: Arc<AtomicBool>,
-}
-
-/// Whether views need holds.
-#[derive(Clone, Copy, Default)]
-enum Need {
-    #[default]
-    Unknown,
-    NotUntil(Instant),
-    Always,
 }
 
 impl Holds {
@@ -116,7 +101,7 @@ impl Holds {
             let listed = Arc::clone(&self.listed);
             let io = io.in_background(&self.is_stopping);
             // Only a sequencer behind a connection has time limits, and only such a sequencer serves a forked child.
-            let is_remote = io.sequencer.built_in().is_some_and(|built_in| built_in.limited_to(BRIEFLY).is_some());
+            let is_remote = io.sequencer.limited_to(BRIEFLY).is_some();
             let tender = Tender { listed, io, witness: is_remote.then(ForkWitness::start), forked_before: None };
             let spawned = thread::Builder::new().name("seriatim-views".into()).spawn(move || tender.run());
             spawned.inspect_err(|error| tracing::warn!("cannot start a thread that looks after views: {error}")).ok()
@@ -198,9 +183,6 @@ impl Driver {
     pub fn held_snapshot(&self) -> Result<HeldSnapshot, Error> {
         let Process { io, holds, .. } = self.process();
         let sequencer = self.sequencer();
-        if !self.needs_holds()? {
-            return HeldSnapshot::without_hold(sequencer);
-        }
         let since = Instant::now();
         let shared = holds.shared(since);
         let mut snapshot = ready(io.snapshot())?;
@@ -209,31 +191,12 @@ impl Driver {
         }
         let age_max = sequencer.snapshot_age_max().saturating_add(SHARED_FOR);
         let hold = Arc::new(Hold { id: io.random(), at: snapshot.settled(), since, age_max });
-        let bound = match hold.send(io) {
-            // A member of an earlier release has become the leader. It has no short bound.
-            Err(Error::Feed(FeedError::Unsupported)) => return Ok(HeldSnapshot { snapshot, hold: None }),
-            sent => sent?,
-        };
+        let bound = hold.send(io)?;
         holds.list(&hold, io);
         if bound > Some(hold.at) {
             // The hold came too late for this snapshot. It keeps the bound where it is, which no new snapshot is below.
             snapshot = ready(io.snapshot())?;
         }
         Ok(HeldSnapshot { snapshot, hold: Some(hold) })
-    }
-
-    /// Whether appliers may overwrite: the sequencer has a short bound, and some store may have the second layout.
-    fn needs_holds(&self) -> Result<bool, Error> {
-        let Process { core, io, holds, .. } = self.process();
-        let known = *lock(&holds.need);
-        match known {
-            Need::Always => return Ok(true),
-            Need::NotUntil(until) if Instant::now() < until => return Ok(false),
-            Need::NotUntil(_) | Need::Unknown => {}
-        }
-        let may_take_overwrites = |store| !matches!(ready(io.layout(store)), Ok(Some(Layout::One)));
-        let is_needed = ready(io.short_bound())?.is_some() && core.members().into_iter().any(may_take_overwrites);
-        *lock(&holds.need) = if is_needed { Need::Always } else { Need::NotUntil(Instant::now() + NEEDLESS_FOR) };
-        Ok(is_needed)
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
-    BeginOptions, ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
+    ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
     WritePointer,
 };
 use seriatim_wire::SequencerId;
@@ -32,10 +32,10 @@ use crate::logged::Io;
 use crate::logged::moves::marker_id;
 use crate::logged::setup::manifest::Manifest;
 use crate::sequencer::registry::{BRIEFLY, Entries};
-use crate::sequencer::{Begun, CommitFailure, Coordinator, TransportError, WritesFailure};
+use crate::sequencer::{Begun, CommitFailure, Coordinator, DEFERRED, TransportError, WritesFailure};
 use crate::store::StoreError;
 use crate::store::partitions::{
-    Answer, CONFIRM, Confirmation, Crowding, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    Answer, CONFIRM, Confirmation, Crowding, Header, Partition, Partitions, Read, Scanned, Step, StoreScan,
     Unconfirmable,
 };
 
@@ -126,7 +126,7 @@ impl Blocking {
     pub fn store(&self, number: usize) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         match self.stores.get(number) {
             Some(listed) => Ok(Cow::Borrowed(listed)),
-            None => self.unlisted.get(number - self.stores.len()).store(&self.connector, &self.sequencer),
+            None => self.unlisted.get(number - self.stores.len()).store(&self.connector),
         }
     }
 
@@ -153,13 +153,13 @@ impl Blocking {
     }
 
     pub fn sequencer_id(&self) -> Option<SequencerId> {
-        self.sequencer.built_in().map(|built_in| built_in.sequencer())
+        Some(self.sequencer.id())
     }
 
     /// A copy of this I/O for a background thread. Closing the database waits for that thread, so each call to a
     /// sequencer server gets a short time limit.
     pub fn in_background(&self, is_stopping: &Arc<AtomicBool>) -> Blocking {
-        let limited = self.sequencer.built_in().and_then(|built_in| built_in.limited_to(BRIEFLY));
+        let limited = self.sequencer.limited_to(BRIEFLY);
         let sequencer = limited.map_or_else(|| Arc::clone(&self.sequencer), Arc::from);
         Blocking { sequencer, is_stopping: Arc::clone(is_stopping), is_background: true, ..self.clone() }
     }
@@ -188,7 +188,7 @@ impl Blocking {
             // database's internal commits are small enough for one piece, so this error is not expected.
             return Err(FeedError::Pieces { tx, staged: 0, named: writes.staged }.into());
         }
-        let committed = self.sequencer.commit_with_writes(tx, changes, writes.feed, writes.bytes);
+        let committed = self.sequencer.commit_to_feed(tx, &changes, writes.feed, writes.bytes, None);
         committed.map_err(|failure| match failure {
             WritesFailure::Feed(refusal) => refusal.into(),
             // After a failover of the sequencer, the transaction may have ended, or its commit may be in doubt. Both
@@ -209,7 +209,7 @@ impl Blocking {
     /// server. See [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
     pub fn reconnect(&self, store: usize) {
         if let Ok(store) = self.store(store) {
-            store.reconnect();
+            store.driver().reconnect();
         }
     }
 
@@ -248,7 +248,7 @@ impl Blocking {
         // sequencer has for it. So if no store has the name, all stores that the program passed are asked.
         let candidates = named.map_or(&self.stores[..], std::slice::from_ref);
         candidates.iter().find_map(|store| {
-            let why = store.unguarded().partitions()?.why_unconfirmed()?;
+            let why = store.driver().why_unconfirmed()?;
             Some(store.named(StoreError::Refused { action: CONFIRM, source: Unconfirmable(why).into() }).into())
         })
     }
@@ -274,11 +274,11 @@ impl Io for Blocking {
     }
 
     async fn begin(&self) -> Result<Begun, Error> {
-        Ok(self.sequencer.begin(BeginOptions { deferred: true, ..BeginOptions::default() })?)
+        Ok(self.sequencer.begin(DEFERRED)?)
     }
 
     async fn begin_labeled(&self, label: &'static str) -> Result<Begun, Error> {
-        Ok(self.sequencer.begin_labeled(BeginOptions { deferred: true, ..BeginOptions::default() }, label)?)
+        Ok(self.sequencer.begin_labeled(DEFERRED, label)?)
     }
 
     async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
@@ -313,13 +313,11 @@ impl Io for Blocking {
     }
 
     async fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
-        let Some(built_in) = self.sequencer.built_in() else { return Ok(None) };
-        built_in.short_bound().map_err(Error::Transport)
+        self.sequencer.short_bound().map_err(Error::Transport)
     }
 
     async fn is_open(&self, tx: WritePointer) -> Result<bool, Error> {
-        let Some(built_in) = self.sequencer.built_in() else { return Ok(false) };
-        Ok(built_in.status(tx).map_err(Error::Transport)? == Status::Open)
+        Ok(self.sequencer.status(tx).map_err(Error::Transport)? == Status::Open)
     }
 
     async fn register(&self, name: &StoreName) -> Result<(), Error> {
@@ -329,7 +327,7 @@ impl Io for Blocking {
 
     async fn is_registered(&self, name: &StoreName) -> Result<bool, Error> {
         let entries = Entries::of(&*self.sequencer).map_err(Error::Transport)?;
-        Ok(entries.is_none_or(|entries| entries.get(name).is_some()))
+        Ok(entries.get(name).is_some())
     }
 
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error> {
@@ -360,7 +358,7 @@ impl Io for Blocking {
 
     async fn rebuilt_from(&self, feed: FeedId) -> Result<CommitNumber, Error> {
         let entries = Entries::of(&*self.sequencer).map_err(Error::Transport)?;
-        let value = entries.and_then(|entries| entries.get(&bookmarks::rebuilt_from(feed)));
+        let value = entries.get(&bookmarks::rebuilt_from(feed));
         Ok(CommitNumber(value.unwrap_or_default().0))
     }
 
@@ -379,24 +377,19 @@ impl Io for Blocking {
     async fn create(
         &self,
         store: usize,
-        layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
-        self.store(store)?.call_logged(|store| store.create(layout, manifest, partitions, header))
-    }
-
-    async fn layout(&self, store: usize) -> Result<Option<Layout>, StoreError> {
-        self.store(store)?.call_logged(|store| store.layout())
+        self.store(store)?.call(|store| store.create(manifest, partitions, header))
     }
 
     async fn add(&self, store: usize, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        self.store(store)?.call_logged(|store| store.add(partition, header))
+        self.store(store)?.call(|store| store.add(partition, header))
     }
 
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.store(store)?.call_logged(|partitions| {
+        self.store(store)?.call(|partitions| {
             if partitions.is_remote() {
                 self.shared_reads.read(store, reads, |reads| partitions.read(reads))
             } else {
@@ -406,15 +399,15 @@ impl Io for Blocking {
     }
 
     async fn scan(&self, store: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        self.store(store)?.call_logged(|partitions| self.shared_scans.scan(store, partitions, scan))
+        self.store(store)?.call(|partitions| self.shared_scans.scan(store, partitions, scan))
     }
 
     async fn scan_many(&self, store: usize, scans: &[StoreScan<'_>]) -> Result<Vec<Scanned>, StoreError> {
-        self.store(store)?.call_logged(|partitions| self.shared_scans.scan_many(store, partitions, scans))
+        self.store(store)?.call(|partitions| self.shared_scans.scan_many(store, partitions, scans))
     }
 
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        self.store(store)?.call_logged(|store| store.apply(steps))
+        self.store(store)?.call(|store| store.apply(steps))
     }
 
     async fn replace_header(
@@ -424,7 +417,7 @@ impl Io for Blocking {
         old: Header,
         new: Header,
     ) -> Result<Option<Header>, StoreError> {
-        self.store(store)?.call_logged(|store| store.replace_header(partition, old, new))
+        self.store(store)?.call(|store| store.replace_header(partition, old, new))
     }
 
     async fn confirm(
@@ -441,7 +434,7 @@ impl Io for Blocking {
         // The store gets the limit as a function, because the limit shrinks if the database closes during the wait.
         let wait = || if self.is_stopping() { time.min(CLOSING_WAIT_MAX) } else { time };
         let name = self.name(store);
-        self.store(store)?.call_logged(|store| {
+        self.store(store)?.call(|store| {
             let confirmation = if self.is_stopping() && store.syncs_slowly() {
                 // This store syncs only by its own clock. Waiting for that would make every short-lived process take a
                 // second longer to end. The next process that runs for longer waits for the sync of these writes
@@ -480,11 +473,11 @@ impl Io for Blocking {
             Ok(())
         };
         // A store that cannot be reached is a server, and manages its space itself.
-        self.store(store).and_then(|store| store.call_logged(reclaim)).ok();
+        self.store(store).and_then(|store| store.call(reclaim)).ok();
     }
 
     async fn flush(&self, store: usize) -> Result<(), StoreError> {
-        self.store(store)?.call_logged(|store| {
+        self.store(store)?.call(|store| {
             if self.is_background && !store.is_remote() {
                 store.confirm(&[], 0, &|| Duration::ZERO)?;
             }

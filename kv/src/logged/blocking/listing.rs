@@ -3,16 +3,16 @@
 //! A commit stores the kind of each table that it writes, so the stored kinds are nearly always the whole list. Tables
 //! without a kind have two sources:
 //!
-//! - A conversion or a restore may have brought tables that an earlier release wrote. Their rows were in the stores
+//! - A restore or a migration may have brought tables without one. Their rows were in the stores
 //!   before the feed's first entry, so the stores alone show them, and a search that finds none need not be repeated.
-//! - An atomic batch stores no kinds. Each batch leaves a receipt, and a database with a receipt is searched in full.
+//! - Stored commits that replayed an atomic batch have no kinds. Each has left a receipt, and a database with a receipt is
+//!   searched in full.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use seriatim_core::Snapshot;
 
-use super::batches::RECEIPTS;
 use super::{Driver, Process};
 use crate::error::Error;
 use crate::logged::Io;
@@ -21,6 +21,8 @@ use crate::read::ready;
 use crate::read::row::Table;
 use crate::store::partitions::{Answer, Query, Read};
 
+/// The table with the receipts of replayed atomic batches. Nothing writes to it any more.
+const RECEIPTS: &str = "seriatim.batches";
 /// The most ranges that one call asks a store about, counted once for each partition.
 const READS_PER_CALL: usize = 4096;
 

@@ -40,8 +40,8 @@ pub(crate) struct Probed {
     pub failure: Option<Error>,
     /// Whether this process serves some of the store's rows in spite of `failure`, which then concerns other partitions.
     pub has_intact_partition: bool,
-    /// The commit up to which some process has told the sequencer that the store has all writes durably. `None` for a
-    /// store of a direct database, which has no such number.
+    /// The commit up to which some process has told the sequencer that the store has all writes durably. `None` if the
+    /// sequencer has no such record.
     pub released: Option<CommitNumber>,
 }
 

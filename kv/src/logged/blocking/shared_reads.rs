@@ -25,7 +25,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 
 use crate::lock;
-use crate::store::partitions::{Answer, Layout, Order, Partition, Partitions, Query, Read, Scanned, StoreScan};
+use crate::store::partitions::{Answer, Order, Partition, Partitions, Query, Read, Scanned, StoreScan};
 use crate::store::{PageLimits, StoreError};
 
 /// The most shared calls for single rows that run against one store at a time.
@@ -213,12 +213,6 @@ impl SharedReads<QueuedScan> {
     ) -> Result<Vec<Scanned>, StoreError> {
         if let [only] = scans {
             return Ok(vec![self.scan(store, partitions, only)?]);
-        }
-        // In the first layout a scan is a read of each partition, and one call can take any number of reads.
-        if !partitions.shares_scans() && partitions.layout()? == Some(Layout::One) {
-            let mut answers = partitions.read(&Vec::from_iter(scans.iter().flat_map(StoreScan::reads)))?.into_iter();
-            let merge = |scan: &StoreScan<'_>| scan.merge(answers.by_ref().take(scan.partitions.len()).collect());
-            return Ok(scans.iter().map(merge).collect());
         }
         let shared = partitions.scan_together(scans)?.into_iter().zip(scans);
         shared.map(|(scanned, scan)| scanned.map_or_else(|| partitions.scan_partitions(scan), Ok)).collect()
@@ -408,11 +402,15 @@ mod tests {
             unreachable!()
         }
 
-        fn create(&self, _: Layout, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
+        fn create(&self, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
             unreachable!()
         }
 
-        fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        fn location(&self) -> crate::Location {
+            unreachable!()
+        }
+
+        fn row_bytes_max(&self) -> usize {
             unreachable!()
         }
 

@@ -15,7 +15,6 @@ use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
 use crate::identity::shards::Connector;
 use crate::lock;
-use crate::sequencer::Coordinator;
 use crate::store::StoreError;
 
 /// A linked list of the database's stores that the program did not pass when it opened the `Db`. Any thread can append
@@ -75,7 +74,6 @@ impl Entry {
     pub fn store(
         &self,
         connector: &Connector,
-        sequencer: &Arc<dyn Coordinator>,
     ) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         if let Some(store) = self.store.get() {
             return Ok(Cow::Borrowed(store));
@@ -86,10 +84,10 @@ impl Entry {
         }
         match connector.get().map_or(Ok(None), |connect| connect(&self.name)) {
             Ok(Some(store)) => {
-                let store = Guarded::new(self.name.clone(), store, Arc::clone(sequencer));
+                let store = Guarded::new(self.name.clone(), store);
                 // The read of the manifest from a remote store may hang until its timeout. It runs without the lock, so
                 // that readers do not wait for each other's timeouts.
-                if store.unguarded().partitions().is_some_and(|partitions| partitions.is_remote()) {
+                if store.driver().is_remote() {
                     drop(connecting);
                 }
                 Ok(match store.manifest()? {

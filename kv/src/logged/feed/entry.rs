@@ -14,11 +14,9 @@
 //!
 //! No row starts with one of these tag bytes, because the names of tables are UTF-8.
 //!
-//! A table server with tokens ends each entry with the *name of the token* that has committed it. Earlier releases refuse
-//! an entry with a new tag, and show a consumer every write but a fold. So the name has the form of a fold without a
-//! value, whose version is below every transaction, and whose key has the name. This release writes that fold to no store.
-//! An earlier release stores a tombstone that hides nothing, and collects it later. The name comes last, so both count
-//! the entry's other writes alike.
+//! A table server with tokens ends each entry with the *name of the token* that has committed it. The name has the
+//! form of a fold without a value, whose version is below every transaction, and whose key has the name. That fold comes last,
+//! and is written to no store.
 
 use std::sync::Arc;
 
@@ -167,7 +165,7 @@ pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
 pub(crate) struct TokenName(Vec<u8>);
 
 impl TokenName {
-    /// `table` should be a table that exists anyway, because an earlier release lists the table of every tombstone.
+    /// `table` is one of the tables that the commit writes.
     /// `None` means that the caller knows no such table.
     ///
     /// # Panics

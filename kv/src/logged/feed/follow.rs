@@ -7,8 +7,8 @@
 //! on the feed's current timeline. If it is not, the read fails; if it is, the mirror remembers the run. All runs on
 //! one timeline have the same [`Timeline::BOOT_BITS`] in their boot tokens.
 //!
-//! Up to release `d8ee047b`, a sequencer kept those bits only after its first restore. A run of such a sequencer passes
-//! the check only while the run lasts, so a `Db` makes the check when the run's first transaction or view begins.
+//! A run without those bits passes the check only while the run lasts,
+//! so a `Db` makes the check when the run's first transaction or view begins.
 
 use std::mem;
 

@@ -42,7 +42,7 @@ impl Follower {
             Some(_) if bookmarks::is_set(sequencer, &bookmarks::continued(feed))? => {
                 FeedPosition { timeline, ..stored }
             }
-            // A backup of an earlier release has no holders, and any backup lacks those of its last moments.
+            // A backup of format 2 has no holders, and any backup lacks those of its last moments.
             None if !is_forgotten(sequencer, feed, in_copy)? => in_copy,
             _ => stored,
         };

@@ -40,11 +40,7 @@
 //! and the restatement. So a partition is refused if a restore undoes either. Each commit here first checks that the
 //! feed is still on the timeline from which its facts come. The horizon is a reserved row, which a move copies.
 //!
-//! **Earlier releases** handle these entries and records like those of any fold. But they know no horizon, and keep a
-//! running total until the sequencer restarts. Once the deletion is gone, such a program would read the counter's old
-//! value, and no stored row could prevent that except one for each deleted counter. So a deletion enters its first
-//! round only if all stores have the second layout, which these releases refuse. A deletion that was passed over
-//! before then waits for a sweep.
+//! A store may also have deleted counters that no garbage record marks as such. They wait for a sweep.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,11 +64,6 @@ use crate::store::{PageLimits, Row, Version};
 
 /// Deletions of counters: for the main row of each counter, the version of its deletion.
 pub(super) type Deletions = BTreeMap<Vec<u8>, WritePointer>;
-
-/// Whether deletions may be removed, because no program that knows no horizons can open any store of the database.
-pub(super) async fn may_remove_deletions(db: &Logged, io: &impl Io) -> Result<bool, Error> {
-    db.has_second_layout(io).await
-}
 
 /// The horizons of some tables of counters that every snapshot sees, as one partition has them.
 #[derive(Default)]
@@ -153,7 +144,7 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
     /// Takes deletions that are due, but may not be removed yet, to their next round. The garbage records that list
     /// `items` may be deleted only if this call succeeds.
     pub async fn advance(&self, items: &[&Item]) -> Result<(), Error> {
-        if items.is_empty() || !may_remove_deletions(self.db, self.io).await? {
+        if items.is_empty() {
             return Ok(());
         }
         let mut deletions = Deletions::new();

@@ -16,7 +16,7 @@ use super::{Item, Listed, Record, RecordPage};
 use crate::error::Error;
 use crate::logged::Logged;
 use crate::logged::io::Io;
-use crate::store::partitions::{Layout, Partition, Position, Query, Reach, Read, Removal, Step};
+use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal, Step};
 use crate::store::{PageLimits, is_reserved};
 
 /// A background thread goes on with its other work after this time.
@@ -31,7 +31,7 @@ pub(super) async fn take_turn(db: &Logged, io: &impl Io, store: usize, places: &
     let Some(short_bound) = io.short_bound().await? else { return Ok(()) };
     let basis = Basis::read(db, io).await?;
     // If a restore has begun a new timeline, the bound may belong to the old one.
-    if basis.timeline != earlier_timeline || io.layout(store).await? != Some(Layout::Two) {
+    if basis.timeline != earlier_timeline {
         return Ok(());
     }
     let end = super::range(None, WritePointer(short_bound.0 + 1)).end;

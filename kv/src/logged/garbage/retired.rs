@@ -11,8 +11,8 @@
 //!
 //! An add that commits while the kind changes makes the change fail. If the change is interrupted before it has put the
 //! old kind back, that add stays above the horizon, and is folded although its table has no counters (`fold.rs`). A
-//! former table of counters without any horizon gets no folds. An earlier release has changed its kind, and its old
-//! adds may have lost their covers.
+//! former table of counters without any horizon gets no folds. Its old adds
+//! may have lost their covers.
 //!
 //! The horizon follows the covers in the feed, so a snapshot or a restore that has the horizon has the covers too.
 //!

@@ -1,8 +1,8 @@
 //! A sweep: a pass over all rows of all stores that removes every obsolete version, and counts what it removes.
 //!
 //! Routine collection follows the garbage records and reads nothing else. A sweep runs only on request, and also finds
-//! what no garbage record lists, such as values that were written before their table had a time to live, and counters
-//! that an earlier release has deleted. The sweep starts the rounds that remove such a counter (`deleted.rs`), and
+//! what no garbage record lists, such as values that were written before their table had a time to live, and deleted
+//! counters that no record marks. The sweep starts the rounds that remove such a counter (`deleted.rs`), and
 //! routine collection or later sweeps finish them. After a restore of the sequencer, routine collection sweeps the
 //! counters alone (`garbage.rs`), a few pages in each turn. The search for leftovers sweeps only their adds
 //! (`leftovers.rs`).
@@ -16,7 +16,7 @@ use seriatim_core::{CleanBound, WritePointer};
 use super::basis::Basis;
 use super::cleared::ended_in;
 use super::collect::{Collection, Extent};
-use super::deleted::{DeletedCounters, Deletions, may_remove_deletions};
+use super::deleted::{DeletedCounters, Deletions};
 use super::fold::fold_counters;
 use super::retired::{Cover, Covers};
 use super::room::RoomMaker;
@@ -63,8 +63,7 @@ pub(crate) async fn run(
     for &store in &stores {
         cleaned.invalid += RoomMaker::new(db, io, &basis, store).apply_with_room(end).await?.undone;
     }
-    let removes_deletions = may_remove_deletions(db, io).await?;
-    let sweep = Sweep { db, io, basis: &basis, from: Position { csn: end.csn, writes: 0 }, removes_deletions };
+    let sweep = Sweep { db, io, basis: &basis, from: Position { csn: end.csn, writes: 0 } };
     let mut next = Some(Vec::new());
     while let Some(start) = next {
         next = sweep.clean_page(&start, END_OF_TABLES, &mut cleaned).await?;
@@ -144,10 +143,9 @@ impl CounterSweep {
         for store in db.members() {
             Applier::new(db, io).apply_store(store, end, None).await?;
         }
-        let removes_deletions = may_remove_deletions(db, io).await?;
-        let sweep = Sweep { db, io, basis, from: Position { csn: end.csn, writes: 0 }, removes_deletions };
+        let sweep = Sweep { db, io, basis, from: Position { csn: end.csn, writes: 0 } };
         let mut pages = 0;
-        for rows in counter_ranges(&basis.kinds, self.reads_main_rows && removes_deletions)? {
+        for rows in counter_ranges(&basis.kinds, self.reads_main_rows)? {
             let first = rows.start.max(resume_at.clone());
             let mut next = (first < rows.end).then_some(first);
             while let Some(start) = next {
@@ -217,8 +215,6 @@ struct Sweep<'a, I> {
     basis: &'a Basis,
     /// The position to which the sweep has brought all partitions. The sweep fails if a read finds a partition below.
     from: Position,
-    /// Whether the empty values of deleted counters are to be removed.
-    removes_deletions: bool,
 }
 
 impl<I: Io> Sweep<'_, I> {
@@ -335,7 +331,7 @@ impl<I: Io> Sweep<'_, I> {
     /// Whether `row` is in a table of counters whose deletions are to be removed.
     fn removes_deletion_of(&self, row: &[u8]) -> bool {
         let holds_counter = |kind: &StoredKind| kind.table.is_counters() && kind.table.holds(row);
-        self.removes_deletions && self.basis.kinds.iter().any(holds_counter)
+        self.basis.kinds.iter().any(holds_counter)
     }
 
     /// The removals of the adds in `page` that their table's horizon has passed. Such an add is left if a failover has

@@ -47,10 +47,6 @@ impl Logged {
         old: &Table,
         clearing: Clearing,
     ) -> Result<Option<ClearingCommit>, Error> {
-        // A program of an earlier release knows no generations, and would go on reading and writing the old rows.
-        if !self.has_second_layout(io).await? {
-            return Err(Error::NeedsUpgrade { action: clearing.action() });
-        }
         let stored = self.kind(io, reader.snapshot, old).await?;
         if stored.is_none() && !catalog::has_values(reader, old).await? {
             return Ok(None);

@@ -13,7 +13,6 @@ use crate::logged::applier::release::Releaser;
 use crate::logged::feed::holdback::Limits;
 use crate::logged::garbage::collect::Extent;
 use crate::logged::io::Io;
-use crate::store::partitions::Layout;
 
 /// A background thread reports its progress in cleaning to the sequencer once in this many periods of garbage
 /// collection.
@@ -107,8 +106,7 @@ impl<'a, I: Io> Turn<'a, I> {
         let applied = self.for_each_store(Duty::Apply(goal)).await;
         self.db.mirror().trim(self.io.now(), self.db.settings.trim_after);
         applied?;
-        let has_overwriting_store = lock(&self.maintenance.schedule).stores.iter().any(|store| store.takes_overwrites);
-        Ok(has_new_entries || (has_overwriting_store && goal.due < goal.end.csn))
+        Ok(has_new_entries || goal.due < goal.end.csn)
     }
 
     /// Brings the mirror up to the end of the feed, and decides which of its entries the stores are to get now.
@@ -279,11 +277,8 @@ impl<'a, I: Io> Turn<'a, I> {
         let applier = Applier::new(db, io).overwriting_up_to(goal.short_bound).stopping_at(stop);
         let mut target = goal.end;
         if goal.due < goal.end.csn && !partitions.is_empty() {
-            // If the store cannot tell its layout, the applier meets the same failure, and looks for a newer map.
-            let takes_overwrites = applier.layout_of(store).await.is_ok_and(|layout| layout >= Layout::Two);
-            lock(&maintenance.schedule).stores[store].takes_overwrites = takes_overwrites;
-            target = goal.target(takes_overwrites);
-            if takes_overwrites && db.mirror().is_applied(&partitions, target.csn) {
+            target = goal.target();
+            if db.mirror().is_applied(&partitions, target.csn) {
                 let schedule = &mut lock(&maintenance.schedule).stores[store];
                 schedule.last_seen = schedule.last_seen.max(Some(target.csn));
                 return Ok(());

@@ -79,9 +79,6 @@ pub enum MoveError {
     /// The store to remove is the database's only store.
     #[error("store {} is the only store of the database: add another one first", quote(.0.as_str()))]
     LastStore(StoreName),
-    /// The store to add has rows of a direct database.
-    #[error("store {} has rows of a direct database: add an empty store", quote(.0.as_str()))]
-    NotEmpty(StoreName),
     /// The store to add would get no partition, because no other store has more than one. The number is that of the
     /// database's partitions.
     #[error(

@@ -55,10 +55,6 @@ impl<I: Io> Side<'_, I> {
 
 impl<I: Io> Source for &Side<'_, I> {
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
-        self.versions_page(row, at_most, limit).await
-    }
-
-    async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         let mut page = self.read(Query::Row { row: row.to_vec(), at_most, limit }).await?;
         Ok(page.rows.pop().map(|found| found.versions).unwrap_or_default())
     }
@@ -278,7 +274,7 @@ async fn tables_of<S: Source>(original: Reader<'_, S>, copied: Reader<'_, S>) ->
             stored.push(table);
         }
     }
-    // A database that was converted from a direct database may have tables whose table kind is not stored. Only a
+    // A database that was restored or migrated may have tables whose table kind is not stored. Only a
     // search through the rows finds these tables.
     let (all, _) = all_tables(original, stored).await?;
     let mut tables = Vec::new();

@@ -249,7 +249,7 @@ impl<'a, I: Io> Mover<'a, I> {
             return Err(Halt::Setback);
         }
         let applier = Applier::new(self.db, self.io);
-        let terms = Terms::versions_only(applier.layout_of(destination.store).await?);
+        let terms = Terms::versions_only();
         while whole.position.csn < end.csn {
             let entries = applier.entries_after(FeedPosition { csn: whole.position.csn, ..end }).await?;
             let last = entries.last().ok_or(Halt::Setback)?.csn;

@@ -657,13 +657,6 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
-        // One page is enough, and the caller may fetch a row's older versions with further calls. Garbage collection
-        // between these calls does no harm: it removes versions only after every snapshot sees the version that hides
-        // them.
-        self.versions_page(row, at_most, limit).await
-    }
-
-    async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         let query = Query::Row { row: row.to_vec(), at_most, limit };
         let mut pages = if is_reserved(row) {
             self.fetch_reserved(query).await?

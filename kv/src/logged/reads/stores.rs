@@ -74,7 +74,7 @@ impl Logged {
     }
 
     /// Reads one page of the rows of tables from all stores, for work that passes over every partition. Asking one
-    /// partition after the other would read a store of the second layout once for each of its partitions.
+    /// partition after the other would read a store once for each of its partitions.
     ///
     /// The headers are in the order of the partitions' numbers. A row may come with only its newest version up to
     /// `at_most`.

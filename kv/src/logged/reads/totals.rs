@@ -1,8 +1,8 @@
 //! An in-memory cache of the running totals of counters.
 //!
 //! A running total is the sum of a counter's adds up to some write pointer, and saves later reads from summing these
-//! adds again (see `counter/total.rs`). A direct database writes its totals to the store. A logged database keeps them
-//! in memory, because its partitions take writes only from the feed.
+//! adds again (see `counter/total.rs`). Totals stay in memory, because
+//! partitions take writes only from the feed.
 
 use std::collections::BTreeMap;
 

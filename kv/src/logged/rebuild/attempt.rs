@@ -21,14 +21,13 @@ use crate::logged::feed::entry::Decoded;
 use crate::logged::feed::loss;
 use crate::logged::io::Io;
 use crate::logged::setup::loader::{Follows, Loaded, Loader};
-use crate::logged::setup::lowest_layout;
 use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent};
 use crate::logged::unsteady;
 use crate::read::ready;
 use crate::sequencer::StoreFailure;
 use crate::sequencer::registry::raise;
 use crate::store::BoxError;
-use crate::store::partitions::{Header, Layout, Position};
+use crate::store::partitions::{Header, Position};
 
 /// The pause between two looks at another rebuild's drafts, or at the sequencer's bounds.
 pub(super) const POLL: Duration = Duration::from_millis(100);
@@ -132,25 +131,23 @@ impl BackupSource for Shortened<'_> {
 impl Attempt<'_, '_> {
     /// Makes the empty stores parts of the database again. Their partitions are still lost afterwards.
     pub fn give_manifests(&mut self) -> Result<(), Halt> {
-        let Found { db, io, empty_stores, own_stores, .. } = self.found;
+        let Found { db, io, empty_stores, .. } = self.found;
         let mut identities = BTreeMap::new();
         for &store in empty_stores {
-            let identity = io.store(store)?.call_logged(|store| store.check_creation())?;
+            let identity = io.store(store)?.call(|store| store.check_creation())?;
             if let Some(other) = identities.insert(identity, db.name_of(store)) {
                 return Err(Error::from(crate::Mismatch::ListedTwice { store: db.name_of(store), other }).into());
             }
         }
-        let has_layout = own_stores.iter().any(|store| !db.partitions_in(*store).is_empty());
-        let layout = if has_layout { ready(lowest_layout(io, db))? } else { Layout::Two };
         io.sequencer.register_store(&bookmarks::partitions(&db.manifest)).map_err(Error::from)?;
         for &store in empty_stores {
             // By its address, the store will be recognised if it is wiped again.
-            if let Some(address) = db.manifest.identity.location_bookmark(&io.store(store)?.unguarded().location()) {
+            if let Some(address) = db.manifest.identity.location_bookmark(&io.store(store)?.driver().location()) {
                 io.sequencer.register_store(&address).map_err(Error::from)?;
             }
             let name = db.name_of(store);
             let header = Header::replacement(Timeline(io.random()));
-            ready(io.create(store, layout, &db.manifest.encode_for(&name), &db.partitions_in(store), header))?;
+            ready(io.create(store, &db.manifest.encode_for(&name), &db.partitions_in(store), header))?;
             self.tracker.rebuilt.joined.push(name);
         }
         Ok(())
@@ -309,7 +306,6 @@ impl Attempt<'_, '_> {
     /// So is the read pointer of a new snapshot, which serves if no entry follows.
     pub fn await_readers(
         &mut self,
-        request: &Request<'_>,
         history: &mut HistoryKeeper<'_>,
         based_at: CommitNumber,
     ) -> Result<WritePointer, Halt> {
@@ -318,31 +314,17 @@ impl Attempt<'_, '_> {
         if based_at == CommitNumber(0) {
             return Ok(WritePointer(0));
         }
-        // Earlier releases, which can use only the first layout, rely on the snapshot age without holding the bound.
-        let mut has_first_layout = false;
-        for (store, _) in found.lost_by_store() {
-            has_first_layout |= ready(io.layout(store))? == Some(Layout::One);
-        }
-        let may_have_old_readers = has_first_layout && !request.has_no_old_readers && !io.owns_sequencer;
         let read_pointer = ready(io.snapshot())?.read_pointer;
         let mut looks = 0;
         loop {
             let witness = first_writer_after(found, based_at)?.map_or(read_pointer, |next| next.min(read_pointer));
-            let bound = if has_first_layout { ready(io.clean_bound())?.visible } else { self.short_bound()? };
-            if bound >= witness {
+            if self.short_bound()? >= witness {
                 return Ok(witness);
             }
             if self.have_headers_changed()? {
                 return Err(Halt::Setback);
             }
-            if may_have_old_readers && looks == 0 {
-                tracing::warn!(
-                    "the rebuild waits for up to one snapshot age, because a program of release d59a2388 may still read \
-                     an older snapshot: to go on at once, stop or restart all such programs, and run `seriatim tables \
-                     rebuild --no-old-readers`"
-                );
-            }
-            if !may_have_old_readers && looks >= LOOKS_AT_BOUNDS && self.shut_out_readers(based_at, witness)? {
+            if looks >= LOOKS_AT_BOUNDS && self.shut_out_readers(based_at, witness)? {
                 return Ok(witness);
             }
             looks += 1;
@@ -375,7 +357,6 @@ impl Attempt<'_, '_> {
     fn take_over(&self, lost: &[&Lost]) -> Result<Loader, Halt> {
         let Found { db, io, .. } = self.found;
         let mut targets = Vec::new();
-        let mut layouts = BTreeMap::new();
         for Lost { copy, header, damage } in lost {
             let header = match header.filter(|_| *damage != Damage::Missing) {
                 Some(header) => header,
@@ -386,7 +367,6 @@ impl Attempt<'_, '_> {
             };
             let PartitionCopy { store, partition } = *copy;
             targets.push(Target { store, store_name: db.name_of(store), partition, header });
-            layouts.insert(store, ready(io.layout(store))?.ok_or_else(unsteady)?);
         }
         let takeover = Takeover {
             purpose: Purpose::Recovery,
@@ -396,7 +376,7 @@ impl Attempt<'_, '_> {
             is_known_empty: false,
         };
         let draft = ready(Draft::take_over::<Error>(io, takeover, async |_| Ok(())))?;
-        Ok(Loader::new(db.manifest.clone(), draft, |store| layouts[&store], Follows::SameFeed))
+        Ok(Loader::new(db.manifest.clone(), draft, Follows::SameFeed))
     }
 
     /// Returns the last commit that was loaded.

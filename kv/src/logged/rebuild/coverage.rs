@@ -2,8 +2,8 @@
 //!
 //! The sources are complete if the backup reaches the start of the history. Without a backup, the history must start at
 //! the feed's first entry, and the sequencer must have recorded that the database had no rows before that entry. The
-//! history alone cannot prove that, because the rows of a restore or a conversion are in no entry. So restored and
-//! converted databases need a backup, and so do those that release `d59a2388` has created.
+//! history alone cannot prove that, because the rows of a restore or a migration are in no entry. So every database
+//! without the bookmark `began-empty` needs a backup.
 
 use seriatim_core::feed::{FeedError, FeedPosition, Follow, HolderKind};
 use seriatim_core::{CommitNumber, WritePointer};

@@ -222,8 +222,6 @@ pub(super) fn tell_loss(found: &Found, rebuilt: &mut Rebuilt) -> Result<Option<F
         drop(ready(db.shorten_tail(io)));
     }
     let csn = committed?;
-    if let Some(built_in) = io.sequencer.built_in() {
-        built_in.try_remove(&bookmark);
-    }
+    io.sequencer.try_remove(&bookmark);
     Ok(Some(FeedPosition { csn, ..found.end }))
 }

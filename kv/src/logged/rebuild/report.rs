@@ -24,8 +24,6 @@ pub struct Request<'a> {
     pub is_unattended: bool,
     /// The number of the database's partitions, in case no store, no backup and no record of the sequencer tells it.
     pub partitions: Option<usize>,
-    /// Whether the operator vouches that no program of an earlier release has a snapshot from before the loss.
-    pub has_no_old_readers: bool,
 }
 
 /// What is lost, and what it can be rebuilt from.
@@ -111,7 +109,7 @@ pub struct Gap {
     pub backup_until_ms: Option<u64>,
     /// About when the first commit in the history was made. `None` if the history has no commit.
     pub history_from_ms: Option<u64>,
-    /// Whether the database may have had rows before its first commit, from a restore or a conversion.
+    /// Whether the database may have had rows before its first commit, from a restore or a migration.
     pub may_lack_first_rows: bool,
     /// The consumers by which backups follow the feed. Such a backup probably has the missing commits.
     pub following_backups: Vec<StoreName>,
@@ -225,9 +223,6 @@ pub enum RebuildError {
         /// One more than the number of the last partition that is left.
         at_least: usize,
     },
-    /// A store without a manifest has rows of a direct database.
-    #[error("store {} has rows of a direct database: correct its address, or name an empty store", quote(.0.as_str()))]
-    NotEmpty(StoreName),
     /// The backup is of another database.
     #[error("the backup is of database {backup:016x}, but this is database {database:016x}: use a backup of this one")]
     OtherDatabase {
@@ -257,13 +252,6 @@ pub enum RebuildError {
     /// A loss cannot be accepted while a store is down, because the rebuild needs its table kinds.
     #[error("store {} does not answer: start it, or correct its address, before you accept a loss", quote(.0.as_str()))]
     StoreDown(StoreName),
-    /// Damage has cost rows during a conversion, and the request does not accept a loss.
-    #[error(
-        "damage to the embedded store has cost rows during a conversion, which no history has: restore a backup into a \
-         new directory, or give the rows up with `seriatim tables rebuild --accept-loss` and then repeat or cancel the \
-         conversion"
-    )]
-    Converting,
 }
 
 impl From<StoreError> for RebuildError {

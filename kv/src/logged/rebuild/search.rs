@@ -141,9 +141,6 @@ impl Found {
             Err(error) if matches!(error.mismatch(), Some(Mismatch::Missing { .. })) => true,
             Err(error) => return Err(error.into()),
         };
-        if is_empty && has_direct_rows(&self.io, store)? {
-            return Err(RebuildError::NotEmpty(self.db.name_of(store)));
-        }
         let partitions = self.db.partitions_in(store);
         let headers = self.headers(store, &partitions)?;
         let mut intact = Vec::new();
@@ -216,24 +213,11 @@ impl Found {
     }
 }
 
-fn has_direct_rows(io: &Blocking, store: usize) -> Result<bool, StoreError> {
-    let store = io.store(store)?;
-    match store.has_direct_rows() {
-        Err(error) if error.is_logged() => Ok(false),
-        answer => answer.map_err(|error| store.named(error)),
-    }
-}
-
 /// Makes the manifest for stores of which none has one, from what the sequencer remembers.
 ///
 /// The database is the one that the sequencer knows at the address of a store. Stores at new addresses get the
 /// database of the backup, or else the only database whose stores have these names.
 fn recall_manifest(io: &Blocking, request: &Request<'_>) -> Result<Manifest, RebuildError> {
-    for store in 0..io.stores().len() {
-        if has_direct_rows(io, store)? {
-            return Err(Error::NotLogged { action: "rebuild partitions" }.into());
-        }
-    }
     let names = io.names();
     let extent = request.backup.as_ref().map(|backup| backup.extent());
     let mut databases = Recorded::all(&*io.sequencer, io.stores())?;

@@ -1,4 +1,4 @@
-//! Turns the rows and entries of a backup into the writes of a [`Draft`]. A restore, a conversion and a rebuild all
+//! Turns the rows and entries of a backup into the writes of a [`Draft`]. A restore and a rebuild both
 //! fill their partitions in this way.
 //!
 //! **Versions.** Each version keeps its write pointer. A draft has no readers, so an ordinary put *overwrites* the
@@ -10,7 +10,7 @@
 //! A filled partition therefore serves only snapshots that see all loaded commits. If older snapshots exist, the
 //! caller must give the partition a header whose bound is at least [`Loader::newest`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::ops::Range;
 
@@ -34,8 +34,8 @@ use crate::logged::generations::ended_by;
 use crate::logged::io::Io;
 use crate::read::ready;
 use crate::read::row::{Table, table_end};
-use crate::store::partitions::{Layout, Partition, Position, Put};
-use crate::store::{BoxError, DynStore, Version, is_reserved};
+use crate::store::partitions::{Partition, Position, Put};
+use crate::store::{BoxError, Version, is_reserved};
 
 /// A batch ends at either size. With the default number of partitions, a batch then needs only a few rounds of steps.
 const BATCH_WRITES: usize = 16 << 10;
@@ -124,8 +124,8 @@ struct Changes<'a> {
 pub(crate) struct Loader {
     pub manifest: Manifest,
     pub draft: Draft,
-    /// The draft's partitions, each with the layout of its store.
-    layouts: BTreeMap<Partition, Layout>,
+    /// The draft's partitions.
+    partitions: BTreeSet<Partition>,
     follows: Follows,
     /// The tables by their prefixes.
     tables: BTreeMap<Vec<u8>, KnownTable>,
@@ -163,10 +163,10 @@ fn keep_last_overwrites(writes: Vec<Pending<'_>>) -> Vec<Pending<'_>> {
 }
 
 impl Loader {
-    /// A loader for the partitions of `draft`. `layout_of` returns the layout of the store with a given number.
-    pub fn new(manifest: Manifest, draft: Draft, layout_of: impl Fn(usize) -> Layout, follows: Follows) -> Loader {
-        let layouts = draft.targets().iter().map(|target| (target.partition, layout_of(target.store))).collect();
-        Loader { manifest, draft, layouts, follows, tables: BTreeMap::new(), newest: WritePointer(0) }
+    /// A loader for the partitions of `draft`.
+    pub fn new(manifest: Manifest, draft: Draft, follows: Follows) -> Loader {
+        let partitions = draft.targets().iter().map(|target| target.partition).collect();
+        Loader { manifest, draft, partitions, follows, tables: BTreeMap::new(), newest: WritePointer(0) }
     }
 
     /// The greatest write pointer of the rows and entries that this loader was given, for whichever partition.
@@ -196,7 +196,7 @@ impl Loader {
         source.read_rows(&mut |row, version| {
             loaded.rows += 1;
             self.newest = self.newest.max(version.pointer);
-            if is_reserved(row) || (self.layouts.contains_key(&self.manifest.partition_of(row)) && is_wanted(row)) {
+            if is_reserved(row) || (self.partitions.contains(&self.manifest.partition_of(row)) && is_wanted(row)) {
                 let value = version.value.as_deref();
                 self.learn(row, value)?;
                 let is_counter = self.table_of(row).is_some_and(|known| known.table.is_counters());
@@ -220,7 +220,7 @@ impl Loader {
             let entry = Decoded::new(&self.manifest, piece.csn, piece.tx, &piece.bytes)?;
             let is_full = batch.fills_with(entry.write_count().max(1), entry.written_bytes());
             for write in entry.writes() {
-                if write.partition.is_none_or(|number| self.layouts.contains_key(&number) && is_wanted(write.row)) {
+                if write.partition.is_none_or(|number| self.partitions.contains(&number) && is_wanted(write.row)) {
                     oversized.note(write);
                 }
             }
@@ -254,10 +254,10 @@ impl Loader {
             let ends_generation = ended_by(row, value.is_none()).is_some();
             let needs_collection = kind == Kind::Expiring || is_deleted_counter || is_add || ends_generation;
             let write = Write { kind, row, version: version.pointer, value, partition: None };
-            for (&partition, &layout) in self.layouts.range(partitions_for(&self.manifest, row)) {
+            for &partition in self.partitions.range(partitions_for(&self.manifest, row)) {
                 let form = if needs_collection {
                     Form::ListedVersion
-                } else if layout == Layout::Two && !is_reserved(row) {
+                } else if !is_reserved(row) {
                     // An overwrite spares the store the search for an earlier version.
                     Form::Overwrite
                 } else {
@@ -293,9 +293,8 @@ impl Loader {
                 };
                 let needs_tombstone = || !self.table_of(write.row).is_some_and(|known| known.is_always_plain);
                 let may_overwrite = write.is_ordinary() && (write.value.is_some() || !needs_tombstone());
-                for (&partition, &layout) in self.layouts.range(partitions) {
-                    let overwrites = may_overwrite && layout == Layout::Two;
-                    let form = if overwrites { Form::Overwrite } else { Form::ListedVersion };
+                for &partition in self.partitions.range(partitions) {
+                    let form = if may_overwrite { Form::Overwrite } else { Form::ListedVersion };
                     writes.entry(partition).or_default().push(Pending { write, writer: entry.tx, csn, form });
                 }
             }
@@ -341,7 +340,7 @@ impl Loader {
             let mut round = BTreeMap::new();
             for (&partition, rest) in &mut unwritten {
                 let position = self.draft.header(partition).position;
-                round.insert(partition, take_step(self.layouts[&partition], position, rest));
+                round.insert(partition, take_step(position, rest));
             }
             let mut steps = Vec::with_capacity(round.len());
             for (&partition, Changes { puts, overwrites, records }) in &round {
@@ -356,10 +355,10 @@ impl Loader {
 }
 
 /// Takes as many writes from the start of `rest` as fill the next step of a partition that is at `position`.
-fn take_step<'a>(layout: Layout, position: Position, rest: &mut &[Pending<'a>]) -> Changes<'a> {
+fn take_step<'a>(position: Position, rest: &mut &[Pending<'a>]) -> Changes<'a> {
     let settings = Settings::default();
     let mut changes = Changes::default();
-    let mut garbage = Garbage::new(layout);
+    let mut garbage = Garbage::default();
     let mut rows = 0;
     let mut bytes = 0;
     while rows < settings.step_rows

@@ -28,9 +28,9 @@ use super::{create, create_store};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::Settings;
-use crate::logged::draft::{Draft, Event, Purpose, Takeover, Target};
+use crate::logged::draft::{Draft, Event, Purpose, Takeover, Target, new_header};
 use crate::logged::io::{Io, feed_info};
-use crate::store::partitions::{Confirmation, Header, Layout, Partition, Query, Read};
+use crate::store::partitions::{Confirmation, Header, Partition, Query, Read};
 
 /// The greatest bound that marks an attempt. As a write pointer it lies in the year 1970, and so refuses no snapshot.
 pub(super) const MARK_MAX: u64 = 1 << 40;
@@ -105,9 +105,9 @@ impl Restore {
     /// Begins a restore. It gives each empty store the manifest (the record of its database) and its partitions, and
     /// removes any rows that an earlier attempt has left.
     pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
-        let unfilled = Purpose::Recovery.new_header(io);
+        let unfilled = new_header(io);
         for store in 0..manifest.stores().len() {
-            create_store(io, Layout::Two, &manifest, manifest.stores(), store, unfilled).await?;
+            create_store(io, &manifest, manifest.stores(), store, unfilled).await?;
         }
         // An earlier attempt may have left its draft or, if it nearly finished, the header of a new partition.
         let mut headers = Vec::new();
@@ -117,7 +117,7 @@ impl Restore {
             headers.push((partition, header.ok_or_else(|| lost(&manifest, partition))?));
         }
         let draft = take_over(io, &manifest, Purpose::Recovery, headers, async |_| Ok(())).await?;
-        Ok(Restore { loader: Loader::new(manifest, draft, |_| Layout::Two, Follows::NewFeed) })
+        Ok(Restore { loader: Loader::new(manifest, draft, Follows::NewFeed) })
     }
 
     /// Makes the loaded rows durable, gives the partitions valid headers, and completes the creation of the database.
@@ -138,7 +138,7 @@ impl Restore {
             draft.publish(io, partition, first).await?;
         }
         confirm_all(io, manifest, |_| first).await?;
-        create(io, Layout::Two, manifest).await?;
+        create(io, manifest).await?;
         if needs_mark {
             remove_marks(io, manifest, first).await;
         }

@@ -63,7 +63,7 @@ fn statements_in_a_refusal_give_the_missing_rights() {
     assert_eq!(server.run("SELECT has_schema_privilege('App', 'public', 'CREATE')"), "f");
     // `tables init` connects lazily, and is told all at once.
     let init = || {
-        let store = AnyStore::connect_lazily(&address("second", "schema=fresh"), Process).unwrap();
+        let store = AnyStore::connect(&address("second", "schema=fresh"), Process).unwrap();
         let sequencer = seriatim_engine::Embedded::in_memory(&Default::default()).unwrap();
         seriatim_kv::Db::sharded([(crate::support::name("a"), store)], sequencer).init_logged()
     };
