@@ -40,7 +40,7 @@ const WAITERS_PER_KEY: usize = 2;
 /// work in the order of these variants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum Lane {
-    /// Small commits of a logged database. A batch of them shares one round trip to the sequencer.
+    /// Small commits. A batch of them shares one round trip to the sequencer.
     /// The commit of a lone client also takes that client's spare along.
     Commit,
     /// Requests that need a new transaction or a new snapshot. A batch of them shares one round trip to the sequencer.
@@ -56,7 +56,7 @@ pub(crate) enum Lane {
     /// Begins that wait at the sequencer for their turn at a hot key, which is a key with recent conflicts. A batch is one
     /// writer of the key, or all its waiting readers.
     Queue,
-    /// Begins, writes and commits of a logged database that are too large or slow for a batch. They seldom need a store.
+    /// Begins, writes and commits that are too large or slow for a batch. They seldom need a store.
     Alone,
     /// Requests that make their own calls to the stores: scans, counters and large reads.
     /// Each request has a thread to itself. The number is that of the store, if a request needs only one.
