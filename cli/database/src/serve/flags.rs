@@ -8,7 +8,7 @@ use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit}
 use seriatim_console::output::OutputArgs;
 use seriatim_console::target::{TABLE_SERVER_ADDRESS, TargetArgs};
 use seriatim_core::Limits;
-use seriatim_kv::store::fjall::{CACHE_BYTES_DEFAULT, beside_log};
+use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_net::Options;
 use seriatim_net::machine::{OPEN_TRANSACTION_BYTES, Part};
 use seriatim_server::serve::listen_address::ListenAddress;
