@@ -1,31 +1,21 @@
 //! A type-erased store, so that one database can mix stores of different drivers.
 
-use super::{Durability, DynStore, Store, StoreError, first_rows, unquoted};
+use super::partitions::Partitions;
+use super::{Durability, StoreError, unquoted};
 
-/// A type-erased store. Every [`Store`] converts into it.
-///
-/// The conversion does not compile for a store that keeps only the newest version.
-pub struct AnyStore(#[doc(hidden)] pub Box<dyn DynStore>);
+/// A type-erased store. Every store converts into it.
+pub struct AnyStore(#[doc(hidden)] pub Box<dyn Partitions>);
 
-impl<S: Store> From<S> for AnyStore {
+impl<S: Partitions> From<S> for AnyStore {
     fn from(store: S) -> AnyStore {
-        const { assert!(S::VERSIONED, "snapshots need a store that keeps old versions") };
         AnyStore(Box::new(store))
     }
 }
 
 impl AnyStore {
-    /// True if the store has no rows in any table.
-    ///
-    /// # Errors
-    /// If the store cannot answer.
-    pub fn is_empty(&self) -> Result<bool, StoreError> {
-        Ok(first_rows(&*self.0, 1)?.is_empty())
-    }
-
     /// Connects to Redis or PostgreSQL, depending on the address: `redis://HOST:PORT`,
     /// `postgres://USER@HOST:PORT/DATABASE`, or any other form that these two drivers accept. Quotes and white space
-    /// around the address are ignored.
+    /// around the address are ignored. Connecting writes nothing to the store.
     ///
     /// # Errors
     /// If the address is for neither Redis nor PostgreSQL, or if the driver's own `connect` fails.
@@ -53,19 +43,5 @@ impl AnyStore {
                 Err(StoreError::Refused { action: "connect", source: why.into() })
             }
         }
-    }
-
-    /// Like [`AnyStore::connect`], but writes nothing to the store. A missing PostgreSQL table reads as empty until the
-    /// first write creates it.
-    ///
-    /// # Errors
-    /// As for [`AnyStore::connect`].
-    #[doc(hidden)]
-    pub fn connect_lazily(address: &str, durability: Durability) -> Result<AnyStore, StoreError> {
-        #[cfg(feature = "postgres")]
-        if super::postgres::is_address(address) {
-            return Ok(super::postgres::PostgresStore::connect_lazily(address, durability)?.into());
-        }
-        AnyStore::connect(address, durability)
     }
 }

@@ -5,13 +5,11 @@
 //! their passwords, and can use an embedded store that the server has locked.
 //!
 //! ```text
-//! call   = FORMAT · operation · [store's name · side] · arguments
+//! call   = FORMAT · operation · [store's name] · arguments
 //! answer = result, or error
 //! ```
 //!
-//! The arguments and the result are those of the method that the [`Operation`] is named after. The *side* is a layout
-//! during an upgrade, and otherwise absent. Only the rows of a logged database can be written, because a direct
-//! database trusts each of its processes to notice a wiped store within each call.
+//! The arguments and the result are those of the method that the [`Operation`] is named after.
 //!
 //! | file in `calls/` | job |
 //! |---|---|
@@ -29,23 +27,20 @@ use super::Location;
 use super::partitions::{Confirmation, Crowding, Volume};
 
 /// The first byte of each call. Command and server must agree on it, so it changes with the bytes of any call.
-pub const FORMAT: u8 = 2;
+pub const FORMAT: u8 = 3;
 
 /// What a call asks for. All but the first two and `TokenName` concern one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// The names of the database's stores. The result is `None` for a direct database.
+    /// The names of the database's stores.
     ListStores,
     /// Tells an embedded database the addresses of external stores, in an [`Offer`]. The result is an [`Accepted`].
     KeepAddresses,
     /// The store's [`Description`], or `None` if the server has no address for it.
     Describe,
-    Versions,
-    Scan,
     Manifest,
     CheckCreation,
     Create,
-    Layout,
     Add,
     /// The result may answer only the first reads, but at least one.
     Read,
@@ -57,12 +52,6 @@ pub enum Operation {
     Risk,
     Reconnect,
     ReclaimSpace,
-    UpgradeStage,
-    UpgradeRoom,
-    CheckUpgradeRights,
-    Fence,
-    DropOld,
-    FinishUpgrade,
     /// The name of the caller's token. The result is `None` if the server has no tokens.
     TokenName,
     /// The [`Space`] on the volume of an embedded store. Any other store refuses this and all further operations.
@@ -77,16 +66,13 @@ pub enum Operation {
 
 impl Operation {
     /// All operations, in the order of their numbers.
-    const ALL: [Operation; 31] = [
+    const ALL: [Operation; 22] = [
         Operation::ListStores,
         Operation::KeepAddresses,
         Operation::Describe,
-        Operation::Versions,
-        Operation::Scan,
         Operation::Manifest,
         Operation::CheckCreation,
         Operation::Create,
-        Operation::Layout,
         Operation::Add,
         Operation::Read,
         Operation::ScanPartitions,
@@ -96,12 +82,6 @@ impl Operation {
         Operation::Risk,
         Operation::Reconnect,
         Operation::ReclaimSpace,
-        Operation::UpgradeStage,
-        Operation::UpgradeRoom,
-        Operation::CheckUpgradeRights,
-        Operation::Fence,
-        Operation::DropOld,
-        Operation::FinishUpgrade,
         Operation::TokenName,
         Operation::Space,
         Operation::LostRanges,

@@ -1,9 +1,8 @@
 //! Requests on the pooled connections of a store, and the rules for repeating them.
 //!
-//! A put whose reply is lost is never repeated. The first copy of the request may still be waiting in a proxy or for a
-//! lock. If a second copy succeeded, the transaction could be rolled back and aborted. The first copy could then write
-//! its version after all, and readers would take that version for committed. So stale connections are detected before a
-//! put is sent. A late copy of a read or a removal does no harm, so these requests may be repeated.
+//! A *put* is a write that must reach at most one primary, such as the replacement of a header. A put whose reply is lost
+//! is never repeated, because its first copy may still be waiting in a proxy or for a lock. So stale connections are
+//! detected before a put is sent. A late copy of any other request does no harm, so those may be repeated.
 //!
 //! If a pooled connection stays silent, a firewall may have dropped it although the server is healthy. So a read that
 //! times out gets one more attempt, on a new connection.
@@ -16,8 +15,7 @@ use seriatim_core::text::with_causes;
 use super::partitions::Step;
 use super::pool::Pool;
 use super::socket::TIMEOUT;
-use super::{Budget, PartlyDone, ROWS_PER_DEADLINE_CHECK, RequiredVersionMissing, RowVersion, StoreError, Write};
-use crate::BoxError;
+use crate::{BoxError, StoreError};
 
 /// A connection that was idle for longer than this is pinged before it carries a put. A firewall or a reboot may have
 /// ended the connection silently, and a put cannot be repeated.
@@ -87,13 +85,6 @@ impl Failure {
 
     pub fn unavailable(source: impl Into<BoxError>) -> Failure {
         Failure::new(Fault::Unavailable, source)
-    }
-
-    /// The failure of a request that ran, but found that the store has lost rows: it lacks the version that
-    /// [`Store::require_version`](super::Store::require_version) told it to watch. A write has then changed the store,
-    /// so it gets `Fault::TimedOut`, which reports that it may have taken effect and prevents another attempt.
-    pub fn lacks_required_version(request: Request) -> Failure {
-        Failure::new(if request == Request::Read { Fault::Refused } else { Fault::TimedOut }, RequiredVersionMissing)
     }
 
     /// The failure to connect after all addresses of a store were tried. `unsuitable` is the last failure of a server
@@ -249,62 +240,6 @@ impl<C: Connection> Connections<C> {
     }
 }
 
-/// Splits the writes into requests of at most `len_max` rows and 1 MiB, and calls `put` for each request.
-pub(super) fn put_in_chunks(
-    writes: &[Write<'_>],
-    len_max: usize,
-    put: impl Fn(Request, &[Write<'_>]) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
-    // A transaction checks its deadline only once for every `ROWS_PER_DEADLINE_CHECK` rows. So all requests for such a
-    // group of rows share one time limit for being sent.
-    write_each(writes.chunks(ROWS_PER_DEADLINE_CHECK), |writes| {
-        let request = Request::Put(Instant::now());
-        let fits = |budget: &mut Budget, (row, value): &Write<'_>| budget.take(row, value.map_or(0, <[u8]>::len));
-        write_each(chunks(writes, len_max, fits), |writes| put(request, writes))
-    })
-}
-
-/// Splits the versions into requests of at most `len_max` versions and 1 MiB, and calls `remove` for each request.
-pub(super) fn remove_in_chunks(
-    versions: &[RowVersion<'_>],
-    len_max: usize,
-    remove: impl Fn(&[RowVersion<'_>]) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
-    write_each(chunks(versions, len_max, |budget, (row, _)| budget.take(row, 0)), remove)
-}
-
-/// Splits `items` into chunks that have at most `len_max` items and at most the bytes of one page. `fits` charges an
-/// item to the chunk's budget, and returns whether the item fits.
-pub(super) fn chunks<T>(
-    mut items: &[T],
-    len_max: usize,
-    fits: impl Fn(&mut Budget, &T) -> bool,
-) -> impl Iterator<Item = &[T]> {
-    std::iter::from_fn(move || {
-        let mut budget = Budget::page();
-        let len = items.iter().take(len_max).take_while(|item| fits(&mut budget, item)).count();
-        items.split_off(..len).filter(|chunk| !chunk.is_empty())
-    })
-}
-
-/// Calls `write` for each chunk, and stops at the first error. If a chunk after the first is refused, the earlier
-/// chunks have been written already. The error then becomes `Doubtful`, because `Refused` would promise that nothing
-/// has changed.
-fn write_each<T>(
-    chunks: impl Iterator<Item = T>,
-    write: impl Fn(T) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
-    for (number, chunk) in chunks.enumerate() {
-        match write(chunk) {
-            Err(StoreError::Refused { action, source }) if number > 0 => {
-                return Err(StoreError::Doubtful { action, source: PartlyDone(source).into() });
-            }
-            written => written?,
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
@@ -352,21 +287,6 @@ mod tests {
             let error = pool(&Arc::default()).ask("test", request, fail).unwrap_err();
             assert_eq!((sent.get(), error.is_definite()), (faults.len(), is_definite), "{request:?} {faults:?}");
         }
-    }
-
-    #[test]
-    fn write_requests_are_bounded_in_rows_and_bytes() {
-        let (bytes, sent) = (vec![0; 2 << 20], std::cell::RefCell::new(Vec::new()));
-        let lengths = [1, 1, 1, 1, 2 << 20, 500_000, 500_000, 500_000];
-        let note = |len| {
-            sent.borrow_mut().push(len);
-            Ok(())
-        };
-        put_in_chunks(&lengths.map(|len| (&b"row"[..], Some(&bytes[..len]))), 3, |_, some| note(some.len())).unwrap();
-        assert_eq!(sent.take(), [3, 1, 1, 2, 1]);
-        let version = seriatim_core::WritePointer(1);
-        remove_in_chunks(&lengths.map(|len| (&bytes[..len], version)), 3, |some| note(some.len())).unwrap();
-        assert_eq!(sent.take(), [3, 1, 1, 2, 1]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! The interface between a logged database and its stores. Not a stable API.
+//! The interface between a database and its stores. Not a stable API.
 //!
-//! A logged database commits to the sequencer's *feed*, a log with one *entry* for the writes of each commit. Any
+//! A database commits to the sequencer's *feed*, a log with one *entry* for the writes of each commit. Any
 //! number of processes copy the entries to the stores afterwards, and a store may lose its latest writes in a crash. So
 //! each store must record how much of the feed it holds, atomically with the rows.
 //!
@@ -22,29 +22,25 @@
 //! | `rules.rs` | what a step does to a partition, for fjall and memory |
 //! | `encoding.rs` | the bytes of a header, and of a step's conditions |
 //! | `replicas.rs` | counting the replicas of a Redis or PostgreSQL primary that have a write |
-//! | `convertible.rs` | the interface for converting a direct store into a logged store |
-//! | `layout.rs` | the two layouts of a store, and the interface for upgrading a store from the first to the second |
 //! | `local.rs` | the interface to a store with local files: free space, and the rows that damage has cost |
 //! | `order.rs` | the direction of a scan, and where its pages end |
 //! | `scan.rs` | a scan of all partitions of a store, and its form for a store that keeps each partition apart |
-//! | `sides.rs` | which layout a call uses during an upgrade, for fjall and memory |
+//! | `shared.rs` | a store behind an `Arc` |
 //! | `in_memory.rs` | a partition in memory, for `MemoryStore` and for tests |
 //!
 //! A change belongs here if it concerns what all drivers must do. How one driver does it belongs to that driver's
-//! `partitions.rs`. Which steps are sent, and when, belongs to `logged/`.
+//! `partitions.rs`. Which steps are sent, and when, belongs to `seriatim-kv`.
 
-pub mod convertible;
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 mod encoding;
 mod in_memory;
-mod layout;
 mod local;
 pub mod order;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) mod replicas;
 mod rules;
 mod scan;
-pub(super) mod sides;
+mod shared;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -52,24 +48,24 @@ use std::time::Duration;
 use seriatim_core::feed::Timeline;
 use seriatim_core::{CommitNumber, WritePointer};
 
-use self::convertible::Convertible;
 pub use self::in_memory::MemoryPartition;
-#[cfg(any(feature = "redis", feature = "postgres"))]
-pub(super) use self::layout::LATER_FORMAT;
-pub use self::layout::{Layout, StoreIsUpgrading, Upgradable, UpgradeStage};
 pub use self::local::{Crowding, FileDamage, Intake, LocalFiles, LostRange, Volume};
 pub use self::order::{Arranged, Order};
-pub(super) use self::rules::{StepRows, check_overwrites, check_steps};
+pub(super) use self::rules::{StepRows, check_steps};
 pub use self::scan::{Scanned, StoreScan, scan_each_partition};
-use super::{Page, PageLimits, Row, StoreError, Versions};
+use super::{Location, Page, PageLimits, Row, StoreError, Versions};
 
 // The names of the operations, as they appear in the message of a `StoreError`.
-pub const CREATE: &str = "create a logged database";
+pub const CREATE: &str = "create a database";
 pub const APPLY: &str = "apply a step";
 pub const READ: &str = "read a partition";
 pub const ADD: &str = "add a partition";
 pub const REPLACE: &str = "replace a header";
 pub const CONFIRM: &str = "confirm its positions";
+
+/// A record whose first field, `format`, is 2. Redis and PostgreSQL store it with the manifest, to mark their format.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(super) const FORMAT_NOTICE: &[u8] = b"\x06format\x02\x32";
 
 /// The number of a partition.
 pub type Partition = u16;
@@ -159,7 +155,7 @@ pub struct Read {
 pub enum Query {
     /// Only the partition's header, without any rows.
     Header,
-    /// The newest versions of one row, as [`Store::versions_page`](super::Store::versions_page) returns them. The
+    /// The newest versions of one row. The store may stop after any version, and then sets [`Versions::more`]. The
     /// answer's page holds this row, or is empty if the row has no such version.
     Row {
         /// The row.
@@ -169,7 +165,8 @@ pub enum Query {
         /// The maximum number of versions.
         limit: usize,
     },
-    /// A page of the rows in a range, as [`Store::scan`](super::Store::scan) returns it.
+    /// A page of the rows in a range, in order, each with its newest versions. A row without such a version is left
+    /// out. The store may end the page early with a [`Page::next`], and a row's versions with [`Versions::more`].
     Range {
         /// The first row.
         start: Vec<u8>,
@@ -325,7 +322,7 @@ pub struct Step<'a> {
     /// The versions that replace the newest version of their rows, which no reader needs any more. A row's older
     /// versions stay. An overwrite without a value removes all versions of its row, and leaves no tombstone.
     ///
-    /// Only a store of [`Layout::Two`] takes overwrites, and only in a step whose `to` is above its `from`. No row is
+    /// Only a step whose `to` is above its `from` has overwrites. No row is
     /// reserved, occurs twice, or is also in `puts`. The store need not look at the version that it replaces, which is
     /// never newer.
     pub overwrites: Vec<Put<'a>>,
@@ -366,53 +363,45 @@ pub type Wait<'a> = &'a dyn Fn() -> Duration;
 /// the moment.
 pub type AddressSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// The partitions of a logged database that one store holds.
+/// A store, which holds some partitions of a database.
 ///
 /// Results come in the order of the requests, and a call takes one round trip where it can. If a call fails, any of its
 /// requests may have taken effect, or may still take effect later.
-pub trait Partitions: Send + Sync {
+pub trait Partitions: Send + Sync + 'static {
+    /// The place where this store keeps its rows. If a database finds an empty store at a location that had rows
+    /// before, it knows that the store was wiped.
+    fn location(&self) -> Location;
+
+    /// The length of the longest row that the store can hold.
+    fn row_bytes_max(&self) -> usize;
+
     /// Returns the manifest, which is the description of the database that [`Partitions::create`] stored. Returns
-    /// `None` if the store is empty or belongs to a direct database.
+    /// `None` if the store is new, or has lost its manifest.
     ///
     /// # Errors
-    /// If the store cannot answer.
+    /// If the store cannot answer, or has an [`OldFormat`].
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Fails if the store's settings or the user's rights rule a logged database out, and changes nothing. Returns a
-    /// text that identifies the store: it is the same for all addresses of this store, and no other store has it now.
-    /// The caller can so detect a store that it was given twice, under different addresses.
+    /// Fails if the store's settings or the user's rights rule a database out, and writes no data. Returns a text that
+    /// identifies the store: it is the same for all addresses of this store, and no other store has it now. The caller
+    /// can so detect a store that it was given twice, under different addresses.
     ///
     /// # Errors
-    /// If the store's settings or the user's rights would make [`Partitions::create`] fail.
+    /// If the store's settings, its [`OldFormat`] or the user's rights would make [`Partitions::create`] fail.
     fn check_creation(&self) -> Result<String, StoreError>;
 
     /// Gives an empty store a manifest and empty partitions, atomically and durably. Returns the manifest that the
-    /// store has afterwards, which differs from `manifest` if another caller came first. From then on the methods of
-    /// [`Store`](super::Store) fail, also in programs built with earlier releases of Seriatim.
+    /// store has afterwards, which differs from `manifest` if another caller came first.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] if the store holds rows of a direct database.
-    fn create(
-        &self,
-        layout: Layout,
-        manifest: &[u8],
-        partitions: &[Partition],
-        header: Header,
-    ) -> Result<Vec<u8>, StoreError>;
+    /// If the store cannot answer, or has an [`OldFormat`].
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError>;
 
-    /// The layout of a logged store, or `None` if the store is empty or belongs to a direct database. Once the store
-    /// has found its layout, it remembers it, and this call asks no server. The store forgets its layout when it finds
-    /// a partition missing or fenced, and at [`Partitions::reconnect`], so a running program follows an upgrade.
+    /// Adds an empty partition, unless the store already has that partition or a part of it. Returns the partition's
+    /// header afterwards. If a rebuild adds the partition, a mere part of it is deleted first.
     ///
     /// # Errors
-    /// If the store cannot answer, or is being upgraded ([`StoreIsUpgrading`]).
-    fn layout(&self) -> Result<Option<Layout>, StoreError>;
-
-    /// Adds an empty partition to a logged store, unless the store already has that partition or a part of it. Returns
-    /// the partition's header afterwards. If a rebuild adds the partition, a mere part of it is deleted first.
-    ///
-    /// # Errors
-    /// If the store cannot answer.
+    /// If the store cannot answer, or has an [`OldFormat`].
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError>;
 
     /// Answers each read. The rows and the header of one answer are from the same moment, but different answers may be
@@ -509,7 +498,7 @@ pub trait Partitions: Send + Sync {
     }
 
     /// Makes each new connection take its user and password from `source`, so that a password can be rotated while the
-    /// program runs. This works even if the store has no partitions, because it belongs to a direct database.
+    /// program runs.
     fn follow_login(&self, _source: AddressSource) {}
 
     /// Closes the idle connections, and looks the servers up again from the store's address. The database calls this
@@ -531,39 +520,17 @@ pub trait Partitions: Send + Sync {
     fn local_files(&self) -> Option<&dyn LocalFiles> {
         None
     }
-
-    /// The interface for converting this store from a direct into a logged database, or `None` if the store does not
-    /// support that.
-    fn convertible(&self) -> Option<&dyn Convertible> {
-        None
-    }
-
-    /// The interface for upgrading this store to [`Layout::Two`], or `None` if the store does not support that.
-    fn upgradable(&self) -> Option<&dyn Upgradable> {
-        None
-    }
 }
 
-/// The cause with which a method of [`Store`](super::Store) fails once [`Partitions::create`] has given the store to a
-/// logged database.
+/// The cause with which a store is refused, unchanged, if it has data that only `seriatim tables migrate` can read.
+/// Such a store must never pass for empty, because the first write would create a new database in it.
 #[derive(Debug, thiserror::Error)]
-#[error("it belongs to a logged database, which has no direct reads or writes: use it through a Db")]
-pub struct StoreIsLogged;
+#[error("it has data in an older format: stop all programs that use it, and run `seriatim tables migrate`")]
+pub struct OldFormat;
 
-impl StoreIsLogged {
+impl OldFormat {
     pub fn refusal(action: &'static str) -> StoreError {
-        StoreError::Refused { action, source: StoreIsLogged.into() }
-    }
-}
-
-/// The cause with which [`Partitions::create`] is refused if the store holds the rows of a direct database.
-#[derive(Debug, thiserror::Error)]
-#[error("it has rows of a direct database: convert that with `seriatim tables convert`, or use an empty store")]
-pub struct StoreIsDirect;
-
-impl StoreIsDirect {
-    pub(super) fn refusal() -> StoreError {
-        StoreError::Refused { action: CREATE, source: StoreIsDirect.into() }
+        StoreError::Refused { action, source: OldFormat.into() }
     }
 }
 
@@ -579,9 +546,9 @@ pub(super) fn row_page(row: &[u8], versions: Versions) -> Page {
     Page { rows: found.into_iter().collect(), next: None }
 }
 
-/// Removes the first `len` bytes from each row of a page, and from the start of the next page. fjall and PostgreSQL
-/// store each row behind such a prefix, which names the row's partition.
-#[cfg(any(feature = "fjall", feature = "postgres"))]
+/// Removes the first `len` bytes from each row of a page, and from the start of the next page. The embedded store
+/// keeps each row behind such a prefix, which names the row's partition.
+#[cfg(feature = "fjall")]
 pub(super) fn without_prefix(mut page: Page, len: usize) -> Page {
     for found in &mut page.rows {
         found.row.drain(..len);
@@ -600,7 +567,7 @@ pub(super) fn confirm_creation(store: &impl Partitions, partitions: &[Partition]
     require_replicas(replicas::Counts { replicas, confirmed, why: store.why_unconfirmed() })
 }
 
-/// Returns an error for the creation of a logged database, unless all replicas have acknowledged the writes that
+/// Returns an error for the creation of a database, unless all replicas have acknowledged the writes that
 /// created it.
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) fn require_replicas(counts: replicas::Counts) -> Result<(), StoreError> {

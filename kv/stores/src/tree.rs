@@ -1,5 +1,4 @@
-//! A sorted map of rows and their versions. The store in memory uses one map for a direct database, or one for each
-//! partition of a logged database.
+//! A sorted map of rows and their versions. The store in memory uses one map for each partition.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,10 +19,6 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
     /// The number of versions in all tables. Reserved rows, which start with `0xff`, are not counted.
     pub fn version_count(&self) -> usize {
         self.rows.range(..vec![0xff]).map(|(_, row)| row.len()).sum()

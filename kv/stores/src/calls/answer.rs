@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::encoding::{Encode, Input, Unreadable};
 use super::{Confirmed, Description, Operation, Space};
-use crate::partitions::{Answer, Layout, LocalFiles, Partition, Partitions, Put, Read, Step, StoreScan, Upgradable};
-use crate::{DynStore, StoreError};
+use crate::StoreError;
+use crate::partitions::{Answer, LocalFiles, Partition, Partitions, Put, Read, Step, StoreScan};
 
 /// A call's reads go on until their answers have this many bytes. The command asks again for the others.
 const ANSWER_BYTES: usize = 4 << 20;
@@ -17,8 +17,6 @@ const READS_GROWTH: usize = 16;
 /// One call to one store.
 pub struct StoreCall<'a> {
     pub operation: Operation,
-    /// The layout whose partitions the call means, during an upgrade.
-    pub side: Option<Layout>,
     pub arguments: Input<'a>,
     /// Whether the server is stopping, which ends a long wait.
     pub is_stopping: &'a dyn Fn() -> bool,
@@ -26,48 +24,28 @@ pub struct StoreCall<'a> {
 
 impl StoreCall<'_> {
     /// Makes the call, and appends its result or its error to `out`.
-    pub fn answer(mut self, store: &dyn DynStore, out: &mut Vec<u8>) -> Result<(), Unreadable> {
-        let input = &mut self.arguments;
-        let Some(partitions) = store.partitions() else {
-            refuse("keep partitions", "it has none", out);
-            return Ok(());
-        };
+    pub fn answer(mut self, store: &dyn Partitions, out: &mut Vec<u8>) -> Result<(), Unreadable> {
         match self.operation {
             Operation::Describe => {
                 let description = Description {
                     row_bytes_max: store.row_bytes_max(),
                     location: store.location(),
-                    syncs_slowly: partitions.syncs_slowly(),
+                    syncs_slowly: store.syncs_slowly(),
                 };
                 succeed(Some(description), out);
             }
-            Operation::Versions => store.versions_page(input.take()?, input.take()?, input.take_last()?).encode_to(out),
-            Operation::Scan => {
-                store.scan(input.take()?, input.take()?, input.take()?, input.take_last()?).encode_to(out);
-            }
-            Operation::UpgradeStage
-            | Operation::UpgradeRoom
-            | Operation::CheckUpgradeRights
-            | Operation::Fence
-            | Operation::DropOld
-            | Operation::FinishUpgrade => match partitions.upgradable() {
-                Some(upgradable) => self.upgrade(upgradable, out)?,
-                None => refuse("be upgraded", "it has only one layout", out),
-            },
             Operation::Space
             | Operation::LostRanges
             | Operation::MayHaveLost
             | Operation::Restore
             | Operation::RemoveUnrestored
-            | Operation::EndLoss => match partitions.local_files() {
+            | Operation::EndLoss => match store.local_files() {
                 Some(files) => self.use_files(files, out)?,
-                None => refuse("tell of its files", "it is not embedded", out),
+                None => {
+                    fail(StoreError::Refused { action: "tell of its files", source: "it is not embedded".into() }, out)
+                }
             },
-            _ => match (self.side, partitions.upgradable()) {
-                (None, _) => self.use_partitions(partitions, out)?,
-                (Some(layout), Some(upgradable)) => self.use_partitions(&*upgradable.side(layout), out)?,
-                (Some(_), None) => refuse("be upgraded", "it has only one layout", out),
-            },
+            _ => self.use_partitions(store, out)?,
         }
         Ok(())
     }
@@ -79,12 +57,10 @@ impl StoreCall<'_> {
             Operation::Manifest => store.manifest().encode_to(out),
             Operation::CheckCreation => store.check_creation().encode_to(out),
             Operation::Create => {
-                let layout = input.take()?;
                 let manifest = input.take()?;
                 let partitions: Vec<Partition> = input.take()?;
-                store.create(layout, manifest, &partitions, input.take_last()?).encode_to(out);
+                store.create(manifest, &partitions, input.take_last()?).encode_to(out);
             }
-            Operation::Layout => store.layout().encode_to(out),
             Operation::Add => store.add(input.take()?, input.take_last()?).encode_to(out),
             Operation::Read => read_first(store, &input.take_last::<Vec<Read>>()?).encode_to(out),
             Operation::ScanPartitions => {
@@ -141,20 +117,6 @@ impl StoreCall<'_> {
         }
         Ok(())
     }
-
-    fn upgrade(&mut self, store: &dyn Upgradable, out: &mut Vec<u8>) -> Result<(), Unreadable> {
-        let input = &mut self.arguments;
-        match self.operation {
-            Operation::UpgradeStage => store.stage().encode_to(out),
-            Operation::UpgradeRoom => store.room(input.take()?, input.take_last()?).encode_to(out),
-            Operation::CheckUpgradeRights => store.check_rights(&input.take_last::<Vec<Partition>>()?).encode_to(out),
-            Operation::Fence => store.fence(&input.take_last::<Vec<Partition>>()?).encode_to(out),
-            Operation::DropOld => store.drop_old(input.take_last()?).encode_to(out),
-            Operation::FinishUpgrade => store.finish().encode_to(out),
-            _ => return Err(Unreadable),
-        }
-        Ok(())
-    }
 }
 
 /// Appends the answer to a call that cannot fail.
@@ -165,10 +127,6 @@ pub fn succeed(result: impl Encode, out: &mut Vec<u8>) {
 /// Appends the answer to a call that has failed.
 pub fn fail(error: StoreError, out: &mut Vec<u8>) {
     Err::<(), _>(error).encode_to(out);
-}
-
-fn refuse(action: &'static str, why: &'static str, out: &mut Vec<u8>) {
-    fail(StoreError::Refused { action, source: why.into() }, out);
 }
 
 /// Answers the first of `reads`, until the answers have [`ANSWER_BYTES`]. A command asks for hundreds of rows at a

@@ -8,10 +8,9 @@ use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::tables::store_calls::{put_varint, take_varint};
 
 use super::{Accepted, Confirmed, Description, NamedAddress, Offer, Operation, Space};
-use crate::partitions::convertible::{Room, Size};
 use crate::partitions::{
-    Answer, Confirmation, Crowding, Header, Layout, LostRange, Order, Position, Put, Query, Reach, Read, Removal,
-    Scanned, Step, UpgradeStage, Volume,
+    Answer, Confirmation, Crowding, Header, LostRange, Order, Position, Put, Query, Reach, Read, Removal, Scanned,
+    Step, Volume,
 };
 use crate::{Location, Page, PageLimits, Row, Version, Versions};
 
@@ -129,10 +128,8 @@ wrapped_numbers!(CommitNumber, Timeline, WritePointer);
 choices! {
     bool = [false, true];
     Crowding = [Crowding::None, Crowding::Some, Crowding::Severe];
-    Layout = [Layout::One, Layout::Two];
     Operation = Operation::ALL;
     Reach = [Reach::Only, Reach::Hidden, Reach::UpTo, Reach::Below];
-    UpgradeStage = [UpgradeStage::NotBegun, UpgradeStage::Fenced, UpgradeStage::Done];
 }
 
 structs! {
@@ -151,10 +148,8 @@ structs! {
     Put<'a> { row, version, value }
     Read { partition, query }
     Removal<'a> { row, version, reach }
-    Room { needed_bytes, free_bytes }
     Row { row, versions }
     Scanned { headers, page }
-    Size { rows, key_bytes, value_bytes }
     Space { volume, crowding }
     Step<'a> { partition, timeline, from, to, puts, overwrites, removals, bound }
     Version { pointer, value }

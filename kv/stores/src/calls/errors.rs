@@ -9,7 +9,7 @@ use seriatim_core::text::with_causes;
 use super::encoding::{Decode, Encode, Input, Unreadable, put_variant};
 use crate::BoxError;
 use crate::lock;
-use crate::partitions::{LostRange, StoreIsDirect, StoreIsLogged, StoreIsUpgrading, Unconfirmable};
+use crate::partitions::{LostRange, OldFormat, Unconfirmable};
 use crate::{InStore, StoreError};
 
 impl Encode for StoreError {
@@ -41,16 +41,12 @@ impl Encode for Cause<'_> {
     fn encode_to(&self, out: &mut Vec<u8>) {
         // The command adds the store's name itself.
         let cause = self.0.downcast_ref::<InStore>().map_or(self.0, |named| &named.cause);
-        if cause.is::<StoreIsLogged>() {
+        if cause.is::<OldFormat>() {
             put_variant(out, 1, &[]);
-        } else if cause.is::<StoreIsDirect>() {
-            put_variant(out, 2, &[]);
-        } else if cause.is::<StoreIsUpgrading>() {
-            put_variant(out, 3, &[]);
         } else if let Some(Unconfirmable(why)) = cause.downcast_ref::<Unconfirmable>() {
-            put_variant(out, 4, &[why]);
+            put_variant(out, 2, &[why]);
         } else if let Some(range) = cause.downcast_ref::<LostRange>() {
-            put_variant(out, 5, &[range]);
+            put_variant(out, 3, &[range]);
         } else {
             put_variant(out, 0, &[&with_causes(cause.as_ref())]);
         }
@@ -60,11 +56,9 @@ impl Encode for Cause<'_> {
 fn take_cause(input: &mut Input<'_>) -> Result<BoxError, Unreadable> {
     match input.variant()? {
         0 => Ok(input.take::<String>()?.into()),
-        1 => Ok(StoreIsLogged.into()),
-        2 => Ok(StoreIsDirect.into()),
-        3 => Ok(StoreIsUpgrading.into()),
-        4 => Ok(Unconfirmable(input.take()?).into()),
-        5 => Ok(input.take::<LostRange>()?.into()),
+        1 => Ok(OldFormat.into()),
+        2 => Ok(Unconfirmable(input.take()?).into()),
+        3 => Ok(input.take::<LostRange>()?.into()),
         _ => Err(Unreadable),
     }
 }
@@ -96,13 +90,10 @@ mod tests {
 
     #[test]
     fn errors_keep_their_variant_cause_and_message() {
-        let upgrading = || StoreError::Refused { action: "read", source: StoreIsUpgrading.into() };
         let name = StoreName::new("bern").unwrap();
-        assert!(sent(&upgrading().in_store(&name)).is_upgrading());
-        assert!(sent(&StoreIsLogged::refusal("scan")).is_logged());
-        assert!(sent(&StoreIsDirect::refusal()).is_direct());
+        assert!(sent(&OldFormat::refusal("read").in_store(&name)).is_old_format());
         for error in [
-            upgrading(),
+            OldFormat::refusal("read"),
             StoreError::Doubtful { action: "apply a step", source: "it timed out".into() },
             StoreError::Refused { action: "confirm", source: Unconfirmable("grant a right".to_owned()).into() },
             StoreError::Corrupt { what: "header", bytes: vec![0, 255] },

@@ -1,6 +1,6 @@
 //! Turns a step, which is one atomic change of a partition, into the keys that the tree must insert and remove.
 //!
-//! In layout 2, a table's row has older versions only if it has a newest version, and their pointers are lower. So a
+//! A table's row has older versions only if it has a newest version, and their pointers are lower. So a
 //! put or a removal first looks the newest version up. An overwrite with a value looks nothing up.
 //!
 //! A search for older versions takes an iterator over all of the tree's runs. Two facts spare most of these searches: the
@@ -20,7 +20,7 @@ use super::rows::Rows;
 use super::tree::{KeyChange, Tree, Unchecked};
 use super::{doubtful, encode, key, split, value_in};
 use crate::StoreError;
-use crate::partitions::{APPLY, Layout, Partition, Put, StepRows};
+use crate::partitions::{APPLY, Partition, Put, StepRows};
 
 /// The maximum number of rows in one [`Floors`] cache. A full map is emptied before the next row is added.
 const FLOORS_MAX: usize = 256;
@@ -42,14 +42,13 @@ pub(super) struct Prepared {
     pub older_versions: u64,
     /// The bytes of the stored keys and values that the step removes, as far as it has looked them up.
     pub removed_bytes: u64,
-    /// By how many bytes the older versions of tables' rows grow, in layout 2.
+    /// By how many bytes the older versions of tables' rows grow.
     pub older_growth_bytes: i64,
 }
 
 /// The unwritten changes of one step. Lookups see them on top of the stored rows.
 pub(super) struct Changes<'a> {
     rows: Unchecked<'a>,
-    layout: Layout,
     partition: Partition,
     /// The overwrites that have a value, in the order of their keys. A change in `values` takes precedence.
     overwritten: Vec<KeyChange>,
@@ -70,16 +69,9 @@ struct Found {
 }
 
 impl<'a> Changes<'a> {
-    pub fn new(
-        rows: &'a Tree,
-        layout: Layout,
-        partition: Partition,
-        older_versions: u64,
-        floors: &'a Floors,
-    ) -> Changes<'a> {
+    pub fn new(rows: &'a Tree, partition: Partition, older_versions: u64, floors: &'a Floors) -> Changes<'a> {
         Changes {
             rows: rows.unchecked(),
-            layout,
             partition,
             overwritten: Vec::new(),
             values: BTreeMap::new(),
@@ -128,14 +120,14 @@ impl<'a> Changes<'a> {
 
     /// Writes a version under a key with its write pointer.
     fn put_version(&mut self, put: &Put<'_>) {
-        let row = stored_row(self.layout, self.partition, put.row);
+        let row = stored_row(self.partition, put.row);
         if self.floor(&row) > put.version {
             self.floors.to_mut().insert(Arc::from(&row[..]), put.version);
         }
         self.values.insert(key(&row, put.version), Some(encode(put.value).into()));
     }
 
-    /// Writes a version of a table's row in layout 2.
+    /// Writes a version of a table's row.
     fn put_in_table(&mut self, put: &Put<'_>) -> Result<(), StoreError> {
         let Some(stored) = self.get(&newest_key(put.row))? else {
             self.set_newest(put, false);
@@ -168,7 +160,7 @@ impl<'a> Changes<'a> {
 
     /// The encoded value under the key with this write pointer.
     fn version(&self, row: &[u8], version: WritePointer) -> Result<Option<Slice>, StoreError> {
-        self.get(&key(&stored_row(self.layout, self.partition, row), version))
+        self.get(&key(&stored_row(self.partition, row), version))
     }
 
     fn floor(&self, stored_row: &[u8]) -> WritePointer {
@@ -177,7 +169,7 @@ impl<'a> Changes<'a> {
 
     /// Removes the keys of a row that have these write pointers. Returns the number of versions that are gone.
     fn remove_versions(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<u64, StoreError> {
-        let row = stored_row(self.layout, self.partition, row);
+        let row = stored_row(self.partition, row);
         let (oldest, newest) = versions.into_inner();
         let from = oldest.max(self.floor(&row));
         if from > newest {
@@ -211,7 +203,7 @@ impl<'a> Changes<'a> {
         Ok(removed)
     }
 
-    /// Removes versions of a table's row in layout 2, except for its newest version.
+    /// Removes versions of a table's row, except for its newest version.
     fn remove_older_in_table(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
         let bytes_before = self.removed_bytes;
         let removed = self.remove_versions(row, versions)?;
@@ -220,7 +212,7 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Removes versions of a table's row in layout 2. If the newest version is among them, the next older version takes
+    /// Removes versions of a table's row. If the newest version is among them, the next older version takes
     /// its place.
     fn remove_in_table(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
         let newest_key = newest_key(row);
@@ -253,7 +245,7 @@ impl<'a> Changes<'a> {
 
     /// Among the keys of a row that have a write pointer, finds the newest version below `limit`.
     fn version_below(&self, row: &[u8], limit: WritePointer) -> Result<Option<Found>, StoreError> {
-        let row = stored_row(self.layout, self.partition, row);
+        let row = stored_row(self.partition, row);
         let floor = self.floor(&row);
         if floor >= limit {
             return Ok(None);
@@ -278,7 +270,7 @@ impl StepRows for Changes<'_> {
     type Error = StoreError;
 
     fn put(&mut self, put: &Put<'_>) -> Result<(), StoreError> {
-        if has_newest_key(self.layout, put.row) {
+        if has_newest_key(put.row) {
             return self.put_in_table(put);
         }
         self.put_version(put);
@@ -307,7 +299,7 @@ impl StepRows for Changes<'_> {
     }
 
     fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, StoreError> {
-        if has_newest_key(self.layout, row) {
+        if has_newest_key(row) {
             let Some(stored) = self.get(&newest_key(row))? else { return Ok(None) };
             let newest = Newest::decode(&stored)?;
             if newest.pointer == version {
@@ -319,7 +311,7 @@ impl StepRows for Changes<'_> {
     }
 
     fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
-        if has_newest_key(self.layout, row) {
+        if has_newest_key(row) {
             return self.remove_in_table(row, versions);
         }
         self.remove_versions(row, versions)?;
@@ -328,7 +320,7 @@ impl StepRows for Changes<'_> {
 
     /// Does without the row's newest version. After a bulk load, that would take a read from the disk for each row.
     fn remove_older(&mut self, row: &[u8], newest: WritePointer) -> Result<(), StoreError> {
-        match has_newest_key(self.layout, row) {
+        match has_newest_key(row) {
             true if self.older_versions == 0 => Ok(()),
             true => self.remove_older_in_table(row, WritePointer(0)..=newest),
             false => self.remove(row, WritePointer(0)..=newest),

@@ -1,4 +1,4 @@
-//! Confines damage to the files of a logged store to the rows that were in the damaged blocks.
+//! Confines damage to the files of a store to the rows that were in the damaged blocks.
 //!
 //! A read, a compaction or the background verification (`tree/scrub.rs`) finds a damaged table. The tree's worker then
 //! replaces that table with a copy of its intact blocks. Afterwards all files are sound, so compactions go on.

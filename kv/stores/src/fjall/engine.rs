@@ -1,257 +1,164 @@
-//! Chooses the engine that has a store open, changes that engine, and passes the calls of a logged database to it.
+//! The open store: opening its tree, writing its batches, and recording how much of it is durable.
 //!
-//! The [`fence`] says which engine opens a directory. It is raised before a store gets the manifest of a logged
-//! database, and lowered after the removal of that manifest is durable. So a crash may leave a fence without a manifest,
-//! which the next opening lowers.
+//! A store's directory has a journal, which is normally empty. If journals have records, the opening replays these into
+//! the memtable, and the first flush empties the journals.
 
-use std::cell::RefCell;
-use std::sync::atomic::Ordering;
-use std::sync::{PoisonError, RwLockWriteGuard};
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, RwLock};
+use std::time::Instant;
 
-use super::damage::loss::forget_for_direct_store;
-use super::direct::DirectStore;
-use super::keyspace::keyspace_of_rows;
-use super::logged::LoggedStore;
-use super::opening::Opening;
-use super::recovery::Verified;
-use super::stage::{required_layout, stored_stage};
-use super::{FjallStore, doubtful, fence};
-use crate::fork::process_id;
-use crate::partitions::convertible::Convertible;
-use crate::partitions::sides::{Access, Sided};
-use crate::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, LocalFiles, Partition, Partitions, READ,
-    REPLACE, Read, Scanned, Step, StoreIsDirect, StoreScan, Upgradable, Wait, check_steps, scan_each_partition,
-};
+use super::files::{self, Lock};
+use super::gaps::Gaps;
+use super::hints::{Hints, LOCKS, Recount};
+use super::intake::IntakeGauge;
+use super::journal::Journal;
+use super::mark::Mark;
+use super::memory::Sizes;
+use super::reclaim::Reclaimer;
+use super::recovery::{Repaired, Verified};
+use super::space::Space;
+use super::tree::{KeyChange, Tree};
+use super::turns::Turns;
+use super::{ANCHOR, doubtful, encode, fence, old_format};
 use crate::{BoxError, StoreError};
 
-pub(super) enum Engine {
-    Direct(Box<DirectStore>),
-    Logged(Box<LoggedStore>),
-    /// One engine has closed, and the other has failed to open.
-    Closed,
+pub(super) struct Engine {
+    pub tree: Tree,
+    pub directory: PathBuf,
+    /// The store's ID in its sync mark.
+    pub id: u64,
+    /// The position up to which the store is durable. An embedded sequencer writes it to its log with each commit.
+    pub synced_position: Arc<AtomicU64>,
+    /// The locks that keep readers out of a partition while a change is written to it. Partition `n` uses the lock at
+    /// `n % LOCKS`. Each lock also guards the [`Hints`] about its partitions.
+    pub locks: [RwLock<Hints>; LOCKS],
+    /// The mutexes that let only one thread at a time change an existing partition, indexed like `locks`. A writer
+    /// holds its mutex while it prepares and writes the change, and takes it before the partition's entry in `locks`.
+    pub writers: [Turns; LOCKS],
+    /// The lock that keeps scans out while a change is written to any partition. It also guards
+    /// the gaps among the newest versions, which all partitions share.
+    pub newest_lock: RwLock<Mutex<Gaps>>,
+    pub reclaimer: Reclaimer,
+    pub intake: Arc<IntakeGauge>,
+    /// The count of a partition's older versions that a repair is making.
+    pub recount: Mutex<Option<Recount>>,
+    /// When the opening has mended damaged files, if it has.
+    pub mended_at: Option<Instant>,
+    /// This must be the last field, so that the directory stays locked until the tree has closed.
+    _lock: Lock,
 }
 
 impl Engine {
-    pub fn open(opening: &Opening, verified: Verified) -> Result<Engine, BoxError> {
-        let verified = verified.locked()?;
-        if verified.is_fenced()? {
-            let logged = LoggedStore::open(opening, verified)?;
-            let has_manifest = logged.stage.get().is_some();
-            let mut engine = Engine::Logged(Box::new(logged));
-            if !has_manifest {
-                engine.become_direct(opening)?;
-            }
-            return Ok(engine);
+    /// Opens a store, which may still lack its manifest. `directory` is an absolute path.
+    pub fn open(directory: PathBuf, verified: Verified, sizes: Sizes, space: Arc<Space>) -> Result<Engine, BoxError> {
+        let Repaired { content, mark, lock, was_mended } = verified.repair()?;
+        let keyspace = &content.keyspaces[0];
+        fence::raise(&directory)?;
+        fence::remove_inner(keyspace)?;
+        let mut progress = Progress::new(&directory, mark, &content.journals)?;
+        let synced_position = Arc::clone(&progress.synced_position);
+        let tree = Tree::open(keyspace, sizes, space, Box::new(move |position| progress.note_flush(position)))?;
+        for journal in &content.journals {
+            journal.replay(content.flushed_to, |number, batch| tree.replay(number, batch))?;
         }
-        let direct = DirectStore::open(opening, verified)?;
-        let stage = stored_stage(&direct)?;
-        let mut engine = Engine::Direct(Box::new(direct));
-        // The fence of a logged store is down only if its file was changed by hand.
-        if let Some(stage) = stage {
-            engine.become_logged(opening, required_layout(stage))?;
-        }
-        Ok(engine)
+        let store = Engine {
+            tree,
+            directory,
+            id: mark.id,
+            synced_position,
+            locks: Default::default(),
+            writers: Default::default(),
+            newest_lock: RwLock::default(),
+            reclaimer: Reclaimer::default(),
+            intake: Arc::default(),
+            recount: Mutex::default(),
+            mended_at: was_mended.then(Instant::now),
+            _lock: lock,
+        };
+        old_format::refuse_open(&store)?;
+        store.intake.note_size(store.tree.exceeds_memory());
+        Ok(store)
     }
 
-    /// Fences a direct store for this layout, and opens it as a logged store. A logged store stays as it is.
-    pub fn become_logged(&mut self, opening: &Opening, layout: Layout) -> Result<&LoggedStore, BoxError> {
-        if let Engine::Direct(direct) = self {
-            direct.sync()?;
-            fence::raise(&opening.directory, layout)?;
-            *self = Engine::Closed;
-            *self = Engine::Logged(Box::new(LoggedStore::open(opening, opening.verify()?)?));
-        }
-        match self {
-            Engine::Logged(logged) => Ok(logged),
-            _ => Err(CLOSED.into()),
-        }
+    /// Waits until the tree has room for this batch. The caller must hold no lock that a reader needs.
+    pub fn admit(&self, action: &'static str, batch: &[KeyChange]) -> Result<(), StoreError> {
+        let admitted = self.tree.admit(batch.iter().map(KeyChange::bytes).sum());
+        admitted.map_err(|error| self.failed_flush(action, error))
     }
 
-    /// Lowers the fence of a store whose lack of a manifest is durable, and lets fjall open the store. Fails if
-    /// damage has cost direct rows.
-    pub fn become_direct(&mut self, opening: &Opening) -> Result<(), BoxError> {
-        // The worker may record a loss until the tree has closed, and so may the verification.
-        *self = Engine::Closed;
-        let locked = opening.verify()?;
-        if let Some(keyspace) = keyspace_of_rows(&opening.directory)? {
-            forget_for_direct_store(&keyspace)?;
+    /// Writes a batch that changes no row of a partition in service. The batch need not have an insert.
+    pub fn write_unlocked(&self, action: &'static str, mut batch: Vec<KeyChange>) -> Result<(), StoreError> {
+        batch.push(KeyChange::insert(ANCHOR, encode(None)));
+        self.admit(action, &batch)?;
+        self.tree.write(batch);
+        Ok(())
+    }
+
+    /// Makes every write durable that has returned.
+    pub fn flush(&self) -> Result<(), StoreError> {
+        self.tree.flush().map_err(|error| self.failed_flush("sync its rows", error))
+    }
+
+    /// A failed flush changes nothing, and is tried again. A table server exits after a doubtful call to its embedded
+    /// store, which is right only if no further attempt will follow.
+    pub fn failed_flush(&self, action: &'static str, error: io::Error) -> StoreError {
+        if self.tree.has_failed_for_good() {
+            return doubtful(action)(error);
         }
-        fence::lower(&opening.directory)?;
-        drop(locked);
-        *self = Engine::Direct(Box::new(DirectStore::open(opening, opening.verify()?)?));
+        StoreError::Refused { action, source: error.into() }
+    }
+}
+
+/// Records how far the tables reach, in the sync mark and for an embedded sequencer.
+struct Progress {
+    mark: Mark,
+    mark_file: File,
+    synced_position: Arc<AtomicU64>,
+    /// The ID and the path of each journal, oldest first, until the journals' records are in the tables.
+    journals: Vec<(u64, PathBuf)>,
+}
+
+impl Progress {
+    fn new(directory: &Path, mark: Mark, journals: &[Journal]) -> Result<Progress, BoxError> {
+        let has_records = journals.iter().any(|journal| journal.end > 0);
+        let journals = journals.iter().filter(|_| has_records).map(|journal| (journal.id, journal.path.clone()));
+        Ok(Progress {
+            mark,
+            mark_file: mark.write(directory)?,
+            synced_position: Arc::new(AtomicU64::new(mark.position)),
+            journals: journals.collect(),
+        })
+    }
+
+    /// Every flush includes the replayed records. The mark is durable before a journal loses them, so that an earlier
+    /// manifest, or an older copy of the tables, is refused afterwards.
+    fn note_flush(&mut self, position: u64) -> io::Result<()> {
+        let journal = self.journals.last().map_or(self.mark.journal, |(id, _)| *id);
+        self.mark = Mark { id: self.mark.id, position, journal, ..Mark::default() };
+        self.mark.update(&self.mark_file)?;
+        self.mark_file.sync_data()?;
+        // The flush is durable whenever the sequencer reads this value, so relaxed ordering is enough.
+        self.synced_position.store(position, Ordering::Relaxed);
+        if let Some(((_, newest), older)) = self.journals.split_last() {
+            older.iter().try_for_each(|(_, path)| files::remove_durably(path))?;
+            files::truncate(&File::options().write(true).open(newest)?, 0)?;
+            self.journals.clear();
+        }
         Ok(())
     }
 }
 
-const CLOSED: &str = "it could not be opened again after its kind of database had changed: restart the process";
-
-impl FjallStore {
-    /// Refuses a call from a process that was forked after the store was opened. Such a child would read a stale copy
-    /// of the memtable and write into its parent's files.
-    fn check_process(&self, action: &'static str) -> Result<(), StoreError> {
-        if self.pid == process_id() {
-            return Ok(());
-        }
-        let why = "the store was opened before fork(): open it in the one process that uses it";
-        Err(StoreError::Refused { action, source: why.into() })
-    }
-
-    /// Makes the call for the engine that has the store open. The call for a logged store may be made several times.
-    pub(super) fn with_engine<T>(
-        &self,
-        action: &'static str,
-        if_direct: impl FnOnce(&DirectStore) -> Result<T, StoreError>,
-        if_logged: impl Fn(&LoggedStore) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
-        self.check_process(action)?;
-        match &*self.engine.read().unwrap_or_else(PoisonError::into_inner) {
-            Engine::Direct(direct) => if_direct(direct),
-            Engine::Logged(logged) => logged.mending(if_logged),
-            Engine::Closed => Err(StoreError::Refused { action, source: CLOSED.into() }),
-        }
-    }
-
-    /// Waits until no other call runs, and keeps all other calls out.
-    pub(super) fn lock_engine(&self, action: &'static str) -> Result<RwLockWriteGuard<'_, Engine>, StoreError> {
-        self.check_process(action)?;
-        self.engine_waiters.fetch_add(1, Ordering::Relaxed);
-        let engine = self.engine.write().unwrap_or_else(PoisonError::into_inner);
-        self.engine_waiters.fetch_sub(1, Ordering::Relaxed);
-        Ok(engine)
-    }
-
-    /// Makes a call about partitions. A store that is not logged has none, and answers with `absent`.
-    fn with_partitions<T>(
-        &self,
-        (access, action): (Access, &'static str),
-        absent: impl FnOnce() -> T,
-        call: impl Fn(&LoggedStore) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
-        self.with_engine(action, |_| access.layout(None, action).map(|_| absent()), call)
-    }
-}
-
-fn without_headers(partitions: &[Partition]) -> Confirmation {
-    Confirmation { headers: vec![None; partitions.len()], replicas: 0, confirmed: 0 }
-}
-
-impl Sided for FjallStore {
-    fn add_by(&self, access: Access, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        self.with_partitions((access, ADD), || None, |logged| logged.add(access, partition, header))
-    }
-
-    fn read_by(&self, access: Access, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        let absent = || vec![Answer::default(); reads.len()];
-        self.with_partitions((access, READ), absent, |logged| logged.read(access, reads))
-    }
-
-    fn apply_by(&self, access: Access, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        check_steps(steps, super::keys::ROW_BYTES_MAX)?;
-        self.with_partitions((access, APPLY), || vec![None; steps.len()], |logged| logged.apply(access, steps))
-    }
-
-    fn replace_header_by(
-        &self,
-        access: Access,
-        partition: Partition,
-        old: Header,
-        new: Header,
-    ) -> Result<Option<Header>, StoreError> {
-        self.with_partitions((access, REPLACE), || None, |logged| logged.replace_header(access, partition, old, new))
-    }
-
-    fn confirm_by(&self, access: Access, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
-        let absent = || without_headers(partitions);
-        self.with_partitions((access, CONFIRM), absent, |logged| logged.confirm(access, partitions))
-    }
-}
-
-impl Partitions for FjallStore {
-    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.with_engine(READ, |_| Ok(None), LoggedStore::manifest)
-    }
-
-    /// Returns the store's memory address as its unique name. A directory can be open only once, so no two values of
-    /// this type are the same store.
-    fn check_creation(&self) -> Result<String, StoreError> {
-        Ok(format!("{self:p}"))
-    }
-
-    fn create(
-        &self,
-        layout: Layout,
-        manifest: &[u8],
-        partitions: &[Partition],
-        header: Header,
-    ) -> Result<Vec<u8>, StoreError> {
-        let mut engine = self.lock_engine(CREATE)?;
-        if matches!(&*engine, Engine::Direct(direct) if !direct.is_unused()) {
-            return Err(StoreIsDirect::refusal());
-        }
-        let logged = engine.become_logged(&self.opening, layout).map_err(doubtful(CREATE))?;
-        Access::InService.layout(logged.stage.get(), CREATE)?;
-        logged.create(CREATE, layout, manifest, partitions, header)
-    }
-
-    fn layout(&self) -> Result<Option<Layout>, StoreError> {
-        self.with_engine(READ, |_| Ok(None), |logged| logged.layout_for(Access::InService, READ).map(Some))
-    }
-
-    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        self.add_by(Access::InService, partition, header)
-    }
-
-    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.read_by(Access::InService, reads)
-    }
-
-    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        let absent = |_: &_| scan_each_partition(scan, |reads| Ok(vec![Answer::default(); reads.len()]));
-        self.with_engine(READ, absent, |logged| logged.scan_partitions(scan))
-    }
-
-    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        self.apply_by(Access::InService, steps)
-    }
-
-    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        self.replace_header_by(Access::InService, partition, old, new)
-    }
-
-    fn confirm(&self, partitions: &[Partition], _: u32, _: Wait<'_>) -> Result<Confirmation, StoreError> {
-        self.confirm_by(Access::InService, partitions)
-    }
-
-    fn confirm_routinely(
-        &self,
-        partitions: &[Partition],
-        _: u32,
-        _: Wait<'_>,
-        _: &dyn Fn() -> bool,
-    ) -> Result<Confirmation, StoreError> {
-        self.with_engine(CONFIRM, |_| Ok(without_headers(partitions)), |logged| logged.confirm_flushed(partitions))
-    }
-
-    fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
-        let is_stopping = RefCell::new(is_stopping);
-        let clean = |logged: &LoggedStore| {
-            let mut must_end = || self.engine_waiters.load(Ordering::Relaxed) > 0 || is_stopping.borrow_mut()();
-            logged.reclaimer.clean(&logged.tree, &mut must_end);
-            Ok(())
-        };
-        self.with_engine("give space back", |_| Ok(()), clean).ok();
-    }
-
-    fn local_files(&self) -> Option<&dyn LocalFiles> {
-        Some(self)
-    }
-
-    fn convertible(&self) -> Option<&dyn Convertible> {
-        Some(self)
-    }
-
-    fn upgradable(&self) -> Option<&dyn Upgradable> {
-        Some(self)
+#[cfg(test)]
+impl Engine {
+    /// Opens or creates a store with the partition 0.
+    pub fn of_one_partition(directory: &Path, header: crate::partitions::Header) -> Engine {
+        let space = Arc::new(Space::new(directory.into()));
+        let engine =
+            Engine::open(directory.into(), Verified::new(directory).unwrap(), Sizes::default(), space).unwrap();
+        engine.create(b"manifest", &[0], header).unwrap();
+        engine
     }
 }

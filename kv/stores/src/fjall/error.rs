@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 /// Advice at the end of the messages about a damaged or incomplete store. Restoring only the store, and keeping the
 /// log, loses no commit, whereas restoring the whole database does.
-const ONLY_THE_STORE: &str = "if the database is logged and its folder `log` is intact, \
+const ONLY_THE_STORE: &str = "if the folder `log` is intact, \
     put back a copy of the folder `store` alone, which the history repairs, or move that folder aside and run \
     `seriatim tables rebuild --data DIR`";
-/// The way out if the store of a logged database is intact.
+/// The way out if the store is intact.
 const ONLY_THE_LOG: &str = "If only the log is lost, `seriatim tables salvage --data DIR` gets the rows out";
 /// The way out that loses most, and so comes last.
 const OTHERWISE: &str = "Otherwise restore the database from a copy";
@@ -42,7 +42,7 @@ pub enum OpenError {
         /// The fact which shows that the file or directory once existed.
         evidence: &'static str,
     },
-    /// The store of a logged database has a commit that the log beside it lacks. Nothing was changed.
+    /// The store has a commit that the log beside it lacks. Nothing was changed.
     #[error(
         "the log {} ends at commit {log}, although the store beside it has commit {store}: \
          put its last segments back. {ONLY_THE_LOG}. {OTHERWISE}",
@@ -55,6 +55,15 @@ pub enum OpenError {
         log: u64,
         /// The number of the newest commit that the store has.
         store: u64,
+    },
+    /// The store has data that only `seriatim tables migrate` can read. Nothing was changed.
+    #[error(
+        "{} has data in an older format: stop all programs that use it, and run `seriatim tables migrate`",
+        directory.display()
+    )]
+    OldFormat {
+        /// The store's directory.
+        directory: PathBuf,
     },
     /// Another process has the store open, and holds the lock on its directory.
     #[error("another process has locked the store {}: stop it, or name another directory", directory.display())]

@@ -1,4 +1,4 @@
-//! The format of the small files that a logged store keeps beside its tables.
+//! The format of the small files that a store keeps beside its tables.
 //!
 //! ```text
 //! file = (length u32 · bytes) … · xxh3 of all that, u64        little-endian

@@ -127,17 +127,11 @@ pub(super) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-/// The space that this process may still use on the disk that holds `path`, or `None` if that is unknown.
-pub(super) fn free_bytes(path: &Path) -> Option<u64> {
-    rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail * disk.f_frsize)
-}
-
 pub(super) fn sync_directory_of(file: &Path) -> io::Result<()> {
     File::open(file.with_file_name("."))?.sync_all()
 }
 
-/// Syncs every directory above `directory`, so that the path to a new store survives a power cut. fjall syncs only what
-/// is inside the store's directory.
+/// Syncs every directory above `directory`, so that the path to a new store survives a power cut.
 pub(super) fn sync_parents(directory: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     for parent in directory.canonicalize()?.ancestors().skip(1) {

@@ -1,4 +1,4 @@
-//! What a logged store keeps in memory about its partitions, under the partitions' locks. `partitions.rs` explains
+//! What a store keeps in memory about its partitions, under the partitions' locks. `partitions.rs` explains
 //! when a thread takes those locks.
 
 use std::sync::Mutex;
@@ -17,7 +17,7 @@ pub(super) const LOCKS: usize = 16;
 #[derive(Clone, Copy)]
 pub(super) struct PartitionState {
     pub header: Header,
-    /// In layout 2, the number of versions of table rows that are not the newest of their row.
+    /// The number of versions of table rows that are not the newest of their row.
     pub older_versions: u64,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Hints {
     pub unflushed: Unflushed,
     /// The stored states that have been read or written. The absence of a partition is not cached, so adding a
     /// partition need not change this.
-    pub states: Mutex<FxHashMap<(u8, Partition), PartitionState>>,
+    pub states: Mutex<FxHashMap<Partition, PartitionState>>,
 }
 
 /// The index of a partition's entries in the store's `locks` and `writers`.

@@ -1,4 +1,4 @@
-//! Measures how a logged store takes commits, so that the committing threads can keep to the store's speed.
+//! Measures how a store takes commits, so that the committing threads can keep to the store's speed.
 //!
 //! A commit that becomes a version reads the row that it replaces. In a store that is larger than the memory, such a
 //! commit waits for the disk, which an overwrite does not. So the store times its steps, and looks whether they replace rows.

@@ -1,5 +1,4 @@
-//! Reads a journal of fjall 3 without changing it. fjall's own reader cannot be used to verify a journal, because it
-//! cuts the file at the first byte that it cannot parse.
+//! Reads a journal of fjall 3 without changing it. The store appends to no journal, but replays those that it finds.
 //!
 //! ```text
 //! record = 01 · items u32 · sequence number u64 · item … · 03 · xxh3 of the items u64 · "FJL" 03     little-endian
@@ -37,9 +36,6 @@ const START_BYTES: usize = 13;
 /// records that were dropped after a crash also use up numbers, but far fewer. A larger gap counts as damage.
 const GAP_MAX: u64 = 1 << 26;
 const CHUNK_BYTES: usize = 64 << 10;
-/// The number of bytes that are read at first from the end of a finished journal, to find its last record. It exceeds
-/// the length of the zeros that follow that record.
-const TAIL_BYTES: u64 = 4 << 20;
 /// The least distance between two entries of a journal's index.
 const INDEX_EVERY_BYTES: u64 = 256 << 10;
 
@@ -59,9 +55,7 @@ pub(super) struct Journal {
     index: BTreeMap<u64, u64>,
     /// The IDs of the keyspaces that the valid records change.
     pub keyspaces: BTreeSet<u64>,
-    /// The journal's last change to each key of a reserved row. Reserved rows hold the store's identity and the headers
-    /// of its partitions, which an embedded database compares with its log before it opens the store, to refuse a pair
-    /// that does not match.
+    /// The journal's last change to each of the store's [records](super::records).
     pub reserved: BTreeMap<Vec<u8>, ReservedChange>,
 }
 
@@ -136,7 +130,7 @@ impl Journal {
     }
 
     /// The offset of a record that lies shortly before `position`, or 0 if few records lie before that position.
-    pub fn offset_before(&self, position: u64) -> u64 {
+    fn offset_before(&self, position: u64) -> u64 {
         self.index.range(..position).next_back().map_or(0, |(_, offset)| *offset)
     }
 
@@ -168,54 +162,13 @@ impl Journal {
     }
 }
 
-/// Whether a valid record starts anywhere in these bytes.
+/// Whether a valid record starts anywhere in these bytes, even within a stored value.
 pub(super) fn holds_record(bytes: &[u8]) -> bool {
-    records_in(bytes).next().is_some()
-}
-
-/// A valid record that [`records_in`] has found in a slice of bytes.
-struct FoundRecord {
-    sequence_number: u64,
-    /// The offset in the slice at which the record ends.
-    end: usize,
-}
-
-/// Finds the valid records that start at any offset in these bytes. Bytes within a stored value that look like a record
-/// are found too.
-fn records_in(bytes: &[u8]) -> impl DoubleEndedIterator<Item = FoundRecord> {
     let mut record = Record::default();
     // A cheap test before parsing. The count of items can be any number, but a sequence number is below 2^48, so its
     // two highest bytes are zero.
     let may_start = |at: &usize| matches!(bytes[*at..], [START, _, _, _, _, _, _, _, _, _, _, 0, 0, ITEM, ..]);
-    let read = move |at| {
-        let sequence_number = record.read(&mut &bytes[at..]).ok()??;
-        Some(FoundRecord { sequence_number, end: at + record.bytes.len() })
-    };
-    (0..bytes.len()).filter(may_start).filter_map(read)
-}
-
-/// The sequence number of a journal's first record. Returns `None` if that record is missing, incomplete or invalid.
-pub(super) fn first_number(mut file: &File) -> io::Result<Option<u64>> {
-    file.rewind()?;
-    Record::default().read(&mut file)
-}
-
-/// One more than the last sequence number in a journal that fjall has finished writing. This runs during a sync, while
-/// commits wait, so it reads only as much of the file's end as the last record needs.
-pub(super) fn sealed_position(mut file: &File) -> io::Result<u64> {
-    let length = file.metadata()?.len();
-    let mut tail_bytes = TAIL_BYTES;
-    loop {
-        let mut tail = Vec::new();
-        file.seek(SeekFrom::Start(length.saturating_sub(tail_bytes)))?;
-        file.read_to_end(&mut tail)?;
-        let end = tail.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        match records_in(&tail[..end]).rfind(|record| record.end == end) {
-            Some(record) => return Ok(record.sequence_number + 1),
-            None if tail_bytes < length => tail_bytes *= 4,
-            None => return Err(io::Error::new(ErrorKind::InvalidData, "its last record is invalid")),
-        }
-    }
+    (0..bytes.len()).filter(may_start).any(|at| matches!(record.read(&mut &bytes[at..]), Ok(Some(_))))
 }
 
 /// The bytes and the items of the journal record that was read last. The buffers are reused for the next record.

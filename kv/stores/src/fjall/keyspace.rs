@@ -1,19 +1,16 @@
-//! Verifies the files of a keyspace of fjall 3 without changing them, and finds the manifest to open it with.
+//! Verifies the files of a keyspace without changing them, and finds the manifest to open it with.
 //!
-//! fjall writes all the checksums below, but checks only those of blocks, and only when it first uses a block. It also
-//! deletes every table that the manifest does not list, even if the manifest is damaged. So the files have to be
-//! verified before fjall opens them. Of a logged store's tables, only the properties are read, because such a store
-//! copes with damage that it meets later.
+//! `lsm-tree` deletes every table that the manifest does not list, even if the manifest is damaged. So the manifest has
+//! to be verified before the tree opens. Of the tables, only the properties are read, because the store copes with
+//! damage that it meets later.
 //!
 //! # A manifest that was overwritten
 //!
-//! To change its tables, fjall writes the manifest N + 1, renames a new `current` into place, and syncs that. If the
-//! sync fails, `current` names N + 1, but fjall stays at N in memory. So its next flush or compaction writes N + 1
-//! again, in place. If that write fails too, or a crash interrupts it, the manifest no longer matches `current`.
+//! To change its tables, `lsm-tree` writes the manifest N + 1, renames a new `current` into place, and syncs that. If
+//! the sync fails, `current` names N + 1, but the tree stays at N in memory. So its next flush or compaction writes
+//! N + 1 again, in place. If that write fails too, or a crash interrupts it, the manifest no longer matches `current`.
 //!
-//! The store cannot prevent the second write. A flush or compaction may already be waiting for fjall's lock, and
-//! fjall's other workers go on even after one has failed. But until a write of N + 1 has succeeded, fjall keeps the
-//! manifest N, its tables, and the journals with all later records. The manifest N is therefore a complete
+//! Until a write of N + 1 has succeeded, the manifest N and its tables are kept. The manifest N is therefore a complete
 //! [`Fallback`]. A manifest that was damaged in another way looks the same, so `recovery.rs` checks that a fallback
 //! loses nothing.
 //!
@@ -29,12 +26,12 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 use super::error::{OpenError, damaged, failed_to, missing};
 use super::fields::number;
 use super::files;
-use super::manifest::{CURRENT_BYTES, CURRENT_FILE, Listed, Manifest, manifest_path, table_path};
+use super::manifest::{CURRENT_BYTES, CURRENT_FILE, Listed, Manifest, manifest_path, table_path, tables_folder};
 use super::table_file::TableFile;
 
 /// The folder with a folder for each keyspace.
 pub(super) const KEYSPACES: &str = "keyspaces";
-/// The ID of the keyspace in which fjall keeps the names and options of all other keyspaces.
+/// The ID of a keyspace that a store may have beside that of its rows, and that nothing reads.
 pub(super) const META_KEYSPACE: u64 = 0;
 
 /// The folder of the keyspace that has the rows of the store in `directory`, if there is one.
@@ -51,14 +48,15 @@ pub(super) fn has_losses(keyspace: &Path) -> Result<bool, OpenError> {
     Ok(!files::numbered(&keyspace.join(LOSSES), LOSS_SUFFIX)?.is_empty())
 }
 
+pub(super) fn has_tables(keyspace: &Path) -> Result<bool, OpenError> {
+    Ok(!files::numbered(&tables_folder(keyspace), "")?.is_empty())
+}
+
 /// What shows that a table is the one that a manifest lists, and is fit for use.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Proof {
+enum Proof {
     /// The checksum in the manifest does, which also confirms the manifest's entry.
     Checksum,
-    /// That checksum does, or else the checksums of all blocks. `lsm-tree` computes a wrong checksum for a table if the
-    /// operating system has taken only a part of some write, as it does on a disk that is full for a moment.
-    Blocks,
     /// The table's properties do.
     Properties,
 }
@@ -107,7 +105,7 @@ fn mismatch(manifest: &Path) -> OpenError {
 
 /// Reads the manifest and the tables of the keyspace in `directory`. Fails if a file is missing or damaged, unless that
 /// file is the manifest and has a [`Fallback`].
-pub(super) fn verify_keyspace(directory: &Path, proof: Proof) -> Result<VerifiedKeyspace, OpenError> {
+pub(super) fn verify_keyspace(directory: &Path) -> Result<VerifiedKeyspace, OpenError> {
     let file = directory.join(CURRENT_FILE);
     let current = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
     if current.len() != CURRENT_BYTES {
@@ -120,7 +118,7 @@ pub(super) fn verify_keyspace(directory: &Path, proof: Proof) -> Result<Verified
         return verify_earlier(directory, version).ok_or_else(|| mismatch(&file));
     }
     let manifest = Manifest::parse(version, bytes).ok_or_else(|| mismatch(&file))?;
-    Ok(VerifiedKeyspace { flushed_to: verify_tables(directory, &manifest, proof)?, fallback: None })
+    Ok(VerifiedKeyspace { flushed_to: verify_tables(directory, &manifest, Proof::Properties)?, fallback: None })
 }
 
 /// Verifies the keyspace as the manifest before `version` describes it. Returns `None` if that manifest or any of its
@@ -147,13 +145,13 @@ fn verify_tables(directory: &Path, manifest: &Manifest, proof: Proof) -> Result<
     Ok(flushed_to)
 }
 
-/// Writes the file `current` of the keyspace in `directory` again, because its last sync may have failed. Returns
-/// `false` if the disk is too full for that. The store must still open for reading then.
-pub(super) fn rewrite_current(directory: &Path) -> Result<bool, OpenError> {
+/// Writes the file `current` of the keyspace in `directory` again, because its last sync may have failed. A disk that
+/// is too full for that is no error, because the store must still open for reading.
+pub(super) fn rewrite_current(directory: &Path) -> Result<(), OpenError> {
     let file = directory.join(CURRENT_FILE);
     match File::open(&file).and_then(|current| files::replace(&file, current)) {
-        Err(error) if files::is_out_of_space(&error) => files::sync_directory_of(&file).map(|()| false),
-        replaced => replaced.map(|()| true),
+        Err(error) if files::is_out_of_space(&error) => files::sync_directory_of(&file),
+        replaced => replaced,
     }
     .map_err(failed_to("rewrite", &file))
 }
@@ -163,14 +161,11 @@ fn verify_table(path: &Path, listed: Listed, proof: Proof) -> Result<u64, OpenEr
     let table = files::if_found(TableFile::open(path)).map_err(failed_to("open", path))?;
     let evidence = match proof {
         Proof::Properties => "the keyspace's manifest lists it (an empty file in its place gives up only its rows)",
-        Proof::Checksum | Proof::Blocks => "the keyspace's manifest lists it",
+        Proof::Checksum => "the keyspace's manifest lists it",
     };
     let table = table.ok_or_else(|| missing(path, evidence))?;
-    if proof != Proof::Properties && checksum_of(path)? != listed.checksum() {
-        let damage = table.first_damage().map_err(failed_to("read", path))?;
-        if damage.is_some() || proof == Proof::Checksum {
-            return Err(damaged(path, damage.unwrap_or(0), "the table fails its checksum, here or further on"));
-        }
+    if proof == Proof::Checksum && checksum_of(path)? != listed.checksum() {
+        return Err(damaged(path, 0, "the table fails its checksum"));
     }
     match table.properties().map_err(failed_to("read", path))? {
         Some(properties) if properties.id == listed.id() => Ok(properties.highest_number),

@@ -1,20 +1,17 @@
-//! The *sync mark*: a file that records how much of the store is known to be durable. fjall does not record that.
+//! The *sync mark*: a file that records how much of the store is known to be durable.
 //!
-//! The mark holds *positions*. A position is one more than the sequence number of a record in fjall's journal.
+//! The mark holds *positions*. A position is one more than the sequence number of a batch, or of a journal's record.
 //!
 //! ```text
 //! the file `synced`:   "SRTMSYN1" · ID · position · journal · 16 positions, see `sealed` · xxh3 of these
 //! a witness:           ID · position · xxh3 of these                                  each a little-endian u64
 //! ```
 //!
-//! The file fits in one sector, and is overwritten after each sync of the journal. The file itself is synced only when
-//! the store opens, closes or goes on to another journal. So its position is exact after a crash of the process, but
-//! only a lower bound after a power cut.
+//! The file fits in one sector, and is overwritten and synced after each flush.
 //!
-//! To cover a power cut, each sync first writes a *witness* into the journal: a small value with the position that the
-//! previous sync has reached. If recovery finds an invalid record before a witnessed position, that record is damaged,
-//! and not merely torn by the crash. An embedded database needs no witnesses, because its sequencer's log has the
-//! position.
+//! The remaining fields matter only while journals have records. A journal may then also have *witnesses*: small values
+//! with a position up to which the journal was synced. If recovery finds an invalid record before a witnessed position,
+//! that record is damaged, and not merely torn by a crash.
 
 use std::fs::File;
 use std::io;
@@ -31,7 +28,7 @@ const MARK_FILE: &str = "synced";
 const MAGIC: u64 = u64::from_le_bytes(*b"SRTMSYN1");
 /// The length of [`Mark::sealed`], which has the ends of the journals that fjall has finished writing. Those ends never
 /// reach the last entry, because fjall stops writes once four memtables wait for their flush.
-pub(super) const SEALED_MAX: usize = 16;
+const SEALED_MAX: usize = 16;
 /// The length of the mark's file in 64-bit words: the ends of the sealed journals, and five other fields.
 const WORDS: usize = SEALED_MAX + 5;
 const WITNESS_BYTES: usize = 24;
@@ -50,14 +47,12 @@ pub(super) struct Mark {
     /// The end of a journal that fjall has deleted is unknown. The newest such journal gets a substitute: a position
     /// that fjall's tables have reached, and that is not beyond the first record of the next journal. All further
     /// entries are zero. While journal 0 exists, such a substitute follows the ends, for the records that were
-    /// dropped from journal 0 by an opening, or by an earlier release when it closed. The last entry is no end of a journal: see
-    /// [`Mark::requiring_tables_to`].
+    /// dropped from journal 0 since. The last entry is [`Mark::required_of_tables`].
     pub sealed: [u64; SEALED_MAX],
 }
 
 impl Mark {
-    /// Reads the mark of the store in `directory`. Returns `None` if the store has no mark, because its creation has
-    /// not finished or an earlier release wrote it.
+    /// Reads the mark of the store in `directory`. Returns `None` if the store has no mark.
     pub fn read(directory: &Path) -> Result<Option<Mark>, OpenError> {
         let file = directory.join(MARK_FILE);
         let Some(bytes) = files::read(&file)? else { return Ok(None) };
@@ -76,15 +71,7 @@ impl Mark {
         }
     }
 
-    /// This mark, with a position that fjall's tables must reach. An opening writes such a mark before it drops records
-    /// from a journal. The position takes the last entry of `sealed`, which earlier releases either ignore, or check as
-    /// the end of a deleted journal.
-    pub fn requiring_tables_to(mut self, position: u64) -> Mark {
-        self.sealed[SEALED_MAX - 1] = position;
-        self
-    }
-
-    /// The position from [`Mark::requiring_tables_to`], or 0.
+    /// A position that the tables must reach, because the records before it were dropped from a journal, or 0.
     pub fn required_of_tables(&self) -> u64 {
         self.sealed[SEALED_MAX - 1]
     }
@@ -109,14 +96,7 @@ impl Mark {
         file.write_all_at(self.encode().as_flattened(), 0)
     }
 
-    /// Encodes the ID and the synced position with a checksum. This *witness* is written into the journal, where
-    /// recovery can find it even behind a damaged record.
-    pub fn witness(&self) -> Vec<u8> {
-        let words = [self.id, self.position].map(u64::to_le_bytes);
-        [words.as_flattened(), &xxh3_64(words.as_flattened()).to_le_bytes()].concat()
-    }
-
-    /// Searches raw journal bytes for values that [`Mark::witness`] made for this store. Returns the highest synced
+    /// Searches raw journal bytes for the witnesses of this store. Returns the highest synced
     /// position among them, or 0 if there are none.
     pub fn witnessed_in(&self, bytes: &[u8]) -> u64 {
         let id = self.id.to_le_bytes();

@@ -1,10 +1,10 @@
 //! Keeps the store's memory independent of the size of its data, and chooses the options of its tables.
 //!
-//! | what the store holds | its bound in a logged store | its bound in a direct store |
-//! |---|---|---|
-//! | memtables | twice [`Sizes::memtable_bytes`] | five of 63 MiB, at which fjall stops writes |
-//! | the indexes and Bloom filters of level 0 | the tables at which `tree/schedule.rs` stops writes | 30 runs |
-//! | blocks of rows, and the indexes and Bloom filters of all other levels | the cache | the cache |
+//! | what the store holds | its bound |
+//! |---|---|
+//! | memtables | twice [`Sizes::memtable_bytes`] |
+//! | the indexes and Bloom filters of level 0 | the tables at which `tree/schedule.rs` stops writes |
+//! | blocks of rows, and the indexes and Bloom filters of all other levels | the cache |
 //!
 //! Below level 0, an index or a filter is split into parts of 4 KiB, and only the list of the parts stays outside the
 //! cache. A part that was evicted therefore costs one small read. The cache prefers blocks that are used repeatedly, so
@@ -13,7 +13,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fjall::KeyspaceCreateOptions;
 use lsm_tree::config::{BlockSizePolicy, CompressionPolicy, PartitioningPolicy, PinningPolicy};
 use lsm_tree::{Cache, Config, DescriptorTable};
 
@@ -26,9 +25,9 @@ pub(super) const BLOCK_BYTES: u32 = 4 << 10;
 /// with a higher level here, the whole indexes of rows that are inserted in order would all stay in memory.
 const FIRST_SPLIT_LEVEL: usize = 1;
 
-/// The size at which a logged store flushes its memtable. A scan steps over every value that a row has had there.
+/// The size at which a store flushes its memtable. A scan steps over every value that a row has had there.
 const MEMTABLE_BYTES: u64 = 32 << 20;
-/// The most table files that a logged store keeps open. fjall has the same limit.
+/// The most table files that a store keeps open.
 const OPEN_TABLES_MAX: usize = 900;
 
 /// The memory that a store may use.
@@ -36,7 +35,7 @@ const OPEN_TABLES_MAX: usize = 900;
 pub struct Sizes {
     /// The size of the cache for blocks of the store's files.
     pub cache_bytes: u64,
-    /// The size at which a logged store flushes its memtable. Its tables have up to about twice that size.
+    /// The size at which a store flushes its memtable. Its tables have up to about twice that size.
     pub memtable_bytes: u64,
     /// The memory of the machine or container, in which the page cache keeps the store's files.
     pub machine_bytes: u64,
@@ -48,32 +47,20 @@ impl Default for Sizes {
     }
 }
 
-/// Sets the options of tables, for which fjall's and `lsm-tree`'s builders have methods of the same names.
-macro_rules! with_table_options {
-    ($builder:expr) => {{
-        // The last entry of a policy holds for all further levels.
-        let is_split = Vec::from_iter((0..=FIRST_SPLIT_LEVEL).map(|level| level == FIRST_SPLIT_LEVEL));
-        $builder
-            .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
-            // With compression, a get that misses the cache would decompress a whole block for one row.
-            .data_block_compression_policy(CompressionPolicy::disabled())
-            .index_block_partitioning_policy(PartitioningPolicy::new(is_split.clone()))
-            .filter_block_partitioning_policy(PartitioningPolicy::new(is_split))
-            // Pinning keeps the indexes and filters that are not split out of the cache. After an eviction, one lookup
-            // would read such an index or filter again whole.
-            .index_block_pinning_policy(PinningPolicy::all(true))
-            .filter_block_pinning_policy(PinningPolicy::all(true))
-    }};
-}
-
-/// The options of a new direct store. fjall saves them, so such a store keeps the options with which it was created.
-pub(super) fn keyspace_options() -> KeyspaceCreateOptions {
-    with_table_options!(KeyspaceCreateOptions::default())
-}
-
-/// The options of a logged store whose keyspace is in `directory`.
+/// The options of a store whose keyspace is in `directory`.
 pub(super) fn tree_config(directory: &Path, cache: Arc<Cache>) -> Config {
-    with_table_options!(Config::new(directory, Default::default(), Default::default()))
+    // The last entry of a policy holds for all further levels.
+    let is_split = Vec::from_iter((0..=FIRST_SPLIT_LEVEL).map(|level| level == FIRST_SPLIT_LEVEL));
+    Config::new(directory, Default::default(), Default::default())
+        .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
+        // With compression, a get that misses the cache would decompress a whole block for one row.
+        .data_block_compression_policy(CompressionPolicy::disabled())
+        .index_block_partitioning_policy(PartitioningPolicy::new(is_split.clone()))
+        .filter_block_partitioning_policy(PartitioningPolicy::new(is_split))
+        // Pinning keeps the indexes and filters that are not split out of the cache. After an eviction, one lookup
+        // would read such an index or filter again whole.
+        .index_block_pinning_policy(PinningPolicy::all(true))
+        .filter_block_pinning_policy(PinningPolicy::all(true))
         .use_cache(cache)
         .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_TABLES_MAX))))
 }

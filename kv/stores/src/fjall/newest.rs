@@ -1,6 +1,6 @@
-//! Reads the rows of tables in layout 2, where the newest versions of all partitions are in one order.
+//! Reads the rows of tables. The newest versions of all partitions are in one order.
 //!
-//! A read of one row is a point lookup, which the Bloom filters direct to one table file. A scan is one iterator.
+//! A read of one row is a point lookup, which the Bloom filters lead to one table file. A scan is one iterator.
 //! Both search among the older versions only if the newest version is too new for the reader. A range of one partition
 //! returns older versions too, and passes over the rows of all other partitions.
 //!
@@ -10,13 +10,13 @@ use std::sync::{Mutex, PoisonError};
 
 use seriatim_core::WritePointer;
 
+use super::engine::Engine;
 use super::gaps::{Gaps, successor};
 use super::hints::{Hints, PartitionState};
 use super::keys::{Newest, ROW_BYTES_MAX, newest_key, stored_row};
-use super::logged::LoggedStore;
 use super::scan::{Cursor, Entry, SKIPS_BEFORE_SEEK};
 use super::{decode, doubtful, short_key, split};
-use crate::partitions::{Layout, Order, Partition, READ, Scanned, StoreScan};
+use crate::partitions::{Order, Partition, READ, Scanned, StoreScan};
 use crate::{Budget, Page, PageLimits, RESERVED, Row, StoreError, VERSIONS_FIRST, Version, Versions};
 
 /// The bytes of unwanted rows after which a page ends.
@@ -62,7 +62,7 @@ impl Newest<'_> {
     }
 }
 
-impl LoggedStore {
+impl Engine {
     /// Reads the newest versions of a row at or below `at_most`. A reader that asks for only a few gets at most one.
     pub(super) fn read_table_row(
         &self,
@@ -95,7 +95,7 @@ impl LoggedStore {
         if let Some(lost) = lost {
             return Err(StoreError::Refused { action: READ, source: lost.into() });
         }
-        let stored_row = stored_row(Layout::Two, partition, row);
+        let stored_row = stored_row(partition, row);
         let older = self.read_versions(hints, &stored_row, at_most, limit - versions.newest.len(), &mut budget)?;
         versions.newest.extend(older.newest);
         Ok(Versions { more: older.more, ..versions })
@@ -110,8 +110,8 @@ impl LoggedStore {
         range: RowRange<'_>,
         budget: &mut Budget,
     ) -> Result<Page, StoreError> {
-        let older_start = stored_row(Layout::Two, partition, range.start);
-        let older_end = stored_row(Layout::Two, partition, &RESERVED);
+        let older_start = stored_row(partition, range.start);
+        let older_end = stored_row(partition, &RESERVED);
         let cursor = Cursor::new(&self.tree, Some(&hints.gaps), &older_start, &older_end);
         let mut older = OlderVersions { cursor, peeked: None, is_at_end: false };
         self.read_newest(gaps, range, budget, |row, newest, budget| {
@@ -122,7 +122,7 @@ impl LoggedStore {
             if newest.is_only_version(state) {
                 return Ok(versions);
             }
-            let stored_row = stored_row(Layout::Two, partition, row);
+            let stored_row = stored_row(partition, row);
             while !versions.more
                 && let Some(entry) = older.next_of(&stored_row, range.at_most)?
             {
@@ -142,7 +142,7 @@ impl LoggedStore {
         let gaps = self.newest_lock.read().unwrap_or_else(PoisonError::into_inner);
         let mut states = Vec::with_capacity(scan.partitions.len());
         for &partition in scan.partitions {
-            states.push(self.cached_state(READ, Layout::Two, partition, &self.shared_hints(partition))?);
+            states.push(self.cached_state(READ, partition, &self.shared_hints(partition))?);
         }
         let range = RowRange {
             start: scan.start,
@@ -163,7 +163,7 @@ impl LoggedStore {
             if newest.pointer <= scan.at_most {
                 return Ok(Versions { more: true, ..versions });
             }
-            let stored_row = stored_row(Layout::Two, newest.partition, row);
+            let stored_row = stored_row(newest.partition, row);
             self.read_versions(&self.shared_hints(newest.partition), &stored_row, scan.at_most, 1, budget)
         })?;
         drop(gaps);

@@ -1,4 +1,4 @@
-//! The locks and the calls of a logged database. `keys.rs` has the layouts in which its partitions are stored.
+//! The locks and the calls of partitions. `keys.rs` has the keys under which they are stored.
 //!
 //! A partition's header records how far the partition has applied the feed of commits. A [`Step`] is one atomic change
 //! of a partition's rows and header. It is written as one batch, so a crash keeps all steps up to some point and loses
@@ -7,10 +7,10 @@
 //! The tree's readers can see a part of a batch, so locks keep them out while a step is written. A thread takes the locks
 //! in the order of this table.
 //!
-//! | lock | a step | a read of a row or header | a range of one partition | a scan of layout 2 |
+//! | lock | a step | a read of a row or header | a range of one partition | a scan |
 //! |---|---|---|---|---|
 //! | the partition's entry in `writers` | holds it throughout | | | |
-//! | `newest_lock`, only in layout 2 | holds it to write | | shares it for table rows | shares it |
+//! | `newest_lock` | holds it to write | | shares it for table rows | shares it |
 //! | the partition's entry in `locks` | holds it to write | shares it | shares it | shares it for a moment |
 //!
 //! Before the write, a step looks up the versions that it moves or removes. That takes much longer than the write, so
@@ -22,74 +22,46 @@ use std::time::Instant;
 use seriatim_core::WritePointer;
 
 use super::changes::{Changes, Prepared};
+use super::engine::Engine;
 use super::gaps::Gaps;
 use super::hints::{Hints, PartitionState, lock_index};
 use super::keys::{
-    FALSE_HEADER, NEWEST, PREFIX_BYTES, ROW_BYTES_MAX, has_newest_key, header_key, manifest_key, newest_key,
-    older_count_key, record_key, stored_row,
+    NEWEST, PREFIX_BYTES, ROW_BYTES_MAX, has_newest_key, header_key, header_keys, header_notice_key, manifest_key,
+    newest_key, notice_key, older_count_key, stored_row,
 };
-use super::logged::LoggedStore;
 use super::newest::{Locked, RowRange};
+use super::records::decode_header;
 use super::rows::{Rows, read_row};
 use super::scan::{Cursor, read_page};
 use super::table_file::key_hash;
 use super::tree::{KeyChange, value_of};
-use super::{decode, doubtful, encode, fence, intake};
+use super::{decode, doubtful, encode, intake};
 use crate::lock;
-use crate::partitions::sides::Access;
 use crate::partitions::{
-    ADD, APPLY, Answer, CONFIRM, Confirmation, Header, Layout, Partition, Query, READ, REPLACE, Read, Scanned, Step,
-    StoreScan, UpgradeStage, check_overwrites, row_page, scan_each_partition, without_prefix,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Query, READ, REPLACE, Read, Scanned, Step,
+    StoreScan, row_page, without_prefix,
 };
 use crate::{Budget, Page, PageLimits, RESERVED, StoreError, Versions};
 
-/// The text that a store of layout 2 has where earlier releases look for a manifest and for headers. They meet it only
-/// if they get past the [`fence`], and quote it when they fail to decode it.
+/// The value of the two notices. A program that does not know this format quotes it, if it gets past the fence.
 const NOTICE: &[u8] = b"this store needs a newer release of Seriatim";
 
-/// Reads the headers of all partitions in a store, in both layouts. `scan` returns a page of the store's rows between a
-/// start and an end, so that this works both for an open store and for the preview of a closed store.
-pub(super) fn headers_in(
-    scan: impl Fn(&[u8], &[u8], PageLimits) -> Result<Page, StoreError>,
-) -> Result<Vec<Header>, StoreError> {
-    let mut headers = Vec::new();
-    let mut next = Some([&RESERVED[..], b"h"].concat());
-    while let Some(start) = next {
-        let page = scan(&start, &[&RESERVED[..], FALSE_HEADER].concat(), Default::default())?;
-        for version in page.rows.iter().flat_map(|found| &found.versions.newest) {
-            headers.push(Header::decode(version.value.as_deref().unwrap_or_default())?);
-        }
-        next = page.next;
-    }
-    Ok(headers)
+fn header_change(partition: Partition, header: Header) -> KeyChange {
+    KeyChange::insert(header_key(partition), encode(Some(&header.encode())))
 }
 
-fn header_change(layout: Layout, partition: Partition, header: Header) -> KeyChange {
-    KeyChange::insert(header_key(layout, partition), encode(Some(&header.encode())))
-}
-
-impl LoggedStore {
+impl Engine {
     /// Shares a partition's lock.
     pub(super) fn shared_hints(&self, partition: Partition) -> RwLockReadGuard<'_, Hints> {
         self.locks[lock_index(partition)].read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The layout in which a call finds its partitions. Fails if the upgrade rules the call out.
-    pub(super) fn layout_for(&self, access: Access, action: &'static str) -> Result<Layout, StoreError> {
-        access.layout(self.stage.get(), action)
     }
 
     fn value(&self, action: &'static str, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.tree.get(key).map_err(doubtful(action))?.map_or(Ok(None), |value| decode(&value))
     }
 
-    pub(super) fn header(
-        &self,
-        action: &'static str,
-        layout: Layout,
-        partition: Partition,
-    ) -> Result<Option<Header>, StoreError> {
-        self.value(action, &header_key(layout, partition))?.as_deref().map(Header::decode).transpose()
+    pub(super) fn header(&self, action: &'static str, partition: Partition) -> Result<Option<Header>, StoreError> {
+        self.value(action, &header_key(partition))?.as_deref().map(Header::decode).transpose()
     }
 
     fn older_count(&self, action: &'static str, partition: Partition) -> Result<u64, StoreError> {
@@ -102,86 +74,64 @@ impl LoggedStore {
     pub(super) fn cached_state(
         &self,
         action: &'static str,
-        layout: Layout,
         partition: Partition,
         hints: &Hints,
     ) -> Result<Option<PartitionState>, StoreError> {
-        if let Some(state) = lock(&hints.states).get(&(layout as u8, partition)) {
+        if let Some(state) = lock(&hints.states).get(&partition) {
             return Ok(Some(*state));
         }
-        let Some(header) = self.header(action, layout, partition)? else { return Ok(None) };
-        let older_versions = if layout == Layout::Two { self.older_count(action, partition)? } else { 0 };
+        let Some(header) = self.header(action, partition)? else { return Ok(None) };
+        let older_versions = self.older_count(action, partition)?;
         let state = PartitionState { header, older_versions };
-        lock(&hints.states).insert((layout as u8, partition), state);
+        lock(&hints.states).insert(partition, state);
         Ok(Some(state))
-    }
-
-    /// Raises the [`fence`], a deliberate defect in the store's files that keeps out the releases which do not know
-    /// this layout. Returns an unwritten batch that gives the store its manifest in this layout.
-    pub(super) fn manifest_batch(
-        &self,
-        action: &'static str,
-        layout: Layout,
-        manifest: &[u8],
-    ) -> Result<Vec<KeyChange>, StoreError> {
-        fence::raise(&self.directory, layout).map_err(doubtful(action))?;
-        let mut batch = vec![KeyChange::insert(manifest_key(layout), encode(Some(manifest)))];
-        if layout == Layout::Two {
-            let keys = [manifest_key(Layout::One), record_key(FALSE_HEADER)];
-            batch.extend(keys.map(|key| KeyChange::insert(key, encode(Some(NOTICE)))));
-        }
-        Ok(batch)
     }
 
     /// Gives a store without a manifest this manifest and its partitions' first headers, atomically and durably. Returns
     /// the manifest that the store has afterwards. No other call may run meanwhile.
     pub(super) fn create(
         &self,
-        action: &'static str,
-        layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
         let earlier = self.manifest()?;
         if earlier.is_none() {
-            let mut batch = self.manifest_batch(action, layout, manifest)?;
-            batch.extend(partitions.iter().map(|partition| header_change(layout, *partition, header)));
-            self.write_unlocked(action, batch)?;
-            self.stage.set(Some(UpgradeStage::of_new_store(layout)));
+            let mut batch = vec![KeyChange::insert(manifest_key(), encode(Some(manifest)))];
+            batch.extend([notice_key(), header_notice_key()].map(|key| KeyChange::insert(key, encode(Some(NOTICE)))));
+            batch.extend(partitions.iter().map(|partition| header_change(*partition, header)));
+            self.write_unlocked(CREATE, batch)?;
         }
         self.flush()?;
         Ok(earlier.unwrap_or_else(|| manifest.to_vec()))
     }
 
     pub(super) fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        // The notice replaces the manifest of layout 1 only after the manifest of layout 2 has been inserted. So a
-        // reader that finds the notice first also finds that manifest.
-        let first = self.value(READ, &manifest_key(Layout::One))?;
-        Ok(self.value(READ, &manifest_key(Layout::Two))?.or(first))
+        self.value(READ, &manifest_key())
+    }
+
+    /// The headers of all partitions.
+    pub(super) fn headers(&self) -> Result<Vec<Header>, StoreError> {
+        let keys = header_keys();
+        let entries = self.tree.range_inclusive(keys.start(), keys.end());
+        entries.map(|entry| decode_header(&entry.map_err(doubtful(READ))?.1)).collect()
     }
 
     /// Reads a partition's header and the rows that `query` asks for. The partition's lock is held for both, so the
     /// rows match the header.
-    fn answer(
-        &self,
-        action: &'static str,
-        layout: Layout,
-        partition: Partition,
-        query: &Query,
-    ) -> Result<Answer, StoreError> {
-        let visits_newest = matches!(query, Query::Range { start, .. } if has_newest_key(layout, start));
+    fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
+        let visits_newest = matches!(query, Query::Range { start, .. } if has_newest_key(start));
         let newest_gaps = visits_newest.then(|| self.newest_lock.read().unwrap_or_else(PoisonError::into_inner));
         let hints = self.shared_hints(partition);
-        let Some(state) = self.cached_state(action, layout, partition, &hints)? else { return Ok(Answer::default()) };
+        let Some(state) = self.cached_state(action, partition, &hints)? else { return Ok(Answer::default()) };
         let locked = Locked { partition, state, hints: &hints };
         let page = match query {
             Query::Header => Page::default(),
-            Query::Row { row, at_most, limit } if has_newest_key(layout, row) => {
+            Query::Row { row, at_most, limit } if has_newest_key(row) => {
                 row_page(row, self.read_table_row(locked, row, *at_most, (*limit).max(1))?)
             }
             Query::Row { row, at_most, limit } => {
-                let stored = stored_row(layout, partition, row);
+                let stored = stored_row(partition, row);
                 row_page(row, self.read_versions(&hints, &stored, *at_most, (*limit).max(1), &mut Budget::page())?)
             }
             Query::Range { start, end, at_most, limits, share }
@@ -190,7 +140,7 @@ impl LoggedStore {
                 let budget = Budget::of_share(*share);
                 match &newest_gaps {
                     Some(gaps) => self.read_table_and_reserved_rows(gaps, locked, range, budget)?,
-                    None => self.read_version_range(layout, locked, range, budget)?,
+                    None => self.read_version_range(locked, range, budget)?,
                 }
             }
         };
@@ -211,20 +161,14 @@ impl LoggedStore {
     }
 
     /// Reads a page of a partition's rows from the keys that have a write pointer.
-    fn read_version_range(
-        &self,
-        layout: Layout,
-        locked: Locked<'_>,
-        range: RowRange<'_>,
-        budget: Budget,
-    ) -> Result<Page, StoreError> {
-        let start = stored_row(layout, locked.partition, range.start);
-        let end = stored_row(layout, locked.partition, range.end);
+    fn read_version_range(&self, locked: Locked<'_>, range: RowRange<'_>, budget: Budget) -> Result<Page, StoreError> {
+        let start = stored_row(locked.partition, range.start);
+        let end = stored_row(locked.partition, range.end);
         let cursor = Cursor::in_order(&self.tree, Some(&locked.hints.gaps), &start..&end, range.order);
         Ok(without_prefix(read_page(cursor, range.at_most, range.limits, budget)?, PREFIX_BYTES))
     }
 
-    /// Reads a page of a range in layout 2 that starts among the rows of tables, and may go on into the reserved rows.
+    /// Reads a page of a range that starts among the rows of tables, and may go on into the reserved rows.
     fn read_table_and_reserved_rows(
         &self,
         newest_gaps: &Mutex<Gaps>,
@@ -241,7 +185,7 @@ impl LoggedStore {
             return Ok(Page { next: Some(RESERVED.to_vec()), ..page });
         }
         let rest = RowRange { start: &RESERVED, limits: PageLimits { rows, ..range.limits }, ..range };
-        let reserved = self.read_version_range(Layout::Two, locked, rest, budget)?;
+        let reserved = self.read_version_range(locked, rest, budget)?;
         page.rows.extend(reserved.rows);
         Ok(Page { next: reserved.next, ..page })
     }
@@ -253,20 +197,18 @@ impl LoggedStore {
     pub(super) fn change(
         &self,
         action: &'static str,
-        access: Access,
         partition: Partition,
         change: impl FnOnce(Header, &mut Changes<'_>) -> Result<Header, StoreError>,
     ) -> Result<Option<Header>, StoreError> {
         let _writer = self.writers[lock_index(partition)].take();
-        let layout = self.layout_for(access, action)?;
         let hints = self.shared_hints(partition);
-        let Some(old) = self.cached_state(action, layout, partition, &hints)? else { return Ok(None) };
-        let mut changes = Changes::new(&self.tree, layout, partition, old.older_versions, &hints.floors);
+        let Some(old) = self.cached_state(action, partition, &hints)? else { return Ok(None) };
+        let mut changes = Changes::new(&self.tree, partition, old.older_versions, &hints.floors);
         let header = change(old.header, &mut changes)?;
         let prepared = changes.finish();
         drop(hints);
         if header != old.header || !prepared.keys.is_empty() {
-            self.write_change(action, layout, partition, old, header, prepared)?;
+            self.write_change(action, partition, old, header, prepared)?;
         }
         Ok(Some(header))
     }
@@ -275,7 +217,6 @@ impl LoggedStore {
     fn write_change(
         &self,
         action: &'static str,
-        layout: Layout,
         partition: Partition,
         old: PartitionState,
         header: Header,
@@ -286,14 +227,10 @@ impl LoggedStore {
         let newest_hashes = Vec::from_iter(newest_keys.map(|change| key_hash(&change.key)));
         self.admit(action, &keys)?;
         self.note_for_recount(action, partition, &keys)?;
-        let mut newest_gaps =
-            (layout == Layout::Two).then(|| self.newest_lock.write().unwrap_or_else(PoisonError::into_inner));
+        let mut newest_gaps = self.newest_lock.write().unwrap_or_else(PoisonError::into_inner);
         let mut hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
         for KeyChange { key, value } in &keys {
-            let gaps = match &mut newest_gaps {
-                Some(gaps) if key[0] == NEWEST => gaps.get_mut(),
-                _ => hints.gaps.get_mut(),
-            };
+            let gaps = if key[0] == NEWEST { newest_gaps.get_mut() } else { hints.gaps.get_mut() };
             let gaps = gaps.unwrap_or_else(PoisonError::into_inner);
             if value.is_some() { gaps.note_put(key) } else { gaps.note_removal(key) }
         }
@@ -304,15 +241,13 @@ impl LoggedStore {
             keys.push(KeyChange::insert(older_count_key(partition), encode(Some(&older_versions.to_be_bytes()))));
         }
         // The header is written even if it is unchanged, because every batch needs an insert.
-        keys.push(header_change(layout, partition, header));
+        keys.push(header_change(partition, header));
         let memtable = self.tree.write(keys);
-        if layout == Layout::Two {
-            hints.unflushed.note_writes(memtable, &newest_hashes);
-        }
+        hints.unflushed.note_writes(memtable, &newest_hashes);
         if let Some(floors) = floors {
             hints.floors = floors;
         }
-        lock(&hints.states).insert((layout as u8, partition), PartitionState { header, older_versions });
+        lock(&hints.states).insert(partition, PartitionState { header, older_versions });
         drop(hints);
         drop(newest_gaps);
         self.tree.space().note_older_versions(older_growth_bytes);
@@ -320,32 +255,25 @@ impl LoggedStore {
         Ok(())
     }
 
-    pub(super) fn add(
-        &self,
-        access: Access,
-        partition: Partition,
-        header: Header,
-    ) -> Result<Option<Header>, StoreError> {
+    pub(super) fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
         let _writer = self.writers[lock_index(partition)].take();
-        let layout = self.layout_for(access, ADD)?;
-        if self.stage.get().is_some() && self.header(ADD, layout, partition)?.is_none() {
-            self.write_unlocked(ADD, vec![header_change(layout, partition, header)])?;
+        if self.manifest()?.is_some() && self.header(ADD, partition)?.is_none() {
+            self.write_unlocked(ADD, vec![header_change(partition, header)])?;
         }
-        self.header(ADD, layout, partition)
+        self.header(ADD, partition)
     }
 
-    pub(super) fn read(&self, access: Access, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        let layout = self.layout_for(access, READ)?;
+    pub(super) fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         let mut answers = Vec::with_capacity(reads.len());
         for read in reads {
             answers.push(match read.as_reverse_scan() {
-                Some(scan) if layout == Layout::Two => self.scan_table_rows(&scan)?.into_answer(),
-                _ => self.answer(READ, layout, read.partition, &read.query)?,
+                Some(scan) => self.scan_table_rows(&scan)?.into_answer(),
+                None => self.answer(READ, read.partition, &read.query)?,
             });
         }
         let searches_all_runs = |read: &&Read| match &read.query {
             Query::Header => false,
-            Query::Row { row, .. } => !has_newest_key(layout, row),
+            Query::Row { row, .. } => !has_newest_key(row),
             Query::Range { .. } | Query::ReverseRange { .. } => true,
         };
         let searches = reads.iter().filter(searches_all_runs).count();
@@ -356,25 +284,20 @@ impl LoggedStore {
     }
 
     pub(super) fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        if self.layout_for(Access::InService, READ)? == Layout::One {
-            return scan_each_partition(scan, |reads| self.read(Access::InService, reads));
-        }
         let scanned = self.scan_table_rows(scan)?;
         self.reclaimer.note_reads(&self.tree, 1);
         Ok(scanned)
     }
 
-    pub(super) fn apply(&self, access: Access, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        let layout = self.layout_for(access, APPLY)?;
-        check_overwrites(steps, layout)?;
+    pub(super) fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         let mut call = intake::Call::default();
-        let samples_rows = layout == Layout::Two && self.tree.exceeds_memory();
+        let samples_rows = self.tree.exceeds_memory();
         self.intake.note_size(samples_rows);
         let apply = |step: &Step<'_>| {
             // This loop over atomic changes (steps) can run for long without ever blocking. Yield before each step, or
             // other threads that are ready to run on this processor would wait for whole time slices.
             std::thread::yield_now();
-            let run = || self.change(APPLY, access, step.partition, |header, rows| step.run(header, rows));
+            let run = || self.change(APPLY, step.partition, |header, rows| step.run(header, rows));
             // A step that takes no entries is garbage collection, which no commit has to wait for.
             if step.to <= step.from {
                 return run();
@@ -398,19 +321,17 @@ impl LoggedStore {
 
     pub(super) fn replace_header(
         &self,
-        access: Access,
         partition: Partition,
         old: Header,
         new: Header,
     ) -> Result<Option<Header>, StoreError> {
-        self.change(REPLACE, access, partition, |found, _| Ok(if found == old { new } else { found }))
+        self.change(REPLACE, partition, |found, _| Ok(if found == old { new } else { found }))
     }
 
-    pub(super) fn confirm(&self, access: Access, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
-        let layout = self.layout_for(access, CONFIRM)?;
+    pub(super) fn confirm(&self, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
         let mut headers = Vec::with_capacity(partitions.len());
         for &partition in partitions {
-            headers.push(self.answer(CONFIRM, layout, partition, &Query::Header)?.header);
+            headers.push(self.answer(CONFIRM, partition, &Query::Header)?.header);
         }
         self.flush()?;
         Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
@@ -418,12 +339,11 @@ impl LoggedStore {
 
     /// Returns the headers that the tables have, without waiting for a flush.
     pub(super) fn confirm_flushed(&self, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
-        let layout = self.layout_for(Access::InService, CONFIRM)?;
         self.tree.flush_if_overdue().map_err(|error| self.failed_flush(CONFIRM, error))?;
         let view = self.tree.view();
         let mut headers = Vec::with_capacity(partitions.len());
         for &partition in partitions {
-            let key = header_key(layout, partition);
+            let key = header_key(partition);
             let stored = value_of(view.tables.entry(&key, key_hash(&key)).map_err(doubtful(CONFIRM))?);
             headers.push(stored.map_or(Ok(None), |value| decode(&value))?.as_deref().map(Header::decode).transpose()?);
         }
@@ -435,36 +355,18 @@ impl LoggedStore {
 mod tests {
     use seriatim_core::feed::Timeline;
 
-    use super::super::FjallStore;
     use super::super::changes::Floors;
     use super::*;
-    use crate::Durability;
-    use crate::partitions::convertible::Convertible;
-    use crate::partitions::{Partitions, Position, Put, Reach, Removal, StepRows};
-
-    #[test]
-    fn cached_header_follows_changes_and_an_undone_conversion() {
-        let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory, Durability::Process).unwrap();
-        let header_of = |partition| store.read(&[Read { partition, query: Query::Header }]).unwrap()[0].header;
-        let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
-        store.set_aside(b"manifest", &[0], old).unwrap();
-        assert_eq!([0, 16].map(header_of), [Some(old), None]);
-        store.add(16, old).unwrap();
-        store.replace_header(0, old, new).unwrap();
-        assert_eq!([0, 16].map(header_of), [Some(new), Some(old)]);
-        store.put_back(&[0, 16], new).unwrap();
-        assert_eq!([0, 16].map(header_of), [None, None]);
-    }
+    use crate::partitions::{Position, Put, Reach, Removal, StepRows};
 
     #[test]
     fn readers_go_on_while_a_step_is_prepared() {
         let directory = tempfile::tempdir().unwrap();
         let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
-        let store = LoggedStore::of_one_partition(directory.path(), old);
+        let store = Engine::of_one_partition(directory.path(), old);
         let can_read = || store.locks[0].try_read().is_ok() && store.newest_lock.try_read().is_ok();
         let prepare = |_, _: &mut Changes<'_>| Ok(if can_read() { new } else { old });
-        assert_eq!(store.change(APPLY, Access::InService, 0, prepare).unwrap(), Some(new));
+        assert_eq!(store.change(APPLY, 0, prepare).unwrap(), Some(new));
     }
 
     /// A count that is too low would hide older versions, and a count that is too high would cause needless searches.
@@ -473,7 +375,7 @@ mod tests {
         const ROWS: [&[u8]; 3] = [b"a", b"b", b"c"];
         let directory = tempfile::tempdir().unwrap();
         let timeline = Timeline(1);
-        let store = LoggedStore::of_one_partition(directory.path(), Header::draft(timeline));
+        let store = Engine::of_one_partition(directory.path(), Header::draft(timeline));
         let mut random = fastrand::Rng::with_seed(1);
         let at = Position::default();
         let bound = WritePointer(0);
@@ -489,11 +391,8 @@ mod tests {
                 removals.push(Removal { row: ROWS[random.usize(..3)], version: WritePointer(random.u64(..8)), reach });
             }
             let step = Step { partition: 0, timeline, from: at, to: at, puts, overwrites: Vec::new(), removals, bound };
-            store.apply(Access::InService, &[step]).unwrap();
-            let older = store
-                .tree
-                .range_inclusive(&stored_row(Layout::Two, 0, b"a"), &stored_row(Layout::Two, 0, b"d"))
-                .count();
+            store.apply(&[step]).unwrap();
+            let older = store.tree.range_inclusive(&stored_row(0, b"a"), &stored_row(0, b"d")).count();
             assert_eq!(store.older_count(READ, 0).unwrap(), older as u64);
         }
     }
@@ -501,9 +400,9 @@ mod tests {
     #[test]
     fn overwriting_delete_of_an_absent_row_writes_no_key() {
         let directory = tempfile::tempdir().unwrap();
-        let store = LoggedStore::of_one_partition(directory.path(), Header::draft(Timeline(1)));
+        let store = Engine::of_one_partition(directory.path(), Header::draft(Timeline(1)));
         let floors = Floors::new();
-        let mut changes = Changes::new(&store.tree, Layout::Two, 0, 1, &floors);
+        let mut changes = Changes::new(&store.tree, 0, 1, &floors);
         changes.overwrite(&[Put { row: b"job", version: WritePointer(1), value: None }]).unwrap();
         assert!(changes.finish().keys.is_empty());
     }

@@ -1,4 +1,4 @@
-//! Decides when a logged store gives the space of removed versions back, by a *rewrite* of all its tables.
+//! Decides when a store gives the space of removed versions back, by a *rewrite* of all its tables.
 //!
 //! A store that is written to needs no help, because it compacts as new tables arrive. So the store counts its *waste*:
 //! the bytes that were removed, less the bytes that were written since. The tables are rewritten once the waste is half
@@ -134,29 +134,28 @@ mod tests {
     use seriatim_core::WritePointer;
     use seriatim_core::feed::Timeline;
 
-    use super::super::logged::LoggedStore;
+    use super::super::engine::Engine;
     use super::*;
-    use crate::partitions::sides::Access::InService;
     use crate::partitions::{Header, Position, Put, Query, Reach, Read, Removal, Step};
 
     const TIMELINE: Timeline = Timeline(1);
     const VERSION: WritePointer = WritePointer(1);
     const MIB: u64 = 1 << 20;
 
-    fn open(directory: &Path) -> LoggedStore {
-        LoggedStore::of_one_partition(directory, Header::draft(TIMELINE))
+    fn open(directory: &Path) -> Engine {
+        Engine::of_one_partition(directory, Header::draft(TIMELINE))
     }
 
-    fn apply(store: &LoggedStore, puts: Vec<Put<'_>>, removals: Vec<Removal<'_>>) {
+    fn apply(store: &Engine, puts: Vec<Put<'_>>, removals: Vec<Removal<'_>>) {
         let at = Position::default();
         let overwrites = Vec::new();
         let step =
             Step { partition: 0, timeline: TIMELINE, from: at, to: at, puts, overwrites, removals, bound: VERSION };
-        store.apply(InService, &[step]).unwrap();
+        store.apply(&[step]).unwrap();
     }
 
     /// Gives each of these rows a value of 1 MiB that cannot be compressed.
-    fn put(store: &LoggedStore, rows: impl Iterator<Item = u8>) {
+    fn put(store: &Engine, rows: impl Iterator<Item = u8>) {
         let mut value = vec![0; MIB as usize];
         fastrand::fill(&mut value);
         for row in rows {
@@ -165,22 +164,22 @@ mod tests {
     }
 
     /// Removes these rows in one step.
-    fn remove(store: &LoggedStore, rows: impl Iterator<Item = u8>) {
+    fn remove(store: &Engine, rows: impl Iterator<Item = u8>) {
         let rows: Vec<[u8; 1]> = rows.map(|row| [row]).collect();
         let removals = rows.iter().map(|row| Removal { row, version: VERSION, reach: Reach::Only }).collect();
         apply(store, Vec::new(), removals);
     }
 
-    fn has_row(store: &LoggedStore, row: u8) -> bool {
+    fn has_row(store: &Engine, row: u8) -> bool {
         let query = Query::Row { row: vec![row], at_most: VERSION, limit: 1 };
-        !store.read(InService, &[Read { partition: 0, query }]).unwrap()[0].page.rows.is_empty()
+        !store.read(&[Read { partition: 0, query }]).unwrap()[0].page.rows.is_empty()
     }
 
-    fn table_ids(store: &LoggedStore) -> Vec<u64> {
+    fn table_ids(store: &Engine) -> Vec<u64> {
         store.tree.view().tables.iter().map(|table| table.id()).collect()
     }
 
-    fn table_mib(store: &LoggedStore) -> u64 {
+    fn table_mib(store: &Engine) -> u64 {
         let tables = store.directory.join("keyspaces/1/tables").read_dir().unwrap();
         tables.map(|table| table.unwrap().metadata().unwrap().len()).sum::<u64>() / MIB
     }
@@ -220,7 +219,7 @@ mod tests {
             removals: Vec::new(),
             bound: VERSION,
         };
-        store.apply(InService, &[step]).unwrap();
+        store.apply(&[step]).unwrap();
         store.tree.await_rewrite(&mut || false);
         assert_eq!(table_mib(&store), 1);
     }
@@ -248,7 +247,7 @@ mod tests {
         assert!(has_row(&store, 0));
         store.tree.await_rewrite(&mut || false);
         assert_eq!(store.tree.view().tables.run_count(), 2, "a point lookup is no waste");
-        store.read(InService, &[Read { partition: 0, query: Query::first_row_in(vec![0]..vec![2]) }]).unwrap();
+        store.read(&[Read { partition: 0, query: Query::first_row_in(vec![0]..vec![2]) }]).unwrap();
         store.tree.await_rewrite(&mut || false);
         assert_eq!(store.tree.view().tables.run_count(), 1);
     }

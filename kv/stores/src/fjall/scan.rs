@@ -1,9 +1,7 @@
 //! Reads a page of the rows in a range. In a partition, the scan uses and adds to the known [gaps](super::gaps).
 //!
-//! In the first layout, a scan of a table's large values asks every partition for each value that it returns. All but
-//! one partition only have to name their next row. With gaps they do that from memory, and a value is read twice: once
-//! to learn its key, and once to return it. Reading it only once would mean holding the next value of every partition
-//! in memory.
+//! A scan that ends at a large value only has to name that value's row. With gaps it does that from memory, and a value
+//! is read twice: once to learn its key, and once to return it.
 
 use std::ops::{Bound, Range};
 use std::sync::Mutex;
@@ -347,18 +345,6 @@ fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> KeyBounds<'k> {
     let lower = cut(start).map_or(Bound::Included(start), Bound::Excluded);
     let upper = cut(end).map_or(Bound::Excluded(end), Bound::Included);
     (lower, upper)
-}
-
-/// Reads one page of the rows in `start..end`, each with its newest versions at or below `at_most`. This is for rows
-/// outside of the partitions, which have no lock and therefore no gaps.
-pub(super) fn scan_rows(
-    rows: &dyn Rows,
-    start: &[u8],
-    end: &[u8],
-    at_most: WritePointer,
-    limits: PageLimits,
-) -> Result<Page, StoreError> {
-    read_page(Cursor::new(rows, None, start, end), at_most, limits, Budget::page())
 }
 
 #[cfg(test)]

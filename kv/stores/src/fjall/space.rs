@@ -1,4 +1,4 @@
-//! Watches the free space of a logged store's volume, and sets some of it aside for deletes.
+//! Watches the free space of a store's volume, and sets some of it aside for deletes.
 //!
 //! The database refuses new rows early enough to leave a [reserve](Volume::reserve_bytes). But another program may fill
 //! the volume to its last byte. So the store keeps a part of the reserve as *ballast*, a file without content, and

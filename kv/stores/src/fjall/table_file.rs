@@ -11,7 +11,8 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use lsm_tree::coding::Decode;
 use lsm_tree::table::block::decoder::ParsedItem;
@@ -60,6 +61,16 @@ pub(super) fn is_unreadable(error: &io::Error) -> bool {
     let of_medium = [Errno::IO, Errno::BADMSG, Errno::UCLEAN];
     error.kind() == ErrorKind::UnexpectedEof
         || Errno::from_io_error(error).is_some_and(|errno| of_medium.contains(&errno))
+}
+
+/// Opens a table by itself, outside of any tree, which changes no file. `None` if the table is missing or too damaged.
+pub(super) fn open_alone(path: PathBuf) -> Option<lsm_tree::Table> {
+    /// The cache for the parts of the table's index and filter.
+    const CACHE_BYTES: u64 = 1 << 20;
+    TableFile::open(&path).and_then(|file| file.can_be_opened()).ok().filter(|can| *can)?;
+    let cache = Arc::new(lsm_tree::Cache::with_capacity_bytes(CACHE_BYTES));
+    let (checksum, number_offset, tree, pins_filter, pins_index) = (lsm_tree::Checksum::from_raw(0), 0, 0, true, true);
+    lsm_tree::Table::recover(path, checksum, number_offset, tree, cache, None, pins_filter, pins_index).ok()
 }
 
 pub(super) struct Properties {

@@ -1,4 +1,4 @@
-//! The keys of a logged store, in an LSM tree of `lsm-tree` whose flushes and compactions this store schedules.
+//! The keys of a store, in an LSM tree of `lsm-tree` whose flushes and compactions this store schedules.
 //!
 //! A write goes only to the *active* memtable. The sequencer's log has the same commits, so the tree needs no journal.
 //! One background thread, the *worker*, *seals* the active memtable, *flushes* it to a table file, and compacts tables.
@@ -199,7 +199,7 @@ impl Tree {
         self.view().tables.bytes > self.shared.sizes.machine_bytes / 2
     }
 
-    /// Puts a batch from an earlier release's journal into the memtable. This must precede all writes.
+    /// Puts a batch from a journal into the memtable. This must precede all writes.
     pub fn replay(&self, number: SeqNo, batch: impl IntoIterator<Item = KeyChange>) {
         *lock(&self.shared.next_number) = number;
         self.insert(batch);
@@ -359,26 +359,6 @@ impl Tree {
         Arc::clone(&self.view().losses)
     }
 
-    /// Lets all reads succeed with what is left, until [`Tree::upgrade_losses`]. Only an upgrade may read meanwhile.
-    pub fn ignore_losses(&self) {
-        self.shared.change_view(|view| view.ignores_losses = true);
-    }
-
-    /// Makes the losses of layout 1 fail the reads of the same rows in layout 2. The upgrade's copies must be flushed.
-    pub fn upgrade_losses(&self) -> io::Result<()> {
-        let position = self.view().tables.position();
-        for loss in &self.losses().0 {
-            let Some(upgraded) = loss.upgrade(&self.shared.directory, position)? else { continue };
-            self.shared.change_view(|view| {
-                let losses = &mut Arc::make_mut(&mut view.losses).0;
-                losses.retain(|it| !Arc::ptr_eq(it, loss));
-                losses.push(Arc::new(upgraded));
-            });
-        }
-        self.shared.change_view(|view| view.ignores_losses = false);
-        Ok(())
-    }
-
     /// Lets the reads succeed that this loss has failed.
     pub fn end_loss(&self, loss: &Loss) -> io::Result<()> {
         loss.delete(&self.shared.directory)?;
@@ -395,7 +375,7 @@ impl Rows for Tree {
 
     fn range_in(&self, order: Order, bounds: KeyBounds<'_>) -> Entries {
         let view = self.shared.view.load_full();
-        let barrier = view.losses.barrier(bounds).filter(|_| !view.ignores_losses);
+        let barrier = view.losses.barrier(bounds);
         view.range(bounds, order, barrier)
     }
 }

@@ -60,7 +60,7 @@ mod tests {
     use super::super::space::Space;
     use super::super::tree::{KeyChange, Tree, value_of};
     use super::*;
-    use crate::partitions::{Header, Layout, Partition, Partitions, Position, Put, Query, Read, Step};
+    use crate::partitions::{Header, Partition, Partitions, Position, Put, Query, Read, Step};
     use crate::{Durability, Store};
 
     #[test]
@@ -104,7 +104,7 @@ mod tests {
         let at = |writes| Position { writes, ..Position::default() };
         let mut store = FjallStore::open(&directory, Durability::Process).unwrap();
         let header = Header { timeline, position: at(0), bound, undoing: None };
-        store.create(Layout::Two, b"manifest", &PARTITIONS, header).unwrap();
+        store.create(b"manifest", &PARTITIONS, header).unwrap();
         let mut random = fastrand::Rng::with_seed(1);
         let mut positions = BTreeMap::from(PARTITIONS.map(|partition| (partition, at(0))));
         let mut versions = BTreeMap::new();

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use seriatim_core::WritePointer;
 
-use super::{Header, Layout, Put, Reach, Removal, Step};
+use super::{Header, Put, Reach, Removal, Step};
 use crate::{StoreError, is_reserved};
 
 /// Access to the rows of a partition while a [`Step`] (an atomic set of puts and removals) changes them. Each call must
@@ -63,7 +63,7 @@ impl Step<'_> {
     }
 }
 
-/// Refuses rows and versions that a store's layout cannot hold, before any of the changes in `steps` is applied.
+/// Refuses rows and versions that a store cannot hold, before any of the changes in `steps` is applied.
 pub(crate) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<(), StoreError> {
     let puts = steps.iter().flat_map(|step| step.puts.iter().chain(&step.overwrites)).map(|put| (put.row, put.version));
     let removals = steps.iter().flat_map(|step| &step.removals).map(|removal| (removal.row, removal.version));
@@ -82,14 +82,6 @@ pub(crate) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<()
         if step.overwrites.iter().any(|put| is_reserved(put.row)) {
             return refuse("a reserved row cannot be overwritten".into());
         }
-    }
-    Ok(())
-}
-
-/// Refuses overwrites in a store whose layout has no place for them.
-pub(crate) fn check_overwrites(steps: &[Step<'_>], layout: Layout) -> Result<(), StoreError> {
-    if layout == Layout::One && steps.iter().any(|step| !step.overwrites.is_empty()) {
-        return refuse("it has the first layout, in which no row can be overwritten".into());
     }
     Ok(())
 }

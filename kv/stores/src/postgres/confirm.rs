@@ -1,4 +1,4 @@
-//! Waits until everything that a statement has read is durable, on the primary and on all its standbys. A logged
+//! Waits until everything that a statement has read is durable, on the primary and on all its standbys. A
 //! database writes to its partitions without waiting for syncs, and afterwards proves in this way that their headers
 //! are durable.
 //!

@@ -1,5 +1,5 @@
-//! A connection to a PostgreSQL primary, which fails a request if the server is a standby, has turned read-only or has
-//! lost rows, and fails a write that must be synced if `fsync` is off. These are the *checks of the server*.
+//! A connection to a PostgreSQL primary, which fails a request if the server is a standby or has turned read-only,
+//! and fails a write that must be synced if `fsync` is off. These are the *checks of the server*.
 //!
 //! A connection pooler may run each transaction on another *backend*, that is another server process, or even on
 //! another server. So every request is one transaction that brings its own settings and checks, and uses unnamed
@@ -61,13 +61,6 @@ pub(super) const IS_OWNER: &str =
 /// The parameters of an SQL statement, each with its type.
 pub(super) type Parameters<'p> = [(&'p (dyn ToSql + Sync), Type)];
 
-/// A version that the table must have, or else the store has lost rows and its calls have to fail.
-pub(super) struct RequiredVersion {
-    pub row: Vec<u8>,
-    /// Any version of `row` at or above this write pointer meets the requirement.
-    pub at_least: i64,
-}
-
 /// Whether a transaction may write, and so needs the settings that make a commit durable.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
@@ -86,8 +79,6 @@ pub(super) struct Session {
     /// Whether the server was read-only during this connection's first transaction. `None` before that transaction. A
     /// server that turns read-only later is refused.
     read_only: Option<bool>,
-    /// Whether the table existed when the connection was opened or last pinged.
-    pub has_table: bool,
     has_full_page_writes: bool,
     /// The search path that the store's address gives. It is empty if the role's own search path applies.
     schemas: Vec<String>,
@@ -119,7 +110,6 @@ impl Session {
             socket,
             durability,
             read_only: None,
-            has_table: false,
             has_full_page_writes: true,
             schemas: address.schemas.clone(),
             unconfirmed,
@@ -162,16 +152,20 @@ impl Session {
     /// Whether the role or the address, and not the server, makes this read-only session read-only. The session would
     /// then be read-only on any other server too.
     pub fn is_read_only_login(&mut self) -> Result<bool, Failure> {
-        Ok(!self.query(Request::Read, READ_ONLY_LOGIN, &[], None)?.is_empty())
+        Ok(!self.query(Request::Read, READ_ONLY_LOGIN, &[])?.is_empty())
+    }
+
+    pub fn has_table(&mut self) -> Result<bool, Failure> {
+        Ok(!self.query(Request::Read, HAS_TABLE, &[])?.is_empty())
     }
 
     /// Creates the table if it is missing. It looks for the table first, because a role that may use the table need not
     /// be allowed to create tables.
     ///
-    /// If the role may not create the table, the error lists the statements with which an administrator gives it the
-    /// access in `need`.
-    pub fn create_table(&mut self, need: Need) -> Result<(), Failure> {
-        if !self.query(Request::Read, HAS_TABLE, &[], None)?.is_empty() {
+    /// If the role may not create the table, the error lists the statements with which an administrator gives the role
+    /// a table of its own.
+    pub fn create_table(&mut self) -> Result<(), Failure> {
+        if self.has_table()? {
             return Ok(());
         }
         let lacks_schema: bool = self.look_around()?.try_get(2)?;
@@ -182,7 +176,7 @@ impl Session {
                 if matches!(error.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE | &SqlState::INVALID_SCHEMA_NAME)) =>
             {
                 self.driver.run(self.client.batch_execute("ROLLBACK"))??;
-                Err(self.refusal(need)?)
+                Err(self.refusal(Need::Own)?)
             }
             made => Ok(made?),
         }
@@ -190,7 +184,7 @@ impl Session {
 
     /// Fails unless the role owns the table, or has the rights of its owner, and so may alter the table.
     pub fn require_owner(&mut self) -> Result<(), Failure> {
-        if self.query(Request::Read, IS_OWNER, &[], None)?.is_empty() { Err(self.refusal(Need::Own)?) } else { Ok(()) }
+        if self.query(Request::Read, IS_OWNER, &[])?.is_empty() { Err(self.refusal(Need::Own)?) } else { Ok(()) }
     }
 
     /// Returns `database/schema` for the place where the table is, or would be created. Fails if the role may not read
@@ -204,14 +198,14 @@ impl Session {
     /// Runs [`PLACE`], and returns the single line of its result.
     fn look_around(&mut self) -> Result<Row, Failure> {
         let schema = table::first_named(&self.schemas).map(String::from);
-        first(&self.query(Request::Read, PLACE, &[(&schema, Type::TEXT)], None)?).cloned()
+        first(&self.query(Request::Read, PLACE, &[(&schema, Type::TEXT)])?).cloned()
     }
 
     /// Asks the server which rights the role lacks, and returns a failure that tells how to grant them. `Err` means
     /// that asking has failed.
     fn refusal(&mut self, need: Need) -> Result<Failure, Failure> {
-        let who = self.query(Request::Read, table::WHO, &[], None)?;
-        let rights = self.query(Request::Read, table::RIGHTS, &[(&table::schema(first(&who)?)?, Type::TEXT)], None)?;
+        let who = self.query(Request::Read, table::WHO, &[])?;
+        let rights = self.query(Request::Read, table::RIGHTS, &[(&table::schema(first(&who)?)?, Type::TEXT)])?;
         table::refusal(need, first(&who)?, first(&rights)?)
     }
 
@@ -233,27 +227,17 @@ impl Session {
     }
 
     /// Runs one statement and returns its result. Fails if the server is a standby or has turned read-only, or if a
-    /// write must be synced and `fsync` is off. If `required` is given, the call also fails unless the table has that
-    /// version, whose absence shows lost rows. The lookup takes no extra round trip.
-    pub fn query(
-        &mut self,
-        request: Request,
-        statement: &str,
-        with: &Parameters<'_>,
-        required: Option<&RequiredVersion>,
-    ) -> Result<Vec<Row>, Failure> {
+    /// write must be synced and `fsync` is off.
+    pub fn query(&mut self, request: Request, statement: &str, with: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
         let writes = request != Request::Read;
-        let required =
-            required.map(|RequiredVersion { row, at_least }| [(row as _, Type::BYTEA), (at_least as _, Type::INT8)]);
-        let required = required.as_ref().map_or(&[][..], |with| with);
         let prepared = self.prepare(statement)?;
         if !writes
             && let Some(prepared) = &prepared
-            && let Some(rows) = self.read_if_all_is_well(statement, prepared.columns().len(), with, required)?
+            && let Some(rows) = self.read_if_all_is_well(statement, prepared.columns().len(), with)?
         {
             return Ok(rows);
         }
-        self.transact(request, required, async |client| run(client, prepared.as_ref(), statement, with).await)
+        self.transact(request, async |client| run(client, prepared.as_ref(), statement, with).await)
     }
 
     /// Runs statements in one transaction and one round trip, and returns the result of each.
@@ -263,10 +247,10 @@ impl Session {
         statements: &[(&str, &Parameters<'_>)],
     ) -> Result<Vec<Vec<Row>>, Failure> {
         if let [(statement, with)] = statements {
-            return Ok(vec![self.query(request, statement, with, None)?]);
+            return Ok(vec![self.query(request, statement, with)?]);
         }
         let prepared = statements.iter().map(|(text, _)| self.prepare(text)).collect::<Result<Vec<_>, _>>()?;
-        self.transact(request, &[], async |client| {
+        self.transact(request, async |client| {
             let mut queries: Vec<_> = statements
                 .iter()
                 .zip(&prepared)
@@ -305,49 +289,33 @@ impl Session {
     }
 
     /// Runs `work` in a transaction, in one round trip. Fails if the server is a standby or has turned read-only, or if
-    /// a write must be synced and `fsync` is off. `required` is empty, or has the row and the write pointer of a
-    /// [`RequiredVersion`]. If the table lacks that version, it has lost rows, and the call fails too.
+    /// a write must be synced and `fsync` is off.
     ///
     /// `work` must send all its statements when it is first polled, because the COMMIT is sent right after that poll.
     fn transact<T>(
         &mut self,
         request: Request,
-        required: &Parameters<'_>,
         work: impl AsyncFnOnce(&Client) -> Result<T, Error>,
     ) -> Result<T, Failure> {
         let writes = request != Request::Read;
-        // `required` names a version that the store once had, so a store without it has lost rows and the call fails. A
-        // write checks for that version first, so that it changes nothing in such a store. A read checks afterwards,
-        // because the rows could vanish between an earlier check and the read.
-        let required_before = if writes { required } else { &[] };
-        let required_after = if writes { &[] } else { required };
         let needs_sync = writes && self.durability == Durability::Sync;
-        let needs_version = !required_before.is_empty();
-        let state_text = state(needs_sync, needs_version);
+        let state_text = state(needs_sync);
         let prepared_state = self.prepare(&state_text)?;
         let begin = self.begin(if writes { Access::Write } else { Access::Read });
         let client = &self.client;
-        let state =
-            join(client.batch_execute(&begin), run(client, prepared_state.as_ref(), &state_text, required_before));
+        let state = join(client.batch_execute(&begin), run(client, prepared_state.as_ref(), &state_text, &[]));
         let rows = work(client);
-        let has_required = async {
-            let check = format!("SELECT {}", has_version(1));
-            Ok::<_, Failure>(
-                required_after.is_empty() || first(&client.query_typed(&check, required_after).await?)?.try_get(0)?,
-            )
-        };
         self.in_flight = true;
         self.unconfirmed.store(false, Ordering::Relaxed);
         // The client sends requests in the order in which their futures are first polled. Here that is: BEGIN, the
-        // query whether the server is a usable primary, the caller's statements, a read's query whether the table has
-        // lost rows, and COMMIT.
-        let all = join3(state, join(rows, has_required), client.batch_execute("COMMIT"));
-        let ((begun, state), (rows, has_required), commit) = self.driver.run(all)?;
+        // query whether the server is a usable primary, the caller's statements, and COMMIT.
+        let all = join3(state, rows, client.batch_execute("COMMIT"));
+        let ((begun, state), rows, commit) = self.driver.run(all)?;
         let state = begun.and(state);
         self.in_flight = commit.is_err();
         let is_rejected = rows.as_ref().is_err_and(is_rejection);
         let is_begun = state.is_ok();
-        let checked = state.map_err(Failure::from).and_then(|state| self.verify(first(&state)?, request));
+        let checked = state.map_err(Failure::from).and_then(|state| self.verify(first(&state)?));
         // If the request has failed, `fault` tells the pool what became of it. A statement that the server rejected had
         // no effect, and neither has a read. In all other cases the transaction may have committed.
         let fault = match &rows {
@@ -360,17 +328,14 @@ impl Session {
         };
         checked.map_err(|failure| Failure { fault, ..failure })?;
         let rows = rows.and_then(|rows| commit.map(|()| rows)).map_err(|error| Failure { fault, ..error.into() })?;
-        if !has_required? {
-            return Err(Failure::lacks_required_version(request));
-        }
         if self.unconfirmed.load(Ordering::Relaxed) {
             return Err(Failure::new(Fault::Lost, UNCONFIRMED));
         }
         Ok(rows)
     }
 
-    /// The fast path of a read: a single statement, without a transaction block. If the server has turned read-only or
-    /// has lost the version that `required` names, the statement adds a marker line. This function then returns `None`,
+    /// The fast path of a read: a single statement, without a transaction block. If the server has turned read-only,
+    /// the statement adds a marker line. This function then returns `None`,
     /// and the caller repeats the read in a transaction to learn the reason.
     ///
     /// There is no check for a standby. The connection has its backend to itself, and the backend of a primary cannot
@@ -380,23 +345,20 @@ impl Session {
         statement: &str,
         columns: usize,
         with: &Parameters<'_>,
-        required: &Parameters<'_>,
     ) -> Result<Option<Vec<Row>>, Failure> {
         let is_fenced = if self.is_read_only() { "false" } else { IS_READ_ONLY };
-        let has_required = if required.is_empty() { "true".into() } else { has_version(with.len() + 1) };
         let text = format!(
-            "SELECT *, false FROM ({statement}) AS found UNION ALL SELECT {}true \
-             WHERE {is_fenced} OR NOT {has_required}",
+            "SELECT *, false FROM ({statement}) AS found UNION ALL SELECT {}true WHERE {is_fenced}",
             "NULL, ".repeat(columns)
         );
         let prepared = self.prepare(&text)?;
-        let rows = self.read(prepared.as_ref(), &text, &[with, required].concat())?;
+        let rows = self.read(prepared.as_ref(), &text, with)?;
         let has_passed = rows.iter().all(|row| matches!(row.try_get(columns), Ok(false)));
         Ok(has_passed.then_some(rows))
     }
 
     /// Runs one reading statement as it is, without a transaction block and without asking whether the server has
-    /// turned read-only or has lost rows.
+    /// turned read-only.
     fn read(&self, prepared: Option<&Statement>, text: &str, with: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
         let rows = self.driver.run(run(&self.client, prepared, text, with))?;
         rows.map_err(|error| {
@@ -431,13 +393,12 @@ impl Session {
         }
     }
 
-    /// Fails if the result of the statement from [`state`] shows that the server is a standby, has `fsync` off, has
-    /// turned read-only since the connection began, or has lost rows.
-    fn verify(&mut self, state: &Row, request: Request) -> Result<(), Failure> {
+    /// Fails if the result of the statement from [`state`] shows that the server is a standby, has `fsync` off, or has
+    /// turned read-only since the connection began.
+    fn verify(&mut self, state: &Row) -> Result<(), Failure> {
         let is_read_only = state.try_get(1)?;
         let is_standby: bool = state.try_get(0)?;
         let is_volatile: bool = state.try_get(2)?;
-        let lacks_version: bool = state.try_get(3)?;
         let why = if is_standby {
             "the server is a standby, whose rows may be stale: use the address of the primary"
         } else if is_volatile {
@@ -447,8 +408,6 @@ impl Session {
             // The server was writable when this connection began. A switchover may make the old primary read-only, so
             // the pool has to look for the new primary.
             "the server has become read-only"
-        } else if lacks_version {
-            return Err(Failure::lacks_required_version(request));
         } else {
             return Ok(());
         };
@@ -468,14 +427,12 @@ impl Session {
     }
 
     /// Fails if the server is a standby or has turned read-only. If writes must be synced, it also fails if `fsync` is
-    /// off or a crash would empty the table. Notes whether the table exists. Returns the process ID of the backend that
+    /// off or a crash would empty the table. Returns the process ID of the backend that
     /// has answered.
     fn check(&mut self) -> Result<i32, Failure> {
-        let found =
-            self.query(Request::Remove, FIND, &[], None).map_err(|failure| Failure::unavailable(failure.source))?;
+        let found = self.query(Request::Remove, FIND, &[]).map_err(|failure| Failure::unavailable(failure.source))?;
         let found = first(&found)?;
         let is_crash_safe: Option<bool> = found.try_get(0)?;
-        self.has_table = is_crash_safe.is_some();
         self.has_full_page_writes = found.try_get(2)?;
         if is_crash_safe == Some(false) && self.durability == Durability::Sync {
             return Err(Failure::unavailable(
@@ -545,29 +502,18 @@ pub(super) fn first(rows: &[Row]) -> Result<&Row, Failure> {
     rows.first().ok_or_else(|| Failure::unavailable("the server returned no row for a SELECT"))
 }
 
-/// Builds the statement that checks the server at the start of a transaction. Its four columns tell whether the server
-/// is a standby, is read-only, has `fsync` off, and lacks a version that it once had, which shows that it has lost
-/// rows. The last two are checked only if `needs_sync` and `needs_version` ask for it.
+/// Builds the statement that checks the server at the start of a transaction. Its three columns tell whether the server
+/// is a standby, is read-only, and has `fsync` off. The last is checked only if `needs_sync` asks for it.
 ///
-/// A write is sent behind this statement without waiting for the result. So if one of the last two checks fails, the
-/// statement makes the transaction read-only, and the server itself rejects the write.
-fn state(needs_sync: bool, needs_version: bool) -> String {
-    let reject_if = |is_checked: bool, condition: &str| {
-        if is_checked {
-            format!("CASE WHEN {condition} THEN set_config('transaction_read_only', 'on', true) END IS NOT NULL")
-        } else {
-            "false".into()
-        }
+/// A write is sent behind this statement without waiting for the result. So if `fsync` is off, the statement makes the
+/// transaction read-only, and the server itself rejects the write.
+fn state(needs_sync: bool) -> String {
+    let is_volatile = if needs_sync {
+        "CASE WHEN current_setting('fsync') = 'off' THEN set_config('transaction_read_only', 'on', true) END IS NOT NULL"
+    } else {
+        "false"
     };
-    let is_volatile = reject_if(needs_sync, "current_setting('fsync') = 'off'");
-    let lacks_version = reject_if(needs_version, &format!("NOT {}", has_version(1)));
-    format!("SELECT pg_is_in_recovery(), {IS_READ_ONLY}, {is_volatile}, {lacks_version}")
-}
-
-/// The SQL condition that the table still has a [`RequiredVersion`], and so shows no loss of rows. The statement's
-/// parameter number `at` is the row, and the next parameter is the lowest acceptable version.
-fn has_version(at: usize) -> String {
-    format!("EXISTS (SELECT FROM seriatim_versions WHERE key = ${at} AND version >= ${})", at + 1)
+    format!("SELECT pg_is_in_recovery(), {IS_READ_ONLY}, {is_volatile}")
 }
 
 /// Whether the error proves that the statement has failed, in which case the COMMIT behind it rolls back.

@@ -6,6 +6,7 @@ use tokio_postgres::Row;
 use super::syntax;
 use crate::connections::{Failure, Fault};
 
+/// The columns of a table that no database has taken yet. The creation of a database renames `key` to `logged_key`.
 const COLUMNS: &str = "(key bytea NOT NULL, version bigint NOT NULL, value bytea, PRIMARY KEY (key, version))";
 /// The table's autovacuum settings, which make it vacuum earlier and faster than by default.
 ///
@@ -14,7 +15,7 @@ const COLUMNS: &str = "(key bytea NOT NULL, version bigint NOT NULL, value bytea
 pub(super) const VACUUM: &str =
     "autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_limit = 2000";
 
-/// The table's fill factor in layout 2. An update leaves the index alone only if the line's page has room for the new
+/// The table's fill factor. An update leaves the index alone only if the line's page has room for the new
 /// line, so inserts leave a part of each page free.
 pub(super) const FILL: &str = "fillfactor = 80";
 
@@ -36,9 +37,9 @@ pub(super) const RIGHTS: &str =
 /// The access to the table that a role needs. It decides which rights an error message asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
-    /// The role has to read and write the table. If the table is missing, an administrator has to create it.
+    /// The role has to read and write the table.
     Use,
-    /// The role has to own the table, because creating a logged database alters the table.
+    /// The role has to own the table, because creating a database alters the table.
     Own,
 }
 

@@ -1,5 +1,5 @@
-//! The second layout of a partition in Redis. A cluster moves a key in one piece, and serves nobody meanwhile. So this
-//! layout cuts a partition into *chunks* of a limited size, each of which holds one range. All keys of a partition are
+//! The keys of a partition in Redis. A cluster moves a key in one piece, and serves nobody meanwhile. So a partition
+//! is cut into *chunks* of a limited size, each of which holds one range. All keys of a partition are
 //! in one hash slot, and `keys.rs` builds their full names:
 //!
 //! ```text
@@ -44,6 +44,7 @@
 //! | `newest.rs`, `scan.rs` | gets and scans of newest versions |
 //! | `commands.rs` | the plain commands that gets and scans share, and the checks of their replies |
 //! | `read.rs`, `read.lua` | all other reads, and the check that a partition has all its keys |
+//! | `queries.rs` | the arguments of a query to that script, and its pages |
 //! | `write.rs`, `step.lua` | steps |
 //! | `shift.rs`, `shift.lua` | splitting and merging chunks |
 //! | `head.lua`, `change.lua` | what the scripts share |
@@ -51,6 +52,7 @@
 mod commands;
 mod directory;
 mod newest;
+mod queries;
 mod read;
 mod scan;
 mod shift;
@@ -70,9 +72,7 @@ pub(super) use self::read::read;
 pub(super) use self::scan::{scan, scan_together};
 pub(super) use self::write::apply;
 use super::keys::HEAD;
-use super::read::corrupt;
 use super::session::Call;
-use super::upgrade::REPLACE_FIELD;
 use super::{RedisStore, TOMBSTONE, VALUE};
 use crate::connections::Request;
 use crate::partitions::{Header, Partition};
@@ -86,6 +86,16 @@ const PORTION_MAX: usize = 512 << 10;
 const ATTEMPTS_MAX: usize = 100;
 /// The flags of every version that this release writes or understands.
 const NO_FLAGS: u8 = 0;
+
+/// The script that sets the field `ARGV[1]` of a hash to `ARGV[3]` if it equals `ARGV[2]`. It returns a list with the
+/// field's value afterwards, which is empty if there is no such field. The field is written even if it stays the same,
+/// because a confirmation needs a write to wait for. The `HDEL` lets the script run on a full server.
+const REPLACE_FIELD: &str = "local value = redis.call('HGET', KEYS[1], ARGV[1]) \
+    if not value then return {} end \
+    if value == ARGV[2] then value = ARGV[3] end \
+    redis.call('HDEL', KEYS[1], string.rep(string.char(255), 9)) \
+    redis.call('HSET', KEYS[1], ARGV[1], value) \
+    return {value}";
 
 /// What a process knows of the chunks of a store's partitions. Nothing here has to be up to date.
 pub(super) struct Chunks {
@@ -211,6 +221,10 @@ fn run_scripts(
         }
     };
     partitions.iter().zip(replies).map(decode).collect()
+}
+
+pub(super) fn corrupt() -> StoreError {
+    StoreError::Corrupt { what: "partition", bytes: Vec::new() }
 }
 
 /// The error of a request that has used up its [`ATTEMPTS_MAX`].

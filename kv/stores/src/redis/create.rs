@@ -1,4 +1,4 @@
-//! Creates a logged database in an empty Redis store: its partitions, and its *manifest*, which describes the database.
+//! Creates a database in an empty Redis store: its partitions, and its *manifest*, which describes the database.
 //!
 //! On a single server, one script creates everything. In a cluster the keys are on different nodes, so the creation has
 //! three phases. Each phase is durable on all replicas before the next begins, and any process that creates the
@@ -9,51 +9,43 @@
 //! 2. The partitions of that plan are created, unless they exist.
 //! 3. The plan becomes the manifest. Until then the store counts as empty. From then on, no partition is created again.
 
-use redis::{Cmd, cmd};
+use redis::cmd;
 
 use super::RedisStore;
 use super::keys::Keys;
-use super::manifest::{FIELD, PLANNED, Stored, notice};
+use super::manifest::{self, FIELD, PLANNED, notice};
 use super::rounds::{Plan, Proof};
 use super::session::Call;
 use crate::StoreError;
 use crate::connections::Request;
-use crate::partitions::{
-    ADD, CREATE, Header, Layout, Partition, Partitions, StoreIsDirect, UpgradeStage, confirm_creation, require_replicas,
-};
+use crate::partitions::{ADD, CREATE, Header, OldFormat, Partition, Partitions, confirm_creation, require_replicas};
 use crate::socket::TIMEOUT;
 
 /// The start of the scripts that create partitions. Its function `fill` creates an empty partition, whose keys begin at
-/// `KEYS[at]` in the order of [`Keys::add_all`]. The name of the first key tells the layout. `chunks.rs` describes what
-/// the keys of the second layout hold.
+/// `KEYS[at]` in the order of [`Keys::add_all`]. `chunks.rs` describes what they hold.
 macro_rules! fill {
     () => {
         "local call = redis.call \
         local function fill(at, header) \
-            local is_chunked, mark = KEYS[at]:sub(-4) == 'head', string.rep('0', 16) \
-            local member = is_chunked and string.rep(string.char(255), 17) .. mark or '' \
+            local mark = string.rep('0', 16) \
+            local member = string.rep(string.char(255), 17) .. mark \
             call('ZADD', KEYS[at + 1], '0', member) call('ZADD', KEYS[at + 2], '0', member) \
-            if is_chunked then \
-                local record = mark .. struct.pack('>ddI4', 0, 0, 0) \
-                local directory = struct.pack('>BI4I4BI4I4', 0, 0, 0, 1, 0, 0) \
-                call('HSET', KEYS[at + 3], '', mark) \
-                call('HSET', KEYS[at], 'mark', mark, 'epoch', mark, 'directory', directory, \
-                    'older.0', record, 'index.0', record, 'newest.0', record) \
-            end \
+            local record = mark .. struct.pack('>ddI4', 0, 0, 0) \
+            local directory = struct.pack('>BI4I4BI4I4', 0, 0, 0, 1, 0, 0) \
+            call('HSET', KEYS[at + 3], '', mark) \
+            call('HSET', KEYS[at], 'mark', mark, 'epoch', mark, 'directory', directory, \
+                'older.0', record, 'index.0', record, 'newest.0', record) \
             call('HSET', KEYS[at], '', header) \
         end "
     };
 }
 
 /// The script that creates the manifest and all partitions on a single server. It returns the manifest that the store
-/// has afterwards, or nothing if the manifest's key holds a direct database. It fails if a key of a partition exists
-/// already, in either layout. So `KEYS` has the manifest's key, and the seven keys of [`Keys::add_both`] for each
-/// partition.
+/// has afterwards, or nothing if the manifest's key holds anything else. It fails if a key of a partition exists
+/// already. `KEYS` has the manifest's key, and the four keys of [`Keys::add_all`] for each partition.
 ///
-/// A put of a direct database creates the key `rows` in the same Redis transaction as its version. The manifest needs
-/// the same key, so of a racing put and creation only one succeeds. A script has no rollback, so it fails before its
-/// first write if the user may not run `ZADD`.
-pub(super) const MAKE: &str = concat!(
+/// A script has no rollback, so it fails before its first write if the user may not run `ZADD`.
+const MAKE: &str = concat!(
     fill!(),
     "if call('EXISTS', KEYS[1]) == 1 then \
         local found = redis.pcall('HGET', KEYS[1], ARGV[1]) \
@@ -65,7 +57,7 @@ pub(super) const MAKE: &str = concat!(
     if redis.acl_check_cmd and not redis.acl_check_cmd('ZADD', KEYS[#KEYS], '0', '') then \
         return redis.error_reply('NOPERM the user may not run ZADD') \
     end \
-    for i = 2, #KEYS, 7 do fill(i, ARGV[3]) end \
+    for i = 2, #KEYS, 4 do fill(i, ARGV[3]) end \
     call('HSET', KEYS[1], ARGV[1], ARGV[2]) \
     return ARGV[2]"
 );
@@ -73,7 +65,7 @@ pub(super) const MAKE: &str = concat!(
 /// The script for the first and last phases of a creation in a cluster. If `ARGV[2]` is `plan`, it stores the proposed
 /// plan (the future manifest, first header and partition numbers), unless a plan exists. If `ARGV[2]` is `manifest`, it
 /// turns the plan into the manifest. `ARGV[1]` is the notice [`PLANNED`], which takes the manifest's place beside a
-/// plan of the second layout, so that no earlier release carries that plan out in the first layout.
+/// plan.
 ///
 /// It returns the manifest if the store has one, otherwise the plan's manifest, header and partitions, and otherwise
 /// nothing. It always writes what it returns, so that the caller can wait for the replicas to acknowledge that write.
@@ -86,7 +78,7 @@ const PLAN: &str = "local call, key = redis.call, KEYS[1] \
     end \
     local plan = found[2] and {found[2], found[3], found[4]} or ARGV[4] and {ARGV[3], ARGV[4], ARGV[5]} or {} \
     if plan[1] then call('HSET', key, 'plan', plan[1], 'header', plan[2], 'partitions', plan[3]) end \
-    if not found[2] and ARGV[6] == '2' then call('HSET', key, 'manifest', ARGV[1]) end \
+    if plan[1] and not found[2] then call('HSET', key, 'manifest', ARGV[1]) end \
     return plan";
 
 /// The script that creates one planned partition in a cluster. It returns 1 if the partition is new, or still has the
@@ -105,7 +97,7 @@ const MAKE_ONE: &str = concat!(
     return 1"
 );
 
-/// The script that adds an empty partition to an existing logged store, unless any of the partition's keys exists. A
+/// The script that adds an empty partition to an existing store, unless any of the partition's keys exists. A
 /// partition that has lost some of its keys stays as it is, because with new, empty keys it would look complete.
 const ADD_ONE: &str =
     concat!(fill!(), "if call('EXISTS', unpack(KEYS)) > 0 then return 0 end fill(1, ARGV[1]) return 1");
@@ -122,56 +114,38 @@ pub(super) const REPLACE_ONE: &str = concat!(
     return 1"
 );
 
-pub(super) fn add(store: &RedisStore, layout: Layout, partition: Partition, header: Header) -> Result<(), StoreError> {
+pub(super) fn add(store: &RedisStore, partition: Partition, header: Header) -> Result<(), StoreError> {
     let keys = store.keys();
     let mut add = cmd("EVAL");
-    keys.add_all(add.arg(ADD_ONE).arg(Keys::count(layout)), layout, partition).arg(header.encode());
+    keys.add_all(add.arg(ADD_ONE).arg(Keys::COUNT), partition).arg(header.encode());
     store.servers.run::<bool>(ADD, Request::Remove, &[Call::command(keys.slot(partition), add)])?;
     Ok(())
 }
 
-/// Builds the `EVAL` command for `script`, which must take the same keys and arguments as [`MAKE`].
-pub(super) fn make(
-    store: &RedisStore,
-    script: &str,
-    layout: Layout,
-    manifest: &[u8],
-    partitions: &[Partition],
-    header: Header,
-) -> Cmd {
-    let keys = store.keys();
-    let mut make = cmd("EVAL");
-    make.arg(script).arg(1 + Keys::COUNT_OF_BOTH * partitions.len()).arg(keys.manifest());
-    for partition in partitions {
-        keys.add_both(&mut make, layout, *partition);
-    }
-    make.arg(FIELD).arg(Stored::new(layout, manifest).encode()).arg(header.encode());
-    make
-}
-
 pub(super) fn create(
     store: &RedisStore,
-    layout: Layout,
     manifest: &[u8],
     partitions: &[Partition],
     header: Header,
 ) -> Result<Vec<u8>, StoreError> {
     let keys = store.keys();
-    store.servers.check(CREATE)?;
     if keys.is_cluster {
-        return create_in_cluster(store, layout, manifest, partitions, header);
+        return create_in_cluster(store, manifest, partitions, header);
     }
-    let make = make(store, MAKE, layout, manifest, partitions, header);
-    let stored: Option<Vec<u8>> = store.servers.run(CREATE, Request::Remove, &[Call::command(0, make)])?.remove(0);
-    let stored = stored.as_deref().and_then(Stored::decode).ok_or_else(StoreIsDirect::refusal)?;
-    store.note_stage(Some(stored.stage));
+    let mut make = cmd("EVAL");
+    make.arg(MAKE).arg(1 + Keys::COUNT * partitions.len()).arg(keys.manifest());
+    for partition in partitions {
+        keys.add_all(&mut make, *partition);
+    }
+    make.arg(FIELD).arg(manifest::encode(manifest)).arg(header.encode());
+    let field: Option<Vec<u8>> = store.servers.run(CREATE, Request::Remove, &[Call::command(0, make)])?.remove(0);
+    let stored = manifest::decode(CREATE, &field.unwrap_or_default())?.ok_or_else(|| OldFormat::refusal(CREATE))?;
     confirm_creation(store, partitions)?;
-    Ok(stored.manifest)
+    Ok(stored)
 }
 
 fn create_in_cluster(
     store: &RedisStore,
-    layout: Layout,
     manifest: &[u8],
     partitions: &[Partition],
     header: Header,
@@ -191,28 +165,23 @@ fn create_in_cluster(
     // creator stores its plan before it creates partitions. So if keys exist now and no plan is found afterwards, the
     // keys must be leftovers.
     let exists = |&partition: &Partition| {
-        Call::command(keys.slot(partition), keys.add_both(&mut cmd("EXISTS"), layout, partition).clone())
+        Call::command(keys.slot(partition), keys.add_all(&mut cmd("EXISTS"), partition).clone())
     };
     let found: Vec<u32> = store.servers.run(CREATE, Request::Read, &Vec::from_iter(partitions.iter().map(exists)))?;
     let numbers: Vec<u8> = partitions.iter().flat_map(|partition| partition.to_be_bytes()).collect();
-    let (proposed, first_header) = (Stored::new(layout, manifest).encode(), header.encode());
-    let layout_number = (layout as u8).to_string();
-    let proposal: [&[u8]; 5] = [b"plan", &proposed, &first_header, &numbers, layout_number.as_bytes()];
+    let (proposed, first_header) = (manifest::encode(manifest), header.encode());
+    let proposal: [&[u8]; 4] = [b"plan", &proposed, &first_header, &numbers];
     let are_keys_free = found.iter().all(|count| *count == 0);
     // If keys of partitions exist, the script gets no proposal, and only reports an existing plan or manifest.
     let decided = plan(if are_keys_free { &proposal } else { &proposal[..1] })?;
-    let stored = decided.first().and_then(|bytes| Stored::decode(bytes)).ok_or_else(taken)?;
-    let [planned, header, numbers] = &decided[..] else {
-        store.note_stage(Some(stored.stage));
-        return Ok(stored.manifest);
-    };
-    // The plan may be that of another process, which has chosen the other layout.
-    let layout = if stored.stage == UpgradeStage::Done { Layout::Two } else { Layout::One };
+    let stored = manifest::decode(CREATE, decided.first().ok_or_else(taken)?)?.ok_or_else(taken)?;
+    // The plan may be that of another process.
+    let [planned, header, numbers] = &decided[..] else { return Ok(stored) };
 
     let make = |number: &[u8; 2]| {
         let partition = Partition::from_be_bytes(*number);
         let mut make = cmd("EVAL");
-        keys.add_all(make.arg(MAKE_ONE).arg(Keys::count(layout)), layout, partition).arg(header);
+        keys.add_all(make.arg(MAKE_ONE).arg(Keys::COUNT), partition).arg(header);
         Call::command(keys.slot(partition), make)
     };
     let (numbers, _) = numbers.as_chunks();
@@ -226,9 +195,7 @@ fn create_in_cluster(
     let lost = || StoreError::Doubtful { action: CREATE, source: "its keys were deleted meanwhile: repeat".into() };
     let reply = plan(&[b"manifest".as_slice(), planned.as_slice()])?;
     let [stored] = <[_; 1]>::try_from(reply).map_err(|_| lost())?;
-    let stored = Stored::decode(&stored).ok_or_else(lost)?;
-    store.note_stage(Some(stored.stage));
-    Ok(stored.manifest)
+    manifest::decode(CREATE, &stored)?.ok_or_else(lost)
 }
 
 /// Runs calls that write, and returns their replies once the writes are durable on the primaries and on all replicas.

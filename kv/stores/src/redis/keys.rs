@@ -1,23 +1,21 @@
-//! The keys of a logged store, and their hash slots.
+//! The keys of a store, and their hash slots.
 //!
-//! Several logged stores can share a server if they have different key prefixes. A prefix has no braces, and a brace
-//! follows the prefix in every key, so two such stores never share a key. One case is special: with the default prefix
-//! and outside a cluster, the manifest is stored under the key `rows`. A direct database needs that key as a sorted
-//! set, so clients that take the store for direct fail. With another prefix or in a cluster no such guard is needed,
-//! because a direct database is not possible there.
+//! Several stores can share a server if they have different key prefixes. A prefix has no braces, and a brace follows
+//! the prefix in every key, so two such stores never share a key. One case is special: with the default prefix and
+//! outside a cluster, the manifest is stored under the key [`ROWS`].
 
 use redis::Cmd;
 
-use super::ROWS;
-use crate::partitions::{Layout, Partition};
+use crate::partitions::Partition;
 
 const PREFIX_DEFAULT: &str = "seriatim:";
-/// The last parts of the names of a partition's three keys in the first layout.
-const FIRST_NAMES: [&str; 3] = ["newest", "older", "index"];
-/// The last parts of the names of the keys that every partition has in the second layout. Further chunks have other
-/// numbers behind the dot.
-const SECOND_NAMES: [&str; 4] = [HEAD, "older.0", "index.0", "newest.0"];
-/// The last part of the name of the key with a partition's header in the second layout.
+/// The key of the manifest with the default prefix, outside a cluster.
+pub(super) const ROWS: &[u8] = b"rows";
+/// The kinds of keys that hold a partition's rows.
+const KINDS: [&str; 3] = ["newest", "older", "index"];
+/// The last parts of the names of the keys that every partition has. Further chunks have other numbers behind the dot.
+const NAMES: [&str; 4] = [HEAD, "older.0", "index.0", "newest.0"];
+/// The last part of the name of the key with a partition's header.
 pub(super) const HEAD: &str = "head";
 /// The number of hash slots in a Redis Cluster.
 pub(super) const SLOTS: usize = 16384;
@@ -79,14 +77,7 @@ fn tag_of(partition: Partition) -> Tag {
     TAGS[usize::from(partition.wrapping_mul(40_183).wrapping_add(63_488)) / (65_536 / RANGES)]
 }
 
-fn names_in(layout: Layout) -> &'static [&'static str] {
-    match layout {
-        Layout::One => &FIRST_NAMES,
-        Layout::Two => &SECOND_NAMES,
-    }
-}
-
-/// Builds the names of the keys of one logged store.
+/// Builds the names of the keys of one store.
 #[derive(Clone)]
 pub(super) struct Keys {
     prefix: String,
@@ -98,7 +89,7 @@ impl Keys {
         Keys { prefix: prefix.unwrap_or(PREFIX_DEFAULT).into(), is_cluster }
     }
 
-    /// Whether the store has the key `rows`, and so may hold a direct database.
+    /// Whether the store keeps its manifest under the key [`ROWS`].
     pub fn has_rows(&self) -> bool {
         !self.is_cluster && self.prefix == PREFIX_DEFAULT
     }
@@ -108,7 +99,7 @@ impl Keys {
         if self.prefix == PREFIX_DEFAULT { "" } else { &self.prefix }
     }
 
-    /// If `key` is named like a key of a logged store on the same server or cluster, returns the key prefix of that
+    /// If `key` is named like a key of a store on the same server or cluster, returns the key prefix of that
     /// store. It does not check whether that store exists.
     pub fn prefix_of<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
         if key == ROWS {
@@ -118,8 +109,8 @@ impl Keys {
         let is_of_partition = rest.split_once("}:").is_some_and(|(tag, name)| {
             let name = name.rsplit(':').next().unwrap_or(name);
             let is_known = match name.split_once('.') {
-                Some((kind, chunk)) => FIRST_NAMES.contains(&kind) && chunk.parse::<u32>().is_ok(),
-                None => name == HEAD || FIRST_NAMES.contains(&name),
+                Some((kind, chunk)) => KINDS.contains(&kind) && chunk.parse::<u32>().is_ok(),
+                None => name == HEAD || KINDS.contains(&name),
             };
             tag.parse::<u16>().is_ok() && is_known
         });
@@ -132,7 +123,7 @@ impl Keys {
         ["a", "b"].map(|tag| format!("{}{{{tag}}}", self.prefix))
     }
 
-    /// The key of the Redis hash that holds the manifest, which is the stored description of the logged database.
+    /// The key of the Redis hash that holds the manifest, which is the stored description of the database.
     pub fn manifest(&self) -> Vec<u8> {
         if self.has_rows() { ROWS.into() } else { format!("{}{{manifest}}", self.prefix).into() }
     }
@@ -146,22 +137,11 @@ impl Keys {
     }
 
     /// The number of keys that [`Keys::add_all`] adds.
-    pub fn count(layout: Layout) -> usize {
-        names_in(layout).len()
-    }
+    pub const COUNT: usize = NAMES.len();
 
     /// Adds the keys of an empty partition to a command. The first of them holds the header.
-    pub fn add_all<'c>(&self, command: &'c mut Cmd, layout: Layout, partition: Partition) -> &'c mut Cmd {
-        names_in(layout).iter().fold(command, |command, name| self.add(command, partition, name))
-    }
-
-    /// The number of keys that [`Keys::add_both`] adds.
-    pub const COUNT_OF_BOTH: usize = FIRST_NAMES.len() + SECOND_NAMES.len();
-
-    /// Adds the keys that an empty partition has in `layout`, and then those that it has in the other layout.
-    pub fn add_both<'c>(&self, command: &'c mut Cmd, layout: Layout, partition: Partition) -> &'c mut Cmd {
-        let other = if layout == Layout::One { Layout::Two } else { Layout::One };
-        self.add_all(self.add_all(command, layout, partition), other, partition)
+    pub fn add_all<'c>(&self, command: &'c mut Cmd, partition: Partition) -> &'c mut Cmd {
+        NAMES.iter().fold(command, |command, name| self.add(command, partition, name))
     }
 
     /// The text with which the names of all keys of a partition begin.
@@ -191,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_both_layouts_are_recognised() {
+    fn keys_of_partitions_are_recognised() {
         let prefix_of = |key: &'static str| Keys::new(None, false).prefix_of(key.as_bytes());
         for key in ["a{3}:newest", "a{3}:head", "a{3}:older.0", "a{10007}:3:index.4294967295"] {
             assert_eq!(prefix_of(key), Some("a"), "{key}");

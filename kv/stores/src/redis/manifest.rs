@@ -1,184 +1,103 @@
-//! The manifest of a logged store, and the layout that is recorded with it.
+//! The manifest of a store, and the recognition of data in an older format.
 //!
-//! The manifest is a field of a hash. Where a direct database is possible, that hash has the key `rows`, and its type
-//! makes direct calls fail. In the first layout the field holds just the manifest. From the start of an upgrade on, and
-//! in the second layout, a *notice* precedes the manifest. A notice has the form of the start of a manifest of format
-//! 2, so programs that know only the first layout say that a newer release has written the store.
-
-use std::sync::atomic::Ordering;
+//! The manifest is a field of a hash, and begins with a *notice*: a record with the format's number, and the *stage* of
+//! the store's creation. A store has an older format if that field begins in any other way, or if the key of the hash
+//! holds a sorted set.
 
 use redis::{Value, cmd};
 use seriatim_wire::put_write;
 
 use super::RedisStore;
-use super::session::{Call, Checks, Session, is_fenced, probe};
+use super::keys::ROWS;
+use super::session::{Call, Checks, Session, code};
 use crate::StoreError;
 use crate::connections::Request;
-use crate::partitions::{LATER_FORMAT, Layout, READ, StoreIsUpgrading, UpgradeStage};
+use crate::partitions::{CREATE, FORMAT_NOTICE, OldFormat, Partition};
 
 /// The name of the field with the manifest.
 pub(super) const FIELD: &str = "manifest";
 
-// The stages that a notice can name.
-const FENCED: &str = "fenced";
+/// The stage of a store that is in service. The manifest follows this notice.
 const DONE: &str = "done";
-/// A store of the second layout is being created in a cluster. No manifest follows this notice.
+/// The stage of a store that is being created in a cluster. No manifest follows this notice.
 pub(super) const PLANNED: &str = "planned";
 
+/// The text that the key `newest` of a partition may hold in place of a header. Such a key has no rows.
+const EMPTIED: &[u8] = b"upgraded by `seriatim tables upgrade`: this program needs a newer release ";
+
 pub(super) fn notice(stage: &str) -> Vec<u8> {
-    let mut bytes = LATER_FORMAT.to_vec();
+    let mut bytes = FORMAT_NOTICE.to_vec();
     put_write(&mut bytes, b"stage", Some(stage.as_bytes()));
     bytes
 }
 
-/// The error of a call that meets a fenced store or partition.
-pub(super) fn upgrading(action: &'static str) -> StoreError {
-    StoreError::Refused { action, source: StoreIsUpgrading.into() }
+/// The content of the field for this manifest.
+pub(super) fn encode(manifest: &[u8]) -> Vec<u8> {
+    [&notice(DONE), manifest].concat()
 }
 
-/// The content of the manifest's field.
-pub(super) struct Stored {
-    pub stage: UpgradeStage,
-    pub manifest: Vec<u8>,
-}
-
-impl Stored {
-    pub fn new(layout: Layout, manifest: &[u8]) -> Stored {
-        let stage = if layout == Layout::One { UpgradeStage::NotBegun } else { UpgradeStage::Done };
-        Stored { stage, manifest: manifest.to_vec() }
-    }
-
-    pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = match self.stage {
-            UpgradeStage::NotBegun => Vec::new(),
-            UpgradeStage::Fenced => notice(FENCED),
-            UpgradeStage::Done => notice(DONE),
-        };
-        bytes.extend_from_slice(&self.manifest);
-        bytes
-    }
-
-    /// Returns `None` if the store has no manifest yet.
-    pub fn decode(bytes: &[u8]) -> Option<Stored> {
-        let behind = |stage: &str| bytes.strip_prefix(notice(stage).as_slice());
-        let (stage, manifest) = match (behind(FENCED), behind(DONE)) {
-            (Some(manifest), _) => (UpgradeStage::Fenced, manifest),
-            (_, Some(manifest)) => (UpgradeStage::Done, manifest),
-            _ if behind(PLANNED).is_some() => return None,
-            _ => (UpgradeStage::NotBegun, bytes),
-        };
-        Some(Stored { stage, manifest: manifest.to_vec() })
-    }
-}
-
-/// The layout in which a store at this stage is in service, if it is in service.
-fn layout_at(stage: UpgradeStage) -> Option<Layout> {
-    match stage {
-        UpgradeStage::NotBegun => Some(Layout::One),
-        UpgradeStage::Fenced => None,
-        UpgradeStage::Done => Some(Layout::Two),
+/// The manifest in the content of the field. `None` if the store has no manifest yet.
+pub(super) fn decode(action: &'static str, field: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    match field.strip_prefix(notice(DONE).as_slice()) {
+        Some(manifest) => Ok(Some(manifest.to_vec())),
+        None if field == notice(PLANNED) => Ok(None),
+        None => Err(OldFormat::refusal(action)),
     }
 }
 
 impl RedisStore {
-    /// Reads the manifest's field, and remembers the layout.
-    ///
-    /// It first tests with a command of a direct database whether the store is logged at all. The Redis user of a
-    /// direct database may lack the right to run `HGET`, which reads the manifest.
-    pub(super) fn read_manifest(&self) -> Result<Option<Stored>, StoreError> {
-        let is_direct_or_empty = |session: &mut Session| {
-            let replies = session.exchange(Request::Read, Checks::Role, &[probe()])?;
-            if is_fenced(&replies[0]) {
-                return Ok(false);
-            }
-            Session::answers::<Value>(Request::Read, replies)?;
-            Ok(true)
-        };
-        if let Some(direct) = self.servers.direct()
-            && direct.ask(READ, Request::Read, is_direct_or_empty)?
-        {
-            self.forget_layout();
-            return Ok(None);
+    /// Reads the manifest. Fails if the store has an older format.
+    pub(super) fn read_manifest(&self, action: &'static str) -> Result<Option<Vec<u8>>, StoreError> {
+        if self.has_sorted_rows(action)? {
+            return Err(OldFormat::refusal(action));
         }
         let get = cmd("HGET").arg(self.keys().manifest()).arg(FIELD).clone();
         let call = Call::command(self.keys().manifest_slot(), get);
-        let bytes: Option<Vec<u8>> = self.servers.run(READ, Request::Read, &[call])?.remove(0);
-        let stored = bytes.as_deref().and_then(Stored::decode);
-        self.note_stage(stored.as_ref().map(|stored| stored.stage));
-        Ok(stored)
+        let field: Option<Vec<u8>> = self.servers.run(action, Request::Read, &[call])?.remove(0);
+        field.map_or(Ok(None), |field| decode(action, &field))
     }
 
-    /// Remembers the layout of a store at this stage. `None` stands for a store without a manifest.
-    pub(super) fn note_stage(&self, stage: Option<UpgradeStage>) {
-        self.layout.store(stage.and_then(layout_at).map_or(0, |layout| layout as u8), Ordering::Relaxed);
+    /// Whether the manifest's key holds a sorted set. The user of such a store may lack the right to run `HGET`, and
+    /// any user may lack `TYPE`, so this asks for the set's first member.
+    fn has_sorted_rows(&self, action: &'static str) -> Result<bool, StoreError> {
+        let Some(primary) = self.servers.single_primary().filter(|_| self.keys().has_rows()) else { return Ok(false) };
+        let first_member = [cmd("ZRANGEBYLEX").arg(ROWS).arg("-").arg("+").arg("LIMIT").arg(0).arg(1).clone()];
+        primary.ask(action, Request::Read, |session| {
+            let replies = session.exchange(Request::Read, Checks::Role, &first_member)?;
+            if code(&replies[0]) == Some("WRONGTYPE") {
+                return Ok(false);
+            }
+            Ok(!Session::answers::<Vec<Value>>(Request::Read, replies)?[0].is_empty())
+        })
     }
 
-    pub(super) fn forget_layout(&self) {
-        self.note_stage(None);
-    }
-
-    pub(super) fn remembered_layout(&self) -> Option<Layout> {
-        match self.layout.load(Ordering::Relaxed) {
-            1 => Some(Layout::One),
-            2 => Some(Layout::Two),
-            _ => None,
+    /// Fails if the store has an older format, even if it has lost its manifest and only these partitions show that.
+    pub(super) fn refuse_old_format(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        if self.read_manifest(CREATE)?.is_some() {
+            return Ok(());
         }
-    }
-
-    /// The layout that the store remembers, or else that which the manifest records.
-    pub(super) fn known_layout(&self, action: &'static str) -> Result<Option<Layout>, StoreError> {
-        match self.remembered_layout() {
-            Some(layout) => Ok(Some(layout)),
-            None => match self.read_manifest()? {
-                Some(stored) => layout_at(stored.stage).map(Some).ok_or_else(|| upgrading(action)),
-                None => Ok(None),
-            },
-        }
-    }
-
-    /// Makes a call in the store's layout. If the call meets a partition that is fenced or missing, the store may have
-    /// been upgraded or replaced. The layout is then looked up again, and if it has changed, the call is repeated.
-    /// `count_missing` tells how many partitions a result lacks.
-    pub(super) fn in_layout<T>(
-        &self,
-        action: &'static str,
-        count_missing: impl Fn(&T) -> usize,
-        call: impl Fn(Layout) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
-        let assumed = self.known_layout(action)?.unwrap_or(Layout::Two);
-        let result = call(assumed);
-        let may_be_outdated = match &result {
-            Ok(answer) => count_missing(answer) > 0,
-            Err(error) => error.cause_as::<StoreIsUpgrading>().is_some(),
+        let get_old_header = |&partition: &Partition| {
+            let mut get = cmd("HGET");
+            self.keys().add(&mut get, partition, "newest").arg("");
+            Call::command(self.keys().slot(partition), get)
         };
-        if !may_be_outdated {
-            return result;
-        }
-        self.forget_layout();
-        match (self.known_layout(action)?, &result) {
-            (Some(layout), _) if layout != assumed => call(layout),
-            // The store may have lost only its manifest, and still have partitions in the first layout.
-            (None, Ok(in_second)) if assumed == Layout::Two => match call(Layout::One) {
-                Ok(in_first) if count_missing(&in_first) < count_missing(in_second) => Ok(in_first),
-                _ => result,
-            },
-            _ => result,
-        }
+        let calls = Vec::from_iter(partitions.iter().map(get_old_header));
+        let headers: Vec<Option<Vec<u8>>> = self.servers.run(CREATE, Request::Read, &calls)?;
+        if headers.iter().flatten().any(|header| header != EMPTIED) { Err(OldFormat::refusal(CREATE)) } else { Ok(()) }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use seriatim_wire::Writes;
-
     use super::*;
 
     #[test]
-    fn notices_read_as_the_start_of_a_later_format() {
-        assert_eq!(notice(DONE), b"\x06format\x022\x05stage\x05done");
-        for bytes in [FENCED, DONE, PLANNED].map(notice) {
-            let fields: Vec<_> = Writes::new(&bytes).unwrap().collect();
-            assert_eq!((fields.len(), fields[0]), (2, (&b"format"[..], Some(&b"2"[..]))));
+    fn only_a_manifest_behind_the_notice_is_accepted() {
+        assert_eq!(encode(b"manifest"), b"\x06format\x022\x05stage\x05donemanifest");
+        assert_eq!(decode(CREATE, &encode(b"manifest")).unwrap().unwrap(), b"manifest");
+        assert_eq!(decode(CREATE, &notice(PLANNED)).unwrap(), None);
+        for field in [b"manifest".to_vec(), [&notice("fenced")[..], b"manifest"].concat()] {
+            assert!(decode(CREATE, &field).unwrap_err().is_old_format());
         }
     }
 }

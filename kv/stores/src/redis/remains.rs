@@ -10,12 +10,11 @@ use redis::{Value, cmd};
 use super::RedisStore;
 use super::create::{REPLACE_ONE, confirmed};
 use super::keys::{HEAD, Keys};
-use super::manifest::{FIELD, Stored};
-use super::read::FENCE;
+use super::manifest::{self, FIELD};
 use super::session::Call;
 use crate::StoreError;
 use crate::connections::Request;
-use crate::partitions::{ADD, CREATE, Header, Layout, Partition, StoreIsDirect};
+use crate::partitions::{ADD, CREATE, Header, Partition};
 
 /// The script that gives the hash `KEYS[1]` the field `ARGV[1]` with the value `ARGV[2]`, unless it has that field. It
 /// returns the field's value afterwards, and always writes, so that the caller can wait for the replicas.
@@ -24,47 +23,13 @@ const KEEP_OR_SET: &str = "local value = redis.call('HGET', KEYS[1], ARGV[1]) or
     return value";
 
 /// Gives a store its lost manifest back, and returns the manifest that the store has afterwards. It adds no partition.
-/// If any of `partitions` is left, its layout is recorded instead of `layout`.
-pub(super) fn restore_manifest(
-    store: &RedisStore,
-    layout: Layout,
-    manifest: &[u8],
-    partitions: &[Partition],
-) -> Result<Vec<u8>, StoreError> {
-    store.servers.check(CREATE)?;
+pub(super) fn restore_manifest(store: &RedisStore, manifest: &[u8]) -> Result<Vec<u8>, StoreError> {
     let keys = store.keys();
-    let stored = Stored::new(layout_left(store, partitions)?.unwrap_or(layout), manifest);
     let mut eval = cmd("EVAL");
-    eval.arg(KEEP_OR_SET).arg(1).arg(keys.manifest()).arg(FIELD).arg(stored.encode());
+    eval.arg(KEEP_OR_SET).arg(1).arg(keys.manifest()).arg(FIELD).arg(manifest::encode(manifest));
     let kept: Vec<u8> = confirmed(store, CREATE, &[Call::command(keys.manifest_slot(), eval)])?.remove(0);
-    let kept = Stored::decode(&kept).ok_or_else(StoreIsDirect::refusal)?;
-    store.note_stage(Some(kept.stage));
-    Ok(kept.manifest)
-}
-
-/// The layout in which some of these partitions still have a header.
-fn layout_left(store: &RedisStore, partitions: &[Partition]) -> Result<Option<Layout>, StoreError> {
-    for layout in [Layout::Two, Layout::One] {
-        let get = |&partition: &Partition| {
-            let mut get = cmd("HGET");
-            store.keys().add(&mut get, partition, header_key(layout)).arg("");
-            Call::command(store.keys().slot(partition), get)
-        };
-        let calls = Vec::from_iter(partitions.iter().map(get));
-        let headers: Vec<Option<Vec<u8>>> = store.servers.run(CREATE, Request::Read, &calls)?;
-        if headers.iter().flatten().any(|header| !header.starts_with(FENCE)) {
-            return Ok(Some(layout));
-        }
-    }
-    Ok(None)
-}
-
-/// The last part of the name of the hash that has a partition's header.
-fn header_key(layout: Layout) -> &'static str {
-    match layout {
-        Layout::One => "newest",
-        Layout::Two => HEAD,
-    }
+    let why = "another database is being created in it: use another key-prefix";
+    manifest::decode(CREATE, &kept)?.ok_or_else(|| StoreError::Refused { action: CREATE, source: why.into() })
 }
 
 /// Deletes the keys that are left of a partition, and creates an empty partition with `header` in their place. Returns
@@ -74,7 +39,6 @@ fn header_key(layout: Layout) -> &'static str {
 /// does nothing if the head has changed since.
 pub(super) fn replace(
     store: &RedisStore,
-    layout: Layout,
     partition: Partition,
     header: Header,
     read_header: &dyn Fn() -> Result<Option<Header>, StoreError>,
@@ -82,14 +46,14 @@ pub(super) fn replace(
     let keys = store.keys();
     let slot = keys.slot(partition);
     let mut get = cmd("HMGET");
-    keys.add(&mut get, partition, header_key(layout)).arg("").arg("mark");
+    keys.add(&mut get, partition, HEAD).arg("").arg("mark");
     let head: Vec<Option<Vec<u8>>> = store.servers.run(ADD, Request::Read, &[Call::command(slot, get)])?.remove(0);
     if let Some(whole) = read_header()? {
         return Ok(Some(whole));
     }
-    let chunks = if layout == Layout::Two { chunk_keys(store, partition)? } else { Vec::new() };
+    let chunks = chunk_keys(store, partition)?;
     let mut eval = cmd("EVAL");
-    keys.add_all(eval.arg(REPLACE_ONE).arg(Keys::count(layout) + chunks.len()), layout, partition);
+    keys.add_all(eval.arg(REPLACE_ONE).arg(Keys::COUNT + chunks.len()), partition);
     for key in &chunks {
         eval.arg(&key[..]);
     }

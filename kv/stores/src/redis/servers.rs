@@ -65,22 +65,11 @@ impl Servers {
         Ok(Servers { terms, route: Route::Cluster(cluster), syncs_slowly })
     }
 
-    /// Returns the connections for the commands of a direct database. Returns `None` for a cluster or a store with a
-    /// key prefix, which cannot hold a direct database.
-    pub fn direct(&self) -> Option<&Connections<Session>> {
+    /// The connections to the store's only primary. `None` for a cluster.
+    pub fn single_primary(&self) -> Option<&Connections<Session>> {
         match &self.route {
-            Route::Primary { connections, .. } if self.terms.keys.has_rows() => Some(connections),
-            _ => None,
-        }
-    }
-
-    /// If this store uses a feature that only a logged database supports, returns the name of that feature for an error
-    /// message.
-    pub fn needs_logged(&self) -> Option<&'static str> {
-        match &self.route {
-            Route::Cluster(_) => Some("Redis Cluster"),
-            Route::Primary { sentinels: Some(_), .. } => Some("an address of Sentinels"),
-            Route::Primary { .. } => (!self.terms.keys.has_rows()).then_some("a key prefix"),
+            Route::Primary { connections, .. } => Some(connections),
+            Route::Cluster(_) => None,
         }
     }
 

@@ -2,24 +2,21 @@
 //! writes, and it interprets the server's error replies.
 //!
 //! `REPLICAOF` and `CONFIG SET` change a server without closing its connections. So requests ask for the server's role
-//! in the same round trip, and under [`Durability::Sync`] every direct write also asks for the settings. The role is
-//! asked first: a server that is the primary after the reader took its snapshot has every version of that snapshot. A
-//! logged store relies on the settings only when it proves that its writes are durable.
+//! in the same round trip. A store relies on the settings only when it proves that its writes are durable, so under
+//! [`Durability::Sync`] that proof also asks for the settings.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use redis::{Cmd, FromRedisValue, Pipeline, RedisError, Value, cmd};
+use redis::{Cmd, FromRedisValue, RedisError, Value, cmd};
 
 use super::address::Endpoint;
 use super::keys::Keys;
 use super::reply::Form;
-use super::settings::{self, Demands, field, text};
+use super::settings::{self, field, text};
 use super::transport::{Crowded, Dialer, Transport};
-use super::{ROWS, key_of};
 use crate::Durability;
 use crate::connections::{Connection, Failure, Fault, Request};
-use crate::partitions::StoreIsLogged;
 
 /// The number of idle connections to one server that a store keeps open indefinitely. It is low because the small plans
 /// of hosting providers allow only 20 connections in all.
@@ -28,8 +25,8 @@ pub(super) const SPARE_MAX: usize = 8;
 const CLUSTER: [&str; 5] = ["CROSSSLOT", "MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"];
 /// The error codes, apart from those of a cluster, that prove that a command had no effect. The server sends them
 /// instead of running a command, or before the first write of a script.
-const REJECTED: [&str; 10] =
-    ["OOM", "READONLY", "LOADING", "MASTERDOWN", "MISCONF", "BUSY", "NOREPLICAS", "NOAUTH", "NOPERM", "EXECABORT"];
+const REJECTED: [&str; 9] =
+    ["OOM", "READONLY", "LOADING", "MASTERDOWN", "MISCONF", "BUSY", "NOREPLICAS", "NOAUTH", "NOPERM"];
 
 /// The two commands that run a script: by its SHA-1 digest, and by its full text.
 struct ScriptCommands {
@@ -44,17 +41,14 @@ const READING_SCRIPT: ScriptCommands = ScriptCommands { by_digest: "EVALSHA_RO",
 /// A script that is run so often that calls name it by its digest.
 #[derive(Clone, Copy)]
 pub(super) enum Script {
-    /// All operations on a partition of the first layout.
-    Whole,
-    ReadChunks,
-    StepChunks,
-    ShiftChunks,
+    Read,
+    Step,
+    Shift,
 }
 
 impl Script {
     /// The text of each script, in the order of the variants.
-    const TEXTS: [&str; 4] = [
-        include_str!("partitions.lua"),
+    const TEXTS: [&str; 3] = [
         concat!(include_str!("chunks/head.lua"), include_str!("chunks/read.lua")),
         concat!(include_str!("chunks/head.lua"), include_str!("chunks/change.lua"), include_str!("chunks/step.lua")),
         concat!(include_str!("chunks/head.lua"), include_str!("chunks/change.lua"), include_str!("chunks/shift.lua")),
@@ -65,7 +59,7 @@ impl Script {
     }
 }
 
-/// How a request names a script of a logged store.
+/// How a request names a script.
 #[derive(Clone, Copy)]
 enum ScriptBy {
     Digest,
@@ -79,14 +73,6 @@ enum ScriptBy {
 pub(super) enum Checks {
     Role,
     RoleAndSettings,
-}
-
-/// The kind of database that the server's settings must suit. A direct database needs a sync of every write, while a
-/// logged database can also work with a sync once a second.
-#[derive(Clone, Copy)]
-enum Database {
-    Direct,
-    Logged,
 }
 
 /// The configuration that all connections of one store share: how to connect, how keys are named, and which durability
@@ -103,7 +89,7 @@ pub(super) struct Terms {
 #[error("the server has become a node of a Redis Cluster: check the address, and connect again")]
 pub(super) struct IsCluster;
 
-/// A command of a logged store, whose keys are in one hash slot.
+/// A command, whose keys are in one hash slot.
 pub(super) struct Call {
     pub slot: u16,
     command: Cmd,
@@ -159,9 +145,6 @@ pub(super) struct Session {
     /// The commands that read the server's settings for syncing and eviction. The list is empty under
     /// [`Durability::Process`], which accepts any settings.
     settings: Vec<Cmd>,
-    /// Set if the server's settings are safe for a logged database but not for a direct database. Direct writes are
-    /// then refused with this message.
-    logged_only: Option<String>,
     /// Whether the server syncs only periodically (`appendfsync everysec`). It is also true if the server hides that
     /// setting.
     pub syncs_slowly: bool,
@@ -215,11 +198,6 @@ impl Session {
         if !keys.is_cluster && is_cluster(&mut transport, keys)? {
             return Err(Failure::new(Fault::Refused, IsCluster));
         }
-        if keys.has_rows() {
-            // The conversion to a logged database looks for programs of earlier releases, and recognises them by their
-            // unnamed connections. So this release names its connections.
-            transport.call(cmd("CLIENT").arg("SETNAME").arg("seriatim"))?;
-        }
         let mut role = None;
         for command in [cmd("ROLE"), cmd("HELLO"), cmd("INFO").arg("replication").clone()] {
             let reply = if_enabled(transport.call(&command)?)?;
@@ -236,7 +214,6 @@ impl Session {
             transport,
             role,
             settings,
-            logged_only: None,
             syncs_slowly: false,
             replicas_sync: dialer.address.replicas_sync,
             is_retired: None,
@@ -246,35 +223,16 @@ impl Session {
             _counted: None,
         };
         if let Err(failure) = session.ping() {
-            // The ping also fails if the server lacks a setting that a direct database needs, such as a sync of every
-            // write. If the store is logged, or is empty and may become logged, ping again and accept the weaker
-            // settings that are enough for a logged database, such as a sync once a second.
-            if failure.fault != Fault::Unavailable || !session.may_be_logged(keys).unwrap_or(false) {
+            // Settings that are unsafe by themselves, such as a sync once a second, may be safe with `WAITAOF`.
+            if failure.fault != Fault::Unavailable || !session.is_sync() || !session.has_waitaof().unwrap_or(false) {
                 return Err(failure);
             }
-            if session.has_waitaof()? && !settings::has_config(&mut session.transport)? {
+            if !settings::has_config(&mut session.transport)? {
                 session.settings = settings::queries_without_config();
             }
-            session.logged_only = Some(format!(
-                "{}. This server suits a logged database: create one with `seriatim tables init`",
-                failure.source
-            ));
             session.ping()?;
         }
         Ok(session)
-    }
-
-    /// Whether a server whose settings are too weak for a direct database may still be accepted for a logged database:
-    /// the durability is `Sync`, under which settings matter, and the store holds no rows of a direct database.
-    fn may_be_logged(&mut self, keys: &Keys) -> Result<bool, Failure> {
-        if !self.is_sync() {
-            return Ok(false);
-        }
-        if !keys.has_rows() {
-            return Ok(true);
-        }
-        let first_row = self.transport.call(&probe())?;
-        Ok(is_fenced(&first_row) || first_row == Value::Array(Vec::new()))
     }
 
     /// Logs a warning if the server hides whether it is a replica, or evicts any keys when it is full. Both are risky,
@@ -290,43 +248,7 @@ impl Session {
         Ok(())
     }
 
-    /// Runs the commands of a direct database in one round trip. Fails if the server is no primary, and for a write
-    /// also if its settings for syncing or eviction are unsafe. The commands of a put run from `MULTI` to `EXEC`, and a
-    /// removal is one script.
-    ///
-    /// One more command follows. If `required` is given, it is that command, and the call fails if it finds no version,
-    /// because the store has then lost rows. Otherwise it is a probe, and the call fails if the store is logged. This
-    /// command comes last, so that it also notices if the store was wiped or made logged while the commands ran.
-    pub fn run<T: FromRedisValue>(
-        &mut self,
-        request: Request,
-        commands: &Pipeline,
-        required: Option<&Cmd>,
-    ) -> Result<Vec<T>, Failure> {
-        if let Some(why) = self.logged_only.as_deref().filter(|_| request != Request::Read) {
-            return Err(Failure::unavailable(why));
-        }
-        let settings = if request == Request::Read { &[] } else { &self.settings[..] };
-        let probe = required.is_none().then(probe);
-        let all = self.role.iter().chain(settings).chain(commands.cmd_iter()).chain(required).chain(&probe);
-        let mut checks = self.transport.exchange(all)?;
-        let found = checks.pop().expect("a reply for each command");
-        let replies = checks.split_off(checks.len() - commands.len());
-        let fault = fault_of(request, &replies);
-        self.verify(checks, Database::Direct).map_err(|failure| Failure { fault, ..failure })?;
-        if probe.is_some() && is_fenced(&found) {
-            return Err(Failure { source: StoreIsLogged.into(), ..Failure::lacks_required_version(request) });
-        }
-        let answers = Session::answers(request, replies)?;
-        match found.extract_error().map_err(|error| Failure::new(fault, error))? {
-            Value::Array(members) if probe.is_none() && members.is_empty() => {
-                Err(Failure::lacks_required_version(request))
-            }
-            _ => Ok(answers),
-        }
-    }
-
-    /// Runs commands for a logged store in one round trip. Fails if the server is no primary, or, if `checks` includes
+    /// Runs commands in one round trip. Fails if the server is no primary, or, if `checks` includes
     /// the settings, if those for syncing or eviction are unsafe. The commands may have run even then. Returns the
     /// commands' replies, including error replies.
     pub fn exchange(&mut self, request: Request, checks: Checks, commands: &[Cmd]) -> Result<Vec<Value>, Failure> {
@@ -334,7 +256,7 @@ impl Session {
         let mut check_replies = self.transport.exchange(self.role.iter().chain(settings).chain(commands))?;
         let replies = check_replies.split_off(check_replies.len() - commands.len());
         let fault = fault_of(request, &replies);
-        self.verify(check_replies, Database::Logged).map_err(|failure| Failure { fault, ..failure })?;
+        self.verify(check_replies).map_err(|failure| Failure { fault, ..failure })?;
         Ok(replies)
     }
 
@@ -448,8 +370,7 @@ impl Session {
                 .collect();
         }
         if !role.is_empty() {
-            self.verify(role, Database::Logged)
-                .map_err(|failure| Failure { fault: fault_of(batch.request, &replies), ..failure })?;
+            self.verify(role).map_err(|failure| Failure { fault: fault_of(batch.request, &replies), ..failure })?;
         }
         Ok(replies)
     }
@@ -469,8 +390,8 @@ impl Session {
     }
 
     /// Checks the replies to the role command and, if there are more replies, to the queries for the settings. Fails
-    /// unless the server is a primary whose settings suit `database`.
-    fn verify(&mut self, mut replies: Vec<Value>, database: Database) -> Result<(), Failure> {
+    /// unless the server is a primary with safe settings.
+    fn verify(&mut self, mut replies: Vec<Value>) -> Result<(), Failure> {
         if self.role.is_some() {
             let reply = replies.remove(0);
             let kind = match role_in(&reply) {
@@ -487,12 +408,8 @@ impl Session {
             return Ok(());
         }
         let replies = replies.into_iter().map(if_enabled).collect::<Result<Vec<_>, _>>()?;
-        let demands = match database {
-            Database::Direct => Demands::Direct,
-            Database::Logged => Demands::Logged { has_waitaof: self.has_waitaof == Some(true) },
-        };
         let allowed_replies: Vec<_> = replies.into_iter().flatten().collect();
-        let syncs_each_write = settings::verify(&allowed_replies, demands)?;
+        let syncs_each_write = settings::verify(&allowed_replies, self.has_waitaof == Some(true))?;
         self.syncs_slowly = !syncs_each_write;
         Ok(())
     }
@@ -513,8 +430,7 @@ impl Connection for Session {
         if code(&pong) != Some("MISCONF") {
             pong.extract_error()?;
         }
-        let database = if self.logged_only.is_some() { Database::Logged } else { Database::Direct };
-        self.verify(replies, database)
+        self.verify(replies)
     }
 
     fn is_crowded(failure: &Failure) -> bool {
@@ -522,32 +438,14 @@ impl Connection for Session {
     }
 }
 
-/// Builds the command that reads the first row of a direct database. Its reply also shows whether the store is empty,
-/// or logged (see [`is_fenced`]).
-pub(super) fn probe() -> Cmd {
-    cmd("ZRANGEBYLEX").arg(ROWS).arg("-").arg("+").arg("LIMIT").arg(0).arg(1).clone()
-}
-
-/// Whether a reply to [`probe`] shows that the store is logged. A logged store keeps a hash under the key `rows`, so
-/// the probe's command for sorted sets fails with `WRONGTYPE`.
-pub(super) fn is_fenced(reply: &Value) -> bool {
-    code(reply) == Some("WRONGTYPE")
-}
-
 /// Finds out whether the server is a node of a cluster, without admin commands: a cluster rejects a command whose keys
-/// are in two hash slots. The user may have rights only to the keys of a direct database or only to those of a logged
-/// database, so a pair of each is tried.
+/// are in two hash slots.
 fn is_cluster(transport: &mut Transport, keys: &Keys) -> Result<bool, Failure> {
-    let direct = keys.has_rows().then(|| cmd("EXISTS").arg(ROWS).arg(key_of(b"")).clone());
-    for exists in direct.iter().chain([&*cmd("EXISTS").arg(&keys.apart())]) {
-        let reply = transport.call(exists)?;
-        match code(&reply) {
-            Some("NOPERM") => {}
-            Some(code) if CLUSTER.contains(&code) => return Ok(true),
-            _ => return if_enabled(reply).map(|_| false),
-        }
+    let reply = transport.call(cmd("EXISTS").arg(&keys.apart()))?;
+    match code(&reply) {
+        Some(code) if CLUSTER.contains(&code) => Ok(true),
+        _ => if_enabled(reply).map(|_| false),
     }
-    Ok(false)
 }
 
 /// Decides how a request with these replies counts if it fails: as `Unavailable` if it certainly changed nothing, and
@@ -587,11 +485,11 @@ fn role_in(reply: &Value) -> Option<&str> {
     })
 }
 
-/// True if the replies prove that a write changed nothing. Redis has no rollback, so an error inside `EXEC` or inside a
-/// script proves nothing. If the server rejects `MULTI` itself, it runs the following commands one by one.
+/// True if the replies prove that a write changed nothing. Redis has no rollback, so an error inside a
+/// script proves nothing.
 fn did_nothing(replies: &[Value]) -> bool {
     let is_rejected = |reply| code(reply).is_some_and(|code| REJECTED.contains(&code) || CLUSTER.contains(&code));
-    matches!(replies, [Value::Okay, .., exec] if is_rejected(exec)) || replies.iter().all(is_rejected)
+    replies.iter().all(is_rejected)
 }
 
 #[cfg(test)]
@@ -601,11 +499,10 @@ mod tests {
     #[test]
     fn only_known_rejections_prove_that_nothing_was_written() {
         for (replies, expected) in [
-            ("+OK|-OOM full|-EXECABORT discarded", true),
             ("-LOADING wait|-LOADING wait|-LOADING wait", true),
-            ("-BUSY script|:1|-EXECABORT without MULTI", false),
-            ("+OK|+QUEUED|*2\r\n:1\r\n-OOM full", false),
-            ("+OK|+QUEUED|-ERR upstream timeout", false),
+            ("-BUSY script|:1|-BUSY script", false),
+            ("+OK|-OOM full", false),
+            ("-ERR upstream timeout", false),
             ("-READONLY replica", true),
             ("-WRONGTYPE in script", false),
         ] {

@@ -1,7 +1,7 @@
 //! The settings of a server that [`Durability::Sync`](crate::Durability::Sync) relies on.
 //!
-//! A direct database needs the server to sync before each reply, and only `CONFIG GET` shows that setting. A logged
-//! database needs less: it explicitly waits for each sync that it relies on, and `INFO` shows the other settings. Its
+//! A store explicitly waits for each sync that it relies on. Without `WAITAOF`, the server has to sync before each
+//! reply, and only `CONFIG GET` shows that setting. `INFO` shows the other settings. A store's
 //! keys never expire, so only the eviction policies `allkeys-*` could evict them.
 
 use redis::{Cmd, Value, cmd};
@@ -9,21 +9,13 @@ use redis::{Cmd, Value, cmd};
 use super::transport::Transport;
 use crate::connections::Failure;
 
-/// The name of each setting that decides whether the server can lose writes, and the value without which a direct
-/// database refuses the server.
+/// The name of each setting that decides whether the server can lose writes, and its safest value.
 const SETTINGS: [(&str, &str); 4] = [
     ("appendonly", "yes"),
     ("appendfsync", "always"),
     ("no-appendfsync-on-rewrite", "no"),
     ("maxmemory-policy", "noeviction"),
 ];
-
-/// The kind of database that the settings must suit.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Demands {
-    Direct,
-    Logged { has_waitaof: bool },
-}
 
 fn query(names: &[&str]) -> Cmd {
     cmd("CONFIG").arg("GET").arg(names).clone()
@@ -49,11 +41,10 @@ pub(super) fn queries_without_config() -> Vec<Cmd> {
     ["persistence", "memory"].map(|section| cmd("INFO").arg(section).clone()).into()
 }
 
-/// Fails unless the settings in `replies`, which come from `CONFIG GET` or `INFO`, are safe for the kind of database in
-/// `demands`. A direct database needs a sync of each write and no eviction. A logged database also accepts `volatile-*`
-/// eviction and, with `WAITAOF`, a sync once a second. Returns whether the replies show that the server syncs each
-/// write.
-pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failure> {
+/// Fails unless the settings in `replies`, which come from `CONFIG GET` or `INFO`, are safe. Beside the values in
+/// [`SETTINGS`], it accepts `volatile-*` eviction and, with `WAITAOF`, a sync once a second. Returns whether the replies
+/// show that the server syncs each write.
+pub(super) fn verify(replies: &[Value], has_waitaof: bool) -> Result<bool, Failure> {
     let in_info = |name: &str| replies.iter().filter_map(text).find_map(|info| info_field(info, name));
     let value = |setting: &str| {
         replies.iter().find_map(|reply| field(reply, setting)).or_else(|| match setting {
@@ -62,15 +53,14 @@ pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failur
             _ => None,
         })
     };
-    let has_waitaof = demands == Demands::Logged { has_waitaof: true };
     for (setting, wanted) in SETTINGS {
         let found = value(setting);
-        let suits_logged = |has_waitaof| match (setting, found) {
+        let is_safe_too = |has_waitaof| match (setting, found) {
             ("maxmemory-policy", Some(policy)) => policy.starts_with("volatile-"),
             ("appendfsync", Some("everysec") | None) | ("no-appendfsync-on-rewrite", None) => has_waitaof,
             _ => false,
         };
-        if found == Some(wanted) || (demands != Demands::Direct && suits_logged(has_waitaof)) {
+        if found == Some(wanted) || is_safe_too(has_waitaof) {
             continue;
         }
         let why = match found {
@@ -80,19 +70,13 @@ pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failur
             None if has_waitaof => format!("the server's {setting} cannot be read: allow INFO or CONFIG GET"),
             None => format!("the server's {setting} cannot be read: allow CONFIG GET"),
         };
-        let logged = match demands {
-            _ if has_waitaof || (found.is_some() && !suits_logged(true)) => "",
-            Demands::Direct if found.is_some() => {
-                ". From Redis 7.2 on, a logged database accepts it, if WAITAOF is allowed: run \
-                 `seriatim tables convert` before you change the setting"
-            }
-            _ => {
-                ". From Redis 7.2 on, a logged database accepts it, if the server has an append-only file and allows \
-                 WAITAOF"
-            }
+        let remedy = if !has_waitaof && (found.is_none() || is_safe_too(true)) {
+            ". From Redis 7.2 on, that is not needed if the server has an append-only file and allows WAITAOF"
+        } else {
+            ""
         };
         let accept = "accept the risk with --accept-volatile (in a program, Durability::Process)";
-        return Err(Failure::unavailable(format!("{why}, or {accept}{logged}")));
+        return Err(Failure::unavailable(format!("{why}, or {accept}{remedy}")));
     }
     Ok(value("appendfsync") == Some("always"))
 }

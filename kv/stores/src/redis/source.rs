@@ -9,10 +9,9 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 use seriatim_core::text::quote;
 
 use super::address::Address;
-use super::keys::Keys;
+use super::keys::{Keys, ROWS};
 use super::servers::Servers;
 use super::session::{Call, Checks, Session, code};
-use super::{ROWS, key_of};
 use crate::VALUE_BYTES_MAX;
 use crate::connections::{Failure, Fault, Request};
 use crate::{Durability, StoreError};
@@ -273,14 +272,14 @@ fn hash_pages(session: &mut Session, from: &[(&[u8], u64)], len: usize) -> Resul
 struct Stores<'a> {
     servers: &'a Servers,
     /// Whether a store exists, for each key prefix that has been looked up on the server already. The prefix `None`
-    /// stands for the direct store.
+    /// stands for a store in the older format whose keys are the sorted sets `rows` and `v:ROW`.
     known: HashMap<Option<String>, bool>,
 }
 
 impl Stores<'_> {
     fn has(&mut self, key: &[u8], kind: &str) -> Result<bool, StoreError> {
         let prefix = match self.servers.terms.keys.prefix_of(key) {
-            _ if kind == "zset" && (key == ROWS || key.starts_with(&key_of(b""))) => None,
+            _ if kind == "zset" && (key == ROWS || key.starts_with(b"v:")) => None,
             Some(prefix) => Some(prefix.to_owned()),
             None => return Ok(false),
         };
@@ -296,7 +295,7 @@ impl Stores<'_> {
         let exists = match prefix {
             Some(_) => is("hash")? && ask(about("HEXISTS", &root).arg("manifest").clone())? == [Value::Int(1)],
             // Another program could have a sorted set named `rows` too, so its first member is examined. A row of a
-            // direct store contains a zero byte or starts with eight bytes 0xff, unlike the names or numbers that other
+            // store contains a zero byte or starts with eight bytes 0xff, unlike the names or numbers that other
             // programs keep.
             None if keys.has_rows() && is("zset")? => {
                 let first = ask(about("ZRANGE", ROWS).arg(0).arg(0).clone())?.remove(0);

@@ -1,30 +1,22 @@
 //! Repeats a call that has met a damaged table, and answers the calls with which `seriatim-kv` ends a loss.
 
-use std::ops::Bound::Included;
 use std::sync::{Arc, Mutex, RwLock};
 
-use seriatim_core::WritePointer;
-
 use super::super::engine::Engine;
-use super::super::keys::{PARTITION_ROWS, ROW_BYTES_MAX, newest_key, stored_row};
-use super::super::logged::LoggedStore;
+use super::super::keys::{PARTITION_ROWS, ROW_BYTES_MAX, newest_key};
 use super::super::rows::Rows;
-use super::super::stage::required_layout;
 use super::super::tree::{KeyChange, ReadFailure};
-use super::super::{FjallStore, doubtful, fence, key};
+use super::super::{FjallStore, doubtful, fence};
 use super::REPAIR;
-use super::loss::{Loss, Losses};
+use super::loss::Loss;
 use super::recount::PORTION_KEYS;
-use crate::partitions::sides::Access;
-use crate::partitions::{
-    Crowding, FileDamage, Header, Intake, Layout, LocalFiles, LostRange, Partition, Put, StepRows, Volume,
-};
+use crate::partitions::{Crowding, FileDamage, Header, Intake, LocalFiles, Partition, Put, StepRows, Volume};
 use crate::{StoreError, lock};
 
 /// How often a call is made again because it has met a table that was then replaced.
 const REPETITIONS_MAX: usize = 16;
 
-impl LoggedStore {
+impl Engine {
     /// Makes a call, and makes it again once a table that it could not read is replaced, because that table was
     /// damaged or obsolete. The call must be idempotent.
     ///
@@ -32,7 +24,7 @@ impl LoggedStore {
     #[inline]
     pub(in crate::fjall) fn mending<T>(
         &self,
-        call: impl Fn(&LoggedStore) -> Result<T, StoreError>,
+        call: impl Fn(&Engine) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let mut repetitions = 0;
         loop {
@@ -59,19 +51,8 @@ impl LoggedStore {
         }
     }
 
-    /// Reads all tables, and then fails with the lost range that `obstacle` finds, if any.
-    pub(in crate::fjall) fn require_intact(
-        &self,
-        action: &'static str,
-        obstacle: impl FnOnce(&Losses) -> Option<LostRange>,
-    ) -> Result<(), StoreError> {
-        self.tree.verify().map_err(|error| StoreError::Refused { action, source: error.into() })?;
-        obstacle(&self.tree.losses()).map_or(Ok(()), |range| Err(StoreError::Refused { action, source: range.into() }))
-    }
-
     /// Whether `key` still has an entry from before the loss, although the damaged table may have had a newer entry.
     fn is_outdated(&self, loss: &Loss, key: &[u8]) -> Result<bool, StoreError> {
-        // Direct rows, which a conversion has set aside, are not repaired.
         if !PARTITION_ROWS.contains(&key[0]) || loss.range_with(key).is_none() {
             return Ok(false);
         }
@@ -105,32 +86,28 @@ impl LoggedStore {
 }
 
 impl FjallStore {
-    fn if_logged<T: Default>(&self, call: impl Fn(&LoggedStore) -> Result<T, StoreError>) -> Result<T, StoreError> {
-        self.with_engine(REPAIR, |_| Ok(T::default()), call)
-    }
-
     fn find_loss(&self, number: u64) -> Result<Option<Arc<Loss>>, StoreError> {
-        self.if_logged(|logged| Ok(logged.tree.losses().0.iter().find(|loss| loss.number == number).cloned()))
+        self.with_engine(REPAIR, |engine| Ok(engine.tree.losses().0.iter().find(|loss| loss.number == number).cloned()))
     }
 
     fn remove_outdated(&self, loss: &Loss, outdated: &[Vec<u8>]) -> Result<(), StoreError> {
-        let Engine::Logged(logged) = &mut *self.lock_engine(REPAIR)? else { return Ok(()) };
-        logged.locks = Default::default();
-        logged.newest_lock = RwLock::new(Mutex::default());
-        logged.mending(|logged| logged.remove_outdated(loss, outdated))
+        let mut engine = self.lock_engine(REPAIR)?;
+        engine.locks = Default::default();
+        engine.newest_lock = RwLock::new(Mutex::default());
+        engine.mending(|engine| engine.remove_outdated(loss, outdated))
     }
 
     /// Corrects the hints and the counts that a loss may have made wrong. The caller holds the mutex `repair`.
     fn correct_after(&self, loss: &Loss) -> Result<(), StoreError> {
         // This forgets the hints.
         self.remove_outdated(loss, &[])?;
-        for partition in self.if_logged(LoggedStore::partitions_to_recount)? {
-            self.if_logged(|logged| {
-                logged.begin_recount(partition);
+        for partition in self.with_engine(REPAIR, Engine::partitions_to_recount)? {
+            self.with_engine(REPAIR, |engine| {
+                engine.begin_recount(partition);
                 Ok(())
             })?;
             // Each portion is a separate call, because a thread that waits for the exclusive lock stops all new calls.
-            while self.if_logged(|logged| logged.recount_portion(partition))? {}
+            while self.with_engine(REPAIR, |engine| engine.recount_portion(partition))? {}
         }
         Ok(())
     }
@@ -138,57 +115,47 @@ impl FjallStore {
 
 impl LocalFiles for FjallStore {
     fn volume(&self) -> Option<Volume> {
-        self.opening.space.measure()
+        self.space.measure()
     }
 
     #[inline]
     fn full_volume(&self) -> Option<Volume> {
-        self.opening.space.full_volume()
+        self.space.full_volume()
     }
 
     #[inline]
     fn crowding(&self) -> Crowding {
-        self.opening.space.crowding()
+        self.space.crowding()
     }
 
     #[inline]
     fn intake(&self) -> Option<Intake> {
-        Some(Intake { purge_seconds_per_byte: self.opening.space.seconds_per_byte(), ..self.opening.intake.read() })
+        Some(Intake { purge_seconds_per_byte: self.space.seconds_per_byte(), ..self.intake.read() })
     }
 
     fn damage(&self) -> FileDamage {
-        let of_logged = |logged: &LoggedStore| {
-            let found_at = logged.tree.damage_found_at().or(logged.mended_at);
-            Ok(FileDamage { found_at, lost: logged.tree.losses().describe() })
+        let of_engine = |engine: &Engine| {
+            let found_at = engine.tree.damage_found_at().or(engine.mended_at);
+            Ok(FileDamage { found_at, lost: engine.tree.losses().describe() })
         };
-        self.if_logged(of_logged).unwrap_or_default()
+        self.with_engine(REPAIR, of_engine).unwrap_or_default()
     }
 
     fn verify(&self) -> Result<(), StoreError> {
         let refused = |error: std::io::Error| StoreError::Refused { action: "verify its files", source: error.into() };
-        self.if_logged(|logged| logged.tree.verify().map_err(refused))
+        self.with_engine(REPAIR, |engine| engine.tree.verify().map_err(refused))
     }
 
-    fn may_have_lost(&self, partition: Partition, row: &[u8]) -> bool {
-        let of_logged = |logged: &LoggedStore| {
-            let losses = logged.tree.losses();
-            Ok(match logged.layout_for(Access::InService, REPAIR)? {
-                Layout::Two => losses.newer_than(&newest_key(row), 0).is_some(),
-                Layout::One => {
-                    let stored = stored_row(Layout::One, partition, row);
-                    let versions = [WritePointer::MAX, WritePointer(0)].map(|pointer| key(&stored, pointer));
-                    losses.barrier((Included(&versions[0]), Included(&versions[1]))).is_some()
-                }
-            })
-        };
+    fn may_have_lost(&self, _: Partition, row: &[u8]) -> bool {
+        let of_engine = |engine: &Engine| Ok(engine.tree.losses().newer_than(&newest_key(row), 0).is_some());
         // If the store cannot tell, writing the row again does no harm.
-        row.len() <= ROW_BYTES_MAX && self.if_logged(of_logged).unwrap_or(true)
+        row.len() <= ROW_BYTES_MAX && self.with_engine(REPAIR, of_engine).unwrap_or(true)
     }
 
     fn restore(&self, partition: Partition, header: Header, versions: &[Put<'_>]) -> Result<bool, StoreError> {
         let is_in_place = |found: Header| Header { bound: header.bound, ..found } == header;
-        self.if_logged(|logged| {
-            let found = logged.change(REPAIR, Access::InService, partition, |found, rows| {
+        self.with_engine(REPAIR, |engine| {
+            let found = engine.change(REPAIR, partition, |found, rows| {
                 if is_in_place(found) {
                     versions.iter().try_for_each(|version| rows.put(version))?;
                 }
@@ -202,7 +169,7 @@ impl LocalFiles for FjallStore {
         let _repair = lock(&self.repair);
         let Some(loss) = self.find_loss(number)? else { return Ok(()) };
         // A range may be long, so it is searched while other calls go on.
-        let outdated = self.if_logged(|logged| logged.outdated_keys(&loss))?;
+        let outdated = self.with_engine(REPAIR, |engine| engine.outdated_keys(&loss))?;
         outdated.chunks(PORTION_KEYS).try_for_each(|portion| self.remove_outdated(&loss, portion))?;
         self.correct_after(&loss)
     }
@@ -211,14 +178,13 @@ impl LocalFiles for FjallStore {
         let _repair = lock(&self.repair);
         let Some(loss) = self.find_loss(number)? else { return Ok(()) };
         self.correct_after(&loss)?;
-        self.if_logged(|logged| {
-            logged.flush()?;
-            logged
+        self.with_engine(REPAIR, |engine| {
+            engine.flush()?;
+            engine
                 .tree
                 .end_loss(&loss)
                 .map_err(|error| StoreError::Refused { action: REPAIR, source: error.into() })?;
-            let layout = logged.stage.get().map_or(Layout::Two, required_layout);
-            fence::raise(&logged.directory, layout)
+            fence::raise(&engine.directory)
                 .map_err(|error| StoreError::Refused { action: REPAIR, source: error.into() })
         })
     }

@@ -15,20 +15,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use lsm_tree::{Cache, Checksum, SeqNo, Table};
+use lsm_tree::{SeqNo, Table};
 
 use super::super::fence;
 use super::super::fields::{Fields, number};
 use super::super::files::{self, numbered};
-use super::super::keys::{in_second_layout, is_bookkeeping, lost_range_of, may_have_direct_rows};
+use super::super::keys::{is_bookkeeping, lost_range_of};
 use super::super::keyspace::{LOSS_SUFFIX, LOSSES};
 use super::super::rows::KeyBounds;
-use super::super::table_file::{TableFile, key_hash};
+use super::super::table_file::{key_hash, open_alone};
 use crate::partitions::LostRange;
 
 const TABLE_SUFFIX: &str = ".table";
-/// The cache for the parts of a damaged table's index and filter.
-const CACHE_BYTES: u64 = 1 << 20;
 
 pub type Keys = RangeInclusive<Vec<u8>>;
 
@@ -104,14 +102,14 @@ impl Loss {
             }
         }
         fence::raise_for_loss(keyspace).map_err(io::Error::other)?;
-        Ok(Loss { number, position, ranges: ranges.to_vec(), table: open_damaged(kept) })
+        Ok(Loss { number, position, ranges: ranges.to_vec(), table: open_alone(kept) })
     }
 
     /// If the record is damaged, any key may have been lost up to `tables_position`.
     fn read(keyspace: &Path, loss: u64, tables_position: SeqNo) -> io::Result<Loss> {
         let file = fs::read(path_of(keyspace, loss, LOSS_SUFFIX))?;
         let fields = Fields::parse(&file).unwrap_or_default();
-        let table = open_damaged(path_of(keyspace, loss, TABLE_SUFFIX));
+        let table = open_alone(path_of(keyspace, loss, TABLE_SUFFIX));
         let Some((position, bounds)) = fields.split_first() else {
             return Ok(Loss { number: loss, position: tables_position, ranges: vec![all_keys()], table });
         };
@@ -121,19 +119,6 @@ impl Loss {
 
     pub fn delete(&self, keyspace: &Path) -> io::Result<()> {
         delete_files(keyspace, self.number)
-    }
-
-    /// Durably moves this loss from the keys of layout 1 to the keys that an upgrade has copied up to `position`.
-    /// Returns `None` if the loss has no key of layout 1.
-    pub fn upgrade(&self, keyspace: &Path, position: SeqNo) -> io::Result<Option<Loss>> {
-        let ranges = Vec::from_iter(self.ranges.iter().flat_map(in_second_layout));
-        if ranges == self.ranges {
-            return Ok(None);
-        }
-        // The damaged table knows none of the new keys, so its filter would let each of them pass for intact.
-        files::remove_durably(&path_of(keyspace, self.number, TABLE_SUFFIX))?;
-        write_record(keyspace, self.number, position, &ranges)?;
-        Ok(Some(Loss { number: self.number, position, ranges, table: None }))
     }
 
     /// The range in which the damaged table may have had an entry for this key.
@@ -161,28 +146,6 @@ impl Loss {
     }
 }
 
-fn open_damaged(path: PathBuf) -> Option<Table> {
-    TableFile::open(&path).and_then(|file| file.can_be_opened()).ok().filter(|can| *can)?;
-    let cache = Arc::new(Cache::with_capacity_bytes(CACHE_BYTES));
-    let (number_offset, tree, pins_filter, pins_index) = (0, 0, true, true);
-    Table::recover(path, Checksum::from_raw(0), number_offset, tree, cache, None, pins_filter, pins_index).ok()
-}
-
-/// Deletes the records of all losses of a closed store that becomes direct. Fails if direct rows may be lost, because a
-/// direct store would take them for absent.
-pub fn forget_for_direct_store(keyspace: &Path) -> io::Result<()> {
-    let losses = Losses::read(keyspace, SeqNo::MAX)?;
-    if losses.among_direct_rows().is_some() {
-        let folder = keyspace.join(LOSSES);
-        return Err(io::Error::other(format!(
-            "damage to its files has cost rows during a conversion: restore a backup, or delete {} to go on without \
-             these rows",
-            folder.display()
-        )));
-    }
-    losses.0.iter().try_for_each(|loss| loss.delete(keyspace))
-}
-
 /// The losses that have not ended.
 #[derive(Clone, Default)]
 pub struct Losses(pub Vec<Arc<Loss>>);
@@ -201,14 +164,6 @@ impl Losses {
 
     pub fn describe(&self) -> Vec<LostRange> {
         self.0.iter().flat_map(|loss| loss.ranges.iter().filter_map(|range| loss.describe(range))).collect()
-    }
-
-    /// A lost range that may have had rows of a direct database.
-    pub fn among_direct_rows(&self) -> Option<LostRange> {
-        let of_loss = |loss: &Arc<Loss>| {
-            loss.ranges.iter().filter(|keys| may_have_direct_rows(keys)).find_map(|keys| loss.describe(keys))
-        };
-        self.0.iter().find_map(of_loss)
     }
 
     /// The range that may have had a newer entry for `key` than the entry with this sequence number.

@@ -1,26 +1,33 @@
-//! Mends the files of a logged store without which `lsm-tree` would not open it. No row that can be read is given up.
+//! Mends the files of a store without which `lsm-tree` would not open it. No row that can be read is given up.
 
 use std::path::Path;
 use std::{fs, io};
 
 use super::super::error::{OpenError, damaged, failed_to};
+use super::super::fence::{self, Fence};
 use super::super::files::{self, numbered};
+use super::super::keyspace;
 use super::super::manifest::{Manifest, table_path, tables_folder};
 use super::super::mark::Mark;
 use super::super::table_file::TableFile;
-use super::super::{fence, keyspace};
 use super::salvage::Salvage;
 use super::spare;
 
-/// Does nothing unless the store in `directory` is logged. The caller has locked the store. Returns whether any file was
-/// damaged. Damage that cannot be mended is left to the verification that follows.
+/// Returns whether any file of the store in `directory` was damaged. Damage that cannot be mended is left to the
+/// verification that follows. The caller has locked the store.
 pub fn mend(directory: &Path) -> Result<bool, OpenError> {
     let Some(keyspace) = keyspace::keyspace_of_rows(directory)? else { return Ok(false) };
     let spare_manifest = spare::read_manifest(&keyspace);
-    let mut was_damaged = spare_manifest.is_some() && fence::mend(directory)?;
-    if !fence::is_up(directory, &keyspace)? {
-        return Ok(false);
-    }
+    let mut was_damaged = match Fence::read(directory, &keyspace)? {
+        Fence::Current => false,
+        // Only a store that has had a fence has a spare manifest.
+        Fence::Damaged if spare_manifest.is_some() => {
+            fence::raise(directory)?;
+            report(&directory.join(fence::VERSION_FILE));
+            true
+        }
+        _ => return Ok(false),
+    };
     let mark = match Mark::read(directory) {
         // The sequencer's log and the partitions' headers still show whether the store lacks commits.
         Err(OpenError::Damaged { file, .. }) => {

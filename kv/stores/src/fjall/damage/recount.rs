@@ -6,23 +6,22 @@
 use std::ops::Bound::{Excluded, Included};
 use std::sync::PoisonError;
 
+use super::super::engine::Engine;
 use super::super::hints::{Recount, lock_index};
-use super::super::keys::{PREFIX_BYTES, header_key, newest_key, older_count_key, stored_row};
-use super::super::logged::LoggedStore;
+use super::super::keys::{PREFIX_BYTES, header_keys, newest_key, older_count_key, stored_row};
 use super::super::rows::Rows;
 use super::super::tree::KeyChange;
 use super::super::{ANCHOR, doubtful, encode, split};
 use super::REPAIR;
-use crate::partitions::{Layout, Partition};
+use crate::partitions::Partition;
 use crate::{RESERVED, StoreError, lock};
 
 /// The most keys that a repair looks up while other calls wait.
 pub(super) const PORTION_KEYS: usize = 1024;
 
-impl LoggedStore {
-    /// The partitions of layout 2.
+impl Engine {
     pub(super) fn partitions_to_recount(&self) -> Result<Vec<Partition>, StoreError> {
-        let [first, last] = [0, Partition::MAX].map(|partition| header_key(Layout::Two, partition));
+        let (first, last) = header_keys().into_inner();
         let mut partitions = Vec::new();
         for entry in self.tree.unchecked().range_inclusive(&first, &last) {
             let (key, _) = entry.map_err(doubtful(REPAIR))?;
@@ -32,7 +31,7 @@ impl LoggedStore {
     }
 
     pub(super) fn begin_recount(&self, partition: Partition) {
-        let next_key = stored_row(Layout::Two, partition, &[]).to_vec();
+        let next_key = stored_row(partition, &[]).to_vec();
         *lock(&self.recount) = Some(Recount { partition, next_key, count: 0 });
     }
 
@@ -42,7 +41,7 @@ impl LoggedStore {
         let _writer = self.writers[lock_index(partition)].take();
         let Some(Recount { next_key, mut count, .. }) = lock(&self.recount).clone() else { return Ok(false) };
         let rows = self.tree.unchecked();
-        let end = stored_row(Layout::Two, partition, &RESERVED);
+        let end = stored_row(partition, &RESERVED);
         let entries = rows.range((Included(&next_key), Excluded(&end))).take(PORTION_KEYS + 1);
         let keys = entries.map(|entry| entry.map(|(key, _)| key));
         let mut keys = keys.collect::<Result<Vec<_>, _>>().map_err(doubtful(REPAIR))?;
@@ -66,7 +65,7 @@ impl LoggedStore {
             let hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
             orphans.iter().for_each(|key| lock(&hints.gaps).note_removal(key));
             self.tree.write(batch);
-            lock(&hints.states).remove(&(Layout::Two as u8, partition));
+            lock(&hints.states).remove(&partition);
         }
         *lock(&self.recount) = next_key.as_ref().map(|key| Recount { partition, next_key: key.to_vec(), count });
         Ok(next_key.is_some())
@@ -82,7 +81,7 @@ impl LoggedStore {
     ) -> Result<(), StoreError> {
         let own = lock(&self.recount).as_ref().filter(|recount| recount.partition == partition).cloned();
         let Some(Recount { next_key, .. }) = own else { return Ok(()) };
-        let first_key = stored_row(Layout::Two, partition, &[]);
+        let first_key = stored_row(partition, &[]);
         let counted = &first_key[..]..&next_key[..];
         let mut growth = 0;
         for KeyChange { key, value } in batch.iter().filter(|change| counted.contains(&&change.key[..])) {
@@ -103,17 +102,16 @@ mod tests {
     use seriatim_core::feed::Timeline;
 
     use super::*;
-    use crate::partitions::sides::Access;
     use crate::partitions::{Header, Put, StepRows};
 
     #[test]
     fn steps_go_on_during_a_recount_and_are_counted() {
         const ROWS: u16 = 3 * PORTION_KEYS as u16;
         let directory = tempfile::tempdir().unwrap();
-        let store = LoggedStore::of_one_partition(directory.path(), Header::draft(Timeline(1)));
+        let store = Engine::of_one_partition(directory.path(), Header::draft(Timeline(1)));
         // Gives each of these rows a version, and removes all versions of the row `removed`.
         let step = |numbers: &[u16], version, removed: u16| {
-            let changed = store.change(REPAIR, Access::InService, 0, |header, rows| {
+            let changed = store.change(REPAIR, 0, |header, rows| {
                 for number in numbers {
                     rows.put(&Put { row: &number.to_be_bytes(), version: WritePointer(version), value: Some(b"v") })?;
                 }
@@ -129,8 +127,8 @@ mod tests {
         assert!(store.recount_portion(0).unwrap(), "one portion has counted all keys");
         step(&[0, 1, 2, ROWS - 1], 3, 5);
         while store.recount_portion(0).unwrap() {}
-        let state = store.cached_state(REPAIR, Layout::Two, 0, &store.shared_hints(0)).unwrap().unwrap();
-        let stored = store.tree.range_inclusive(&stored_row(Layout::Two, 0, &[]), &stored_row(Layout::Two, 1, &[]));
+        let state = store.cached_state(REPAIR, 0, &store.shared_hints(0)).unwrap().unwrap();
+        let stored = store.tree.range_inclusive(&stored_row(0, &[]), &stored_row(1, &[]));
         assert_eq!([state.older_versions, stored.count() as u64], [u64::from(ROWS) + 4 - 2; 2]);
     }
 }

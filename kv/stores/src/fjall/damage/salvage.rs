@@ -136,7 +136,7 @@ impl Copy {
         let first = self.last_key.clone().unwrap_or_else(|| self.bounds.keys.start().clone());
         let last = next_key.map_or_else(|| self.bounds.keys.end().clone(), <[u8]>::to_vec);
         let lacks_first = self.last_key.is_none() && self.bounds.are_own;
-        // A table of an earlier release can have several entries for a key, so the newest of `next_key` may be lost.
+        // A table can have several entries for a key, so the newest of `next_key` may be lost.
         let lacks_last = next_key.is_some() || self.bounds.are_own;
         let is_missing = |entry: &&InternalValue| {
             let key = &entry.key.user_key[..];

@@ -1,4 +1,4 @@
-//! Tests of what damaged files cost a logged store, and of their repair.
+//! Tests of what damaged files cost a store, and of their repair.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,8 +12,7 @@ use super::super::keys::manifest_key;
 use super::super::tree::KeyChange;
 use crate::partitions::convertible::Convertible;
 use crate::partitions::{
-    Header, Layout, LocalFiles, Order, Partitions, Position, Put, Query, Read, Step, StoreScan, Upgradable,
-    UpgradeStage,
+    Header, LocalFiles, Order, Partitions, Position, Put, Query, Read, Step, StoreScan, Upgradable, UpgradeStage,
 };
 use crate::{Durability, PageLimits, RESERVED, Store, StoreError};
 
@@ -53,7 +52,7 @@ fn apply(store: &FjallStore, model: &mut Model, rows: impl Iterator<Item = u16>,
 fn create(directory: &Path) -> Model {
     let store = open(directory);
     let first = Header { timeline: Timeline(1), position: Position::default(), bound: WritePointer(0), undoing: None };
-    store.create(Layout::Two, b"manifest", &[0], first).unwrap();
+    store.create(b"manifest", &[0], first).unwrap();
     let mut model = Model::new();
     for every in [1, 3, 7] {
         apply(&store, &mut model, (0..ROWS).step_by(every), |number| every > 1 && number % 5 == 0);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use seriatim_kit::wait_until;
 
-use super::super::keys::upgrading_key;
+use super::super::keys::record_key;
 use super::super::manifest::{Manifest, manifest_path, table_path};
 use super::*;
 
@@ -408,7 +408,7 @@ fn emptied_neighbours_cost_no_row_of_another_table() {
 fn damage_brings_no_removed_record_back() {
     let store = tempfile::tempdir().unwrap();
     let (keyspace, tree) = open_in_store(store.path());
-    for change in [KeyChange::insert(upgrading_key(), "begun"), KeyChange::remove(upgrading_key())] {
+    for change in [KeyChange::insert(record_key(b"u"), "begun"), KeyChange::remove(record_key(b"u"))] {
         write(&tree, change).unwrap();
         tree.flush().unwrap();
     }
@@ -417,7 +417,7 @@ fn damage_brings_no_removed_record_back() {
     content[40] ^= 1;
     fs::write(newer, content).unwrap();
     tree.verify().unwrap();
-    assert_eq!((tree.damage_found_at().is_some(), tree.get(&upgrading_key()).unwrap()), (true, None));
+    assert_eq!((tree.damage_found_at().is_some(), tree.get(&record_key(b"u")).unwrap()), (true, None));
 }
 
 #[test]

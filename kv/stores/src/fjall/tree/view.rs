@@ -22,8 +22,6 @@ pub(in crate::fjall) struct View {
     pub(super) sealed: Option<Arc<Memtable>>,
     pub tables: Arc<Tables>,
     pub losses: Arc<Losses>,
-    /// Whether reads succeed despite the losses. See [`Tree::ignore_losses`](super::Tree::ignore_losses).
-    pub(super) ignores_losses: bool,
 }
 
 /// The tables of one manifest.
@@ -157,8 +155,8 @@ impl View {
     pub fn trusted(&self, key: &[u8], entry: Option<InternalValue>) -> lsm_tree::Result<Option<Slice>> {
         let number = entry.as_ref().filter(|entry| !entry.is_tombstone()).map_or(0, |entry| entry.key.seqno);
         match self.losses.newer_than(key, number) {
-            Some(lost) if !self.ignores_losses => Err(ReadFailure::Lost(lost).into()),
-            _ => Ok(value_of(entry)),
+            Some(lost) => Err(ReadFailure::Lost(lost).into()),
+            None => Ok(value_of(entry)),
         }
     }
 

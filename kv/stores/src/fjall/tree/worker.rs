@@ -97,13 +97,7 @@ impl Worker {
             space,
             next_number: Mutex::new(tables.position()),
             requests: Mutex::new(Requests::new(tables.position())),
-            view: ArcSwap::from_pointee(View {
-                active: Arc::new(Memtable::new(1)),
-                sealed: None,
-                tables,
-                losses,
-                ignores_losses: false,
-            }),
+            view: ArcSwap::from_pointee(View { active: Arc::new(Memtable::new(1)), sealed: None, tables, losses }),
             replacements: AtomicU64::new(0),
             has_changed: Condvar::new(),
         });

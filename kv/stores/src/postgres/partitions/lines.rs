@@ -1,26 +1,19 @@
-//! The bytes of the table's lines in each layout. A partition's number has two bytes, and all numbers are big-endian.
+//! The bytes of the table's lines. A partition's number has two bytes, and all numbers are big-endian.
 //!
 //! ```text
-//!             logged_key                        version     value
-//!  layout 1   empty                             0           the manifest
-//!             partition                         0           the header
-//!             partition · row                   pointer     the value, or NULL for a tombstone
-//!
-//!  layout 2   empty                             0           LATER_FORMAT
-//!             'm'                               0           the manifest
-//!             'u'                               0           empty; exists only during an upgrade
-//!             'h' · partition                   0           the header
-//!             'n' · row                         partition   the record of a table's row's newest version
-//!             'r' · partition · row             partition   the record of a reserved row's newest version
-//!             'o' · partition · newest key      pointer     the record of an older version
+//!  logged_key                        version     value
+//!  empty                             0           FORMAT_NOTICE
+//!  'm'                               0           the manifest
+//!  'h' · partition                   0           the header
+//!  'n' · row                         partition   the record of a table's row's newest version
+//!  'r' · partition · row             partition   the record of a reserved row's newest version
+//!  'o' · partition · newest key      pointer     the record of an older version
+//!  partition                         0           a text that nothing reads; most tables have no such lines
 //!
 //!  record = flags u8 · has a value u8 · partition · pointer u64 · value
 //! ```
 //!
-//! A database has at most 1024 partitions, so no key of layout 1 starts with a letter, and an upgrade can keep both
-//! layouts in the table.
-//!
-//! In layout 2, the newest versions of all partitions are adjacent in the index, in the order of their rows. Replacing
+//! The newest versions of all partitions are adjacent in the index, in the order of their rows. Replacing
 //! a newest version changes no indexed column, so PostgreSQL can update the line within its page and leave the index
 //! alone. The index has each newest version's partition, so a read of one partition skips the other partitions' lines
 //! without fetching them. A record has all that a reader needs in one column, because the server spends more time on
@@ -28,21 +21,14 @@
 
 use seriatim_core::WritePointer;
 
-use crate::partitions::{Layout, Partition, Put};
+use crate::partitions::{Partition, Put};
 use crate::{StoreError, Version, is_reserved};
 
-/// The key of the manifest in layout 1.
-pub(super) const OLD_MANIFEST_KEY: &[u8] = b"";
-/// The key of the manifest in layout 2.
+/// The key of the notice that names the table's format.
+pub(super) const NOTICE_KEY: &[u8] = b"";
 pub(super) const MANIFEST_KEY: &[u8] = b"m";
-/// The key of the line that marks a store as being upgraded.
-pub(super) const UPGRADING_KEY: &[u8] = b"u";
 
-/// The text that an upgrade puts before each header of layout 1. No step matches such a header. A running program of an
-/// earlier release cannot decode the header, and quotes the text in its error.
-pub(super) const FENCE: &[u8] = b"not corrupt, but upgraded to layout 2: use a newer release of Seriatim. ";
-
-/// The first byte of a header's key in layout 2.
+/// The first byte of a header's key.
 pub(super) const HEADER_TAG: u8 = b'h';
 /// The first byte of the key of a table's row's newest version.
 pub(super) const NEWEST_TAG: u8 = b'n';
@@ -52,20 +38,17 @@ const OLDER_TAG: u8 = b'o';
 /// The length of a record without its value.
 const RECORD_PREFIX_BYTES: usize = 12;
 
-/// The key of a row in layout 1.
-pub(super) fn key(partition: Partition, row: &[u8]) -> Vec<u8> {
-    [&partition.to_be_bytes()[..], row].concat()
-}
-
 /// The key of a partition's header.
-pub(super) fn head(layout: Layout, partition: Partition) -> Vec<u8> {
-    match layout {
-        Layout::One => key(partition, &[]),
-        Layout::Two => [&[HEADER_TAG][..], &partition.to_be_bytes()].concat(),
-    }
+pub(super) fn head(partition: Partition) -> Vec<u8> {
+    [&[HEADER_TAG][..], &partition.to_be_bytes()].concat()
 }
 
-/// The key of a row's newest version in layout 2.
+/// The keys of the headers of these partitions.
+pub(super) fn heads(partitions: impl IntoIterator<Item = Partition>) -> Vec<Vec<u8>> {
+    partitions.into_iter().map(head).collect()
+}
+
+/// The key of a row's newest version.
 pub(super) fn newest_key(partition: Partition, row: &[u8]) -> Vec<u8> {
     if is_reserved(row) {
         [&[RESERVED_TAG][..], &partition.to_be_bytes(), row].concat()
@@ -74,7 +57,7 @@ pub(super) fn newest_key(partition: Partition, row: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The key of a row's older versions in layout 2.
+/// The key of a row's older versions.
 pub(super) fn older_key(partition: Partition, row: &[u8]) -> Vec<u8> {
     [&[OLDER_TAG][..], &partition.to_be_bytes(), &newest_key(partition, row)].concat()
 }
@@ -87,7 +70,7 @@ macro_rules! pointer_in {
 }
 pub(super) use pointer_in;
 
-/// The SQL for the number of the partition whose header has the key `head` in layout 2.
+/// The SQL for the number of the partition whose header has the key `head`.
 macro_rules! partition_of_head {
     () => {
         "(get_byte(head, 1) * 256 + get_byte(head, 2))"
@@ -103,7 +86,7 @@ macro_rules! key_of_older {
 }
 pub(super) use key_of_older;
 
-/// A stored version in layout 2.
+/// A stored version.
 pub(super) struct Record<'a> {
     pub partition: Partition,
     pub pointer: WritePointer,

@@ -1,28 +1,27 @@
-//! Applies [`Step`]s, the atomic changes of one partition, in either layout.
+//! Applies [`Step`]s, the atomic changes of one partition.
 //!
 //! All steps of a request share their statements, unless a partition has several steps. These are the statements, in
 //! their order. Each but [`WRITE`] is left out if it has nothing to do, so steps that only overwrite need no other.
 //!
-//! | statement | layout | job |
-//! |---|---|---|
-//! | [`SHIFT`] | 2 | writes each row's highest put, and moves the version that it displaces among the older ones |
-//! | [`ERASE`] | 2 | removes all versions of the rows that are overwritten without a value |
-//! | [`WRITE`] | both | writes the lines whose place is known without a lookup, and the headers |
-//! | [`REMOVE_FIRST`], [`REMOVE_SECOND`] | 1, 2 | makes the removals |
-//! | [`PROMOTE`] | 2 | gives a row that has lost its newest version the next older one |
+//! | statement | job |
+//! ---|---|
+//! | [`SHIFT`] | writes each row's highest put, and moves the version that it displaces among the older ones |
+//! | [`ERASE`] | removes all versions of the rows that are overwritten without a value |
+//! | [`WRITE`] | writes the lines whose place is known without a lookup, and the headers |
+//! | [`REMOVE`] | makes the removals |
+//! | [`PROMOTE`] | gives a row that has lost its newest version the next older one |
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 
 use seriatim_core::WritePointer;
 use tokio_postgres::types::{ToSql, Type};
 
-use super::lines::{Record, head, key, key_of_older, newest_key, older_key, partition_of_head, pointer_in};
-use super::side::{HEADERS, Side};
-use crate::StoreError;
-use crate::connections::{Request, chunks};
-use crate::partitions::{APPLY, Header, Layout, Partition, Put, Reach, Removal, Step};
-use crate::postgres::number;
+use super::headers::{HEADERS, decode_headers};
+use super::lines::{Record, head, heads, key_of_older, newest_key, older_key, partition_of_head, pointer_in};
+use crate::connections::Request;
+use crate::partitions::{APPLY, Header, Partition, Put, Reach, Removal, Step};
+use crate::postgres::{PostgresStore, number};
+use crate::{Budget, StoreError};
 
 /// The bytes that each put or removal counts towards the size of a request, in addition to its row and value. This
 /// keeps a request from holding a huge number of tiny changes.
@@ -41,7 +40,7 @@ const LOCK: &str = "SELECT set_config('synchronous_commit', 'off', true) FROM se
 /// that the step's puts are written.
 ///
 /// `$1` has the keys of the headers, and `$2` each step's *terms*: its timeline, its positions in the feed, and its
-/// bound, the write pointer below which snapshots may lose versions. `store/partitions/encoding.rs` defines the bytes
+/// bound, the write pointer below which snapshots may lose versions. `partitions/encoding.rs` defines the bytes
 /// that `substr` picks:
 ///
 /// ```text
@@ -121,65 +120,42 @@ const SHIFT: &str = concat!(
 /// are the arrays of [`Removals`].
 ///
 /// Each removal deletes the versions of a row from `oldest` to `newest`. With `is_hidden`, it deletes nothing unless
-/// the version `newest` exists, and deletes that version itself only if it is a tombstone. The SQL `$has_value` selects
-/// 1 if that version has a value, 0 if it is a tombstone, and no line if it is missing. The SQL `$lines` selects the
-/// `ctid` of each version from `oldest` to `newest`.
+/// the version `newest` exists, and deletes that version itself only if it is a tombstone. A version is either the
+/// row's newest or among the older ones, so each lookup has two parts.
 macro_rules! remove {
-    ($condition:literal, $has_value:expr, $lines:expr) => {
+    ($condition:literal) => {
         concat!(
             with_admitted!(),
             "gone AS (
-                SELECT head, key, oldest, max(CASE WHEN NOT is_hidden THEN newest ELSE newest - (",
-            $has_value,
-            ") END) AS newest
+                SELECT head, key, oldest, max(CASE WHEN NOT is_hidden THEN newest ELSE newest - (
+                    SELECT get_byte(substr(value, 2, 1), 0) FROM seriatim_versions WHERE logged_key = key AND version = ",
+            partition_of_head!(),
+            " AND substr(value, 5, 8) = int8send(newest)
+                    UNION ALL SELECT get_byte(substr(value, 2, 1), 0) FROM seriatim_versions WHERE logged_key = ",
+            key_of_older!(),
+            " AND version = newest LIMIT 1
+                ) END) AS newest
                 FROM unnest((SELECT $3::bytea[]), (SELECT $4::bytea[]), (SELECT $5::bigint[]), (SELECT $6::bigint[]),
                     (SELECT $7::boolean[])) AS removal (head, key, oldest, newest, is_hidden)
                 WHERE head = ANY(ARRAY(SELECT head FROM admitted WHERE ",
             $condition,
             ")) GROUP BY head, key, oldest
             )
-            DELETE FROM ONLY seriatim_versions WHERE ctid = ANY(ARRAY(SELECT found.ctid FROM gone, LATERAL (",
-            $lines,
-            " OFFSET 0) AS found))"
-        )
-    };
-}
-
-/// [`remove`] for layout 2, where a version is either the row's newest or among the older ones.
-macro_rules! remove_second {
-    ($condition:literal) => {
-        remove!(
-            $condition,
-            concat!(
-                "SELECT get_byte(substr(value, 2, 1), 0) FROM seriatim_versions WHERE logged_key = key AND version = ",
-                partition_of_head!(),
-                " AND substr(value, 5, 8) = int8send(newest)
-                UNION ALL SELECT get_byte(substr(value, 2, 1), 0) FROM seriatim_versions WHERE logged_key = ",
-                key_of_older!(),
-                " AND version = newest LIMIT 1"
-            ),
-            concat!(
-                "SELECT ctid FROM ONLY seriatim_versions WHERE logged_key = key AND version = ",
-                partition_of_head!(),
-                " AND newest >= 0 AND substr(value, 5, 8) BETWEEN int8send(oldest) AND int8send(newest)
+            DELETE FROM ONLY seriatim_versions WHERE ctid = ANY(ARRAY(SELECT found.ctid FROM gone, LATERAL (
+                SELECT ctid FROM ONLY seriatim_versions WHERE logged_key = key AND version = ",
+            partition_of_head!(),
+            " AND newest >= 0 AND substr(value, 5, 8) BETWEEN int8send(oldest) AND int8send(newest)
                 UNION ALL SELECT ctid FROM ONLY seriatim_versions WHERE logged_key = ",
-                key_of_older!(),
-                " AND version BETWEEN oldest AND newest"
-            )
+            key_of_older!(),
+            " AND version BETWEEN oldest AND newest OFFSET 0) AS found))"
         )
     };
 }
 
-/// Makes the removals in layout 1.
-const REMOVE_FIRST: &str = remove!(
-    "true",
-    "SELECT (value IS NOT NULL)::integer FROM seriatim_versions WHERE logged_key = key AND version = newest",
-    "SELECT ctid FROM ONLY seriatim_versions WHERE logged_key = key AND version BETWEEN oldest AND newest"
-);
-/// Makes the removals in layout 2.
-const REMOVE_SECOND: &str = remove_second!("true");
-/// Like [`REMOVE_SECOND`], but skips a step that its partition has applied before. The row may have been written since.
-const ERASE: &str = remove_second!("is_new");
+/// Makes the removals.
+const REMOVE: &str = remove!("true");
+/// Like [`REMOVE`], but skips a step that its partition has applied before. The row may have been written since.
+const ERASE: &str = remove!("is_new");
 
 /// Moves the highest older version of a row to the place of the newest version, if that place is empty. `$1` has the
 /// keys of the rows' headers, and `$2` the keys of their newest versions.
@@ -204,38 +180,30 @@ type Parameter<'p> = (&'p (dyn ToSql + Sync), Type);
 
 /// Lines of the table, as the parallel arrays that [`WRITE`] and [`SHIFT`] take.
 #[derive(Default)]
-struct Lines<'a> {
+struct Lines {
     /// The key of the header of each line's partition.
     heads: Vec<Vec<u8>>,
     keys: Vec<Vec<u8>>,
     /// The contents of the column `version`.
     numbers: Vec<i64>,
-    values: Vec<Option<Cow<'a, [u8]>>>,
+    values: Vec<Vec<u8>>,
 }
 
-impl<'a> Lines<'a> {
-    /// Adds the line of a version in layout 1.
-    fn add_first(&mut self, partition: Partition, put: &Put<'a>) {
-        self.heads.push(head(Layout::One, partition));
-        self.keys.push(key(partition, put.row));
-        self.numbers.push(number(put.version));
-        self.values.push(put.value.map(Cow::Borrowed));
-    }
-
-    /// Adds the line of a row's newest version in layout 2.
+impl Lines {
+    /// Adds the line of a row's newest version.
     fn add_newest(&mut self, partition: Partition, put: &Put<'_>) {
-        self.heads.push(head(Layout::Two, partition));
+        self.heads.push(head(partition));
         self.keys.push(newest_key(partition, put.row));
         self.numbers.push(i64::from(partition));
-        self.values.push(Some(Cow::Owned(Record::encode(partition, put))));
+        self.values.push(Record::encode(partition, put));
     }
 
-    /// Adds the line of an older version in layout 2.
+    /// Adds the line of an older version.
     fn add_older(&mut self, partition: Partition, put: &Put<'_>) {
-        self.heads.push(head(Layout::Two, partition));
+        self.heads.push(head(partition));
         self.keys.push(older_key(partition, put.row));
         self.numbers.push(number(put.version));
-        self.values.push(Some(Cow::Owned(Record::encode(partition, put))));
+        self.values.push(Record::encode(partition, put));
     }
 
     fn parameters(&self) -> [Parameter<'_>; 4] {
@@ -253,7 +221,7 @@ impl<'a> Lines<'a> {
 struct Removals {
     /// The key of the header of each row's partition.
     heads: Vec<Vec<u8>>,
-    /// The key of each row. In layout 2, that is the key of its newest version.
+    /// The key of each row's newest version.
     keys: Vec<Vec<u8>>,
     oldest: Vec<i64>,
     newest: Vec<i64>,
@@ -262,13 +230,10 @@ struct Removals {
 }
 
 impl Removals {
-    fn add(&mut self, layout: Layout, partition: Partition, &Removal { row, version, reach }: &Removal<'_>) {
+    fn add(&mut self, partition: Partition, &Removal { row, version, reach }: &Removal<'_>) {
         let newest = number(version) - i64::from(reach == Reach::Below);
-        self.heads.push(head(layout, partition));
-        self.keys.push(match layout {
-            Layout::One => key(partition, row),
-            Layout::Two => newest_key(partition, row),
-        });
+        self.heads.push(head(partition));
+        self.keys.push(newest_key(partition, row));
         self.oldest.push(if reach == Reach::Only { newest } else { 0 });
         self.newest.push(newest);
         self.is_hidden.push(reach == Reach::Hidden);
@@ -288,15 +253,15 @@ impl Removals {
 /// A group of [`Step`]s (atomic changes of one partition) that share their statements. It has at most one step for each
 /// partition, because a statement does not see its own changes to a header.
 #[derive(Default)]
-struct Round<'a> {
+struct Round {
     /// The key of the header of each step's partition.
     heads: Vec<Vec<u8>>,
     /// For each step, in encoded form: its timeline, its positions in the feed, and the write pointer below which
     /// snapshots may lose versions.
     terms: Vec<Vec<u8>>,
-    shifted: Lines<'a>,
+    shifted: Lines,
     erased: Removals,
-    written: Lines<'a>,
+    written: Lines,
     removed: Removals,
     /// The keys of the headers of the rows in `promoted_keys`.
     promoted_heads: Vec<Vec<u8>>,
@@ -304,11 +269,11 @@ struct Round<'a> {
     promoted_keys: Vec<Vec<u8>>,
 }
 
-impl<'a> Round<'a> {
+impl Round {
     /// Splits steps, in order, into rounds that can each be applied together. A new round starts at each step whose
     /// partition is already in the current round.
-    fn all(layout: Layout, steps: &[Step<'a>]) -> Vec<Round<'a>> {
-        let mut rounds: Vec<Round<'a>> = Vec::new();
+    fn all(steps: &[Step<'_>]) -> Vec<Round> {
+        let mut rounds: Vec<Round> = Vec::new();
         let mut partitions_in_round = HashSet::new();
         for step in steps {
             let is_repeated = !partitions_in_round.insert(step.partition);
@@ -316,27 +281,27 @@ impl<'a> Round<'a> {
                 partitions_in_round.retain(|partition| *partition == step.partition);
                 rounds.push(Round::default());
             }
-            rounds.last_mut().expect("pushed for the first step").add(layout, step);
+            rounds.last_mut().expect("pushed for the first step").add(step);
         }
         rounds
     }
 
-    fn add(&mut self, layout: Layout, step: &Step<'a>) {
-        self.heads.push(head(layout, step.partition));
+    fn add(&mut self, step: &Step<'_>) {
+        self.heads.push(head(step.partition));
         self.terms.push(step.terms());
-        self.add_puts(layout, step);
+        self.add_puts(step);
         for overwrite in &step.overwrites {
             if overwrite.value.is_some() {
                 self.written.add_newest(step.partition, overwrite);
             } else {
                 let all_versions = Removal { row: overwrite.row, version: WritePointer::MAX, reach: Reach::UpTo };
-                self.erased.add(layout, step.partition, &all_versions);
+                self.erased.add(step.partition, &all_versions);
             }
         }
-        self.add_removals(layout, step);
+        self.add_removals(step);
     }
 
-    fn add_puts(&mut self, layout: Layout, step: &Step<'a>) {
+    fn add_puts(&mut self, step: &Step<'_>) {
         // One SQL statement may write each version only once. If the step puts a version several times, the map keeps
         // the last value.
         let mut puts = BTreeMap::new();
@@ -346,15 +311,15 @@ impl<'a> Round<'a> {
         let mut puts = puts.into_values().peekable();
         while let Some(put) = puts.next() {
             let is_highest_of_row = puts.peek().is_none_or(|next| next.row != put.row);
-            match layout {
-                Layout::One => self.written.add_first(step.partition, put),
-                Layout::Two if is_highest_of_row => self.shifted.add_newest(step.partition, put),
-                Layout::Two => self.written.add_older(step.partition, put),
+            if is_highest_of_row {
+                self.shifted.add_newest(step.partition, put);
+            } else {
+                self.written.add_older(step.partition, put);
             }
         }
     }
 
-    fn add_removals(&mut self, layout: Layout, step: &Step<'a>) {
+    fn add_removals(&mut self, step: &Step<'_>) {
         // A step's removals must act in order, but one SQL statement does not see its own deletions. That matters only
         // if a `Reach::Only` removal deletes the version that a later `Reach::Hidden` removal looks for. The later
         // removal would find nothing, so it is left out here.
@@ -364,18 +329,18 @@ impl<'a> Round<'a> {
                 removed_singly.insert((removal.row, removal.version));
             }
             if removal.reach != Reach::Hidden || !removed_singly.contains(&(removal.row, removal.version)) {
-                self.removed.add(layout, step.partition, removal);
+                self.removed.add(step.partition, removal);
             }
             // Any other reach removes the newest version only together with all older ones.
-            if layout == Layout::Two && removal.reach == Reach::Only {
-                self.promoted_heads.push(head(layout, step.partition));
+            if removal.reach == Reach::Only {
+                self.promoted_heads.push(head(step.partition));
                 self.promoted_keys.push(newest_key(step.partition, removal.row));
             }
         }
     }
 
     /// The round's statements with their parameters. The last statement reads the headers.
-    fn statements(&self, layout: Layout) -> Vec<(&'static str, Vec<Parameter<'_>>)> {
+    fn statements(&self) -> Vec<(&'static str, Vec<Parameter<'_>>)> {
         let steps: [Parameter<'_>; 2] = [(&self.heads, Type::BYTEA_ARRAY), (&self.terms, Type::BYTEA_ARRAY)];
         let mut statements = Vec::new();
         if !self.shifted.keys.is_empty() {
@@ -386,8 +351,7 @@ impl<'a> Round<'a> {
         }
         statements.push((WRITE, [&steps[..], &self.written.parameters()[..]].concat()));
         if !self.removed.keys.is_empty() {
-            let remove = if layout == Layout::One { REMOVE_FIRST } else { REMOVE_SECOND };
-            statements.push((remove, [&steps[..], &self.removed.parameters()[..]].concat()));
+            statements.push((REMOVE, [&steps[..], &self.removed.parameters()[..]].concat()));
         }
         if !self.promoted_keys.is_empty() {
             let rows: [Parameter<'_>; 2] =
@@ -405,34 +369,40 @@ fn size(step: &Step<'_>) -> usize {
     puts.chain(step.removals.iter().map(|removal| removal.row.len())).map(|len| len + CHANGE_OVERHEAD_BYTES).sum()
 }
 
-impl Side<'_> {
+/// Splits steps into requests of at most one page, 1 MiB. A larger step gets a request to itself.
+fn requests<'a, 's>(mut steps: &'a [Step<'s>]) -> impl Iterator<Item = &'a [Step<'s>]> {
+    std::iter::from_fn(move || {
+        let mut budget = Budget::page();
+        let len = steps.iter().take_while(|step| budget.take(&[], size(step))).count();
+        steps.split_off(..len).filter(|request| !request.is_empty())
+    })
+}
+
+impl PostgresStore {
     /// Applies steps that have been checked, and returns the header of each step's partition after that step.
     pub(super) fn apply_checked(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        // Split the steps (atomic changes of one partition) into requests of about one page, 1 MiB. A request that is
-        // too large to end within its time limit would fail at every attempt, and no later commit would ever be
-        // applied.
-        let requests = chunks(steps, usize::MAX, |budget, step| budget.take(&[], size(step)));
-        Ok(requests.map(|steps| self.apply_at_once(steps)).collect::<Result<Vec<_>, _>>()?.concat())
+        // A request that is too large to end within its time limit would fail at every attempt, and no later commit
+        // would ever be applied.
+        Ok(requests(steps).map(|steps| self.apply_at_once(steps)).collect::<Result<Vec<_>, _>>()?.concat())
     }
 
     /// Applies steps in one transaction and one round trip.
     fn apply_at_once(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        let all_heads = self.heads(steps.iter().map(|step| step.partition));
-        let rounds = Round::all(self.layout, steps);
+        let all_heads = heads(steps.iter().map(|step| step.partition));
+        let rounds = Round::all(steps);
         let lock: Parameter<'_> = (&all_heads, Type::BYTEA_ARRAY);
         let mut statements = vec![(LOCK, vec![lock])];
         // For each round, the index of the statement that reads the headers after that round.
         let mut headers_at = Vec::new();
         for round in &rounds {
-            statements.extend(round.statements(self.layout));
+            statements.extend(round.statements());
             headers_at.push(statements.len() - 1);
         }
         let statements: Vec<_> = statements.iter().map(|(text, with)| (*text, &with[..])).collect();
-        let results = self
-            .store
-            .ask_logged(APPLY, Request::applying(steps), |session| session.query_all(Request::Remove, &statements))?;
+        let results =
+            self.ask(APPLY, Request::applying(steps), |session| session.query_all(Request::Remove, &statements))?;
         let Some(results) = results else { return Ok(vec![None; steps.len()]) };
-        let after = rounds.iter().zip(headers_at).map(|(round, at)| self.headers(APPLY, &round.heads, &results[at]));
+        let after = rounds.iter().zip(headers_at).map(|(round, at)| decode_headers(&round.heads, &results[at]));
         Ok(after.collect::<Result<Vec<_>, _>>()?.concat())
     }
 }

@@ -7,13 +7,13 @@
 
 use redis::{Cmd, Value};
 
+use super::corrupt;
 use super::directory::Directory;
 use crate::StoreError;
 use crate::connections::Request;
 use crate::partitions::{Header, Partition, READ};
 use crate::redis::RedisStore;
 use crate::redis::keys::HEAD;
-use crate::redis::read::corrupt;
 use crate::redis::reply::{List, Strings};
 use crate::redis::session::Call;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use seriatim_core::WritePointer;
 
 use super::commands::{Head, Record, chunk_call, head_command, learn_directories, run};
+use super::corrupt;
 use super::directory::Directory;
 use super::flagged_version_of;
 use crate::partitions::{Answer, Partition, Query, Read, row_page};
 use crate::redis::RedisStore;
-use crate::redis::read::corrupt;
 use crate::redis::session::Call;
 use crate::{StoreError, Versions};
 

@@ -1,10 +1,15 @@
 -- Answers queries. It follows head.lua. ARGV[OWN] is '1' if the script is to check all of KEYS, and not only those that
 -- it reads. After that, each query has eleven arguments:
--- - the eight arguments that the function `read` of partitions.lua describes;
+-- - the two ends of a range, or a row and an empty string;
+-- - the place of the newest version to return;
+-- - the page's limits of rows, of versions for each row, and of bytes;
+-- - the most bytes that one version is charged. If the scan begins right at the first row, the page's size is used
+--   instead, so that the first version always fits;
+-- - '1' for descending order;
 -- - the indexes in KEYS of the first and of the last hash that the query may read, in the query's order;
 -- - '1' if the range goes on beyond that last hash.
 --
--- After the header, the reply has a page for each query, in the format that scan.rs decodes.
+-- After the header, the reply has a page for each query, in the format that queries.rs decodes.
 local checked, is_damaged = {}, false
 
 -- Returns KEYS[k], and notes if that key is lost or of another time than the head.

@@ -1,4 +1,4 @@
-//! Answers the reads from partitions of the second layout. `newest.rs` answers what plain commands can, and the rest
+//! Answers the reads from partitions. `newest.rs` answers what plain commands can, and the rest
 //! runs `read.lua`.
 //!
 //! A read of a header also checks that the partition has all its keys. That takes a command for each key, so a process
@@ -9,14 +9,15 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::corrupt;
 use super::directory::Directory;
-use super::{ATTEMPTS_MAX, Reply, flagged_version_of, newest, restless, run_scripts, script_arguments};
+use super::queries::{add_query, decode_page, is_empty_range, wants_newest};
+use super::{ATTEMPTS_MAX, Reply, newest, restless, run_scripts, script_arguments};
 use crate::StoreError;
 use crate::connections::Request;
 use crate::partitions::{Answer, Partition, Query, READ, Read};
-use crate::redis::read::{add_query, corrupt, is_empty_range, wants_newest, with_bound};
+use crate::redis::RedisStore;
 use crate::redis::session::{Call, Script};
-use crate::redis::{RedisStore, scan};
 
 /// A partition with at most this many chunks is checked at every read of its header.
 const ALWAYS_CHECKED_MAX: usize = 8;
@@ -95,8 +96,7 @@ fn round(
                     answers[at].header = Some(header);
                     if reads[at].query != Query::Header {
                         let Some(redis::Value::Array(page)) = pages.next() else { return Err(corrupt()) };
-                        let page = scan::decode_with(page, |bytes| flagged_version_of(&bytes))?;
-                        answers[at].page = with_bound(&reads[at].query, page);
+                        answers[at].page = decode_page(&reads[at].query, page)?;
                     }
                 }
             }
@@ -165,5 +165,5 @@ fn call(
         let keys = key_index(*chunks.start())..key_index(*chunks.end());
         command.arg(query.order().origin(keys.clone())).arg(query.order().finish(keys)).arg(u32::from(is_cut));
     }
-    Call::script(Script::ReadChunks, store.keys().slot(partition), command)
+    Call::script(Script::Read, store.keys().slot(partition), command)
 }

@@ -13,11 +13,12 @@ use std::sync::Arc;
 use redis::Cmd;
 
 use super::commands::{Head, Record, chunk_call, head_command, learn_directories, run};
+use super::corrupt;
 use super::directory::{Chunk, Directory};
+use super::queries::{PAGE_LEN_MAX, is_empty_range};
 use super::{flagged_version_of, read};
 use crate::partitions::{Answer, Header, Order, Partition, Query, Read, Scanned, StoreScan};
 use crate::redis::RedisStore;
-use crate::redis::read::{PAGE_LEN_MAX, corrupt, is_empty_range};
 use crate::redis::reply::{List, Strings};
 use crate::redis::session::Call;
 use crate::{Budget, Page, Row, StoreError, Versions};

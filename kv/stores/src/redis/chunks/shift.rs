@@ -5,13 +5,13 @@ use std::{iter, slice};
 
 use redis::Value;
 
+use super::corrupt;
 use super::directory::{Chunk, Directory, Kind, encode};
 use super::{Reply, random, run_scripts, script_arguments};
 use crate::StoreError;
 use crate::connections::Request;
 use crate::partitions::{APPLY, Partition};
 use crate::redis::RedisStore;
-use crate::redis::read::corrupt;
 use crate::redis::session::{Call, Script};
 
 /// One run of `shift.lua`, which describes the operations.
@@ -35,7 +35,7 @@ impl Shift<'_> {
         };
         store.chunks.add_change_arguments(&mut command);
         command.arg(self.operation).arg(&self.before[..]).arg(&self.behind[..]);
-        let call = Call::script(Script::ShiftChunks, store.keys().slot(partition), command);
+        let call = Call::script(Script::Shift, store.keys().slot(partition), command);
         Ok(run_scripts(store, APPLY, Request::Remove, &[partition], slice::from_ref(&call))?.remove(0))
     }
 }

@@ -1,14 +1,14 @@
-//! Applies steps to the partitions of the second layout, with `step.lua`.
+//! Applies steps to the partitions, with `step.lua`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use redis::Cmd;
 
+use super::corrupt;
 use super::{ATTEMPTS_MAX, NO_FLAGS, Reply, restless, run_scripts, script_arguments, shift};
 use crate::StoreError;
 use crate::connections::Request;
 use crate::partitions::{APPLY, Header, Put, Reach, Removal, Step};
-use crate::redis::read::corrupt;
 use crate::redis::session::{Call, Script};
 use crate::redis::{RedisStore, TOMBSTONE, VALUE, add_joined, place};
 
@@ -121,7 +121,7 @@ fn call(store: &RedisStore, step: &Step<'_>) -> Call {
     for part in parts.values() {
         add_part(&mut command, part);
     }
-    Call::script(Script::StepChunks, store.keys().slot(step.partition), command)
+    Call::script(Script::Step, store.keys().slot(step.partition), command)
 }
 
 fn add_part(command: &mut Cmd, Part { puts, overwrites, removals }: &Part<'_>) {

@@ -41,7 +41,7 @@ fn damage_brings_no_older_entry_of_a_record_back() {
     let store = tempfile::tempdir().unwrap();
     let (keyspace, _) = open_in_store(store.path());
     // Each entry fills a block, and the newer entry comes first in the table.
-    let entries = [1, 2].map(|byte| (upgrading_key(), vec![byte; 5_000]));
+    let entries = [1, 2].map(|byte| (record_key(b"u"), vec![byte; 5_000]));
     let table = write_table(&keyspace, CompressionType::None, entries);
     let tree = open(&keyspace, SIZES);
     put(&tree, 0, b"makes the worker save the spare keys");
@@ -51,5 +51,5 @@ fn damage_brings_no_older_entry_of_a_record_back() {
     fs::write(table, content).unwrap();
     tree.verify().unwrap();
     assert!(tree.damage_found_at().is_some());
-    assert_eq!(tree.get(&upgrading_key()).unwrap().map(|value| value[0]), Some(2));
+    assert_eq!(tree.get(&record_key(b"u")).unwrap().map(|value| value[0]), Some(2));
 }

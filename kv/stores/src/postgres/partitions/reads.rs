@@ -1,4 +1,4 @@
-//! The reads of a store in layout 2. Each answer has its headers and its rows from one statement.
+//! The reads of a store. Each answer has its headers and its rows from one statement.
 //!
 //! Nearly every reader needs only newest versions, and a statement costs time for each of its parts, even for a part
 //! that never runs. So reads of rows and scans first try a plain statement that knows only the newest versions. If that
@@ -21,15 +21,18 @@ use seriatim_core::WritePointer;
 use tokio_postgres::Row as SqlRow;
 use tokio_postgres::types::Type;
 
-use super::VERSIONS_MAX;
-use super::lines::{HEADER_TAG, NEWEST_TAG, Record, head, key_of_older, newest_key, partition_of_head, pointer_in};
-use super::side::Side;
+use super::lines::{
+    HEADER_TAG, NEWEST_TAG, Record, head, heads, key_of_older, newest_key, partition_of_head, pointer_in,
+};
+use super::page::Scan;
 use crate::connections::Request;
-use crate::partitions::{Answer, Header, Layout, Order, Partition, Query, READ, Read, Scanned, StoreScan, row_page};
+use crate::partitions::{Answer, Header, Order, Partition, Query, READ, Read, Scanned, StoreScan, row_page};
 use crate::postgres::session::Parameters;
-use crate::postgres::{Scan, number, one_more};
+use crate::postgres::{PostgresStore, number, one_more};
 use crate::{Budget, PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, VERSIONS_FIRST, Versions};
 
+/// The maximum number of versions that a read of one row returns.
+const VERSIONS_MAX: usize = 1024;
 /// The index entries that a range of one partition examines for each row that it asks for. The entries belong to all
 /// partitions of the store, so this fills the page in a store with somewhat fewer partitions than this number.
 const EXAMINED_PER_ROW: i64 = 32;
@@ -46,7 +49,7 @@ const NEWEST: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logg
 
 /// Reads a page from each of many ranges, each range within one partition. `$1` to `$9` are the arrays of [`Ranges`].
 ///
-/// The first four columns are those of a direct store's scan, with the same rules for the size of a page. They are
+/// The first four columns are those that [`Scan::page`] decodes. They are
 /// followed by the version's flags, and by the number of the range, counted from 1.
 ///
 /// Each range starts with a line that has the partition's header as its value, or NULL. The row of that line is the
@@ -224,7 +227,7 @@ struct Ranges<'a> {
 
 impl<'a> Ranges<'a> {
     fn add(&mut self, partition: Partition, scan: &Scan<'a>) {
-        self.heads.push(head(Layout::Two, partition));
+        self.heads.push(head(partition));
         self.starts.push(scan.start);
         self.ends.push(scan.end);
         self.examined.push(scan.rows_asked.saturating_mul(EXAMINED_PER_ROW).clamp(EXAMINED_MIN, EXAMINED_MAX));
@@ -381,21 +384,20 @@ fn decode_range(
     Ok(Some(Scanned { headers, page }))
 }
 
-impl Side<'_> {
+impl PostgresStore {
     /// Runs one reading statement. The result has no lines if the store has no partitions.
     fn lines_of(&self, statement: &str, with: &Parameters<'_>) -> Result<Vec<SqlRow>, StoreError> {
-        let results =
-            self.store.ask_logged(READ, Request::Read, |session| session.read_partitions(&[(statement, with)]))?;
+        let results = self.ask(READ, Request::Read, |session| session.read_partitions(&[(statement, with)]))?;
         Ok(results.unwrap_or_default().pop().unwrap_or_default())
     }
 
-    pub(super) fn read_second_layout(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+    pub(super) fn answer_reads(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         if reads.iter().any(|read| read.query.order() == Order::Descending) {
             let mut answers = Vec::with_capacity(reads.len());
             for read in reads {
                 match read.as_reverse_scan() {
-                    Some(scan) => answers.push(self.scan_second_layout(&scan)?.into_answer()),
-                    None => answers.extend(self.read_second_layout(std::slice::from_ref(read))?),
+                    Some(scan) => answers.push(self.answer_scan(&scan)?.into_answer()),
+                    None => answers.extend(self.answer_reads(std::slice::from_ref(read))?),
                 }
             }
             return Ok(answers);
@@ -415,7 +417,7 @@ impl Side<'_> {
         let mut partitions = Vec::from_iter(reads.iter().map(|read| read.partition));
         partitions.sort_unstable();
         partitions.dedup();
-        let mut keys = self.heads(partitions);
+        let mut keys = heads(partitions);
         let head_count = keys.len();
         for Read { partition, query } in reads {
             if let Query::Row { row, .. } = query {
@@ -480,7 +482,7 @@ impl Side<'_> {
         Ok(answers)
     }
 
-    pub(super) fn scan_second_layout(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+    pub(super) fn answer_scan(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
         let KeyScan { start, end, lines_max, page_bytes, share } = KeyScan::of(scan);
         let at_most = number(scan.at_most);
 
@@ -502,10 +504,7 @@ impl Side<'_> {
     }
 
     /// Answers scans with one [`PLAIN_SCANS`] for each order. A scan gets `None` if it needs the thorough statement.
-    pub(super) fn scan_second_layout_together(
-        &self,
-        scans: &[StoreScan<'_>],
-    ) -> Result<Vec<Option<Scanned>>, StoreError> {
+    pub(super) fn answer_scans(&self, scans: &[StoreScan<'_>]) -> Result<Vec<Option<Scanned>>, StoreError> {
         let mut answers = vec![None; scans.len()];
         for order in [Order::Ascending, Order::Descending] {
             let places = Vec::from_iter((0..scans.len()).filter(|at| scans[*at].order == order));
