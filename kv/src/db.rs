@@ -397,8 +397,13 @@ impl Db {
             let result = backend.find_or_create().and_then(|driver| {
                 self.refuse_nested(driver)?;
                 let begin = BeginOptions { timeout_ms: options.timeout_ms, ..DEFERRED };
-                let beginning =
-                    Beginning { backend, driver, options: begin, timeout_ms: begin.timeout_ms, label: self.label.as_deref() };
+                let beginning = Beginning {
+                    backend,
+                    driver,
+                    options: begin,
+                    timeout_ms: begin.timeout_ms,
+                    label: self.label.as_deref(),
+                };
                 let attempt = beginning.attempt(&mut contest)?;
                 let mut tx = Tx::new(driver, Origin::Borrowed(&attempt), options.isolation);
                 let value = match nesting::inside(nested::id_of(driver), || closure(&mut tx)) {

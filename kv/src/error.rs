@@ -134,7 +134,9 @@ pub enum Error {
         cause: InvalidCause,
     },
     /// The call needs a database, but the stores are empty.
-    #[error("cannot {action}: the stores hold no database. Check their addresses, or create one with `seriatim tables init`")]
+    #[error(
+        "cannot {action}: the stores hold no database. Check their addresses, or create one with `seriatim tables init`"
+    )]
     NoDatabase {
         /// The action that was refused, as a verb and its object that follow "cannot" in the message.
         action: &'static str,

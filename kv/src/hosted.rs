@@ -93,17 +93,17 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::served_id;
+use crate::logged::blocking::Driver;
 pub use crate::logged::blocking::Postponed;
 use crate::logged::blocking::{Setback, ToCommit};
 use crate::logged::follower::{self, Follower};
 pub use crate::read::internal::is_internal_table;
 use crate::read::row::Table;
-use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{BeginFailure, TransportError};
+use crate::sequencer::{ChainedBegin, Coordinator, DEFERRED};
 pub use crate::store::calls::encoding::Unreadable;
 use crate::tx::attempt::Beginning;
 use crate::tx::finish::End;
-use crate::tx::options::RunOptions;
 use crate::tx::retry::RetryPolicy;
 
 /// A smaller pointer would be from the first second of 1970, so no sequencer issues such a pointer.
@@ -221,8 +221,7 @@ impl Host {
 
     /// Whether the database has a store outside this process. An embedded database may have moved to such stores.
     pub fn has_external_stores(&self) -> bool {
-        !self.is_embedded()
-            || self.driver().has_further_stores()
+        !self.is_embedded() || self.driver().has_further_stores()
     }
 
     /// The reason why the store inside this process accepts no more writes, if it has failed. Commits do not show that
@@ -297,9 +296,7 @@ impl Host {
     pub fn is_retryable(&self, error: &Error) -> bool {
         // A wrong table kind is final for a local program, but not here. The server has only guessed the table kind,
         // and the next attempt uses the table kind that is stored by then.
-        error.is_retryable()
-            || matches!(error.mismatch(), Some(Mismatch::TableKind { .. }))
-            || self.db.backend().has_become_logged(error)
+        error.is_retryable() || matches!(error.mismatch(), Some(Mismatch::TableKind { .. }))
     }
 
     /// Lists the tables. While partitions are lost, the list lacks the rare tables without a stored kind, because only
@@ -473,28 +470,28 @@ impl Host {
         let can_share = all.iter().all(|(held, _)| held.can_share_commit());
         let mut postponed = Vec::new();
         let ends: Vec<Result<End, Error>> = if can_share && !all.is_empty() {
-                let (all, mut runs): (Vec<_>, Vec<_>) = all.into_iter().unzip();
-                let commits = all.into_iter().zip(&mut runs).map(|(held, run)| run.prepare_commit(held));
-                let mut lost = Vec::new();
-                let ends = self.driver().commit_all(commits, next, |index, setback| match setback {
-                    Setback::Lost(touched) => lost.push((index, touched)),
-                    Setback::Postponed(commit) => postponed.push((index, commit)),
-                });
-                for (index, touched) in lost {
-                    runs[index].failed_commit = Some(touched);
+            let (all, mut runs): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+            let commits = all.into_iter().zip(&mut runs).map(|(held, run)| run.prepare_commit(held));
+            let mut lost = Vec::new();
+            let ends = self.driver().commit_all(commits, next, |index, setback| match setback {
+                Setback::Lost(touched) => lost.push((index, touched)),
+                Setback::Postponed(commit) => postponed.push((index, commit)),
+            });
+            for (index, touched) in lost {
+                runs[index].failed_commit = Some(touched);
+            }
+            ends
+        } else {
+            let commit_alone = |(held, run): (Box<Held<'_>>, &mut Run)| {
+                if held.tx.has_writes() {
+                    held.check_can_commit()?;
                 }
-                ends
-            } else {
-                let commit_alone = |(held, run): (Box<Held<'_>>, &mut Run)| {
-                    if held.tx.has_writes() {
-                        held.check_can_commit()?;
-                    }
-                    let ToCommit { open, snapshot, mut touched } = run.prepare_commit(held);
-                    let end = self.driver().commit(open, &snapshot, &mut touched, &never_settling());
-                    run.failed_commit = end.is_err().then_some(touched);
-                    end
-                };
-                all.into_iter().map(commit_alone).collect()
+                let ToCommit { open, snapshot, mut touched } = run.prepare_commit(held);
+                let end = self.driver().commit(open, &snapshot, &mut touched, &never_settling());
+                run.failed_commit = end.is_err().then_some(touched);
+                end
+            };
+            all.into_iter().map(commit_alone).collect()
         };
         Committed { outcomes: ends.into_iter().map(|end| Ok(end?.csn.unwrap_or_default())).collect(), postponed }
     }

@@ -94,8 +94,8 @@ pub use read::row::{KEY_BYTES_MAX, TABLE_BYTES_MAX, Table};
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub use sequencer::embedded_service::EmbeddedService;
 pub use sequencer::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,
-    WritesFailure,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure,
+    TransportError, WritesFailure,
 };
 #[cfg(feature = "fjall")]
 pub use store::fjall::FjallStore;
@@ -104,9 +104,7 @@ pub use store::memory::MemoryStore;
 pub use store::postgres::PostgresStore;
 #[cfg(feature = "redis")]
 pub use store::redis::RedisStore;
-pub use store::{
-    AnyStore, Durability, Location, Page, PageLimits, Row, StoreError, Version, Versions, Write,
-};
+pub use store::{AnyStore, Durability, Location, Page, PageLimits, Row, StoreError, Version, Versions, Write};
 pub use tx::options::RunOptions;
 pub use tx::retry::RetryPolicy;
 pub use tx::scan::Scan;

@@ -116,7 +116,6 @@ pub use self::setup::{Report, StoreReport, create, verify};
 pub use self::transaction::Transaction;
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
-use crate::identity::Mismatch;
 use crate::lock;
 pub use crate::read::range::Entries;
 pub use crate::read::{Buffer, BufferedWrites, Had, NO_WRITES, Reader, Source, ready};

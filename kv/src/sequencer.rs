@@ -34,8 +34,8 @@ use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::text::with_causes;
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Kind, Priority, RegisteredStore, Snapshot, Status,
-    StoreName, StoreRefusal, WritePointer,
+    BeginError, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Kind, Priority, RegisteredStore,
+    Snapshot, Status, StoreName, StoreRefusal, WritePointer,
 };
 use seriatim_wire::SequencerId;
 
@@ -47,7 +47,8 @@ pub const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The options of a database's transactions. A *deferred* transaction promises that no write reaches a store before its commit
 /// is decided, so the sequencer need not hide its writes if it fails.
-pub(crate) const DEFERRED: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: true, detached: false };
+pub(crate) const DEFERRED: BeginOptions =
+    BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: true, detached: false };
 
 /// The sequencer of a [`Db`](crate::Db): a `seriatim_client::Client`, or a sequencer in this process.
 ///
@@ -311,15 +312,32 @@ impl<C: Coordinator> Coordinator for Arc<C> {
         (**self).has_queues()
     }
 
-    fn begin_with_priority(&self, options: BeginOptions, label: Option<&str>, priority: &Priority, unused: Option<WritePointer>) -> Result<Option<Begun>, BeginFailure> {
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+        unused: Option<WritePointer>,
+    ) -> Result<Option<Begun>, BeginFailure> {
         (**self).begin_with_priority(options, label, priority, unused)
     }
 
-    fn commit_to_feed(&self, tx: WritePointer, changes: &ChangeSet, feed: FeedId, writes: &[u8], validation: Option<&Validation>) -> Result<CommitNumber, WritesFailure> {
+    fn commit_to_feed(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: Option<&Validation>,
+    ) -> Result<CommitNumber, WritesFailure> {
         (**self).commit_to_feed(tx, changes, feed, writes, validation)
     }
 
-    fn commit_all(&self, all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)], next: Option<&mut ChainedBegin>) -> Vec<Result<CommitNumber, WritesFailure>> {
+    fn commit_all(
+        &self,
+        all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+        next: Option<&mut ChainedBegin>,
+    ) -> Vec<Result<CommitNumber, WritesFailure>> {
         (**self).commit_all(all, next)
     }
 

@@ -16,10 +16,6 @@ pub use seriatim_stores::postgres;
 #[cfg(feature = "redis")]
 pub use seriatim_stores::redis;
 pub use seriatim_stores::{
-    AnyStore, Durability, Location, Page, PageLimits, Row, StoreError,
-    Version, Versions, Write, memory,
+    AnyStore, Durability, Location, Page, PageLimits, Row, StoreError, Version, Versions, Write, memory,
 };
-pub(crate) use seriatim_stores::{
-    BoxError, PAGE_BYTES_MAX, RESERVED, VERSIONS_FIRST, calls, fork,
-    is_reserved,
-};
+pub(crate) use seriatim_stores::{BoxError, PAGE_BYTES_MAX, RESERVED, VERSIONS_FIRST, calls, fork, is_reserved};

@@ -12,7 +12,8 @@ pub use crate::identity::mismatch::OVERLOOKED;
 pub use crate::logged::INJECTED_BUG;
 pub use crate::logged::applier::ON_APPLIED;
 use crate::store::partitions::{
-    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Partitions, Read, Scanned, Step, StoreScan, Wait,
+    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    Wait,
 };
 use crate::store::{Location, StoreError};
 
@@ -93,12 +94,7 @@ impl<S: Partitions, I: Interceptor> Partitions for Intercepted<S, I> {
         self.intercept_metadata(|| self.store.check_creation())
     }
 
-    fn create(
-        &self,
-        manifest: &[u8],
-        partitions: &[Partition],
-        header: Header,
-    ) -> Result<Vec<u8>, StoreError> {
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         self.intercept_metadata(|| self.store.create(manifest, partitions, header))
     }
 

@@ -523,8 +523,7 @@ impl<'a> Tx<'a> {
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
-        if let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity)
-        {
+        if let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity) {
             self.tables.insert(place, table.clone());
         }
         self.writes_bytes = writes_bytes;

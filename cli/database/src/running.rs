@@ -5,7 +5,6 @@ use std::path::Path;
 
 use seriatim_console::output::chain;
 use seriatim_console::target::TargetArgs;
-use seriatim_kv::Db;
 use seriatim_kv::running::RunningServer;
 use seriatim_kv::store::fjall;
 use seriatim_net::StartError;

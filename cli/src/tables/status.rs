@@ -10,7 +10,6 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, quoted}
 use seriatim_database::stores::{DatabaseArgs, History, Sequencer};
 use seriatim_kv::{Db, Mismatch, StoreIdentity, StoreName};
 
-
 #[derive(Args)]
 struct StatusArgs {
     #[command(flatten)]

@@ -8,7 +8,7 @@ use seriatim_core::StoreName;
 use crate::db::Db;
 use crate::error::Error;
 use crate::logged::blocking::io::Blocking;
-use crate::logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
+use crate::logged::moves::change::{Moved, PartitionMove, StoreChange};
 use crate::logged::{CheckedChange, Settings};
 use crate::read::ready;
 use crate::store::{AnyStore, StoreError};

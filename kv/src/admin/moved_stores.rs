@@ -20,7 +20,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use seriatim_core::StoreName;
 use seriatim_core::text::quote;
@@ -143,7 +143,7 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<Accepted, BoxError> {
         }
         let store = AnyStore::connect(address, durability(after.is_volatile));
         let store = store.map_err(|error| error.in_store(name))?;
-        let store = Guarded::new(name.clone(), store, Arc::clone(&db.backend().coordinator));
+        let store = Guarded::new(name.clone(), store);
         if !has_joined(db, &store)? {
             if before.addresses.get(name).is_some_and(|known| known != address) {
                 let why = "correct the address, or give the new store another name";

@@ -103,7 +103,7 @@ fn common_manifest(stores: &[(StoreName, AnyStore)]) -> Result<(Manifest, Vec<Lo
     let mut common: Option<Manifest> = None;
     let mut logged = Vec::new();
     for (name, store) in stores {
-        let Some(store) = store.0.partitions() else { continue };
+        let store = &*store.0;
         let Some(bytes) = store.manifest().map_err(|error| failed(name, error))? else { continue };
         let (manifest, _) = Manifest::decode(name, &bytes).map_err(|error| failed(name, error))?;
         let expected = common.get_or_insert_with(|| manifest.clone()).identity.database;

@@ -11,11 +11,10 @@ use crate::jobs::JobId;
 use crate::jobs::plain_rows::{ApparentJob, ProvenJob, has_mark, job_of, proven_jobs};
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
-use crate::read::catalog;
 pub use crate::read::expiry::expiry_time;
 use crate::read::internal::is_internal_table;
 use crate::read::row::{GENERATION_BYTES_MAX, Table};
-use crate::read::{Entry, Lifetime, Reader, envelope, ready};
+use crate::read::{Entry, envelope};
 use crate::tx::Tx;
 use crate::tx::view::View;
 
@@ -68,8 +67,8 @@ pub fn scan<E: From<Error>>(
     each: &mut impl FnMut(Entry, Life) -> Result<(), E>,
 ) -> Result<(), E> {
     let with_envelopes = view.keeping_envelopes();
-    for entry in with_envelopes.as_ref().unwrap_or(view).scan(table, range)?.with_wide_sums() {
-        let (entry, life) = open(entry?, with_envelopes.is_some());
+    for entry in with_envelopes.scan(table, range)?.with_wide_sums() {
+        let (entry, life) = open(entry?);
         each(entry, life)?;
     }
     Ok(())

@@ -82,11 +82,6 @@ pub(crate) fn is_in(table: &Table, row: &[u8]) -> bool {
     row.strip_prefix(name).and_then(<[u8]>::first).is_some_and(|byte| [*terminator, terminator + SHIFT].contains(byte))
 }
 
-/// Whether a row holds data of a table: it is the row of a key, or of a counter's add or running total.
-pub(crate) fn is_of_a_table(row: &[u8]) -> bool {
-    row::split(row).is_ok() || key_row(row).is_some()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -159,7 +159,7 @@ fn check_positions(headers: &[Header], state: &Published, log_path: &Path) -> Re
     let feeds = state.feeds().list(None, 0);
     let log = state.csn().0;
     let was_restored =
-        Entries::in_state(state).restores().next().is_some() || feeds.iter().any(|feed| feed.timeline.0 != feed.feed.0);
+        Entries::in_state(state).has_restore() || feeds.iter().any(|feed| feed.timeline.0 != feed.feed.0);
     let is_comparable = |header: &&Header| !was_restored || feeds.iter().any(|feed| feed.timeline == header.timeline);
     match headers.iter().filter(is_comparable).map(|header| header.position.csn.0).max() {
         Some(store) if store > log => Err(OpenError::LogBehind { directory: log_path.into(), log, store }),

@@ -11,7 +11,7 @@ use crate::jobs::plain_rows::{ApparentJob, is_record, side_rows_of};
 use crate::logged::Clearing;
 use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
-use crate::tx::manage::{CREATE, exists};
+use crate::tx::manage::exists;
 
 impl Db {
     /// Creates a table with the kind of `table`, and returns true. Returns false, and changes nothing, if the table

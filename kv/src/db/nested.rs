@@ -3,7 +3,6 @@
 //! Such a call is not part of the transaction. What it reads causes no conflict there, and what it writes commits by itself,
 //! in each attempt, even if the transaction fails.
 
-
 use seriatim_core::nesting;
 
 use crate::db::Db;

@@ -27,6 +27,7 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::jobs::plain_rows::job_of;
 use crate::logged::TokenName;
+use crate::logged::blocking::Driver;
 use crate::logged::blocking::ToCommit;
 use crate::logged::blocking::holds::Hold;
 use crate::logged::reads::catalog::Known;
@@ -94,11 +95,7 @@ pub struct Held<'h> {
 }
 
 impl<'h> Held<'h> {
-    pub(super) fn new(
-        host: &'h Host,
-        (started, open): (Started<'h>, Open<'h>),
-        isolation: Isolation,
-    ) -> Held<'h> {
+    pub(super) fn new(host: &'h Host, (started, open): (Started<'h>, Open<'h>), isolation: Isolation) -> Held<'h> {
         let driver = host.driver();
         let tx = Tx::new(driver, Origin::Owned(started), isolation);
         Held {

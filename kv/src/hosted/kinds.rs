@@ -51,7 +51,7 @@ impl KnownKinds {
             // the commit that stored it.
             Ok(false) => {
                 lock(&self.by_name).remove(name);
-                return self.resolve(name, mode, snapshot);
+                return self.resolve(name, driver, snapshot);
             }
             Err(ref error) if let Some(Mismatch::TableKind { stored, .. }) = error.mismatch() => {
                 stored.in_generation(generation).pinned()

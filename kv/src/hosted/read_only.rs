@@ -46,7 +46,7 @@ pub(super) fn is_read_only(tx: WritePointer) -> bool {
 impl Host {
     /// Whether the sequencer has refused a begin because its log has no space, and this server can still read.
     pub fn can_read_despite(&self, refusal: &Error) -> bool {
-        let lacks_space = match refusal {
+        match refusal {
             Error::Begin(BeginError::Overloaded(Full::Disk)) => true,
             #[cfg(feature = "client")]
             Error::Transport(transport) => match transport.source.downcast_ref() {
@@ -58,8 +58,7 @@ impl Host {
                 _ => false,
             },
             _ => false,
-        };
-        lacks_space
+        }
     }
 
     /// Begins a read-only transaction in place of a begin that has failed with `refusal`. Returns that refusal unless the
@@ -76,7 +75,7 @@ impl Host {
         let HeldSnapshot { snapshot, hold } = driver.held_snapshot()?;
         let begun = Begun { tx: self.read_only_ids.next(), snapshot };
         let is_queued = false;
-        let (mut started, mut open) = self.beginning(mode, start).start(begun, taken, is_queued)?;
+        let (mut started, mut open) = self.beginning(start).start(begun, taken, is_queued)?;
         // The sequencer has nothing to abort.
         open.set_ended();
         started.holder.time = now.max(started.snapshot.read_pointer);

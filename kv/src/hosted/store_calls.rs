@@ -44,9 +44,7 @@ impl Host {
             _ => {
                 let name: StoreName = input.take()?;
                 match driver.store_named(&name) {
-                    Ok(store) => {
-                        StoreCall { operation, arguments: input, is_stopping }.answer(store.driver(), out)?
-                    }
+                    Ok(store) => StoreCall { operation, arguments: input, is_stopping }.answer(store.driver(), out)?,
                     Err(error) if operation == Operation::Describe && lacks_address(&error) => {
                         succeed(None::<Description>, out);
                     }

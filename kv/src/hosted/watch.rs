@@ -19,7 +19,6 @@ use seriatim_core::{CommitNumber, StoreName};
 
 use super::Host;
 use crate::error::Error;
-use crate::identity::Mismatch;
 use crate::logged::blocking::probe::{Depth, Probed};
 
 /// If the sequencer shows this many advances of a store that this server cannot read, another process must be writing
@@ -148,7 +147,6 @@ impl StoreWatch {
         for Probed { store, failure, has_intact_partition, released } in probed {
             // Every table server lacks the same lost partitions, so no other server would do better.
             let Some(failure) = failure.filter(|_| !has_intact_partition) else { continue };
-            let is_new = !previous_outages.contains_key(&store);
             let releases = match previous_outages.get(&store) {
                 Some(outage) if outage.released != released => outage.releases + 1,
                 Some(outage) => outage.releases,
@@ -187,7 +185,12 @@ mod tests {
         assert_eq!(read_at(603, 2, 1), Some(Depth::Thorough));
 
         let store = StoreName::new("a").unwrap();
-        watch.judge(vec![Probed { store, failure: Some(Error::NoCheckpoint), has_intact_partition: false, released: None }]);
+        watch.judge(vec![Probed {
+            store,
+            failure: Some(Error::NoCheckpoint),
+            has_intact_partition: false,
+            released: None,
+        }]);
         assert!(watch.claim_read(Usage { requests: 2, failures: 1 }, start + Duration::from_secs(604)).is_some());
     }
 

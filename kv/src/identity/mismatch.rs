@@ -10,8 +10,7 @@ use seriatim_wire::SequencerId;
 use crate::read::row::Table;
 
 /// The way out if the sequencer that a logged database needs is gone.
-const SALVAGE: &str =
-    "If the right sequencer is lost, `seriatim tables salvage` gets the rows out";
+const SALVAGE: &str = "If the right sequencer is lost, `seriatim tables salvage` gets the rows out";
 
 /// An injected bug for testing the checkers. Once this function is set, every database of the process ignores the
 /// mismatches for which the function returns true.

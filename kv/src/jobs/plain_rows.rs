@@ -57,7 +57,7 @@ pub(crate) fn check_may_expire(tx: &Tx<'_>, table: &Table, key: &[u8]) -> Result
 
 /// Whether a worker has ever leased a job of this table.
 pub(crate) fn has_mark(tx: &Tx<'_>, queue: &str) -> Result<bool, Error> {
-    Ok(tx.is_logged() && tx.get(&Table::new(JOB_RECORDS), &mark_key(queue))?.is_some())
+    Ok(tx.get(&Table::new(JOB_RECORDS), &mark_key(queue))?.is_some())
 }
 
 /// Decodes a stored record. `None` if the record does not prove that its row is a job.
@@ -122,7 +122,7 @@ pub(crate) fn proven_jobs<'a>(
     let mut proven = Vec::from_iter(keys.iter().map(|_| None));
     let jobs_at = |index: usize| ApparentJob::all_of(table, keys[index]).map(move |job| (index, job));
     let jobs = Vec::from_iter((0..keys.len()).flat_map(jobs_at));
-    if jobs.is_empty() || !tx.is_logged() {
+    if jobs.is_empty() {
         return Ok(proven);
     }
     let record_keys = Vec::from_iter(jobs.iter().map(|(_, job)| job.record_key()));

@@ -150,11 +150,7 @@ impl Process {
 
 impl Driver {
     /// Creates a logged database in these stores, or completes a creation that was interrupted.
-    pub fn create(
-        shards: &Shards,
-        sequencer: &Arc<dyn Coordinator>,
-        partitions: usize,
-    ) -> Result<(), Error> {
+    pub fn create(shards: &Shards, sequencer: &Arc<dyn Coordinator>, partitions: usize) -> Result<(), Error> {
         let proposal = Manifest::of(shards.new_identity(), partitions)?;
         let io = Blocking::of(shards, sequencer);
         let created = ready(logged::create(&io, &proposal)).map_err(|error| io.explain(error));

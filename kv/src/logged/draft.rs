@@ -51,7 +51,7 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::read::catalog;
 use crate::store::partitions::{
-    Answer, Header, Order, Partition, Position, Put, Query, Reach, Read, Removal, Scanned, Step, StoreScan,
+    Answer, Header, Order, Partition, Position, Put, Query, Reach, Read, Removal, Step, StoreScan,
 };
 use crate::store::{PAGE_BYTES_MAX, PageLimits, Row, StoreError};
 
@@ -135,14 +135,6 @@ pub(crate) struct Takeover<'a> {
     pub is_known_empty: bool,
 }
 
-/// What a takeover has just done. The takeover goes on only if the caller's function accepts the event.
-pub(crate) enum Event {
-    /// All partitions have got this header, and no step has been sent under its number.
-    Numbered(Header),
-    /// A page of one partition's rows has been removed.
-    Removed { rows: usize },
-}
-
 /// The reason why a draft cannot go on.
 pub(crate) enum DraftError {
     /// A rival has taken the partition over, or the store has lost a step.
@@ -209,25 +201,24 @@ impl Takeover<'_> {
 }
 
 impl Draft {
-    /// Seizes partitions, **removes all their rows**, and renumbers them.
+    /// Seizes partitions, **removes all their rows**, and renumbers them. `notify` gets the number of rows in each removed page, and
+    /// can end the takeover with an error.
     pub async fn take_over<E: From<DraftError>>(
         io: &impl Io,
         takeover: Takeover<'_>,
-        mut notify: impl AsyncFnMut(Event) -> Result<(), E>,
+        mut notify: impl AsyncFnMut(usize) -> Result<(), E>,
     ) -> Result<Draft, E> {
         let Takeover { purpose, manifest, is_known_empty, .. } = takeover;
         let mut draft = takeover.begin();
         if !is_known_empty {
-            let seized = draft.renumber(io).await?;
-            notify(Event::Numbered(seized)).await?;
+            draft.renumber(io).await?;
             // Only a recovery has several partitions in a store.
             if purpose == Purpose::Recovery {
                 draft.empty_tables(io, manifest).await?;
             }
             draft.empty(io, &mut notify).await?;
         }
-        let header = draft.renumber(io).await?;
-        notify(Event::Numbered(header)).await?;
+        draft.renumber(io).await?;
         Ok(draft)
     }
 
@@ -236,7 +227,7 @@ impl Draft {
     pub async fn discard<E: From<DraftError>>(
         io: &impl Io,
         takeover: Takeover<'_>,
-        mut notify: impl AsyncFnMut(Event) -> Result<(), E>,
+        mut notify: impl AsyncFnMut(usize) -> Result<(), E>,
     ) -> Result<bool, E> {
         let hooks = Hooks(takeover.settings.bug);
         let mut draft = takeover.begin();
@@ -245,13 +236,15 @@ impl Draft {
         }
         match draft.renumber(io).await {
             Err(DraftError::Lost { .. }) => return Ok(false),
-            seized => notify(Event::Numbered(seized?)).await?,
+            seized => seized?,
         }
         draft.empty(io, &mut notify).await?;
         for target in &draft.targets {
             // If the header has changed meanwhile, nothing is recorded, and the partition will be searched again.
             let emptied = Header::empty_draft(Timeline(io.random()));
-            io.replace_header(target.store, target.partition, target.header, emptied).await.map_err(DraftError::Store)?;
+            io.replace_header(target.store, target.partition, target.header, emptied)
+                .await
+                .map_err(DraftError::Store)?;
         }
         Ok(true)
     }
@@ -260,7 +253,7 @@ impl Draft {
     pub async fn abandon<E: From<DraftError>>(
         mut self,
         io: &impl Io,
-        mut notify: impl AsyncFnMut(Event) -> Result<(), E>,
+        mut notify: impl AsyncFnMut(usize) -> Result<(), E>,
     ) -> Result<(), E> {
         self.empty(io, &mut notify).await
     }
@@ -301,19 +294,19 @@ impl Draft {
     }
 
     /// Gives all partitions the first header under a new number, and returns that header.
-    async fn renumber(&mut self, io: &impl Io) -> Result<Header, DraftError> {
+    async fn renumber(&mut self, io: &impl Io) -> Result<(), DraftError> {
         let header = new_header(io);
         for target in &mut self.targets {
             target.replace_header(io, header).await?;
         }
-        Ok(header)
+        Ok(())
     }
 
     /// Removes all rows, a page at a time, so that each store goes on serving its other partitions.
     async fn empty<E: From<DraftError>>(
         &mut self,
         io: &impl Io,
-        notify: &mut impl AsyncFnMut(Event) -> Result<(), E>,
+        notify: &mut impl AsyncFnMut(usize) -> Result<(), E>,
     ) -> Result<(), E> {
         for index in 0..self.targets.len() {
             let Target { store, partition, .. } = self.targets[index];
@@ -327,7 +320,7 @@ impl Draft {
                 let removals = page.rows.iter().filter_map(removal_of).collect();
                 let step = Step { removals, ..self.next_step(partition) };
                 self.apply(io, vec![step]).await?;
-                notify(Event::Removed { rows: page.rows.len() }).await?;
+                notify(page.rows.len()).await?;
                 next = page.next;
             }
         }

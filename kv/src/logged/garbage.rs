@@ -195,7 +195,6 @@ pub(crate) fn is_record(row: &[u8]) -> bool {
 
 /// Builds the garbage records for one atomic write to a partition, while the versions of that write are gathered.
 #[derive(Default)]
-#[derive(Default)]
 pub(crate) struct Garbage<'a> {
     /// The key `None` has the ordinary record, which lists every version. The prefix of a table with a time to live has
     /// a further record, which lists that table's versions again.
@@ -242,8 +241,7 @@ impl<'a> Garbage<'a> {
             Kind::Plain if rows::is_beside(write.row) => Listed::Add,
             _ => Listed::Value,
         };
-        let is_deletion = matches!(kind, Listed::Fold | Listed::Counter)
-            && write.value.is_some_and(<[u8]>::is_empty);
+        let is_deletion = matches!(kind, Listed::Fold | Listed::Counter) && write.value.is_some_and(<[u8]>::is_empty);
         let fields = ItemFields { kind, csn, version: write.version, writer, is_deletion };
         self.list_in(None, write.row, fields, writer);
         if write.kind == Kind::Expiring {

@@ -22,9 +22,6 @@ pub(crate) const END: [u8; 1] = [0xff];
 /// A table that was found in the stores, because it has rows or a stored table kind.
 pub(crate) struct Found {
     pub table: Table,
-    /// Whether the table kind is known, because it is stored or because the table has rows of adds. If it is false, the
-    /// table was restored or migrated without one, and programs may use the table as any kind until its next write stores one.
-    pub has_kind: bool,
     /// Whether the table has rows that hold adds to counters.
     pub has_add_rows: bool,
 }
@@ -151,5 +148,5 @@ async fn describe(reader: &Reader<'_, impl Source>, table: Table, is_stored: boo
     let (start, end) = table.rows(&..)?;
     let has_add_rows = first_in(reader, beside(&start)..beside(&end)).await?.is_some();
     let table = if has_add_rows && !is_stored { table.with_adds() } else { table };
-    Ok(Found { table, has_kind: is_stored || has_add_rows, has_add_rows })
+    Ok(Found { table, has_add_rows })
 }

@@ -38,7 +38,12 @@ impl<'a> Stores<'a> {
     /// The source for one table. Fails if `table` has another table kind (plain, with adds, or with a time to live) than
     /// the database has stored for it.
     #[inline]
-    pub fn of_table(driver: &'a Driver, table: &Table, snapshot: &'a Snapshot, lifetime: Lifetime<'a>) -> Result<Stores<'a>, Error> {
+    pub fn of_table(
+        driver: &'a Driver,
+        table: &Table,
+        snapshot: &'a Snapshot,
+        lifetime: Lifetime<'a>,
+    ) -> Result<Stores<'a>, Error> {
         driver.check_kind(table, snapshot)?;
         Ok(Stores::new(driver, snapshot, lifetime))
     }
@@ -105,7 +110,13 @@ impl Source for Stores<'_> {
         ready(self.merged().read_ahead_plain(start, end, at_most, had))
     }
 
-    async fn read_ahead_expiring(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
+    async fn read_ahead_expiring(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        had: Had,
+    ) -> Result<Page, Error> {
         ready(self.merged().read_ahead_expiring(start, end, at_most, had))
     }
 
@@ -120,7 +131,11 @@ impl Source for Stores<'_> {
     fn now(&self) -> Result<Option<WritePointer>, Error> {
         match self.clock {
             Some(clock) => clock.now(self.driver.sequencer(), self.snapshot).map(Some),
-            None => Ok(self.lifetime.holder.map(|holder| holder.time).filter(|_| self.driver.hooks().expires_by_own_pointer())),
+            None => Ok(self
+                .lifetime
+                .holder
+                .map(|holder| holder.time)
+                .filter(|_| self.driver.hooks().expires_by_own_pointer())),
         }
     }
 

@@ -8,14 +8,15 @@ use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::retry::Backoff;
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeSet, CleanBound, CommitError,
-    CommitNumber, Full, Priority, RegisteredStore, Snapshot, Status, StoreName, WritePointer,
+    BeginError, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Full, Priority, RegisteredStore,
+    Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_wire::SequencerId;
 
 use super::registry;
 use super::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
+    WritesFailure,
 };
 
 /// How long a begin is repeated while a saturated sequencer refuses it, and the longest pause in between.

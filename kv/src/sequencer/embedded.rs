@@ -7,14 +7,15 @@ use std::time::Duration;
 use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedLimit, FeedReply, FeedRequest, FeedWrites, PIECE_BYTES_MAX};
 use seriatim_core::{
-    BeginOptions, ChangeSet, CleanBound, CommitNumber, Priority,
-    RegisteredStore, Scratch, Snapshot, Status, StoreName, WritePointer, Writer,
+    BeginOptions, ChangeSet, CleanBound, CommitNumber, Priority, RegisteredStore, Scratch, Snapshot, Status, StoreName,
+    WritePointer, Writer,
 };
 use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::SequencerId;
 
 use super::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
+    WritesFailure,
 };
 
 impl Coordinator for Embedded {

@@ -46,14 +46,6 @@ pub(crate) fn raise(
 /// are named write pointers that clients can only raise.
 pub(crate) struct Entries(Vec<(StoreName, RegisteredStore)>);
 
-/// A restore of the sequencer from a backup, as the sequencer has noted it in a bookmark.
-pub(crate) struct SequencerRestore {
-    /// The write pointer up to which all transactions had ended at the point to which the sequencer was restored.
-    pub settled: WritePointer,
-    /// The first write pointer that the sequencer could issue after the restore.
-    pub first_pointer_after: WritePointer,
-}
-
 impl Entries {
     pub fn of(sequencer: &dyn Coordinator) -> Result<Entries, TransportError> {
         sequencer.entries().map(Entries)
@@ -82,11 +74,9 @@ impl Entries {
         self.0.iter().map(|(name, _)| name)
     }
 
-    /// The restores from a backup that this sequencer has been through.
-    pub fn restores(&self) -> impl Iterator<Item = SequencerRestore> {
-        self.0.iter().filter_map(|(name, entry)| {
-            let number = name.bookmark_text()?.strip_prefix("restored/")?;
-            Some(SequencerRestore { settled: entry.bound, first_pointer_after: WritePointer(number.parse().ok()?) })
-        })
+    /// Whether the sequencer has ever been restored from a backup.
+    #[cfg(all(feature = "fjall", feature = "embedded"))]
+    pub fn has_restore(&self) -> bool {
+        self.names().filter_map(StoreName::bookmark_text).any(|text| text.starts_with("restored/"))
     }
 }

@@ -13,15 +13,15 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_client::tables::{StoreCall, Tables};
-use seriatim_core::text::with_causes;
 use seriatim_core::StoreName;
+use seriatim_core::text::with_causes;
 
 use self::files::RemoteFiles;
 use super::calls::encoding::{Decode, Encode, Input, Unreadable};
 use super::calls::{Confirmed, Description, FORMAT, Operation};
 use super::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Partitions, READ,
-    REPLACE, Read, Scanned, Step, StoreScan, Wait,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Partitions, READ, REPLACE, Read,
+    Scanned, Step, StoreScan, Wait,
 };
 use super::{AnyStore, Location, StoreError};
 use crate::lock;
@@ -127,12 +127,7 @@ impl RemoteStore {
     }
 
     fn new(route: Route, description: Description) -> RemoteStore {
-        RemoteStore {
-            route,
-            description,
-            why_unconfirmed: Mutex::default(),
-            files: None,
-        }
+        RemoteStore { route, description, why_unconfirmed: Mutex::default(), files: None }
     }
 }
 
@@ -166,12 +161,7 @@ impl Partitions for RemoteStore {
         self.route.ask(Operation::CheckCreation, CREATE, &[])
     }
 
-    fn create(
-        &self,
-        manifest: &[u8],
-        partitions: &[Partition],
-        header: Header,
-    ) -> Result<Vec<u8>, StoreError> {
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         self.route.change(Operation::Create, CREATE, &[&manifest, &partitions, &header])
     }
 

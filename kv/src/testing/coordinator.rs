@@ -6,12 +6,14 @@ use std::time::Duration;
 use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
-    BeginOptions, ChangeSet, CleanBound, CommitNumber, Priority, RegisteredStore, Snapshot, Status, StoreName, WritePointer,
+    BeginOptions, ChangeSet, CleanBound, CommitNumber, Priority, RegisteredStore, Snapshot, Status, StoreName,
+    WritePointer,
 };
 use seriatim_wire::SequencerId;
 
 use crate::sequencer::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
+    WritesFailure,
 };
 
 /// Test code that runs around calls to a sequencer. In each method, calling `forward` passes the call on to the
@@ -98,15 +100,33 @@ impl<C: Coordinator, I: CoordinatorInterceptor> Coordinator for InterceptedCoord
         self.interceptor.allows_queues() && self.inner.has_queues()
     }
 
-    fn begin_with_priority(&self, options: BeginOptions, label: Option<&str>, priority: &Priority, unused: Option<WritePointer>) -> Result<Option<Begun>, BeginFailure> {
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+        unused: Option<WritePointer>,
+    ) -> Result<Option<Begun>, BeginFailure> {
         self.inner.begin_with_priority(options, label, priority, unused)
     }
 
-    fn commit_to_feed(&self, tx: WritePointer, changes: &ChangeSet, feed: FeedId, writes: &[u8], validation: Option<&Validation>) -> Result<CommitNumber, WritesFailure> {
-        self.interceptor.commit(tx, changes.clone(), |changes| self.inner.commit_to_feed(tx, &changes, feed, writes, validation))
+    fn commit_to_feed(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: Option<&Validation>,
+    ) -> Result<CommitNumber, WritesFailure> {
+        self.interceptor
+            .commit(tx, changes.clone(), |changes| self.inner.commit_to_feed(tx, &changes, feed, writes, validation))
     }
 
-    fn commit_all(&self, all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)], next: Option<&mut ChainedBegin>) -> Vec<Result<CommitNumber, WritesFailure>> {
+    fn commit_all(
+        &self,
+        all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+        next: Option<&mut ChainedBegin>,
+    ) -> Vec<Result<CommitNumber, WritesFailure>> {
         self.inner.commit_all(all, next)
     }
 

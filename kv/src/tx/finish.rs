@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::feed::rows::RANGES_BYTES_MAX;
 use seriatim_core::{
-    CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
+    BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
 };
 
 use crate::counter::rows::key_row;
@@ -81,8 +81,17 @@ impl<'a> Open<'a> {
     /// Begins a transaction that this crate needs for its internal work, and returns its guard and its snapshot. The
     /// guard does not check the transaction's timeout; only the sequencer enforces it.
     pub fn begin(coordinator: &'a dyn Coordinator) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
+        Open::begin_with(coordinator, DEFERRED)
+    }
+
+    /// As [`Open::begin`], with other options.
+    pub fn begin_with(
+        coordinator: &'a dyn Coordinator,
+        options: BeginOptions,
+    ) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
+        assert!(options.deferred, "a failed transaction is aborted, and so must have written to no store");
         let since = Instant::now();
-        let begun = coordinator.begin(DEFERRED)?;
+        let begun = coordinator.begin(options)?;
         Ok((Open::new(coordinator, begun.tx, since, Duration::MAX), begun.snapshot))
     }
 
@@ -204,15 +213,9 @@ pub(crate) fn conclude(
             open.has_ended = true;
             Ok(End { csn: Some(csn), settled })
         }
-        Status::Invalid(cause) => {
-            Err(Error::Invalidated { tx, cause })
-        }
-        Status::Refused => {
-            Err(Error::RefusalLost { tx })
-        }
-        Status::Aborted => {
-            Err(Error::AbortedByOther { tx })
-        }
+        Status::Invalid(cause) => Err(Error::Invalidated { tx, cause }),
+        Status::Refused => Err(Error::RefusalLost { tx }),
+        Status::Aborted => Err(Error::AbortedByOther { tx }),
         Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded => {
             open.has_ended = true;
             Err(Error::Unknown { tx, source: None })

@@ -13,7 +13,6 @@ use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::read::source::Stores;
 use crate::read::{Reader, ready};
 
-
 /// The table of this name, if a program may create, empty and drop that table.
 pub(crate) fn manageable(name: &str) -> Result<Table, Error> {
     if name.len() > TABLE_BYTES_MAX {
@@ -118,7 +117,7 @@ impl<'a> Tx<'a> {
 
     /// The names of the tables that a consumer owns at the transaction's snapshot, in ascending order.
     pub(crate) fn tables_of(&self, consumer: &str) -> Result<Vec<String>, Error> {
-        let Generations { owners, .. } = ready(Generations::read(self.catalog_reader(self.driver)))?;
+        let Generations { owners, .. } = ready(Generations::read(self.catalog_reader()))?;
         let mut tables = Vec::from_iter(owners.tables_of(consumer).map(str::to_owned));
         tables.sort_unstable();
         Ok(tables)

@@ -19,10 +19,6 @@ pub struct RunOptions {
 
 impl Default for RunOptions {
     fn default() -> RunOptions {
-        RunOptions {
-            isolation: Isolation::Serializable,
-            timeout_ms: None,
-            retry: RetryPolicy::default(),
-        }
+        RunOptions { isolation: Isolation::Serializable, timeout_ms: None, retry: RetryPolicy::default() }
     }
 }

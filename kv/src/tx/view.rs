@@ -38,7 +38,11 @@ pub struct View {
 }
 
 impl View {
-    pub(crate) fn new(backend: Option<Arc<Backend>>, HeldSnapshot { snapshot, hold }: HeldSnapshot, lifetime: Lifetime<'static>) -> View {
+    pub(crate) fn new(
+        backend: Option<Arc<Backend>>,
+        HeldSnapshot { snapshot, hold }: HeldSnapshot,
+        lifetime: Lifetime<'static>,
+    ) -> View {
         let clock = Arc::new(ViewClock::taken_at(lifetime.taken));
         View { _hold: hold, backend, snapshot, lifetime, clock, keeps_envelopes: false }
     }
@@ -89,7 +93,9 @@ impl View {
     /// As for [`View::get`].
     pub fn get_many<K: AsRef<[u8]>>(&self, table: &Table, keys: &[K]) -> Result<Vec<Option<Vec<u8>>>, Error> {
         let table = &*self.resolve(table)?;
-        let Some(reader) = self.reader(table)? else { return keys.iter().map(|key| self.get(table, key.as_ref())).collect() };
+        let Some(reader) = self.reader(table)? else {
+            return keys.iter().map(|key| self.get(table, key.as_ref())).collect();
+        };
         range::checked_values(table, ready(reader.get_many(table, keys, &NO_WRITES))?)
     }
 

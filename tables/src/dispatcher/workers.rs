@@ -18,7 +18,7 @@ use seriatim_wire::tables::{Failure, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
 use super::{Dispatcher, Sender};
-use crate::failure::{again, invalid, };
+use crate::failure::{again, invalid};
 use crate::job::{Job, Request, Wait, Work};
 use crate::lanes::Lane;
 use crate::waiting::WAIT_MAX;

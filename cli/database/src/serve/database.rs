@@ -4,7 +4,7 @@ use std::error::Error;
 
 use seriatim_client::Client;
 use seriatim_kv::logged::rebuild;
-use seriatim_kv::{AnyStore, Db, MemoryStore, };
+use seriatim_kv::{AnyStore, Db, MemoryStore};
 use seriatim_net::Embedded;
 use seriatim_server::serve::sequencer::Adjustable;
 use seriatim_server::serve::warnings::check_directory;

@@ -43,11 +43,7 @@ pub fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
         (None, []) => "memory: all tables are lost at exit".to_owned(),
         (None, stores) => stores.join(", "),
     };
-    writeln!(
-        out,
-        "seriatim {version} serves {} database in {place}",
-        if started.created { "a new" } else { "the" }
-    )?;
+    writeln!(out, "seriatim {version} serves {} database in {place}", if started.created { "a new" } else { "the" })?;
     writeln!(out, "listening on {address} for up to {connections_max} connections")?;
     if let Some(path) = &started.unix {
         writeln!(out, "         and unix:{}", path.display())?;

@@ -321,12 +321,7 @@ impl Load<'_> {
         }
     }
 
-    fn look_up(
-        &self,
-        tx: &mut Tx<'_>,
-        step: Step,
-        batch: &[Item],
-    ) -> Result<Found, seriatim_kv::Error> {
+    fn look_up(&self, tx: &mut Tx<'_>, step: Step, batch: &[Item]) -> Result<Found, seriatim_kv::Error> {
         let mut found = Found::default();
         for rows in batch.chunk_by(|one, next| one.table == next.table) {
             let table = &self.tables[rows[0].table];

@@ -183,8 +183,7 @@ impl<'a> Targets<'a> {
                 return Err((Part::Kind, why));
             }
             (Some(None), None) => {
-                let why =
-                    format!("table {} has no stored kind: name it with --kind", quote(&name));
+                let why = format!("table {} has no stored kind: name it with --kind", quote(&name));
                 return Err((Part::None, why));
             }
             (present, wanted) => present.flatten().or(wanted).unwrap_or(Kind::Plain),

@@ -111,7 +111,7 @@ impl Copier {
         let timeline = tap.end()?.timeline;
         let taken = Instant::now();
         let options = BeginOptions { deferred: true, ..BeginOptions::default() };
-        let (transaction, snapshot) = Open::begin(db.shards().sequencer(), options)?;
+        let (transaction, snapshot) = Open::begin_with(db.shards().sequencer(), options)?;
         if tap.end()?.timeline != timeline {
             return Err(Error::SnapshotUndone);
         }
@@ -217,7 +217,7 @@ pub(super) fn read_reserved(reader: Reader<'_, impl Source>, tag: u8) -> Result<
 /// The ranges of a copy: the adds and then the keys of each table.
 fn parts_of(tables: Vec<Found>, horizons: &[CopiedRow]) -> Result<VecDeque<Part>, Error> {
     let mut parts = VecDeque::new();
-    for Found { table, has_add_rows, .. } in tables {
+    for Found { table, has_add_rows } in tables {
         let (start, end) = table.rows(&..)?;
         if has_add_rows {
             let horizon_row = Horizon::row(table.prefix());

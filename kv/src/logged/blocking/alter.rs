@@ -77,8 +77,7 @@ impl Driver {
         let policy = RetryPolicy::default();
         let mut attempts = 0;
         loop {
-            let (open, snapshot) =
-                Open::begin(self.sequencer())?;
+            let (open, snapshot) = Open::begin(self.sequencer())?;
             attempts += 1;
             if self.generation(table.name(), &snapshot)? != table.generation() {
                 return Err(Error::DropConflict { tx: open.tx(), table: table.name().to_owned() });

@@ -55,7 +55,7 @@ pub(crate) fn rebuilt_from(feed: FeedId) -> StoreName {
 /// Whether the sequencer has this bookmark.
 pub(crate) fn is_set(sequencer: &dyn Coordinator, bookmark: &StoreName) -> Result<bool, Error> {
     let entries = Entries::of(sequencer).map_err(Error::Transport)?;
-    Ok(entries.is_some_and(|entries| entries.get(bookmark).is_some()))
+    Ok(entries.get(bookmark).is_some())
 }
 
 /// A logged database, as its sequencer knows it.
@@ -119,7 +119,7 @@ impl Recorded {
             sequencer,
             shards: self.stores.clone(),
             registration: self.registration.clone(),
-            feed: None,
+            feed: self.feed,
         };
         Manifest::of(identity, partitions)
     }

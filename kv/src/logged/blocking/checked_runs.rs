@@ -7,6 +7,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use crate::error::Error;
+use crate::sequencer::TransportError;
+
 #[derive(Default)]
 pub(super) struct CheckedRuns {
     /// The [`marker`] of the newest checked run, or 0. It is stored with `Release` while `previous` is locked, so a thread that
@@ -49,7 +52,6 @@ impl CheckedRuns {
         }
     }
 }
-
 
 /// Fails with a transient error unless the stores were compared with the sequencer's run `wanted`. The comparison with
 /// one run says nothing about another, because either run may have started from an older copy of the data.

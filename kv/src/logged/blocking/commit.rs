@@ -169,8 +169,13 @@ impl Driver {
             if let Err(WritesFailure::Feed(FeedError::OverLimit { .. })) = outcome {
                 // A sequencer with small log segments may not take the writes in one piece. This call sends the commit
                 // alone, in smaller pieces.
-                outcome =
-                    self.sequencer().commit_to_feed(tx, &prepared.changes, feed, &prepared.entry, Some(prepared.validation()));
+                outcome = self.sequencer().commit_to_feed(
+                    tx,
+                    &prepared.changes,
+                    feed,
+                    &prepared.entry,
+                    Some(prepared.validation()),
+                );
             }
             let answer = match outcome {
                 Err(WritesFailure::Feed(refusal @ FeedError::NeedsValidation { .. })) => {
@@ -297,7 +302,12 @@ impl Driver {
 
     /// Encodes a commit as [`Prepared::new`] does. Fails if a key is too long for a store.
     #[inline(always)]
-    pub(super) fn prepare(&self, tx: WritePointer, touched: &mut Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
+    pub(super) fn prepare(
+        &self,
+        tx: WritePointer,
+        touched: &mut Touched,
+        new_kinds: &[Table],
+    ) -> Result<Prepared, Error> {
         // If background work has found a store that does not match the database, the stores are compared with the feed
         // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no
         // store, so it would not notice, and would add writes that can never be applied.

@@ -1,7 +1,6 @@
 //! Decides which commits write reminders of expiries (`logged/expiry.rs`), and asks for the searches that set reminders
 //! for older values.
 
-
 use super::Driver;
 use crate::error::Error;
 use crate::logged::expiry::{self, INDEX, has_indexed_time_to_live, is_index};

@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
-    ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
-    WritePointer,
+    ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_wire::SequencerId;
 

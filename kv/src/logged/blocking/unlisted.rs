@@ -71,10 +71,7 @@ impl Unlisted {
 impl Entry {
     /// Returns the store, and connects to it if necessary. The connection is kept only if the store has a manifest (the
     /// record of its database). Otherwise the next call connects again, so that a wrong address can be corrected.
-    pub fn store(
-        &self,
-        connector: &Connector,
-    ) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
+    pub fn store(&self, connector: &Connector) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         if let Some(store) = self.store.get() {
             return Ok(Cow::Borrowed(store));
         }

@@ -24,7 +24,7 @@ impl Db {
     /// Asks the sequencer for the runs that it remembers.
     pub(crate) fn ask_for_runs(&self) -> Result<Arc<Runs>, Error> {
         let entries = Entries::of(self.shards().sequencer()).map_err(Error::Transport)?;
-        Ok(Arc::new(entries.map(|entries| Runs::of(entries.names())).unwrap_or_default()))
+        Ok(Arc::new(Runs::of(entries.names())))
     }
 
     /// A position as applications get it.

@@ -21,16 +21,6 @@ pub enum Clearing {
     Drop,
 }
 
-impl Clearing {
-    /// The words that follow "cannot" in an error.
-    pub(crate) fn action(self) -> &'static str {
-        match self {
-            Clearing::Empty => "empty a table",
-            Clearing::Drop => "drop a table",
-        }
-    }
-}
-
 /// All that a transaction writes and marks to empty or drop a table.
 pub(crate) struct ClearingCommit {
     pub writes: Buffer,

@@ -21,7 +21,7 @@ use crate::identity::Mismatch;
 use crate::logged::applier::release::Releaser;
 use crate::logged::applier::steps::{NextStep, Terms, next_steps};
 use crate::logged::applier::{Applier, PartitionCopy};
-use crate::logged::draft::{Draft, END, Event, MOVE_CALLS_MAX, Purpose, Takeover, Target, range};
+use crate::logged::draft::{Draft, END, MOVE_CALLS_MAX, Purpose, Takeover, Target, range};
 use crate::logged::garbage::Encoded;
 use crate::logged::io::Io;
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
@@ -167,15 +167,14 @@ impl<'a, I: Io> Mover<'a, I> {
         }
     }
 
-    fn report_removals(&mut self, event: Event) -> Result<(), Halt> {
-        let Event::Removed { rows } = event else { return Ok(()) };
+    fn report_removals(&mut self, rows: usize) -> Result<(), Halt> {
         self.moved.dropped += rows as u64;
         self.report()
     }
 
     /// Takes a copy out of use, and removes all its rows. Returns false if the copy's header is no longer `found`.
     pub async fn discard(&mut self, copy: PartitionCopy, found: Header) -> Result<bool, Halt> {
-        Draft::discard(self.io, self.takeover(copy, found), async |event| self.report_removals(event)).await
+        Draft::discard(self.io, self.takeover(copy, found), async |rows| self.report_removals(rows)).await
     }
 
     /// Makes `destination` a complete copy of `source`. The destination must be an unfinished copy with the header
@@ -183,12 +182,12 @@ impl<'a, I: Io> Mover<'a, I> {
     pub async fn copy(&mut self, source: PartitionCopy, destination: PartitionCopy, found: Header) -> Result<(), Halt> {
         debug_assert!(found.is_draft(), "a whole copy is filled again");
         let takeover = self.takeover(destination, found);
-        let mut draft = Draft::take_over(self.io, takeover, async |event| self.report_removals(event)).await?;
+        let mut draft = Draft::take_over(self.io, takeover, async |rows| self.report_removals(rows)).await?;
         let filled = self.fill(source, destination, &mut draft).await;
         // The copy may have filled up a store that also has partitions in service, so its rows are removed again. If
         // that fails too, the next mover removes them.
         if matches!(filled, Err(Halt::Failed(Error::Store(StoreError::Refused { .. })))) {
-            drop(draft.abandon(self.io, async |event| self.report_removals(event)).await);
+            drop(draft.abandon(self.io, async |rows| self.report_removals(rows)).await);
         }
         filled
     }

@@ -22,7 +22,6 @@ use crate::logged::feed::loss;
 use crate::logged::io::Io;
 use crate::logged::setup::loader::{Follows, Loaded, Loader};
 use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent};
-use crate::logged::unsteady;
 use crate::read::ready;
 use crate::sequencer::StoreFailure;
 use crate::sequencer::registry::raise;
@@ -199,7 +198,7 @@ impl Attempt<'_, '_> {
         {
             self.check_backup(&mut **backup, &mut history, based_at)?;
         }
-        let witness = self.await_readers(request, &mut history, based_at)?;
+        let witness = self.await_readers(&mut history, based_at)?;
 
         let mut loader = self.take_over(&emptied)?;
         let mut has_changed_rows = !coverage.is_complete;

@@ -280,7 +280,7 @@ impl Attempt<'_, '_> {
             files.remove_unrestored(*loss)?;
         }
         let repaired_at = ready(db.refresh(io))?.csn;
-        let witness = self.await_readers(request, &mut history, repaired_at)?;
+        let witness = self.await_readers(&mut history, repaired_at)?;
         history.keep(ready(db.refresh(io))?.csn);
         Repair { found, store, partitions, tracker: self.tracker, history, needed_after }.raise_bounds(witness)?;
         if has_changed_rows {

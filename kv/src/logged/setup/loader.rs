@@ -187,7 +187,7 @@ impl Loader {
         let mut loaded = Loaded { position: source.extent().copied_at.csn, ..Loaded::default() };
         let mut row_bytes_max = usize::MAX;
         for target in self.draft.targets() {
-            row_bytes_max = row_bytes_max.min(io.store(target.store).map_err(Error::from)?.row_bytes_max());
+            row_bytes_max = row_bytes_max.min(io.store(target.store).map_err(Error::from)?.driver().row_bytes_max());
         }
         let mut oversized = OversizedKeys::new(row_bytes_max);
         let is_loaded = |row: &[u8]| row.len() <= row_bytes_max && is_wanted(row);

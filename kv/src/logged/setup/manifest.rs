@@ -48,7 +48,7 @@ impl Manifest {
     ) -> Result<Manifest, Error> {
         stores.sort_unstable();
         let registration = StoreName::new(&format!("tables/{feed}/logged")).expect("a short name");
-        Manifest::of(Identity { database: feed.0, sequencer, shards: stores, registration, feed: None }, partitions)
+        Manifest::of(Identity { database: feed.0, sequencer, shards: stores, registration, feed }, partitions)
     }
 
     /// Describes a database whose partitions are spread evenly over the stores of `identity`. If there are more stores
@@ -59,7 +59,7 @@ impl Manifest {
         if partitions == 0 || count > PARTITIONS_MAX {
             return Err(Error::Partitions { count: if partitions == 0 { 0 } else { count }, max: PARTITIONS_MAX });
         }
-        Ok(Manifest { identity: identity.logged(), places: (0..count).map(|partition| partition % stores).collect() })
+        Ok(Manifest { identity, places: (0..count).map(|partition| partition % stores).collect() })
     }
 
     /// The ID of the database's feed.
@@ -139,7 +139,7 @@ impl Manifest {
             None => Some(identity.shards[place].clone()),
         };
         match (places, own_name) {
-            (Some(places), Some(own_name)) => Ok((Manifest { identity: identity.logged(), places }, own_name)),
+            (Some(places), Some(own_name)) => Ok((Manifest { identity, places }, own_name)),
             _ => Err(StoreError::Corrupt { what: "manifest", bytes: bytes.to_vec() }.into()),
         }
     }

@@ -28,7 +28,7 @@ use super::{create, create_store};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::Settings;
-use crate::logged::draft::{Draft, Event, Purpose, Takeover, Target, new_header};
+use crate::logged::draft::{Draft, Purpose, Takeover, Target, new_header};
 use crate::logged::io::{Io, feed_info};
 use crate::store::partitions::{Confirmation, Header, Partition, Query, Read};
 
@@ -77,20 +77,19 @@ pub(super) fn lost(manifest: &Manifest, partition: Partition) -> Error {
 }
 
 /// Takes over the partitions of a new database, which were found with these headers.
-pub(super) async fn take_over(
-    io: &impl Io,
-    manifest: &Manifest,
-    purpose: Purpose,
-    headers: Vec<(Partition, Header)>,
-    notify: impl AsyncFnMut(Event) -> Result<(), Error>,
-) -> Result<Draft, Error> {
+async fn take_over(io: &impl Io, manifest: &Manifest, headers: Vec<(Partition, Header)>) -> Result<Draft, Error> {
     let mut targets = Vec::new();
     for (partition, header) in headers {
         let store = manifest.first_store_of(partition);
         targets.push(Target { store, store_name: manifest.stores()[store].clone(), partition, header });
     }
     let settings = &Settings::default();
-    Draft::take_over(io, Takeover { purpose, manifest, settings, targets, is_known_empty: false }, notify).await
+    Draft::take_over(
+        io,
+        Takeover { purpose: Purpose::Recovery, manifest, settings, targets, is_known_empty: false },
+        async |_| Ok(()),
+    )
+    .await
 }
 
 /// A marked partition seems to have removed versions, which can make it refuse a restored sequencer.
@@ -116,7 +115,7 @@ impl Restore {
             let header = io.read(store, &[Read { partition, query: Query::Header }]).await?[0].header;
             headers.push((partition, header.ok_or_else(|| lost(&manifest, partition))?));
         }
-        let draft = take_over(io, &manifest, Purpose::Recovery, headers, async |_| Ok(())).await?;
+        let draft = take_over(io, &manifest, headers).await?;
         Ok(Restore { loader: Loader::new(manifest, draft, Follows::NewFeed) })
     }
 
