@@ -33,7 +33,7 @@ NEIGHBOURS = {
     "verify/README.md": "Testing",
     "verify/TESTS.md": "Tests by guarantee",
     "perf/RESULTS.md": "Targets and results",
-    "kv/FORMAT.md": "Layouts in the stores",
+    "kv/FORMAT.md": "Rows in the stores",
     "client/SEQUENCER.md": "The sequencer from Rust",
     "clients/python/SEQUENCER.md": "The sequencer from Python",
     "clients/java/SEQUENCER.md": "The sequencer from Java",

@@ -8,7 +8,7 @@ DOCS = Path(__file__).resolve().parent
 LANGUAGE_PAGES = {"python.md": "python", "java.md": "java", "go.md": "go", "node.md": "(js|ts)", "rust.md": "rust"}
 # The parts of SUMMARY.md that a user of tables reads, and the subjects that have pages of their own instead.
 PARTS_FOR_TABLES = ("Deciding", "Writing an application")
-SPECIAL_SUBJECTS = re.compile(r"write\s+pointer|direct\s+database|earlier\s+release", re.IGNORECASE)
+SPECIAL_SUBJECTS = re.compile(r"write\s+pointer|earlier\s+release", re.IGNORECASE)
 TABLE_SHARE_MAX = 0.2
 
 
@@ -47,8 +47,8 @@ def check_subjects() -> Iterator[str]:
         for page in pages_by_part()[part]:
             for paragraph in [] if page.name == "concepts.md" else prose(page).split("\n\n"):
                 found = SPECIAL_SUBJECTS.search(paragraph)
-                if found and not re.search(r"\]\((sequencer|older|upgrading)\.md", paragraph):
-                    yield f"{page.name}: `{found[0]}` belongs in sequencer.md, older.md or upgrading.md"
+                if found and not re.search(r"\]\((sequencer|upgrading)\.md", paragraph):
+                    yield f"{page.name}: `{found[0]}` belongs in sequencer.md or upgrading.md"
 
 
 def sections_with_examples(page: str) -> list[tuple[str, bool]]:

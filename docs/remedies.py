@@ -21,8 +21,8 @@ BEST_REMEDIES = {
     "stores are intact": "`tables salvage`",
     "everything": "`tables restore`",
 }
-# Direct databases have no other remedy than a restore, and neither has the way back to an earlier release.
-PAGES_THAT_MAY_RESTORE = ("SUMMARY.md", "backup.md", "restore.md", "older.md", "upgrading.md")
+# A migration and the way back to an earlier release have no other remedy than a restore.
+PAGES_THAT_MAY_RESTORE = ("SUMMARY.md", "backup.md", "restore.md", "upgrading.md")
 ADVICE_TO_RESTORE = re.compile(
     r"(?<!\ba )\brestore (?!of )(?:[\w']+ ){1,4}backup\b|\(restore\.md\)|\$ seriatim tables restore",
     re.IGNORECASE,
