@@ -87,6 +87,7 @@ impl<'a> Changes<'a> {
         let Changes {
             overwritten: mut keys, values, floors, older_versions, removed_bytes, older_growth_bytes, ..
         } = self;
+        debug_assert!(keys.is_sorted_by_key(|change| change.key.as_slice()), "lookups have searched the overwrites");
         keys.retain(|change| !values.contains_key(change.key.as_slice()));
         keys.extend(values.into_iter().map(|(key, value)| KeyChange { key: key.into(), value }));
         let floors = match floors {
@@ -278,6 +279,7 @@ impl StepRows for Changes<'_> {
     }
 
     fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), StoreError> {
+        assert!(self.overwritten.is_empty(), "a step overwrites once, or its overwrites would be out of order");
         // The write adds the partition's header and its number of older versions, which should not move the whole list.
         self.overwritten.reserve(overwrites.len() + 2);
         // `get` needs the order for its binary search. The order also speeds up the write: the memtable is a skip

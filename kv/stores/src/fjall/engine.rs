@@ -5,24 +5,30 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Instant;
 
+use lsm_tree::MemtableId;
+
+use super::error::OpenError;
 use super::files::{self, Lock};
 use super::gaps::Gaps;
 use super::hints::{Hints, LOCKS, Recount};
 use super::intake::IntakeGauge;
 use super::journal::Journal;
+use super::keys::{manifest_key, unfinished_key};
 use super::mark::Mark;
 use super::memory::Sizes;
 use super::reclaim::Reclaimer;
 use super::recovery::{Repaired, Verified};
+use super::rows::Rows;
 use super::space::Space;
 use super::tree::{KeyChange, Tree};
 use super::turns::Turns;
-use super::{ANCHOR, doubtful, encode, fence, old_format};
+use super::{ANCHOR, doubtful, encode, fence};
 use crate::{BoxError, StoreError};
 
 pub(super) struct Engine {
@@ -78,9 +84,28 @@ impl Engine {
             mended_at: was_mended.then(Instant::now),
             _lock: lock,
         };
-        old_format::refuse_open(&store)?;
+        if store.mending(|store| store.has_old_format().map_err(doubtful("read its format")))? {
+            return Err(OpenError::OldFormat { directory: store.directory.clone() }.into());
+        }
         store.intake.note_size(store.tree.exceeds_memory());
         Ok(store)
+    }
+
+    /// Notices an [older format](super::old_format) that damage has hidden before the opening. Without a manifest, any
+    /// row shows such a format.
+    fn has_old_format(&self) -> lsm_tree::Result<bool> {
+        let rows = self.tree.unchecked();
+        if rows.get(&manifest_key())?.is_some() {
+            return Ok(rows.get(&unfinished_key())?.is_some());
+        }
+        Ok(rows.range((Unbounded, Excluded(&ANCHOR))).next().transpose()?.is_some())
+    }
+
+    /// Writes a batch that was [admitted](Engine::admit), and returns the memtable that has it.
+    pub fn write(&self, batch: Vec<KeyChange>) -> MemtableId {
+        let has_insert = batch.last().is_some_and(|change| change.value.is_some());
+        assert!(has_insert, "a batch ends with an insert, which keeps its sequence number in the tables");
+        self.tree.write(batch)
     }
 
     /// Waits until the tree has room for this batch. The caller must hold no lock that a reader needs.
@@ -93,7 +118,7 @@ impl Engine {
     pub fn write_unlocked(&self, action: &'static str, mut batch: Vec<KeyChange>) -> Result<(), StoreError> {
         batch.push(KeyChange::insert(ANCHOR, encode(None)));
         self.admit(action, &batch)?;
-        self.tree.write(batch);
+        self.write(batch);
         Ok(())
     }
 

@@ -45,6 +45,11 @@ pub(super) fn notice_key() -> Vec<u8> {
     record_key(b"m")
 }
 
+/// The key of the record that marks a store whose change from an older format has not ended.
+pub(super) fn unfinished_key() -> Vec<u8> {
+    record_key(b"u")
+}
+
 /// The key of the second notice, which sorts after all headers.
 pub(super) fn header_notice_key() -> Vec<u8> {
     record_key(b"h~")

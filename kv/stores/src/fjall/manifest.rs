@@ -139,6 +139,7 @@ impl Manifest {
                 list.extend(run.iter().flat_map(|listed| listed.0));
             }
         }
+        assert!(new.is_none(), "the manifest lists a replaced table, or the next opening would delete the new one");
         let mut archive = sfa::Writer::from_writer(io::Cursor::new(Vec::new()));
         for Section { name, place } in &self.sections {
             archive.start(name.clone())?;

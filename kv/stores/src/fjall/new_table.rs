@@ -1,5 +1,6 @@
 //! Writes a table outside of `lsm-tree`'s flushes and compactions, with the library's writer, and predicts its size.
 
+use std::cmp::Ordering;
 use std::io;
 use std::path::Path;
 
@@ -68,10 +69,12 @@ impl NewTable {
 
     /// Entries must come in the order of their keys. Of several entries for a key, only the first is kept.
     pub fn add(&mut self, entry: InternalValue) -> io::Result<()> {
-        if self.last_key.replace(entry.key.user_key.clone()).is_some_and(|last| last == entry.key.user_key) {
-            return Ok(());
+        match self.last_key.replace(entry.key.user_key.clone()).map(|last| last.cmp(&entry.key.user_key)) {
+            None | Some(Ordering::Less) => self.writer.write(entry).map_err(to_io),
+            Some(Ordering::Equal) => Ok(()),
+            // The entries come from a file that may be damaged. Lookups would miss the keys of such a table.
+            Some(Ordering::Greater) => Err(io::Error::other("the keys of a table are out of order")),
         }
-        self.writer.write(entry).map_err(to_io)
     }
 
     /// Makes the table durable. Returns `None`, and leaves no file, if the table has no entry.

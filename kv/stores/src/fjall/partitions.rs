@@ -26,8 +26,8 @@ use super::engine::Engine;
 use super::gaps::Gaps;
 use super::hints::{Hints, PartitionState, lock_index};
 use super::keys::{
-    NEWEST, PREFIX_BYTES, ROW_BYTES_MAX, has_newest_key, header_key, header_keys, header_notice_key, manifest_key,
-    newest_key, notice_key, older_count_key, stored_row,
+    NEWEST, PARTITION_ROWS, PREFIX_BYTES, ROW_BYTES_MAX, has_newest_key, header_key, header_keys, header_notice_key,
+    manifest_key, newest_key, notice_key, older_count_key, stored_row,
 };
 use super::newest::{Locked, RowRange};
 use super::records::decode_header;
@@ -205,6 +205,10 @@ impl Engine {
         let Some(old) = self.cached_state(action, partition, &hints)? else { return Ok(None) };
         let mut changes = Changes::new(&self.tree, partition, old.older_versions, &hints.floors);
         let header = change(old.header, &mut changes)?;
+        if action != REPLACE {
+            let has_risen = header.position >= old.header.position && header.bound >= old.header.bound;
+            assert!(has_risen && header.timeline == old.header.timeline, "only a replacement takes a header back");
+        }
         let prepared = changes.finish();
         drop(hints);
         if header != old.header || !prepared.keys.is_empty() {
@@ -222,6 +226,10 @@ impl Engine {
         header: Header,
         Prepared { mut keys, floors, older_versions, removed_bytes, older_growth_bytes }: Prepared,
     ) -> Result<(), StoreError> {
+        assert!(
+            keys.iter().all(|change| PARTITION_ROWS.contains(&change.key[0])),
+            "a change of rows spares the records"
+        );
         let written_bytes = keys.iter().filter(|change| change.value.is_some()).map(KeyChange::bytes).sum();
         let newest_keys = keys.iter().filter(|change| change.key[0] == NEWEST);
         let newest_hashes = Vec::from_iter(newest_keys.map(|change| key_hash(&change.key)));
@@ -242,7 +250,7 @@ impl Engine {
         }
         // The header is written even if it is unchanged, because every batch needs an insert.
         keys.push(header_change(partition, header));
-        let memtable = self.tree.write(keys);
+        let memtable = self.write(keys);
         hints.unflushed.note_writes(memtable, &newest_hashes);
         if let Some(floors) = floors {
             hints.floors = floors;
@@ -366,7 +374,7 @@ mod tests {
         let store = Engine::of_one_partition(directory.path(), old);
         let can_read = || store.locks[0].try_read().is_ok() && store.newest_lock.try_read().is_ok();
         let prepare = |_, _: &mut Changes<'_>| Ok(if can_read() { new } else { old });
-        assert_eq!(store.change(APPLY, 0, prepare).unwrap(), Some(new));
+        assert_eq!(store.change(REPLACE, 0, prepare).unwrap(), Some(new));
     }
 
     /// A count that is too low would hide older versions, and a count that is too high would cause needless searches.

@@ -183,7 +183,7 @@ impl Verified {
     fn read(directory: &Path, has_log: bool) -> Result<Verified, OpenError> {
         let lock = lock(directory)?;
         let journals = read_journals(directory)?;
-        old_format::refuse_closed(directory, &journals)?;
+        old_format::refuse(directory, &journals)?;
         let was_mended = lock.is_some() && mend(directory)?;
         let mark = Mark::read(directory)?;
         let is_unfinished = mark.is_none() && creation::is_blank(directory, &journals)?;

@@ -201,7 +201,8 @@ impl Tree {
 
     /// Puts a batch from a journal into the memtable. This must precede all writes.
     pub fn replay(&self, number: SeqNo, batch: impl IntoIterator<Item = KeyChange>) {
-        *lock(&self.shared.next_number) = number;
+        let next_number = std::mem::replace(&mut *lock(&self.shared.next_number), number);
+        assert!(number >= next_number, "a replayed batch is newer than the tables and than the batches before it");
         self.insert(batch);
     }
 

@@ -60,8 +60,8 @@ mod tests {
     use super::super::space::Space;
     use super::super::tree::{KeyChange, Tree, value_of};
     use super::*;
+    use crate::Durability;
     use crate::partitions::{Header, Partition, Partitions, Position, Put, Query, Read, Step};
-    use crate::{Durability, Store};
 
     #[test]
     fn lookups_equal_those_of_the_tree_and_skip_memtables() {
@@ -122,7 +122,7 @@ mod tests {
             assert_eq!(store.apply(&[step]).unwrap()[0].unwrap().position, to);
             versions.insert(written_row, value.map(|_| version));
             if number % 12 == 0 {
-                store.flush().unwrap();
+                store.flush();
             }
             if number == 33 {
                 drop(store);

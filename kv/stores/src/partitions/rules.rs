@@ -40,6 +40,7 @@ impl Step<'_> {
             for put in &self.puts {
                 rows.put(put)?;
             }
+            assert!(self.overwrites.is_empty() || self.from < self.to, "`check_steps` lets no late step overwrite");
             rows.overwrite(&self.overwrites)?;
         }
         for &Removal { row, version, reach } in &self.removals {

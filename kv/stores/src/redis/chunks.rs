@@ -198,6 +198,7 @@ fn run_scripts(
     partitions: &[Partition],
     calls: &[Call],
 ) -> Result<Vec<Reply>, StoreError> {
+    assert_eq!(partitions.len(), calls.len(), "replies are matched with partitions by their order");
     // While a slot is being migrated, a cluster runs no script that declares a chunk which no longer exists. Such a
     // script cannot report that the directory is stale, so any error makes the client learn it again.
     let forget_all = |_: &StoreError| partitions.iter().for_each(|partition| store.chunks.forget(*partition));

@@ -64,7 +64,7 @@ impl Engine {
             // The exclusive lock waits for any reader that is about to note an orphan, or to cache the earlier count.
             let hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
             orphans.iter().for_each(|key| lock(&hints.gaps).note_removal(key));
-            self.tree.write(batch);
+            self.write(batch);
             lock(&hints.states).remove(&partition);
         }
         *lock(&self.recount) = next_key.as_ref().map(|key| Recount { partition, next_key: key.to_vec(), count });

@@ -2,28 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::Timeline;
 
 use super::super::FjallStore;
-use super::super::keys::manifest_key;
-use super::super::tree::KeyChange;
-use crate::partitions::convertible::Convertible;
-use crate::partitions::{
-    Header, LocalFiles, Order, Partitions, Position, Put, Query, Read, Step, StoreScan, Upgradable, UpgradeStage,
-};
-use crate::{Durability, PageLimits, RESERVED, Store, StoreError};
+use super::super::tests::{files_in, open, put_back};
+use crate::partitions::{Header, LocalFiles, Order, Partitions, Position, Put, Query, Read, Step, StoreScan};
+use crate::{Durability, PageLimits, RESERVED, StoreError};
 
 const ROWS: u16 = 400;
 const KIND: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xfft";
 
 type Model = BTreeMap<Vec<u8>, (WritePointer, Vec<u8>)>;
-
-fn open(directory: &Path) -> FjallStore {
-    FjallStore::open(directory, Durability::Sync).unwrap()
-}
 
 fn header(store: &FjallStore) -> Header {
     store.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap()
@@ -56,7 +48,7 @@ fn create(directory: &Path) -> Model {
     let mut model = Model::new();
     for every in [1, 3, 7] {
         apply(&store, &mut model, (0..ROWS).step_by(every), |number| every > 1 && number % 5 == 0);
-        store.flush().unwrap();
+        store.flush();
     }
     model
 }
@@ -125,30 +117,13 @@ fn repair(store: &FjallStore, model: &Model) {
     }
 }
 
-fn files_in(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut files = Vec::new();
-    for path in directory.read_dir().unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() { files.extend(files_in(&path)) } else { files.push((path.clone(), fs::read(path).unwrap())) }
-    }
-    files.sort();
-    files
-}
-
-fn put_back(directory: &Path, files: &[(PathBuf, Vec<u8>)]) {
-    fs::remove_dir_all(directory).unwrap();
-    for (path, content) in files {
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, content).unwrap();
-    }
-}
-
 /// Damages one of the store's files in each round, and takes the way out. Returns the most rows that a round has lost.
 fn damage_and_repair(rounds: usize, damage: impl Fn(&mut Vec<u8>, &mut fastrand::Rng)) -> usize {
     let directory = tempfile::tempdir().unwrap();
     let model = create(directory.path());
     let files = files_in(directory.path());
     let is_table = |path: &Path| path.parent().unwrap().ends_with("1/tables");
-    // A damaged digit in `version` may name a later release's layout, which must be refused.
+    // A damaged digit in `version` may name a later format, which must be refused.
     let targets = files.iter().filter(|(path, content)| !content.is_empty() && !path.ends_with("version"));
     let targets = Vec::from_iter(targets.flat_map(|file| vec![file; if is_table(&file.0) { 4 } else { 1 }]));
     let mut random = fastrand::Rng::with_seed(1);
@@ -240,7 +215,7 @@ fn accepted_loss_keeps_the_other_rows_for_good() {
     let ([range], Some(_)) = (&damage.lost[..], damage.found_at) else { panic!("{damage:?}") };
     model.retain(|row, _| get(&store, row).is_ok());
     let fence = || fs::read(directory.path().join("version")).unwrap();
-    assert_eq!(fence(), b"SRTD", "earlier releases would take the lost rows for absent");
+    assert_eq!(fence(), b"SRTD", "a program that knows no losses would take the lost rows for absent");
     store.end_loss(range.loss).unwrap();
     assert_eq!(fence(), b"SRT2");
     drop(store);
@@ -249,89 +224,11 @@ fn accepted_loss_keeps_the_other_rows_for_good() {
 }
 
 #[test]
-fn damaged_fence_is_mended_unless_it_names_a_later_layout() {
+fn damaged_fence_is_mended_unless_it_names_a_later_format() {
     let directory = tempfile::tempdir().unwrap();
     let model = create(directory.path());
     fs::write(directory.path().join("version"), b"SRT3").unwrap();
     assert!(FjallStore::open(directory.path(), Durability::Sync).is_err());
     fs::write(directory.path().join("version"), b"SSS2").unwrap();
     assert_eq!(check_reads(&open(directory.path()), &model, "fence"), 0);
-}
-
-/// A closed store whose conversion has begun. It has either direct rows or rows of a partition, in a damaged table.
-fn create_damaged_first_layout(directory: &Path, has_direct_rows: bool) -> Header {
-    let store = open(directory);
-    let rows = Vec::from_iter((0..ROWS).map(u16::to_be_bytes));
-    let (version, value) = (WritePointer(1), Some(&[1; 200][..]));
-    let first = Header::draft(Timeline(1));
-    store.set_aside(b"manifest", &[0], first).unwrap();
-    if has_direct_rows {
-        store.put_aside(version, &Vec::from_iter(rows.iter().map(|row| (&row[..], value)))).unwrap();
-    } else {
-        assert!(store.restore(0, first, &Vec::from_iter(rows.iter().map(|row| Put { row, version, value }))).unwrap());
-    }
-    drop(store);
-    flip_in_largest(directory);
-    first
-}
-
-fn direct_rows(store: &FjallStore) -> usize {
-    let has_row =
-        |number: &u16| !store.versions(&number.to_be_bytes(), WritePointer::MAX, 1).unwrap().newest.is_empty();
-    (0..ROWS).filter(has_row).count()
-}
-
-#[test]
-fn direct_rows_are_put_back_only_after_their_loss_ends() {
-    for is_noticed in [true, false] {
-        let directory = tempfile::tempdir().unwrap();
-        let first = create_damaged_first_layout(directory.path(), true);
-        let store = open(directory.path());
-        if is_noticed {
-            store.verify().unwrap();
-        }
-        let loss = store.put_back(&[0], first).unwrap_err().lost_range().unwrap().loss;
-        store.end_loss(loss).unwrap();
-        store.put_back(&[0], first).unwrap();
-        assert!((370..400).contains(&direct_rows(&store)));
-    }
-}
-
-#[test]
-fn loss_in_the_copy_ends_with_the_cancelled_conversion() {
-    let directory = tempfile::tempdir().unwrap();
-    let first = create_damaged_first_layout(directory.path(), false);
-    let store = open(directory.path());
-    store.verify().unwrap();
-    store.put_back(&[0], first).unwrap();
-    store.set_aside(b"manifest", &[0], first).unwrap();
-    assert_eq!(store.damage().lost, []);
-}
-
-#[test]
-fn opening_does_not_forget_a_loss_of_direct_rows() {
-    let directory = tempfile::tempdir().unwrap();
-    create_damaged_first_layout(directory.path(), true);
-    let store = open(directory.path());
-    store.verify().unwrap();
-    // A crash leaves this state if the damage is found after a cancellation has removed the manifest.
-    let removal = || vec![KeyChange::remove(manifest_key(Layout::One))];
-    store.with_engine("remove", |_| Ok(()), |logged| logged.write_unlocked("remove", removal())).unwrap();
-    drop(store);
-    let refusal = FjallStore::open(directory.path(), Durability::Sync).err().expect("a refusal").to_string();
-    let losses = directory.path().join("keyspaces/1/damaged");
-    assert!(refusal.contains(&format!("delete {}", losses.display())), "{refusal}");
-    fs::remove_dir_all(losses).unwrap();
-    assert!((370..400).contains(&direct_rows(&open(directory.path()))));
-}
-
-#[test]
-fn damaged_store_is_not_fenced_for_an_upgrade() {
-    let directory = tempfile::tempdir().unwrap();
-    create_damaged_first_layout(directory.path(), false);
-    let store = open(directory.path());
-    let loss = store.fence(&[0]).unwrap_err().lost_range().unwrap().loss;
-    assert_eq!(store.stage().unwrap(), UpgradeStage::NotBegun);
-    store.end_loss(loss).unwrap();
-    store.fence(&[0]).unwrap();
 }

@@ -38,7 +38,9 @@ impl Tables {
     /// The current tables of the library's tree.
     pub(super) fn of(files: &lsm_tree::AnyTree) -> Tables {
         let version = files.current_version();
-        let runs = version.iter_levels().flat_map(|level| level.iter().map(|run| run.to_vec())).collect();
+        let runs: Vec<Run> = version.iter_levels().flat_map(|level| level.iter().map(|run| run.to_vec())).collect();
+        let is_in_order = |run: &Run| run.is_sorted_by_key(|table| table.metadata.key_range.max().as_slice());
+        debug_assert!(runs.iter().all(is_in_order), "a lookup searches a run by the tables' last keys");
         let levels = version.iter_levels().map(|level| level.run_count()).collect();
         let bytes = version.iter_levels().map(|level| level.size()).sum();
         Tables { runs, levels, bytes }

@@ -190,10 +190,15 @@ impl Worker {
         if let Some(memtable) = self.seal() {
             self.check_room(&memtable).inspect_err(|_| lock(&self.purge_clock).note_blocked_flush())?;
             lock(&self.shared.requests).does_flush_lack_room = false;
+            assert!(
+                memtable.get_highest_seqno() >= self.tables().position().checked_sub(1),
+                "memtables are flushed in order"
+            );
             let vital_entries = self.write_table(&memtable).map_err(to_io)?;
             lock(&self.purge_clock).note_flush(memtable.size());
             // Reading the keys from the tables takes many blocks of each, which large values can make gigabytes.
             let position = Tables::of(&self.files.tree()).position();
+            assert!(memtable.get_highest_seqno() < Some(position), "the tables reach the end of a flushed memtable");
             let spare = lock(&self.spare_keys).take().map(|spare| spare.after_flush(vital_entries, position));
             drop(memtable);
             self.publish_tables(|view| view.sealed = None);

@@ -289,6 +289,10 @@ impl Round {
     fn add(&mut self, step: &Step<'_>) {
         self.heads.push(head(step.partition));
         self.terms.push(step.terms());
+        debug_assert!(
+            !self.heads[..self.heads.len() - 1].contains(&head(step.partition)),
+            "one step for each partition"
+        );
         self.add_puts(step);
         for overwrite in &step.overwrites {
             if overwrite.value.is_some() {
@@ -404,5 +408,29 @@ impl PostgresStore {
         let Some(results) = results else { return Ok(vec![None; steps.len()]) };
         let after = rounds.iter().zip(headers_at).map(|(round, at)| decode_headers(&round.heads, &results[at]));
         Ok(after.collect::<Result<Vec<_>, _>>()?.concat())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_core::feed::Timeline;
+
+    use super::*;
+    use crate::partitions::Position;
+
+    #[test]
+    fn requests_are_bounded_in_bytes() {
+        let bytes = vec![0; 2 << 20];
+        let steps = [1, 1, 2 << 20, 500_000, 500_000, 500_000].map(|len| Step {
+            partition: 0,
+            timeline: Timeline(1),
+            from: Position::default(),
+            to: Position::default(),
+            puts: vec![Put { row: b"row", version: WritePointer(1), value: Some(&bytes[..len]) }],
+            overwrites: Vec::new(),
+            removals: Vec::new(),
+            bound: WritePointer(0),
+        });
+        assert_eq!(Vec::from_iter(requests(&steps).map(<[_]>::len)), [2, 1, 2, 1]);
     }
 }

@@ -1,4 +1,4 @@
-//! Tests with tables as fjall has written them for earlier releases.
+//! Tests with tables that are compressed, or have several entries for a key.
 
 use lsm_tree::config::CompressionPolicy;
 use lsm_tree::{AbstractTree, Cache, CompressionType};
