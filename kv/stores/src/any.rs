@@ -40,7 +40,7 @@ impl AnyStore {
                 let why = format!(
                     "an address {start} is not supported: use redis://HOST:PORT or postgres://USER@HOST:PORT/DATABASE"
                 );
-                Err(StoreError::Refused { action: "connect", source: why.into() })
+                Err(StoreError::refused("connect", why))
             }
         }
     }

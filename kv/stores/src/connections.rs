@@ -169,7 +169,7 @@ impl<C: Connection> Connections<C> {
         ask: impl Fn(&mut C) -> Result<T, Failure>,
     ) -> Result<T, StoreError> {
         let failed = |in_doubt, Failure { source, .. }| {
-            if in_doubt { StoreError::Doubtful { action, source } } else { StoreError::Refused { action, source } }
+            if in_doubt { StoreError::doubtful(action, source) } else { StoreError::refused(action, source) }
         };
         let is_put = matches!(request, Request::Put(_));
         let wait = |in_doubt| self.pool.lease(TIMEOUT).ok_or_else(|| failed(in_doubt, Failure::no_turn()));

@@ -147,7 +147,7 @@ impl FjallStore {
     pub fn open(directory: impl AsRef<Path>, _durability: Durability) -> Result<FjallStore, StoreError> {
         let directory = directory.as_ref();
         let open = || FjallStore::open_verified(directory, Verified::new(directory)?, Sizes::default());
-        open().map_err(|source| StoreError::Refused { action: "open", source })
+        open().map_err(|source| StoreError::refused("open", source))
     }
 
     /// Opens a directory in which no synced data is damaged or missing.
@@ -187,7 +187,7 @@ impl Drop for FjallStore {
 
 /// Returns a function that turns a cause into the error for a request that may have taken effect.
 fn doubtful<E: Into<BoxError>>(action: &'static str) -> impl FnOnce(E) -> StoreError {
-    move |source| StoreError::Doubtful { action, source: source.into() }
+    move |source| StoreError::doubtful(action, source)
 }
 
 /// The key of one version of a row. The pointer is inverted, so that newer versions sort first.

@@ -260,17 +260,19 @@ impl Budget {
 #[non_exhaustive]
 pub enum StoreError {
     /// The request had no effect and never will.
-    #[error("{} refused to {action}: {}", subject(source), with_causes(source.as_ref()))]
+    #[error("{} refused to {action}: {}", subject(store.as_ref()), with_causes(source.as_ref()))]
     Refused {
         /// The operation, as a verb and its object.
         action: &'static str,
         /// The cause.
         source: BoxError,
+        /// The name of the store that has failed, if the database has added it.
+        store: Option<StoreName>,
     },
     /// The request may have taken effect, or may still take effect later. A timeout is an example.
     #[error(
         "{} failed to {action}, and the request may still take effect: {}",
-        subject(source),
+        subject(store.as_ref()),
         with_causes(source.as_ref())
     )]
     Doubtful {
@@ -278,6 +280,8 @@ pub enum StoreError {
         action: &'static str,
         /// The cause.
         source: BoxError,
+        /// The name of the store that has failed, if the database has added it.
+        store: Option<StoreName>,
     },
     /// The stored bytes are not in this crate's format.
     #[error("the store holds a corrupt {what}: {}", quote(bytes))]
@@ -290,6 +294,18 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// A [`StoreError::Refused`] that names no store.
+    #[doc(hidden)]
+    pub fn refused(action: &'static str, source: impl Into<BoxError>) -> StoreError {
+        StoreError::Refused { action, source: source.into(), store: None }
+    }
+
+    /// A [`StoreError::Doubtful`] that names no store.
+    #[doc(hidden)]
+    pub fn doubtful(action: &'static str, source: impl Into<BoxError>) -> StoreError {
+        StoreError::Doubtful { action, source: source.into(), store: None }
+    }
+
     /// True if the request left no trace and will leave none.
     pub fn is_definite(&self) -> bool {
         matches!(self, StoreError::Refused { .. })
@@ -313,49 +329,29 @@ impl StoreError {
     /// Adds the name of the store to this error's message, so that an operator can tell which of several stores has
     /// failed.
     #[doc(hidden)]
-    pub fn in_store(self, store: &StoreName) -> StoreError {
-        let named = |cause| InStore { store: store.clone(), cause }.into();
-        match self {
-            StoreError::Refused { action, source } => StoreError::Refused { action, source: named(source) },
-            StoreError::Doubtful { action, source } => StoreError::Doubtful { action, source: named(source) },
-            corrupt @ StoreError::Corrupt { .. } => corrupt,
+    pub fn in_store(mut self, name: &StoreName) -> StoreError {
+        if let StoreError::Refused { store, .. } | StoreError::Doubtful { store, .. } = &mut self {
+            *store = Some(name.clone());
         }
+        self
     }
 
     /// Whether [`StoreError::in_store`] has added a store's name to this error.
     #[doc(hidden)]
     pub fn names_its_store(&self) -> bool {
-        match self {
-            StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => source.is::<InStore>(),
-            StoreError::Corrupt { .. } => false,
-        }
+        matches!(self, StoreError::Refused { store: Some(_), .. } | StoreError::Doubtful { store: Some(_), .. })
     }
 
-    /// Returns the cause of this error if it has the type `E`. It looks through the wrapper that
-    /// [`StoreError::in_store`] adds.
+    /// Returns the cause of this error if it has the type `E`.
     fn cause_as<E: std::error::Error + 'static>(&self) -> Option<&E> {
         match self {
-            StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => {
-                source.downcast_ref::<InStore>().map_or(source, |named| &named.cause).downcast_ref()
-            }
+            StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => source.downcast_ref(),
             StoreError::Corrupt { .. } => None,
         }
     }
 }
 
-/// Wraps the cause of an error together with the name of the store that has failed. The public variants of
-/// [`StoreError`] have no field for the name, so the name travels inside their `source`.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", with_causes(cause.as_ref()))]
-struct InStore {
-    store: StoreName,
-    #[source]
-    cause: BoxError,
-}
-
-/// The words with which an error's message refers to the store: its name if the cause carries a name, and otherwise
-/// "the store".
-fn subject(source: &BoxError) -> String {
-    let named = source.downcast_ref::<InStore>();
-    named.map_or_else(|| "the store".to_owned(), |named| format!("store {}", quote(named.store.as_str())))
+/// The words with which an error's message refers to its store.
+fn subject(store: Option<&StoreName>) -> String {
+    store.map_or_else(|| "the store".to_owned(), |store| format!("store {}", quote(store.as_str())))
 }

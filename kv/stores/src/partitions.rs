@@ -530,7 +530,7 @@ pub struct OldFormat;
 
 impl OldFormat {
     pub fn refusal(action: &'static str) -> StoreError {
-        StoreError::Refused { action, source: OldFormat.into() }
+        StoreError::refused(action, OldFormat)
     }
 }
 
@@ -577,5 +577,5 @@ pub(super) fn require_replicas(counts: replicas::Counts) -> Result<(), StoreErro
     let replicas::Counts { replicas, confirmed, why } = counts;
     let why = why.unwrap_or_else(|| "check that they follow and sync".into());
     let why = format!("only {confirmed} of its {replicas} replicas confirmed it: {why}; then repeat");
-    Err(StoreError::Doubtful { action: CREATE, source: why.into() })
+    Err(StoreError::doubtful(CREATE, why))
 }

@@ -102,7 +102,7 @@ impl PostgresStore {
     /// # Errors
     /// If there is no primary, the role may not read the table, or the server is less durable than requested.
     pub fn connect(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
-        let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
+        let refused = |Failure { source, .. }| StoreError::refused("connect", source);
         let address = Address::parse(address).map_err(refused)?;
         let hosts = address.place.clone();
         let limit = address.connections_max;

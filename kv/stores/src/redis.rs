@@ -105,7 +105,7 @@ impl RedisStore {
     /// # Errors
     /// If the address is invalid, or the server is unreachable, a replica, or less durable than requested.
     pub fn connect(address: &str, durability: Durability) -> Result<RedisStore, StoreError> {
-        let refused = |source| StoreError::Refused { action: "connect", source };
+        let refused = |source| StoreError::refused("connect", source);
         let address = Address::parse(address).map_err(|why| refused(why.into()))?;
         let servers = Servers::connect(address, durability).map_err(refused)?;
         let Address { hosts, database, service, .. } = &*servers.terms.dialer.address;

@@ -41,9 +41,7 @@ impl StoreCall<'_> {
             | Operation::RemoveUnrestored
             | Operation::EndLoss => match store.local_files() {
                 Some(files) => self.use_files(files, out)?,
-                None => {
-                    fail(StoreError::Refused { action: "tell of its files", source: "it is not embedded".into() }, out)
-                }
+                None => fail(StoreError::refused("tell of its files", "it is not embedded"), out),
             },
             _ => self.use_partitions(store, out)?,
         }

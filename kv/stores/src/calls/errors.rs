@@ -8,15 +8,16 @@ use seriatim_core::text::with_causes;
 
 use super::encoding::{Decode, Encode, Input, Unreadable, put_variant};
 use crate::BoxError;
+use crate::StoreError;
 use crate::lock;
 use crate::partitions::{LostRange, OldFormat, Unconfirmable};
-use crate::{InStore, StoreError};
 
+/// The store's name is left out, because the command adds it itself.
 impl Encode for StoreError {
     fn encode_to(&self, out: &mut Vec<u8>) {
         match self {
-            StoreError::Refused { action, source } => put_variant(out, 0, &[action, &Cause(source)]),
-            StoreError::Doubtful { action, source } => put_variant(out, 1, &[action, &Cause(source)]),
+            StoreError::Refused { action, source, .. } => put_variant(out, 0, &[action, &Cause(source)]),
+            StoreError::Doubtful { action, source, .. } => put_variant(out, 1, &[action, &Cause(source)]),
             StoreError::Corrupt { what, bytes } => put_variant(out, 2, &[what, bytes]),
         }
     }
@@ -27,8 +28,8 @@ impl<'a> Decode<'a> for StoreError {
         let variant = input.variant()?;
         let words = interned(input.take()?);
         match variant {
-            0 => Ok(StoreError::Refused { action: words, source: take_cause(input)? }),
-            1 => Ok(StoreError::Doubtful { action: words, source: take_cause(input)? }),
+            0 => Ok(StoreError::refused(words, take_cause(input)?)),
+            1 => Ok(StoreError::doubtful(words, take_cause(input)?)),
             2 => Ok(StoreError::Corrupt { what: words, bytes: input.take()? }),
             _ => Err(Unreadable),
         }
@@ -39,8 +40,7 @@ struct Cause<'a>(&'a BoxError);
 
 impl Encode for Cause<'_> {
     fn encode_to(&self, out: &mut Vec<u8>) {
-        // The command adds the store's name itself.
-        let cause = self.0.downcast_ref::<InStore>().map_or(self.0, |named| &named.cause);
+        let cause = self.0;
         if cause.is::<OldFormat>() {
             put_variant(out, 1, &[]);
         } else if let Some(Unconfirmable(why)) = cause.downcast_ref::<Unconfirmable>() {
@@ -94,8 +94,8 @@ mod tests {
         assert!(sent(&OldFormat::refusal("read").in_store(&name)).is_old_format());
         for error in [
             OldFormat::refusal("read"),
-            StoreError::Doubtful { action: "apply a step", source: "it timed out".into() },
-            StoreError::Refused { action: "confirm", source: Unconfirmable("grant a right".to_owned()).into() },
+            StoreError::doubtful("apply a step", "it timed out"),
+            StoreError::refused("confirm", Unconfirmable("grant a right".to_owned())),
             StoreError::Corrupt { what: "header", bytes: vec![0, 255] },
         ] {
             assert_eq!(sent(&error).to_string(), error.to_string());

@@ -22,7 +22,7 @@ impl FjallStore {
             return Ok(());
         }
         let why = "the store was opened before fork(): open it in the one process that uses it";
-        Err(StoreError::Refused { action, source: why.into() })
+        Err(StoreError::refused(action, why))
     }
 
     /// Makes a call beside other calls. It is [made again](Engine::mending) if it meets a damaged table.

@@ -133,7 +133,7 @@ impl Engine {
         if self.tree.has_failed_for_good() {
             return doubtful(action)(error);
         }
-        StoreError::Refused { action, source: error.into() }
+        StoreError::refused(action, error)
     }
 }
 

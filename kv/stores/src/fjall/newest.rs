@@ -93,7 +93,7 @@ impl Engine {
             return Ok(Versions { more: true, ..versions });
         }
         if let Some(lost) = lost {
-            return Err(StoreError::Refused { action: READ, source: lost.into() });
+            return Err(StoreError::refused(READ, lost));
         }
         let stored_row = stored_row(partition, row);
         let older = self.read_versions(hints, &stored_row, at_most, limit - versions.newest.len(), &mut budget)?;

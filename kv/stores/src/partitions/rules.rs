@@ -88,5 +88,5 @@ pub(crate) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<()
 }
 
 fn refuse(why: String) -> Result<(), StoreError> {
-    Err(StoreError::Refused { action: super::APPLY, source: why.into() })
+    Err(StoreError::refused(super::APPLY, why))
 }

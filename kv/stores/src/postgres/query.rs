@@ -44,7 +44,7 @@ pub struct QueryRows {
 }
 
 fn failed(Failure { source, .. }: Failure) -> StoreError {
-    StoreError::Refused { action: "run the query", source }
+    StoreError::refused("run the query", source)
 }
 
 /// Runs one statement in a read-only transaction without a time limit, on the first server that accepts the login. The
@@ -53,7 +53,7 @@ fn failed(Failure { source, .. }: Failure) -> StoreError {
 /// # Errors
 /// If no server can be reached, or the statement is invalid or has no result.
 pub fn query_rows(address: &str, query: &str) -> Result<QueryRows, StoreError> {
-    let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
+    let refused = |Failure { source, .. }| StoreError::refused("connect", source);
     let address = Address::parse(address).map_err(refused)?;
     let login = first_login(&address).map_err(refused)?;
     let start = login.driver.run_unlimited(async {

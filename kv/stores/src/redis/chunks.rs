@@ -230,7 +230,7 @@ pub(super) fn corrupt() -> StoreError {
 
 /// The error of a request that has used up its [`ATTEMPTS_MAX`].
 fn restless(action: &'static str) -> StoreError {
-    StoreError::Refused { action, source: "other programs keep splitting the keys of a partition: try again".into() }
+    StoreError::refused(action, "other programs keep splitting the keys of a partition: try again")
 }
 
 /// Builds the call that replaces a partition's header with `new` if it equals `old`, and otherwise writes it back.

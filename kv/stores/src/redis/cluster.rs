@@ -94,7 +94,7 @@ impl Attempts {
     fn error(&self, source: impl Into<crate::BoxError>) -> StoreError {
         let action = self.action;
         let source = source.into();
-        if self.in_doubt { StoreError::Doubtful { action, source } } else { StoreError::Refused { action, source } }
+        if self.in_doubt { StoreError::doubtful(action, source) } else { StoreError::refused(action, source) }
     }
 
     /// Pauses before the request is sent again, and returns whether it may be sent again. The first rounds follow at
@@ -205,7 +205,7 @@ impl Cluster {
         let mut was_alone = false;
         loop {
             let Some(turn) = self.turns.lease(TIMEOUT) else {
-                return Err(StoreError::Refused { action, source: Failure::no_turn().source });
+                return Err(StoreError::refused(action, Failure::no_turn().source));
             };
             let error = match request() {
                 Ok(answer) => {

@@ -159,7 +159,7 @@ fn create_in_cluster(
     let taken = || {
         let why = "keys of its partitions exist, although the store has no manifest: use another key-prefix, or run \
                    `seriatim tables rebuild` if their database is still needed";
-        StoreError::Refused { action: CREATE, source: why.into() }
+        StoreError::refused(CREATE, why)
     };
     // Look whether the partitions' keys exist before reading the plan, the stored list of what to create. A concurrent
     // creator stores its plan before it creates partitions. So if keys exist now and no plan is found afterwards, the
@@ -192,7 +192,7 @@ fn create_in_cluster(
         // database is in use already.
         return store.manifest()?.ok_or_else(taken);
     }
-    let lost = || StoreError::Doubtful { action: CREATE, source: "its keys were deleted meanwhile: repeat".into() };
+    let lost = || StoreError::doubtful(CREATE, "its keys were deleted meanwhile: repeat");
     let reply = plan(&[b"manifest".as_slice(), planned.as_slice()])?;
     let [stored] = <[_; 1]>::try_from(reply).map_err(|_| lost())?;
     manifest::decode(CREATE, &stored)?.ok_or_else(lost)
@@ -206,7 +206,7 @@ pub(super) fn confirmed<T: redis::FromRedisValue>(
 ) -> Result<Vec<T>, StoreError> {
     let Proof { replies, counts, .. } = store.servers.confirm(action, calls, Plan::fresh(0, &|| TIMEOUT))?;
     require_replicas(counts).map_err(|error| match error {
-        StoreError::Doubtful { source, .. } => StoreError::Doubtful { action, source },
+        StoreError::Doubtful { source, .. } => StoreError::doubtful(action, source),
         other => other,
     })?;
     Ok(replies)

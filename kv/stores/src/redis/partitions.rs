@@ -130,7 +130,7 @@ impl Partitions for RedisStore {
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
         let is_damaged = self.damaged(&[partition]).map_err(|error| match error {
-            StoreError::Doubtful { source, .. } => StoreError::Refused { action: REPLACE, source },
+            StoreError::Doubtful { source, .. } => StoreError::refused(REPLACE, source),
             other => other,
         })?;
         if is_damaged[0] {

@@ -29,7 +29,7 @@ pub(super) fn restore_manifest(store: &RedisStore, manifest: &[u8]) -> Result<Ve
     eval.arg(KEEP_OR_SET).arg(1).arg(keys.manifest()).arg(FIELD).arg(manifest::encode(manifest));
     let kept: Vec<u8> = confirmed(store, CREATE, &[Call::command(keys.manifest_slot(), eval)])?.remove(0);
     let why = "another database is being created in it: use another key-prefix";
-    manifest::decode(CREATE, &kept)?.ok_or_else(|| StoreError::Refused { action: CREATE, source: why.into() })
+    manifest::decode(CREATE, &kept)?.ok_or_else(|| StoreError::refused(CREATE, why))
 }
 
 /// Deletes the keys that are left of a partition, and creates an empty partition with `header` in their place. Returns

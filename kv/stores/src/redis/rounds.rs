@@ -125,7 +125,7 @@ pub(super) fn prove(
         }
         while let Some(left) = SYNC_PERIOD.checked_sub(first.ended.elapsed()) {
             if is_closing() {
-                return Err(StoreError::Refused { action, source: "the database is closing".into() });
+                return Err(StoreError::refused(action, "the database is closing"));
             }
             thread::sleep(left.min(PAUSE));
         }
@@ -142,5 +142,5 @@ pub(super) fn prove(
         is_fresh = true;
     }
     let why = "the server keeps putting off the sync of its append-only file: check whether its disk is overloaded";
-    Err(StoreError::Doubtful { action, source: why.into() })
+    Err(StoreError::doubtful(action, why))
 }

@@ -96,7 +96,7 @@ enum Stop<E> {
 
 impl<E> From<Failure> for Stop<E> {
     fn from(failure: Failure) -> Stop<E> {
-        Stop::Store(StoreError::Refused { action: ACTION, source: failure.source })
+        Stop::Store(StoreError::refused(ACTION, failure.source))
     }
 }
 
@@ -110,7 +110,7 @@ pub fn plain_keys<E>(
     pattern: &[u8],
     mut each: impl FnMut(PlainKey<'_>) -> Result<(), E>,
 ) -> Result<Result<(), E>, StoreError> {
-    let refused = |source| StoreError::Refused { action: "connect", source };
+    let refused = |source| StoreError::refused("connect", source);
     let address = Address::parse(address).map_err(|why| refused(why.into()))?;
     let servers = Servers::connect(address, Durability::Process).map_err(refused)?;
     let mut stores = Stores { servers: &servers, known: HashMap::new() };

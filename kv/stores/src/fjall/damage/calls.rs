@@ -11,7 +11,7 @@ use super::REPAIR;
 use super::loss::Loss;
 use super::recount::PORTION_KEYS;
 use crate::partitions::{Crowding, FileDamage, Header, Intake, LocalFiles, Partition, Put, StepRows, Volume};
-use crate::{StoreError, lock};
+use crate::{BoxError, StoreError, lock};
 
 /// How often a call is made again because it has met a table that was then replaced.
 const REPETITIONS_MAX: usize = 16;
@@ -30,14 +30,14 @@ impl Engine {
         loop {
             let replacements = self.tree.replacements();
             let (action, source) = match call(self) {
-                Err(StoreError::Doubtful { action, source }) => (action, source),
+                Err(StoreError::Doubtful { action, source, .. }) => (action, source),
                 result => return result,
             };
             let failure = match source.downcast::<lsm_tree::Error>() {
                 Ok(error) => ReadFailure::of(*error),
-                Err(source) => return Err(StoreError::Doubtful { action, source }),
+                Err(source) => return Err(StoreError::doubtful(action, source)),
             };
-            let source = match failure {
+            let source: BoxError = match failure {
                 ReadFailure::Lost(range) => range.into(),
                 ReadFailure::Unreadable { suspects, cause } => {
                     repetitions += 1;
@@ -47,7 +47,7 @@ impl Engine {
                     format!("a file in {} cannot be read: {cause}; check its disk", self.directory.display()).into()
                 }
             };
-            return Err(StoreError::Refused { action, source });
+            return Err(StoreError::refused(action, source));
         }
     }
 
@@ -142,7 +142,7 @@ impl LocalFiles for FjallStore {
     }
 
     fn verify(&self) -> Result<(), StoreError> {
-        let refused = |error: std::io::Error| StoreError::Refused { action: "verify its files", source: error.into() };
+        let refused = |error: std::io::Error| StoreError::refused("verify its files", error);
         self.with_engine(REPAIR, |engine| engine.tree.verify().map_err(refused))
     }
 
@@ -180,12 +180,8 @@ impl LocalFiles for FjallStore {
         self.correct_after(&loss)?;
         self.with_engine(REPAIR, |engine| {
             engine.flush()?;
-            engine
-                .tree
-                .end_loss(&loss)
-                .map_err(|error| StoreError::Refused { action: REPAIR, source: error.into() })?;
-            fence::raise(&engine.directory)
-                .map_err(|error| StoreError::Refused { action: REPAIR, source: error.into() })
+            engine.tree.end_loss(&loss).map_err(|error| StoreError::refused(REPAIR, error))?;
+            fence::raise(&engine.directory).map_err(|error| StoreError::refused(REPAIR, error))
         })
     }
 }

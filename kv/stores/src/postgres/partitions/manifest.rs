@@ -136,6 +136,6 @@ impl PostgresStore {
         self.connections.ask(CREATE, Request::Remove, |session| session.query(Request::Remove, &creation, &[]))?;
         let why = "its table has rows but no manifest: name another schema in the address, or truncate the table \
                    seriatim_versions and run `seriatim tables rebuild`";
-        self.read_manifest(CREATE)?.ok_or_else(|| StoreError::Refused { action: CREATE, source: why.into() })
+        self.read_manifest(CREATE)?.ok_or_else(|| StoreError::refused(CREATE, why))
     }
 }

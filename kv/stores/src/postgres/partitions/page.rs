@@ -68,7 +68,7 @@ impl<'a> Scan<'a> {
 
 /// Decodes a version from a result line that has the write pointer in column `at`, and the value in the next column.
 fn version(line: &SqlRow, at: usize) -> Result<Version, StoreError> {
-    let wrong = |error: tokio_postgres::Error| StoreError::Refused { action: "read a row", source: error.into() };
+    let wrong = |error: tokio_postgres::Error| StoreError::refused("read a row", error);
     let number: i64 = line.try_get(at).map_err(wrong)?;
     let corrupt = |_| StoreError::Corrupt { what: "version", bytes: number.to_be_bytes().into() };
     let pointer = WritePointer(number.try_into().map_err(corrupt)?);

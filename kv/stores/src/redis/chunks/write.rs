@@ -34,8 +34,8 @@ pub(in crate::redis) fn apply(store: &RedisStore, steps: &[Step<'_>]) -> Result<
             Err(restless(APPLY))
         };
         let ended = ended.map_err(|error| match error {
-            StoreError::Refused { action, source } if has_applied_some || headers.iter().any(Option::is_some) => {
-                StoreError::Doubtful { action, source }
+            StoreError::Refused { action, source, .. } if has_applied_some || headers.iter().any(Option::is_some) => {
+                StoreError::doubtful(action, source)
             }
             other => other,
         })?;
