@@ -1,8 +1,8 @@
 //! Requests on the pooled connections of a store, and the rules for repeating them.
 //!
-//! A *put* is a write that must reach at most one primary, such as the replacement of a header. A put whose reply is lost
-//! is never repeated, because its first copy may still be waiting in a proxy or for a lock. So stale connections are
-//! detected before a put is sent. A late copy of any other request does no harm, so those may be repeated.
+//! A *put* is a write that must reach at most one primary, such as the replacement of a header. A put whose reply is
+//! lost is never repeated, because its first copy may still be waiting in a proxy or for a lock. So stale connections
+//! are detected before a put is sent. A late copy of any other request does no harm, so those may be repeated.
 //!
 //! If a pooled connection stays silent, a firewall may have dropped it although the server is healthy. So a read that
 //! times out gets one more attempt, on a new connection.

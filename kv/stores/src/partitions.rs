@@ -335,7 +335,8 @@ pub struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// Whether the step is a *mark*, which puts versions, but neither applies an entry of the feed nor removes anything.
+    /// Whether the step is a *mark*, which puts versions, but neither applies an entry of the feed nor removes
+    /// anything.
     pub fn is_mark(&self) -> bool {
         self.from == self.to && !self.puts.is_empty() && self.removals.is_empty()
     }
@@ -436,8 +437,8 @@ pub trait Partitions: Send + Sync + 'static {
     /// Applies steps, each of which is an atomic change of one partition. Returns the partition's header after each
     /// step, or `None` if the partition is missing. The call as a whole is not atomic.
     ///
-    /// A request with a [mark](Step::is_mark) is not sent again once it may have taken effect, so even during a failover
-    /// the mark reaches at most one primary.
+    /// A request with a [mark](Step::is_mark) is not sent again once it may have taken effect, so even during a
+    /// failover the mark reaches at most one primary.
     ///
     /// # Errors
     /// If the store cannot answer.

@@ -98,9 +98,9 @@ impl RedisStore {
     /// through `redis+sentinel://HOST:PORT,HOST:PORT/NAME`. The handbook's page on stores lists all forms and options.
     ///
     /// [`Durability::Sync`] requires that the server syncs its writes (`appendonly yes`, `appendfsync always`,
-    /// `no-appendfsync-on-rewrite no`) and evicts no rows (`maxmemory-policy noeviction` or `volatile-*`). From Redis 7.2
-    /// on, `appendfsync everysec` and a server without `CONFIG` are accepted too. Connecting and confirming fail if the
-    /// settings differ.
+    /// `no-appendfsync-on-rewrite no`) and evicts no rows (`maxmemory-policy noeviction` or `volatile-*`). From Redis
+    /// 7.2 on, `appendfsync everysec` and a server without `CONFIG` are accepted too. Connecting and confirming fail if
+    /// the settings differ.
     ///
     /// # Errors
     /// If the address is invalid, or the server is unreachable, a replica, or less durable than requested.

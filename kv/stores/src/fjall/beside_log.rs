@@ -26,8 +26,8 @@ pub fn open(directory: &Path, verified: Verified, sizes: Sizes) -> Result<FjallS
     FjallStore::open_verified(directory, verified, sizes)
 }
 
-/// The headers that the partitions of the store in `directory` will have once it is open. Changes no file. `None` if the
-/// store has no content yet, or if the headers cannot be read.
+/// The headers that the partitions of the store in `directory` will have once it is open. Changes no file. `None` if
+/// the store has no content yet, or if the headers cannot be read.
 pub fn previewed_headers(store: &Verified, directory: &Path) -> Option<Result<Vec<Header>, StoreError>> {
     let content = store.content.as_ref().filter(|content| content.fallbacks.is_empty())?;
     let records = Records::read(&content.keyspaces[0], &content.journals);

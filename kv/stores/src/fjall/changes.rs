@@ -3,8 +3,8 @@
 //! A table's row has older versions only if it has a newest version, and their pointers are lower. So a
 //! put or a removal first looks the newest version up. An overwrite with a value looks nothing up.
 //!
-//! A search for older versions takes an iterator over all of the tree's runs. Two facts spare most of these searches: the
-//! partition's exact number of older versions, and [`Newest::may_have_older`].
+//! A search for older versions takes an iterator over all of the tree's runs. Two facts spare most of these searches:
+//! the partition's exact number of older versions, and [`Newest::may_have_older`].
 
 use std::array;
 use std::borrow::Cow;

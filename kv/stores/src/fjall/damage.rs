@@ -10,7 +10,8 @@
 //! | garbage records | They are dropped. Garbage collection also searches for rows without a record. |
 //! | rows of tables | Their range is recorded as a *loss*. Reads that the loss may concern fail until it ends. |
 //!
-//! `seriatim-kv` ends a loss, after it has written the rows again from the history or a backup, or on an operator's word.
+//! `seriatim-kv` ends a loss, after it has written the rows again from the history or a backup, or on an operator's
+//! word.
 //!
 //! **Crashes.** The loss is durable before the manifest that lacks the damaged table. A crash in between leaves a loss
 //! beside that table, which is then found damaged again. The rows of a repair are durable before their loss is deleted.

@@ -1,7 +1,8 @@
 //! Measures how a store takes commits, so that the committing threads can keep to the store's speed.
 //!
 //! A commit that becomes a version reads the row that it replaces. In a store that is larger than the memory, such a
-//! commit waits for the disk, which an overwrite does not. So the store times its steps, and looks whether they replace rows.
+//! commit waits for the disk, which an overwrite does not. So the store times its steps, and looks whether they replace
+//! rows.
 //!
 //! The slowest step of each call is left out. A slow store is slow in many steps, whereas a pause of the machine hits a
 //! single step, and says nothing about the time that the next bytes will take.
@@ -14,7 +15,8 @@ use std::time::{Duration, Instant};
 use crate::lock;
 use crate::partitions::{Intake, Put, Step};
 
-/// A store is *behind* once the counted steps of a single call have lasted this long, and for [`BEHIND_FOR`] afterwards.
+/// A store is *behind* once the counted steps of a single call have lasted this long, and for [`BEHIND_FOR`]
+/// afterwards.
 const SLOW_CALL: Duration = Duration::from_millis(100);
 const BEHIND_FOR: Duration = Duration::from_secs(2);
 /// The weight of a step halves with each such time that the store spends on later steps.

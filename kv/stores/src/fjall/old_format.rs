@@ -1,8 +1,8 @@
 //! Refuses a directory whose data only `seriatim tables migrate` can read.
 //!
-//! The [fence](super::fence) alone does not tell the format, because a crash may have come between a change of the fence
-//! and the change of the rows. The store's [records](super::records) do: today's format has a manifest under its own
-//! key, and no record of an unfinished change.
+//! The [fence](super::fence) alone does not tell the format, because a crash may have come between a change of the
+//! fence and the change of the rows. The store's [records](super::records) do: today's format has a manifest under its
+//! own key, and no record of an unfinished change.
 
 use std::path::Path;
 

@@ -4,8 +4,8 @@
 //! of a partition's rows and header. It is written as one batch, so a crash keeps all steps up to some point and loses
 //! the later ones.
 //!
-//! The tree's readers can see a part of a batch, so locks keep them out while a step is written. A thread takes the locks
-//! in the order of this table.
+//! The tree's readers can see a part of a batch, so locks keep them out while a step is written. A thread takes the
+//! locks in the order of this table.
 //!
 //! | lock | a step | a read of a row or header | a range of one partition | a scan |
 //! |---|---|---|---|---|
@@ -87,8 +87,8 @@ impl Engine {
         Ok(Some(state))
     }
 
-    /// Gives a store without a manifest this manifest and its partitions' first headers, atomically and durably. Returns
-    /// the manifest that the store has afterwards. No other call may run meanwhile.
+    /// Gives a store without a manifest this manifest and its partitions' first headers, atomically and durably.
+    /// Returns the manifest that the store has afterwards. No other call may run meanwhile.
     pub(super) fn create(
         &self,
         manifest: &[u8],

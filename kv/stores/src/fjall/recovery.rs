@@ -1,5 +1,6 @@
 //! Prepares a directory before the engine opens it. A store with an [older format](super::old_format) is refused first.
-//! Then damaged files are [mended](super::damage), a verification changes nothing, and a repair drops what a crash has left.
+//! Then damaged files are [mended](super::damage), a verification changes nothing, and a repair drops what a crash has
+//! left.
 //!
 //! A *position* is one more than the sequence number of a batch. The [sync mark](super::mark), and the log of
 //! an embedded database, name positions that were synced. A store that lacks the records before such a position is
@@ -243,8 +244,8 @@ impl Verified {
         Verified::read(&self.directory, self.has_log)?.locked()
     }
 
-    /// Creates the store's files, or drops what a crash has left in them. An existing store needs no free space for that.
-    /// The journals' last records may stay unsynced, because only a flush will count them as durable.
+    /// Creates the store's files, or drops what a crash has left in them. An existing store needs no free space for
+    /// that. The journals' last records may stay unsynced, because only a flush will count them as durable.
     pub(super) fn repair(self) -> Result<Repaired, OpenError> {
         let Verified { directory, mark, content, lock, has_log, was_mended } = self.locked()?;
         let content = match content {

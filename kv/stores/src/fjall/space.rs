@@ -123,8 +123,8 @@ impl Space {
         self.is_purging.store(is_purging, Ordering::Relaxed);
     }
 
-    /// The time that each committed byte should take, so that a purge frees space faster than commits take it. Otherwise
-    /// level 0 would outgrow the room for its compaction, for good. 0 without a purge.
+    /// The time that each committed byte should take, so that a purge frees space faster than commits take it.
+    /// Otherwise level 0 would outgrow the room for its compaction, for good. 0 without a purge.
     #[inline]
     pub fn seconds_per_byte(&self) -> f64 {
         if self.is_purging() { self.recent().map_or(0.0, seconds_per_byte_during_purge) } else { 0.0 }

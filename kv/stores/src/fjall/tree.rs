@@ -307,7 +307,8 @@ impl Tree {
         requests.is_rewriting() || requests.has_rewrite_failed()
     }
 
-    /// Waits for the end of the requested rewrites, or until `is_stopping` returns true. Returns whether they have ended.
+    /// Waits for the end of the requested rewrites, or until `is_stopping` returns true. Returns whether they have
+    /// ended.
     pub fn await_rewrite(&self, is_stopping: &mut dyn FnMut() -> bool) -> bool {
         loop {
             let requests = lock(&self.shared.requests);

@@ -509,7 +509,8 @@ pub(super) fn first(rows: &[Row]) -> Result<&Row, Failure> {
 /// transaction read-only, and the server itself rejects the write.
 fn state(needs_sync: bool) -> String {
     let is_volatile = if needs_sync {
-        "CASE WHEN current_setting('fsync') = 'off' THEN set_config('transaction_read_only', 'on', true) END IS NOT NULL"
+        "CASE WHEN current_setting('fsync') = 'off' \
+            THEN set_config('transaction_read_only', 'on', true) END IS NOT NULL"
     } else {
         "false"
     };

@@ -42,8 +42,8 @@ pub(super) fn queries_without_config() -> Vec<Cmd> {
 }
 
 /// Fails unless the settings in `replies`, which come from `CONFIG GET` or `INFO`, are safe. Beside the values in
-/// [`SETTINGS`], it accepts `volatile-*` eviction and, with `WAITAOF`, a sync once a second. Returns whether the replies
-/// show that the server syncs each write.
+/// [`SETTINGS`], it accepts `volatile-*` eviction and, with `WAITAOF`, a sync once a second. Returns whether the
+/// replies show that the server syncs each write.
 pub(super) fn verify(replies: &[Value], has_waitaof: bool) -> Result<bool, Failure> {
     let in_info = |name: &str| replies.iter().filter_map(text).find_map(|info| info_field(info, name));
     let value = |setting: &str| {

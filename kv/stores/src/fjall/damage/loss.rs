@@ -5,9 +5,10 @@
 //! damaged/N.table    the damaged table, if it could be kept
 //! ```
 //!
-//! Each range reaches from the last intact key before a damage to the first intact key after it. An older table may have
-//! an outdated value for any key in between, so only a value that was written after the position can be trusted. Most
-//! keys of a range were never in the damaged table. Its Bloom filter tells these apart, which is why the table is kept.
+//! Each range reaches from the last intact key before a damage to the first intact key after it. An older table may
+//! have an outdated value for any key in between, so only a value that was written after the position can be trusted.
+//! Most keys of a range were never in the damaged table. Its Bloom filter tells these apart, which is why the table is
+//! kept.
 
 use std::ops::{Bound, RangeInclusive};
 use std::os::unix::fs::MetadataExt;

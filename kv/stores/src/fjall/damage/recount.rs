@@ -35,8 +35,8 @@ impl Engine {
         *lock(&self.recount) = Some(Recount { partition, next_key, count: 0 });
     }
 
-    /// Counts the next keys, and stores the count after the last key. Returns whether keys are left. A failure leaves the
-    /// count as it was.
+    /// Counts the next keys, and stores the count after the last key. Returns whether keys are left. A failure leaves
+    /// the count as it was.
     pub(super) fn recount_portion(&self, partition: Partition) -> Result<bool, StoreError> {
         let _writer = self.writers[lock_index(partition)].take();
         let Some(Recount { next_key, mut count, .. }) = lock(&self.recount).clone() else { return Ok(false) };

@@ -152,7 +152,8 @@ impl View {
 
     /// The value in the newest `entry` of a key. Fails if a newer entry may have been lost.
     ///
-    /// A removal proves nothing, because garbage collection may have removed an outdated value in place of the lost one.
+    /// A removal proves nothing, because garbage collection may have removed an outdated value in place of the lost
+    /// one.
     #[inline]
     pub fn trusted(&self, key: &[u8], entry: Option<InternalValue>) -> lsm_tree::Result<Option<Slice>> {
         let number = entry.as_ref().filter(|entry| !entry.is_tombstone()).map_or(0, |entry| entry.key.seqno);

@@ -302,7 +302,8 @@ impl Worker {
         give_to_owner(&self.files.directory);
     }
 
-    /// Reads the keys from the tables, unless they are `known`. That also drops the removals that no table has any more.
+    /// Reads the keys from the tables, unless they are `known`. That also drops the removals that no table has any
+    /// more.
     fn save_spare_keys(&self, known: Option<SpareKeys>) {
         let known = known.filter(|spare| spare.removals() <= SPARE_REMOVALS_MAX);
         let spare = known.or_else(|| SpareKeys::of(&self.tables()).ok());
@@ -522,8 +523,8 @@ impl Worker {
         purged
     }
 
-    /// Compacts in the middle of a long job while level 0 is filling up. Each further table there slows the job's lookups
-    /// down, so under a steady load a job without compactions would never catch up.
+    /// Compacts in the middle of a long job while level 0 is filling up. Each further table there slows the job's
+    /// lookups down, so under a steady load a job without compactions would never catch up.
     ///
     /// Compactions that keep failing are left out, because the job may be what lets them succeed.
     fn merge_meanwhile(self: &Arc<Worker>) -> io::Result<()> {
@@ -572,7 +573,8 @@ impl Worker {
             if has_copied && !shortages.is_empty() {
                 continue;
             }
-            // The tables that a merge has written have had no turn. On a full volume no flush may come to make a purge due.
+            // The tables that a merge has written have had no turn. On a full volume no flush may come to make a purge
+            // due.
             if !has_merged || self.shared.space.full_volume().is_none() {
                 lock(&self.purge_clock).note_finished();
             }
@@ -666,7 +668,8 @@ impl Worker {
         self.shared.announce(|requests| requests.note_rewrite(result));
     }
 
-    /// Logs a failure, unless the job has given way. If the job may have met damage, the next job looks for that damage.
+    /// Logs a failure, unless the job has given way. If the job may have met damage, the next job looks for that
+    /// damage.
     ///
     /// Such a failure is logged too, because a merge's failed write has the same error as its failed read.
     fn report_failure(&self, action: &str, error: &io::Error, advice: &str) {

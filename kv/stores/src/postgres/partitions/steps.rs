@@ -128,7 +128,8 @@ macro_rules! remove {
             with_admitted!(),
             "gone AS (
                 SELECT head, key, oldest, max(CASE WHEN NOT is_hidden THEN newest ELSE newest - (
-                    SELECT get_byte(substr(value, 2, 1), 0) FROM seriatim_versions WHERE logged_key = key AND version = ",
+                    SELECT get_byte(substr(value, 2, 1), 0) FROM seriatim_versions
+                    WHERE logged_key = key AND version = ",
             partition_of_head!(),
             " AND substr(value, 5, 8) = int8send(newest)
                     UNION ALL SELECT get_byte(substr(value, 2, 1), 0) FROM seriatim_versions WHERE logged_key = ",
