@@ -98,14 +98,14 @@ impl RedisStore {
     /// through `redis+sentinel://HOST:PORT,HOST:PORT/NAME`. The handbook's page on stores lists all forms and options.
     ///
     /// [`Durability::Sync`] requires that the server syncs its writes (`appendonly yes`, `appendfsync always`,
-    /// `no-appendfsync-on-rewrite no`) and evicts no rows (`maxmemory-policy noeviction` or `volatile-*`). From Redis 7.2
-    /// on, `appendfsync everysec` and a server without `CONFIG` are accepted too. Connecting and confirming fail if the
-    /// settings differ.
+    /// `no-appendfsync-on-rewrite no`) and evicts no rows (`maxmemory-policy noeviction` or `volatile-*`). From Redis
+    /// 7.2 on, `appendfsync everysec` and a server without `CONFIG` are accepted too. Connecting and confirming fail if
+    /// the settings differ.
     ///
     /// # Errors
     /// If the address is invalid, or the server is unreachable, a replica, or less durable than requested.
     pub fn connect(address: &str, durability: Durability) -> Result<RedisStore, StoreError> {
-        let refused = |source| StoreError::Refused { action: "connect", source };
+        let refused = |source| StoreError::refused("connect", source);
         let address = Address::parse(address).map_err(|why| refused(why.into()))?;
         let servers = Servers::connect(address, durability).map_err(refused)?;
         let Address { hosts, database, service, .. } = &*servers.terms.dialer.address;

@@ -3,8 +3,8 @@
 //! A table's row has older versions only if it has a newest version, and their pointers are lower. So a
 //! put or a removal first looks the newest version up. An overwrite with a value looks nothing up.
 //!
-//! A search for older versions takes an iterator over all of the tree's runs. Two facts spare most of these searches: the
-//! partition's exact number of older versions, and [`Newest::may_have_older`].
+//! A search for older versions takes an iterator over all of the tree's runs. Two facts spare most of these searches:
+//! the partition's exact number of older versions, and [`Newest::may_have_older`].
 
 use std::array;
 use std::borrow::Cow;
@@ -87,6 +87,7 @@ impl<'a> Changes<'a> {
         let Changes {
             overwritten: mut keys, values, floors, older_versions, removed_bytes, older_growth_bytes, ..
         } = self;
+        debug_assert!(keys.is_sorted_by_key(|change| change.key.as_slice()), "lookups have searched the overwrites");
         keys.retain(|change| !values.contains_key(change.key.as_slice()));
         keys.extend(values.into_iter().map(|(key, value)| KeyChange { key: key.into(), value }));
         let floors = match floors {
@@ -278,6 +279,7 @@ impl StepRows for Changes<'_> {
     }
 
     fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), StoreError> {
+        assert!(self.overwritten.is_empty(), "a step overwrites once, or its overwrites would be out of order");
         // The write adds the partition's header and its number of older versions, which should not move the whole list.
         self.overwritten.reserve(overwrites.len() + 2);
         // `get` needs the order for its binary search. The order also speeds up the write: the memtable is a skip

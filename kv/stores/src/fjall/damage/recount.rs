@@ -35,8 +35,8 @@ impl Engine {
         *lock(&self.recount) = Some(Recount { partition, next_key, count: 0 });
     }
 
-    /// Counts the next keys, and stores the count after the last key. Returns whether keys are left. A failure leaves the
-    /// count as it was.
+    /// Counts the next keys, and stores the count after the last key. Returns whether keys are left. A failure leaves
+    /// the count as it was.
     pub(super) fn recount_portion(&self, partition: Partition) -> Result<bool, StoreError> {
         let _writer = self.writers[lock_index(partition)].take();
         let Some(Recount { next_key, mut count, .. }) = lock(&self.recount).clone() else { return Ok(false) };
@@ -64,7 +64,7 @@ impl Engine {
             // The exclusive lock waits for any reader that is about to note an orphan, or to cache the earlier count.
             let hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
             orphans.iter().for_each(|key| lock(&hints.gaps).note_removal(key));
-            self.tree.write(batch);
+            self.write(batch);
             lock(&hints.states).remove(&partition);
         }
         *lock(&self.recount) = next_key.as_ref().map(|key| Recount { partition, next_key: key.to_vec(), count });
