@@ -247,7 +247,7 @@ fn changes(
 /// The message of a store's error speaks of a store.
 fn source_failed(error: StoreError) -> String {
     match error {
-        StoreError::Refused { action, source } => format!("the source: cannot {action}: {}", chain(&*source)),
+        StoreError::Refused { action, source, .. } => format!("the source: cannot {action}: {}", chain(&*source)),
         error => format!("the source: {}", chain(&error)),
     }
 }

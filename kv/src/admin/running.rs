@@ -37,7 +37,7 @@ impl RunningServer {
     /// # Errors
     /// If the server does not answer, or reaches none of its stores.
     pub fn open(&self) -> Result<Db, Error> {
-        let refused = |source: BoxError| StoreError::Refused { action: "connect", source };
+        let refused = |source: BoxError| StoreError::refused("connect", source);
         let listed: Result<Vec<StoreName>, String> =
             call_server(&self.tables, Operation::ListStores, &[]).map_err(refused)?;
         let names = listed.map_err(|why| refused(why.into()))?;

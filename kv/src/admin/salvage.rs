@@ -294,7 +294,7 @@ impl Group<'_> {
             |header: Header| header.timeline == self.header.timeline && header.position == self.header.position;
         match answered.is_some_and(is_unchanged) {
             true => Ok(()),
-            false => Err(StoreError::Refused { action: "read a partition", source: Changed.into() }.into()),
+            false => Err(StoreError::refused("read a partition", Changed).into()),
         }
     }
 

@@ -43,9 +43,7 @@ pub(super) fn read_text(file: &Path) -> Result<String, String> {
 }
 
 fn read(file: &Path) -> Result<Vec<(StoreName, String)>, StoreError> {
-    read_text(file)
-        .and_then(|text| parse(file, &text))
-        .map_err(|why| StoreError::Refused { action: "connect", source: why.into() })
+    read_text(file).and_then(|text| parse(file, &text)).map_err(|why| StoreError::refused("connect", why))
 }
 
 fn address_of(file: &Path, name: &StoreName) -> Result<Option<String>, StoreError> {

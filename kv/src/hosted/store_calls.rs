@@ -39,7 +39,7 @@ impl Host {
             {
                 let source =
                     "the table server is repairing them itself: try again once its log tells the result".into();
-                fail(StoreError::Refused { action: "repair its rows", source }, out);
+                fail(StoreError::refused("repair its rows", source), out);
             }
             _ => {
                 let name: StoreName = input.take()?;

@@ -91,7 +91,7 @@ impl Route {
     where
         T: for<'a> Decode<'a>,
     {
-        self.call(operation, arguments).map_err(|source| StoreError::Refused { action, source })?
+        self.call(operation, arguments).map_err(|source| StoreError::refused(action, source))?
     }
 
     /// Makes a call that may take effect even if no answer arrives.
@@ -99,7 +99,7 @@ impl Route {
     where
         T: for<'a> Decode<'a>,
     {
-        self.call(operation, arguments).map_err(|source| StoreError::Doubtful { action, source })?
+        self.call(operation, arguments).map_err(|source| StoreError::doubtful(action, source))?
     }
 }
 
@@ -133,7 +133,7 @@ impl RemoteStore {
 
 /// Fails unless an answer has one item for each item of its call, on which callers rely.
 fn one_for_each<T>(action: &'static str, items: Vec<T>, asked: usize) -> Result<Vec<T>, StoreError> {
-    if items.len() == asked { Ok(items) } else { Err(StoreError::Doubtful { action, source: Unreadable.into() }) }
+    if items.len() == asked { Ok(items) } else { Err(StoreError::doubtful(action, Unreadable)) }
 }
 
 /// About the bytes that a step takes in a call.

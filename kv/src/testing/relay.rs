@@ -32,7 +32,7 @@ pub fn connect(
 ) -> Result<AnyStore, StoreError> {
     let name = StoreName::new("store").expect("a short name");
     let found = RemoteStore::find_through(Arc::new(Relay(send)), &name)?;
-    found.ok_or_else(|| StoreError::Refused { action: "connect", source: Unreadable.into() })
+    found.ok_or_else(|| StoreError::refused("connect", Unreadable))
 }
 
 /// Makes a call to `store`, and returns the bytes of the result or of the store's error.

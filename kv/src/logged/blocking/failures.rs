@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn only_the_embedded_store_fails_for_good() {
         let failures = Failures::default();
-        let timeout = || StoreError::Doubtful { action: "apply a step", source: "it timed out".into() };
+        let timeout = || StoreError::doubtful("apply a step", "it timed out");
         failures.note(&Error::Store(timeout().in_store(&StoreName::new("bern").unwrap())));
         assert_eq!(failures.first_of_store.get(), None);
         failures.note(&Error::Store(timeout()));

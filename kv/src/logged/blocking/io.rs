@@ -248,7 +248,7 @@ impl Blocking {
         let candidates = named.map_or(&self.stores[..], std::slice::from_ref);
         candidates.iter().find_map(|store| {
             let why = store.driver().why_unconfirmed()?;
-            Some(store.named(StoreError::Refused { action: CONFIRM, source: Unconfirmable(why).into() }).into())
+            Some(store.named(StoreError::refused(CONFIRM, Unconfirmable(why))).into())
         })
     }
 
@@ -438,7 +438,7 @@ impl Io for Blocking {
                 // This store syncs only by its own clock. Waiting for that would make every short-lived process take a
                 // second longer to end. The next process that runs for longer waits for the sync of these writes
                 // instead.
-                return Err(StoreError::Refused { action: "sync", source: "the database is closing".into() });
+                return Err(StoreError::refused("sync", "the database is closing"));
             } else if self.is_background && !self.is_stopping() {
                 store.confirm_routinely(partitions, replicas, &wait, &|| self.is_stopping())?
             } else {

@@ -314,7 +314,7 @@ mod tests {
         let call = |reads: &[Read]| {
             sizes.lock().unwrap().push(reads.len());
             if fails && reads.len() > 1 {
-                Err(StoreError::Refused { action: "read", source: "down".into() })
+                Err(StoreError::refused("read", "down"))
             } else {
                 Ok(reads.iter().map(answer).collect())
             }
@@ -369,7 +369,7 @@ mod tests {
             drop(calls);
             drop(lock(&self.replying));
             if scans.iter().any(|scan| scan.start == b"bad") {
-                return Err(StoreError::Doubtful { action: "read", source: "timed out".into() });
+                return Err(StoreError::doubtful("read", "timed out"));
             }
             let scanned = |scan: &StoreScan<'_>| {
                 let next = format!("{} {number}", String::from_utf8_lossy(scan.start));

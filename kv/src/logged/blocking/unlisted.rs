@@ -94,7 +94,7 @@ impl Entry {
             }
             Ok(None) => {
                 let unlisted = Error::from(Mismatch::Unlisted { store: self.name.clone() });
-                Err(StoreError::Refused { action: "connect", source: unlisted.into() })
+                Err(StoreError::refused("connect", unlisted))
             }
             Err(error) => Err(error.in_store(&self.name)),
         }

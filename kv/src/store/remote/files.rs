@@ -26,7 +26,7 @@ impl RemoteFiles {
             Ok(Ok(Space { crowding, .. })) => {
                 Ok(Some(RemoteFiles { route: route.clone(), crowding: Mutex::new(crowding), lost: Mutex::default() }))
             }
-            Err(source) if !source.is::<Unreadable>() => Err(StoreError::Refused { action: "connect", source }),
+            Err(source) if !source.is::<Unreadable>() => Err(StoreError::refused("connect", source)),
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     }
