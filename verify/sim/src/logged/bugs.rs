@@ -149,11 +149,11 @@ impl LoggedBug {
         matches!(self, LoggedBug::CacheIgnoresMirror | LoggedBug::CacheFromOld | LoggedBug::RangeKeepsDeleted)
     }
 
-    pub(crate) fn needs_current_release(self) -> bool {
+    pub(crate) fn needs_extended_calls(self) -> bool {
         self.focus().is_some() || matches!(self, LoggedBug::ReverseSkipsRow | LoggedBug::RangeDeleteUnchecked)
     }
 
-    /// The work that exposes the bug, if that work needs the second layout.
+    /// The work that exposes the bug, if that work is a drop, a deadline or a serializable scan.
     pub(crate) fn focus(self) -> Option<Work> {
         use LoggedBug::*;
         match self {

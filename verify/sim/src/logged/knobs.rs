@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use seriatim_core::feed::HolderLimits;
 use seriatim_kv::logged::Settings;
-use seriatim_kv::store::partitions::Layout;
 use seriatim_net::FeedSettings;
 
 use super::bugs::{self, LoggedBug};
@@ -56,15 +55,15 @@ pub(crate) struct LoggedKnobs {
     pub restores_late: bool,
     /// Stores are sometimes too full to take entries, and always from a backup until its restore.
     pub stores_fill: bool,
-    /// The stores with a lower number than this have the first layout, and the others the second.
-    pub old_stores: usize,
+    /// The programs also drop tables, give keys deadlines and scan serializably, and they run the reaper.
+    pub has_reaper: bool,
     /// Entries can usually wait for the short bound, and some views outlast it.
     pub mostly_overwrites: bool,
     /// Old versions are removed at the short bound, as on a small volume.
     pub collects_early: bool,
-    /// The programs are of the current release. They scan in reverse and delete ranges, and the product builds their
-    /// commits. In the other runs they commit as release `d59a2388` does, which knows no generations and no reminders.
-    pub is_current_release: bool,
+    /// The programs scan in reverse and delete ranges, and the product builds their commits. In the other runs the simulator builds
+    /// entries without generations and reminders, as a feed's history may have them.
+    pub has_extended_calls: bool,
     /// The tables that are emptied and dropped.
     pub cleared_tables: Vec<Range<Key>>,
 }
@@ -123,13 +122,17 @@ impl LoggedKnobs {
                 matches!(bug, LoggedBug::BoundUnrecorded | LoggedBug::DependencyUnrecorded)
             }),
             stores_fill: bug.map_or(seed % 5 == 2, |bug| bug == LoggedBug::DependencyUnrecorded),
-            old_stores: draw_old_stores(seed, bug),
+            has_reaper: false,
             mostly_overwrites: false,
             collects_early: bug.is_none() && seed % 7 < 3,
             // The second condition selects half of the runs that have a logged database without being forced to.
-            is_current_release: bug.map_or(seed.is_multiple_of(2) || seed % 64 == 39, LoggedBug::needs_current_release),
+            has_extended_calls: bug.map_or(seed.is_multiple_of(2) || seed % 64 == 39, LoggedBug::needs_extended_calls),
             cleared_tables: vec![EXPIRING, COUNTERS, COMMENTS, COMMENTS, SESSIONS],
         };
+        logged.has_reaper = logged.has_extended_calls && bug.is_none_or(|bug| bug.focus().is_some());
+        if needs_versions(seed, bug) {
+            logged.settings.hold_back_max = Duration::ZERO;
+        }
         if bug.map_or(rng.u8(..4) == 0, |bug| matches!(bug, LoggedBug::AddsRemovedEarly | LoggedBug::FoldReadsStore)) {
             logged.focus_on_counters(rng);
         } else if bug.map_or(seed % 9 == 4, |bug| bug == LoggedBug::DeletionRemovedEarly) {
@@ -137,11 +140,11 @@ impl LoggedKnobs {
         } else if bug.map_or(!seed.is_multiple_of(3), LoggedBug::needs_overwrites) {
             logged.focus_on_overwrites();
         }
-        if logged.is_current_release && !logged.watches_folds {
+        if logged.has_extended_calls && !logged.watches_folds {
             logged.work.extend([(Work::DeleteRange, 2), (Work::PutAll, 1)]);
         }
-        if logged.has_reaper() {
-            logged.add_work_of_second_layout(seed, bug);
+        if logged.has_reaper {
+            logged.add_extended_work(seed, bug);
         }
         logged.adapt(knobs, rng);
         logged.founders = logged.replicas.len();
@@ -170,17 +173,8 @@ impl LoggedKnobs {
         settings
     }
 
-    pub fn layout_of(&self, store: usize) -> Layout {
-        if store < self.old_stores { Layout::One } else { Layout::Two }
-    }
-
-    /// Whether the programs can drop tables, give keys deadlines and mark fine prefixes. They then also run the reaper.
-    pub fn has_reaper(&self) -> bool {
-        self.is_current_release && self.old_stores == 0
-    }
-
     /// Adds drops, deadlines and serializable scans. A run has few commits, so one of the three gets most of them.
-    fn add_work_of_second_layout(&mut self, seed: u64, bug: Option<LoggedBug>) {
+    fn add_extended_work(&mut self, seed: u64, bug: Option<LoggedBug>) {
         if self.watches_folds {
             self.work = vec![(Work::Add, 12), (Work::Clear, 1)];
             self.cleared_tables = vec![COUNTERS];
@@ -238,7 +232,6 @@ impl LoggedKnobs {
         self.work = vec![(Work::Add, 3), (Work::Set, 3), (Work::Watch, 2), (Work::View, 1)];
         self.think_us = 60_000;
         self.unlucky_one_in = 15;
-        self.old_stores = 0;
         self.settings.hold_back_max = Duration::ZERO;
         self.settings.mirror_bytes = self.settings.mirror_bytes.min(1_200);
         self.settings.collect_every = Duration::from_micros(self.think_us);
@@ -247,14 +240,14 @@ impl LoggedKnobs {
     /// Leaves most events to the database, and lets the visibility bound follow closely, so that there is garbage to collect.
     fn adapt(&self, knobs: &mut Knobs, rng: &mut fastrand::Rng) {
         // The tiny slices of a test would take thousands of turns for the marks of one drop.
-        knobs.slices_commits &= !self.has_reaper();
+        knobs.slices_commits &= !self.has_reaper;
         let Knobs { options, limits, work, faults, behavior, net, .. } = knobs;
         let short_ms = self.think_us / 80;
         options.snapshot_age_ms = 100 << rng.u32(..4);
         limits.connections_max += self.dbs;
         (work.clients, work.workers) = (work.clients.min(2), work.workers.min(2));
         work.think_us.1 = work.think_us.1.max(self.think_us);
-        if self.has_reaper() {
+        if self.has_reaper {
             // A drop marks about a thousand change IDs. A small index then makes nearly all open transactions validate.
             options.limits.change_ids_max *= 2;
             if !self
@@ -290,18 +283,9 @@ impl LoggedKnobs {
     }
 }
 
-/// Most runs have the second layout, some the first, and some are in the middle of an upgrade. Most injected bugs need
-/// versions, which the first layout gives them.
-fn draw_old_stores(seed: u64, bug: Option<LoggedBug>) -> usize {
-    match bug {
-        Some(bug) if bug.needs_overwrites() || bug.focus().is_some() => 0,
-        Some(_) => usize::MAX,
-        None => match seed % 7 {
-            0 => usize::MAX,
-            1 => 1,
-            _ => 0,
-        },
-    }
+/// Whether entries go to the stores at once, and so mostly become versions. Most injected bugs need those.
+fn needs_versions(seed: u64, bug: Option<LoggedBug>) -> bool {
+    bug.map_or(seed % 7 < 2, |bug| !bug.needs_overwrites() && bug.focus().is_none())
 }
 
 fn draw_settings(rng: &mut fastrand::Rng, think_us: u64, bug: Option<LoggedBug>) -> Settings {

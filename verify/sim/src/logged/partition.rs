@@ -6,12 +6,12 @@ use std::rc::Rc;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::Timeline;
-use seriatim_kv::store::partitions::{Answer, Header, Layout, Order, Partition, Position, Put, Query, Reach, Step};
+use seriatim_kv::store::partitions::{Answer, Header, Order, Partition, Position, Put, Query, Reach, Step};
 use seriatim_kv::store::{Page, PageLimits, Row, Version, Versions};
 
 use super::bugs::LoggedBug;
 
-/// In the second layout, a read of one row that asks for no more versions than this may get just the newest.
+/// A read of one row that asks for no more versions than this may get just the newest.
 const VERSIONS_FIRST: usize = 4;
 
 pub(crate) type Bytes = Rc<[u8]>;
@@ -130,12 +130,12 @@ impl Contents {
     }
 
     /// Answers with at most `most` rows, and as many versions of each: a store may end a page early.
-    pub fn read(&self, query: &Query, most: usize, layout: Layout) -> Answer {
+    pub fn read(&self, query: &Query, most: usize) -> Answer {
         let page = match query {
             Query::Header => Page::default(),
             Query::Row { row, at_most, limit } => {
                 let newest = self.rows.get(&row[..]).and_then(|versions| versions.keys().next_back());
-                let is_brief = layout == Layout::Two && *limit <= VERSIONS_FIRST && newest <= Some(at_most);
+                let is_brief = *limit <= VERSIONS_FIRST && newest <= Some(at_most);
                 let limits = PageLimits { rows: 1, versions: if is_brief { 1 } else { most.min(*limit) } };
                 self.page(row, &[row, &[0][..]].concat(), Order::Ascending, *at_most, limits)
             }

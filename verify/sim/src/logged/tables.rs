@@ -1,4 +1,4 @@
-//! The tables of the logged database. Their keys are numbered after those of the direct store, so that the reference model and
+//! The tables of the logged database. Their keys are numbered after those of the clients' own store, so that the reference model and
 //! the history checker treat both alike.
 
 use std::ops::Range;

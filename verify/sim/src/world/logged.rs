@@ -1,4 +1,4 @@
-//! A logged database beside the direct clients: the production core of `seriatim-kv`, on simulated stores.
+//! A logged database beside the clients with stores of their own: the production core of `seriatim-kv`, on simulated stores.
 //!
 //! Each `Db` is a client whose tasks share one mirror. Its callers run transactions, views and consumers (`callers.rs`), and
 //! build their commits in `commits.rs`. Its background tasks apply, release, collect, and delete expired values (`reaper.rs`).
@@ -177,7 +177,7 @@ impl World {
         for _ in 0..self.rng.usize(usize::from(place == 0)..=2) {
             self.tasks.spawn(Owner::Background(client), |world| maintain(world, client, db.clone()));
         }
-        if self.logged().knobs.has_reaper() && !self.logged().knobs.watches_folds {
+        if self.logged().knobs.has_reaper && !self.logged().knobs.watches_folds {
             self.tasks.spawn(Owner::Background(client), |world| reaper::reap(world, client, db));
         }
     }
@@ -233,11 +233,11 @@ async fn open(io: &SimIo) -> Result<Logged, Violation> {
                 for (name, _) in STORES {
                     io.register(&StoreName::new(name).expect("a valid name")).await?;
                 }
-                logged::create(io, seriatim_kv::store::partitions::Layout::Two, &manifest).await?;
+                logged::create(io, &manifest).await?;
             }
             let db = Logged::open(io, &names, None, settings).await?.expect("the database was created");
-            // A program of the current release stores the kind of a table with its first write.
-            if !is_created && !io.world.with(|world| world.logged().knobs.is_current_release).await {
+            // The product's commit stores the kind of a table with its first write.
+            if !is_created && !io.world.with(|world| world.logged().knobs.has_extended_calls).await {
                 callers::declare_tables(io, &db).await?;
             }
             Ok(db)

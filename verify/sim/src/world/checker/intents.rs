@@ -55,7 +55,7 @@ impl World {
     /// Counts the dead values in the primary of a store.
     pub fn count_dead_rows(&self, store: usize) -> DeadRows {
         let mut dead = DeadRows::default();
-        let Some(logged) = self.logged.as_ref().filter(|logged| logged.knobs.has_reaper()) else { return dead };
+        let Some(logged) = self.logged.as_ref().filter(|logged| logged.knobs.has_reaper) else { return dead };
         let store = &logged.stores[store];
         for (row, versions) in store.nodes[store.primary].state().partitions.values().flat_map(Contents::table_rows) {
             let has_value = versions.values().next_back().is_some_and(Option::is_some);

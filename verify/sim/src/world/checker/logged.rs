@@ -388,7 +388,7 @@ impl World {
     }
 
     /// Describes something that keeps the database from being at rest, with just the values of the model.
-    /// Any row of a deleted key or counter is such a leftover, except a counter's deletion in a database with the first layout.
+    /// Any row of a deleted key or counter is such a leftover.
     /// So is any row of a table's ended generation, and all work of the reaper that is due before `horizon`.
     pub fn find_leftover(&self, expected: &Expected, horizon: WritePointer) -> Option<String> {
         let feed = &self.reference.feed;
@@ -398,7 +398,7 @@ impl World {
         let is_overdue = |key: &Key| {
             self.reference.current_deadline(*key).is_some_and(|deadline| deadline.0 + REAPER_DELAY_MAX < horizon.0)
         };
-        if self.logged.as_ref()?.knobs.has_reaper()
+        if self.logged.as_ref()?.knobs.has_reaper
             && let Some(key) = EXPIRING.chain(SESSIONS).find(is_overdue)
         {
             return Some(format!("no commit has deleted {:?} of key {key}", self.reference.history[key].last()));
@@ -408,7 +408,6 @@ impl World {
         let primaries =
             members.iter().map(|name| &stores[store_named(name)]).map(|store| store.nodes[store.primary].state());
         let rows = primaries.flat_map(|state| state.partitions.values()).flat_map(Contents::table_rows);
-        let keeps_deletions = self.logged.as_ref()?.knobs.old_stores > 0;
         let mut missing = expected.values.clone();
         // Expired values are removed with the others of their step, and pointers do not advance while the clock is behind them.
         let may_linger =
@@ -428,11 +427,6 @@ impl World {
                 continue;
             }
             if may_linger && key.is_some_and(|key| EXPIRING.contains(&key) && !missing.contains_key(&key)) {
-                continue;
-            }
-            let is_deletion = key.is_some_and(|key| COUNTERS.contains(&key) && !missing.contains_key(&key))
-                && versions.values().map(Option::as_deref).eq([Some(&[][..])]);
-            if is_deletion && keeps_deletions {
                 continue;
             }
             let value = key.and_then(|key| value_bytes(key, missing.remove(&key)?.value));

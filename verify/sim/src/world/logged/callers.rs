@@ -37,7 +37,7 @@ struct View<'a> {
     expected: Rc<Expected>,
     observed: Observed,
     /// Whether the program looks up the generations of tables, and scans in reverse.
-    is_current_release: bool,
+    has_extended_calls: bool,
 }
 
 impl<'a> View<'a> {
@@ -53,10 +53,10 @@ impl<'a> View<'a> {
         let (shared, begun) = (snapshot.clone(), observed.clone());
         let expect = move |world: &mut World| {
             tx.into_iter().for_each(|tx| world.recorder.begun(tx, begun.clone()));
-            (Rc::new(world.expect(&shared, tx, asked_us)), world.logged().knobs.is_current_release)
+            (Rc::new(world.expect(&shared, tx, asked_us)), world.logged().knobs.has_extended_calls)
         };
-        let (expected, is_current_release) = io.world.with(expect).await;
-        Ok(Some(View { io, db, expected, snapshot, observed, is_current_release }))
+        let (expected, has_extended_calls) = io.world.with(expect).await;
+        Ok(Some(View { io, db, expected, snapshot, observed, has_extended_calls }))
     }
 
     fn reader(&self) -> Reader<'_, Merged<'_, SimIo>> {
@@ -65,7 +65,7 @@ impl<'a> View<'a> {
     }
 
     async fn resolve(&self, table: &Table) -> Result<Table, Error> {
-        if self.is_current_release { self.db.resolve(self.io, &self.snapshot, table).await } else { Ok(table.clone()) }
+        if self.has_extended_calls { self.db.resolve(self.io, &self.snapshot, table).await } else { Ok(table.clone()) }
     }
 
     /// Checks what was read of some keys. Returns their numbers, or `None` if the read failed or its snapshot had expired.
@@ -137,7 +137,7 @@ impl<'a> View<'a> {
 
     /// Scans a part of a table, and returns the keys that it has found in ascending order, or `None` if it has failed.
     async fn scan(&mut self, keys: Range<Key>) -> Result<Option<Vec<Key>>, Violation> {
-        let is_reverse = self.is_current_release && (self.snapshot.csn.0 + keys.start as u64).is_multiple_of(2);
+        let is_reverse = self.has_extended_calls && (self.snapshot.csn.0 + keys.start as u64).is_multiple_of(2);
         let order = if is_reverse { Order::Descending } else { Order::Ascending };
         let (own, bounds) = (Buffer::new(), scan_bounds(&keys));
         let read = async {
@@ -204,7 +204,7 @@ async fn view(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult {
         io.world.sleep(|world| world.rng.u64(1_000_000..3_500_000)).await;
     }
     let mut tables = vec![ACCOUNTS, ITEMS, HOT_ITEMS, EXPIRING, COUNTERS, COUNTERS];
-    if io.world.with(|world| world.logged().knobs.has_reaper()).await {
+    if io.world.with(|world| world.logged().knobs.has_reaper).await {
         tables.extend([COMMENTS, COMMENTS, SESSIONS, SESSIONS]);
     }
     for _ in 0..rng.usize(1..6) {
@@ -372,7 +372,7 @@ async fn read_all(io: &SimIo, db: &Logged) -> Result<bool, Violation> {
     // A transaction keeps its snapshot beyond the snapshot age.
     let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(false) };
     let mut is_read = true;
-    let has_all_tables = io.world.with(|world| world.logged().knobs.has_reaper()).await;
+    let has_all_tables = io.world.with(|world| world.logged().knobs.has_reaper).await;
     for table in if has_all_tables { TABLES.to_vec() } else { FIRST_TABLES.to_vec() } {
         is_read &= view.scan(table).await?.is_some();
     }
@@ -399,8 +399,7 @@ pub(super) async fn commit_and_read(world: Handle, client: usize, db: Rc<Logged>
 pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     let (until, mut newest) = (io.now().as_micros() as u64 + LIVENESS_US * 3 / 4, None);
-    // A database whose stores of the first layout were removed has reminders too.
-    let mut reaper = io.world.with(|world| world.logged().knobs.is_current_release.then(Reaper::default)).await;
+    let mut reaper = io.world.with(|world| world.logged().knobs.has_extended_calls.then(Reaper::default)).await;
     let mut last_pointer = WritePointer(0);
     let mut horizon = WritePointer::MAX;
     for round in 0.. {

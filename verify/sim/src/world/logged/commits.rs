@@ -34,8 +34,8 @@ pub(super) enum Sent {
 impl Commit<'_> {
     pub async fn send(&self) -> Result<Sent, Error> {
         let Commit { io, db, tx, .. } = *self;
-        let is_current_release = io.world.with(|world| world.logged().knobs.is_current_release).await;
-        let built = if is_current_release { self.build().await? } else { Some(self.build_as_earlier_release()?) };
+        let has_extended_calls = io.world.with(|world| world.logged().knobs.has_extended_calls).await;
+        let built = if has_extended_calls { self.build().await? } else { Some(self.build_by_hand()?) };
         let Some(mut prepared) = built else { return Ok(Sent::NoSuchTable) };
         if self.work == Work::DeleteRange && LoggedBug::RangeDeleteUnchecked.is_injected() {
             prepared.changes.writes.truncate(1);
@@ -50,7 +50,7 @@ impl Commit<'_> {
             let attempt = async {
                 let (last, mut buffer) = (db.stage(io, tx, &prepared.entry).await?, Vec::new());
                 let last =
-                    if is_current_release { last.with_validation(prepared.validation(), &mut buffer) } else { last };
+                    if has_extended_calls { last.with_validation(prepared.validation(), &mut buffer) } else { last };
                 io.commit_as(tx, &prepared.changes, written.clone(), last).await
             };
             match attempt.await {
@@ -68,7 +68,7 @@ impl Commit<'_> {
                     }
                     has_validated = true;
                 }
-                Err(Error::Refused(too_old @ CommitError::TooOld { .. })) if is_current_release => {
+                Err(Error::Refused(too_old @ CommitError::TooOld { .. })) if has_extended_calls => {
                     panic!("the sequencer did not leave a validating commit to its client: {too_old}")
                 }
                 outcome => break outcome?,
@@ -116,7 +116,7 @@ impl Commit<'_> {
     }
 
     /// Builds a change set and an entry without the conflicts of drops, and without reminders.
-    fn build_as_earlier_release(&self) -> Result<Prepared, Error> {
+    fn build_by_hand(&self) -> Result<Prepared, Error> {
         let table = table_of(self.writes[0].0);
         let (mut buffer, mut changes) = (Buffer::new(), ChangeSet::default());
         for &(number, amount) in self.writes {

@@ -9,7 +9,7 @@ use seriatim_core::{
     BeginOptions, ChangeIds, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_kv::logged::Io;
-use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Read, Step};
+use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 use seriatim_kv::{Begun, Error, StoreError, TransportError};
 use seriatim_wire::{CleanBound, StoreReply, StoreRequest};
 
@@ -47,7 +47,7 @@ fn unanswered(result: Option<CallResult>) -> Error {
 }
 
 fn registration(name: &StoreName) -> &'static str {
-    STORES.iter().map(|(direct, _)| *direct).find(|direct| *direct == name.as_str()).unwrap_or(REGISTRATION)
+    STORES.iter().map(|(own, _)| *own).find(|own| *own == name.as_str()).unwrap_or(REGISTRATION)
 }
 
 impl SimIo {
@@ -322,15 +322,9 @@ impl Io for SimIo {
         self.store(store, async |link| link.manifest().await).await
     }
 
-    async fn layout(&self, store: usize) -> Result<Option<Layout>, StoreError> {
-        Ok(Some(self.world.with(move |world| world.logged().knobs.layout_of(store)).await))
-    }
-
-    /// The run's parameters choose the layout, so that a store can be as an earlier release has created it.
     async fn create(
         &self,
         store: usize,
-        _: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,

@@ -1,6 +1,6 @@
 //! Restores a standalone sequencer to an earlier commit, with the code of `seriatim backup restore`.
 //!
-//! The direct store and its clients go back with it. The logged stores and the `Db`s do not: they keep their data, their memory
+//! The clients with a store of their own, and that store, go back with it. The logged stores and the `Db`s do not: they keep their data, their memory
 //! and their requests in flight, and must find out by themselves.
 
 use std::sync::{Arc, Mutex};
@@ -72,7 +72,7 @@ impl World {
     }
 
     /// Keeps the state at the commit that was asked for, if the group that has just become durable has it. If it also has a reset,
-    /// the direct store has changed with the whole group and may not fit that commit, so a later one is asked for.
+    /// the clients' own store has changed with the whole group and may not fit that commit, so a later one is asked for.
     pub fn back_up(&mut self, group: &WrittenGroup<'_>, has_reset: bool) {
         let reference::Backup::Made(_) = self.reference.backup else { return };
         let reference::Backup::Made(reference) = std::mem::take(&mut self.reference.backup) else { return };

@@ -1,7 +1,7 @@
 //! The logged stores as their clients see them: requests that are delayed, lost and overtaken, and servers that fail.
 
 use seriatim_kv::store::StoreError;
-use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Query, Read};
+use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Query, Read};
 
 use crate::logged::knobs::StoreFault;
 use crate::logged::partition::{Contents, SentStep};
@@ -115,10 +115,8 @@ impl StoreLink {
             let is_draft = reads.iter().filter(|read| matches!(read.query, Query::Row { .. })).any(is_draft);
             world.probes.hit_logged(LoggedProbe::DraftRead, is_draft);
             let most = world.logged().knobs.page_max;
-            let layout = world.logged().knobs.layout_of(target.store);
             let partitions = &world.state_at(target).partitions;
-            let answer =
-                |read: &Read| partitions.get(&read.partition).map(|contents| contents.read(&read.query, most, layout));
+            let answer = |read: &Read| partitions.get(&read.partition).map(|contents| contents.read(&read.query, most));
             reads.iter().map(|read| answer(read).unwrap_or(Answer { header: None, page: Default::default() })).collect()
         })
         .await
@@ -211,11 +209,7 @@ impl World {
     }
 
     fn apply_step(&mut self, target: Target, step: &SentStep) -> Option<Header> {
-        let takes_overwrites = self.logged().knobs.layout_of(target.store) == Layout::Two;
-        assert!(
-            !step.has_overwrites() || (takes_overwrites && step.has_valid_overwrites()),
-            "a store refuses {step:?}"
-        );
+        assert!(!step.has_overwrites() || step.has_valid_overwrites(), "a store refuses {step:?}");
         let mut contents = self.state_at(target).partitions.get(&step.partition)?.clone();
         let before = contents.header;
         let is_foreign = before.timeline != step.timeline;
