@@ -30,8 +30,6 @@ BLUE, ORANGE, GREY = "#1f6fb5", "#c8500a", "#555"
 BARS_WIDTH, LABEL, FIGURE, BAR = 760, 190, 70, 18
 # In pixels, for the charts with lines.
 PANEL_TOP, PANEL_BOTTOM = 80, 280
-EARLIER_RELEASE_COLUMNS = {"earlier release": 1, "earlier release: commits": 2}
-"""How many columns are about an earlier release, by the title of the first of them."""
 
 
 class Point(NamedTuple):
@@ -59,25 +57,6 @@ def table(header: str) -> list[list[str]]:
     return [[cell.strip(" *").replace("`", "") for cell in line.split("|")[1:-1]] for line in lines]
 
 
-def as_recorded(printed: str) -> str:
-    r"""The part of a benchmark's table that the page records.
-
-    The benchmarks also print the course of a long run, and columns for an earlier release. The page has only today's results.
-
-    >>> as_recorded("| load | earlier release: commits | p99 | steal |\n|-|-|-|-|\n| 1 | 2 | 3 | 4 |\n")
-    '| load | steal |\n|-|-|\n| 1 | 4 |\n'
-    >>> as_recorded("| until second | rate |\n|-|-|\n| 30 | 1 |\n")
-    ''
-    """
-    if printed.startswith("| until second |"):
-        return ""
-    rows = [line.split("|") for line in printed.splitlines()]
-    left_out: set[int] = set()
-    for first, title in enumerate(rows[0]):
-        left_out.update(range(first, first + EARLIER_RELEASE_COLUMNS.get(title.strip(), 0)))
-    return "".join("|".join(cell for column, cell in enumerate(row) if column not in left_out) + "\n" for row in rows)
-
-
 def with_tables(page: str, output: str, day: date | None = None) -> str:
     r"""The page with the output's tables, and the date below each. Tables with the same header are joined.
 
@@ -89,8 +68,7 @@ def with_tables(page: str, output: str, day: date | None = None) -> str:
     ValueError: the page has no table with this header, and is unchanged: |b|
     """
     tables: dict[str, str] = {}
-    recorded = re.sub(r"(?:^\|.*\n)+", lambda printed: as_recorded(printed[0]), output, flags=re.MULTILINE)
-    for header, rule, rows in re.findall(r"^(\|.*)\n(\|.*\n)((?:\|.*\n)+)", recorded, re.MULTILINE):
+    for header, rule, rows in re.findall(r"^(\|.*)\n(\|.*\n)((?:\|.*\n)+)", output, re.MULTILINE):
         tables[header] = tables.get(header, rule) + rows
     if not tables or "FAILED" in output:
         raise ValueError("the input has no table of a run that passed: the page is unchanged")

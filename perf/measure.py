@@ -31,9 +31,6 @@ from perf.rounds import (
     alternate,
     disturbance,
     header,
-    median_of,
-    medians,
-    ratios,
     rounded,
     row,
     steal,
@@ -138,8 +135,7 @@ def other_systems(run: Run) -> Iterator[str]:
 
 def saturation(run: Run) -> Iterator[str]:
     sizes = run.size("", "--only backlog,slow-volume,curve --rounds 1 --side-ms 100")
-    before = ("--before", run.arguments.before.resolve()) if run.arguments.before else ()
-    yield run.perf("saturation --source", ROOT, *before, sizes)
+    yield run.perf("saturation --source", ROOT, sizes)
 
 
 def slow_volume(run: Run) -> Iterator[str]:
@@ -177,32 +173,6 @@ def transfers(run: Run) -> Iterator[str]:
     )
 
 
-def workloads(run: Run) -> Iterator[str]:
-    use_recent_redis()
-    yield run.seriatim("bench workloads", run.size("--rounds 5", "smallbank --rows 1000 --rounds 1 --round-ms 300"))
-
-
-def long_runs(run: Run) -> Iterator[str]:
-    use_recent_redis()
-    stores = {"redis": "Valkey", "postgres": "PostgreSQL", "fjall": "fjall"}
-    command = (
-        run.binary("seriatim"),
-        "bench soak -o json",
-        run.size("", "--secs 30 --rows 1000 --rate 500 --snapshot-age-secs 1"),
-    )
-    yield header("store | greatest size, MB | median read, µs | growth")
-    with ThreadPoolExecutor() as pool:
-        outputs = pool.map(lambda store: run.output(*command, "--store", store, allowed=EXIT_MISSED), stores)
-        for title, report in zip(stores.values(), map(json.loads, outputs)):
-            # The table shows growth, but not a wrong value.
-            if wrong := [problem for problem in report["problems"] if " grew " not in problem]:
-                raise RuntimeError(f"{title}: {wrong[0]}")
-            sizes = ", ".join(f"{third['bytes'] / 1e6:.0f}" for third in report["thirds"][1:])
-            reads = ", ".join(f"{third['read_p50_us']:.0f}" for third in report["thirds"][1:])
-            growth = "; ".join(report["problems"]) or "within the limits"
-            yield row(title, sizes, reads, growth, disturbance(each["steal_percent"] for each in report["samples"]))
-
-
 def clients(run: Run, *options: str) -> Iterator[str]:
     return run.benchmark("clients", "--rounds 5 --secs 1.5", *options, "--no-build" * run.arguments.no_client_build)
 
@@ -232,29 +202,6 @@ def tephra_clients(run: Run) -> Iterator[str]:
 def many_open(run: Run) -> Iterator[str]:
     for rows in "one,eight --rounds 21", "idle,queue,long-queue,old --rounds 5":
         yield run.perf("scenarios --tephra --only", run.size(rows, "one --side-ms 100"))
-
-
-def hot_keys(run: Run) -> Iterator[str]:
-    yield header(
-        "`--op` | callers | keys | commits a second | ratio | attempts for each commit | p99, ms | mean wait: slowest caller / median"
-    )
-    counters = [("add", 64, 64), ("add", 64, 1), ("take --shares 255", 64, 1)]
-    updates = [("update", 1, 1), ("update", 64, 1), ("update --no-queue", 64, 1)]
-    with run.server() as address:
-        command = f"bench hot {address} --secs {run.size(2, 1)}"
-        for group in counters, updates:
-            loads = [f"{command} --op {op} --callers {callers} --keys {keys}" for op, callers, keys in group]
-            found = list(alternate(run.size(3, 1), loads, run.report).values())
-            for (op, callers, keys), own in zip(group, found):
-                ratio = median(ratios(own, found[0], "per_s"))
-                yield row(
-                    f"`{op}` | {callers} | {keys}",
-                    medians(own, "per_s"),
-                    f"{ratio:.2f} | {median(each['attempts'] / each['commits'] for each in own):.2f}",
-                    rounded(median_of(own, "p99_us") / 1e3),
-                    f"{median(each['slowest_caller_wait_us'] / each['median_caller_wait_us'] for each in own):.2f}",
-                    steal(own),
-                )
 
 
 def sliced_requests(run: Run) -> Iterator[str]:
@@ -331,11 +278,9 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "many-open": many_open,
     "clients": clients,
     "transfers": transfers,
-    "workloads": workloads,
     "table-server": lambda run: clients(run, "--transfer"),
     "ycsb": lambda run: run.benchmark("ycsb", "--rounds 3 --secs 5"),
     "tephra-clients": tephra_clients,
-    "hot-keys": hot_keys,
     "sliced-requests": sliced_requests,
     "background-work": background_work,
     "startup": startup,
@@ -344,9 +289,8 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "jobs": lambda run: run.benchmark("jobs"),
     "ranges": lambda run: run.benchmark("ranges"),
     "connections": lambda run: run.benchmark("connections"),
-    "long-runs": long_runs,
 }
-ONLY_PRINTED = {"transfers", "workloads", "table-server", "startup", "imports", "connections", "long-runs"}
+ONLY_PRINTED = {"transfers", "table-server", "startup", "imports", "connections"}
 """The sections for which the page has no table. To record a section, copy its tables into the page, and remove it here."""
 
 
@@ -375,7 +319,6 @@ def main() -> None:
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"default: {', '.join(SECTIONS)}")
     for name, (_, file) in BINARIES.items():
         parser.add_argument(f"--{name}", type=Path, metavar="FILE", help=f"use this binary instead of building {file}")
-    parser.add_argument("--before", type=Path, metavar="DIR", help="for `saturation`: the checkout of an earlier release")
     parser.add_argument("--no-client-build", action="store_true", help="use the programs that are in target/clients")
     parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the servers keep their files, on a disk")
     parser.add_argument("--trial", action="store_true", help="run a few short rounds, and leave the page unchanged")

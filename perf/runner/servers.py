@@ -29,8 +29,6 @@ DUE_MARGIN_SECONDS = 1.3
 HELD_SECONDS = 1.7
 """A table server holds a commit back from its stores until it may overwrite the old values. That takes the snapshot age
 of 1 s, a margin of 0.1 s, and up to 0.25 s each for the sequencer's sampling and the server's next round."""
-SAMPLED_SECONDS = 0.3
-"""Within this time a sequencer has noted when the last commit was made. The wait for that commit's deferred work begins only then."""
 WAKE_SECONDS, WAKES = 0.5, 5
 """A table server that commits this often looks for old versions within these wakes. An idle one looks only every 10 s."""
 DEFAULT_AGE_SECONDS = 60
@@ -312,9 +310,7 @@ class InTables(Servers):
         self._server = stack.enter_context(kit.TableServer(binary, directory / "tables", *options).start())
         self.address, self._processes = self._server.address, {"tables": [self._server]}
         self._db = stack.enter_context(seriatim.open_tables(self.address, timeout=60))
-        # Programs from before the second layout of stores hold no commits back.
-        asked = subprocess.run([binary, "tables", "upgrade", "--help"], capture_output=True, check=False)
-        self.drain_seconds = HELD_SECONDS if asked.returncode == 0 else SAMPLED_SECONDS
+        self.drain_seconds = HELD_SECONDS
 
     def _write(self, table: Table, rows: Rows) -> None:
         def put_all(tx: Any) -> None:
@@ -356,12 +352,11 @@ class InTables(Servers):
 
 
 class Embedded(InTables):
-    """A table server with its own sequencer and store. The snapshot age is 1 s, unless the binary has no flag for that."""
+    """A table server with its own sequencer and store. The snapshot age is 1 s."""
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, binary: Path) -> None:
-        has_flag = "--snapshot-age-secs" in subprocess.check_output([binary, "tables", "serve", "--help"], text=True)
-        super().__init__(stack, directory, binary, *(["--snapshot-age-secs", "1"] if has_flag else []))
-        self.due_seconds = (1 if has_flag else DEFAULT_AGE_SECONDS) + DUE_MARGIN_SECONDS
+        super().__init__(stack, directory, binary, "--snapshot-age-secs", "1")
+        self.due_seconds = 1 + DUE_MARGIN_SECONDS
 
 
 class OnStores(InTables):

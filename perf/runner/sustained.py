@@ -7,8 +7,6 @@ Each side also has an idle twin with a few rows, which runs during all turns and
 """
 
 import contextlib
-import itertools
-import math
 import os
 import threading
 import time
@@ -29,7 +27,6 @@ CALLERS, FIXED_RATE = 64, 1000
 WARMUP_SECONDS = 2.0
 PROBE_EVERY_SECONDS = 0.02
 OURS, BASELINE = "default", "postgres-vacuuming"
-TIMELINE_ROWS = 20
 IDLE_ROWS, IDLE_MB_A_DAY_MAX = 1000, 10
 DAY_SECONDS = 86_400
 LOG_FOLDERS = {"log", "pg_wal"}
@@ -157,30 +154,6 @@ def measure(run: Run, table: Table, before: Path | None, has_baseline: bool) -> 
     }
 
 
-def in_periods(seconds: list[float]) -> list[list[float]]:
-    """Splits the figures of a load's seconds into the periods of the timeline.
-
-    >>> [len(period) for period in in_periods([0.0] * 41)][-3:]
-    [3, 3, 2]
-    """
-    length = math.ceil(len(seconds) / TIMELINE_ROWS)
-    return [seconds[start : start + length] for start in range(0, len(seconds), length)]
-
-
-def timeline(turns: dict[str, list[Turn]]) -> list[str]:
-    """The last turn of each side over time. A period has its mean rate, its slowest second, and the highest p99 of its seconds."""
-    columns: dict[str, list[float]] = {}
-    for name, of_side in turns.items():
-        rates = in_periods([second["operations"] for second in of_side[-1]["full"]["by_second"]])
-        p99s = in_periods([second["p99_us"] / 1000 for second in of_side[-1]["fixed"]["by_second"]])
-        columns.setdefault("until second", list(itertools.accumulate(map(len, rates))))
-        columns[f"{name}: transfers a second"] = list(map(mean, rates))
-        columns[f"{name}: slowest second"] = list(map(min, rates))
-        columns[f"{name}: highest p99 at 1 000 a second, ms"] = list(map(max, p99s))
-    rows = [row(str(second), *map(rounded, figures)) for second, *figures in zip(*columns.values())]
-    return [row(*columns), "|---" * len(columns) + "|", *rows]
-
-
 def markdown(report: dict[str, Any]) -> str:
     """Each cell has the figures of all turns. A verdict compares the medians."""
     turns: dict[str, list[Turn]] = report["turns"]
@@ -194,6 +167,5 @@ def markdown(report: dict[str, Any]) -> str:
     idle: dict[str, float] = report["idle_mb_a_day"]
     verdict = f"{IDLE_MB_A_DAY_MAX}: {'met' if idle[OURS] <= IDLE_MB_A_DAY_MAX else '**missed**'}"
     lines.append(row("written by an idle server in a day, extrapolated, MB", *map(rounded, idle.values()), verdict))
-    lines += ["", *timeline(turns)]
     lines += [f"\nPeak memory of {name}: {mib:.0f} MiB." for name, mib in report["peak_memory_mib"].items()]
     return "\n".join(lines + [f"\nWRONG SUM: {wrong}" for wrong in report["wrong_sums"]])

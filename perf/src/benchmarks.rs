@@ -7,7 +7,6 @@
 //! spread over [`Sizes::passes`] through all benchmarks.
 
 pub(crate) mod in_process;
-mod kv;
 mod memory;
 mod open_loop;
 mod recovery;
@@ -194,7 +193,6 @@ pub fn benchmarks() -> Vec<Benchmark> {
         new("P13", "p99 of a begin while a sync stalls", "us", AtMost(2.0), stall::stall).of(BOTH_CORES),
         new("P14", "P5 as atomic batches of 1 000 bytes", "tx/s", AtLeast(0.2), replay::recorded),
         new("P15", "p99 of a commit with 10 000 stale batches", "us", AtMost(1.5), replay::replay).of(LONG),
-        new("P16", "transactions over fjall, against fjall alone", "tx/s", AtLeast(0.4), kv::kv),
         new("P17/20k", "commit at 20 000 tx/s: p50", "us", AtMost(2.0), open_loop::median::<20_000>).of(OPEN),
         new("P17/20k/tail", "the same: p99.9", "us", AtMost(2.0), open_loop::tail::<20_000>).of(OPEN),
         new("P17/60k", "commit at 60 000 tx/s: p50", "us", AtMost(2.0), open_loop::median::<60_000>).of(OPEN),

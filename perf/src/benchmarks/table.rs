@@ -84,7 +84,6 @@ fn baseline_of(id: &str) -> Option<&'static str> {
         ("P13", _) => "no stall",
         ("P14" | "P23", _) => "P5",
         ("P15", _) => "no batches",
-        ("P16", _) => "fjall alone",
         ("P17" | "P18", _) => "an echo that syncs",
         _ => return None,
     })

@@ -143,26 +143,24 @@ pub fn write_table(results: &Results, out: &mut dyn Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the results in the form of the handbook.
+/// Writes the results of today's release in the form of the handbook.
 ///
 /// # Errors
 /// If writing fails.
 pub fn write_markdown(results: &Results, out: &mut dyn Write) -> io::Result<()> {
     if !results.ratios.is_empty() {
-        write_header("| situation | ratio (range) | earlier release | target | |", out)?;
+        write_header("| situation | ratio (range) | target | |", out)?;
     }
     for row in &results.ratios {
-        let before = row.before.map_or("-".to_owned(), |before| format!("{:.2}", before.median));
         let Row { title, target, steal, .. } = row;
-        writeln!(out, "| {title} | {} | {before} | {target} | {} | {steal} |", ratios(row.now), row.verdict())?;
+        writeln!(out, "| {title} | {} | {target} | {} | {steal} |", ratios(row.now), row.verdict())?;
     }
     if !results.curve.is_empty() {
         writeln!(out)?;
-        let figures = "commits a second | their p99, ms | earlier release: commits | their p99, ms";
-        write_header(&format!("| load, of the closed-loop rate | offered a second | {figures} |"), out)?;
+        write_header("| load, of the closed-loop rate | offered a second | commits a second | their p99, ms |", out)?;
     }
     for point in &results.curve {
-        writeln!(out, "| {} | {} | {} |", point.share_of_best_rate, point.cells().join(" | "), point.steal)?;
+        writeln!(out, "| {} | {} | {} |", point.share_of_best_rate, point.cells()[..3].join(" | "), point.steal)?;
     }
     Ok(())
 }
@@ -186,8 +184,8 @@ mod tests {
         let mut page = Vec::new();
         write_markdown(&results, &mut page).unwrap();
         let rows = [
-            "| rate | **0.80** (0.10–0.90) | 0.20 | ≥ 0.8 | met | 0.0 (0 of 3) |",
-            "| time | **5.50** (1.00–6.00) | - | ≤ 5 | missed | 0.0 (0 of 3) |",
+            "| rate | **0.80** (0.10–0.90) | ≥ 0.8 | met | 0.0 (0 of 3) |",
+            "| time | **5.50** (1.00–6.00) | ≤ 5 | missed | 0.0 (0 of 3) |",
         ];
         assert_eq!(String::from_utf8(page).unwrap().lines().skip(2).collect::<Vec<_>>(), rows);
     }

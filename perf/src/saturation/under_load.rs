@@ -23,42 +23,30 @@ const STALLED_LOAD_SECS: usize = 9;
 /// A client that makes five transactions a second.
 const RARE_CALLER: Callers = Callers { pause: Duration::from_millis(200), ..Callers::LONE };
 
-/// Which generator loads today's servers.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Generator {
-    Own,
-    Earlier,
-}
+const VARIANTS: [(&str, Setup); 3] =
+    [("", Setup::OneServer), (", three members", Setup::ThreeMembers), (", table server", Setup::TableServer)];
 
-const VARIANTS: [(&str, Setup, Generator); 4] = [
-    ("", Setup::OneServer, Generator::Own),
-    (", from the earlier generator", Setup::OneServer, Generator::Earlier),
-    (", three members", Setup::ThreeMembers, Generator::Own),
-    (", table server", Setup::TableServer, Generator::Own),
-];
-
-/// New servers for each release. With the earlier generator there is only today's side, and none without an earlier release.
-fn sides<'r>(run: &Run<'r>, setup: Setup, generator: Generator) -> Result<Vec<Side<'r>>, Error> {
-    let generators = if generator == Generator::Own { run.releases } else { &run.releases[1..] };
-    let start = |(release, generator)| {
-        Ok(Side { servers: Servers::start(release, setup, Path::new("."))?.with_own_processor()?, generator })
+/// New servers for each release.
+fn sides<'r>(run: &Run<'r>, setup: Setup) -> Result<Vec<Side<'r>>, Error> {
+    let start = |release| {
+        Ok(Side { servers: Servers::start(release, setup, Path::new("."))?.with_own_processor()?, generator: release })
     };
-    run.releases.iter().zip(generators).map(start).collect()
+    run.releases.iter().map(start).collect()
 }
 
 fn closed_loop_rate(side: &Side<'_>, length: Duration) -> Result<f64, Error> {
     Ok(side.drive(&side.closed_loop(length))?.tx_per_s)
 }
 
-/// Measures a ratio for each setup and generator.
+/// Measures a ratio for each setup.
 fn for_each_variant(
     run: &mut Run<'_>,
     title: &str,
     target: Target,
     ratio: impl Fn(&Side<'_>) -> Result<f64, Error>,
 ) -> Result<(), Error> {
-    for (variant, setup, generator) in VARIANTS {
-        let sides = sides(run, setup, generator)?;
+    for (variant, setup) in VARIANTS {
+        let sides = sides(run, setup)?;
         // The first load of a server also fills its memory and its cache.
         sides.iter().try_for_each(|side| closed_loop_rate(side, run.options.side).map(drop))?;
         let rounds = run.in_turns(&sides, &ratio)?;
@@ -94,7 +82,7 @@ pub(super) fn stall(run: &mut Run<'_>) -> Result<(), Error> {
 
 pub(super) fn backlog(run: &mut Run<'_>) -> Result<(), Error> {
     let length = run.options.side;
-    let rounds = run.in_turns(&sides(run, Setup::OneServer, Generator::Own)?, |side| {
+    let rounds = run.in_turns(&sides(run, Setup::OneServer)?, |side| {
         let load = Load { connections: 8, depth: 8_192, keys: FRESH_KEYS, ..side.closed_loop(length) };
         let alone = side.drive(&load)?;
         let (beside, _) =
@@ -110,7 +98,7 @@ pub(super) fn neighbour(run: &mut Run<'_>) -> Result<(), Error> {
     let length = run.options.side;
     let light = Callers { pause: Duration::from_micros(1_500), is_beside_generator: true, ..Callers::LONE };
     let median = |times: Latencies| (times.begin.value_at_quantile(0.5) + times.commit.value_at_quantile(0.5)) as f64;
-    let rounds = run.in_turns(&sides(run, Setup::OneServer, Generator::Own)?, |side| {
+    let rounds = run.in_turns(&sides(run, Setup::OneServer)?, |side| {
         let measure = || light.run(Callee::Seriatim(&side.servers), length).map(median);
         let alone = measure()?;
         let load = Load { depth: 1_024, keys: FRESH_KEYS, ..side.closed_loop(length + WARM_UP) };
@@ -127,7 +115,7 @@ pub(super) fn neighbour(run: &mut Run<'_>) -> Result<(), Error> {
 
 /// All releases are offered the same loads, which follow from today's closed-loop rate.
 pub(super) fn curve(run: &mut Run<'_>) -> Result<(), Error> {
-    let (length, sides) = (run.options.side, sides(run, Setup::OneServer, Generator::Own)?);
+    let (length, sides) = (run.options.side, sides(run, Setup::OneServer)?);
     let capacity = run.in_turns(&sides, |side| closed_loop_rate(side, length))?;
     let capacity = Spread::of(capacity.sides[0].iter().copied()).expect("at least one round").median;
     for share in OFFERED {
