@@ -83,7 +83,7 @@ kubernetes() {
     "$interpreter" packaging/kubernetes/check_tables.py
 }
 
-# 400 fixed seeds, some of them with a cluster, a logged database or a job queue.
+# 400 fixed seeds, some of them with a cluster, tables or a job queue.
 simulation() {
     "$sim" --seeds 200 --quiet
     "$sim" --nodes 3 --seeds 20 --quiet
@@ -183,9 +183,13 @@ drills() {
     SERIATIM_REDIS_SERVER=$valkey SERIATIM_DRILL_OBJECTS=120 cargo test --workspace --test external buckets::drill -- --nocapture
 }
 
-# Atomic batches across Redis servers while every process is killed in turn.
+# The example store over Redis, with ordinary transactions and atomic batches, while every process is killed in turn.
 shards() {
     "$seriatim" check shards --secs 15 --kill-every 2 -o json
+    # Without batches, the cleaner removes versions within seconds.
+    "$seriatim" check shards --secs 10 --kill-every 4 --no-batches --victims clients,sequencer --storage lossy -o json
+    must_fail shards --secs 3 --kill-every 1 --victims clients --inject-bug abort-on-disconnect
+    must_fail shards --secs 6 --kill-every 1 --no-batches --victims sequencer --storage lossy --inject-bug early-visible
     must_fail shards --secs 5 --kill-every 2 --inject-bug half-batch
     # This bug needs abandoned batches: many clients, half of which are killed every 4 s.
     must_fail shards --secs 14 --clients 24 --kill-every 1 --inject-bug replay-older
@@ -194,19 +198,19 @@ shards() {
     must_fail shards --secs 40 --kill-every 60 --inject-bug late-applier
 }
 
-# A logged database while replicas that lag are promoted.
+# Tables while replicas that lag are promoted.
 logged() {
     local -x SERIATIM_REDIS_SERVER=$valkey
     "$seriatim" check logged --secs 15 --kill-every 2 --rate 200 --extended-calls -o json
 }
 
-# The same on the other kinds of store, and on a direct database, which does not survive it; then a consumer of the feed.
+# The same on the other kinds of store, and with a replica that hides its loss; then a consumer of the feed.
 stores() {
     local -x SERIATIM_REDIS_SERVER=$valkey
-    # This mostly waits for replicas that are away. The run beside it has time for an upgrade meanwhile.
+    # This mostly waits for replicas that are away.
     "$seriatim" check logged --secs 1 --kill-every 1 --rate 100 --shards 1 --nodes 1 --maintenance -o json &
     local maintenance=$!
-    "$seriatim" check logged --secs 4 --kill-every 2 --rate 200 --store postgres --upgraded -o json
+    "$seriatim" check logged --secs 4 --kill-every 2 --rate 200 --store postgres -o json
     wait "$maintenance"
     # These mostly wait for elections.
     "$seriatim" check logged --secs 2 --kill-every 1 --rate 200 --store cluster --tls --add-store -o json &
@@ -214,7 +218,8 @@ stores() {
     "$seriatim" check logged --secs 2 --kill-every 1 --rate 200 --store sentinel --tls --add-store -o json || code=$?
     wait "$cluster"
     ((code == 0))
-    TMPDIR=$scratch must_fail logged --secs 2 --kill-every 1 --rate 200 --nodes 1 --direct
+    TMPDIR=$scratch must_fail logged --secs 2 --kill-every 1 --rate 200 --nodes 1 --inject-bug replica-claims-position |
+        grep -E '"acknowledged_lost": ?[1-9]'
     "$seriatim" check feed --secs 1 --kills 15 --stopped-secs 2 --behind-mb 80 --untimed -o json
 }
 
@@ -256,16 +261,6 @@ recovery() {
 hot() {
     local store
     for store in memory fjall redis postgres; do "$seriatim" check hot --store "$store" --secs 5 -o json; done
-}
-
-# One short run of each check that can use a direct database. The part `thorough` has that of `check bank`.
-direct() {
-    local store
-    wal/powerloss.sh 2 --embedded --direct -o json
-    "$seriatim" check anomalies --rounds 1 --secs 5 --clients 6 --direct -o json
-    "$seriatim" check cluster --secs 5 --direct -o json
-    "$seriatim" check mistakes --rounds 1 --direct -o json
-    for store in memory fjall redis postgres; do "$seriatim" check hot --store "$store" --secs 5 --direct -o json; done
 }
 
 # Abusive clients and exhausted limits. Latencies are reported but not enforced, as the machine may be busy.

@@ -8,10 +8,9 @@
 # With --slow each write to the device takes 2 ms longer, so that the server has several groups in flight. The run is
 # inconclusive unless a start has found several groups in doubt.
 #
-# With --embedded a program with a logged database takes the server's place, and each cycle also makes the disk's writes fail
+# With --embedded a program with an embedded database takes the server's place, and each cycle also makes the disk's writes fail
 # and restarts the program without a remount. ext4 then has its journal on a second device, so that it stays writable.
-# Some cycles fill the store's journal, so that faults also strike its rotation and the flush to tables.
-# With --embedded --direct the database is direct.
+# Some cycles fill the store's memtables, so that faults also strike flushes and compactions.
 #
 # Needs root, loop devices, FUSE, and the Debian packages nbdkit, libnbd-bin and fuse3; without them it exits with 1.
 # Removes its files and mounts on exit. Set SERIATIM_BIN to use an existing binary.

@@ -5,7 +5,7 @@ mod sweep;
 mod tables;
 
 use clap::Subcommand;
-use seriatim_check::workload::{self, WorkloadCommand};
+use seriatim_check::workload::{hot_readers, tpcc_full, transfer};
 use seriatim_console::output::Outcome;
 use seriatim_generator::GeneratorCommand;
 
@@ -13,15 +13,10 @@ use seriatim_generator::GeneratorCommand;
 pub enum BenchCommand {
     #[command(flatten)]
     Generator(GeneratorCommand),
-    #[command(flatten)]
-    Workload(WorkloadCommand),
-    Hot(workload::hot::HotArgs),
-    HotReaders(workload::hot::readers::ReadersArgs),
-    TpccFull(workload::tpcc_full::TpccFullArgs),
-    Transfer(workload::transfer::TransferArgs),
+    HotReaders(hot_readers::ReadersArgs),
+    TpccFull(tpcc_full::TpccFullArgs),
+    Transfer(transfer::TransferArgs),
     Tables(tables::TablesArgs),
-    Workloads(workload::all::AllArgs),
-    Soak(workload::soak::SoakArgs),
     Sweep(sweep::SweepArgs),
     Report(report::ReportArgs),
 }
@@ -30,14 +25,10 @@ pub enum BenchCommand {
 pub fn run(command: &BenchCommand) -> Outcome {
     match command {
         BenchCommand::Generator(command) => seriatim_generator::run(command),
-        BenchCommand::Workload(command) => workload::run(command),
-        BenchCommand::Hot(args) => workload::hot::run(args),
-        BenchCommand::HotReaders(args) => workload::hot::readers::run(args),
-        BenchCommand::TpccFull(args) => workload::tpcc_full::run(args),
-        BenchCommand::Transfer(args) => workload::transfer::run(args),
+        BenchCommand::HotReaders(args) => hot_readers::run(args),
+        BenchCommand::TpccFull(args) => tpcc_full::run(args),
+        BenchCommand::Transfer(args) => transfer::run(args),
         BenchCommand::Tables(args) => tables::run(args),
-        BenchCommand::Workloads(args) => workload::all::run(args),
-        BenchCommand::Soak(args) => workload::soak::run(args),
         BenchCommand::Sweep(args) => sweep::run(args),
         BenchCommand::Report(args) => report::run(args),
     }

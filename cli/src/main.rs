@@ -10,8 +10,6 @@ mod backup;
 mod batch;
 #[cfg(feature = "lab")]
 mod bench;
-#[cfg(feature = "lab")]
-mod check;
 mod cluster;
 mod completions;
 mod config;
@@ -177,7 +175,7 @@ enum Command {
         after_help = "Examples:\n  seriatim check perf --data seriatim-data\n  seriatim check bank --kill-every 3\n  seriatim check history h.jsonl"
     )]
     #[cfg(feature = "lab")]
-    Check(check::Check),
+    Check(seriatim_check::CheckCommand),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
     /// Write the manual pages
@@ -224,7 +222,7 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Backup(command) => backup::run(&command),
         Command::Tephra(command) => tephra::run(&command),
         #[cfg(feature = "lab")]
-        Command::Check(command) => check::run(&command),
+        Command::Check(command) => seriatim_check::run(&command),
         Command::Completions(args) => completions::completions(&args, Arguments::command()),
         Command::Man(args) => completions::man(&args, Arguments::command()),
         Command::Parse(args) => completions::parse(&args, Arguments::command()),

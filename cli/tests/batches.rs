@@ -93,18 +93,3 @@ fn replay_names_the_unreachable_store() {
     served.run("replay --store bern=redis+unix:///nowhere").fails(1, "store bern: the store refused to connect");
     served.run("replay --store redis://127.0.0.1").fails(2, "NAME=URL");
 }
-
-#[test]
-fn workloads_pass_their_consistency_checks() {
-    let served = Served::start(&[]);
-    for workload in [
-        "smallbank --customers 50",
-        "ycsb a --records 200",
-        "ycsb d --records 200",
-        "ycsb e --records 200 --recorded",
-        "tpcc --warehouses 1 --snapshot-isolation",
-    ] {
-        let report = served.run(&format!("check {workload} --secs 1 -o json")).ok();
-        assert!(report["transactions"].as_u64().unwrap() > 0, "{workload}: {report}");
-    }
-}

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
 /// folder, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 30] = [
+const CRATES: [(&str, &str); 31] = [
     ("core/types", ""),
     ("core", "types"),
     ("formats/files", ""),
@@ -24,7 +24,7 @@ const CRATES: [(&str, &str); 30] = [
     ("kv", "stores core files wal engine net client wire kit"),
     ("tables", "core net client kv wal wire kit"),
     ("perf/load", "core wire net client"),
-    ("perf", "load core wire wal net client kv kit"),
+    ("perf", "load core wire wal net client kit"),
     ("benches", "core engine wal wire net kv tables"),
     ("verify/conformance/rust", "core wire client kv"),
     ("verify/history", "files"),
@@ -36,7 +36,8 @@ const CRATES: [(&str, &str); 30] = [
     ("cli/generator", "net load console server"),
     ("cli/values", "core"),
     ("cli/database", "core files wal quorum wire net client kv tables console server values kit"),
-    ("verify/check", "core files wal wire net client kv perf history console kit"),
+    ("examples/redis-store", "client"),
+    ("verify/check", "core files wal wire net client kv perf history console kit redis-store"),
     ("cli", "console server generator values database check core files wal quorum wire tephra net client kv perf kit"),
 ];
 

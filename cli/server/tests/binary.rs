@@ -41,7 +41,7 @@ fn other_commands_go_to_cargo_with_the_same_build_options() {
         fs::hard_link(BINARY, &binary).unwrap();
         let output = under_cargo(binary).args(["bench", "hot"]).output().unwrap();
         let run = "run --bin seriatim --manifest-path /clone/Cargo.toml";
-        let expected = format!("{run}{options} --target-dir {} --quiet -- bench hot\n", directory.display());
+        let expected = format!("{run}{options} --target-dir {} --quiet -- bench transfer\n", directory.display());
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
     }
 }

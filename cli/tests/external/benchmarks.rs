@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 use seriatim_core::feed::{FeedReply, FeedRequest};
-use seriatim_kit::{Redis, Signal, installed, postgres, wait_until};
+use seriatim_kit::{Redis, installed, postgres, wait_until};
 use seriatim_kv::{Db, Durability, RedisStore, Table};
 
-use crate::common::{Ended, Served, command, signal};
+use crate::common::{Ended, Served, command};
 
 const SHORT: &str = "--callers 3 --rounds 1 --round-ms 50";
 
@@ -66,7 +66,7 @@ fn transfer_leaves_given_servers_as_they_were() {
         format!("bench transfer {SHORT} --url {url} --addr {} --baseline -o json {flags}", served.address)
     };
     let lines = [
-        on(&redis.address(), "--accounts 50 --direct"),
+        on(&redis.address(), "--accounts 50"),
         on(&redis.address(), "--accounts 50 --cache-mb 0"),
         on(&postgres::address(&server, postgres::USER), "--accounts 2"),
     ];
@@ -88,14 +88,11 @@ fn transfer_leaves_given_servers_as_they_were() {
 }
 
 #[test]
-fn transfer_refuses_what_is_not_durable_or_not_its_own() {
+fn transfer_refuses_what_is_not_durable_or_too_small() {
     let (redis, _directory) = start_redis(Redis::EVERY_SECOND);
-    redis.run(&["SET", "rows", "mine"]).unwrap();
-    let flags = ["--baseline", "--direct"].map(|flag| transfer(&format!("--url {} {flag}", redis.address())));
-    let [volatile, taken] = run_all(flags);
+    let [volatile] = run_all([transfer(&format!("--url {} --baseline", redis.address()))]);
     volatile.fails(1, "the baseline is not durable with appendfsync everysec");
-    taken.fails(1, "has a key `rows`");
-    assert_eq!((redis.ask(&["DBSIZE"]).unwrap(), redis.ask(&["GET", "rows"]).unwrap()), ("1".into(), "mine".into()));
+    assert_eq!(redis.ask(&["DBSIZE"]).unwrap(), "0");
     redis.run(&["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
     let [small] = run_all([transfer(&format!("--url {}", redis.address()))]);
     small.fails(1, "less than 512 MiB left");
@@ -104,41 +101,17 @@ fn transfer_refuses_what_is_not_durable_or_not_its_own() {
 
 #[test]
 fn benchmark_leaves_a_database_at_its_address_alone() {
-    let (served, (redis, _directory)) = (Served::start(&[]), start_redis(Redis::SYNCED));
+    let (served, (redis, _directory)) = (Served::start(&["--snapshot-age-secs", "1"]), start_redis(Redis::SYNCED));
     let (url, mine) = (format!("{}?key-prefix=shop:", redis.address()), Table::new("mine"));
     let db = Db::new(RedisStore::connect(&url, Durability::Sync).unwrap(), served.connect());
     db.init_logged().unwrap();
-    let [refused] = run_all([transfer(&format!("--direct --url {url} --addr {}", served.address))]);
-    refused.fails(1, "leads to a database");
-    assert!(db.feed_report().unwrap().is_sound() && db.tables().unwrap().is_empty());
-
-    // A program that starts during the run joins its database.
-    let line = format!("bench transfer --direct --accounts 9 --callers 1 --round-ms 99999 --url {}", redis.address());
-    let bench = command(&format!("{line} --addr {}", served.address)).spawn().unwrap();
-    let db = Db::new(RedisStore::connect(&redis.address(), Durability::Sync).unwrap(), served.connect());
-    wait_until("the run has its table", || {
-        db.examine().is_ok_and(|it| it.is_some()) && db.tables().unwrap().len() == 1
-    });
     db.run(|tx| tx.put(&mine, b"k", b"v")).unwrap();
-    signal(bench.id(), Signal::INT).unwrap();
-    assert!(Ended::of(bench).errors.contains("stays in Redis"));
-    assert_eq!(db.verify().and_then(|_| db.snapshot()?.get(&mine, b"k")).unwrap().unwrap(), b"v");
-}
-
-#[test]
-fn workloads_verify_logged_and_direct_databases() {
-    let logged = |workload| format!("bench {workload} --logged --threads 2 --secs 1 -o json");
-    let [both, logged @ ..] = run_all([
-        format!("bench workloads ycsb-a --store fjall --rows 200 {SHORT}"),
-        logged("smallbank --customers 50"),
-        logged("ycsb e --records 200"),
-        logged("ycsb f --records 200"),
-        logged("tpcc --warehouses 1"),
-    ]);
-    both.prints(0, "| YCSB A: 50 % updates | ");
-    for report in logged.map(|ended| ended.ok()) {
-        assert!(report["logged"] == true && report["transactions"].as_u64() > Some(0), "{report}");
-    }
+    let [beside] = run_all([transfer(&format!("--url {url} --addr {}", served.address))]);
+    beside.prints(0, "the balances are right");
+    db.catch_up().unwrap();
+    assert!(db.feed_report().unwrap().is_sound());
+    assert_eq!(db.tables().unwrap(), std::slice::from_ref(&mine));
+    assert_eq!(db.snapshot().unwrap().get(&mine, b"k").unwrap().unwrap(), b"v");
 }
 
 #[test]
@@ -173,16 +146,4 @@ fn tables_names_what_is_missing() {
     in_checkout("--before absent").fails(1, "absent is no program");
     in_checkout("--secs 0").fails(1, "--secs must be at least");
     in_checkout("--cells depth --setups valkey").fails(1, "only the setup embedded");
-}
-
-/// A run that passes would take too long, so `soak.rs` tests that verdict. On a busy machine the writers may prove too little.
-#[test]
-fn soak_never_passes_while_versions_pile_up() {
-    let [soak] = run_all(["bench soak --direct --secs 2 --rows 100 --rate 4000 -o json".into()]);
-    if soak.code != 3 {
-        return drop(soak.fails(1, "the check is inconclusive"));
-    }
-    let report = soak.json();
-    let (samples, problems) = (report["samples"].as_array().unwrap(), report["problems"].to_string());
-    assert!(samples.len() == 60 && problems.contains("grew") && !problems.contains("last value"), "{problems}");
 }

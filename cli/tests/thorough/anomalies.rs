@@ -32,7 +32,7 @@ fn check_detects_lost_updates() {
 }
 
 #[test]
-fn check_detects_stale_reads_of_a_logged_database() {
+fn check_detects_stale_reads() {
     let has_stale_read = |report: &serde_json::Value| report["counts"]["stale-read"].as_u64() > Some(0);
     let (code, report) = with_bug(2, &["--inject-bug", "snapshot-not-awaited"], has_stale_read);
     assert_eq!(code, 3);

@@ -46,12 +46,7 @@ fn check_passes_while_servers_and_clients_are_killed() {
 }
 
 #[test]
-fn check_passes_on_a_direct_database() {
-    assert_passes(&["--secs", "5", "--kill-every", "2", "--storage", "lossy", "--direct"]);
-}
-
-#[test]
-fn check_detects_stale_reads_of_a_logged_database() {
+fn check_detects_stale_reads() {
     let arguments = ["--secs", "3", "--accounts", "32", "--kill-every", "0", "--inject-bug", "snapshot-not-awaited"];
     assert_fails(&arguments, "snapshot_sum_errors");
 }
@@ -59,17 +54,6 @@ fn check_detects_stale_reads_of_a_logged_database() {
 #[test]
 fn check_detects_lost_updates() {
     assert_fails(&["--secs", "2", "--kill-every", "0", "--inject-bug", "lost-update"], "snapshot_sum_errors");
-}
-
-#[test]
-fn check_detects_visibility_before_durability() {
-    let arguments = ["--secs", "6", "--kill-every", "1", "--storage", "lossy", "--inject-bug", "early-visible"];
-    assert_fails(&arguments, "reads_taken_back");
-}
-
-#[test]
-fn check_detects_abort_on_disconnect() {
-    assert_fails(&["--secs", "3", "--kill-every", "0", "--inject-bug", "abort-on-disconnect"], "snapshot_sum_errors");
 }
 
 #[test]

@@ -22,9 +22,17 @@ fn bank_history_under_kills_has_no_anomalies() {
 }
 
 #[test]
-fn bank_history_reveals_abort_on_disconnect() {
-    let (code, report) =
-        check_bank_history(&["--secs", "3", "--kill-every", "0", "--inject-bug", "abort-on-disconnect"]);
+fn bank_history_reveals_stale_reads() {
+    let (code, report) = check_bank_history(&[
+        "--secs",
+        "3",
+        "--kill-every",
+        "0",
+        "--accounts",
+        "32",
+        "--inject-bug",
+        "snapshot-not-awaited",
+    ]);
     assert_eq!(code, 3);
     assert!(report["counts"]["stale-read"].as_u64() > Some(0));
 }

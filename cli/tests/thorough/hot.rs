@@ -1,22 +1,9 @@
-//! `seriatim bench hot` accounts for every attempt. `seriatim check hot` passes on a correct server, and finds its bugs.
+//! `seriatim check hot` passes on a correct server, and finds its bugs.
 
 use serde_json::Value;
 
 fn run(arguments: &str) -> (i32, Value) {
     crate::common::report(arguments, &[])
-}
-
-#[test]
-fn bench_counts_every_attempt_and_verifies_the_sum() {
-    for (op, may_conflict) in [("add", false), ("update --keys 4", false), ("update --no-queue", true), ("take", true)]
-    {
-        let (code, report) = run(&format!("bench hot --callers 4 --secs 1 --op {op}"));
-        let [commits, conflicts, attempts, sum] =
-            ["commits", "conflicts", "attempts", "sum"].map(|name| report[name].as_u64().unwrap());
-        assert_eq!((code, sum, attempts), (0, commits, commits + conflicts));
-        assert!(may_conflict || conflicts == 0);
-        assert_eq!(report["caller_waits_us"].as_array().unwrap().len(), 4);
-    }
 }
 
 #[test]
@@ -30,7 +17,7 @@ fn check_passes_with_folds_kills_and_stuck_holders() {
 
 #[test]
 fn check_detects_wrong_counters() {
-    for bug in ["add-overlooks-write", "fold-drops-add", "fold-drops-add --direct"] {
+    for bug in ["add-overlooks-write", "fold-drops-add"] {
         let (code, report) = run(&format!("check hot --secs 2 --callers 16 --inject-bug {bug}"));
         assert_eq!((code, &report["failed"]), (3, &true.into()));
         assert!(report["examples"][0].as_str().unwrap().starts_with("the history has anomalies"));

@@ -18,14 +18,9 @@ fn check_passes_on_every_write_path() {
 
 #[test]
 fn check_passes_on_an_embedded_database() {
-    for (flags, is_logged) in [(&[][..], true), (&["--direct"], false)] {
-        let data = tempfile::tempdir().unwrap();
-        let arguments = ["--embedded", "--seed", "1", "--data", data.path().to_str().unwrap()];
-        let (code, report) = kills(&[&arguments, flags].concat());
-        assert_eq!((code, &report["acknowledged_lost"]), (0, &0.into()));
-        assert_eq!(seriatim_kv::Db::open(&data).unwrap().is_logged().unwrap(), is_logged);
-        assert_eq!(report["faults_after_apply"].as_u64() > Some(0), is_logged);
-    }
+    let (code, report) = kills(&["--embedded", "--seed", "1"]);
+    assert_eq!((code, &report["acknowledged_lost"]), (0, &0.into()));
+    assert!(report["faults_after_apply"].as_u64() > Some(0));
 }
 
 #[test]
@@ -35,8 +30,7 @@ fn check_detects_commits_that_an_embedded_store_lacks() {
 }
 
 #[test]
-fn flags_that_would_have_no_effect_are_usage_errors() {
-    assert_eq!(kills(&["--direct"]).0, 2);
+fn bug_that_would_have_no_effect_is_a_usage_error() {
     assert_eq!(kills(&["--embedded", "--inject-bug", "lost-update"]).0, 2);
 }
 

@@ -11,30 +11,16 @@ fn is_found(mistake: &str, bug: &str) {
 }
 
 #[test]
-fn wrong_configuration_without_its_guard_is_found() {
-    is_found("wrong-sequencer", "sequencer-unchecked");
-    is_found("wrong-shards", "shards-unchecked");
+fn wrong_table_kind_without_its_guard_is_found() {
     is_found("wrong-table-kind", "table-kind-unchecked");
 }
 
 #[test]
-fn lost_store_without_its_guard_is_found() {
-    is_found("wiped-store", "wipe-unchecked");
-    is_found("old-store", "old-store-unchecked");
-}
-
-#[test]
-fn logged_store_that_lacks_commits_is_found() {
+fn store_that_lacks_commits_is_found() {
     is_found("old-store", "position-unchecked");
 }
 
 #[test]
-fn old_sequencer_without_its_guard_is_found() {
-    is_found("old-sequencer", "old-sequencer-unchecked");
+fn early_restore_without_its_guard_is_found() {
     is_found("early-restore", "restore-unchecked");
-}
-
-#[test]
-fn removed_registration_without_its_guard_is_found() {
-    is_found("uncleaned-database", "registration-unchecked");
 }

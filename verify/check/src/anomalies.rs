@@ -23,7 +23,7 @@ use seriatim_kit::{Proxy, Signal};
 use self::report::Report;
 use self::round::Round;
 use crate::error::{CheckError, doing};
-use crate::harness::args::{CommonArgs, KindArgs};
+use crate::harness::args::CommonArgs;
 use crate::harness::report::usage_error;
 use crate::harness::run::{Run, run_and_print};
 use crate::harness::server::{Server, ServerSetup, StorageKind};
@@ -61,8 +61,6 @@ pub struct AnomaliesArgs {
     #[arg(long)]
     dir: Option<PathBuf>,
     #[command(flatten)]
-    kind: KindArgs,
-    #[command(flatten)]
     common: CommonArgs,
 }
 
@@ -98,14 +96,7 @@ fn run_round(
     let mut servers = vec![server.address().to_string(); PROXIED_ONE_IN];
     servers[0] = proxy.address().to_string();
     let faults = [Fault::KillServer, Fault::StopServer, Fault::KillClient, Fault::KillClient, Fault::Cut];
-    let round = Round {
-        run,
-        kind: args.kind.choose(run.bug),
-        servers,
-        clients: args.clients,
-        secs: args.secs,
-        faults_min: faults.len(),
-    };
+    let round = Round { run, servers, clients: args.clients, secs: args.secs, faults_min: faults.len() };
     let result = round.run(&faults, &mut random, |fault, pool, random| {
         match fault {
             Fault::KillServer => {

@@ -1,6 +1,6 @@
 //! `seriatim check bank`: transfers money between accounts while the server and the clients are killed repeatedly.
 //! Auditors verify that the total is constant, no acknowledged transfer is lost, and no commit that was read is rolled
-//! back. The database is logged, or with `--direct` direct.
+//! back.
 //!
 //! ```text
 //!  this process ── spawns and kills ──▶ server (SIGKILL every few seconds, same directory, same port)
@@ -16,14 +16,14 @@ pub mod audit;
 pub mod client;
 pub mod coupons;
 mod expected_state;
-mod fault_schedule;
+pub mod fault_schedule;
 mod report;
 pub mod rows;
 mod run;
 
 use std::path::PathBuf;
 
-use crate::harness::args::{CommonArgs, KindArgs};
+use crate::harness::args::CommonArgs;
 use crate::harness::report::usage_error;
 use crate::harness::run::run_and_print;
 use crate::harness::server::StorageKind;
@@ -54,8 +54,6 @@ pub struct BankArgs {
     /// Record every transaction in this file, for `seriatim check history`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    #[command(flatten)]
-    kind: KindArgs,
     #[command(flatten)]
     common: CommonArgs,
 }

@@ -34,8 +34,7 @@ use crate::harness::run::Run;
 use crate::harness::server::open_log;
 use crate::harness::store_host;
 
-/// One in this many kills happens half-way: between two writes to a direct database, or between the commit of a logged
-/// database and the writes to its stores.
+/// One in this many kills happens half-way: between a commit and the writes to the stores.
 const HALF_WAY_ONE_IN: u64 = 4;
 /// Time for a client to reach that point; after it the client is killed anyway.
 const HALF_WAY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// An event from the client with the given number.
 #[derive(Debug)]
 enum Event {
-    /// The client has halted between its two writes.
+    /// The client has halted half-way.
     Halted(u32),
     /// The client reported a fatal error, or wrote an invalid line.
     Failed(CheckError),
@@ -152,7 +151,7 @@ impl ClientPool {
         Ok(())
     }
 
-    /// Kills a random client, or orders it to halt between two writes and be killed there.
+    /// Kills a random client, or orders it to halt half-way and be killed there.
     pub fn choose_victim(&mut self, random: &mut fastrand::Rng) -> Result<(), CheckError> {
         let candidates: Vec<usize> = (0..self.clients.len()).filter(|i| self.clients[*i].halting.is_none()).collect();
         let Some(victim) = random.choice(candidates) else { return Ok(()) };

@@ -25,7 +25,7 @@ use seriatim_core::feed::{FeedReply, FeedRequest};
 use self::faults::{Fault, HANDOVER_TIMEOUT};
 use crate::anomalies::round::{Round, RoundResult};
 use crate::error::{CheckError, asking};
-use crate::harness::args::{KindArgs, value_name};
+use crate::harness::args::value_name;
 use crate::harness::report::{Durations, write_counts};
 use crate::harness::server::StorageKind;
 use crate::harness::threads::alongside;
@@ -59,8 +59,6 @@ pub struct ClusterArgs {
     /// Storage for the members' logs
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
-    #[command(flatten)]
-    kind: KindArgs,
     #[command(flatten)]
     harness: HarnessArgs,
 }
@@ -180,7 +178,7 @@ fn run_round(
     let mut reported = Vec::new();
     let inject_faults = || {
         let servers = vec![harness.servers.addresses().into()];
-        let round = Round { run, kind: args.kind.choose(run.bug), servers, clients: args.clients, secs, faults_min: 1 };
+        let round = Round { run, servers, clients: args.clients, secs, faults_min: 1 };
         round.run(&faults, random, |fault, pool, random| {
             let from = Instant::now();
             reported.extend(fault.inject(harness, client, random, &mut results.handovers)?);

@@ -94,7 +94,7 @@ pub fn run(args: &FeedArgs) -> Outcome {
 fn check(args: &FeedArgs, harness: &Harness) -> Result<Results, CheckError> {
     let store = start_redis(&harness.directory.join("store"))?;
     let shard = format!("store={}", store.address());
-    let db = open_shards(std::slice::from_ref(&shard), false, harness.connect()?)?;
+    let db = open_shards(std::slice::from_ref(&shard), harness.connect()?)?;
     db.init_logged().map_err(running("create the database"))?;
     // Before the first commit, so that the consumer gets them all.
     let holder = StoreName::new("replica").expect("a short name");

@@ -5,7 +5,6 @@
 pub mod args;
 pub mod calls;
 pub mod child_process;
-pub mod coordinator;
 pub mod network;
 pub mod raw_connection;
 pub mod report;

@@ -7,7 +7,7 @@
 //!
 //! All clients are threads of this process. The store is killed only if it is a process of its own.
 
-mod bugs;
+mod commits;
 mod counters;
 mod history;
 mod ledger;
@@ -19,8 +19,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use seriatim_kv::{Db, Durability, FjallStore, MemoryStore, Store, StoreError};
 
-use crate::error::CheckError;
-use crate::harness::args::KindArgs;
+use crate::error::{CheckError, running};
 use crate::harness::stores::{Postgres, redis_failed, redis_store, start_redis};
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
@@ -43,8 +42,6 @@ pub struct HotArgs {
     /// Seconds between server kills. No fold is possible for the first 2 s after a start
     #[arg(long, value_name = "SECS", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
     kill_every: u64,
-    #[command(flatten)]
-    kind: KindArgs,
     #[command(flatten)]
     harness: HarnessArgs,
 }
@@ -104,9 +101,9 @@ fn check<S: Store>(
     let store =
         Arc::new(store.map_err(|error| CheckError::Database { doing: "open the store", source: error.into() })?);
     if let Some(bug) = harness.bug {
-        bug.inject_into_logged_databases();
+        bug.inject_into_databases();
     }
-    args.kind.choose(harness.bug).create(&Db::new(store.clone(), harness.connect()?))?;
+    Db::new(store.clone(), harness.connect()?).init_logged().map_err(running("create the database"))?;
     let counters = counters::check(args, harness, &store, restart_store)?;
     Ok(Results { counters, queue: queue::check(harness, store)? })
 }

@@ -29,7 +29,7 @@ use self::ledger::Ledger;
 use self::load::Progress;
 use self::report::Report;
 use crate::error::{CheckError, doing};
-use crate::harness::args::{CommonArgs, KindArgs};
+use crate::harness::args::CommonArgs;
 use crate::harness::child_process::{Denied, Restrictions};
 use crate::harness::report::{Durations, usage_error};
 use crate::harness::run::{Run, run_and_print};
@@ -78,7 +78,7 @@ pub struct KillsArgs {
     /// A command that takes a snapshot or a reflink copy of --data before each fill, so that overwriting the log needs space
     #[arg(long, value_name = "COMMAND", requires = "fill")]
     snapshot: Option<PathBuf>,
-    /// Kill a program with an embedded database instead of a server, and verify its rows. The database is logged, and is opened
+    /// Kill a program with an embedded database instead of a server, and verify its rows. The database is opened
     /// as by `tables serve`. One run in three has a light load, and lasts up to 3 s longer
     #[arg(long, conflicts_with = "storage")]
     embedded: bool,
@@ -86,8 +86,6 @@ pub struct KillsArgs {
     /// fail, and with "heal" after it
     #[arg(long, requires = "power", requires = "embedded")]
     fail_writes: bool,
-    #[command(flatten)]
-    kind: KindArgs,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -97,14 +95,8 @@ pub fn run(args: &KillsArgs) -> Outcome {
     if args.storage == StorageKind::Memory {
         return usage_error("--storage memory loses all data when the server is killed; use --storage disk or lossy");
     }
-    if args.embedded && args.common.inject_bug.is_some_and(|bug| bug.in_logged_database().is_none()) {
-        return usage_error("--embedded takes only the bugs of a logged database, such as position-unchecked");
-    }
-    if !args.embedded && !args.kind.choose(None).is_logged() {
-        return usage_error("a server alone has no database; add --embedded, or omit --direct");
-    }
-    if args.fill && !args.kind.choose(None).is_logged() {
-        return usage_error("a direct database has to be opened again after a full disk; omit --fill or --direct");
+    if args.embedded && args.common.inject_bug.is_some_and(|bug| bug.in_database().is_none()) {
+        return usage_error("--embedded takes only the bugs of the tables, such as position-unchecked");
     }
     let data = args.data.as_ref().map(std::path::absolute).transpose().map_err(doing("find the directory"))?;
     if let Some(data) = data.as_ref().filter(|data| data.read_dir().is_ok_and(|mut entries| entries.next().is_some())) {

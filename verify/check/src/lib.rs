@@ -17,7 +17,7 @@ mod harness;
 mod held;
 mod history;
 mod hostile;
-pub mod hot;
+mod hot;
 mod idle;
 mod kills;
 mod logged;
@@ -25,13 +25,12 @@ mod mistakes;
 mod once;
 mod perf;
 mod pointers;
-pub mod recovery;
+mod recovery;
 mod shards;
 mod storm;
 pub mod workload;
 
 use self::harness::{child_process, store_host};
-use self::workload::WorkloadCommand;
 use seriatim_console::output::Outcome;
 
 /// The subcommands of `seriatim check`.
@@ -89,7 +88,7 @@ pub enum CheckCommand {
     /// Starts its own servers. Exits with 0 if every limit holds, with 3 if one does not, and with 1 if a scenario
     /// named in --only cannot run on this machine.
     Hostile(hostile::HostileArgs),
-    /// Transfer money between Redis servers while all processes are killed, and verify atomicity
+    /// Transfer money in a store of one's own over Redis while all processes are killed, and verify atomicity
     ///
     /// Starts its own Redis servers, sequencer and clients. Exits with 0 if every acknowledged transfer was applied
     /// completely and exactly once, and with 3 otherwise.
@@ -98,7 +97,7 @@ pub enum CheckCommand {
     ///
     /// Starts its own Redis servers and sequencers. Exits with 0 if no client read a wrong value, and with 3 otherwise.
     Mistakes(mistakes::MistakesArgs),
-    /// Transfer money in a logged database while replicas that lag are promoted, and verify that nothing is lost
+    /// Transfer money in tables while replicas that lag are promoted, and verify that nothing is lost
     ///
     /// Starts its own cluster, stores, replicas and clients. Exits with 0 if every acknowledged transfer survives, every
     /// snapshot adds up and the history has no anomaly, and with 3 otherwise.
@@ -108,9 +107,16 @@ pub enum CheckCommand {
     /// Starts its own server, Redis and consumers. Exits with 0 if each transaction arrives once, whole, in order and in
     /// time, and a stopped consumer is dropped and costs the server nothing, and with 3 otherwise.
     Feed(feed::FeedArgs),
-    /// The standard workloads, each a subcommand
-    #[command(flatten)]
-    Workload(WorkloadCommand),
+    /// Add to shared counters while the server is killed, and verify every sum and the queue of a hot key
+    ///
+    /// Starts its own server and store. Exits with 0 if every read equals the commits in its snapshot, and a queue moves
+    /// on when its first transaction hangs or dies, and with 3 otherwise.
+    Hot(hot::HotArgs),
+    /// Undo a wrong delete, rebuild a wiped store and lose the sequencer under load, and restore to random moments
+    ///
+    /// Starts its own table server and stores. Exits with 0 if every result equals a model of the acknowledged commits
+    /// as of its moment, and with 3 otherwise.
+    Recovery(recovery::RecoveryArgs),
     /// Check a recorded transaction history for isolation anomalies
     ///
     /// Exits with 0 if the history satisfies snapshot isolation (and serializability, for transactions that asked for
@@ -122,9 +128,9 @@ pub enum CheckCommand {
     /// Run a client process of `check anomalies`
     #[command(hide = true)]
     AnomaliesClient(clients::ClientArgs),
-    /// Run a client process of `check shards`
+    /// Run a client or the applier of `check shards`
     #[command(hide = true)]
-    ShardsClient(shards::ShardsClientArgs),
+    ShardsClient(shards::client::ShardsClientArgs),
     /// Run a client process of `check logged`
     #[command(hide = true)]
     LoggedClient(logged::client::LoggedClientArgs),
@@ -160,12 +166,13 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::Hostile(args) => hostile::run(args),
         CheckCommand::Shards(args) => shards::run(args),
         CheckCommand::Mistakes(args) => mistakes::run(args),
-        CheckCommand::ShardsClient(args) => shards::run_client(args),
+        CheckCommand::ShardsClient(args) => shards::client::run(args),
         CheckCommand::Logged(args) => logged::run(args),
         CheckCommand::LoggedClient(args) => logged::client::run(args),
         CheckCommand::Feed(args) => feed::run(args),
         CheckCommand::FeedConsumer(args) => feed::consumer::run(args),
-        CheckCommand::Workload(command) => workload::run(command),
+        CheckCommand::Hot(args) => hot::run(args),
+        CheckCommand::Recovery(args) => recovery::run(args),
         CheckCommand::History(args) => history::run(args),
         CheckCommand::BankClient(args) => bank::client::run(args),
         CheckCommand::AnomaliesClient(args) => anomalies::work::run(args),

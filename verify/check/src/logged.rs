@@ -1,4 +1,4 @@
-//! `seriatim check logged`: transfers money in a logged database whose stores lose their latest writes in failovers.
+//! `seriatim check logged`: transfers money in a database whose stores lose their latest writes in failovers.
 //!
 //! ```text
 //!  clients ──▶ a cluster of three          leaders and clients are killed
@@ -16,7 +16,6 @@ mod failover;
 mod group;
 mod growth;
 mod maintenance;
-mod upgrade;
 mod writes;
 
 use std::fmt;
@@ -48,6 +47,7 @@ use crate::bank::rows;
 use crate::clients::record::HistoryFile;
 use crate::clients::{ClientPool, ClientSetup};
 use crate::error::{CheckError, running};
+use crate::harness::args::InjectedBug;
 use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::connect;
 use crate::harness::stores::open_shards;
@@ -71,15 +71,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct LoggedArgs {
     #[command(flatten)]
     stores: StoreArgs,
-    /// Use a direct database, which overlooks that a store went back; the check must then fail
-    #[arg(long)]
-    direct: bool,
-    /// Create the database in layout 1, and upgrade it under load and with kills before the failovers begin
-    #[arg(long, conflicts_with = "direct")]
-    upgraded: bool,
     /// Between the transfers, also scan in reverse, delete ranges, empty and drop tables, let keys expire, and insert under
     /// prefixes that serializable transactions scan
-    #[arg(long, conflicts_with_all = ["direct", "upgraded", "maintenance"])]
+    #[arg(long, conflicts_with = "maintenance")]
     extended_calls: bool,
     /// Accounts in the bank
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(i64::from(ACCOUNTS_MIN)..=10_000))]
@@ -132,8 +126,6 @@ struct Results {
     after_release: u64,
     /// The partitions of the store that was added.
     partitions_moved: u64,
-    /// Kills of `tables upgrade` that left a store out of service.
-    upgrades_killed: u64,
     leaders_killed: u64,
     clients_killed: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -144,38 +136,31 @@ struct Results {
 pub fn run(args: &LoggedArgs) -> Outcome {
     let arguments = if args.stores.maintenance { MAINTENANCE_FLAGS } else { SERVER_FLAGS };
     let requirements = Requirements { nodes: 3, arguments, ..Requirements::SERVER };
-    harness::run("logged", &args.harness, requirements, |harness| match check(args, harness) {
-        Err(error @ CheckError::Client { .. }) if args.direct => {
-            note!("{error}");
-            Err(CheckError::Inconclusive("a client of the direct database failed, which shows no loss"))
-        }
-        checked => checked,
-    })
+    harness::run("logged", &args.harness, requirements, |harness| check(args, harness))
 }
 
 fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
-    let mut stores = Stores::start(harness, args.stores, args.direct)?;
+    let mut stores = Stores::start(harness, args.stores)?;
     let (shards, bank, violations) = (stores.named(), Bank::new(args.accounts), &harness.violations);
-    let open =
-        |shards| open_shards(shards, args.direct, connect(harness.servers.addresses(), ClientOptions::default())?);
+    let open = |shards| open_shards(shards, connect(harness.servers.addresses(), ClientOptions::default())?);
     // All programs list the store that will be added.
     let (founders, added) = shards.split_at(shards.len() - usize::from(args.stores.add_store));
-    if args.upgraded {
-        open(founders)?.init_logged_in_first_layout(PARTITIONS).map_err(running("create the database"))?;
-    } else if !args.direct {
-        open(founders)?.init_logged_with(PARTITIONS).map_err(running("create the database"))?;
-    }
+    open(founders)?.init_logged_with(PARTITIONS).map_err(running("create the database"))?;
     let (db, record) = (open(&shards)?, Arc::new(HistoryFile::create(&harness.directory.join("history.jsonl"))?));
     for opened in bank.open(&db).map_err(running("open the accounts"))? {
         record.add(rows::opening(opened));
     }
     Coupons::new().issue(&db, &mut harness.random()).map_err(running("issue the coupons"))?;
+    if harness.bug == Some(InjectedBug::ReplicaClaimsPosition) {
+        // The loss of an account would stop the clients before any audit could see a lost transfer.
+        release_tail(harness, &db)?;
+    }
 
     let findings = Arc::new(Findings::default());
     let pause_us = 1_000_000 * u64::from(args.clients) / u64::from(args.rate);
     let mut command =
         vec!["logged-client".into(), format!("--accounts={}", args.accounts), format!("--pause-us={pause_us}")];
-    command.extend(shards.iter().map(|shard| format!("--shard={shard}")).chain(args.direct.then(|| "--direct".into())));
+    command.extend(shards.iter().map(|shard| format!("--shard={shard}")));
     command.extend(args.extended_calls.then(|| "--extended-calls".into()));
     let tally = Arc::new(Mutex::new(Tally::default()));
     let setup = ClientSetup {
@@ -196,20 +181,13 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
             let audited =
                 audit(&mut auditor, violations).inspect(|()| _ = watched.audits.fetch_add(1, Ordering::Relaxed));
             if let Some(error) = audited.err().filter(|error| !is_outage(error)) {
-                match args.direct {
-                    // Only wrong values show that the check sees a loss.
-                    true => note!("an audit failed: {}", chain(&error)),
-                    false => violations.add(format!("an audit failed: {}", chain(&error))),
-                }
+                violations.add(format!("an audit failed: {}", chain(&error)));
             }
             thread::sleep(PAUSE);
         }
         auditor
     };
     let faults = || {
-        if args.upgraded {
-            results.upgrades_killed = upgrade::run(harness, &db, founders, &mut pool)?;
-        }
         Writes::restart();
         if args.stores.maintenance {
             results.maintenance = Some(maintenance::run(args, harness, &watched, &db, &mut stores, &mut pool)?);
@@ -222,16 +200,13 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         results.writes = Writes::so_far();
         pool.end()
     };
-    let long_reader = if args.direct { None } else { Some(open(&shards)?) };
     let read_long = |uncached: Db, is_over: &AtomicBool| {
         uncached.set_cache_bytes(0);
         writes::keep_long_views(&uncached, &bank, violations, is_over);
     };
-    let (_, (auditors, ())) = alongside(long_reader, read_long, || alongside([()], watch, faults))?;
+    let (_, (auditors, ())) = alongside([open(&shards)?], read_long, || alongside([()], watch, faults))?;
 
-    if !args.direct {
-        release_tail(harness, &db)?;
-    }
+    release_tail(harness, &db)?;
     let fresh = open(&shards)?;
     if let Some(growth) = &growth {
         results.partitions_moved = growth.partitions(&fresh).map_err(running("verify the stores"))?;
@@ -271,11 +246,8 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     if violations.count() == 0 && growth.is_some() && results.failovers.during_move == 0 {
         return Err(CheckError::Inconclusive("no store failed over during the move"));
     }
-    if violations.count() == 0 && !args.direct && !results.writes.has_both() {
+    if violations.count() == 0 && !results.writes.has_both() {
         return Err(CheckError::Inconclusive("the stores did not take both overwrites and versions"));
-    }
-    if violations.count() == 0 && args.upgraded && results.upgrades_killed == 0 {
-        return Err(CheckError::Inconclusive("no kill has interrupted the upgrade of a store"));
     }
     if violations.count() == 0 && results.transactions < results.acknowledged {
         return Err(CheckError::Inconclusive("the history lacks acknowledged transfers"));
@@ -345,7 +317,7 @@ fn inject_faults(
     let (growth, progress) = (watched.growth, || watched.progress());
     // The last failover comes after the move, so that clients are seen to go on.
     let mut is_growing = growth.is_some();
-    let lacks_writes = || !args.direct && !Writes::so_far().has_both() && Instant::now() < end + TIMEOUT;
+    let lacks_writes = || !Writes::so_far().has_both() && Instant::now() < end + TIMEOUT;
     while due < end || needs_more(results.failovers) || lacks_writes() || is_growing && due < end + 3 * TIMEOUT {
         pool.poll_for(due.saturating_duration_since(Instant::now()))?;
         if let Some(growth) = growth.filter(|_| due >= end && results.failovers.during_move > 0) {
@@ -362,7 +334,7 @@ fn inject_faults(
             None if growth.is_some() => random.usize(..last),
             _ => random.usize(..=last),
         };
-        stores.fail_over(store, args.direct, pool, &mut random, &mut results.failovers)?;
+        stores.fail_over(store, pool, &mut random, &mut results.failovers)?;
         results.failovers.in_added_store += u64::from(grown.is_some() && store == last);
         results.failovers.during_move += u64::from(grown.is_some_and(Growth::note_failover));
         let (audits, acknowledged) = progress();
@@ -376,9 +348,7 @@ fn inject_faults(
         // Clients and the auditor take many errors for an outage, so one that never ends would go unnoticed.
         let has_resumed = || pool.poll().map(|()| progress()).map(|now| now.0 > audits && now.1 > acknowledged);
         if !harness.holds_within(TIMEOUT, PAUSE, has_resumed)? {
-            if !args.direct {
-                harness.violations.add(format!("no audit or no transfer succeeded for {TIMEOUT:?} after a failover"));
-            }
+            harness.violations.add(format!("no audit or no transfer succeeded for {TIMEOUT:?} after a failover"));
             return Ok(());
         }
         due = (due + every).max(Instant::now() + every / 2);
@@ -427,7 +397,6 @@ impl fmt::Display for Results {
             ("balances that stores lost", self.failovers.rows_lost),
             ("slots migrated", self.failovers.slots_migrated),
             ("partitions moved to an added store", self.partitions_moved),
-            ("upgrades killed", self.upgrades_killed),
             ("leaders killed", self.leaders_killed),
             ("clients killed", self.clients_killed),
         ];

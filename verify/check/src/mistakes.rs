@@ -3,8 +3,7 @@
 //! Each mistake (`operator.rs`) is made, tried with a new client, and undone. The running clients (`bank.rs`) meet it too, if it
 //! touches their stores or their sequencer. Every client must get a typed refusal or right values.
 //!
-//! A second database, the shop, shares the sequencer. The shop is always direct, because only a direct database depends on
-//! being cleaned.
+//! A second database, the shop, shares the sequencer and one Redis server.
 
 mod bank;
 mod operator;
@@ -20,7 +19,7 @@ use serde::Serialize;
 use self::bank::{Bank, Site};
 use self::operator::Operator;
 use crate::error::CheckError;
-use crate::harness::args::{DatabaseKind, InjectedBug, KindArgs, value_name};
+use crate::harness::args::value_name;
 use crate::harness::report::write_counts;
 use crate::harness::stores::start_redis;
 use crate::harness::threads::SetOnDrop;
@@ -40,8 +39,6 @@ pub struct MistakesArgs {
     #[arg(long, value_enum, value_name = "MISTAKE", value_delimiter = ',')]
     only: Vec<Mistake>,
     #[command(flatten)]
-    kind: KindArgs,
-    #[command(flatten)]
     harness: HarnessArgs,
 }
 
@@ -59,8 +56,8 @@ enum Mistake {
     OldSequencer,
     /// The sequencer is restored to a point before the last cleaning
     EarlyRestore,
-    /// A second database, which is direct, is never cleaned, and then its registration is removed
-    UncleanedDatabase,
+    /// The registration of a second database is removed from the sequencer
+    RemovedRegistration,
     /// A table of counters is read without its adds
     WrongTableKind,
 }
@@ -92,22 +89,18 @@ fn check(args: &MistakesArgs, harness: &Harness) -> Result<Results, CheckError> 
     if harness.servers.all().len() > 1 {
         return Err(CheckError::Impossible("this check needs a standalone server"));
     }
-    if let Some(overlooked) = harness.bug.and_then(InjectedBug::overlooked) {
-        seriatim_kv::testing::OVERLOOKED.get_or_init(|| overlooked);
-    }
     if let Some(bug) = harness.bug {
-        bug.inject_into_logged_databases();
+        bug.inject_into_databases();
     }
     let stores = (0..3).map(|number| start_redis(&harness.directory.join(format!("redis-{number}"))));
     let stores = stores.collect::<Result<Vec<_>, _>>()?;
-    let bank = Bank::open(&harness.violations, args.kind.choose(harness.bug), Site::of(harness, &stores, 0))?;
-    let shop = Bank::open(&harness.violations, DatabaseKind::Direct, Site::of(harness, &stores[..1], 2))?;
+    let bank = Bank::open(&harness.violations, Site::of(harness, &stores, 0))?;
+    let shop = Bank::open(&harness.violations, Site::of(harness, &stores[..1], 2))?;
     let (mut results, stop) = (Results::default(), AtomicBool::new(false));
     let mut operator = Operator::new(harness, &stores, &bank, &shop);
     let made = thread::scope(|scope| {
         let _stop = SetOnDrop(&stop);
         bank.start_load(scope, &stop);
-        scope.spawn(|| shop.clean_until(&stop));
         let mut random = harness.random();
         let mut mistakes = if args.only.is_empty() { Mistake::value_variants().to_vec() } else { args.only.clone() };
         for _ in 0..args.rounds {

@@ -1,44 +1,43 @@
-//! `seriatim check shards`: transfers money between accounts sharded over three Redis servers, while those servers, the
-//! sequencer, the clients and the applier are killed in turn.
+//! `seriatim check shards`: transfers money in a store of one's own, the example `seriatim-redis-store`, while its Redis servers,
+//! the sequencer, the clients and the applier are killed in turn.
 //!
 //! ```text
-//!  clients ──▶ sequencer        each transfer is logged as an atomic batch,
-//!     └─────▶ redis ×3 ◀── replay     and applied by its client, or by `seriatim replay` if that dies
+//!  clients ──▶ sequencer             a transfer is an ordinary transaction, or an atomic batch
+//!     └─────▶ redis ×3 ◀── applier   that the applier finishes if its client dies or is late
 //!  an auditor adds up all balances and counts coupons, snapshot by snapshot
 //!  a cleaner removes obsolete versions
 //! ```
-//! Half of the clients sometimes delay their writes until after an applier has applied the same batch.
 //! At the end, every acknowledged transfer must be in the ledger and the balances must match the ledger, which shows
 //! that each transfer was applied exactly once.
+//!
+//! | file | job |
+//! |---|---|
+//! | `bank.rs` | the keys, the transfers and the audits |
+//! | `client.rs` | the programs of the child processes |
+//! | `processes.rs` | starts and kills those processes and the servers |
 
-mod late;
+mod bank;
+pub mod client;
+mod processes;
 
-use std::collections::HashMap;
 use std::fmt;
-use std::io::Write;
-use std::path::Path;
-use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use seriatim_client::ClientOptions;
+use seriatim_console::output::Outcome;
 use seriatim_core::WritePointer;
-use seriatim_kit::{Process, Redis};
-use seriatim_kv::{AnyStore, Db, Durability, Error, RedisStore, RunOptions, StoreName, Tx};
+use seriatim_redis_store::Store;
 
-use self::late::LateStore;
-use crate::bank::accounts::{ACCOUNTS_MIN, Bank, TransferId};
-use crate::bank::coupons::Coupons;
-use crate::error::{CheckError, doing, running};
-use crate::harness::child_process;
-use crate::harness::report::{Violations, write_counts};
-use crate::harness::server::{connect, open_log};
-use crate::harness::stores::{redis_failed, start_redis};
+use self::bank::{ShardedBank, without_expiry};
+use self::processes::Processes;
+use crate::bank::accounts::ACCOUNTS_MIN;
+use crate::error::{CheckError, asking};
+use crate::harness::report::{usage_error, write_counts};
+use crate::harness::server::StorageKind;
 use crate::harness::threads::SetOnDrop;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
-use seriatim_console::output::Outcome;
 
 /// Timeout for all batches to be applied.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,8 +47,6 @@ const CLEAN_EVERY: Duration = Duration::from_millis(500);
 /// Server flags that allow early garbage collection. The write delay covers the late clients; the time for which an
 /// applier may write is not a server setting.
 const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "2", "--write-delay-secs", "13"];
-/// Transaction timeout. It is short because the transaction of a killed client blocks garbage collection.
-const TIMEOUT_MS: u64 = 5_000;
 
 /// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
@@ -63,37 +60,35 @@ pub struct ShardsArgs {
     /// Number of concurrent client processes
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=64))]
     clients: u32,
+    /// Commit every transfer as an ordinary transaction. Old versions are then removed within seconds
+    #[arg(long)]
+    no_batches: bool,
     /// Duration of the run, in seconds
     #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     secs: u64,
     /// Seconds between kills
     #[arg(long, value_name = "SECS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     kill_every: u64,
+    /// What is killed, in turn
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "store,applier,clients,sequencer")]
+    victims: Vec<Victim>,
+    /// Storage for the sequencer's log
+    #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
+    storage: StorageKind,
     #[command(flatten)]
     harness: HarnessArgs,
 }
 
-/// Arguments of a client process, which the check starts itself.
-#[derive(Clone, Debug, clap::Args)]
-pub struct ShardsClientArgs {
-    /// The sequencer.
-    #[arg(long)]
-    addr: String,
-    /// The stores.
-    #[arg(long)]
-    store: Vec<String>,
-    /// Client number, unique within a run.
-    #[arg(long)]
-    number: u32,
-    /// Accounts in the bank.
-    #[arg(long)]
-    accounts: u32,
-    /// Random seed.
-    #[arg(long)]
-    seed: u64,
-    /// Delay some writes.
-    #[arg(long)]
-    late: bool,
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Victim {
+    /// One of the Redis servers
+    Store,
+    /// The process that finishes abandoned batches
+    Applier,
+    /// Half of the clients; a further client dies between its writes and its commit
+    Clients,
+    /// The sequencer, right after a snapshot has shown a new commit
+    Sequencer,
 }
 
 /// Results of the run. Field names are stable JSON keys.
@@ -109,7 +104,7 @@ struct Results {
     appliers_killed: u64,
     clients_killed: u64,
     sequencer_killed: u64,
-    /// Obsolete versions removed. Zero for the first 45 s, during which a batch may still be applied again.
+    /// Obsolete versions removed. With batches it is zero for the first 45 s, during which a batch may still be applied again.
     cleaned: u64,
     /// Batches still unapplied after the last kill.
     left: u64,
@@ -117,251 +112,93 @@ struct Results {
 
 /// Runs the check and prints its report.
 pub fn run(args: &ShardsArgs) -> Outcome {
-    let requirements = Requirements { arguments: SERVER_FLAGS, ..Requirements::SERVER };
+    if args.storage == StorageKind::Memory {
+        return usage_error("--storage memory loses all data when the server is killed; use --storage disk or lossy");
+    }
+    let requirements = Requirements { arguments: SERVER_FLAGS, storage: args.storage, ..Requirements::SERVER };
     harness::run("shards", &args.harness, requirements, |harness| check(args, harness))
 }
 
-/// The processes that the check kills.
-struct Processes<'s> {
-    harness: &'s Harness,
-    shards: Vec<Redis>,
-    applier: Option<Process>,
-    clients: Vec<Process>,
-    /// Clients that were ever started.
-    started: u32,
-    accounts: u32,
-    random: fastrand::Rng,
-}
-
-impl Processes<'_> {
-    fn named(&self) -> Vec<String> {
-        self.shards.iter().enumerate().map(|(number, shard)| format!("shard-{number}={}", shard.address())).collect()
-    }
-
-    fn db(&self) -> Result<Db, CheckError> {
-        open(self.harness.servers.addresses(), &self.named(), None)
-    }
-
-    fn start_applier(&mut self) -> Result<(), CheckError> {
-        // The applier exits if a store or the sequencer is down at its start; it is then started again.
-        self.applier = None;
-        self.applier = Some(self.child("applier.log", "replay")?);
-        Ok(())
-    }
-
-    fn start_client(&mut self, late: bool) -> Result<Process, CheckError> {
-        self.started += 1;
-        let (number, seed, late) = (self.started, self.random.u64(..), if late { " --late" } else { "" });
-        let line = format!("check shards-client --number {number} --seed {seed} --accounts {}{late}", self.accounts);
-        self.child(&format!("client-{number}"), &line)
-    }
-
-    /// Starts a child that gets the sequencer and the stores, with its standard output in `file`.
-    fn child(&self, file: &str, line: &str) -> Result<Process, CheckError> {
-        let said = open_log(&self.harness.directory.join(file))?;
-        let errors = open_log(&self.harness.directory.join("children.log"))?;
-        let started = child_process::start(|command| {
-            command.args(line.split(' ')).args(["--addr", self.harness.servers.addresses()]);
-            command.args(self.named().iter().flat_map(|store| ["--store", store])).stdout(said).stderr(errors)
-        });
-        started.map_err(doing("start a child"))
-    }
-}
-
 fn check(args: &ShardsArgs, harness: &Harness) -> Result<Results, CheckError> {
-    let shards = (0..args.shards).map(|number| start_redis(&harness.directory.join(format!("shard-{number}"))));
-    let mut processes = Processes {
-        harness,
-        shards: shards.collect::<Result<_, _>>()?,
-        applier: None,
-        clients: Vec::new(),
-        started: 0,
-        accounts: args.accounts,
-        random: harness.random(),
-    };
-    let (bank, coupons, db) = (Bank::new(args.accounts), Coupons::new(), processes.db()?);
-    bank.open(&db).and_then(|_| coupons.issue(&db, &mut processes.random)).map_err(running("open the accounts"))?;
-    processes.start_applier()?;
-    for index in 0..args.clients {
-        let client = processes.start_client(index < args.clients / 2)?;
-        processes.clients.push(client);
-    }
-    let (over, mut audits, mut cleaned) = (AtomicBool::new(false), 0, 0);
+    let mut processes = Processes::with_shards(args, harness)?;
+    let (client, bank, violations) = (harness.connect()?, ShardedBank::new(args.accounts), &harness.violations);
+    let store = client::open(client.clone(), &processes.named_shards()).map_err(asking("open the store"))?;
+    bank.open(&client, &store).map_err(asking("open the accounts"))?;
+    processes.start_applier_and_clients()?;
+    let (is_over, mut audits, mut cleaned) = (AtomicBool::new(false), 0, 0);
     let mut results = Results::default();
+    // The auditor and the cleaner ignore errors, which a store or a sequencer that is down causes.
     thread::scope(|scope| {
-        let _over = SetOnDrop(&over);
+        let _over = SetOnDrop(&is_over);
         scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
-                match audit(&bank, &coupons, &db, &harness.violations) {
-                    Ok(()) => audits += 1,
-                    // A store or the sequencer is down.
-                    Err(_) => thread::sleep(PAUSE),
-                }
+            while !is_over.load(Ordering::Relaxed) {
+                let audit = |snapshot| bank.audit(&store, &snapshot, violations).is_ok();
+                audits += u64::from(client.snapshot().is_ok_and(audit));
+                thread::sleep(PAUSE);
             }
         });
         scope.spawn(|| {
-            let name = StoreName::new("shards").expect("a short name");
-            while !over.load(Ordering::Relaxed) {
-                // After an error, the next pass catches up.
-                cleaned += db.clean(&name).map_or(0, |cleaned| cleaned.outdated);
+            while !is_over.load(Ordering::Relaxed) {
+                cleaned += store.clean().unwrap_or(0) as u64;
                 thread::sleep(CLEAN_EVERY);
             }
         });
-        kill_in_turn(args, &mut processes, &mut results)
+        kill_in_turn(args, harness, &store, &mut processes, &mut results)
     })?;
     (results.audits, results.cleaned) = (audits, cleaned);
-    processes.clients.clear();
-    results.left = apply_remaining(harness, &db)?;
-    verify_ledger(&processes, &bank, &db, &mut results)?;
-    if results.acknowledged == 0 || results.audits == 0 {
+    let acknowledged = processes.end_clients()?;
+    results.left = apply_remaining(harness, &store)?;
+    // The cleaner has stopped, so the last audit may take its time.
+    let snapshot = without_expiry(&harness.connect()?.snapshot()?)?;
+    bank.audit(&store, &snapshot, violations).map_err(asking("make the last audit"))?;
+    results.acknowledged = acknowledged.len() as u64;
+    results.transfers =
+        bank.verify_ledger(&store, &snapshot, &acknowledged, violations).map_err(asking("read the ledger"))?;
+    if violations.count() == 0 && (results.acknowledged == 0 || results.audits == 0) {
         return Err(CheckError::Inconclusive("no transfer was acknowledged, or no audit completed"));
     }
     Ok(results)
 }
 
-fn kill_in_turn(args: &ShardsArgs, processes: &mut Processes<'_>, results: &mut Results) -> Result<(), CheckError> {
+fn kill_in_turn(
+    args: &ShardsArgs,
+    harness: &Harness,
+    store: &Store,
+    processes: &mut Processes<'_>,
+    results: &mut Results,
+) -> Result<(), CheckError> {
     let (end, every) = (Instant::now() + Duration::from_secs(args.secs), Duration::from_secs(args.kill_every));
-    let (mut due, mut turn) = (Instant::now() + every, 0);
-    while Instant::now() < end {
-        processes.harness.check_interrupted()?;
-        thread::sleep(PAUSE);
-        if processes.applier.as_mut().is_none_or(|applier| applier.try_wait().is_ok_and(|ended| ended.is_some())) {
-            processes.start_applier()?;
-        }
-        if Instant::now() < due {
-            continue;
+    let mut due = Instant::now() + every;
+    for victim in args.victims.iter().cycle() {
+        harness.wait(due.min(end).saturating_duration_since(Instant::now()))?;
+        if Instant::now() >= end {
+            break;
         }
         due += every;
-        match turn % 4 {
-            0 => {
-                let victim = processes.random.usize(..processes.shards.len());
-                processes.shards[victim].restart().map_err(redis_failed)?;
-                results.stores_killed += 1;
-            }
-            1 => {
-                processes.start_applier()?;
-                results.appliers_killed += 1;
-            }
-            2 => {
-                // Kill them all at once, to catch more batches that are logged but not applied. Spare the late clients,
-                // or their delayed writes would never happen.
-                let first = processes.clients.len() / 2;
-                results.clients_killed += (processes.clients.len() - first) as u64;
-                for index in first..processes.clients.len() {
-                    processes.clients[index].end();
-                    processes.clients[index] = processes.start_client(false)?;
-                }
-            }
-            _ => {
-                processes.harness.kill_and_restart()?;
-                results.sequencer_killed += 1;
-            }
+        match victim {
+            Victim::Store => processes.restart_a_shard().map(|()| results.stores_killed += 1)?,
+            Victim::Applier => processes.restart_applier().map(|()| results.appliers_killed += 1)?,
+            Victim::Clients => results.clients_killed += processes.restart_prompt_clients()?,
+            Victim::Sequencer => processes.restart_sequencer(store).map(|()| results.sequencer_killed += 1)?,
         }
-        turn += 1;
     }
     Ok(())
 }
 
 /// Waits until all remaining batches are applied. Returns how many there were.
-fn apply_remaining(harness: &Harness, db: &Db) -> Result<u64, CheckError> {
+fn apply_remaining(harness: &Harness, store: &Store) -> Result<u64, CheckError> {
     let client = harness.connect()?;
     let left = || client.list_batches(WritePointer(0), 1_000, false).map(|batches| batches.len() as u64);
     let at_first = left()?;
     let all_applied = harness.holds_within(TIMEOUT, PAUSE, || {
-        // Safe to run concurrently with the applier process.
-        let _ = db.replay();
+        // This runs beside the applier's process, which must do no harm.
+        let _ = store.apply_abandoned_batches();
         Ok(left()? == 0)
     })?;
     if !all_applied {
-        harness.violations.add("some atomic batches were logged but never applied");
+        harness.violations.add("some atomic batches were recorded but never applied");
     }
     Ok(at_first)
-}
-
-fn verify_ledger(processes: &Processes<'_>, bank: &Bank, db: &Db, results: &mut Results) -> Result<(), CheckError> {
-    let failed = |source: Error| CheckError::Database { doing: "read the bank", source };
-    let (view, violations) = (db.snapshot().map_err(failed)?, &processes.harness.violations);
-    let ledger = bank.transfers(&view).map_err(failed)?;
-    let mut due = bank.balances_after(&ledger);
-    for (account, balance, _) in bank.balances(&view).map_err(failed)? {
-        let due = due.remove(&account).unwrap_or_default();
-        if due != i128::from(balance) {
-            violations.add(format!("account {account} holds {balance}, but the ledger implies {due}"));
-        }
-    }
-    due.keys().for_each(|account| violations.add(format!("account {account} is gone")));
-    let ledger: HashMap<TransferId, WritePointer> = ledger.into_iter().map(|(id, _, tx)| (id, tx)).collect();
-    results.transfers = ledger.len() as u64;
-    for client in 1..=processes.started {
-        for (sequence, tx) in read_acknowledged(&processes.harness.directory.join(format!("client-{client}")))? {
-            results.acknowledged += 1;
-            if ledger.get(&TransferId { client, sequence }) != Some(&tx) {
-                violations.add(format!("transfer {sequence} of client {client} was acknowledged as {tx}, and is lost"));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Checks a new snapshot.
-fn audit(bank: &Bank, coupons: &Coupons, db: &Db, violations: &Violations) -> Result<(), Error> {
-    let view = db.snapshot()?;
-    let sum: u64 = bank.balances(&view)?.iter().map(|(_, balance, _)| balance).sum();
-    if sum != bank.total() {
-        violations.add(format!("the balances in a snapshot sum to {sum}, expected {}", bank.total()));
-    }
-    coupons.miscounted(&view).map(|wrong| wrong.into_iter().for_each(|text| violations.add(text)))
-}
-
-/// Reads a client's acknowledged transfers, one per line. The last line may be truncated.
-fn read_acknowledged(file: &Path) -> Result<Vec<(u64, WritePointer)>, CheckError> {
-    let text = std::fs::read_to_string(file).map_err(doing("read a client's acknowledgements"))?;
-    let lines = text.lines().filter_map(|line| line.strip_suffix('.')?.split_once(' '));
-    Ok(lines.filter_map(|(sequence, tx)| Some((sequence.parse().ok()?, WritePointer(tx.parse().ok()?)))).collect())
-}
-
-/// Opens the database. With `late`, a random seed, some writes are delayed.
-fn open(addresses: &str, stores: &[String], late: Option<u64>) -> Result<Db, CheckError> {
-    let client = connect(addresses, ClientOptions::default())?;
-    let store = |store: &String| {
-        let (name, address) = store.split_once('=').expect("the check passes NAME=URL");
-        let name = seriatim_kv::StoreName::new(name).expect("the check passes valid names");
-        let store = RedisStore::connect(address, Durability::Sync)
-            .map_err(|error| CheckError::Database { doing: "reach a store", source: error.into() })?;
-        let store: AnyStore = match late {
-            Some(seed) => LateStore::new(store, seed).into(),
-            None => store.into(),
-        };
-        Ok((name, store))
-    };
-    Ok(Db::sharded(stores.iter().map(store).collect::<Result<Vec<_>, CheckError>>()?, client))
-}
-
-/// Moves money until it is killed.
-pub fn run_client(args: &ShardsClientArgs) -> Outcome {
-    let mut random = fastrand::Rng::with_seed(args.seed);
-    let (bank, coupons, mut out) = (Bank::new(args.accounts), Coupons::new(), std::io::stdout().lock());
-    let options = RunOptions { recorded: true, timeout_ms: Some(TIMEOUT_MS), ..RunOptions::default() };
-    let db = loop {
-        match open(&args.addr, &args.store, args.late.then_some(args.seed)) {
-            Ok(db) => break db,
-            // A store is being started.
-            Err(CheckError::Database { .. }) => thread::sleep(PAUSE),
-            Err(error) => return Err(error.into()),
-        }
-    };
-    for sequence in 0.. {
-        let (id, plan) = (TransferId { client: args.number, sequence }, bank.plan(&mut random));
-        let transfer = |tx: &mut Tx<'_>| {
-            bank.transfer(tx, id, plan)?;
-            coupons.exchange(tx, &mut random)
-        };
-        match db.run_with(options, transfer) {
-            Ok(done) => writeln!(out, "{sequence} {}.", done.tx.0)?,
-            Err(_) => thread::sleep(PAUSE),
-        }
-    }
-    Ok(ExitCode::SUCCESS)
 }
 
 impl fmt::Display for Results {

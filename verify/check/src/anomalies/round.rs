@@ -8,11 +8,10 @@ use seriatim_history::Report;
 
 use crate::clients::record::HistoryFile;
 use crate::clients::{ClientPool, ClientSetup};
-use crate::error::CheckError;
-use crate::harness::args::DatabaseKind;
+use crate::error::{CheckError, running};
 use crate::harness::run::Run;
 use crate::harness::server::connect;
-use crate::harness::store_host::{self, HostedStore};
+use crate::harness::store_host;
 
 /// Interval between faults, in ms.
 const FAULT_EVERY_MS: std::ops::Range<u64> = 100..900;
@@ -21,7 +20,6 @@ const FAULT_EVERY_MS: std::ops::Range<u64> = 100..900;
 pub struct Round<'a> {
     /// With an empty directory for the round's files.
     pub run: &'a Run,
-    pub kind: DatabaseKind,
     /// Server addresses, assigned to clients round-robin.
     pub servers: Vec<String>,
     /// Client processes.
@@ -48,12 +46,12 @@ impl Round<'_> {
     ) -> Result<RoundResult, CheckError> {
         let path = self.run.directory.join("history.jsonl");
         let _host = store_host::start(&self.run.directory)?;
-        let store = HostedStore::new(&store_host::socket(&self.run.directory));
         let sequencer = connect(&self.servers[0], ClientOptions::default())?;
-        self.kind.create(&store.open(self.kind, sequencer)?)?;
+        let socket = store_host::socket(&self.run.directory);
+        store_host::open(&socket, sequencer)?.init_logged().map_err(running("create the database"))?;
         let record = Arc::new(HistoryFile::create(&path)?);
         let setup = ClientSetup {
-            command: ["anomalies-client".into()].into_iter().chain(self.kind.flag()).collect(),
+            command: vec!["anomalies-client".into()],
             servers: self.servers,
             run: self.run.clone(),
             seed: random.u64(..),

@@ -1,9 +1,8 @@
 //! Auditors: threads that read throughout the run and compare each snapshot with their earlier reads.
 //!
-//! A *full* audit sums all balances in one snapshot. A *quick* audit takes a snapshot and reads only the most recently
-//! written versions, in well under a millisecond. Its reads are therefore very recent when the server is killed, which
-//! catches commits that were visible before they were durable. The store of a logged database gets no version that early.
-//! There the final audit finds such a commit, because the restarted server has given its number to another transfer.
+//! A *full* audit sums all balances in one snapshot. A *quick* audit only takes a snapshot, in well under a millisecond. That
+//! snapshot is therefore very recent when the server is killed. If the server then loses a commit of that snapshot, it gives the
+//! commit's number to another transfer, which the final audit finds.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,11 +19,8 @@ use super::report::Report;
 use super::rows;
 use crate::clients::OnMessage;
 use crate::clients::record::{self, HistoryFile};
-use crate::harness::store_host::HostedStore;
 use crate::harness::threads::lock;
 
-/// Versions read by a quick audit: more than all clients have in flight.
-const RECENT: u32 = 256;
 /// Violations of each kind that are kept as text.
 const EXAMPLES_MAX: u64 = 4;
 
@@ -88,18 +84,8 @@ struct PastReads {
     csn: CommitNumber,
     /// Which version of each account the last full audit read.
     accounts: HashMap<u32, WritePointer>,
-    /// Which rows of the ledger were ever read.
-    ledger: HashMap<TransferId, Seen>,
     /// The last snapshot from each run of the server, by the run's boot number.
     last_snapshots: HashMap<u64, Snapshot>,
-}
-
-/// The first read of a ledger row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seen {
-    version: WritePointer,
-    /// Commit number of the snapshot, and thus an upper bound for the writer's commit number.
-    csn: CommitNumber,
 }
 
 impl<'a> Auditor<'a> {
@@ -139,26 +125,16 @@ impl<'a> Auditor<'a> {
         Ok((view, balances))
     }
 
-    /// Takes a snapshot and reads the newest ledger rows in it. If the snapshot has a commit that is new to this
-    /// auditor, first calls `on_new_commit` with the commit's maximum age. The callback may kill the server: the
-    /// remaining reads need only the store.
+    /// Takes a snapshot. If it has a commit that is new to this auditor, calls `on_new_commit` with the commit's maximum age.
     ///
     /// # Errors
     /// As for [`Auditor::audit`].
-    pub fn quick_audit(&mut self, store: &HostedStore, on_new_commit: impl FnOnce(Duration)) -> Result<(), Error> {
+    pub fn quick_audit(&mut self, on_new_commit: impl FnOnce(Duration)) -> Result<(), Error> {
         let (before, previous_audit) = (self.past.csn, self.audited_at);
         self.audited_at = Instant::now();
         let view = self.snapshot()?;
         if view.snapshot().csn > before {
             on_new_commit(previous_audit.elapsed());
-            // A version that is still stored after its transaction ended was committed, because an abort removes its
-            // versions first.
-            for (row, version) in store.recent(RECENT)? {
-                let id = self.bank.ledger.key_of(&row).and_then(|key| TransferId::from_key(&key));
-                if let Some(id) = id.filter(|_| view.snapshot().is_visible(version)) {
-                    self.past.ledger.entry(id).or_insert(Seen { version, csn: view.snapshot().csn });
-                }
-            }
         }
         lock(&self.findings.report).quick_audits += 1;
         Ok(())
@@ -171,7 +147,6 @@ impl<'a> Auditor<'a> {
     /// As for [`Auditor::audit`].
     pub fn final_audit(mut self, others: &[Auditor<'_>]) -> Result<u64, Error> {
         let (view, balances) = self.audit()?;
-        let csn = view.snapshot().csn;
         let transfers = self.bank.transfers_as_of(self.db, view.snapshot())?;
 
         let (due, expected_state) = (self.bank.balances_after(&transfers), lock(&self.findings.expected_state));
@@ -185,19 +160,6 @@ impl<'a> Auditor<'a> {
         let by_number = expected_state.acknowledged.values().map(|transfer| (transfer.csn, transfer.tx)).collect();
         for past in others.iter().map(|other| &other.past).chain([&self.past]) {
             past.compare_numbers(&by_number, self.findings);
-            for (id, seen) in &past.ledger {
-                let Seen { version, csn: seen_csn } = *seen;
-                if ledger.get(id) != Some(&version) {
-                    self.findings.rollback(format!("{id:?} by {version:?} was read, and at {csn:?} it is missing"));
-                }
-                let reported = expected_state.acknowledged.get(id);
-                if let Some(reported) = reported.filter(|reported| reported.tx == version && reported.csn > seen_csn) {
-                    let number = reported.csn;
-                    self.findings.rollback(format!(
-                        "{id:?} by {version:?} was read at {seen_csn:?}, and committed as {number:?}"
-                    ));
-                }
-            }
         }
         for csn in expected_state.duplicate_commit_numbers() {
             self.findings.rollback(format!("two transfers were acknowledged as {csn:?}"));
@@ -234,9 +196,6 @@ impl PastReads {
         if snapshot.id.boot != self.boot {
             self.boot = snapshot.id.boot;
             let missing = |version: &WritePointer| !snapshot.is_visible(*version);
-            for (id, Seen { version, .. }) in self.ledger.extract_if(|_, seen| missing(&seen.version)) {
-                findings.rollback(format!("{id:?} by {version:?} was read, and at {csn:?} it is excluded"));
-            }
             for (account, version) in self.accounts.extract_if(|_, version| missing(version)) {
                 findings.rollback(format!("account {account} by {version:?} was read, and at {csn:?} is excluded"));
             }
@@ -288,14 +247,11 @@ mod tests {
     fn read_version_excluded_after_restart_is_reported_once() {
         let (mut past, findings) = (PastReads::default(), Findings::default());
         past.compare(&snapshot(1, 5, &[]), CommitNumber(0), &findings);
-        let id = |sequence| TransferId { client: 1, sequence };
-        let seen = |version| Seen { version: WritePointer(version), csn: CommitNumber(5) };
-        past.ledger.extend([(id(1), seen(10)), (id(2), seen(11))]);
-        past.accounts.insert(3, WritePointer(11));
+        past.accounts.extend([(1, WritePointer(10)), (2, WritePointer(11)), (3, WritePointer(11))]);
         past.compare(&snapshot(2, 6, &[10]), CommitNumber(5), &findings);
         past.compare(&snapshot(3, 7, &[10]), CommitNumber(6), &findings);
         assert_eq!(lock(&findings.report).reads_taken_back, 1);
-        assert_eq!(past.ledger.len(), 1);
+        assert_eq!(past.accounts.len(), 2);
         past.compare(&snapshot(4, 7, &[10, 11]), CommitNumber(7), &findings);
         assert_eq!(lock(&findings.report).reads_taken_back, 3);
         assert_eq!(lock(&findings.report).examples.len(), 3);

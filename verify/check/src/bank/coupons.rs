@@ -1,6 +1,6 @@
 //! Coupons: each transfer deletes one row and inserts another, so their number is constant.
 //!
-//! A deleted coupon must never reappear. If it does, a late applier wrote it after the store had removed its tombstone.
+//! A deleted coupon must never reappear. If it does, a store has lost or removed its deletion.
 
 use seriatim_kv::{Db, Error, Table, Tx, View};
 

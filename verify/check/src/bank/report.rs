@@ -29,7 +29,7 @@ pub struct Report {
     pub half_way_kills: u64,
     /// Snapshots in which all balances were added up.
     pub audits: u64,
-    /// Snapshots in which at most the newest rows were read.
+    /// Snapshots that were only compared with earlier ones.
     pub quick_audits: u64,
     /// In-doubt commits that were settled.
     pub unknown_settled: u64,

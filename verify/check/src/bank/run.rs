@@ -18,7 +18,7 @@ use crate::clients::{ClientPool, ClientSetup};
 use crate::error::{CheckError, running};
 use crate::harness::run::Run;
 use crate::harness::server::{Server, ServerSetup, connect};
-use crate::harness::store_host::{self, HostedStore};
+use crate::harness::store_host;
 use crate::harness::threads::{alongside, lock};
 
 /// Pause of a full auditor between two audits, so that it leaves the machine to the clients.
@@ -29,7 +29,7 @@ const QUICK_AUDIT_PAUSE: Duration = Duration::from_millis(2);
 const SERVER_DOWN_PAUSE: Duration = Duration::from_millis(1);
 
 /// An auditor's next audit.
-type Audit = fn(&mut Auditor<'_>, &HostedStore, &FaultSchedule<'_>) -> Result<(), Error>;
+type Audit = fn(&mut Auditor<'_>, &FaultSchedule<'_>) -> Result<(), Error>;
 const AUDITS: [Audit; 3] = [quick_audit, quick_audit, full_audit];
 
 pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
@@ -37,14 +37,11 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     let directory = &run.directory;
     let _host = store_host::start(directory)?;
     let server = Server::start(ServerSetup { storage: args.storage, bug: run.bug, ..ServerSetup::within(directory) })?;
-    let socket = store_host::socket(directory);
-    let store = HostedStore::new(&socket);
     // The run looks again by itself, and sooner than the client would.
     let (label, request_timeout) = ("bank-auditors".into(), Duration::from_secs(10));
     let options = ClientOptions { attempts_max: 1, request_timeout, label, ..ClientOptions::default() };
-    let kind = args.kind.choose(run.bug);
-    let db = HostedStore::new(&socket).open(kind, connect(server.address(), options)?)?;
-    kind.create(&db)?;
+    let db = store_host::open(&store_host::socket(directory), connect(server.address(), options)?)?;
+    db.init_logged().map_err(running("create the database"))?;
     // The audits have to show what the store and the feed have, and not what this process has read before.
     db.set_cache_bytes(0);
     let bank = Bank::new(args.accounts);
@@ -55,10 +52,8 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     }
 
     let findings = Arc::new(Findings::default());
-    let mut command = vec!["bank-client".into(), format!("--accounts={}", args.accounts)];
-    command.extend(kind.flag());
     let setup = ClientSetup {
-        command,
+        command: vec!["bank-client".into(), format!("--accounts={}", args.accounts)],
         servers: vec![server.address().to_string()],
         run: run.clone(),
         seed: run.seed,
@@ -68,12 +63,9 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     let auditor = || Auditor::new(&bank, &db, &findings, record.as_deref());
     let (schedule, mut pool) = (FaultSchedule::new(&server), ClientPool::start(setup, args.clients)?);
     let inject_faults = || schedule.run(args, &mut pool, &findings, run.random()).and_then(|()| pool.end());
-    let (auditors, ()) =
-        alongside(AUDITS, |audit, end| watch(auditor(), audit, &store, &schedule, end), inject_faults)?;
+    let (auditors, ()) = alongside(AUDITS, |audit, end| watch(auditor(), audit, &schedule, end), inject_faults)?;
     let auditors = auditors.into_iter().collect::<Result<Vec<_>, _>>().map_err(running("audit"))?;
-    if kind.is_logged() {
-        db.catch_up().map_err(running("apply the feed"))?;
-    }
+    db.catch_up().map_err(running("apply the feed"))?;
     let acknowledged_lost = auditor().final_audit(&auditors).map_err(running("make the last audit"))?;
     let expected_state = lock(&findings.expected_state);
     if expected_state.acknowledged.is_empty() {
@@ -99,12 +91,11 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
 fn watch<'a>(
     mut auditor: Auditor<'a>,
     audit: Audit,
-    store: &HostedStore,
     schedule: &FaultSchedule<'_>,
     end: &AtomicBool,
 ) -> Result<Auditor<'a>, Error> {
     while !end.load(Ordering::SeqCst) {
-        match audit(&mut auditor, store, schedule) {
+        match audit(&mut auditor, schedule) {
             Ok(()) => {}
             Err(Error::Transport(error)) if error.transient => thread::sleep(SERVER_DOWN_PAUSE),
             Err(Error::SnapshotTooOld { .. }) => {}
@@ -114,14 +105,14 @@ fn watch<'a>(
     Ok(auditor)
 }
 
-fn full_audit(auditor: &mut Auditor<'_>, _: &HostedStore, _: &FaultSchedule<'_>) -> Result<(), Error> {
+fn full_audit(auditor: &mut Auditor<'_>, _: &FaultSchedule<'_>) -> Result<(), Error> {
     auditor.audit().map(|_| thread::sleep(AUDIT_PAUSE))
 }
 
 /// Runs a quick audit. If a kill is requested, kills the server at the worst moment: right after a fresh commit was
 /// seen.
-fn quick_audit(auditor: &mut Auditor<'_>, store: &HostedStore, schedule: &FaultSchedule<'_>) -> Result<(), Error> {
-    auditor.quick_audit(store, |age| schedule.saw_commit(age))?;
+fn quick_audit(auditor: &mut Auditor<'_>, schedule: &FaultSchedule<'_>) -> Result<(), Error> {
+    auditor.quick_audit(|age| schedule.saw_commit(age))?;
     if !schedule.is_kill_requested() {
         thread::sleep(QUICK_AUDIT_PAUSE);
     }

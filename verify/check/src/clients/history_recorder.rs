@@ -15,7 +15,7 @@ use crate::harness::threads::lock;
 /// Begins that are remembered until their transaction moves.
 const BEGUN_MAX: usize = 256;
 
-/// The row of the current transaction. A client runs one at a time. Those that a logged database makes by itself, on any thread,
+/// The row of the current transaction. A client runs one at a time. Those that the database makes by itself, on any thread,
 /// never move, and are not recorded.
 pub struct HistoryRecorder {
     /// The client's number. Without it nothing is recorded.

@@ -17,11 +17,11 @@ pub enum Message {
     Acknowledged { sequence: u64, tx: u64, csn: u64 },
     /// An in-doubt commit was settled.
     Settled,
-    /// A store of a logged database has taken this many balances as overwrites, and this many as versions.
+    /// A store has taken this many balances as overwrites, and this many as versions.
     Applied { overwrites: u64, versions: u64 },
     /// The outcome of a transfer is unknown.
     Unknown,
-    /// The client has halted between the two writes of a transfer, as ordered.
+    /// The client has halted between a commit and the writes to the stores, as ordered.
     Halted,
     /// A history row with the reads and intended writes of a transaction, and no outcome yet.
     Opened(Box<FullRow>),

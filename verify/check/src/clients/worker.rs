@@ -4,28 +4,25 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
 use std::time::Duration;
 
 use seriatim_client::ClientOptions;
 use seriatim_core::{ChangeSet, CommitNumber, Status, WritePointer};
-use seriatim_kv::testing::{
-    CoordinatorInterceptor, HiddenFeatures, Intercepted, InterceptedCoordinator, Interceptor, StoreCall,
-};
+use seriatim_kv::testing::{CoordinatorInterceptor, InterceptedCoordinator};
 use seriatim_kv::{
-    BeginFailure, Begun, CommitFailure, Db, Error, Isolation, RetryPolicy, RunOptions, StoreError, TransportError,
-    WritesFailure,
+    BeginFailure, Begun, CommitFailure, Db, Error, Isolation, RetryPolicy, RunOptions, TransportError, WritesFailure,
 };
 
 use super::history_recorder::HistoryRecorder;
 use super::messages::Message;
 use super::record;
 use crate::error::CheckError;
-use crate::harness::args::{DatabaseKind, InjectedBug};
+use crate::harness::args::InjectedBug;
 use crate::harness::server::connect;
-use crate::harness::store_host::HostedStore;
+use crate::harness::store_host;
 use crate::harness::stores::open_shards;
 use seriatim_console::output::{Outcome, chain};
 
@@ -41,9 +38,6 @@ pub struct ClientArgs {
     /// The stores, each as NAME=URL, in place of the store host.
     #[arg(long)]
     pub shard: Vec<String>,
-    /// The database is direct.
-    #[arg(long)]
-    pub direct: bool,
     /// The check's injected bug. The client ignores the bugs of servers.
     #[arg(long, value_enum)]
     inject_bug: Option<InjectedBug>,
@@ -92,7 +86,7 @@ impl Worker {
     /// If the server is unreachable.
     pub fn new(args: &ClientArgs, label: &str) -> Result<Worker, CheckError> {
         if let Some(bug) = args.inject_bug {
-            bug.inject_into_logged_databases();
+            bug.inject_into_databases();
         }
         // Odd clients leave lost connections to `Db`, even clients to the connection's retries. So both ways of
         // resolving an in-doubt commit are tested.
@@ -100,17 +94,13 @@ impl Worker {
         let label = format!("{label}-{}", args.number);
         let coordinator = connect(&args.server, ClientOptions { attempts_max, label, ..ClientOptions::default() })?;
         let halts = Arc::new(AtomicBool::new(false));
-        let halting = Halting { halts: halts.clone(), last: AtomicU64::new(0) };
         let recorder = Arc::new(HistoryRecorder::new(args.record.then_some(args.number.into())));
         let reporting = Reporting { recorder: recorder.clone(), halts: halts.clone() };
         let coordinator = InterceptedCoordinator::new(coordinator, reporting);
-        let hosted = HostedStore::new(&args.store);
         let db = if !args.shard.is_empty() {
-            open_shards(&args.shard, args.direct, coordinator)?
-        } else if args.direct {
-            Db::new(Intercepted::<_, Halting>::new(hosted, halting), coordinator)
+            open_shards(&args.shard, coordinator)?
         } else {
-            let db = hosted.open(DatabaseKind::Logged, coordinator)?;
+            let db = store_host::open(&args.store, coordinator)?;
             if args.number.is_multiple_of(3) {
                 // The tables are small, so a client with a cache soon stops reading the store.
                 db.set_cache_bytes(0);
@@ -122,7 +112,7 @@ impl Worker {
     }
 
     /// Calls `work` repeatedly until standard input ends. A line there is the order to halt. `work` gets a sequence
-    /// number, and whether to make two writes so that the process can halt between them.
+    /// number, and whether the process will halt after the commit.
     ///
     /// # Errors
     /// If the store or the sequencer failed in a way that no restart of the server explains.
@@ -145,25 +135,6 @@ impl Worker {
     }
 }
 
-/// After an order to halt, blocks for ever before a transaction's second write.
-struct Halting {
-    halts: Arc<AtomicBool>,
-    /// The version of the previous write.
-    last: AtomicU64,
-}
-
-impl Interceptor for Halting {
-    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        if let StoreCall::Put(version) = call
-            && self.last.swap(version.0, Ordering::Relaxed) == version.0
-            && self.halts.load(Ordering::Relaxed)
-        {
-            halt();
-        }
-        forward()
-    }
-}
-
 fn halt() -> ! {
     Message::Halted.send();
     loop {
@@ -174,8 +145,8 @@ fn halt() -> ! {
 /// Intercepts the calls to the sequencer, to report each begin and each settled commit, and to record the history.
 struct Reporting {
     recorder: Arc<HistoryRecorder>,
-    /// On shards and in a logged database, a client halts between a commit and its return. The stores of a logged
-    /// database then have none of the writes, and the history lacks the outcome.
+    /// A client halts between a commit and its return. The stores then have none of the writes, and the history lacks the
+    /// outcome.
     halts: Arc<AtomicBool>,
 }
 
@@ -189,10 +160,6 @@ impl Reporting {
 }
 
 impl CoordinatorInterceptor for Reporting {
-    fn hides(&self) -> HiddenFeatures {
-        HiddenFeatures { labels: true, queues: true, recording_batches: true, applying_batches: true }
-    }
-
     fn begin(&self, forward: impl FnOnce() -> Result<Begun, BeginFailure>) -> Result<Begun, BeginFailure> {
         let sent = record::now();
         let begun = forward()?;

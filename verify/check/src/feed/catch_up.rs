@@ -59,7 +59,7 @@ pub fn check(
     behind_mib: u64,
     is_timed: bool,
 ) -> Result<CatchUp, CheckError> {
-    let db = open_shards(&[shard.to_owned()], false, harness.connect()?)?;
+    let db = open_shards(&[shard.to_owned()], harness.connect()?)?;
     let holder = StoreName::new("away").expect("a short name");
     let by_holder = FollowOptions { holder: Some(holder.clone()), ..FollowOptions::default() };
     let from = db.follow(by_holder.clone()).map_err(running("follow"))?.position();

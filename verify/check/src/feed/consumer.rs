@@ -73,7 +73,7 @@ enum Line {
 
 /// Follows the feed until it is killed.
 pub fn run(args: &ConsumerArgs) -> Outcome {
-    let db = open_shards(&args.shard, false, connect(&args.server, ClientOptions::default())?)?;
+    let db = open_shards(&args.shard, connect(&args.server, ClientOptions::default())?)?;
     let holder = StoreName::new(&args.holder)?;
     let Err(mut error) = follow(&db, holder.clone(), args);
     // A poll knows only its position. The holder says why the entries are gone.

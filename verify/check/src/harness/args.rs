@@ -1,11 +1,9 @@
 //! Flags that several checks share, and the bugs that `--inject-bug` accepts.
 
 use seriatim_console::output::{OutputArgs, parse_id};
+use seriatim_kv::Mismatch;
 use seriatim_kv::logged::LoggedBug;
-use seriatim_kv::testing::INJECTED_BUG;
-use seriatim_kv::{Db, Mismatch};
-
-use crate::error::{CheckError, running};
+use seriatim_kv::testing::{INJECTED_BUG, OVERLOOKED};
 
 /// Flags of every check that can run against a server with an injected bug.
 #[derive(Clone, Debug, clap::Args)]
@@ -17,47 +15,6 @@ pub struct CommonArgs {
     pub seed: SeedArgs,
     #[command(flatten)]
     pub output: OutputArgs,
-}
-
-/// The `--direct` flag.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub struct KindArgs {
-    /// Check a direct database instead of a logged database
-    #[arg(long)]
-    direct: bool,
-}
-
-impl KindArgs {
-    /// The kind of database for a run with this bug.
-    pub fn choose(self, bug: Option<InjectedBug>) -> DatabaseKind {
-        let is_direct = self.direct || bug.is_some_and(InjectedBug::implies_direct);
-        if is_direct { DatabaseKind::Direct } else { DatabaseKind::Logged }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DatabaseKind {
-    Logged,
-    Direct,
-}
-
-impl DatabaseKind {
-    pub fn is_logged(self) -> bool {
-        self == DatabaseKind::Logged
-    }
-
-    /// Creates the database unless it exists. The first write creates a direct database by itself.
-    pub fn create(self, db: &Db) -> Result<(), CheckError> {
-        if self.is_logged() {
-            db.init_logged().map_err(running("create the database"))?;
-        }
-        Ok(())
-    }
-
-    /// The flag that passes the kind on to a child process.
-    pub fn flag(self) -> Option<String> {
-        (!self.is_logged()).then(|| "--direct".into())
-    }
 }
 
 /// The `--seed` flag.
@@ -80,9 +37,9 @@ impl SeedArgs {
 pub enum InjectedBug {
     /// Commits are not checked for conflicts
     LostUpdate,
-    /// Commits are visible before they are durable. Use with --storage lossy; implies --direct
+    /// Commits are visible before they are durable. For `check shards --no-batches --storage lossy`
     EarlyVisible,
-    /// Open transactions are aborted as soon as their connection closes. For `check bank`; implies --direct
+    /// Open transactions are aborted as soon as their connection closes. For `check shards`
     AbortOnDisconnect,
     /// The end of a transaction is acknowledged before it is durable. Use with --storage lossy
     AckBeforeSync,
@@ -106,22 +63,13 @@ pub enum InjectedBug {
     FoldDropsAdd,
     /// The queue of a hot key is never passed on to its next transaction. For `check hot`
     LeaseOutlivesHolder,
-    /// A database accepts another sequencer. For `check mistakes`; implies --direct
-    SequencerUnchecked,
-    /// A database accepts another list of shards. For `check mistakes`; implies --direct
-    ShardsUnchecked,
-    /// A database accepts a store that has lost its identity record. For `check mistakes`; implies --direct
-    WipeUnchecked,
-    /// A database accepts an older copy of a store. For `check mistakes`; implies --direct
-    OldStoreUnchecked,
-    /// A database accepts an older copy of the sequencer. For `check mistakes`; implies --direct
-    OldSequencerUnchecked,
-    /// A database accepts a sequencer that was restored to before the last cleaning. For `check mistakes`; implies --direct
+    /// A database accepts a sequencer that was restored to before the last cleaning. For `check mistakes`
     RestoreUnchecked,
-    /// A database accepts a sequencer that has not registered it. For `check mistakes`; implies --direct
-    RegistrationUnchecked,
     /// A database accepts a table as another kind. For `check mistakes`
     TableKindUnchecked,
+    /// A promoted replica claims the position of its killed primary, so that nothing repairs its loss. For `check logged`
+    /// with --store redis or --store postgres
+    ReplicaClaimsPosition,
     /// A reverse scan skips the row between two of its pages. For `check logged --extended-calls`
     ReversePageSkipsRow,
     /// A range delete counts the last key of its range, but leaves that key. For `check logged --extended-calls`
@@ -137,59 +85,31 @@ pub enum InjectedBug {
     ScanUnnoted,
     /// A serializable scan that stops early conflicts with writes into its whole range. For `check logged --extended-calls`
     StoppedScanCoversAll,
-    /// A read of a logged database does not wait for the commits of its snapshot. For `check bank`, `check anomalies` and
+    /// A read of a table does not wait for the commits of its snapshot. For `check bank`, `check anomalies` and
     /// `check mistakes`
     SnapshotNotAwaited,
-    /// A read of a logged database accepts a store that lacks commits. For `check kills --embedded` and `check mistakes`
+    /// A read of a table accepts a store that lacks commits. For `check kills --embedded` and `check mistakes`
     PositionUnchecked,
 }
 
 impl InjectedBug {
-    /// The mismatches that a bug lets pass. Some mistakes meet several guards.
-    pub fn overlooked(self) -> Option<fn(&Mismatch) -> bool> {
-        use Mismatch::*;
-        Some(match self {
-            InjectedBug::SequencerUnchecked => {
-                |found| matches!(found, Sequencer { .. } | Unregistered { .. } | SequencerBehind { .. })
-            }
-            InjectedBug::ShardsUnchecked => |found| matches!(found, Shards { .. }),
-            InjectedBug::WipeUnchecked => |found| matches!(found, Missing { .. }),
-            InjectedBug::OldStoreUnchecked => |found| matches!(found, StoreBehind { .. }),
-            InjectedBug::OldSequencerUnchecked => |found| matches!(found, SequencerBehind { .. }),
-            InjectedBug::RestoreUnchecked => |found| matches!(found, CleanedBeyondRestore { .. }),
-            InjectedBug::RegistrationUnchecked => |found| matches!(found, Unregistered { .. } | SequencerBehind { .. }),
-            InjectedBug::TableKindUnchecked => |found| matches!(found, TableKind { .. }),
-            _ => return None,
-        })
-    }
-
-    /// Whether the bug can be shown only with a direct database.
-    fn implies_direct(self) -> bool {
-        match self {
-            // A logged database writes to no store before the commit, so an abort leaves nothing behind.
-            InjectedBug::AbortOnDisconnect => true,
-            // A server with this bug cannot answer the request that creates a feed.
-            InjectedBug::EarlyVisible => true,
-            // Of the guards that a bug can turn off, a logged database shares only this guard.
-            InjectedBug::TableKindUnchecked => false,
-            _ => self.overlooked().is_some(),
-        }
-    }
-
     /// The flag that passes the bug on to a child process.
     pub fn flag(self) -> String {
         format!("--inject-bug={}", value_name(self))
     }
 
-    /// If this is a bug of logged databases, gives it to those that this process opens from now on.
-    pub fn inject_into_logged_databases(self) {
-        if let Some(bug) = self.in_logged_database() {
+    /// If this is a bug of the tables, gives it to the databases that this process opens from now on.
+    pub fn inject_into_databases(self) {
+        if let Some(bug) = self.in_database() {
             INJECTED_BUG.get_or_init(|| bug);
+        }
+        if self == InjectedBug::TableKindUnchecked {
+            OVERLOOKED.get_or_init(|| |found| matches!(found, Mismatch::TableKind { .. }));
         }
     }
 
-    /// The bug of a logged database that this is, if any.
-    pub fn in_logged_database(self) -> Option<LoggedBug> {
+    /// The switch in `seriatim-kv` that this is, if any.
+    pub fn in_database(self) -> Option<LoggedBug> {
         Some(match self {
             InjectedBug::ReversePageSkipsRow => LoggedBug::ReversePageSkipsRow,
             InjectedBug::RangeDeleteSparesLast => LoggedBug::RangeDeleteSparesLast,
@@ -201,12 +121,14 @@ impl InjectedBug {
             InjectedBug::SnapshotNotAwaited => LoggedBug::SnapshotNotAwaited,
             InjectedBug::PositionUnchecked => LoggedBug::PositionUnchecked,
             InjectedBug::FoldDropsAdd => LoggedBug::FoldDropsAdd,
+            InjectedBug::RestoreUnchecked => LoggedBug::BoundIgnored,
             _ => return None,
         })
     }
 
     pub fn is_in_server(self) -> bool {
-        self != InjectedBug::AddOverlooksWrite && self.overlooked().is_none() && self.in_logged_database().is_none()
+        use InjectedBug::{AddOverlooksWrite, ReplicaClaimsPosition, TableKindUnchecked};
+        !matches!(self, AddOverlooksWrite | ReplicaClaimsPosition | TableKindUnchecked) && self.in_database().is_none()
     }
 }
 

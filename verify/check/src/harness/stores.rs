@@ -22,17 +22,10 @@ pub fn redis_command() -> io::Result<Command> {
 }
 
 /// Opens the database on stores that are given as `NAME=URL`, and waits for any that is down.
-///
-/// A direct one would refuse a store that it knows to have gone back. It overlooks that here, so that a check sees the loss.
-pub fn open_shards(stores: &[String], is_direct: bool, coordinator: impl Coordinator) -> Result<Db, CheckError> {
-    if is_direct {
-        seriatim_kv::testing::OVERLOOKED.get_or_init(|| |_| true);
-    }
+pub fn open_shards(stores: &[String], coordinator: impl Coordinator) -> Result<Db, CheckError> {
     let connect = |store: &String| {
         let (name, address) = store.split_once('=').expect("the check passes NAME=URL");
-        // A direct database accepts a Redis that syncs once a second only on these terms.
-        let durability = if is_direct && address.starts_with("redis") { Durability::Process } else { Durability::Sync };
-        let connect = || AnyStore::connect(address, durability);
+        let connect = || AnyStore::connect(address, Durability::Sync);
         let store = poll(TIMEOUT, Duration::from_millis(20), || connect().ok()).map_or_else(connect, Ok)?;
         Ok((StoreName::new(name).expect("the check passes valid names"), store))
     };

@@ -12,14 +12,13 @@ use seriatim_client::Client;
 use seriatim_core::Status;
 use seriatim_kv::{Db, Entry, Error, Outcome, RetryPolicy, RunOptions, Store, StoreError, StoreName, Table, View};
 
-use super::bugs::{CleanerStore, overlook_writes};
+use super::commits::Commits;
 use super::ledger::{ACCOUNTS, COMMITS, Debit, Ledger, Reading, Transfer};
 use super::{HotArgs, Restart, history};
 use crate::error::CheckError;
 use crate::harness::Harness;
 use crate::harness::args::InjectedBug;
 use crate::harness::calls::went_back;
-use crate::harness::coordinator::Wrapper;
 use crate::harness::report::write_counts;
 use crate::harness::threads::{SetOnDrop, lock};
 
@@ -36,10 +35,8 @@ const BURST_MS: u128 = 700;
 /// How long each reader keeps a snapshot. The longer time exceeds the snapshot age, so that reads go on until one is refused.
 const HOLDS: [Duration; 2] = [Duration::ZERO, Duration::from_secs(2)];
 const CLEANERS: usize = 2;
-/// More than one pass makes, so that readers run beside folds, and folds build on each other.
-const FOLDS_MIN: u64 = 20;
-/// The same for a logged database, which folds all counters in one commit.
-const FOLDING_COMMITS_MIN: u64 = 5;
+/// A pass folds all counters in one commit. There have to be several, so that readers run beside folds, and folds build on each other.
+const FOLDS_MIN: u64 = 5;
 const CLEAN_PAUSE: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -54,7 +51,7 @@ pub struct Results {
     in_doubt: u64,
     /// Values read outside transactions.
     readings: u64,
-    /// Folded counters in a direct database, and commits with folds in a logged database.
+    /// Commits with folds.
     folds: u64,
     servers_killed: u64,
     stores_killed: u64,
@@ -82,21 +79,12 @@ pub fn check<S: Store>(
     restart_store: Option<Restart<'_>>,
 ) -> Result<Results, CheckError> {
     let violations = &harness.violations;
-    let mut wrapper = Wrapper::default();
-    if harness.bug == Some(InjectedBug::AddOverlooksWrite) {
-        wrapper.alter = Some(overlook_writes);
-    }
-    let is_logged = args.kind.choose(harness.bug).is_logged();
-    let folds_min = if is_logged { FOLDING_COMMITS_MIN } else { FOLDS_MIN };
-    let cleaner = if is_logged {
-        Db::new(store.clone(), wrapper.around(harness.connect()?))
-    } else {
-        let drops_add = harness.bug == Some(InjectedBug::FoldDropsAdd);
-        Db::new(CleanerStore { store: store.clone(), drops_add, folds: wrapper.folds.clone() }, harness.connect()?)
-    };
+    let overlooks_writes = harness.bug == Some(InjectedBug::AddOverlooksWrite);
+    let commits = Commits { overlooks_writes, folds: Arc::default() };
+    let cleaner = Db::new(store.clone(), commits.around(harness.connect()?));
     let name = StoreName::new("hot").expect("a short name");
     let run = &Run {
-        db: Db::new(store.clone(), wrapper.around(harness.connect()?)),
+        db: Db::new(store.clone(), commits.around(harness.connect()?)),
         table: Table::new("counters").with_adds(),
         started: Instant::now(),
         ledger: Mutex::default(),
@@ -120,7 +108,7 @@ pub fn check<S: Store>(
         }
         kill_repeatedly(args, harness, restart_store, &mut results)?;
         harness.wait_until("too few folds or no plain write have happened", || {
-            wrapper.folds.load(Ordering::Relaxed) >= folds_min && lock(&run.ledger).count(Debit::ReadAndWrite) > 0
+            commits.folds.load(Ordering::Relaxed) >= FOLDS_MIN && lock(&run.ledger).count(Debit::ReadAndWrite) > 0
         })
     })?;
     // Running totals could hide a wrong fold, but they hold only until a restart.
@@ -137,7 +125,7 @@ pub fn check<S: Store>(
     let ledger = std::mem::take(&mut *lock(&run.ledger));
     let [adds, adds_after_read, writes] =
         [Debit::Add, Debit::ReadAndAdd, Debit::ReadAndWrite].map(|debit| ledger.count(debit));
-    let (readings, folds) = (ledger.readings.len() as u64, wrapper.folds.load(Ordering::Relaxed));
+    let (readings, folds) = (ledger.readings.len() as u64, commits.folds.load(Ordering::Relaxed));
     lock(&run.errors).iter().for_each(|error| violations.add(error));
     history::check(&ledger, violations);
     ledger.verify(violations);

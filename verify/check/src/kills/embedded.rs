@@ -6,11 +6,10 @@
 //! The start after failed writes finds them in the page cache, and only the next power cut shows whether it trusted them.
 //! Some faults strike while the database opens.
 //!
-//! The load alone takes minutes to fill a memtable. So with `--power`, some runs add ballast. A direct store gets ballast until
-//! it has gone on to its next journal. The first fault waits until the sealed journal is flushed and deleted; the others strike
-//! meanwhile. A logged store writes no journal, and gets ballast until the fault, which strikes amid flushes and compactions.
+//! The load alone takes minutes to fill a memtable. So with `--power`, some runs add ballast. That goes on until the fault,
+//! which strikes amid flushes and compactions.
 //!
-//! A logged database writes a commit to its store only after a second, and then syncs the store and releases the commit.
+//! A database writes a commit to its store only after a second, and then syncs the store and releases the commit.
 //! Most runs are over by then. So some runs last longer, under a light load that keeps the database small.
 //!
 //! With `--fill`, the fault is a disk that fills up. Commits must resume once there is space, and after the kill the program must
@@ -31,7 +30,7 @@ use serde::Serialize;
 use seriatim_kit::Process;
 
 use self::program::{APPLIED, Load, OPENED, READY, REFUSED};
-use self::store_files::{journals, newest, tables};
+use self::store_files::newest_table;
 use super::full_disk::FullDisk;
 use super::{KillsArgs, NOT_REFUSED, power};
 use crate::error::{CheckError, doing};
@@ -49,7 +48,7 @@ const EARLY_EVERY: u32 = 5;
 const LOADS_REPEAT_EVERY: usize = 3;
 /// Three runs have ballast, and one more for this many cycles. Every opening reads it.
 const CYCLES_PER_BALLAST: usize = 50;
-/// The tables that a logged store begins under ballast before the fault. Every fourth flush is followed by a compaction.
+/// The tables that the store begins under ballast before the fault. Every fourth flush is followed by a compaction.
 const BALLAST_TABLES: u64 = 5;
 /// How long a run under light load goes on at most, once the store has been written. The store is first synced within that time.
 const LIGHT_RUN_MS_MAX: u64 = 2_000;
@@ -68,13 +67,9 @@ pub struct Report {
     full_disks: u64,
     /// Starts that were interrupted by a fault.
     interrupted_starts: u64,
-    /// Times when the store went on to its next journal.
-    journal_rotations: u64,
-    /// Faults that left a sealed journal.
-    faults_while_sealed: u64,
     /// Faults after which some rows were only in tables.
     faults_after_flush: u64,
-    /// Faults in runs in which a logged database had written commits to its store.
+    /// Faults in runs in which the database had written commits to its store.
     faults_after_apply: u64,
     acknowledged: u64,
     /// Commits that were acknowledged or read, and missing later. Must be 0.
@@ -98,7 +93,6 @@ impl Program {
         let mut arguments = Vec::from(arguments.map(String::from));
         arguments.push(format!("--load={}", value_name(load)));
         arguments.extend(args.fill.then(|| "--outlast-full-disk".into()));
-        arguments.extend(args.kind.choose(args.common.inject_bug).flag());
         arguments.extend(args.common.inject_bug.map(InjectedBug::flag));
         let restrictions = Restrictions { deny: args.deny, ..Restrictions::default() };
         // Its log would only repeat the injected errors.
@@ -118,7 +112,7 @@ struct Observer {
     /// For each thread, the rows that were acknowledged or read.
     counts: Vec<u64>,
     is_ready: bool,
-    /// Whether a logged database has written to its store in this run.
+    /// Whether the database has written to its store in this run.
     has_applied: bool,
     /// Whether a commit was refused since the disk was last filled.
     was_refused: bool,
@@ -210,25 +204,18 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
     let faults: &[_] = if args.fail_writes { &[("fail", "heal"), ("off", "on")] } else { &[("off", "on")] };
     let mut full_disk = args.fill.then(|| FullDisk::beside(&data, args.snapshot.clone())).transpose()?;
     let ballasts = if args.power.is_some() || args.fill { 3 + args.cycles as usize / CYCLES_PER_BALLAST } else { 0 };
-    let kind = args.kind.choose(run.bug);
     for (number, (strike, mend)) in faults.iter().cycle().take(faults.len() * args.cycles as usize).enumerate() {
         run.check_interrupted()?;
         let load = match number % LOADS_REPEAT_EVERY {
             0 if number / LOADS_REPEAT_EVERY < ballasts => Load::Ballast,
-            1 if kind.is_logged() => Load::Light,
+            1 => Load::Light,
             _ => Load::Full,
         };
-        let (active, last_table) = (newest(&journals(&data)), newest(&tables(&data)));
+        let last_table = newest_table(&data);
         let program = Program::start(args, &data, load)?;
-        if load == Load::Ballast && kind.is_logged() {
-            let has_begun_tables = |_: &_| newest(&tables(&data)) >= last_table + BALLAST_TABLES;
+        if load == Load::Ballast {
+            let has_begun_tables = |_: &_| newest_table(&data) >= last_table + BALLAST_TABLES;
             observer.run_until(&program, "the store did not flush its memtables", has_begun_tables)?;
-            observer.run(&program, Duration::from_millis(random.u64(..=args.load_ms / 10)))?;
-        } else if load == Load::Ballast {
-            observer.run_until(&program, "the store did not replace its journal", |_| {
-                let ids = journals(&data);
-                newest(&ids) > active && (number > 0 || ids[0] > active)
-            })?;
             observer.run(&program, Duration::from_millis(random.u64(..=args.load_ms / 10)))?;
         } else if load == Load::Light {
             observer.run_until(&program, "no commit reached the store", |observer| observer.has_applied)?;
@@ -261,12 +248,8 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
             observer.kill(program);
             disk.free()?;
         }
-        let (left, report) = (journals(&data), &mut observer.report);
-        report.journal_rotations = newest(&left);
-        report.faults_while_sealed += u64::from(left.len() > 1);
-        // The first table of a logged store is from its creation.
-        let has_flushed = if kind.is_logged() { newest(&tables(&data)) > 0 } else { left.first() > Some(&0) };
-        report.faults_after_flush += u64::from(has_flushed);
+        // The store's first table is from its creation.
+        observer.report.faults_after_flush += u64::from(newest_table(&data) > 0);
     }
     observer.run(&Program::start(args, &data, Load::Full)?, Duration::ZERO)?;
     let Observer { mut recoveries, report, .. } = observer;
@@ -291,8 +274,6 @@ impl fmt::Display for Report {
             ("failed writes and syncs", self.failed_writes),
             ("full disks that refused commits", self.full_disks),
             ("faults during a start", self.interrupted_starts),
-            ("journal rotations", self.journal_rotations),
-            ("faults that left a sealed journal", self.faults_while_sealed),
             ("faults after a flush to tables", self.faults_after_flush),
             ("faults after commits were applied", self.faults_after_apply),
             ("commits acknowledged", self.acknowledged),

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kit::{Certificates, Fault, GroupPlan, Redis, RedisGroup, Replicated};
-use seriatim_kv::store::partitions::{Query, Read};
-use seriatim_kv::store::{PageLimits, Row, Store, StoreError};
+use seriatim_kv::store::partitions::{Answer, Partitions, Query, Read};
+use seriatim_kv::store::{PageLimits, StoreError};
 use seriatim_kv::{Durability, Error, PostgresStore, RedisStore};
 
 use super::counts::Failovers;
 use super::group;
 use crate::clients::ClientPool;
 use crate::error::{CheckError, doing, running};
+use crate::harness::args::InjectedBug;
 use crate::harness::run::Run;
 use crate::harness::stores::redis_command;
 
@@ -62,11 +63,11 @@ pub struct StoreArgs {
     #[arg(long)]
     tls: bool,
     /// Add one more such store after half of the run. Clients and faults go on until that is done
-    #[arg(long, conflicts_with = "direct")]
+    #[arg(long)]
     pub add_store: bool,
     /// In place of failovers: replace, reschedule and delay replicas, cut a primary's power, and put an early copy of each store
     /// back near the end. For --store redis and --store postgres
-    #[arg(long, conflicts_with_all = ["direct", "add_store", "replicas", "promotions"])]
+    #[arg(long, conflicts_with_all = ["add_store", "replicas", "promotions"])]
     pub maintenance: bool,
 }
 
@@ -83,12 +84,15 @@ pub struct Stores {
     description: String,
     /// An option of their URLs.
     option: Option<&'static str>,
+    /// The injected bug `replica-claims-position`.
+    claims_position: bool,
     _certificates: Option<Certificates>,
 }
 
 impl Stores {
-    pub fn start(run: &Run, args: StoreArgs, is_direct: bool) -> Result<Stores, CheckError> {
+    pub fn start(run: &Run, args: StoreArgs) -> Result<Stores, CheckError> {
         let StoreArgs { store: kind, shards, replicas, tls, add_store, maintenance } = args;
+        let claims_position = run.bug == Some(InjectedBug::ReplicaClaimsPosition);
         let replicas = if maintenance { super::maintenance::REPLICAS } else { replicas };
         let (redis, settings) = match kind {
             StoreKind::Postgres => ("", "max_connections=300"),
@@ -100,10 +104,8 @@ impl Stores {
             StoreKind::Redis | StoreKind::Postgres if tls => {
                 return Err(CheckError::Impossible("--tls needs --store cluster or --store sentinel"));
             }
-            StoreKind::Cluster | StoreKind::Sentinel if is_direct => {
-                return Err(CheckError::Impossible(
-                    "a cluster and Sentinels need a logged database: leave out --direct",
-                ));
+            StoreKind::Cluster | StoreKind::Sentinel if claims_position => {
+                return Err(CheckError::Impossible("this injected bug needs --store redis or --store postgres"));
             }
             StoreKind::Cluster | StoreKind::Sentinel if maintenance => {
                 return Err(CheckError::Impossible("--maintenance needs --store redis or --store postgres"));
@@ -138,7 +140,7 @@ impl Stores {
         let option = (settings == Redis::SYNCED).then_some("replica-appendfsync=always");
         let tls = if tls { " with TLS" } else { "" };
         let description = format!("{count} x {what}{tls} ({settings}), replicas of each: {replicas}");
-        Ok(Stores { all, option, description, _certificates: certificates })
+        Ok(Stores { all, option, description, claims_position, _certificates: certificates })
     }
 
     pub fn count(&self) -> usize {
@@ -170,7 +172,6 @@ impl Stores {
     pub fn fail_over(
         &mut self,
         number: usize,
-        is_direct: bool,
         pool: &mut ClientPool,
         random: &mut fastrand::Rng,
         counts: &mut Failovers,
@@ -197,13 +198,17 @@ impl Stores {
             counts.deposed += 1;
             return Ok(());
         }
-        let before = balances(store, is_direct)?;
+        let before = with_primary(store, accounts)?;
         store.kill(old);
         // No applier may repair the loss before it is counted.
         store.front().fault(Fault::Cut);
         store.promote(new).map_err(doing("promote a replica"))?;
-        let after = balances(store, is_direct)?;
+        let after = with_primary(store, accounts)?;
+        if self.claims_position {
+            with_primary(store, |promoted| claim_positions(promoted, &before, &after))?;
+        }
         store.front().fault(Fault::None);
+        let (before, after) = (newest_versions(before), newest_versions(after));
         counts.note_loss(before.iter().filter(|(row, version)| after.get(*row) < Some(version)).count());
         Ok(())
     }
@@ -237,25 +242,38 @@ impl fmt::Display for Stores {
     }
 }
 
-/// The newest version of each balance that the primary itself holds.
-fn balances(store: &Replicated, is_direct: bool) -> Result<HashMap<Vec<u8>, WritePointer>, CheckError> {
+/// Works on the primary itself, and not through the address that the clients have.
+fn with_primary<T>(
+    store: &Replicated,
+    work: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>,
+) -> Result<T, CheckError> {
     let address = store.address_of(store.primary()).map_err(doing("find a primary"))?;
-    let rows = match address.starts_with("redis") {
-        true => RedisStore::connect(&address, Durability::Process).and_then(|store| accounts(&store, is_direct)),
-        false => PostgresStore::connect(&address, Durability::Process).and_then(|store| accounts(&store, is_direct)),
+    let done = match address.starts_with("redis") {
+        true => RedisStore::connect(&address, Durability::Process).and_then(|store| work(&store)),
+        false => PostgresStore::connect(&address, Durability::Process).and_then(|store| work(&store)),
     };
-    let rows = rows.map_err(Error::from).map_err(running("read a primary"))?;
-    Ok(rows.into_iter().filter_map(|row| Some((row.row, row.versions.newest.first()?.pointer))).collect())
+    done.map_err(Error::from).map_err(running("ask a primary"))
 }
 
-/// The first page of accounts, of the store or of each of its partitions.
-fn accounts(store: &impl Store, is_direct: bool) -> Result<Vec<Row>, StoreError> {
+/// For each partition, its header and its first page of accounts.
+fn accounts(store: &dyn Partitions) -> Result<Vec<Answer>, StoreError> {
     let (start, end) = (b"accounts".to_vec(), b"accounts\xff".to_vec());
     let (at_most, limits) = (WritePointer::MAX, PageLimits { versions: 1, ..PageLimits::default() });
-    let Some(partitions) = store.partitions().filter(|_| !is_direct) else {
-        return Ok(store.scan(&start, &end, at_most, limits)?.rows);
-    };
     let query = Query::Range { start, end, at_most, limits, share: None };
-    let reads: Vec<_> = (0..PARTITIONS).map(|partition| Read { partition, query: query.clone() }).collect();
-    Ok(partitions.read(&reads)?.into_iter().flat_map(|answer| answer.page.rows).collect())
+    store.read(&Vec::from_iter((0..PARTITIONS).map(|partition| Read { partition, query: query.clone() })))
+}
+
+fn newest_versions(answers: Vec<Answer>) -> HashMap<Vec<u8>, WritePointer> {
+    let rows = answers.into_iter().flat_map(|answer| answer.page.rows);
+    rows.filter_map(|row| Some((row.row, row.versions.newest.first()?.pointer))).collect()
+}
+
+/// Gives each partition of a promoted replica the header that it had in the killed primary.
+fn claim_positions(promoted: &dyn Partitions, in_killed: &[Answer], in_promoted: &[Answer]) -> Result<(), StoreError> {
+    for ((partition, killed), own) in (0..PARTITIONS).zip(in_killed).zip(in_promoted) {
+        if let Some((own, claimed)) = own.header.zip(killed.header) {
+            promoted.replace_header(partition, own, claimed)?;
+        }
+    }
+    Ok(())
 }

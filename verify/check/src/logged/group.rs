@@ -13,7 +13,7 @@ use crate::error::{CheckError, doing};
 /// The slots that move after each failover, and the pause before each of their keys.
 const MIGRATIONS: usize = 2;
 const KEY_PAUSE: Duration = Duration::from_millis(60);
-/// The keys with the newest versions of rows, in either layout.
+/// The keys with the newest versions of rows.
 const PARTITION_KEYS: &str = "seriatim:*:newest*";
 
 /// A line for each balance in these keys: a hash of its row, and its newest version. A store refuses to read a replica.

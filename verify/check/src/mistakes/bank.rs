@@ -8,18 +8,12 @@ use std::thread::{self, Scope};
 use std::time::Duration;
 
 use seriatim_client::{Client, ClientOptions};
-use seriatim_core::WritePointer;
 use seriatim_kit::Redis;
 use seriatim_kv::logged::rebuild::outlast_losses;
-use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
-use seriatim_kv::{
-    AnyStore, Db, Durability, Error, RedisStore, RetryPolicy, RunOptions, StoreError, StoreName, Table, TransportError,
-    Tx,
-};
+use seriatim_kv::{Db, Durability, Error, RedisStore, RunOptions, StoreName, Table, TransportError, Tx};
 
 use crate::error::{CheckError, running};
 use crate::harness::Harness;
-use crate::harness::args::DatabaseKind;
 use crate::harness::report::Violations;
 
 const ACCOUNTS: u8 = 24;
@@ -53,46 +47,25 @@ impl Site {
     }
 
     pub fn open(&self) -> Result<Db, Error> {
-        self.open_with(AnyStore::from)
+        let mut shards = Vec::new();
+        for (name, address) in &self.shards {
+            shards.push((StoreName::new(name).expect("a short name"), RedisStore::connect(address, Durability::Sync)?));
+        }
+        Ok(Db::sharded(shards, self.client()?))
     }
 
-    /// Opens the database as `tables serve` does. A logged database then serves what is left after a store's loss.
+    /// Opens the database as `tables serve` does, which serves what is left after a store's loss.
     pub fn open_as_server(&self) -> Result<Db, Error> {
         let db = self.open()?;
         outlast_losses(&db);
         Ok(db)
     }
-
-    fn open_with(&self, wrap: impl Fn(RedisStore) -> AnyStore) -> Result<Db, Error> {
-        let mut shards = Vec::new();
-        for (name, address) in &self.shards {
-            shards.push((
-                StoreName::new(name).expect("a short name"),
-                wrap(RedisStore::connect(address, Durability::Sync)?),
-            ));
-        }
-        Ok(Db::sharded(shards, self.client()?))
-    }
-}
-
-/// Makes a client leave its first row behind, as if it had died.
-struct Dies;
-
-impl Interceptor for Dies {
-    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        let died = || StoreError::Doubtful { action: "go on", source: "the client has died".into() };
-        match call {
-            StoreCall::Put(_) => forward().and_then(|_| Err(died())),
-            StoreCall::Remove => Err(died()),
-            _ => forward(),
-        }
-    }
 }
 
 pub struct Bank<'a> {
-    pub kind: DatabaseKind,
     pub site: Site,
-    pub is_neglected: AtomicBool,
+    /// The name under which the sequencer knows the database.
+    pub registration: StoreName,
     tellers: [Teller; TELLERS],
     audits: AtomicU64,
     refusals: AtomicU64,
@@ -115,11 +88,11 @@ struct Reading {
 }
 
 impl Reading {
-    fn by(transfers: &Table, read: impl Fn(&Table, &[u8]) -> Result<i64, Error>) -> Result<Reading, Error> {
+    fn by(tx: &Tx<'_>, transfers: &Table) -> Result<Reading, Error> {
         Ok(Reading {
-            coins: (0..ACCOUNTS).map(|key| read(&accounts(), &[key])).sum::<Result<i64, Error>>()?,
-            counts: (0..TELLERS as u8).map(|key| read(&counts(), &[key])).collect::<Result<Vec<_>, Error>>()?,
-            counter: read(transfers, b"all")?,
+            coins: (0..ACCOUNTS).map(|key| tx.counter(&accounts(), &[key])).sum::<Result<i64, Error>>()?,
+            counts: (0..TELLERS as u8).map(|key| tx.counter(&counts(), &[key])).collect::<Result<Vec<_>, Error>>()?,
+            counter: tx.counter(transfers, b"all")?,
         })
     }
 }
@@ -142,45 +115,26 @@ fn change(tx: &mut Tx<'_>, table: &Table, key: u8, by: i64) -> Result<i64, Error
 }
 
 impl<'a> Bank<'a> {
-    pub fn open(violations: &'a Violations, kind: DatabaseKind, site: Site) -> Result<Bank<'a>, CheckError> {
-        let (is_neglected, tellers, audits, refusals) = Default::default();
-        let bank = Bank { kind, site, is_neglected, tellers, audits, refusals, violations };
-        let db = bank.site.open().map_err(running("open the database"))?;
-        kind.create(&db)?;
-        bank.fill(&db).map_err(running("open the accounts"))?;
-        Ok(bank)
+    pub fn open(violations: &'a Violations, site: Site) -> Result<Bank<'a>, CheckError> {
+        let db = site.open().map_err(running("open the database"))?;
+        let registration = db.init_logged().map_err(running("create the database"))?.registration;
+        let fill =
+            |tx: &mut Tx<'_>| (0..ACCOUNTS).try_for_each(|key| tx.put(&accounts(), &[key], &COINS.to_be_bytes()));
+        db.run(fill).map_err(running("open the accounts"))?;
+        let (tellers, audits, refusals) = Default::default();
+        Ok(Bank { site, registration, tellers, audits, refusals, violations })
     }
 
-    pub fn fill(&self, db: &Db) -> Result<(), Error> {
-        db.run(|tx| (0..ACCOUNTS).try_for_each(|key| tx.put(&accounts(), &[key], &COINS.to_be_bytes())))
-    }
-
-    /// Starts the tellers, a cleaner, and in a direct database clients that die between their writes.
+    /// Starts the tellers and a cleaner.
     pub fn start_load<'s>(&'s self, scope: &'s Scope<'s, '_>, stop: &'s AtomicBool) {
         for number in 0..TELLERS {
             scope.spawn(move || self.serve(stop, |db| self.work(db, number)));
         }
-        scope.spawn(|| self.clean_until(stop));
-        if self.kind.is_logged() {
-            return;
-        }
-        scope.spawn(|| {
-            while !stop.load(SeqCst) {
-                drop(self.die_halfway());
-                thread::sleep(5 * PAUSE);
-            }
-        });
-    }
-
-    pub fn clean_until(&self, stop: &AtomicBool) {
-        self.serve(stop, |db| {
+        let clean = |db: &Db| {
             thread::sleep(4 * PAUSE);
-            if self.is_neglected.load(SeqCst) {
-                Ok(())
-            } else {
-                db.clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).map(drop)
-            }
-        });
+            db.clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).map(drop)
+        };
+        scope.spawn(move || self.serve(stop, clean));
     }
 
     /// Repeats `step` on one `Db`. After an error that is no refusal, the client starts anew.
@@ -215,29 +169,12 @@ impl<'a> Bank<'a> {
         Ok(())
     }
 
-    /// Leaves a version of a transaction that never commits. Returns its pointer if it got that far.
-    pub fn die_halfway(&self) -> Result<Option<WritePointer>, Error> {
-        let db = self.site.open_with(|store| Intercepted::<_, Dies>::new(store, Dies).into())?;
-        let (options, mut dead) =
-            (RunOptions { timeout_ms: Some(500), retry: RetryPolicy::once(), ..RunOptions::default() }, None);
-        let failed = db.run_with(options, |tx| {
-            dead = Some(tx.write_pointer());
-            change(tx, &accounts(), fastrand::u8(..ACCOUNTS), 1000)
-        });
-        Ok(dead.filter(|_| matches!(failed, Err(Error::Store(StoreError::Doubtful { action: "go on", .. })))))
-    }
-
     /// Reads everything at one snapshot, and notes a violation if a value is wrong. Returns whether all are right.
     pub fn audit(&self, db: &Db, transfers: &Table, client: &str) -> Result<bool, Error> {
         let acknowledged = self.tellers.each_ref().map(|teller| teller.acknowledged.load(SeqCst));
-        let Reading { coins, counts, counter } = if self.kind.is_logged() {
-            // The first read of an old copy waits for its repair, which may outlast a view but not a transaction.
-            let options = RunOptions { timeout_ms: Some(AUDIT_TIMEOUT_MS), ..RunOptions::default() };
-            db.run_with(options, |tx| Reading::by(transfers, |table, key| tx.counter(table, key)))?.value
-        } else {
-            let view = db.snapshot()?;
-            Reading::by(transfers, |table, key| view.counter(table, key))?
-        };
+        // The first read of an old copy waits for its repair, which may outlast a view but not a transaction.
+        let options = RunOptions { timeout_ms: Some(AUDIT_TIMEOUT_MS), ..RunOptions::default() };
+        let Reading { coins, counts, counter } = db.run_with(options, |tx| Reading::by(tx, transfers))?.value;
         let expected = i64::from(ACCOUNTS) * COINS;
         let is_right = coins == expected
             && counter == counts.iter().sum::<i64>()

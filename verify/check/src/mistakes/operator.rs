@@ -1,17 +1,15 @@
 //! The mistakes of `check mistakes`. Each is undone afterwards, so that the bank goes on with all its commits.
 
 use std::fs;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kit::Redis;
-use seriatim_kv::store::partitions::{Query, Read};
-use seriatim_kv::{Db, Error, Mismatch, Progress, Store, Table, TransportError};
+use seriatim_kv::store::partitions::{Partitions, Query, Read};
+use seriatim_kv::{Db, Error, Mismatch, Table};
 
 use super::bank::{Bank, Site, transfers};
 use super::{Mistake, SERVER_FLAGS, Trials};
@@ -25,13 +23,11 @@ use seriatim_console::output::chain;
 /// Copies database 0 of a Redis server to database 1, atomically.
 const COPY: &str = "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', 1) end";
 const EMPTY_SPARE: &str = "redis.call('SELECT', 1) redis.call('FLUSHDB')";
-/// The time within which a running client learns the stamps of the others.
-const STAMPS_KNOWN_AFTER: Duration = Duration::from_secs(1);
 /// Attempts of a new client, which a busy machine can make fail for other reasons.
 const ATTEMPTS: usize = 5;
 /// On a busy machine, audit after audit may outlast its snapshot of one second. For this long, those count as no attempt.
 const SLOW_AUDITS_FOR: Duration = Duration::from_secs(120);
-/// The partitions of a new logged database.
+/// The partitions of a new database.
 const PARTITIONS: u16 = 16;
 
 pub struct Operator<'a> {
@@ -52,9 +48,7 @@ impl<'a> Operator<'a> {
             (self.bank, tempfile::tempdir_in(&self.harness.directory).map_err(doing("create a directory"))?);
         let mut try_with = |bank: &Bank<'_>, site: &Site, transfers: &Table| {
             try_new_client(bank, Opener::Program, site, transfers, mistake, trials);
-            if bank.kind.is_logged() {
-                try_new_client(bank, Opener::TableServer, site, transfers, mistake, trials);
-            }
+            try_new_client(bank, Opener::TableServer, site, transfers, mistake, trials);
         };
         let mut try_at = |site: &Site| try_with(bank, site, &transfers());
         bank.wait_for_recovery(self.harness)?;
@@ -68,7 +62,6 @@ impl<'a> Operator<'a> {
                 if mistake == Mistake::OldStore {
                     run_on(stores, &["EVAL", COPY, "0"])?;
                     self.wait_until_stores_advance()?;
-                    thread::sleep(STAMPS_KNOWN_AFTER);
                     bank.wait_for_attempts(self.harness)?;
                 }
                 let swap = || run_on(stores, &["SWAPDB", "0", "1"]);
@@ -96,36 +89,14 @@ impl<'a> Operator<'a> {
                 seriatim(&["backup", "restore"], &archive, &restored)?;
                 try_at(&self.at(&other_server(scratch.path())?));
             }
-            Mistake::UncleanedDatabase => self.neglect(&mut |site| try_with(self.shop, site, &transfers()))?,
+            Mistake::RemovedRegistration => {
+                let (shop, client) = (self.shop, self.harness.connect()?);
+                client.remove_store(&shop.registration)?;
+                try_with(shop, &shop.site, &transfers());
+                client.register_store(&shop.registration)?;
+            }
             Mistake::WrongTableKind => try_with(bank, &bank.site, &Table::new(transfers().name())),
         }
-        Ok(())
-    }
-
-    /// A client of the shop dies, and only the bank is cleaned. Then the operator removes the shop's registration.
-    fn neglect(&self, try_at: &mut dyn FnMut(&Site)) -> Result<(), CheckError> {
-        let (shop, mut dead) = (self.shop, None);
-        shop.is_neglected.store(true, SeqCst);
-        while dead.is_none() {
-            self.harness.check_interrupted()?;
-            dead = shop.die_halfway().map_err(running("leave half a transaction"))?;
-        }
-        self.poll(|| {
-            let reported = self.bank.site.open()?.clean_pass(&mut |_| ControlFlow::Continue(()))?.bounds;
-            Ok(Some(reported.clean) > dead)
-        })?;
-        try_at(&shop.site);
-        let remove = || {
-            let registration = shop.site.open()?.verify()?.registration;
-            shop.site
-                .client()?
-                .remove_store(&registration)
-                .map_err(|error| Error::Transport(TransportError::from(error)))
-        };
-        remove().map_err(running("remove a registration"))?;
-        try_at(&shop.site);
-        shop.site.open().and_then(|db| db.attach().and_then(|_| shop.fill(&db))).map_err(running("attach a store"))?;
-        shop.is_neglected.store(false, SeqCst);
         Ok(())
     }
 
@@ -156,17 +127,6 @@ impl<'a> Operator<'a> {
         server.restart()
     }
 
-    /// The progress that each store of the direct bank has recorded.
-    fn progress(&self) -> Result<Vec<Progress>, CheckError> {
-        let records =
-            self.bank.site.open().and_then(|db| db.identities()).map_err(running("read the identity records"))?;
-        Ok(records.into_iter().map(|(_, record)| record.map(|record| record.progress).unwrap_or_default()).collect())
-    }
-
-    fn wait_for(&self, holds: impl Fn(&Progress) -> bool) -> Result<(), CheckError> {
-        self.poll(|| Ok(self.progress().is_ok_and(|all| all.iter().all(&holds))))
-    }
-
     /// Repeats `probe` until it returns true. An error counts as false.
     fn poll(&self, probe: impl Fn() -> Result<bool, Error>) -> Result<(), CheckError> {
         self.harness.wait_until("the stores make no progress", || {
@@ -177,33 +137,24 @@ impl<'a> Operator<'a> {
 
     /// Waits until the stores have removed or overwritten versions that are current now.
     fn wait_until_versions_are_gone(&self) -> Result<(), CheckError> {
-        if !self.bank.kind.is_logged() {
-            let now = self.progress()?[0].stamp;
-            return self.wait_for(|progress| progress.collected > now);
-        }
         let view = self.bank.site.open().and_then(|db| db.snapshot()).map_err(running("take a snapshot"))?;
         let now = view.snapshot().read_pointer;
         drop(view);
         self.poll(|| Ok(self.highest_bound()? > now))
     }
 
-    /// The pointer below which some partition in the first store of the logged bank may lack versions.
+    /// The pointer below which some partition in the first store of the bank may lack versions.
     fn highest_bound(&self) -> Result<WritePointer, Error> {
         let store = redis_store(&self.stores[0])?;
-        let partitions = store.partitions().expect("Redis keeps partitions");
         let reads = Vec::from_iter((0..PARTITIONS).map(|partition| Read { partition, query: Query::Header }));
-        let headers = partitions.read(&reads)?.into_iter().filter_map(|answer| answer.header);
+        let headers = store.read(&reads)?.into_iter().filter_map(|answer| answer.header);
         Ok(headers.map(|header| header.bound).max().unwrap_or(WritePointer(0)))
     }
 
     /// Waits for further commits, and until the sequencer knows that the stores have these commits.
     fn wait_until_stores_advance(&self) -> Result<(), CheckError> {
         self.bank.wait_for_recovery(self.harness).and_then(|()| self.bank.wait_for_recovery(self.harness))?;
-        if self.bank.kind.is_logged() {
-            return self.harness.wait_until_ok("the stores do not catch up", || self.bank.site.open()?.catch_up());
-        }
-        let before = self.progress()?.iter().map(|progress| progress.stamp).max().unwrap_or(WritePointer(0));
-        self.wait_for(|progress| progress.confirmed > before)
+        self.harness.wait_until_ok("the stores do not catch up", || self.bank.site.open()?.catch_up())
     }
 }
 

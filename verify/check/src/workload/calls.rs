@@ -14,7 +14,7 @@ use seriatim_core::retry::Backoff;
 use seriatim_kv::{BoxError, Error};
 use tokio_postgres::error::SqlState;
 
-use super::{Step, Totals, microseconds};
+use super::callers::{Step, Totals, microseconds};
 use crate::harness::threads::lock;
 
 /// The pauses of `Tables::run`.
@@ -87,7 +87,7 @@ impl Calls {
         match result {
             Ok(change) => {
                 counts.ns.saturating_record(took.as_nanos() as u64);
-                Ok(Step { change, attempts, pending: None })
+                Ok(Step { change, attempts })
             }
             Err(error) if has_lost(&error) => {
                 counts.failed += 1;

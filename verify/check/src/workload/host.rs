@@ -16,8 +16,7 @@ use crate::harness::run::Run;
 /// What a run keeps on a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tenant {
-    Logged,
-    Direct,
+    Tables,
     /// Plain rows, for the store's own transactions.
     Baseline,
 }
@@ -29,12 +28,12 @@ pub enum Host {
 
 impl Host {
     /// Uses the server at `url`.
-    pub fn at(url: &str, tenant: Tenant) -> Result<Host, CheckError> {
+    pub fn at(url: &str) -> Result<Host, CheckError> {
         let url = url.trim();
         let url = ['"', '\''].iter().find_map(|&quote| url.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(url);
         match seriatim_kv::store::postgres::is_address(url) {
             true => PostgresHost::at(url).map(Host::Postgres),
-            false => RedisHost::at(url, tenant).map(Host::Redis),
+            false => RedisHost::at(url).map(Host::Redis),
         }
     }
 
@@ -46,9 +45,8 @@ impl Host {
         }
     }
 
-    /// A given Redis in which the run has a direct database.
-    pub fn unprefixed(&mut self) -> Option<&mut RedisHost> {
-        if let Host::Redis(host) = self { Some(host).filter(|host| host.is_unprefixed()) } else { None }
+    pub fn redis(&self) -> Option<&RedisHost> {
+        if let Host::Redis(host) = self { Some(host) } else { None }
     }
 
     /// The CPU seconds of each of its servers, under a name that tells them from others. `None` if they cannot be seen.
@@ -56,14 +54,6 @@ impl Host {
         match self {
             Host::Redis(host) => host.cpu().map(Some),
             Host::Postgres(host) => host.cpu(),
-        }
-    }
-
-    /// The memory of Redis, or the size of the run's tables in PostgreSQL.
-    pub fn bytes(&self) -> Result<u64, CheckError> {
-        match self {
-            Host::Redis(host) => host.bytes(),
-            Host::Postgres(host) => host.bytes(),
         }
     }
 

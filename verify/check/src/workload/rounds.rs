@@ -15,7 +15,7 @@ use seriatim_console::output::note;
 use seriatim_kv::Error;
 use seriatim_perf::{Disturbance, Steal};
 
-use super::{Step, microseconds, repeat};
+use super::callers::{Step, microseconds, repeat};
 use crate::error::{CheckError, running};
 use crate::harness::run::Run;
 

@@ -1,7 +1,5 @@
 //! Encoding of keys and values that consist of integers.
 
-use seriatim_kv::{Error, Table, Tx};
-
 /// Encodes a key that sorts in numeric order.
 pub fn key<const N: usize>(numbers: [u32; N]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
@@ -15,9 +13,4 @@ pub fn value<const N: usize>(numbers: [i64; N]) -> Vec<u8> {
 pub fn read<const N: usize>(value: &[u8]) -> [i64; N] {
     let mut numbers = value.as_chunks::<8>().0.iter().map(|number| i64::from_le_bytes(*number));
     std::array::from_fn(|_| numbers.next().unwrap_or_default())
-}
-
-/// The numbers of a row, zeroes if it is not there.
-pub fn get<const N: usize>(tx: &Tx<'_>, table: &Table, key: &[u8]) -> Result<[i64; N], Error> {
-    Ok(read(&tx.get(table, key)?.unwrap_or_default()))
 }

@@ -13,7 +13,7 @@ use seriatim_perf::Machine;
 
 use self::accounts::{Accounts, Op, Transfers};
 use self::baseline::Baseline;
-use super::database::{Database, DatabaseArgs, Loaded};
+use super::database::{Database, DatabaseArgs};
 use super::host::Host;
 use super::rounds::{Measured, Quartiles, RoundsArgs, Side, alternate};
 use crate::error::{CheckError, running};
@@ -48,11 +48,8 @@ pub struct TransferArgs {
     /// Number of accounts
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(2..=10_000_000))]
     accounts: u32,
-    /// Use a direct database, without a cleaner, instead of a logged one
-    #[arg(long)]
-    direct: bool,
-    /// Megabytes of the row cache of a logged database; 0 turns it off [default: that of a new Db]
-    #[arg(long, value_name = "MB", conflicts_with = "direct")]
+    /// Megabytes of the row cache; 0 turns it off [default: that of a new Db]
+    #[arg(long, value_name = "MB")]
     cache_mb: Option<u32>,
     /// Measure these setups, or all, each on new servers and with its baseline, and print a table with their targets
     #[arg(long, value_enum, value_name = "SETUP", num_args = 0.., value_delimiter = ',')]
@@ -72,7 +69,6 @@ struct Report {
     op: Op,
     accounts: u32,
     callers: u16,
-    logged: bool,
     /// `None` for the default.
     cache_mb: Option<u32>,
     #[serde(flatten)]
@@ -126,14 +122,11 @@ fn measure(run: &Run, args: &TransferArgs) -> Result<Report, CheckError> {
         None if args.baseline => Some(Baseline::start(&run.part("baseline")?, &args.database, accounts, callers)?),
         None => None,
     };
-    let (database, transfers) =
-        (Database::create(run, &args.database, !args.direct, callers)?, Transfers::new(accounts));
+    let database = Database::create(run, &args.database, callers)?;
     args.cache_mb.inspect(|&mb| database.db.set_cache_bytes((mb as usize) << 20));
-    let loaded = Loaded::fill(run, &database, &transfers)?;
-    if database.is_logged {
-        transfers.read_all(&database.db).map_err(running("read the accounts"))?;
-    }
-    let mut sides: Vec<&dyn Side<i64>> = vec![&loaded];
+    let transfers = Transfers::fill(&database, accounts)?;
+    run.check_interrupted()?;
+    let mut sides: Vec<&dyn Side<i64>> = vec![&transfers];
     sides.extend(baseline.as_ref().map(|baseline| baseline as &dyn Side<i64>));
     let mut measured = alternate(run, args.rounds, callers, &sides)?.into_iter();
     let seriatim = Described { setup: database.to_string(), measured: measured.next().expect("one for each side") };
@@ -147,7 +140,6 @@ fn measure(run: &Run, args: &TransferArgs) -> Result<Report, CheckError> {
         op: args.op,
         accounts: args.accounts,
         callers,
-        logged: !args.direct,
         cache_mb: args.cache_mb,
         rounds: args.rounds,
         ratio: baseline.as_ref().map(|baseline| seriatim.measured.ratio_to(&baseline.measured)),
@@ -164,18 +156,20 @@ fn measure(run: &Run, args: &TransferArgs) -> Result<Report, CheckError> {
 fn row_bytes(
     run: &Run,
     database: &Database,
-    transfers: &Transfers,
+    transfers: &Transfers<'_>,
     baseline: &Baseline,
 ) -> Result<Option<RowBytes>, CheckError> {
-    let (count, hosts) = (transfers.accounts.count, &database.hosts);
-    if hosts.is_empty() || !hosts.iter().all(|host| matches!(host, Host::Redis(_))) {
+    let hosts = Vec::from_iter(database.hosts.iter().filter_map(Host::redis));
+    let count = transfers.accounts.count;
+    if hosts.is_empty() || hosts.len() < database.hosts.len() {
         return Ok(None);
     }
     let Some(plain) = baseline.growth(count..2 * count, &ROW)? else { return Ok(None) };
-    let before = database.bytes()?;
-    transfers.insert(&database.db, count..2 * count, &ROW).map_err(running("insert rows"))?;
+    let bytes = || hosts.iter().map(|host| host.bytes()).sum::<Result<u64, _>>();
+    let before = bytes()?;
+    transfers.insert(count..2 * count, &ROW).map_err(running("insert rows"))?;
     database.settle(run)?;
-    let [seriatim, plain] = [database.bytes()?.saturating_sub(before), plain].map(|all| all as f64 / f64::from(count));
+    let [seriatim, plain] = [bytes()?.saturating_sub(before), plain].map(|all| all as f64 / f64::from(count));
     Ok(Some(RowBytes { seriatim, plain, ratio: seriatim / plain }))
 }
 
@@ -187,12 +181,7 @@ impl Report {
     /// The cache, the warm-up and the rounds.
     fn method(&self) -> String {
         let cache = self.cache_mb.map_or("default".into(), |mb| format!("{mb} MB"));
-        let read = if self.logged {
-            format!("cache: {cache}; warm-up: every account read once, then")
-        } else {
-            "warm-up:".into()
-        };
-        format!("{read} {}", self.rounds)
+        format!("cache: {cache}; warm-up: every account read once, then {}", self.rounds)
     }
 }
 

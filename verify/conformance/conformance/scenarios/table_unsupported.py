@@ -1,4 +1,4 @@
-"""Tables: the extended calls with an earlier release's server, a direct database, and a token that lacks their rights."""
+"""Tables: the extended calls with an earlier release's server and a token that lacks their rights."""
 
 from collections.abc import Awaitable, Callable
 
@@ -61,15 +61,6 @@ async def table_server_of_an_earlier_release(stage: Stage) -> None:
         error = await fails(call(), "unsupported", retryable=False)
         expect("upgrade" in error["message"].lower(), f"{name}: the remedy in {error['message']!r}")
         equal(len(trap.caught), number, f"{name}: the extended requests so far")
-    await _plain_calls_work(db)
-
-
-@scenario()
-async def table_direct_database(stage: Stage) -> None:
-    db = await stage.tables((await stage.shared.direct_tables()).address)
-    for name, call in _extended_calls(db).items():
-        error = await fails(call(), "unsupported", retryable=False)
-        expect("logged" in error["message"], f"{name}: the remedy in {error['message']!r}")
     await _plain_calls_work(db)
 
 

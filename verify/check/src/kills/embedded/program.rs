@@ -14,10 +14,9 @@ use seriatim_kv::testing::ON_APPLIED;
 use seriatim_kv::{BoxError, Db, Error};
 use seriatim_net::Options;
 
-use super::store_files::{journals, newest};
-use crate::harness::args::{InjectedBug, KindArgs};
+use crate::harness::args::InjectedBug;
 
-/// Large values span many pages, and fill journals and tables.
+/// Large values span many pages, and fill tables.
 const VALUE_BYTES_MAX: usize = 40_000;
 const BALLAST_BYTES: usize = 1 << 20;
 /// The longest pause of a thread between two commits, under light load.
@@ -34,7 +33,7 @@ pub(super) const REFUSED: &str = "refused";
 pub(super) enum Load {
     /// Rows, as fast as possible
     Full,
-    /// Also large values, which fill the store's journal or its memtables
+    /// Also large values, which fill the store's memtables
     Ballast,
     /// Rows, with pauses between them
     Light,
@@ -58,21 +57,16 @@ pub struct ProgramArgs {
     /// The check's injected bug
     #[arg(long, value_enum)]
     inject_bug: Option<InjectedBug>,
-    #[command(flatten)]
-    kind: KindArgs,
 }
 
 /// Opens or creates the database, with the calls that `tables serve` makes.
 fn open_database(args: &ProgramArgs) -> Result<Db, BoxError> {
     if let Some(bug) = args.inject_bug {
-        bug.inject_into_logged_databases();
+        bug.inject_into_databases();
     }
     ON_APPLIED.get_or_init(|| |_| say(APPLIED));
     let outlasts_losses = true;
     let db = Db::open_embedded(&args.data, &Options::default(), None, outlasts_losses)?;
-    if !db.is_logged()? {
-        args.kind.choose(args.inject_bug).create(&db)?;
-    }
     Ok(db)
 }
 
@@ -94,10 +88,8 @@ pub fn run(args: &ProgramArgs) -> Outcome {
                 let (db, noise) = (&db, &noise);
                 scope.spawn(move || say(chain(&commit(db, args, thread, count, noise))));
             }
-            if args.load == Load::Ballast
-                && let Err(error) = add_ballast(&db, args)
-            {
-                say(chain(&error));
+            if args.load == Load::Ballast {
+                say(chain(&add_ballast(&db, args)));
             }
         }),
     }
@@ -148,15 +140,17 @@ fn outlasting(args: &ProgramArgs, mut commit: impl FnMut() -> Result<(), Error>)
     }
 }
 
-fn add_ballast(db: &Db, args: &ProgramArgs) -> Result<(), Error> {
-    let data = &args.data;
-    let (active, mut value) = (newest(&journals(data)), vec![0; BALLAST_BYTES]);
+/// Commits large values until that fails.
+fn add_ballast(db: &Db, args: &ProgramArgs) -> Error {
+    let (mut key, mut value) = (0_u8, vec![0; BALLAST_BYTES]);
     fastrand::fill(&mut value);
-    // Each value has its own key, because the store of a logged database gets only the last of a key's recent values.
-    for key in (0..=u8::MAX).cycle().take_while(|_| newest(&journals(data)) == active) {
-        outlasting(args, || db.run(|tx| tx.put(&db.table("ballast"), &[key], &value)))?;
+    loop {
+        if let Err(error) = outlasting(args, || db.run(|tx| tx.put(&db.table("ballast"), &[key], &value))) {
+            return error;
+        }
+        // The store gets only the last of a key's recent values.
+        key = key.wrapping_add(1);
     }
-    Ok(())
 }
 
 /// Commits rows until that fails.

@@ -98,10 +98,6 @@ impl PostgresHost {
         self.postmaster.map(of).transpose().map_err(doing("read the CPU time of PostgreSQL"))
     }
 
-    pub fn bytes(&self) -> Result<u64, CheckError> {
-        Ok(self.of_tables("pg_total_relation_size(oid)")?.iter().flat_map(|bytes| bytes.parse::<u64>()).sum())
-    }
-
     /// Autovacuum would run in anybody's turn.
     pub fn take_over_vacuum(&self) -> Result<(), CheckError> {
         self.each_table(|table| format!("ALTER TABLE {table} SET (autovacuum_enabled = off)"))?;

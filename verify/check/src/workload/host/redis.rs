@@ -18,8 +18,6 @@ use crate::harness::run::Run;
 use crate::harness::stores::{redis_command, redis_failed};
 use crate::harness::threads::lock;
 
-/// The key that lists the rows of a direct database.
-const ROWS: &str = "rows";
 /// Keys that one command scans or removes.
 const AT_ONCE: usize = 1_000;
 /// More than a run with default sizes takes.
@@ -30,11 +28,8 @@ const SYNCED_WITHIN: Duration = Duration::from_millis(1_100);
 pub struct RedisHost {
     pub url: String,
     pub description: String,
-    /// The start of the run's key names, unless they are those of a direct database.
+    /// The start of the run's key names.
     pub prefix: String,
-    /// Whether all rows of a direct database are known to be the run's, and may be removed.
-    pub owns_rows: bool,
-    tenant: Tenant,
     syncs_later: bool,
     /// Only for opening connections.
     store: RedisStore,
@@ -45,7 +40,7 @@ pub struct RedisHost {
 
 /// The quickest settings under which a tenant is durable.
 fn settings(tenant: Tenant) -> &'static str {
-    if tenant == Tenant::Logged && Redis::has_waitaof() { Redis::EVERY_SECOND } else { Redis::SYNCED }
+    if tenant == Tenant::Tables && Redis::has_waitaof() { Redis::EVERY_SECOND } else { Redis::SYNCED }
 }
 
 impl RedisHost {
@@ -54,7 +49,7 @@ impl RedisHost {
         let settings = format!("{} --port {}", settings(tenant), port.address().port());
         let command = redis_command().map_err(doing("start redis-server"))?;
         let server = Redis::start(command, &run.directory, &settings).map_err(redis_failed)?;
-        let mut host = RedisHost::at(&format!("redis://{}", port.address()), tenant)?;
+        let mut host = RedisHost::at(&format!("redis://{}", port.address()))?;
         host.started = Some(Box::new((server, port)));
         Ok(host)
     }
@@ -64,12 +59,12 @@ impl RedisHost {
         let (shards, settings) = (Some(primaries.into()), settings(tenant));
         let plan = GroupPlan { shards, replicas: 0, settings, down_after_ms: 15_000, tls: None };
         let group = RedisGroup::start(redis_command, &run.directory, plan).map_err(doing("start a Redis Cluster"))?;
-        let mut host = RedisHost::at(&group.address_of(0), tenant)?;
+        let mut host = RedisHost::at(&group.address_of(0))?;
         host.started = Some(Box::new(group));
         Ok(host)
     }
 
-    pub fn at(url: &str, tenant: Tenant) -> Result<RedisHost, CheckError> {
+    pub fn at(url: &str) -> Result<RedisHost, CheckError> {
         let prefix = format!("bench-{:08x}:", fastrand::u32(..));
         let prefixed = super::with_option(url, &format!("key-prefix={prefix}"), &["keyprefix"]);
         let store = RedisStore::connect(&prefixed, Durability::Process).map_err(asking("connect to Redis"))?;
@@ -82,36 +77,22 @@ impl RedisHost {
         };
         description.extend(info.is_cluster().then(|| format!(", a Cluster of {count} primaries")));
         description.extend(sync.as_ref().map(|sync| format!(", appendfsync {sync}")));
-        let refused = |why: &str| Err(CheckError::Unsuitable(why.into()));
-        if tenant == Tenant::Direct && info.is_cluster() {
-            return refused("a Redis Cluster cannot hold a direct database: use a single server");
-        }
-        if tenant == Tenant::Direct && ask(first, cmd("EXISTS").arg(ROWS)).map_err(asking("read Redis"))? {
-            return refused("Redis has a key `rows`, which a direct database needs: use another database number");
-        }
         for primary in &mut primaries {
             let memory = Info::of(primary, "memory")?;
             if (1.0..memory.number("used_memory") + ROOM_BYTES).contains(&memory.number("maxmemory")) {
-                return refused(
-                    "Redis has less than 512 MiB left under maxmemory, and might drop keys: use another server",
-                );
+                let why = "Redis has less than 512 MiB left under maxmemory, and might drop keys: use another server";
+                return Err(CheckError::Unsuitable(why.into()));
             }
         }
         Ok(RedisHost {
-            url: if tenant == Tenant::Direct { url.into() } else { prefixed },
+            url: prefixed,
             description,
             prefix,
-            owns_rows: false,
-            tenant,
             syncs_later: sync.is_none_or(|sync| sync != "always"),
             store,
             primaries: primaries.into_iter().map(Mutex::new).collect(),
             started: None,
         })
-    }
-
-    pub fn is_unprefixed(&self) -> bool {
-        self.started.is_none() && self.tenant == Tenant::Direct
     }
 
     /// Connects to the first primary.
@@ -174,11 +155,7 @@ impl RedisHost {
 
     fn remove_keys(&self) -> Result<(), BoxError> {
         // The server may have closed an idle connection.
-        self.store.plain_connections()?.iter_mut().try_for_each(|primary| match self.tenant {
-            Tenant::Direct if self.owns_rows => remove_direct(primary),
-            Tenant::Direct => Ok(()),
-            Tenant::Logged | Tenant::Baseline => remove_prefixed(primary, &self.prefix),
-        })
+        self.store.plain_connections()?.iter_mut().try_for_each(|primary| remove_prefixed(primary, &self.prefix))
     }
 }
 
@@ -187,9 +164,7 @@ impl Drop for RedisHost {
         if self.started.is_none()
             && let Err(error) = self.remove_keys()
         {
-            let keys =
-                if self.tenant == Tenant::Direct { "`rows`, and `v:` with each of its members" } else { &self.prefix };
-            note!("cannot remove the benchmark's keys from Redis ({keys}): {}", chain(&*error));
+            note!("cannot remove the benchmark's keys from Redis ({}): {}", self.prefix, chain(&*error));
         }
     }
 }
@@ -205,18 +180,6 @@ fn remove_prefixed(connection: &mut PlainConnection, prefix: &str) -> Result<(),
         if cursor == 0 {
             return Ok(());
         }
-    }
-}
-
-/// A direct database has no prefix, and other keys may start with `v:` too.
-fn remove_direct(connection: &mut PlainConnection) -> Result<(), BoxError> {
-    loop {
-        let rows: Vec<Vec<u8>> = ask(connection, cmd("ZRANGE").arg(ROWS).arg(0).arg(AT_ONCE - 1))?;
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let keys: Vec<_> = rows.iter().map(|row| [b"v:", &row[..]].concat()).collect();
-        connection.run(&[cmd("UNLINK").arg(keys).take(), cmd("ZREM").arg(ROWS).arg(rows).take()])?;
     }
 }
 

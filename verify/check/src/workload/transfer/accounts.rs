@@ -4,15 +4,22 @@ use std::ops::Range;
 
 use clap::ValueEnum;
 use serde::Serialize;
-use seriatim_kv::{Db, Error, RunOptions, Table, Tx};
+use seriatim_kv::{Error, RunOptions, Table, Tx};
 
+use crate::error::{CheckError, running};
+use crate::harness::run::Run;
+use crate::workload::callers::Step;
+use crate::workload::database::Database;
+use crate::workload::host::Host;
+use crate::workload::rounds::{Caller, Cpu, Side};
 use crate::workload::rows::{read, value};
-use crate::workload::{Step, Workload};
 
 /// The balance with which each account opens.
 pub const OPENING: i64 = 1_000;
 /// Accounts that one request inserts or reads.
 const AT_ONCE: u32 = 1_000;
+/// Reading all accounts may take longer than a view lives, so a transaction does it.
+const AUDIT_TIMEOUT_MS: u64 = 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
@@ -57,7 +64,7 @@ impl Transfer {
     /// Its effect is on the sum of number times balance. That shows a lost transfer, which leaves the plain sum right.
     pub fn committed(self, attempts: u32) -> Step<i64> {
         let change = self.amount.unwrap_or(0) * i64::from(self.accounts[1] - self.accounts[0]);
-        Step { change, attempts, pending: None }
+        Step { change, attempts }
     }
 }
 
@@ -102,44 +109,39 @@ impl Accounts {
 }
 
 /// The accounts in a table.
-pub struct Transfers {
+pub struct Transfers<'a> {
     pub accounts: Accounts,
+    database: &'a Database,
     table: Table,
 }
 
-impl Transfers {
-    pub fn new(accounts: Accounts) -> Transfers {
-        // As long as the prefix of the baseline's keys.
-        Transfers { accounts, table: Table::new("bench-accounts:") }
+impl<'a> Transfers<'a> {
+    /// Opens the accounts, and prepares the database for the rounds.
+    pub fn fill(database: &'a Database, accounts: Accounts) -> Result<Transfers<'a>, CheckError> {
+        // The table's name is as long as the prefix of the baseline's keys.
+        let transfers = Transfers { accounts, database, table: Table::new("bench-accounts:") };
+        transfers.insert(0..accounts.count, &value([OPENING])).map_err(running("open the accounts"))?;
+        database.db.catch_up().map_err(running("apply the feed"))?;
+        database.hosts.iter().try_for_each(Host::prepare_rounds)?;
+        transfers.read_all().map_err(running("read the accounts"))?;
+        Ok(transfers)
     }
 
-    pub fn insert(&self, db: &Db, numbers: Range<u32>, value: &[u8]) -> Result<(), Error> {
-        let put = |tx: &mut Tx<'_>, number| tx.put(&self.table, &key(number), value);
+    pub fn insert(&self, numbers: Range<u32>, value: &[u8]) -> Result<(), Error> {
+        let (db, put) = (&self.database.db, |tx: &mut Tx<'_>, number| tx.put(&self.table, &key(number), value));
         chunks(numbers).try_for_each(|some| db.run(|tx| some.clone().try_for_each(|number| put(tx, number))))
     }
 
     /// Fills the cache, as a program that has run for a while would have.
-    pub fn read_all(&self, db: &Db) -> Result<(), Error> {
+    fn read_all(&self) -> Result<(), Error> {
         let mut keys = chunks(0..self.accounts.count).map(|some| some.map(key).collect::<Vec<_>>());
-        keys.try_for_each(|keys| db.run(|tx| tx.get_many(&self.table, &keys).map(drop)))
-    }
-}
-
-impl Workload for Transfers {
-    type Change = i64;
-
-    fn tables(&self) -> Vec<&Table> {
-        vec![&self.table]
+        keys.try_for_each(|keys| self.database.db.run(|tx| tx.get_many(&self.table, &keys).map(drop)))
     }
 
-    fn fill(&self, db: &Db) -> Result<(), Error> {
-        self.insert(db, 0..self.accounts.count, &value([OPENING]))
-    }
-
-    fn step(&self, db: &Db, options: RunOptions, random: &mut fastrand::Rng) -> Result<Step<i64>, Error> {
+    fn step(&self, random: &mut fastrand::Rng) -> Result<Step<i64>, Error> {
         let (transfer, table) = (self.accounts.draw(random), &self.table);
         let keys = transfer.keys();
-        let done = db.run_with(options, |tx| {
+        let done = self.database.db.run_with(RunOptions::default(), |tx| {
             if self.accounts.op == Op::ReadMany {
                 return tx.get_many(table, &keys)?.into_iter().try_for_each(|value| balance(value).map(drop));
             }
@@ -150,9 +152,30 @@ impl Workload for Transfers {
         Ok(transfer.committed(done.attempts))
     }
 
-    fn differences(&self, tx: &Tx<'_>, change: &i64) -> Result<Vec<String>, Error> {
-        let balances = tx.scan(&self.table, ..)?.map(|entry| balance(Some(entry?.value)));
-        Ok(self.accounts.differences(&balances.collect::<Result<Vec<_>, _>>()?, *change))
+    /// All balances, once the stores have every commit.
+    fn balances(&self) -> Result<Vec<i64>, Error> {
+        self.database.db.catch_up()?;
+        let options = RunOptions { timeout_ms: Some(AUDIT_TIMEOUT_MS), ..RunOptions::default() };
+        let read = |tx: &mut Tx<'_>| tx.scan(&self.table, ..)?.map(|entry| balance(Some(entry?.value))).collect();
+        Ok(self.database.db.run_with(options, read)?.value)
+    }
+}
+
+impl Side<i64> for Transfers<'_> {
+    fn caller(&self) -> Result<Caller<'_, i64>, CheckError> {
+        Ok(Box::new(|random| self.step(random)))
+    }
+
+    fn cpu(&self) -> Result<Cpu<f64>, CheckError> {
+        self.database.cpu()
+    }
+
+    fn settle(&self, run: &Run) -> Result<(), CheckError> {
+        self.database.settle(run)
+    }
+
+    fn differences(&self, change: &i64) -> Result<Vec<String>, CheckError> {
+        Ok(self.accounts.differences(&self.balances().map_err(running("verify the tables"))?, *change))
     }
 }
 

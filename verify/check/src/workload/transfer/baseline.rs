@@ -4,12 +4,10 @@
 //! |---|---|---|---|
 //! | Redis | `WATCH`, `MGET` | `MULTI`, `MSET`, `EXEC` | `MGET` |
 //! | PostgreSQL | `BEGIN`, one `SELECT` | two `UPDATE`s, `COMMIT` | the `SELECT` |
-//! | fjall | an optimistic transaction that syncs its journal | | a snapshot |
 
 use std::ops::Range;
 use std::{fmt, slice};
 
-use fjall::{KeyspaceCreateOptions, OptimisticTxDatabase, OptimisticTxKeyspace, PersistMode, Readable};
 use futures_util::future::{join, join3};
 use redis::{Value, cmd, from_redis_value};
 use seriatim_kv::store::redis::plain::PlainConnection;
@@ -33,13 +31,7 @@ const SESSION: &str = "SET synchronous_commit = on; SET default_transaction_isol
 
 pub struct Baseline {
     accounts: Accounts,
-    store: Store,
-}
-
-#[allow(clippy::large_enum_variant, reason = "a run has one")]
-enum Store {
-    Server(Host),
-    Fjall(OptimisticTxDatabase, OptimisticTxKeyspace),
+    host: Host,
 }
 
 /// Tries a transfer once. Returns false after a conflict.
@@ -47,29 +39,20 @@ type Attempt<'a> = Box<dyn FnMut(Transfer) -> Result<bool, BoxError> + Send + 'a
 
 impl Baseline {
     pub fn at(url: &str, accounts: Accounts) -> Result<Baseline, CheckError> {
-        Baseline { accounts, store: Store::Server(Host::at(url, Tenant::Baseline)?) }.filled()
+        Baseline { accounts, host: Host::at(url)? }.filled()
     }
 
     /// Starts one store of the database's kind.
     pub fn start(run: &Run, args: &DatabaseArgs, accounts: Accounts, callers: u16) -> Result<Baseline, CheckError> {
-        let store = match args.start_host(run, Tenant::Baseline, callers)? {
-            Some(host) => Store::Server(host),
-            None => {
-                let database = OptimisticTxDatabase::builder(&run.directory).open().map_err(asking("open fjall"))?;
-                let rows =
-                    database.keyspace("accounts", KeyspaceCreateOptions::default).map_err(asking("open fjall"))?;
-                Store::Fjall(database, rows)
-            }
-        };
-        Baseline { accounts, store }.filled()
+        Baseline { accounts, host: args.start_host(run, Tenant::Baseline, callers)? }.filled()
     }
 
     fn filled(self) -> Result<Baseline, CheckError> {
         self.require_durability()?;
         let (count, opening) = (self.accounts.count, OPENING.to_le_bytes());
-        match &self.store {
-            Store::Server(Host::Redis(host)) => insert(host, 0..count, &opening)?,
-            Store::Server(Host::Postgres(host)) => {
+        match &self.host {
+            Host::Redis(host) => insert(host, 0..count, &opening)?,
+            Host::Postgres(host) => {
                 let schema = &host.schema;
                 host.session.ask(&format!(
                     "CREATE TABLE {schema}.accounts (id integer PRIMARY KEY, balance bigint NOT NULL) WITH (fillfactor = 90);
@@ -77,39 +60,36 @@ impl Baseline {
                 ))?;
                 host.take_over_vacuum()?;
             }
-            Store::Fjall(_, rows) => {
-                (0..count).try_for_each(|number| rows.insert(key(number), opening)).map_err(asking("fill fjall"))?;
-            }
         }
         Ok(self)
     }
 
     fn require_durability(&self) -> Result<(), CheckError> {
-        match &self.store {
-            Store::Server(Host::Redis(host)) => host.require_transactions(),
-            Store::Server(Host::Postgres(host)) if host.session.ask_one("SHOW fsync")? != "on" => {
+        match &self.host {
+            Host::Redis(host) => host.require_transactions(),
+            Host::Postgres(host) if host.session.ask_one("SHOW fsync")? != "on" => {
                 let why = "the baseline is not durable with fsync off: set it to on, or give another server with --baseline-url";
                 Err(CheckError::Unsuitable(why.into()))
             }
-            _ => Ok(()),
+            Host::Postgres(_) => Ok(()),
         }
     }
 
     /// The memory that further keys take, if the store is Redis.
     pub fn growth(&self, numbers: Range<u32>, value: &[u8]) -> Result<Option<u64>, CheckError> {
-        let Store::Server(Host::Redis(host)) = &self.store else { return Ok(None) };
+        let Host::Redis(host) = &self.host else { return Ok(None) };
         let before = host.bytes()?;
         insert(host, numbers, value)?;
         Ok(Some(host.bytes()?.saturating_sub(before)))
     }
 
     fn attempt(&self) -> Result<Attempt<'_>, CheckError> {
-        Ok(match &self.store {
-            Store::Server(Host::Redis(host)) => {
+        Ok(match &self.host {
+            Host::Redis(host) => {
                 let (mut connection, prefix) = (host.connect()?, &host.prefix);
                 Box::new(move |transfer| on_redis(&mut connection, prefix, transfer))
             }
-            Store::Server(Host::Postgres(host)) => {
+            Host::Postgres(host) => {
                 let session = Session::open(&host.url)?;
                 session.ask(SESSION)?;
                 let (Session(connection), schema) = (session, &host.schema);
@@ -124,28 +104,22 @@ impl Baseline {
                     connection.run(async |client| on_postgres(client, &statements, transfer).await)
                 })
             }
-            Store::Fjall(database, rows) => Box::new(|transfer| on_fjall(database, rows, transfer)),
         })
     }
 
     fn balances(&self) -> Result<Vec<i64>, BoxError> {
         let (mut balances, numbers) = (Vec::new(), 0..self.accounts.count);
-        match &self.store {
-            Store::Server(Host::Redis(host)) => {
+        match &self.host {
+            Host::Redis(host) => {
                 for some in chunks(numbers) {
                     let names: Vec<_> = some.map(|number| name(&host.prefix, number)).collect();
                     let values: Vec<Option<Vec<u8>>> = host.ask(cmd("MGET").arg(names))?;
                     balances.extend(values.into_iter().flat_map(balance));
                 }
             }
-            Store::Server(Host::Postgres(host)) => {
+            Host::Postgres(host) => {
                 let rows = host.session.ask(&format!("SELECT balance FROM {}.accounts ORDER BY id", host.schema))?;
                 balances.extend(rows.iter().flat_map(|balance| balance.parse::<i64>()));
-            }
-            Store::Fjall(_, rows) => {
-                for number in numbers {
-                    balances.extend(balance(rows.get(key(number))?));
-                }
             }
         }
         Ok(balances)
@@ -165,13 +139,13 @@ impl Side<i64> for Baseline {
     }
 
     fn cpu(&self) -> Result<Cpu<f64>, CheckError> {
-        let store = if let Store::Server(host) = &self.store { cpu_of(slice::from_ref(host))? } else { None };
+        let store = cpu_of(slice::from_ref(&self.host))?;
         Ok(Cpu { store, sequencer: None, client: Some(cpu::of_this_process()) })
     }
 
     fn settle(&self, run: &Run) -> Result<(), CheckError> {
         self.require_durability()?;
-        if let Store::Server(host) = &self.store { host.settle(run) } else { Ok(()) }
+        self.host.settle(run)
     }
 
     fn differences(&self, change: &i64) -> Result<Vec<String>, CheckError> {
@@ -181,13 +155,11 @@ impl Side<i64> for Baseline {
 
 impl fmt::Display for Baseline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.store, self.accounts.writes()) {
-            (Store::Server(host @ Host::Redis(_)), true) => write!(f, "WATCH and MGET, then MULTI and EXEC, on {host}"),
-            (Store::Server(host @ Host::Redis(_)), false) => write!(f, "MGET on {host}"),
-            (Store::Server(host), true) => write!(f, "REPEATABLE READ with prepared statements on {host}"),
-            (Store::Server(host), false) => write!(f, "one prepared SELECT on {host}"),
-            (Store::Fjall(..), true) => write!(f, "fjall's optimistic transactions, with a sync"),
-            (Store::Fjall(..), false) => write!(f, "fjall's snapshots"),
+        match (&self.host, self.accounts.writes()) {
+            (host @ Host::Redis(_), true) => write!(f, "WATCH and MGET, then MULTI and EXEC, on {host}"),
+            (host @ Host::Redis(_), false) => write!(f, "MGET on {host}"),
+            (host, true) => write!(f, "REPEATABLE READ with prepared statements on {host}"),
+            (host, false) => write!(f, "one prepared SELECT on {host}"),
         }
     }
 }
@@ -235,23 +207,4 @@ async fn on_postgres(
         Err(error) if error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE) => Ok(false),
         result => Ok(result.map(|()| true)?),
     }
-}
-
-fn on_fjall(
-    database: &OptimisticTxDatabase,
-    rows: &OptimisticTxKeyspace,
-    transfer: Transfer,
-) -> Result<bool, BoxError> {
-    fn read(at: &impl Readable, rows: &OptimisticTxKeyspace, keys: [[u8; 8]; 2]) -> Result<[i64; 2], BoxError> {
-        Ok([balance(at.get(rows, keys[0])?)?, balance(at.get(rows, keys[1])?)?])
-    }
-    let keys = transfer.keys();
-    if !transfer.writes() {
-        return read(&database.read_tx(), rows, keys).map(|_| true);
-    }
-    let mut tx = database.write_tx()?.durability(Some(PersistMode::SyncData));
-    for (key, balance) in keys.into_iter().zip(transfer.apply(read(&tx, rows, keys)?).into_iter().flatten()) {
-        tx.insert(rows, key, balance.to_le_bytes());
-    }
-    Ok(tx.commit()?.is_ok())
 }

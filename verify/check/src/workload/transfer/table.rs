@@ -31,7 +31,7 @@ pub enum Setup {
     Cluster,
     /// PostgreSQL
     Postgres,
-    /// `Db::open`, against fjall's transactions
+    /// `Db::open`, against PostgreSQL
     Fjall,
     /// Two reads with `get`, against MGET
     Read,
@@ -47,7 +47,7 @@ impl Setup {
             Setup::ThreeRedis => ("three Redis, against one", Product::Redis, Some(3), Op::Transfer, [0.8, 1.3]),
             Setup::Cluster => ("a Redis Cluster, against one", Product::Cluster, None, Op::Transfer, [0.8, 1.3]),
             Setup::Postgres => ("PostgreSQL", Product::Postgres, None, Op::Transfer, [1.0, 2.0]),
-            Setup::Fjall => ("`Db::open`, against fjall", Product::Fjall, None, Op::Transfer, [0.9, 10.0]),
+            Setup::Fjall => ("`Db::open`, against PostgreSQL", Product::Fjall, None, Op::Transfer, [1.0, 2.0]),
             Setup::Read => ("two reads, against `MGET`", Product::Redis, None, Op::Read, [0.35, 0.7]),
             Setup::ReadMany => ("the same with `get_many`", Product::Redis, None, Op::ReadMany, [0.5, 0.7]),
         }
@@ -65,7 +65,7 @@ pub struct Table {
 #[derive(Serialize)]
 struct Row {
     name: Setup,
-    /// `None` for a direct database, and for other numbers of callers.
+    /// `None` for other numbers of callers.
     target: Option<f64>,
     #[serde(flatten)]
     report: Report,
@@ -79,7 +79,7 @@ pub fn measure(run: &Run, args: &TransferArgs, setups: &[Setup]) -> Result<Table
             note!("{title}, callers {callers}");
             let (database, part) = (args.database.with_store(store, shards), run.part(&rows.len().to_string())?);
             let args = TransferArgs { database, op, callers: Some(callers), baseline: true, ..args.clone() };
-            let target = CALLERS.iter().position(|&known| known == callers && !args.direct).map(|place| targets[place]);
+            let target = CALLERS.iter().position(|&known| known == callers).map(|place| targets[place]);
             rows.push(Row { name, target, report: super::measure(&part, &args)? });
             // Otherwise the kernel would write these files during the next setup.
             fs::remove_dir_all(&part.directory).map_err(doing("remove a setup's files"))?;
