@@ -153,12 +153,8 @@ impl Bank {
         rows.collect()
     }
 
-    /// Every row of the ledger with the transaction that wrote it.
-    pub fn transfers(&self, view: &View) -> Result<Vec<(TransferId, Transfer, WritePointer)>, Error> {
-        self.transfers_from(view, TransferId { client: 0, sequence: 0 }, usize::MAX)
-    }
-
-    /// The same for a ledger that takes longer to read than a view lives. Its rows never change, so later views have them too.
+    /// Every row of the ledger in a snapshot, with the transaction that wrote it. The ledger may take longer to read than a view
+    /// lives. Its rows never change, so later views have them too.
     pub fn transfers_as_of(
         &self,
         db: &Db,
