@@ -1,13 +1,14 @@
-//! `seriatim bench`: load generators. Those that need only a sequencer are in `cli/generator`.
+//! `seriatim bench`: load generators. Those that need only a sequencer are in `cli/generator`, and most of the others in
+//! `perf/workloads`.
 
 mod report;
 mod sweep;
 mod tables;
 
 use clap::Subcommand;
-use seriatim_check::workload::{hot_readers, tpcc_full, transfer};
 use seriatim_console::output::Outcome;
 use seriatim_generator::GeneratorCommand;
+use seriatim_workloads::{hot_readers, tpcc_full, transfer};
 
 #[derive(Subcommand)]
 pub enum BenchCommand {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
 /// folder, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 31] = [
+const CRATES: [(&str, &str); 32] = [
     ("core/types", ""),
     ("core", "types"),
     ("formats/files", ""),
@@ -38,7 +38,11 @@ const CRATES: [(&str, &str); 31] = [
     ("cli/database", "core files wal quorum wire net client kv tables console server values kit"),
     ("examples/redis-store", "client"),
     ("verify/check", "core files wal wire net client kv perf history console kit redis-store"),
-    ("cli", "console server generator values database check core files wal quorum wire tephra net client kv perf kit"),
+    ("perf/workloads", "core net client kv perf console kit check"),
+    (
+        "cli",
+        "workloads console server generator values database check core files wal quorum wire tephra net client kv perf kit",
+    ),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.

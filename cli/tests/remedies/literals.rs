@@ -16,7 +16,7 @@ const SKIPPED: [&str; 14] = [
     "perf/src/saturation",
     "cli/server/src/main.rs",
     "verify/check/src/harness/child_process.rs",
-    "verify/check/src/workload/host/redis.rs",
+    "perf/workloads/src/host/redis.rs",
 ];
 
 pub struct Literal {

@@ -62,7 +62,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/server/src/serve/warnings.rs", "", SERVERS),
     ("cli/server/src/serve/", "", SERVERS),
     ("cli/server/src/serve", "", SEQUENCER),
-    ("verify/check/src/workload", "", Among(&["bench", "check"])),
+    ("perf/workloads/", "", Among(&["bench"])),
     // The drill runs an operator's commands.
     ("verify/check/src/recovery", "", Among(&["tables"])),
     ("cli/src/config.rs", "", Among(&["config", "serve"])),

@@ -1,7 +1,8 @@
-//! The `seriatim check` commands: fault injection on real processes, history checking and standard workloads.
+//! The `seriatim check` commands: fault injection on real processes, and history checking.
 //!
 //! Each check is a module named after its subcommand. They share `harness` (flags, servers, partitions, reports),
-//! `clients` (client processes that can be killed) and `error`.
+//! `clients` (client processes that can be killed) and `error`. The benchmarks in `perf/workloads` use `harness` and
+//! `error` too.
 #![forbid(unsafe_code)]
 // These macros panic on a closed or full stream; `output` has the replacements.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
@@ -10,10 +11,12 @@ mod anomalies;
 mod bank;
 mod clients;
 mod cluster;
-mod error;
+#[doc(hidden)]
+pub mod error;
 mod failover;
 mod feed;
-mod harness;
+#[doc(hidden)]
+pub mod harness;
 mod held;
 mod history;
 mod hostile;
@@ -28,7 +31,6 @@ mod pointers;
 mod recovery;
 mod shards;
 mod storm;
-pub mod workload;
 
 use self::harness::{child_process, store_host};
 use seriatim_console::output::Outcome;

@@ -10,8 +10,8 @@ use std::path::Path;
 
 use self::postgres::PostgresHost;
 use self::redis::RedisHost;
-use crate::error::{CheckError, doing};
-use crate::harness::run::Run;
+use seriatim_check::error::{CheckError, doing};
+use seriatim_check::harness::run::Run;
 
 /// What a run keeps on a server.
 #[derive(Clone, Copy, PartialEq, Eq)]

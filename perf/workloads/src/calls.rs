@@ -15,7 +15,7 @@ use seriatim_kv::{BoxError, Error};
 use tokio_postgres::error::SqlState;
 
 use super::callers::{Step, Totals, microseconds};
-use crate::harness::threads::lock;
+use seriatim_check::harness::threads::lock;
 
 /// The pauses of `Tables::run`.
 const BACKOFF: Backoff = Backoff::full_jitter(Duration::from_millis(1), Duration::from_millis(250));

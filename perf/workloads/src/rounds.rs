@@ -16,8 +16,8 @@ use seriatim_kv::Error;
 use seriatim_perf::{Disturbance, Steal};
 
 use super::callers::{Step, microseconds, repeat};
-use crate::error::{CheckError, running};
-use crate::harness::run::Run;
+use seriatim_check::error::{CheckError, running};
+use seriatim_check::harness::run::Run;
 
 /// A side is idle if it uses less than [`IDLE_SHARE`] of a processor for this long.
 const IDLE_FOR: Duration = Duration::from_millis(50);

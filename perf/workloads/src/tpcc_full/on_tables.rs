@@ -16,11 +16,11 @@ use super::schema::{
     ADDRESS, CUSTOMER, DISTRICT, HISTORY, ITEM, NEW_ORDER, ORDER_LINE, ORDERS, Row, STOCK, Table, WAREHOUSE, YTD,
 };
 use super::system::{System, Terminal};
-use crate::error::CheckError;
-use crate::harness::run::Run;
-use crate::workload::rounds::Cpu;
-use crate::workload::rows::read;
-use crate::workload::table_server::{TableServer, serializable, settle};
+use crate::rounds::Cpu;
+use crate::rows::read;
+use crate::table_server::{TableServer, serializable, settle};
+use seriatim_check::error::CheckError;
+use seriatim_check::harness::run::Run;
 
 /// The secondary indexes.
 const BY_NAME: Table =

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use seriatim_kv::Error;
 
-use crate::error::CheckError;
-use crate::harness::threads::alongside;
+use seriatim_check::error::CheckError;
+use seriatim_check::harness::threads::alongside;
 
 /// One transaction that has committed.
 pub struct Step<C> {

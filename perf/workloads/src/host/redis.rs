@@ -13,10 +13,10 @@ use seriatim_kv::store::redis::plain::PlainConnection;
 use seriatim_kv::{BoxError, Durability, RedisStore};
 
 use super::Tenant;
-use crate::error::{CheckError, asking, doing};
-use crate::harness::run::Run;
-use crate::harness::stores::{redis_command, redis_failed};
-use crate::harness::threads::lock;
+use seriatim_check::error::{CheckError, asking, doing};
+use seriatim_check::harness::run::Run;
+use seriatim_check::harness::stores::{redis_command, redis_failed};
+use seriatim_check::harness::threads::lock;
 
 /// Keys that one command scans or removes.
 const AT_ONCE: usize = 1_000;

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -20,9 +21,9 @@ use super::host::postgres::PostgresHost;
 use super::host::redis::RedisHost;
 use super::host::{Host, Tenant, require_disk};
 use super::rounds::Cpu;
-use crate::error::{CheckError, asking, doing, running};
-use crate::harness::run::Run;
-use crate::harness::server::{Server, ServerSetup, connect};
+use seriatim_check::error::{CheckError, asking, doing, running};
+use seriatim_check::harness::run::Run;
+use seriatim_check::harness::server::{Server, ServerSetup, connect};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a sequencer adds to the snapshot age, for clock drift and for its sampling.
@@ -144,7 +145,7 @@ impl Database {
         let (mut server, mut client) = (None, None);
         let db = if hosts.is_empty() {
             let options = Options { snapshot_age_ms: age_secs * 1_000, ..Options::default() };
-            Db::open_with(run.directory.join("db"), &options).map_err(running("open the database"))?
+            Db::open_with(&run.directory.join("db"), &options).map_err(running("open the database"))?
         } else {
             let connected = match &args.addr {
                 Some(address) => {

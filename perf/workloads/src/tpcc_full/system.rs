@@ -7,10 +7,10 @@ use seriatim_kv::BoxError;
 use super::conditions::{Effect, broken_conditions};
 use super::input::{Input, KINDS, Scale};
 use super::schema::{Row, Table, populate};
-use crate::error::{CheckError, asking};
-use crate::harness::run::Run;
-use crate::workload::calls::Calls;
-use crate::workload::rounds::{Caller, Cpu, Side};
+use crate::calls::Calls;
+use crate::rounds::{Caller, Cpu, Side};
+use seriatim_check::error::{CheckError, asking};
+use seriatim_check::harness::run::Run;
 
 /// Runs a transaction with its retries, and adds each attempt to the second argument. A new order that is rolled back has no effect.
 pub type Terminal<'a> = Box<dyn Fn(&Input, &mut u32) -> Result<Effect, BoxError> + Send + 'a>;

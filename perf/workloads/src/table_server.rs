@@ -8,9 +8,9 @@ use seriatim_perf::cpu;
 
 use super::host::require_disk;
 use super::rounds::Cpu;
-use crate::error::{CheckError, asking};
-use crate::harness::run::Run;
-use crate::harness::server::{Server, ServerSetup};
+use seriatim_check::error::{CheckError, asking};
+use seriatim_check::harness::run::Run;
+use seriatim_check::harness::server::{Server, ServerSetup};
 
 /// An idle server looks for old versions only every 10 s. A commit this often keeps it looking.
 const WAKE_EVERY: Duration = Duration::from_millis(500);

@@ -17,13 +17,13 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Row, Statement};
 
 use super::accounts::{Accounts, OPENING, Transfer, balance, chunks, key};
-use crate::error::{CheckError, asking};
-use crate::harness::run::Run;
-use crate::workload::database::{DatabaseArgs, cpu_of};
-use crate::workload::host::postgres::Session;
-use crate::workload::host::redis::RedisHost;
-use crate::workload::host::{Host, Tenant};
-use crate::workload::rounds::{Caller, Cpu, Side};
+use crate::database::{DatabaseArgs, cpu_of};
+use crate::host::postgres::Session;
+use crate::host::redis::RedisHost;
+use crate::host::{Host, Tenant};
+use crate::rounds::{Caller, Cpu, Side};
+use seriatim_check::error::{CheckError, asking};
+use seriatim_check::harness::run::Run;
 
 /// The session waits for its commits whatever the server's default, and plans each statement once.
 const SESSION: &str = "SET synchronous_commit = on; SET default_transaction_isolation = 'repeatable read';

@@ -16,10 +16,10 @@ use self::baseline::Baseline;
 use super::database::{Database, DatabaseArgs};
 use super::host::Host;
 use super::rounds::{Measured, Quartiles, RoundsArgs, Side, alternate};
-use crate::error::{CheckError, running};
-use crate::harness::args::{CommonArgs, SeedArgs, value_name};
-use crate::harness::report::usage_error;
-use crate::harness::run::{Run, run_and_print};
+use seriatim_check::error::{CheckError, running};
+use seriatim_check::harness::args::{CommonArgs, SeedArgs, value_name};
+use seriatim_check::harness::report::usage_error;
+use seriatim_check::harness::run::{Run, run_and_print};
 
 const CALLERS_DEFAULT: u16 = 64;
 /// The value of the rows whose memory is measured.

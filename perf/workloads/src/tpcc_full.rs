@@ -30,9 +30,9 @@ use self::on_tables::OnTables;
 use self::system::{System, Terminals};
 use super::calls::CallFigures;
 use super::rounds::{Measured, Quartiles, RoundsArgs, alternate, verdict};
-use crate::error::CheckError;
-use crate::harness::args::{CommonArgs, SeedArgs};
-use crate::harness::run::{Run, run_and_print};
+use seriatim_check::error::CheckError;
+use seriatim_check::harness::args::{CommonArgs, SeedArgs};
+use seriatim_check::harness::run::{Run, run_and_print};
 
 /// The target for Seriatim's rate, divided by that of PostgreSQL.
 const RATIO_MIN: f64 = 2.0;

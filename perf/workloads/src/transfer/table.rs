@@ -9,10 +9,10 @@ use seriatim_perf::STEAL;
 
 use super::accounts::Op;
 use super::{CALLERS_DEFAULT, Report, TransferArgs};
-use crate::error::{CheckError, doing};
-use crate::harness::run::Run;
-use crate::workload::database::Product;
-use crate::workload::rounds::verdict;
+use crate::database::Product;
+use crate::rounds::verdict;
+use seriatim_check::error::{CheckError, doing};
+use seriatim_check::harness::run::Run;
 
 /// The numbers of callers that have targets.
 const CALLERS: [u16; 2] = [1, CALLERS_DEFAULT];

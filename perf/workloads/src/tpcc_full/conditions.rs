@@ -9,7 +9,7 @@ use super::input::{DISTRICTS, Line, Scale};
 use super::schema::{
     CUSTOMER, DISTRICT, FIRST_PAYMENT, HISTORY, NEW_ORDER, ORDER_LINE, ORDERS, STOCK, Table, WAREHOUSE, YTD,
 };
-use crate::harness::report::EXAMPLES_MAX;
+use seriatim_check::harness::report::EXAMPLES_MAX;
 
 /// The summed effect of transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

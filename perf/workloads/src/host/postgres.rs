@@ -9,8 +9,8 @@ use seriatim_kv::store::postgres::plain::PlainConnection;
 use seriatim_perf::cpu;
 use tokio_postgres::SimpleQueryMessage;
 
-use crate::error::{CheckError, asking, doing};
-use crate::harness::run::Run;
+use seriatim_check::error::{CheckError, asking, doing};
+use seriatim_check::harness::run::Run;
 
 /// PostgreSQL's defaults, where the kit has smaller values.
 const SETTINGS: &str = "shared_buffers=128MB min_wal_size=80MB max_wal_size=1GB";

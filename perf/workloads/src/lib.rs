@@ -13,6 +13,9 @@
 //! | `database.rs`, `host.rs` | a database that lasts for one run, and the servers of its stores |
 //! | `table_server.rs`, `calls.rs` | a table server that lasts for one run; plain retries, and counts of attempts and failed calls |
 //! | `rows.rs` | keys and values that consist of integers |
+#![forbid(unsafe_code)]
+// These macros panic on a closed or full stream; `seriatim_console::output` has the replacements.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 mod callers;
 mod calls;

@@ -13,11 +13,11 @@ use super::conditions::Effect;
 use super::input::{Customer, Input, Line, now};
 use super::schema::{HISTORY, Row, TABLES, Table, YTD};
 use super::system::{System, Terminal};
-use crate::error::{CheckError, asking};
-use crate::harness::run::Run;
-use crate::workload::calls::{sql_state, with_plain_retries};
-use crate::workload::host::postgres::{PostgresHost, Session};
-use crate::workload::rounds::Cpu;
+use crate::calls::{sql_state, with_plain_retries};
+use crate::host::postgres::{PostgresHost, Session};
+use crate::rounds::Cpu;
+use seriatim_check::error::{CheckError, asking};
+use seriatim_check::harness::run::Run;
 
 /// With the default limit, the predicate locks on 32 pages of a table become a lock on the whole table.
 const SETTINGS: &str = "fsync=on synchronous_commit=on max_pred_locks_per_transaction=1024";

@@ -17,14 +17,14 @@ use seriatim_console::output::{Outcome, OutputArgs, chain, note};
 use seriatim_kv::BoxError;
 use seriatim_perf::{Machine, STEAL};
 
-use crate::error::{CheckError, asking};
-use crate::harness::args::{CommonArgs, SeedArgs};
-use crate::harness::run::{Run, run_and_print};
-use crate::harness::threads::{alongside, lock};
-use crate::workload::calls::{CallFigures, Calls, with_plain_retries};
-use crate::workload::rounds::{Caller, Cpu, Measured, Quartiles, RoundsArgs, Side, alternate, verdict};
-use crate::workload::rows::{key, read, value};
-use crate::workload::table_server::{TableServer, serializable};
+use crate::calls::{CallFigures, Calls, with_plain_retries};
+use crate::rounds::{Caller, Cpu, Measured, Quartiles, RoundsArgs, Side, alternate, verdict};
+use crate::rows::{key, read, value};
+use crate::table_server::{TableServer, serializable};
+use seriatim_check::error::{CheckError, asking};
+use seriatim_check::harness::args::{CommonArgs, SeedArgs};
+use seriatim_check::harness::run::{Run, run_and_print};
+use seriatim_check::harness::threads::{alongside, lock};
 
 /// The target for the rate of `run`, divided by that of plain retries.
 const RATIO_MIN: f64 = 0.8;

@@ -4,15 +4,15 @@ use std::ops::Range;
 
 use clap::ValueEnum;
 use serde::Serialize;
-use seriatim_kv::{Error, RunOptions, Table, Tx};
+use seriatim_kv::{Db, Error, RunOptions, Table, Tx};
 
-use crate::error::{CheckError, running};
-use crate::harness::run::Run;
-use crate::workload::callers::Step;
-use crate::workload::database::Database;
-use crate::workload::host::Host;
-use crate::workload::rounds::{Caller, Cpu, Side};
-use crate::workload::rows::{read, value};
+use crate::callers::Step;
+use crate::database::Database;
+use crate::host::Host;
+use crate::rounds::{Caller, Cpu, Side};
+use crate::rows::{read, value};
+use seriatim_check::error::{CheckError, running};
+use seriatim_check::harness::run::Run;
 
 /// The balance with which each account opens.
 pub const OPENING: i64 = 1_000;
@@ -138,20 +138,6 @@ impl<'a> Transfers<'a> {
         keys.try_for_each(|keys| self.database.db.run(|tx| tx.get_many(&self.table, &keys).map(drop)))
     }
 
-    fn step(&self, random: &mut fastrand::Rng) -> Result<Step<i64>, Error> {
-        let (transfer, table) = (self.accounts.draw(random), &self.table);
-        let keys = transfer.keys();
-        let done = self.database.db.run_with(RunOptions::default(), |tx| {
-            if self.accounts.op == Op::ReadMany {
-                return tx.get_many(table, &keys)?.into_iter().try_for_each(|value| balance(value).map(drop));
-            }
-            let balances = [balance(tx.get(table, &keys[0])?)?, balance(tx.get(table, &keys[1])?)?];
-            let mut writes = keys.iter().zip(transfer.apply(balances).into_iter().flatten());
-            writes.try_for_each(|(key, balance)| tx.put(table, key, &balance.to_le_bytes()))
-        })?;
-        Ok(transfer.committed(done.attempts))
-    }
-
     /// All balances, once the stores have every commit.
     fn balances(&self) -> Result<Vec<i64>, Error> {
         self.database.db.catch_up()?;
@@ -161,9 +147,23 @@ impl<'a> Transfers<'a> {
     }
 }
 
+fn transact(db: &Db, table: &Table, transfer: Transfer, op: Op) -> Result<Step<i64>, Error> {
+    let keys = transfer.keys();
+    let done = db.run_with(RunOptions::default(), |tx| {
+        if op == Op::ReadMany {
+            return tx.get_many(table, &keys)?.into_iter().try_for_each(|value| balance(value).map(drop));
+        }
+        let balances = [balance(tx.get(table, &keys[0])?)?, balance(tx.get(table, &keys[1])?)?];
+        let mut writes = keys.iter().zip(transfer.apply(balances).into_iter().flatten());
+        writes.try_for_each(|(key, balance)| tx.put(table, key, &balance.to_le_bytes()))
+    })?;
+    Ok(transfer.committed(done.attempts))
+}
+
 impl Side<i64> for Transfers<'_> {
     fn caller(&self) -> Result<Caller<'_, i64>, CheckError> {
-        Ok(Box::new(|random| self.step(random)))
+        let (db, table, accounts) = (&self.database.db, &self.table, self.accounts);
+        Ok(Box::new(move |random| transact(db, table, accounts.draw(random), accounts.op)))
     }
 
     fn cpu(&self) -> Result<Cpu<f64>, CheckError> {
