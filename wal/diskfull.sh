@@ -4,7 +4,7 @@
 # Creates a small file system of each kind. Each cycle puts a server under load, fills the disk until the server refuses work,
 # frees the space until commits resume, fills the disk again, kills the server, and starts it four times with no free space.
 # With xfs-reflink and btrfs-snapshot the log shares its blocks with a copy, so even overwriting needs space.
-# With --embedded a program with a logged database takes the server's place, and must read all its rows while the disk is full.
+# With --embedded a program with an embedded database takes the server's place, and must read all its rows while the disk is full.
 #
 # Needs root, a loop device and each mkfs; exits with 1 at a file system that it cannot create. Removes its files and mounts on exit.
 # Set SERIATIM_BIN to use an existing binary.

@@ -1,4 +1,4 @@
-//! `seriatim check feed`: follows a logged database under load, from a consumer process that is killed and stopped.
+//! `seriatim check feed`: follows a database under load, from a consumer process that is killed and stopped.
 //!
 //! ```text
 //!  committers ──▶ sequencer ──▶ a consumer process ── a line for each transaction ──▶ a replica of the tables
