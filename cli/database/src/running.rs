@@ -5,7 +5,6 @@ use std::path::Path;
 
 use seriatim_console::output::chain;
 use seriatim_console::target::TargetArgs;
-use seriatim_kv::Db;
 use seriatim_kv::running::RunningServer;
 use seriatim_kv::store::fjall;
 use seriatim_net::StartError;
@@ -15,16 +14,6 @@ pub fn connect(target: &TargetArgs) -> Result<RunningServer, Box<dyn Error>> {
     // The tables come first, because their errors advise on a table server, and those of the other call on a sequencer.
     let tables = target.open_tables()?;
     Ok(RunningServer { tables, sequencer: target.connect()? })
-}
-
-/// Opens the server's database, and refuses a direct one.
-pub fn open(server: &RunningServer) -> Result<Db, Box<dyn Error>> {
-    server.open()?.ok_or_else(|| {
-        "the table server has a direct database, which commands cannot use through the server. Name the database as in \
-         `seriatim tables status --stores FILE --addr SEQUENCER`, or stop the server and name its directory as in \
-         `seriatim tables status --data DIR`. `seriatim tables convert` ends this restriction"
-            .into()
-    })
 }
 
 /// If the embedded database in `data` could not be opened because another process has it open, says how to go through

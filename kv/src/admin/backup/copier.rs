@@ -104,14 +104,14 @@ impl Copier {
     /// Takes the snapshot, and finds the tables.
     ///
     /// # Errors
-    /// [`Error::NotLogged`], or if the sequencer or a store fails.
+    /// [`Error::NoDatabase`], or if the sequencer or a store fails.
     pub fn begin(db: &Db) -> Result<Copier, Error> {
         let driver = db.backend().logged(ACTION)?;
         let tap = Tap::new(db, driver.feed().0);
         let timeline = tap.end()?.timeline;
         let taken = Instant::now();
         let options = BeginOptions { deferred: true, ..BeginOptions::default() };
-        let (transaction, snapshot) = Open::begin(db.shards().sequencer(), options)?;
+        let (transaction, snapshot) = Open::begin_with(db.shards().sequencer(), options)?;
         if tap.end()?.timeline != timeline {
             return Err(Error::SnapshotUndone);
         }
@@ -181,9 +181,7 @@ impl Copier {
 
 /// Ends a transaction. Fails if the transaction has ended already, and so may not have protected its reads.
 fn end_if_still_open(transaction: Open<'_>) -> Result<(), Error> {
-    // Only tests copy through another kind of sequencer, which has no call for a transaction's status.
-    let Some(built_in) = transaction.coordinator().built_in() else { return Ok(()) };
-    if built_in.status(transaction.tx()).map_err(Error::Transport)? == Status::Open {
+    if transaction.coordinator().status(transaction.tx()).map_err(Error::Transport)? == Status::Open {
         return Ok(());
     }
     let why = "the transaction in which a backup lists the tables has ended too early: run the backup again";
@@ -219,7 +217,7 @@ pub(super) fn read_reserved(reader: Reader<'_, impl Source>, tag: u8) -> Result<
 /// The ranges of a copy: the adds and then the keys of each table.
 fn parts_of(tables: Vec<Found>, horizons: &[CopiedRow]) -> Result<VecDeque<Part>, Error> {
     let mut parts = VecDeque::new();
-    for Found { table, has_add_rows, .. } in tables {
+    for Found { table, has_add_rows } in tables {
         let (start, end) = table.rows(&..)?;
         if has_add_rows {
             let horizon_row = Horizon::row(table.prefix());

@@ -21,16 +21,6 @@ pub enum Clearing {
     Drop,
 }
 
-impl Clearing {
-    /// The words that follow "cannot" in an error.
-    pub(crate) fn action(self) -> &'static str {
-        match self {
-            Clearing::Empty => "empty a table",
-            Clearing::Drop => "drop a table",
-        }
-    }
-}
-
 /// All that a transaction writes and marks to empty or drop a table.
 pub(crate) struct ClearingCommit {
     pub writes: Buffer,
@@ -47,10 +37,6 @@ impl Logged {
         old: &Table,
         clearing: Clearing,
     ) -> Result<Option<ClearingCommit>, Error> {
-        // A program of an earlier release knows no generations, and would go on reading and writing the old rows.
-        if !self.has_second_layout(io).await? {
-            return Err(Error::NeedsUpgrade { action: clearing.action() });
-        }
         let stored = self.kind(io, reader.snapshot, old).await?;
         if stored.is_none() && !catalog::has_values(reader, old).await? {
             return Ok(None);
