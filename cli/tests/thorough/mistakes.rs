@@ -16,7 +16,8 @@ fn wrong_table_kind_without_its_guard_is_found() {
 }
 
 #[test]
-fn store_that_lacks_commits_is_found() {
+fn lost_store_without_its_guard_is_found() {
+    is_found("wiped-store", "wipe-unchecked");
     is_found("old-store", "position-unchecked");
 }
 

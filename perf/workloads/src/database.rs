@@ -103,9 +103,9 @@ struct Registration(Client, Identity);
 impl Drop for Registration {
     fn drop(&mut self) {
         let Registration(client, Identity { registration, feed, .. }) = self;
-        match feed.map(|feed| (feed, Coordinator::feed(client, FeedRequest::Remove(feed)))) {
-            None | Some((_, Ok(_) | Err(FeedFailure::Refused(FeedError::UnknownFeed(_))))) => {}
-            Some((feed, Err(error))) => note!("the feed {feed} stays until it is removed: {}", chain(&error)),
+        match Coordinator::feed(client, FeedRequest::Remove(*feed)) {
+            Ok(_) | Err(FeedFailure::Refused(FeedError::UnknownFeed(_))) => {}
+            Err(error) => note!("the feed {feed} stays until it is removed: {}", chain(&error)),
         }
         if let Err(error) = client.remove_store(registration) {
             let name = registration.as_str();

@@ -17,7 +17,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::Serialize;
-use seriatim_kv::{Db, Durability, FjallStore, MemoryStore, Store, StoreError};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Durability, FjallStore, MemoryStore, StoreError};
 
 use crate::error::{CheckError, running};
 use crate::harness::stores::{Postgres, redis_failed, redis_store, start_redis};
@@ -92,7 +93,7 @@ pub fn run(args: &HotArgs) -> Outcome {
     })
 }
 
-fn check<S: Store>(
+fn check<S: Partitions>(
     args: &HotArgs,
     harness: &Harness,
     store: Result<S, StoreError>,

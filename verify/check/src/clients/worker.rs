@@ -160,6 +160,11 @@ impl Reporting {
 }
 
 impl CoordinatorInterceptor for Reporting {
+    /// A begin that waits in a queue would not be recorded.
+    fn allows_queues(&self) -> bool {
+        false
+    }
+
     fn begin(&self, forward: impl FnOnce() -> Result<Begun, BeginFailure>) -> Result<Begun, BeginFailure> {
         let sent = record::now();
         let begun = forward()?;
@@ -174,7 +179,7 @@ impl CoordinatorInterceptor for Reporting {
         changes: ChangeSet,
         forward: impl FnOnce(ChangeSet) -> Result<CommitNumber, WritesFailure>,
     ) -> Result<CommitNumber, WritesFailure> {
-        // A transaction that has only read may request an empty commit, to confirm that its snapshot was still valid.
+        // A fold declares no writes.
         if !changes.writes.is_empty() {
             self.recorder.commits(tx);
         }

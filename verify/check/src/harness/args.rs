@@ -63,6 +63,8 @@ pub enum InjectedBug {
     FoldDropsAdd,
     /// The queue of a hot key is never passed on to its next transaction. For `check hot`
     LeaseOutlivesHolder,
+    /// A database takes stores that were all wiped for new ones. For `check mistakes`
+    WipeUnchecked,
     /// A database accepts a sequencer that was restored to before the last cleaning. For `check mistakes`
     RestoreUnchecked,
     /// A database accepts a table as another kind. For `check mistakes`
@@ -103,8 +105,17 @@ impl InjectedBug {
         if let Some(bug) = self.in_database() {
             INJECTED_BUG.get_or_init(|| bug);
         }
-        if self == InjectedBug::TableKindUnchecked {
-            OVERLOOKED.get_or_init(|| |found| matches!(found, Mismatch::TableKind { .. }));
+        if let Some(overlooked) = self.overlooked() {
+            OVERLOOKED.get_or_init(|| overlooked);
+        }
+    }
+
+    /// The mismatches that the bug lets pass.
+    fn overlooked(self) -> Option<fn(&Mismatch) -> bool> {
+        match self {
+            InjectedBug::WipeUnchecked => Some(|found| matches!(found, Mismatch::Missing { .. })),
+            InjectedBug::TableKindUnchecked => Some(|found| matches!(found, Mismatch::TableKind { .. })),
+            _ => None,
         }
     }
 
@@ -127,8 +138,8 @@ impl InjectedBug {
     }
 
     pub fn is_in_server(self) -> bool {
-        use InjectedBug::{AddOverlooksWrite, ReplicaClaimsPosition, TableKindUnchecked};
-        !matches!(self, AddOverlooksWrite | ReplicaClaimsPosition | TableKindUnchecked) && self.in_database().is_none()
+        let is_in_check = matches!(self, InjectedBug::AddOverlooksWrite | InjectedBug::ReplicaClaimsPosition);
+        !is_in_check && self.overlooked().is_none() && self.in_database().is_none()
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use seriatim_core::{BeginOptions, ChangeId};
-use seriatim_kv::{Db, Error, RunOptions, Store, Table};
+use seriatim_kv::{AnyStore, Db, Error, RunOptions, Table};
 
 use crate::error::{CheckError, running};
 use crate::harness::Harness;
@@ -34,7 +34,7 @@ pub struct Results {
     longest_wait_ms: u64,
 }
 
-pub fn check(harness: &Harness, store: impl Store) -> Result<Results, CheckError> {
+pub fn check(harness: &Harness, store: impl Into<AnyStore>) -> Result<Results, CheckError> {
     let db = Db::new(store, harness.connect()?);
     let (table, server) = (Table::new("queued"), &harness.servers.all()[harness.servers.leader()?]);
     let id = table.change_id(KEY).map_err(running("name the key"))?;
