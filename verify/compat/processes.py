@@ -24,6 +24,8 @@ import seriatim
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
+# Old data beyond the releases' fixtures, and the exports of all old data. `write_migration.py` has written it.
+MIGRATION = HERE / "migration.tar.xz"
 RELEASE = os.environ["COMPAT_RELEASE"]
 # The release's own binary. Only `run.sh --binaries` and `add-release.sh` build it.
 OLD = Path(os.environ["COMPAT_OLD_BIN"])
@@ -34,6 +36,8 @@ HAS_TABLE_SERVER = hasattr(seriatim, "open_tables")
 HAS_LAYOUT_2 = hasattr(seriatim, "Job")
 # The release's clients, examples and pages.
 OLD_TREE = Path(seriatim.__file__).resolve().parents[3]
+# `DEBUG DIGEST` tells whether any key has changed.
+DEBUGGABLE = ("--enable-debug-command", "local")
 # PostgreSQL refuses to run as root.
 UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() == 0 else {}
 
@@ -168,8 +172,8 @@ class Sandbox(contextlib.ExitStack):
         where = ("--data", str(data), "--stores", self.stores_file(stores), "--accept-volatile") if stores else ()
         return self.serve_tables(binary, data, *where, *options)
 
-    def stores_file(self, stores: dict[str, str]) -> str:
-        file = self.new_path().with_name("shop.toml")
+    def stores_file(self, stores: dict[str, str], database: str = "shop") -> str:
+        file = self.new_path().with_name(f"{database}.toml")
         file.write_text("".join(f'{name} = "{url}"\n' for name, url in stores.items()))
         return str(file)
 
@@ -178,8 +182,21 @@ class Sandbox(contextlib.ExitStack):
         socket = self.new_path()
         if dump:
             shutil.copy(dump, socket.with_name("dump.rdb"))
-        self.enter_context(kit.redis(socket.with_suffix(".log"), "--port", 0, "--unixsocket", socket))
+        self.enter_context(kit.redis(socket.with_suffix(".log"), "--port", 0, "--unixsocket", socket, *DEBUGGABLE))
         return f"redis+unix://{socket}"
+
+    def start_redis_cluster(self, dump: Path | None = None) -> str:
+        """The same for a Redis Cluster of one node. The address has a key prefix."""
+        log, address, bus = self.new_path(), kit.reserved_address(), kit.reserved_address().split(":")[1]
+        if dump:
+            shutil.copy(dump, log.with_name("dump.rdb"))
+        node = f"{'1' * 40} {address}@{bus} myself,master - 0 0 1 connected 0-16383"
+        log.with_name("nodes.conf").write_text(f"{node}\nvars currentEpoch 1 lastVoteEpoch 0\n")
+        options = ("--bind", "127.0.0.1", "--port", address.split(":")[1], "--cluster-enabled", "yes", "--cluster-port", bus)
+        self.enter_context(kit.redis(log, *options, *DEBUGGABLE))
+        url = f"redis://{address}?key-prefix=shop:"
+        wait_until("the cluster is up", lambda: "cluster_state:ok" in redis_command(url, "CLUSTER", "INFO"))
+        return url
 
     def start_postgres(self, dump: Path | None = None) -> str:
         """Creates a PostgreSQL database that is empty or holds a dump, and returns its address."""
@@ -192,7 +209,8 @@ class Sandbox(contextlib.ExitStack):
 
     def load_stores(self, directory: Path) -> dict[str, str]:
         """Starts a store for each dump that `dump_stores` has left in a directory."""
-        stores = {dump.stem: self.start_redis(dump) for dump in sorted(directory.glob("*.rdb"))}
+        dumps = sorted(directory.glob("*.rdb"))
+        stores = {dump.stem: (self.start_redis_cluster if dump.stem == "cluster" else self.start_redis)(dump) for dump in dumps}
         return stores | {dump.stem: self.start_postgres(dump) for dump in sorted(directory.glob("*.sql"))}
 
 
@@ -200,16 +218,28 @@ def dump_stores(stores: dict[str, str], directory: Path) -> None:
     """Writes NAME.rdb for each Redis, and NAME.sql for each PostgreSQL database."""
     for name, url in stores.items():
         if url.startswith("redis"):
-            run("redis-cli", "-e", "-s", redis_socket(url), "SAVE")
-            shutil.copy(redis_socket(url).with_name("dump.rdb"), directory / f"{name}.rdb")
+            redis_command(url, "SAVE")
+            _, folder = redis_command(url, "CONFIG", "GET", "dir").splitlines()
+            shutil.copy(Path(folder, "dump.rdb"), directory / f"{name}.rdb")
         else:
-            script = run(postgres_program("pg_dump"), "--no-owner", url)
-            # A recent pg_dump adds two commands that an older psql does not know.
-            (directory / f"{name}.sql").write_text(re.sub(r"(?m)^\\(un)?restrict .*\n", "", script))
+            (directory / f"{name}.sql").write_text(dump_postgres(url))
 
 
-def redis_socket(url: str) -> Path:
-    return Path(url.removeprefix("redis+unix://"))
+def dump_postgres(url: str) -> str:
+    # A recent pg_dump adds two commands that an older psql does not know.
+    return re.sub(r"(?m)^\\(un)?restrict .*\n", "", run(postgres_program("pg_dump"), "--no-owner", url))
+
+
+def redis_command(url: str, *words: str) -> str:
+    socket = url.removeprefix("redis+unix://")
+    return run("redis-cli", "-e", *(("-u", url.split("?")[0]) if socket == url else ("-s", socket)), *words)
+
+
+def unpack_migration(box: Sandbox, part: str) -> Path:
+    """Unpacks a part of migration.tar.xz into a directory of its own."""
+    directory = box.new_path().parent
+    run("tar", "-xf", MIGRATION, "--no-same-owner", "-C", directory, part)
+    return directory / part
 
 
 def postgres_program(name: str) -> Path:

@@ -3,51 +3,24 @@
 A part that the fixture has already is kept as it is, so a new part can be added later without touching the old ones.
 """
 
-import contextlib
 import json
 import os
-import time
 from collections.abc import Callable
 from pathlib import Path
 from unittest import mock
 
-import direct
-import kit
-import proxy
 from cluster import Cluster, claim_stored_ports
 from logged import Shop
-from processes import (
-    HAS_LAYOUT_2,
-    HAS_TABLE_SERVER,
-    OLD,
-    RELEASE,
-    Sandbox,
-    Server,
-    dump_stores,
-    fixture,
-    run,
-    run_json,
-    wait_until,
-)
+from processes import HAS_LAYOUT_2, HAS_TABLE_SERVER, OLD, RELEASE, Sandbox, Server, dump_stores, fixture, run, run_json
 from services import Services
 
 import seriatim
 
 BYTES_MAX = 350_000
-COMMIT_OPCODE = 3
 
 
 def write_json(file: Path, value: object) -> None:
     file.write_text(json.dumps(value, indent=1))
-
-
-def copy_from_second_release(part: str, out: Path) -> Path:
-    """The `seriatim` binary cannot create a direct database. So each later release adopts and continues one of fbb9ef8.
-
-    The first two releases had no table server. They wrote theirs with `src/main.rs` and `src/tables.rs`, built against them.
-    """
-    run("tar", "-xzf", fixture("fbb9ef8"), "-C", out, part)
-    return out / part
 
 
 def write_sequencer(box: Sandbox, out: Path) -> None:
@@ -87,66 +60,6 @@ def write_cluster(box: Sandbox, out: Path) -> None:
         cluster.make_leader(member)
         cluster.commit_and_verify()
     write_json(out / "cluster/expected.json", {"committed": cluster.committed})
-
-
-def write_coins(box: Sandbox, out: Path) -> None:
-    """The embedded database of `src/main.rs`, in which Alice has three coins."""
-    server = box.serve_tables(OLD, copy_from_second_release("embedded", out))
-    run(OLD, "tables", "put", "accounts", "--hex", b"alice".hex(), "03", "--addr", server.address)
-    server.stop()
-
-
-def write_direct(box: Sandbox, out: Path) -> None:
-    """Databases with old versions, tombstones, adds, and the versions of a transaction that never committed."""
-    for directory in sorted(copy_from_second_release("direct", out).iterdir()):
-        if directory.name == "embedded":
-            db = direct.open_embedded(directory)
-            write_two_rounds(box, db)
-        else:
-            db, server = direct.open_stores(box, directory, OLD)
-            write_two_rounds(box, db)
-            # This needs a proxy before the sequencer, which an embedded database cannot have.
-            leave_uncommitted_round(box, db)
-            # After a kill, the sequencer would count its unused pointers as invalid, and no test could wait until it forgets them.
-            server.stop()
-        store_direct(db, directory)
-
-
-def write_two_rounds(box: Sandbox, db: direct.Database) -> None:
-    record_time_to_live(box, db)
-    for number in (3, 4):
-        db.write(direct.OLD_PROGRAM, number)
-        direct.OLD_PROGRAM.clean(db)
-    db.assert_whole(direct.OLD_PROGRAM)
-
-
-def store_direct(db: direct.Database, directory: Path) -> None:
-    dump_stores(db.stores, directory)
-    rows = [[row.table, row.key, value] for row, value in db.rows.items()]
-    write_json(directory / "expected.json", {"rows": rows, "written_at": time.time()})
-
-
-def record_time_to_live(box: Sandbox, db: direct.Database) -> None:
-    """A table server's client cannot give a table a time to live, but an import can. The next rounds replace its row."""
-    file = box.new_path().with_suffix(".csv")
-    file.write_text("key_hex,value_hex\n00,0000000000000000\n")
-    table = ("--table", "expiring", "--kind", f"ttl={direct.TIME_TO_LIVE_SECS}s", "--existing", "overwrite")
-    run(OLD, "tables", "import", file, "--key", "key", "--value", "value", *table, *db.options())
-
-
-def leave_uncommitted_round(box: Sandbox, db: direct.Database) -> None:
-    """Kills a table server after it has written a round to the stores, while a proxy holds back its commit."""
-    sequencer = kit.Listener()
-    sequencer.address = db.address
-    with contextlib.closing(proxy.ProxyThread(sequencer)) as between:
-        server = box.serve_stores(OLD, db.stores, between.address)
-        with seriatim.open_tables(server.address, timeout=2) as tables:
-            trap = between.trap(COMMIT_OPCODE, proxy.hold, proxy.ALWAYS)
-            with contextlib.suppress(seriatim.UnknownOutcome):
-                tables.run(direct.OLD_PROGRAM.round(99), timeout=3)
-            server.kill()
-    assert trap.caught, "the table server did not get as far as its commit"
-    wait_until("the transaction has ended", lambda: bool(run_json(OLD, "status", "--addr", db.address)["open"] == 0))
 
 
 def write_logged(box: Sandbox, out: Path) -> None:
@@ -227,8 +140,6 @@ PARTS: dict[str, Callable[[Sandbox, Path], None]] = {
     "data": write_sequencer,
     "image.json": describe_image,
     "cluster": write_cluster,
-    "embedded": write_coins,
-    "direct": write_direct,
 }
 if HAS_TABLE_SERVER:
     PARTS["logged"] = write_logged
@@ -246,13 +157,17 @@ def write_fixture(out: Path) -> None:
     for write in missing:
         with Sandbox() as box:
             write(box, out)
+    pack(out, archive)
+
+
+def pack(out: Path, archive: Path) -> None:
     # The test kit leaves each server's output and its addresses beside the data directory.
     for leftover in [*out.rglob("*.ports")]:
         leftover.with_suffix(".log").unlink()
         leftover.unlink()
     # Segments are mostly zeros, which a sparse archive leaves out.
     run("find", out, "-type", "f", "-size", "+1M", "-exec", "fallocate", "--dig-holes", "{}", ";")
-    run("tar", "-czSf", archive, "--sort=name", "-C", out, *sorted(path.name for path in out.iterdir()))
+    run("tar", "-caSf", archive, "--sort=name", "-C", out, *sorted(path.name for path in out.iterdir()))
     if archive.stat().st_size > BYTES_MAX:
         raise SystemExit(f"{archive} is larger than {BYTES_MAX} bytes, and would stay in the history for good: write less")
 
