@@ -133,6 +133,16 @@ pub use db::cleaner;
 #[doc(hidden)]
 pub use db::halves::is_of_embedded_database;
 
+/// The encodings of rows and values that `seriatim-migrate` needs. Not a stable API.
+#[doc(hidden)]
+pub mod encodings {
+    pub use crate::counter::rows::key_row;
+    pub use crate::logged::expiry::search;
+    pub use crate::read::envelope::seal;
+    pub use crate::read::internal::{EXPIRY, is_internal_table};
+    pub use crate::read::row::split;
+}
+
 // These types of other Seriatim crates appear in this crate's signatures. They are re-exported so that a program needs
 // no further dependency.
 pub use seriatim_core as core;

@@ -62,7 +62,7 @@ pub(crate) fn is_beside(row: &[u8]) -> bool {
 
 /// Maps the row of an add or a running total to the row of its counter's key. Returns `None` for any other row.
 #[inline]
-pub(crate) fn key_row(row: &[u8]) -> Option<Vec<u8>> {
+pub fn key_row(row: &[u8]) -> Option<Vec<u8>> {
     let at = table_end(row).filter(|at| row[*at] == 1 + SHIFT)?;
     unshifted(row, at)
 }

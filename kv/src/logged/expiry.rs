@@ -163,7 +163,7 @@ fn index_row(due: u64, subject: &[u8], suffix: &[u8]) -> Result<Vec<u8>, Error> 
 }
 
 /// The row and the value of a search through these rows of a table, which the transaction `tx` asks for.
-pub(crate) fn search(table: &Table, rows: Range<Vec<u8>>, tx: WritePointer) -> Result<(Vec<u8>, Vec<u8>), Error> {
+pub fn search(table: &Table, rows: Range<Vec<u8>>, tx: WritePointer) -> Result<(Vec<u8>, Vec<u8>), Error> {
     Ok((index_row(tx.0, table.prefix(), &[0xff])?, Reminder::Search(rows).encode()))
 }
 

@@ -106,7 +106,7 @@ fn encode(deadline: u64) -> [u8; 8] {
 
 /// The bytes that are stored for a value with this deadline.
 #[inline]
-pub(crate) fn seal(value: &[u8], deadline: Option<WritePointer>) -> Cow<'_, [u8]> {
+pub fn seal(value: &[u8], deadline: Option<WritePointer>) -> Cow<'_, [u8]> {
     if deadline.is_none() && !is_envelope(value) {
         return Cow::Borrowed(value);
     }

@@ -11,7 +11,7 @@ pub(crate) const CONSUMER_SUMS: &str = "seriatim.consumer_sums";
 /// The records and renewals of jobs. They share the table above, in which their keys start with `ff`.
 pub(crate) const JOB_RECORDS: &str = CONSUMER_SUMS;
 /// The keys that have a time to live, by the time of their expiry.
-pub(crate) const EXPIRY: &str = "seriatim.expiry";
+pub const EXPIRY: &str = "seriatim.expiry";
 
 /// Whether the feed and a remote client's list of tables leave this table out.
 pub fn is_internal_table(name: &str) -> bool {

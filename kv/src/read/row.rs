@@ -317,7 +317,7 @@ pub(crate) fn after(row: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes a row into the name of its table and its key.
-pub(crate) fn split(row: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
+pub fn split(row: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
     let corrupt = || corrupt(row);
     let (table, rest) = unescape(split_generation(row).1).ok_or_else(corrupt)?;
     let (key, rest) = unescape(rest).ok_or_else(corrupt)?;
