@@ -10,6 +10,7 @@ mod import;
 mod init;
 mod jobs;
 mod manage;
+mod migrate;
 mod move_to_stores;
 mod moves;
 mod put_back;
@@ -100,6 +101,10 @@ pub enum TablesCommand {
     /// Make a backup from the stores of a database whose sequencer is lost; exit code 3 until the loss is accepted
     #[command(after_help = salvage::EXAMPLES)]
     Salvage(salvage::SalvageArgs),
+    /// Bring a database from an older format into today's, while its programs are stopped. The old data stays as it is. It
+    /// can be killed and repeated
+    #[command(after_help = migrate::EXAMPLES)]
+    Migrate(migrate::MigrateArgs),
 }
 
 /// Runs a command.
@@ -125,5 +130,6 @@ pub fn run(command: &mut TablesCommand) -> Outcome {
         TablesCommand::Import(args) => import::run(args),
         TablesCommand::Export(args) => export::run(args),
         TablesCommand::Salvage(args) => salvage::run(args),
+        TablesCommand::Migrate(args) => migrate::run(args),
     }
 }

@@ -22,6 +22,7 @@ const CRATES: [(&str, &str); 30] = [
     ("client", "types core files finding wire kit"),
     ("kv/stores", "core files wire kit"),
     ("kv", "stores core files wal engine net client wire kit"),
+    ("kv/migrate", "core files wal engine client wire kv"),
     ("tables", "core net client kv wal wire kit"),
     ("perf/load", "core wire net client"),
     ("perf", "load core wire wal net client kv kit"),
@@ -29,7 +30,6 @@ const CRATES: [(&str, &str); 30] = [
     ("verify/conformance/rust", "core wire client kv"),
     ("verify/history", "files"),
     ("verify/sim", "core wal quorum wire net client kv history kit"),
-    ("verify/compat", "core net client kv"),
     ("cli/console", "core files client"),
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery kit"),
@@ -37,7 +37,7 @@ const CRATES: [(&str, &str); 30] = [
     ("cli/values", "core"),
     ("cli/database", "core files wal quorum wire net client kv tables console server values kit"),
     ("verify/check", "core files wal wire net client kv perf history console kit"),
-    ("cli", "console server generator values database check core files wal quorum wire tephra net client kv perf kit"),
+    ("cli", "console server generator values database check core files wal quorum wire tephra net client kv migrate perf kit"),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.

@@ -5,6 +5,7 @@ In every module of this folder, `seriatim` is the Python client of that release.
 
 import atexit
 import contextlib
+import fcntl
 import functools
 import json
 import os
@@ -34,6 +35,8 @@ NEW = Path(os.environ.get("SERIATIM_BIN", ROOT / "target/debug/seriatim")).resol
 HAS_TABLE_SERVER = hasattr(seriatim, "open_tables")
 # Layout 2 came in d8ee047b, together with jobs, the history, continuous backups and all else that `services.py` uses.
 HAS_LAYOUT_2 = hasattr(seriatim, "Job")
+# f4a505e4 is the last release that has direct databases.
+HAS_DIRECT_DATABASES = RELEASE[:7] in ("8ad96bf", "fbb9ef8", "d59a238", "d8ee047", "f4a505e")
 # The release's clients, examples and pages.
 OLD_TREE = Path(seriatim.__file__).resolve().parents[3]
 # `DEBUG DIGEST` tells whether any key has changed.
@@ -233,6 +236,26 @@ def dump_postgres(url: str) -> str:
 def redis_command(url: str, *words: str) -> str:
     socket = url.removeprefix("redis+unix://")
     return run("redis-cli", "-e", *(("-u", url.split("?")[0]) if socket == url else ("-s", socket)), *words)
+
+
+def kill_after(command: list[object], log: str, is_reached: Callable[[str], bool]) -> bool:
+    """Kills a command once its stderr shows that it has reached a step. Returns false if it has ended before.
+
+    `log` is the value of SERIATIM_LOG. The pipe takes one line at a time, so the command cannot run far ahead.
+    """
+    reader, writer = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
+    fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
+    words, variables = [str(word) for word in command], {**os.environ, "SERIATIM_LOG": log}
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=writer, env=variables) as process:
+        os.close(writer)
+        said = ""
+        while not is_reached(said) and (line := os.read(reader, 4096)):
+            said += line.decode()
+        if is_reached(said):
+            process.kill()
+    os.close(reader)
+    assert is_reached(said) or process.returncode == 0, said
+    return is_reached(said)
 
 
 def unpack_migration(box: Sandbox, part: str) -> Path:

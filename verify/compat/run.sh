@@ -38,6 +38,7 @@ for release in "${releases[@]}"; do
     else
         start "$release" test_stored
         if [[ $release == "$newest" ]]; then start "$release" test_handbook test_programs.OldClients; fi
+        if [[ $release == "$newest" ]]; then start "$release" test_migration; fi
     fi
 done
 if ((${#running[@]} == 0)); then

@@ -9,17 +9,26 @@ from typing import Any
 
 import kit
 from cluster import Cluster, claim_stored_ports
-from direct import NEW_PROGRAM, TEN_KILLS, Database, open_embedded, open_stores
+from database import Database, export, parse, recorded_export, restore, without_expired
 from logged import Shop
-from processes import HAS_LAYOUT_2, HAS_TABLE_SERVER, NEW, RELEASE, Case, Killer, commit, read_json, run, run_json, wait_until
+from processes import (
+    HAS_DIRECT_DATABASES,
+    HAS_LAYOUT_2,
+    HAS_TABLE_SERVER,
+    NEW,
+    RELEASE,
+    Case,
+    Killer,
+    commit,
+    read_json,
+    run,
+    run_json,
+    wait_until,
+)
 from services import Services
 
 import seriatim
 from seriatim import State
-
-# Interrupted conversions are slow, so two releases stand for all: fbb9ef8 for stores without identity records, and the newest
-# release, in test_newest_direct.py, for stores with them.
-KILLS = TEN_KILLS if RELEASE.startswith("fbb9ef8") else []
 
 
 def leaves(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
@@ -82,42 +91,39 @@ class Sequencer(Case):
             cluster.members.append(self.box.serve(NEW, directory / str(number), ports=ports))
         cluster.commit_and_verify()
 
-        db = Database(directory, {"store": self.box.start_redis()}, cluster.addresses())
-        wait_until("the logged database is created", lambda: bool(run(NEW, "tables", "init", *db.options())))
-        db.write(NEW_PROGRAM, 1)
+        db = Database(self.box, directory, {"store": self.box.start_redis()}, cluster.addresses())
+        wait_until("the database is created", lambda: bool(run(NEW, "tables", "init", *db.options())))
+        db.assert_takes_a_write()
+        rows = db.export()
         cluster.make_leader(cluster.members[0])
         cluster.members[0].kill()
         cluster.commit_and_verify()
-        db.assert_whole(NEW_PROGRAM)
+        self.assertEqual(db.export(), rows)
 
 
+def exported_by_f4a505e4(case: Case, part: str) -> list[dict[str, Any]]:
+    return recorded_export(case.box, f"{RELEASE[:7]}/{part}")
+
+
+@unittest.skipUnless(HAS_DIRECT_DATABASES, "the release has no direct databases")
 class DirectTables(Case):
-    def assert_opens_whole(self, part: str) -> None:
-        db, _ = open_stores(self.box, self.box.unpack(part), NEW)
-        db.assert_whole(NEW_PROGRAM)
-        db.write(NEW_PROGRAM, 6)
-        self.assertGreater(run_json(NEW, "status", "--addr", db.address)["invalid"], 0)
-        db.clean_until_invalid_are_forgotten()
-        db.assert_continues()
+    def assert_migrates_whole(self, part: str, db: Database | None = None) -> None:
+        new = (db or Database.load(self.box, self.box.unpack(part))).migrate()
+        self.assertEqual(parse(new.export()), without_expired(exported_by_f4a505e4(self, part)))
+        new.assert_takes_a_write()
 
-    def test_old_redis_shards_open_whole(self) -> None:
-        self.assert_opens_whole("direct/redis")
+    def test_old_redis_shards_migrate_whole(self) -> None:
+        self.assert_migrates_whole("direct/redis")
 
-    def test_old_postgres_store_opens_whole(self) -> None:
-        self.assert_opens_whole("direct/postgres")
+    def test_old_postgres_store_migrates_whole(self) -> None:
+        self.assert_migrates_whole("direct/postgres")
 
-    def test_old_embedded_database_opens_whole(self) -> None:
-        open_embedded(self.box.unpack("direct/embedded")).assert_continues()
+    def test_old_shards_of_both_kinds_migrate_whole(self) -> None:
+        self.assert_migrates_whole("direct/mixed")
 
-    def test_old_stores_are_converted_whole(self) -> None:
-        db, _ = open_stores(self.box, self.box.unpack("direct/mixed"), NEW)
-        db.convert(KILLS)
-        db.assert_continues()
-
-    def test_old_embedded_database_is_converted_whole(self) -> None:
-        db = open_embedded(self.box.unpack("direct/embedded"))
-        db.convert(KILLS)
-        db.assert_continues()
+    def test_old_embedded_databases_migrate_whole(self) -> None:
+        self.assert_migrates_whole("direct/embedded")
+        self.assert_migrates_whole("embedded", Database(self.box, self.box.unpack("embedded")))
 
 
 @unittest.skipUnless(HAS_TABLE_SERVER, "the release has no logged databases")
@@ -126,14 +132,22 @@ class LoggedTables(Case):
         directory = self.box.unpack(part)
         return directory, Shop(read_json(directory / "expected.json")["rounds"])
 
+    def open_whole(self, db: Database, part: str) -> Database:
+        """Migrates a database of layout 1, and compares its rows."""
+        db = db if HAS_LAYOUT_2 else db.migrate()
+        self.assertEqual(parse(db.export()), exported_by_f4a505e4(self, part))
+        return db
+
     def test_old_embedded_database_opens_whole(self) -> None:
         directory, shop = self.unpack("logged/embedded")
+        self.open_whole(Database.load(self.box, directory), "logged/embedded")
         for _ in range(2):
             server = self.box.serve_tables(NEW, directory / "data")
             shop.assert_continues(server)
             shop.assert_consumer_gets_every_round(server)
             server.kill()
 
+    @unittest.skipUnless(HAS_LAYOUT_2, "the release's database is migrated, and not opened")
     def test_old_embedded_database_survives_kills_in_its_first_run(self) -> None:
         """That run moves the rows from the store's journal into its tables. Each attempt is killed one change later."""
         for changes in itertools.count(1):
@@ -164,49 +178,28 @@ class LoggedTables(Case):
     def test_old_redis_and_postgres_stores_open_whole(self) -> None:
         directory, shop = self.unpack("logged/servers")
         run(NEW, "wal", "verify", directory / "data")
-        server = self.box.serve_stores(NEW, self.box.load_stores(directory), self.box.serve(NEW, directory / "data").address)
-        shop.assert_continues(server)
-        shop.assert_consumer_gets_every_round(server)
-
-    def assert_upgrades_to_the_same_rows(self, db: Database) -> None:
-        def layouts() -> set[int]:
-            return {store["layout"] for store in run_json(NEW, "tables", "status", *db.options())["stores"]}
-
-        rows = run(NEW, "tables", "export", *db.options())
-        self.assertEqual(layouts(), {2 if HAS_LAYOUT_2 else 1})
-        run(NEW, "tables", "upgrade", "--yes", *db.options())
-        self.assertEqual(layouts(), {2})
-        self.assertEqual(run(NEW, "tables", "export", *db.options()), rows)
-
-    def test_old_embedded_database_is_upgraded_whole(self) -> None:
-        directory, shop = self.unpack("logged/embedded")
-        self.assert_upgrades_to_the_same_rows(Database(directory / "data"))
-        server = self.box.serve_tables(NEW, directory / "data")
-        shop.assert_continues(server)
-        shop.assert_consumer_gets_every_round(server)
-
-    def test_old_redis_and_postgres_stores_are_upgraded_whole(self) -> None:
-        directory, shop = self.unpack("logged/servers")
-        db = Database(directory, self.box.load_stores(directory), self.box.serve(NEW, directory / "data").address)
-        self.assert_upgrades_to_the_same_rows(db)
+        db = self.open_whole(Database.load(self.box, directory), "logged/servers")
         server = self.box.serve_stores(NEW, db.stores, db.address)
         shop.assert_continues(server)
         shop.assert_consumer_gets_every_round(server)
 
     def test_old_backup_of_tables_restores_whole(self) -> None:
         directory, shop = self.unpack("logged/servers")
-        empty, restored = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.new_path()
-        where = ("--stores", self.box.stores_file(empty), "--to", restored, "--accept-volatile")
-        run(NEW, "tables", "restore", directory / "tables-backup", *where)
-        shop.assert_continues(self.box.serve_stores(NEW, empty, self.box.serve(NEW, restored).address))
+        db = restore(self.box, directory / "tables-backup", {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()})
+        self.assertEqual(parse(db.export()), exported_by_f4a505e4(self, "logged/servers"))
+        server = self.box.serve_stores(NEW, db.stores, db.address)
+        shop.assert_continues(server)
+        with self.assertRaisesRegex(seriatim.FeedError, "restored"):
+            shop.assert_consumer_gets_every_round(server)
 
     def test_old_backup_of_a_log_with_a_feed_restores_whole(self) -> None:
         directory, shop = self.unpack("logged/servers")
         restored = self.box.new_path()
         run(NEW, "backup", "verify", directory / "backup")
         run(NEW, "backup", "restore", directory / "backup", "--to", restored)
-        stores = self.box.load_stores(directory)
-        shop.assert_continues(self.box.serve_stores(NEW, stores, self.box.serve(NEW, restored).address))
+        db = Database(self.box, restored, self.box.load_stores(directory), self.box.serve(NEW, restored).address)
+        db = self.open_whole(db, "logged/servers")
+        shop.assert_continues(self.box.serve_stores(NEW, db.stores, db.address))
 
     def test_old_image_with_a_feed_reads_the_same(self) -> None:
         assert_image_reads_the_same(self, self.box.unpack("logged/servers"))
@@ -227,6 +220,7 @@ class EmbeddedServices(Case):
 
     def test_old_database_goes_on_where_it_stopped(self) -> None:
         with Services(self.box.serve_built_in(NEW, self.data, self.stores)) as services:
+            self.assertEqual(parse(export(NEW, "--addr", services.address)), exported_by_f4a505e4(self, self.PART))
             services.assert_same_day()
             services.assert_consumer_continues()
             services.assert_continues()

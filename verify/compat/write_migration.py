@@ -6,16 +6,13 @@
 That is the last release that reads every old format by itself. A part that the archive has already is kept as it is.
 """
 
-import fcntl
-import os
 import shutil
-import subprocess
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 from database import Database, export
-from processes import HERE, MIGRATION, OLD, Sandbox, Server, dump_stores, fixture, run, run_json
+from processes import HERE, MIGRATION, OLD, Sandbox, Server, dump_stores, fixture, kill_after, run, run_json
 from write_stored import pack
 
 import seriatim
@@ -101,18 +98,9 @@ class Part:
         server.stop()
 
     def interrupt(self, command: str, step: str) -> None:
-        """Kills a command when it has logged a step. Its stderr takes one line at a time, so it cannot run far ahead."""
-        reader, writer = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
-        fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
-        variables = {**os.environ, "SERIATIM_LOG": f"seriatim_kv::admin::{command}=debug"}
-        with subprocess.Popen([OLD, "tables", command, "--yes", *self.db.options()], stderr=writer, env=variables) as process:
-            os.close(writer)
-            said = b""
-            while step.encode() not in said and (line := os.read(reader, 4096)):
-                said += line
-            process.kill()
-        os.close(reader)
-        assert step.encode() in said, said
+        """Kills a command when it has logged a step."""
+        words = [OLD, "tables", command, "--yes", *self.db.options()]
+        assert kill_after(words, f"seriatim_kv::admin::{command}=debug", lambda said: step in said)
 
     def dump_stores(self) -> None:
         self.directory.mkdir(exist_ok=True)

@@ -35,6 +35,9 @@ const EMBEDDED_LOG: &str = "log";
 /// The folder of an embedded database that has its tables.
 const EMBEDDED_STORE: &str = "store";
 
+/// The folder in which `tables migrate` keeps the new database until that is in place.
+const MIGRATED: &str = "migrated";
+
 /// The directory with a sequencer's log: `directory` itself, unless that is the directory of an embedded database.
 pub fn log_in(directory: &Path) -> PathBuf {
     let has_log = |directory: &Path| directory.join(FileName::Identity.to_string()).exists();
@@ -123,8 +126,12 @@ pub fn has_unfinished_restore(directory: &Path) -> bool {
     directory.join(RESTORE_JOURNAL).exists() && !has(&FileName::Identity.to_string()) && !has("origin")
 }
 
-/// Refuses a directory that `tables restore` is filling, or has left unfinished.
+/// Refuses a directory that `tables restore` is filling or has left unfinished, or whose folders `tables migrate` is moving.
 pub fn refuse_unfinished_restore(directory: &Path) -> Result<(), String> {
+    if directory.join(MIGRATED).join(EMBEDDED_LOG).exists() && !directory.join(EMBEDDED_LOG).exists() {
+        let directory = directory.display();
+        return Err(format!("the migration of {directory} has not finished: repeat `seriatim tables migrate --data DIR`"));
+    }
     if !has_unfinished_restore(directory) {
         return Ok(());
     }

@@ -1,12 +1,9 @@
 //! `seriatim tables backup`: copies of the tables and the feed since then, from which any moment can be restored.
 //!
-//! This file has the flags, and the choice between the two kinds of backup. `cli/database/src/backup.rs` keeps the
-//! files of a backup. `backup/image.rs` writes the older kind, with one moment and an image of the sequencer.
-
-mod image;
+//! This file has the flags. `cli/database/src/backup.rs` keeps the files of a backup.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,7 +17,7 @@ use seriatim_database::backup::follow::{Follower, LastWriter};
 use seriatim_database::backup::report::Report;
 use seriatim_database::backup::retention::Age;
 use seriatim_database::backup::settings::{LAG_DEFAULT, Settings};
-use seriatim_database::backup::{Backup, Location, check_location, check_outside_data, update};
+use seriatim_database::backup::{Backup, Location, check_location, update};
 use seriatim_kv::Db;
 
 use super::holder::DeadlineArgs;
@@ -34,10 +31,7 @@ pub const EXAMPLES: &str = "Examples:
   seriatim tables backup --to /backup/shop --keep 7d             from the running table server; repeat it to add the rest
   seriatim tables backup --to /backup/shop --keep 7d --follow    and stay to add each second's commits
   seriatim tables backup --to s3://backups/shop --keep 7d        with the credentials of the AWS_ variables
-  seriatim tables backup --stores shop.toml --to /backup/shop --keep 7d
-
-With --stores, but without --keep and --follow, a new directory gets the older kind of backup: one moment, with an
-image of the sequencer.";
+  seriatim tables backup --stores shop.toml --to /backup/shop --keep 7d";
 
 #[derive(Args)]
 #[command(mut_arg("addr", table_server_by_default))]
@@ -63,10 +57,9 @@ pub struct BackupArgs {
     /// Say what the command would do, and write nothing
     #[arg(long)]
     dry_run: bool,
-    /// TOML file with the stores of a database, one per line, in place of a table server. For the older kind of
-    /// backup, repeat it for each database of the sequencer
+    /// TOML file with the stores of a database, one per line, in place of a table server
     #[arg(long, value_name = "FILE")]
-    stores: Vec<PathBuf>,
+    stores: Option<PathBuf>,
     /// Directory of an embedded database, in place of a table server. No program may have it open
     #[arg(long, value_name = "DIR", conflicts_with_all = ["stores", "addr"])]
     data: Option<PathBuf>,
@@ -86,22 +79,12 @@ fn table_server_by_default(addr: Arg) -> Arg {
 }
 
 impl BackupArgs {
-    /// The directory, if the command line is one that has always written the older kind of backup.
-    fn directory_for_image(&self) -> Option<&Path> {
-        let has_newer_flag = self.keep.is_some() || self.follow || self.new_copy || self.take_over;
-        self.to.directory().filter(|_| !self.stores.is_empty() && !has_newer_flag && !Backup::is_in(&self.to))
-    }
-
     fn open_database(&self) -> Result<Db, Box<dyn Error>> {
         let target = &self.common.target;
-        let place = match (&self.data, &self.stores[..]) {
+        let place = match (&self.data, &self.stores) {
             (Some(data), _) => Place::embedded(data)?,
-            (None, []) => Place::Running(target),
-            (None, [file]) => Place::Served(Stores::in_file(file, DurabilityArgs { accept_volatile: true })?, target),
-            (None, _) => {
-                let why = "such a backup has one database: give --stores once, and each database its own directory";
-                return Err(why.into());
-            }
+            (None, None) => Place::Running(target),
+            (None, Some(file)) => Place::Served(Stores::in_file(file, DurabilityArgs { accept_volatile: true })?, target),
         };
         Ok(place.open_for_reading()?.db)
     }
@@ -109,14 +92,7 @@ impl BackupArgs {
 
 /// Runs the command.
 pub fn run(args: &BackupArgs) -> Outcome {
-    let BackupArgs { to, stores, common, .. } = args;
-    if let Some(to) = args.directory_for_image() {
-        check_outside_data(&args.to)?;
-        if args.dry_run {
-            return Err("the older kind of backup has no dry run: leave out --dry-run, or add --keep 7d".into());
-        }
-        return image::run(&image::Request { stores, to, deadline: args.deadline, common });
-    }
+    let BackupArgs { to, common, .. } = args;
     check_location(to)?;
     let db = args.open_database()?;
     let settings = Settings {

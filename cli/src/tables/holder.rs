@@ -1,4 +1,4 @@
-//! The transaction that keeps a snapshot readable during a backup or an export.
+//! The transaction that keeps a snapshot readable during an export.
 //!
 //! While it is open, no cleaner removes a version that its snapshot or a later one reads. So a copy is right if this transaction
 //! began before the copy's snapshot, and is still open at the end, however long that took.
@@ -11,7 +11,7 @@ use seriatim_core::{BeginOptions, Status, WritePointer};
 
 #[derive(Args, Clone, Copy)]
 pub struct DeadlineArgs {
-    /// Seconds after which the command fails. No cleaning advances during an export or the older kind of backup
+    /// Seconds after which the command fails. No cleaning advances during an export
     #[arg(long, value_name = "S", default_value_t = 86_400, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     deadline_secs: u64,
 }

@@ -7,15 +7,16 @@
 //! |---|---|
 //! | `target.rs` | the checks of the directory and the stores, the steps that fill them, and what a kill leaves |
 //! | `moment.rs` | the sequencer and the rows for one moment of a backup |
-//! | `image.rs` | the same for a backup of the older format, which has an image of the sequencer |
+//! | `migrated.rs` | the rows that `seriatim-migrate` has read; the command for a backup of format 1 |
 //! | `unpacked.rs` | some rows of a backup in a temporary database, for `tables export` and `tables put-back` |
 
-mod image;
 mod journal;
+pub mod migrated;
 pub mod moment;
 mod target;
 pub mod unpacked;
 
+use std::error::Error;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -27,6 +28,7 @@ use seriatim_database::backup::{Backup, Location, Moment};
 use seriatim_database::files;
 use seriatim_database::stores::{DurabilityArgs, Stores};
 use seriatim_kv::backup::BackupSource;
+use seriatim_migrate::OlderBackup;
 
 use self::moment::{AsOf, Purpose};
 use self::target::{Original, Target};
@@ -51,10 +53,12 @@ pub struct RestoreArgs {
     /// Directory to create, for an embedded database or, with --stores, for the sequencer; it must be missing or empty
     #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
     to: Option<PathBuf>,
-    /// TOML file with empty stores for the rows. A backup of the older format needs a file for each of its databases,
-    /// with the original names of the stores and, if there are several, of the files
+    /// TOML file with empty stores for the rows
     #[arg(long, value_name = "FILE", requires = "to")]
-    stores: Vec<PathBuf>,
+    stores: Option<PathBuf>,
+    /// The database to restore, if the backup has a file manifest.json that lists several
+    #[arg(long, value_name = "NAME")]
+    database: Option<String>,
     /// The original is gone for good: its running clients and its backup are to go on with the restored database.
     /// Without this flag the result is a copy, which both refuse
     #[arg(long)]
@@ -90,13 +94,12 @@ struct Report {
 
 /// Runs the command.
 pub fn run(args: &RestoreArgs) -> Outcome {
-    let outcome = match args.backup.directory().filter(|_| !Backup::is_in(&args.backup)) {
-        Some(directory) => image::restore(args, directory),
-        None => restore(args),
+    let is_damage = |error: &(dyn Error + 'static)| {
+        error.is::<files::Damaged>() || matches!(error.downcast_ref(), Some(seriatim_migrate::Error::DamagedBackup(_)))
     };
-    match outcome {
+    match restore(args) {
         // A dry run is a check, and has then done its work.
-        Err(error) if args.dry_run && error.is::<files::Damaged>() => {
+        Err(error) if args.dry_run && is_damage(&*error) => {
             print_error(error.as_ref());
             Ok(ExitCode::from(EXIT_FAILED))
         }
@@ -105,13 +108,17 @@ pub fn run(args: &RestoreArgs) -> Outcome {
 }
 
 fn restore(args: &RestoreArgs) -> Outcome {
+    let stores = args.stores.as_ref().map(|file| Stores::in_file(file, args.durability)).transpose()?;
+    let target = args.to.as_deref().map(|directory| Target { directory, stores: stores.as_ref() });
+    if let Some(directory) = args.backup.directory().filter(|_| !Backup::is_in(&args.backup))
+        && let Some(older) = OlderBackup::open(directory)?
+    {
+        return migrated::restore_older(args, &older, target);
+    }
     let backup = Backup::open(&args.backup)?;
-    let stores = match &args.stores[..] {
-        [] => None,
-        [file] => Some(Stores::in_file(file, args.durability)?),
-        _ => return Err("the backup has one database: give --stores only once, with a file of all new stores".into()),
-    };
-    let target = args.to.as_deref().map(|to| moment::target_for(backup.partitions(), to, stores.as_ref()));
+    if args.database.is_some() {
+        return Err("the backup has only one database: leave out --database".into());
+    }
     target.iter().try_for_each(Target::check)?;
     let mut source = backup.at(&args.at.unwrap_or_default())?;
     let feed = if args.replace { source.feed()? } else { source.feed()?.for_copy() };
@@ -174,12 +181,11 @@ impl Report {
             (_, true) => "it replaces the original, which must not run again: running clients and the backup go on",
             (false, _) => "this is a copy, which the original's running clients and its backup refuse; see --replace",
             (true, _) => {
-                "an earlier release has written this backup, and has not recorded how clients know the database: \
-                 restart the applications once the server runs"
+                "the backup has not recorded how clients know the database: restart the applications once the server runs"
             }
         };
         writeln!(out, "{standing}")?;
-        let stores = args.stores.first().map(|file| format!(" --stores {}", file.display())).unwrap_or_default();
+        let stores = args.stores.as_ref().map(|file| format!(" --stores {}", file.display())).unwrap_or_default();
         let (to, backup) = (to.display(), &args.backup);
         match args.replace {
             true => writeln!(out, "next:  seriatim tables serve --data {to}{stores} --backup-to {backup}"),

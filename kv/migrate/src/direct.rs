@@ -110,7 +110,10 @@ impl Shards {
     /// Fails unless it is safe to leave out this version, which the snapshot does not see.
     fn check_invisible(&self, store: &dyn OldStore, tx: WritePointer) -> Result<(), Error> {
         if tx >= self.unissued {
-            return Err(mismatch(store.name(), format!("has the version {tx}, which this sequencer has not handed out")));
+            return Err(mismatch(
+                store.name(),
+                format!("has the version {tx}, which this sequencer has not handed out"),
+            ));
         }
         let may_commit = self.batches_among_open.as_ref().is_some_and(|batches| !batches.contains(&tx));
         if may_commit && !self.snapshot.invalid.contains(tx) {

@@ -136,7 +136,10 @@ impl Directory {
     pub fn check_swap(&self) -> Result<(), Error> {
         let kept = self.at(&[KEPT_FOLDER]);
         if kept.exists() && !entries(&kept)?.is_empty() {
-            return Err(Error::Refused(format!("{} is not empty: move it away, and repeat the command", kept.display())));
+            return Err(Error::Refused(format!(
+                "{} is not empty: move it away, and repeat the command",
+                kept.display()
+            )));
         }
         let device = fs::metadata(&self.path).map_err(failed_to("read", &self.path))?.dev();
         for folder in [STORE, LOG].map(|name| self.at(&[name])) {
@@ -192,7 +195,8 @@ impl Directory {
         progress: &mut dyn FnMut(u64),
     ) -> Result<(OldDatabase, PathBuf), Error> {
         let embedded = Embedded::open(&self.at(&[STORE]), work)?;
-        let mut stores = moved_to.map(|(name, address)| store::connect(name, address)).collect::<Result<Vec<_>, _>>()?;
+        let mut stores =
+            moved_to.map(|(name, address)| store::connect(name, address)).collect::<Result<Vec<_>, _>>()?;
         if stores.is_empty() && matches!(embedded.content()?, Content::Current(_)) {
             return Err(Error::Current);
         }

@@ -32,7 +32,11 @@ struct Partitions {
     places: Vec<(usize, Header)>,
 }
 
-pub(crate) fn find(stores: Vec<Box<dyn OldStore>>, contents: Vec<Content>, sequencer: &Sequencer) -> Result<Found, Error> {
+pub(crate) fn find(
+    stores: Vec<Box<dyn OldStore>>,
+    contents: Vec<Content>,
+    sequencer: &Sequencer,
+) -> Result<Found, Error> {
     let (manifest, own_names) = common_manifest(&stores, contents, sequencer)?;
     let feed = manifest.feed();
     let info = match sequencer.feed(FeedRequest::List(Some(feed)))? {
@@ -41,7 +45,8 @@ pub(crate) fn find(stores: Vec<Box<dyn OldStore>>, contents: Vec<Content>, seque
     };
     // A conversion creates the feed in its last step.
     let info = info.ok_or_else(|| Error::Unfinished {
-        state: "the database has no feed, so its conversion or its creation was interrupted, or the feed was removed".into(),
+        state: "the database has no feed, so its conversion or its creation was interrupted, or the feed was removed"
+            .into(),
         command: "tables convert --yes",
     })?;
     let map = Map::of(&manifest, &info.map).map_err(|error| Error::Sequencer(error.into()))?;
@@ -164,7 +169,12 @@ fn behind(refusal: &FeedError) -> Error {
 }
 
 /// The next pieces of the feed, without the first `skip` pieces of the first entry.
-fn follow(sequencer: &Sequencer, feed: FeedId, after: FeedPosition, skip: u32) -> Result<Result<FeedPage, FeedError>, Error> {
+fn follow(
+    sequencer: &Sequencer,
+    feed: FeedId,
+    after: FeedPosition,
+    skip: u32,
+) -> Result<Result<FeedPage, FeedError>, Error> {
     let request = Follow { feed, after: Some(after), skip, needs: None, wait_ms: 0, bytes_max: PAGE_BYTES };
     match sequencer.feed(FeedRequest::Follow(request))? {
         Ok(FeedReply::Page(page)) => Ok(Ok(page)),
@@ -179,7 +189,9 @@ fn add_writes(entry: &FeedPiece, reserved: &mut Versions, of_tables: &mut Versio
         let (row, pointer) = match key.split_first()? {
             (&TAG_MESSAGE, _) => continue,
             (&TAG_COUNTER | &TAG_EXPIRING, row) => (row, entry.tx),
-            (&TAG_FOLD, rest) => rest.split_first_chunk().map(|(at, row)| (row, WritePointer(u64::from_be_bytes(*at))))?,
+            (&TAG_FOLD, rest) => {
+                rest.split_first_chunk().map(|(at, row)| (row, WritePointer(u64::from_be_bytes(*at))))?
+            }
             _ => (key, entry.tx),
         };
         let version = Version { pointer, value: value.map(<[u8]>::to_vec) };

@@ -102,7 +102,8 @@ impl OlderBackup {
         let mut image = Vec::new();
         let listed = Listed { file: self.directory.join(IMAGE), digest: self.manifest.image };
         listed.consume(|input| input.read_to_end(&mut image).map(drop).map_err(failed_to("read", &listed.file)))?;
-        let SavedState { store: sequencer, published: state, .. } = SavedState::read(&image).map_err(|_| damaged(IMAGE))?;
+        let SavedState { store: sequencer, published: state, .. } =
+            SavedState::read(&image).map_err(|_| damaged(IMAGE))?;
         let batches = match partitions {
             None => Batches::of(&state, Some(database), &stores),
             Some(_) if Batches::wait_for_logged(&state, database, &stores) => {

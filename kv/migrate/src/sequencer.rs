@@ -50,7 +50,12 @@ impl Sequencer {
         let embedded = embedded.map_err(failed)?;
         let state = recovered.take().expect("an opening checks the state");
         // Only the start has declared invalid what a crash has left without an outcome.
-        Ok(Sequencer { id: embedded.sequencer_id(), state, snapshot: embedded.snapshot(), access: Access::Copy(embedded) })
+        Ok(Sequencer {
+            id: embedded.sequencer_id(),
+            state,
+            snapshot: embedded.snapshot(),
+            access: Access::Copy(embedded),
+        })
     }
 
     /// Whether an open transaction may still commit.

@@ -39,6 +39,7 @@
 //! | `fjall/fence.rs` | the file `version` |
 //! | `fjall/creation.rs` | the files of a new store |
 //! | `fjall/old_format.rs` | refusing a directory that has to be migrated |
+//! | `fjall/raw.rs` | the records of a journal, for a migration |
 //! | `fjall/recovery.rs` | verifying and repairing a directory before the engine opens it |
 //! | `fjall/keyspace.rs` | verifying a keyspace, and choosing its manifest |
 //! | `fjall/journal.rs`, `fjall/manifest.rs`, `fjall/table_file.rs` | parsers of journals, manifests and tables |
@@ -71,6 +72,8 @@ mod new_table;
 mod newest;
 mod old_format;
 mod partitions;
+#[doc(hidden)]
+pub mod raw;
 mod reclaim;
 mod records;
 mod recovery;

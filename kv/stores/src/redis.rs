@@ -22,6 +22,7 @@
 //! | `remains.rs` | replacing a lost manifest, or a partition that has lost some of its keys |
 //! | `confirm.rs`, `rounds.rs`, `replication.rs` | proving that a write is durable on the primary and its replicas |
 //! | `source.rs` | reading other programs' keys, for `seriatim tables import` |
+//! | `raw.rs` | commands that read any key of a store, for a migration |
 //! | `plain.rs` | bare connections on which benchmarks send any commands |
 //!
 //! A change belongs here if it is specific to Redis. Pooling, the rules for repeating a request, socket options and the
@@ -37,6 +38,8 @@ mod manifest;
 mod partitions;
 #[doc(hidden)]
 pub mod plain;
+#[doc(hidden)]
+pub mod raw;
 mod remains;
 mod replication;
 mod reply;

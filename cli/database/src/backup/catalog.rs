@@ -16,7 +16,7 @@ use super::names::{FileName, StepId, Term};
 use super::pauses::Pauses;
 use crate::lead::Leads;
 
-/// The older format of `files.rs` has the number 1.
+/// `seriatim-migrate` reads format 1.
 pub const FORMAT: u64 = 4;
 
 /// The files that are known to be damaged, by name. A file of entries has its last intact entry, if that is known.

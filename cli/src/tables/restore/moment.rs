@@ -1,4 +1,4 @@
-//! Restores a logged database as of one moment, from a copy of its rows and the entries since.
+//! Restores a database as of one moment, from a copy of its rows and the entries since.
 //!
 //! Such a backup has nothing of the original sequencer. The restore creates a new one, which counts every write pointer
 //! up to the source's newest as committed, and hands out only greater pointers. Its log is dated now, so the age of the
@@ -21,15 +21,14 @@ use seriatim_database::backup::{SavedFeed, Source};
 use seriatim_database::directory::storage_in;
 use seriatim_database::lead::Lead;
 use seriatim_database::progress::Progress;
-use seriatim_database::stores::Stores;
-use seriatim_kv::backup::{BackupSource, Loaded};
+use seriatim_kv::backup::{BackupSource, Loaded, LoggedRestore, create_feed};
 use seriatim_kv::transfer::Selection;
 use seriatim_kv::{BoxError, Identity};
 use seriatim_net::{Clock, SavedState, SystemClock};
 use seriatim_values::format::utc;
 use seriatim_wire::SequencerId;
 
-use super::target::{Contents, Intended, Loading, Original, Target, TargetDatabase};
+use super::target::{Contents, Intended, Original, Target};
 
 /// For how long a lost database may have served after the end of a backup that has kept its default lag.
 const AFTER_BACKUP_MS: u64 = 5_000;
@@ -98,16 +97,13 @@ impl fmt::Display for AsOf {
 pub enum Purpose<'a> {
     /// A server will serve all rows, and go on with the feed. Values expire by today's time.
     Serving { feed: &'a SavedFeed, original: Original },
+    /// A server will serve all rows, with a new feed. If the original had one, its consumers are told of a restore.
+    Migrating { had_feed: bool },
     /// This process will read the selected rows. Values expire as of the moment, until a transaction ends.
     Reading(&'a Selection),
 }
 
-/// The directory and the stores for a database with these partitions. Without stores, it is an embedded database.
-pub fn target_for<'a>(partitions: usize, directory: &'a Path, stores: Option<&'a Stores>) -> Target<'a> {
-    Target { directory, databases: vec![TargetDatabase { stores, partitions: Some(partitions) }], direct_backup: None }
-}
-
-/// Creates a database with the rows of `source`, in a target from [`target_for`].
+/// Creates a database with the rows of `source`.
 pub fn restore_source(
     source: &mut dyn DatedSource,
     purpose: Purpose<'_>,
@@ -121,15 +117,16 @@ pub fn restore_source(
         Purpose::Serving { .. } if source.lead() != Lead::default() => {
             source.at_ms().max(SystemClock::default().wall_ms())
         }
-        Purpose::Serving { .. } | Purpose::Reading(_) => source.at_ms(),
+        Purpose::Serving { .. } | Purpose::Migrating { .. } | Purpose::Reading(_) => source.at_ms(),
     };
     let newest = source.extent().newest.max(source.lead().pointer_reached_at(until_ms));
     let (commits, original) = match purpose {
         Purpose::Serving { original, .. } => (source.extent().end.csn, Some(original)),
-        Purpose::Reading(_) => (CommitNumber(0), None),
+        Purpose::Migrating { .. } | Purpose::Reading(_) => (CommitNumber(0), None),
     };
     let newest = newest.max(original.and_then(last_pointer_in_doubt).unwrap_or_default());
-    let intended = Intended { id: SequencerId(u128::from_ne_bytes(id)), commits, newest, original };
+    let partitions = source.extent().partitions;
+    let intended = Intended { id: SequencerId(u128::from_ne_bytes(id)), partitions, commits, newest, original };
     target.fill(&mut SourceContents { source, purpose, intended })
 }
 
@@ -156,9 +153,11 @@ impl Contents for SourceContents<'_> {
         self.intended
     }
 
-    fn write_sequencer(&mut self, directory: &Path, identities: &[Identity]) -> Result<(), Box<dyn Error>> {
-        let identity = &identities[0];
-        let state = Published::continuing(self.intended.newest, iter::empty(), OUTCOMES_MAX_DEFAULT);
+    fn write_sequencer(&mut self, directory: &Path, identity: &Identity) -> Result<(), Box<dyn Error>> {
+        let mut state = Published::continuing(self.intended.newest, iter::empty(), OUTCOMES_MAX_DEFAULT);
+        if let Purpose::Migrating { had_feed: true } = self.purpose {
+            create_feed(&mut state, identity);
+        }
         // The stores that an interrupted attempt has left name that attempt's sequencer, which has never served.
         let id = identity.sequencer;
         let (storage, now_ms) = (storage_in(directory), SystemClock::default().wall_ms());
@@ -178,11 +177,10 @@ impl Contents for SourceContents<'_> {
         .map_err(|error| error as Box<dyn Error>)
     }
 
-    fn load(&mut self, _: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>> {
-        let Loading::Logged(restore) = database else { unreachable!("the target has partitions") };
+    fn load(&mut self, restore: &mut LoggedRestore) -> Result<(), Box<dyn Error>> {
         let everything = Selection::default();
         let (step, selection) = match self.purpose {
-            Purpose::Serving { .. } => ("restoring", &everything),
+            Purpose::Serving { .. } | Purpose::Migrating { .. } => ("restoring", &everything),
             Purpose::Reading(selection) => ("unpacking", selection),
         };
         let total = self.source.records();

@@ -3,13 +3,13 @@
 //! | step | what a kill, a crash or a full disk leaves |
 //! |---|---|
 //! | 1. Check the stores and the directory. | nothing |
-//! | 2. Choose the databases' new identities, and note them in the directory's journal. | a journal |
+//! | 2. Choose the database's new identity, and note it in the directory's journal. | a journal |
 //! | 3. Write the sequencer into a temporary directory. | no directory that a server would take for it |
-//! | 4. Mark the stores as incomplete, empty the logged ones, and load all. | stores that every client refuses |
-//! | 5. Attach them to that sequencer, or register a logged database there. | stores that other sequencers refuse |
+//! | 4. Empty the stores, and load the rows. | stores that every client refuses |
+//! | 5. Register the database at that sequencer. | stores that other sequencers refuse |
 //! | 6. Move the sequencer into place, and remove the journal. | with the identity file, a complete restore |
 //!
-//! A repetition starts over. It takes only stores that are incomplete, or whose identity is in the journal. An
+//! A repetition starts over. It takes only stores that are empty, or whose identity is in the journal. An
 //! embedded database has its store and its sequencer in two folders of the directory, which a repetition removes.
 
 use std::error::Error;
@@ -21,7 +21,7 @@ use seriatim_core::{CommitNumber, Published, WritePointer};
 use seriatim_database::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
 use seriatim_database::stores::{Stores, is_mismatch};
 use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL};
-use seriatim_kv::{Db, Durability, FjallStore, Identity, Mismatch, StoreError};
+use seriatim_kv::{Db, Durability, FjallStore, Identity};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::{FileName, HISTORY_DIRECTORY};
 use seriatim_wire::SequencerId;
@@ -32,42 +32,29 @@ use super::journal::{Journal, Notes};
 const STORE: &str = "store";
 const LOG: &str = "log";
 
-/// Where a restore puts a sequencer and its databases.
+/// Where a restore puts a database and its sequencer.
 pub struct Target<'a> {
     pub directory: &'a Path,
-    pub databases: Vec<TargetDatabase<'a>>,
-    /// Tells the backup from all others, if it has a direct database.
-    pub direct_backup: Option<String>,
-}
-
-pub struct TargetDatabase<'a> {
-    /// `None` for an embedded database, which is then the only database of its target.
+    /// `None` for an embedded database.
     pub stores: Option<&'a Stores>,
-    /// `None` for a direct database.
-    pub partitions: Option<usize>,
-}
-
-/// A database whose stores are being loaded.
-pub enum Loading<'a> {
-    Direct(&'a Db),
-    Logged(&'a mut LoggedRestore),
 }
 
 /// What a backup gives to a restore.
 pub trait Contents {
     fn intended(&self) -> Intended;
 
-    /// Creates the sequencer's data directory, for databases with these identities.
-    fn write_sequencer(&mut self, directory: &Path, identities: &[Identity]) -> Result<(), Box<dyn Error>>;
+    /// Creates the sequencer's data directory, for a database with this identity.
+    fn write_sequencer(&mut self, directory: &Path, identity: &Identity) -> Result<(), Box<dyn Error>>;
 
-    /// Loads the rows of the database with this index.
-    fn load(&mut self, index: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>>;
+    /// Loads the rows.
+    fn load(&mut self, restore: &mut LoggedRestore) -> Result<(), Box<dyn Error>>;
 }
 
-/// The sequencer that a restore is to create.
+/// The sequencer and the database that a restore is to create.
 #[derive(Clone, Copy)]
 pub struct Intended {
     pub id: SequencerId,
+    pub partitions: usize,
     /// The sequencer's last commit.
     pub commits: CommitNumber,
     /// The sequencer hands out only greater write pointers.
@@ -80,7 +67,7 @@ pub struct Intended {
 #[derive(Clone, Copy)]
 pub struct Original {
     pub database: u64,
-    /// The ID by which clients know the database, unless an earlier release has written the backup.
+    /// The ID by which clients know the database, if the backup has recorded it.
     pub served_id: Option<SequencerId>,
     /// Whether the clients and the backup are to take the restored database for the original.
     pub is_replaced: bool,
@@ -112,7 +99,7 @@ impl Target<'_> {
     /// Refuses a directory or a store with anything but the remains of an unfinished restore. It changes nothing.
     pub fn check(&self) -> Result<(), Box<dyn Error>> {
         self.check_directory()?;
-        if self.is_embedded() { Ok(()) } else { self.choose_identities(SequencerId(0), None).map(drop) }
+        if self.is_embedded() { Ok(()) } else { self.choose_identity(SequencerId(0), None).map(drop) }
     }
 
     /// Restores `contents`. After a failure, the directory and the stores are left as after a kill.
@@ -128,74 +115,46 @@ impl Target<'_> {
     fn attempt(&self, contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
         let directory = self.directory;
         let named = |error: io::Error| format!("write {}: {error}", directory.display());
-        let Intended { id, commits, newest, original } = contents.intended();
+        let Intended { id, commits, newest, original, .. } = contents.intended();
         // Verifying the backup took time. The first check keeps the journal out of a directory that has been filled
         // meanwhile, and the second check sees what another restore has done until this one has got the lock.
         self.check_directory()?;
         let mut journal = Journal::open(directory).map_err(named)?;
         self.check_directory()?;
         remove_unfinished(directory).map_err(named)?;
-        let identities = self.choose_identities(id, original)?;
-        journal.note_identities(&identities).map_err(named)?;
+        let identity = self.choose_identity(id, original)?;
+        journal.note_identity(&identity).map_err(named)?;
         let log = if self.is_embedded() { directory.join(LOG) } else { directory.to_owned() };
         let is_right = |replayed: &Published| {
             replayed.csn() == commits && replayed.first_free() > newest && replayed.open_len() == 0
         };
         let write = |part: &Path| {
-            contents.write_sequencer(part, &identities)?;
-            self.load(part, &identities, &mut *contents, &mut journal)
+            contents.write_sequencer(part, &identity)?;
+            self.load(part, &identity, &mut *contents)
         };
         write_directory(&log, write, is_right)?;
         Ok(backup::remove_restore_journal(directory).map_err(named)?)
     }
 
     /// Steps 4 and 5, with the sequencer in the directory `log`.
-    fn load(
-        &self,
-        log: &Path,
-        identities: &[Identity],
-        contents: &mut dyn Contents,
-        journal: &mut Journal,
-    ) -> Result<(), Box<dyn Error>> {
+    fn load(&self, log: &Path, identity: &Identity, contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
         let sequencer = Arc::new(Embedded::open(log, &Options::default())?);
-        let mut started = Vec::new();
-        for (database, identity) in self.databases.iter().zip(identities) {
-            let db = match database.stores {
-                Some(stores) => Db::sharded(stores.connect()?, Arc::clone(&sequencer)),
-                None => self.open_embedded(&sequencer)?,
-            };
-            let logged = match database.partitions {
-                Some(partitions) => Some(LoggedRestore::start(&db, identity.clone(), partitions)?),
-                None => {
-                    backup::mark_incomplete(&db, identity.clone())?;
-                    None
-                }
-            };
-            started.push((db, logged));
+        let db = match self.stores {
+            Some(stores) => Db::sharded(stores.connect()?, Arc::clone(&sequencer)),
+            None => self.open_embedded(&sequencer)?,
+        };
+        let Intended { partitions, original, .. } = contents.intended();
+        let mut restore = LoggedRestore::start(&db, identity.clone(), partitions)?;
+        refuse_repeated_store(&db, identity)?;
+        contents.load(&mut restore)?;
+        if let Some(replaced) = original.filter(|original| original.is_replaced) {
+            backup::Tap::new(&db, identity.database).note_replaced(replaced.database)?;
         }
-        for ((db, _), identity) in started.iter().zip(identities) {
-            refuse_repeated_store(db, identity)?;
-        }
-        if let Some(backup) = &self.direct_backup {
-            journal.note_loading(backup)?;
-        }
-        for (index, (db, logged)) in started.iter_mut().enumerate() {
-            contents.load(index, logged.as_mut().map_or(Loading::Direct(db), Loading::Logged))?;
-        }
-        if let Some(replaced) = contents.intended().original.filter(|original| original.is_replaced) {
-            backup::Tap::new(&started[0].0, identities[0].database).note_replaced(replaced.database)?;
-        }
-        for (db, logged) in started {
-            match logged {
-                Some(logged) => logged.finish().and_then(|()| db.catch_up())?,
-                None => drop(db.attach()?),
-            }
-        }
-        Ok(())
+        Ok(restore.finish().and_then(|()| db.catch_up())?)
     }
 
     fn is_embedded(&self) -> bool {
-        self.databases.iter().any(|database| database.stores.is_none())
+        self.stores.is_none()
     }
 
     fn open_embedded(&self, sequencer: &Arc<Embedded>) -> Result<Db, Box<dyn Error>> {
@@ -207,62 +166,33 @@ impl Target<'_> {
         check_empty_except(self.directory, |name| is_repeated && (name == RESTORE_JOURNAL || is_unfinished(name)))
     }
 
-    /// An identity for each database. Fails if a store has anything but the remains of an unfinished restore.
-    fn choose_identities(
-        &self,
-        sequencer: SequencerId,
-        original: Option<Original>,
-    ) -> Result<Vec<Identity>, Box<dyn Error>> {
-        let new_identity = |db: &Db| {
-            let mut identity = backup::new_identity(db, sequencer);
-            if let Some(replaced) = original.filter(|original| original.is_replaced) {
-                identity.sequencer = replaced.sequencer_to_replace(&identity).or(identity.sequencer);
-            }
-            identity
-        };
-        let notes = Notes::read(self.directory);
-        notes.check_backup(self.direct_backup.as_deref())?;
+    /// Fails if a store has anything but the remains of an unfinished restore.
+    fn choose_identity(&self, sequencer: SequencerId, original: Option<Original>) -> Result<Identity, Box<dyn Error>> {
         let unused = Arc::new(Embedded::in_memory(&Options::default())?);
-        let mut identities = Vec::new();
-        for (index, database) in self.databases.iter().enumerate() {
-            let Some(stores) = database.stores else {
-                identities.push(new_identity(&self.open_embedded(&unused)?));
-                continue;
-            };
-            let stores = stores.connect()?;
-            let empty = stores.iter().map(|(_, store)| store.is_empty()).collect::<Vec<_>>();
-            let db = Db::sharded(stores, Arc::clone(&unused));
-            let mut identity = new_identity(&db);
-            for (place, ((name, record), is_empty)) in db.identities()?.into_iter().zip(empty).enumerate() {
-                let holds = match record {
-                    // A logged store keeps its identity for good.
-                    Some(record) if notes.has_identity(&record.identity) && record.identity.feed.is_some() => {
-                        original.map_or(Ok(()), |original| original.check_unfinished(&record.identity))?;
-                        identity = record.identity;
-                        continue;
-                    }
-                    Some(record) if notes.has_identity(&record.identity) => {
-                        notes.check_backup_is_known(&record.identity)?;
-                        if record.place != place || !notes.has_identity_at(&record.identity, index) {
-                            notes.check_nothing_loaded()?;
-                        }
-                        continue;
-                    }
-                    // A truncated PostgreSQL table keeps the layout of a logged database.
-                    None if is_empty.as_ref().is_err_and(StoreError::is_logged) => match database.partitions {
-                        Some(_) => continue,
-                        None => return Err(Mismatch::Wiped { store: name }.into()),
-                    },
-                    None if is_empty? => continue,
-                    Some(record) => format!("belongs to the database {}", record.identity.registration),
-                    None => "has rows".to_owned(),
-                };
-                let advice = "name an empty store, or repeat an unfinished restore with its earlier --to";
-                return Err(format!("store {name} {holds}, and a restore overwrites nothing: {advice}").into());
-            }
-            identities.push(identity);
+        let db = match self.stores {
+            Some(stores) => Db::sharded(stores.connect()?, unused),
+            None => self.open_embedded(&unused)?,
+        };
+        let mut identity = backup::new_identity(&db, sequencer);
+        if let Some(replaced) = original.filter(|original| original.is_replaced) {
+            identity.sequencer = replaced.sequencer_to_replace(&identity).or(identity.sequencer);
         }
-        Ok(identities)
+        let notes = Notes::read(self.directory);
+        for (name, record) in db.identities()? {
+            let Some(found) = record.map(|record| record.identity) else { continue };
+            if !notes.has_identity(&found) {
+                return Err(format!(
+                    "store {name} belongs to the database {}, and a restore overwrites nothing: name an empty store, or \
+                     repeat an unfinished restore with its earlier --to",
+                    found.registration
+                )
+                .into());
+            }
+            // A store keeps its identity for good.
+            original.map_or(Ok(()), |original| original.check_unfinished(&found))?;
+            identity = found;
+        }
+        Ok(identity)
     }
 }
 

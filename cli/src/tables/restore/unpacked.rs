@@ -21,7 +21,8 @@ use seriatim_kv::transfer::Selection;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::moment::{AsOf, DatedSource, Purpose, restore_source, target_for};
+use super::moment::{AsOf, DatedSource, Purpose, restore_source};
+use super::target::Target;
 
 /// The start of the names of the temporary directories.
 const PREFIX: &str = "seriatim-unpacked-";
@@ -53,7 +54,7 @@ impl Unpacked {
             format!("unpack the rows in {}: {}; {advice}", parent.display(), chain(error))
         };
         let directory = LockedDirectory::create_in(&parent).map_err(|error| failed(&error))?;
-        let target = target_for(source.extent().partitions, &directory.path, None);
+        let target = Target { directory: &directory.path, stores: None };
         restore_source(source, Purpose::Reading(selection), &target).map_err(|error| failed(&*error))?;
         let db = Place::Embedded(&directory.path).open(History::ReadOnly)?;
         Ok(Unpacked {

@@ -17,13 +17,12 @@ pub(super) struct Current {
 
 impl Current {
     pub fn connect(name: &StoreName, address: &str, manifest: Vec<u8>) -> Result<Current, Error> {
-        let store = AnyStore::connect_lazily(address, Durability::Process).map_err(in_store(name))?;
+        let store = AnyStore::connect(address, Durability::Process).map_err(in_store(name))?;
         Ok(Current { name: name.clone(), store, manifest })
     }
 
     fn ask(&self, partition: Partition, query: Query) -> Result<Answer, Error> {
-        let partitions = self.store.0.partitions().expect("Redis and PostgreSQL have partitions");
-        Ok(partitions.read(&[Read { partition, query }]).map_err(in_store(&self.name))?.remove(0))
+        Ok(self.store.0.read(&[Read { partition, query }]).map_err(in_store(&self.name))?.remove(0))
     }
 }
 

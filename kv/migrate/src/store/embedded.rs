@@ -248,7 +248,8 @@ impl OldStore for Embedded {
         let mut versions = Skipping::new(each);
         for entry in self.tree.range(start..end, SeqNo::MAX, None) {
             let (key, stored) = entry.into_inner().map_err(|error| self.unreadable(error))?;
-            let (row, place) = key[prefix.len()..].split_last_chunk().ok_or_else(|| corrupt(&self.name, "key", &key))?;
+            let (row, place) =
+                key[prefix.len()..].split_last_chunk().ok_or_else(|| corrupt(&self.name, "key", &key))?;
             versions.offer(row, decode_version(&self.name, *place, &stored)?)?;
         }
         Ok(())

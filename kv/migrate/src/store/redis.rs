@@ -79,9 +79,9 @@ impl OldStore for Redis {
             None => Ok(Content::FirstLayout(field)),
             Some(rest) if rest.starts_with(b"\x05stage\x07fenced") => Err(interrupted_upgrade(&self.name)),
             // In a cluster, an unfinished creation has another stage, and no manifest.
-            Some(rest) => {
-                Ok(rest.strip_prefix(b"\x05stage\x05done").map_or(Content::Direct, |rest| Content::Current(rest.into())))
-            }
+            Some(rest) => Ok(rest
+                .strip_prefix(b"\x05stage\x05done")
+                .map_or(Content::Direct, |rest| Content::Current(rest.into()))),
         }
     }
 
