@@ -1,6 +1,7 @@
 """A database as `seriatim tables` sees it: its options, its export, and its migration."""
 
 import hashlib
+import itertools
 import json
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -91,17 +92,17 @@ def parse(exported: str) -> list[Row]:
     return [json.loads(line) for line in exported.splitlines()]
 
 
-def recorded_export(box: Sandbox, name: str) -> list[Row]:
-    """The rows that f4a505e4 has exported from a part of a fixture."""
-    return parse(unpack_migration(box, f"exports/{name}.jsonl").read_text())
-
-
-def without_expired(rows: list[Row]) -> list[Row]:
-    """Leaves out the table of the direct databases that has a time to live of a day, and is older than that.
-
-    A direct database shows expired rows until its next commit, and so the recorded exports have them.
-    """
-    return [row for row in rows if (row["table"], row.get("kind")) != ("expiring", "ttl=24h")]
+def assert_as_recorded(box: Sandbox, exported: str, name: str) -> None:
+    """Fails unless an export has the rows that f4a505e4 has exported from a part of a fixture."""
+    recorded = parse(unpack_migration(box, f"exports/{name}.jsonl").read_text())
+    # These rows are over a day old, but a direct database shows expired rows until its next commit.
+    expected = [row for row in recorded if (row["table"], row.get("kind")) != ("expiring", "ttl=24h")]
+    found = [row for row in parse(exported) if row != {"table": "expiring", "kind": "ttl=24h", "empty": True}]
+    for row, old in zip(found, expected, strict=False):
+        # f4a505e4 did not export the time at which a row's table lets it expire.
+        if "expires_ms" not in old and row.get("kind", "").startswith("ttl="):
+            row.pop("expires_ms", None)
+    assert found == expected, next((row, old) for row, old in itertools.zip_longest(found, expected) if row != old)
 
 
 def fingerprint(directory: Path) -> dict[str, str]:

@@ -6,7 +6,7 @@ import subprocess
 from dataclasses import replace
 from pathlib import Path
 
-from database import Database, fingerprint, parse, recorded_export, restore, without_expired
+from database import Database, assert_as_recorded, fingerprint, restore
 from processes import NEW, Case, fixture, kill_after, redis_command, run, run_json, unpack_migration, wait_until
 
 import seriatim
@@ -24,7 +24,7 @@ class MigrationCase(Case):
         return Database.load(self.box, directory / part)
 
     def assert_has_rows_of(self, db: Database, part: str) -> None:
-        self.assertEqual(parse(db.export()), without_expired(recorded_export(self.box, part)))
+        assert_as_recorded(self.box, db.export(), part)
 
     def assert_fails(self, advice: str, *command: object, code: int | None = None) -> None:
         done = subprocess.run([str(word) for word in (NEW, *command)], capture_output=True, text=True, timeout=120)

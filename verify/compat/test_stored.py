@@ -9,7 +9,7 @@ from typing import Any
 
 import kit
 from cluster import Cluster, claim_stored_ports
-from database import Database, export, parse, recorded_export, restore, without_expired
+from database import Database, assert_as_recorded, export, restore
 from logged import Shop
 from processes import (
     HAS_DIRECT_DATABASES,
@@ -101,15 +101,15 @@ class Sequencer(Case):
         self.assertEqual(db.export(), rows)
 
 
-def exported_by_f4a505e4(case: Case, part: str) -> list[dict[str, Any]]:
-    return recorded_export(case.box, f"{RELEASE[:7]}/{part}")
+def assert_export_is_the_same(case: Case, exported: str, part: str) -> None:
+    assert_as_recorded(case.box, exported, f"{RELEASE[:7]}/{part}")
 
 
 @unittest.skipUnless(HAS_DIRECT_DATABASES, "the release has no direct databases")
 class DirectTables(Case):
     def assert_migrates_whole(self, part: str, db: Database | None = None) -> None:
         new = (db or Database.load(self.box, self.box.unpack(part))).migrate()
-        self.assertEqual(parse(new.export()), without_expired(exported_by_f4a505e4(self, part)))
+        assert_export_is_the_same(self, new.export(), part)
         new.assert_takes_a_write()
 
     def test_old_redis_shards_migrate_whole(self) -> None:
@@ -135,7 +135,7 @@ class LoggedTables(Case):
     def open_whole(self, db: Database, part: str) -> Database:
         """Migrates a database of layout 1, and compares its rows."""
         db = db if HAS_LAYOUT_2 else db.migrate()
-        self.assertEqual(parse(db.export()), exported_by_f4a505e4(self, part))
+        assert_export_is_the_same(self, db.export(), part)
         return db
 
     def test_old_embedded_database_opens_whole(self) -> None:
@@ -186,7 +186,7 @@ class LoggedTables(Case):
     def test_old_backup_of_tables_restores_whole(self) -> None:
         directory, shop = self.unpack("logged/servers")
         db = restore(self.box, directory / "tables-backup", {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()})
-        self.assertEqual(parse(db.export()), exported_by_f4a505e4(self, "logged/servers"))
+        assert_export_is_the_same(self, db.export(), "logged/servers")
         server = self.box.serve_stores(NEW, db.stores, db.address)
         shop.assert_continues(server)
         with self.assertRaisesRegex(seriatim.FeedError, "restored"):
@@ -220,7 +220,7 @@ class EmbeddedServices(Case):
 
     def test_old_database_goes_on_where_it_stopped(self) -> None:
         with Services(self.box.serve_built_in(NEW, self.data, self.stores)) as services:
-            self.assertEqual(parse(export(NEW, "--addr", services.address)), exported_by_f4a505e4(self, self.PART))
+            assert_export_is_the_same(self, export(NEW, "--addr", services.address), self.PART)
             services.assert_same_day()
             services.assert_consumer_continues()
             services.assert_continues()

@@ -22,7 +22,7 @@ use seriatim_database::backup::{CopyWriter, Location, check_location};
 use seriatim_database::directory::{resolved, temp_dir_or_default};
 use seriatim_database::progress::Progress;
 use seriatim_database::rebuild::inner_error;
-use seriatim_database::stores::{DatabaseArgs, DurabilityArgs, History, Place, Stores};
+use seriatim_database::stores::{DatabaseArgs, DurabilityArgs, History, Place, Stores, open_halves};
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::rebuild::{self, Request};
 use seriatim_kv::salvage::MOVED_STORES_FILE;
@@ -160,6 +160,8 @@ fn migrate_directory(args: &MigrateArgs, data: &Path) -> Result<Report, Box<dyn 
             Format::FirstLayout => rebuild_store(&mut old, &new)?,
             Format::Direct | Format::LoggedBackup => create_embedded(&mut old, &new)?,
         }
+        // The old database is not given up for one that a program could not open.
+        drop(Place::Embedded(&new).open(History::Maintained)?);
         debug!("has filled the new store");
         Ok(old)
     };
@@ -171,7 +173,7 @@ fn migrate_directory(args: &MigrateArgs, data: &Path) -> Result<Report, Box<dyn 
 
 /// Gives the directory `new`, which has a copy of the old log, a store with the rows of `old`.
 fn rebuild_store(old: &mut OldDatabase, new: &Path) -> Result<(), Box<dyn Error>> {
-    let db = super::rebuild::open_embedded(new, History::Maintained)?;
+    let (db, _) = open_halves(new, History::Maintained)?;
     let request = Request { backup: Some(old), ..Request::default() };
     let mut progress = Progress::new();
     let rebuilt = rebuild::run(&db, request, &mut |at| {

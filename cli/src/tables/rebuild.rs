@@ -120,7 +120,7 @@ fn open_and_rebuild(args: &RebuildArgs) -> Outcome {
 }
 
 /// Opens an embedded database whose folder `store` may be empty or gone.
-pub fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
+fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
     if !data.join("log/identity").is_file() {
         let data = data.display();
         let next = "correct --data, or use `seriatim tables salvage` if the log was lost";

@@ -12,8 +12,9 @@ use crate::sequencer::Sequencer;
 use crate::store::{Next, OldStore, table_rows};
 
 const SAMPLE_ROWS: usize = 256;
-/// This many keys hash to the same one of two stores only once in eight million cases.
-const KEYS_TELLING: usize = 24;
+/// This many keys hash to the same one of two stores in one of 2 000 cases. A wrong refusal costs less than
+/// a missing store.
+const KEYS_TELLING: usize = 12;
 /// If the database has a multiple of the listed stores, a store's keys also agree in their hashes modulo that multiple.
 /// Every factor from 2 to 36 contains one of these primes.
 const FACTORS: [u64; 11] = [2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31];
@@ -47,7 +48,8 @@ pub(super) fn check(stores: &[Box<dyn OldStore>], sequencer: &Sequencer) -> Resu
         let rows = first_rows(&**store)?;
         let hashes = BTreeSet::from_iter(rows.iter().map(|(row, _)| placement(row)));
         let agree_modulo = |count: u64| BTreeSet::from_iter(hashes.iter().map(|hash| hash % count)).len() == 1;
-        if hashes.len() >= KEYS_TELLING && FACTORS.iter().any(|factor| agree_modulo(factor * stores.len() as u64)) {
+        // An embedded database has only its own store.
+        if sequencer.has_clients() && hashes.len() >= KEYS_TELLING && FACTORS.iter().any(|factor| agree_modulo(factor * stores.len() as u64)) {
             return Err(mismatch(store.name(), "belongs to a database with more stores than are listed"));
         }
         keys_by_store.push(hashes.len());
