@@ -11,7 +11,7 @@ use seriatim_database::stores::{DatabaseArgs, History, Sequencer};
 use seriatim_kv::{Db, Mismatch, StoreIdentity, StoreName};
 
 #[derive(Args)]
-struct StatusArgs {
+pub struct StatusArgs {
     #[command(flatten)]
     database: DatabaseArgs,
     #[command(flatten)]

@@ -38,7 +38,7 @@ impl Host {
                 if self.db.shards().losses.is_healing_expected() =>
             {
                 let source =
-                    "the table server is repairing them itself: try again once its log tells the result".into();
+                    "the table server is repairing them itself: try again once its log tells the result";
                 fail(StoreError::refused("repair its rows", source), out);
             }
             _ => {

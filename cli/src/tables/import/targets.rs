@@ -41,8 +41,6 @@ pub struct Targets<'a> {
     empty: Vec<usize>,
     /// By the name in the source: the index of the table, and the text of a kind that fits it.
     places: HashMap<Vec<u8>, (usize, Vec<u8>)>,
-    /// Whether the database was found to take keys with their own times to live.
-    takes_expiring_keys: bool,
 }
 
 pub fn name(table: &Table, key: &[u8]) -> String {
@@ -61,7 +59,6 @@ impl<'a> Targets<'a> {
             tables: Vec::new(),
             empty: Vec::new(),
             places: HashMap::new(),
-            takes_expiring_keys: false,
         })
     }
 
@@ -108,14 +105,9 @@ impl<'a> Targets<'a> {
     }
 
     /// Fails if a key in the table with this index cannot have a time to live of its own.
-    fn check_expiry(&mut self, at: usize) -> Result<(), String> {
+    fn check_expiry(&self, at: usize) -> Result<(), String> {
         if self.tables[at].is_counters() {
             return Err("a counter cannot expire: leave this out".to_owned());
-        }
-        // A database without such keys still leaves out the expired rows, and the table's time to live ends the others.
-        if !self.takes_expiring_keys && self.tables[at].time_to_live().is_none() {
-            transfer::check_expiring_keys(self.db).map_err(|error| error.to_string())?;
-            self.takes_expiring_keys = true;
         }
         Ok(())
     }

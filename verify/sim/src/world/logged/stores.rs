@@ -57,7 +57,7 @@ impl StoreLink {
             return Ok(answer);
         }
         self.world.with(move |world| world.logged().routes.remove(&(client, store))).await;
-        Err(StoreError::Doubtful { action: "answer", source: "the connection was lost".into() })
+        Err(StoreError::doubtful("answer", "the connection was lost"))
     }
 
     /// A request that the store serves at once.
@@ -127,7 +127,7 @@ impl StoreLink {
             let is_refused = world.is_full(target.store) && steps.iter().any(SentStep::needs_room);
             world.probes.hit_logged(LoggedProbe::StoreFull, is_refused);
             if is_refused {
-                return Err(StoreError::Refused { action: "apply a step", source: "it is full".into() });
+                return Err(StoreError::refused("apply a step", "it is full"));
             }
             Ok(steps.iter().map(|step| world.apply_step(target, step)).collect())
         };
