@@ -439,7 +439,7 @@ impl Partial {
     fn read_back(&self, format: FileFormat, total: u64) -> Result<Digest, Box<dyn Error>> {
         let file = self.file.sync_all().and_then(|()| File::open(&self.path)).map_err(|error| self.failed(error))?;
         let (mut digest, mut progress, mut rows) = (Digest::default(), Progress::new(), 0);
-        FileArgs::of(format).read(&self.path, file, &std::env::temp_dir(), &ColumnArgs::default(), &mut |row| {
+        FileArgs::of(format).read(&self.path, file, &ColumnArgs::default(), &mut |row| {
             let table = row.table.as_deref().unwrap_or_default();
             digest.add(&Line {
                 table,

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `unpack.rs` | compressed files and archives |
+//! | `unpack.rs` | compressed files, and telling workbooks from text |
 //! | `text.rs` | encodings, lines and columns |
 //! | `csv.rs`, `json.rs`, `workbook.rs` | the records of a file |
 //! | `cells.rs`, `grid.rs`, `footer.rs` | what CSV and sheets share: cells, the header, titles and totals |
@@ -34,7 +34,7 @@ use self::columns::{ColumnArgs, Each};
 use self::csv::CsvArgs;
 use self::grid::GridArgs;
 use self::text::Text;
-use self::unpack::{Content, Unpacker};
+use self::unpack::Content;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum FileFormat {
@@ -87,23 +87,21 @@ impl FileArgs {
     pub fn read(
         &self,
         path: &Path,
-        mut input: impl Read,
-        temp_dir: &Path,
+        input: impl Read,
         wanted: &ColumnArgs,
         each: Each,
     ) -> Result<Vec<String>, Box<dyn Error>> {
         let mut notes = Vec::new();
-        let mut consume = |content: Content<'_>| match content {
-            Content::Text { name, input } => self.read_text(name, input, wanted, each, &mut notes),
+        let read = unpack::open(path, input).and_then(|content| match content {
+            Content::Text { name, input } => self.read_text(&name, input, wanted, each, &mut notes),
             Content::Workbook(_) if self.csv != CsvArgs::default() || self.encoding.is_some() => {
                 Err("the file is a workbook: remove --delimiter, --quoting and --encoding".to_owned())
             }
             Content::Workbook(bytes) => {
                 let (sheet, skip_lines, grid) = (self.sheet.as_deref(), self.skip_lines, &self.grid);
-                workbook::Choice { sheet, skip_lines, grid, wanted }.read(bytes, each, &mut notes)
+                workbook::Choice { sheet, skip_lines, grid, wanted }.read(&bytes, each, &mut notes)
             }
-        };
-        let read = Unpacker { temp_dir, consume: &mut consume }.unpack(path, &mut input, 0);
+        });
         read.map_err(|why| format!("{}: {why}", path.display()))?;
         Ok(notes)
     }
@@ -111,7 +109,7 @@ impl FileArgs {
     fn read_text(
         &self,
         name: &Path,
-        input: &mut dyn Read,
+        input: impl Read,
         wanted: &ColumnArgs,
         each: Each,
         notes: &mut Vec<String>,

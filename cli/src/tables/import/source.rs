@@ -166,8 +166,8 @@ impl Source<'_> {
         };
         match (&self.from, &file) {
             (From::Postgres { address, query }, _) => postgres::read(address, query, columns, each)?,
-            (From::File(path), Some(file)) => report.notes = format.read(path, file, temp_dir, columns, each)?,
-            _ => report.notes = format.read(Path::new(&self.name()), io::stdin().lock(), temp_dir, columns, each)?,
+            (From::File(path), Some(file)) => report.notes = format.read(path, file, columns, each)?,
+            _ => report.notes = format.read(Path::new(&self.name()), io::stdin().lock(), columns, each)?,
         }
         Ok(())
     }

@@ -1,10 +1,12 @@
 //! CSV as RFC 4180 has it and as spreadsheets save it, and the tab-separated text of SQL databases.
 //!
-//! The `csv` crate is not used, because it refuses nothing: after an unclosed quote it would take the rest of a file as one value.
+//! `csv_core` finds the cells and removes their quotes. It refuses nothing: after an unclosed quote it takes the rest of a file as one
+//! value. So each quoted cell is also checked as the file has it.
 
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
+use csv_core::{ReadFieldResult, ReaderBuilder};
 use seriatim_core::text::needs_escape;
 
 use super::cells::{CELLS_MAX, Cell, Cells, Form, Records, Shape};
@@ -73,6 +75,7 @@ impl Doubt {
 
 struct Reader<'a> {
     text: Text<'a>,
+    parser: csv_core::Reader,
     delimiter: u8,
     quoting: Quoting,
     /// Whether no flag has chosen the quoting.
@@ -121,18 +124,27 @@ impl Place {
         format!("line {}, column {}: {why}", self.line, self.column)
     }
 
-    #[inline]
+    /// Fails if a record with so many bytes can be no row.
+    fn check_length(self, bytes: usize) -> Result<(), String> {
+        let why = "the line is too long for a row or a header: look for a quote that is not closed";
+        if bytes > self.bytes_max { Err(self.failed(why)) } else { Ok(()) }
+    }
+
     fn push(self, bytes: &mut Vec<u8>, byte: u8) -> Result<(), String> {
         bytes.push(byte);
-        let why = "the line is too long for a row or a header: look for a quote that is not closed";
-        if bytes.len() > self.bytes_max { Err(self.failed(why)) } else { Ok(()) }
+        self.check_length(bytes.len())
     }
+}
+
+fn parser(delimiter: u8, quoting: Quoting) -> csv_core::Reader {
+    ReaderBuilder::new().delimiter(delimiter).quoting(quoting == Quoting::Quotes).build()
 }
 
 impl<'a> Reader<'a> {
     fn new(text: Text<'a>, delimiter: u8, args: &CsvArgs) -> Reader<'a> {
         let (quoting, is_guess) = (args.quoting.unwrap_or(Quoting::Quotes), args.quoting.is_none());
-        Reader { text, delimiter, quoting, is_guess, has_read_quotes: false, shape: None, doubts: Vec::new() }
+        let parser = parser(delimiter, quoting);
+        Reader { text, parser, delimiter, quoting, is_guess, has_read_quotes: false, shape: None, doubts: Vec::new() }
     }
 
     /// Spreadsheets quote the cells of tab-separated text, and databases do not.
@@ -157,15 +169,17 @@ impl<'a> Reader<'a> {
         let is_padded = cells.bytes.len() > start;
         let form = if self.quoting == Quoting::Backslash {
             self.read_escaped(&mut cells.bytes, start, place)?
+        } else if place.column == 1 && self.text.peek()?.is_none_or(is_line_end) {
+            // The parser would skip a blank line unseen, but such a line sets a title or a footer apart.
+            Form::Bare
         } else if self.opens_quote(place)? {
             cells.bytes.truncate(start);
             self.read_quoted(&mut cells.bytes, place)?;
             self.check_quoted(&cells.bytes[start..], place)?;
             Form::Exact
         } else {
-            while let Some(byte) = self.text.take_if(|byte| is_content(byte, delimiter))? {
-                place.push(&mut cells.bytes, byte)?;
-            }
+            let length = self.parse_cell(&mut cells.bytes, place)?;
+            self.text.skip(length);
             if self.may_lack_quoting() && has_escape(&cells.bytes[start..]) {
                 self.doubt(Doubt::BackslashesKept, place);
             }
@@ -178,7 +192,23 @@ impl<'a> Reader<'a> {
         Ok(self.text.take_if(|byte| byte == delimiter)?.is_some())
     }
 
-    /// Takes the quote that opens a cell. If the first such cell of tab-separated text is like `"Blue" (live)`, the file has no quoting.
+    /// Appends the content of the next cell to `bytes`. Returns its length in the text, from which nothing is taken.
+    fn parse_cell(&mut self, bytes: &mut Vec<u8>, place: Place) -> Result<usize, String> {
+        let (start, mut length, mut content) = (bytes.len(), 0, [0; 256]);
+        loop {
+            let input = &self.text.ahead(length + 1)?[length..];
+            let (result, read, written) = self.parser.read_field(input, &mut content);
+            bytes.extend_from_slice(&content[..written]);
+            length += read;
+            place.check_length(start + length)?;
+            if let ReadFieldResult::Field { .. } | ReadFieldResult::End = result {
+                // Unless the text has ended, the parser has also read the delimiter or the line end.
+                return Ok(length - usize::from(!input.is_empty()));
+            }
+        }
+    }
+
+    /// Whether the next cell is in quotes. If the first such cell of tab-separated text is like `"Blue" (live)`, the file has no quoting.
     fn opens_quote(&mut self, place: Place) -> Result<bool, String> {
         if self.quoting != Quoting::Quotes || self.text.peek()? != Some(b'"') {
             return Ok(false);
@@ -186,37 +216,36 @@ impl<'a> Reader<'a> {
         if self.may_lack_quoting() && !self.has_read_quotes {
             let ahead = self.text.ahead(SAMPLE_BYTES)?;
             let cell = ahead.split(|byte| !is_content(*byte, b'\t')).next().unwrap_or_default().trim_ascii_end();
-            // Between an opening and a closing quote, quotes come in pairs.
-            let mut parts = cell[1..].split(|byte| *byte == b'"').skip(1).step_by(2);
-            if parts.any(|after_odd_quote| !after_odd_quote.is_empty()) {
-                self.quoting = Quoting::None;
+            if after_closing_quote(cell).is_some_and(|rest| !rest.is_empty()) {
+                (self.quoting, self.parser) = (Quoting::None, parser(self.delimiter, Quoting::None));
                 self.doubt(Doubt::QuotesKept, place);
                 return Ok(false);
             }
         }
         self.has_read_quotes = true;
-        self.text.take().map(|_| true)
+        Ok(true)
     }
 
     fn read_quoted(&mut self, bytes: &mut Vec<u8>, place: Place) -> Result<(), String> {
-        let (text, delimiter) = (&mut self.text, self.delimiter);
-        let failed =
-            |why: &str| place.failed(&format!("{why}. If the file does not quote its cells, use --quoting none"));
-        loop {
-            let unclosed = || failed("the quote is not closed: close it, or check that the file is complete");
-            match text.take()?.ok_or_else(unclosed)? {
-                b'"' if text.take_if(|byte| byte == b'"')?.is_none() => break,
-                byte => place.push(bytes, byte)?,
+        let length = self.parse_cell(bytes, place)?;
+        let rest = after_closing_quote(&self.text.ahead(length)?[..length]);
+        let spaces = rest.map(|rest| rest.iter().all(|byte| is_space(*byte, self.delimiter)).then_some(rest.len()));
+        self.text.skip(length);
+        // A bad byte ends the text too, and is then the cause.
+        self.text.peek()?;
+        let why = match spaces {
+            Some(Some(count)) => {
+                // The parser appends whatever follows the closing quote.
+                bytes.truncate(bytes.len() - count);
+                return Ok(());
             }
-        }
-        while text.take_if(|byte| is_space(byte, delimiter))?.is_some() {}
-        if text.peek()?.is_some_and(|byte| is_content(byte, delimiter)) {
-            let end = text.position.line;
-            return Err(failed(&format!(
-                "text follows the closing quote in line {end}: write a quote in a cell as \"\""
-            )));
-        }
-        Ok(())
+            Some(None) => format!(
+                "text follows the closing quote in line {}: write a quote in a cell as \"\"",
+                self.text.position.line
+            ),
+            None => "the quote is not closed: close it, or check that the file is complete".to_owned(),
+        };
+        Err(place.failed(&format!("{why}. If the file does not quote its cells, use --quoting none")))
     }
 
     /// In a file without quoting, two stray quotes would make one cell of all rows between them.
@@ -247,7 +276,7 @@ impl<'a> Reader<'a> {
             && lines.all(|line| line.trim_ascii().is_empty() || cells_in(line) >= width)
     }
 
-    /// Reads the rest of the cell that starts at `bytes[start]`.
+    /// Reads the rest of the cell that starts at `bytes[start]`. `csv_core` knows no escapes outside of quotes.
     fn read_escaped(&mut self, bytes: &mut Vec<u8>, start: usize, place: Place) -> Result<Form, String> {
         let (text, delimiter) = (&mut self.text, self.delimiter);
         while let Some(byte) = text.take_if(|byte| is_content(byte, delimiter))? {
@@ -279,6 +308,15 @@ impl<'a> Reader<'a> {
         }
         Ok(Form::Exact)
     }
+}
+
+/// The rest of a cell that starts with a quote. `None` if that quote is not closed.
+fn after_closing_quote(mut cell: &[u8]) -> Option<&[u8]> {
+    // A doubled quote looks like one that closes and one that opens again.
+    while let [b'"', rest @ ..] = cell {
+        cell = &rest[rest.iter().position(|byte| *byte == b'"')? + 1..];
+    }
+    Some(cell)
 }
 
 fn is_space(byte: u8, delimiter: u8) -> bool {

@@ -27,7 +27,7 @@ fn read(flags: &str, input: impl AsRef<[u8]>) -> String {
 fn read_with_notes(flags: &str, input: impl AsRef<[u8]>) -> (String, String) {
     let (Flags { file, columns }, mut rows) = (Flags::parse_from(format!("import {flags}").split_whitespace()), vec![]);
     let show = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| bytes.escape_ascii().to_string());
-    let read = file.read(Path::new("in"), input.as_ref(), &std::env::temp_dir(), &columns, &mut |row| {
+    let read = file.read(Path::new("in"), input.as_ref(), &columns, &mut |row| {
         row.refusal_as_text.map_or(Ok(()), |why| Err((columns::Part::Value, why)))?;
         rows.push(format!("{}={}", show(&row.key), show(&row.value)));
         Ok(())
@@ -105,7 +105,7 @@ fn cell_that_fits_no_certain_type_is_refused() {
 fn tuple_keys(flags: &str, input: &str) -> Result<Vec<String>, String> {
     let Flags { file, columns } = Flags::parse_from(format!("import --tuple {flags}").split_whitespace());
     let mut keys = Vec::new();
-    let read = file.read(Path::new("in"), input.as_bytes(), &std::env::temp_dir(), &columns, &mut |row| {
+    let read = file.read(Path::new("in"), input.as_bytes(), &columns, &mut |row| {
         keys.push(tuple::unpack::<Tuple>(&row.key).unwrap().to_string());
         Ok(())
     });
@@ -174,11 +174,16 @@ fn rows_do_not_depend_on_where_reads_end() {
         let padding = " ".repeat(text::CHUNK_BYTES - cut);
         assert_eq!(read("--format jsonl", format!("{padding}{object}")), expected, "cut at {cut}");
     }
+    let rows = "\r\nb, \"c\"\"\r\n\" \r\n \r\nd,";
+    for cut in 0..rows.len() {
+        let long = "x".repeat(text::CHUNK_BYTES - "key,value\na,".len() - cut);
+        assert!(read("", format!("key,value\na,{long}{rows}")) == format!("a={long}|b=c\"\r\n|d="), "cut at {cut}");
+    }
     let marked = format!("\u{feff}{}", object.repeat(100));
     let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
     for bytes in [marked.as_bytes(), &utf16] {
         let (Flags { file, columns }, mut keys) = (Flags::parse_from(["import"]), Vec::new());
-        let read = file.read(Path::new("in"), Trickle(bytes), &std::env::temp_dir(), &columns, &mut |row| {
+        let read = file.read(Path::new("in"), Trickle(bytes), &columns, &mut |row| {
             keys.push(row.key.to_vec());
             Ok(())
         });
@@ -192,6 +197,10 @@ fn bad_input_is_refused_with_its_place() {
         ("", b"key,value\ra,b\rc,Zo\xeb", "line 3, column 5: the text is not UTF-8"),
         ("", b"key,value\na,\"1\n2\"\nb,\"c\nd,e\n", "line 4, column 2: the quote is not closed"),
         ("", b"key,value\na,\"b\"c\n", "line 2, column 2: text follows the closing quote"),
+        ("", b"key,value\na,\"b\"c\"\n", "line 2, column 2: text follows the closing quote"),
+        ("", b"key,value\na,\"b\" \"\"\n", "line 2, column 2: text follows the closing quote"),
+        ("", b"key,value\na,\"b\"\"", "line 2, column 2: the quote is not closed"),
+        ("", b"key,value\na,\"b\xeb\"\n", "line 2, column 5: the text is not UTF-8"),
         ("", b"key,value\r\n\r\na,1,5\r\n", "line 3, column 3: the header has only 2 columns"),
         ("", b"key,value\na\n", "line 2, column 2 (\"value\"): the row has 1 of 2 cells"),
         ("", b"key,value\na ,b\n", "line 2, column 1 (\"key\"): \"a \" has spaces around it"),
@@ -317,6 +326,12 @@ fn zipped(files: &[(&str, &str)]) -> Vec<u8> {
     archive.finish().unwrap().into_inner()
 }
 
+fn gzipped(bytes: &[u8]) -> Vec<u8> {
+    let mut packed = Vec::new();
+    flate2::read::GzEncoder::new(bytes, Default::default()).read_to_end(&mut packed).unwrap();
+    packed
+}
+
 #[test]
 fn compressed_files_are_read_whole_or_refused() {
     let parts = ["id,name\n1,a\n", "2,b\n"];
@@ -336,14 +351,20 @@ fn compressed_files_are_read_whole_or_refused() {
         from_hex(zstandard).unwrap(),
     ] {
         assert_eq!(read(ID_NAME, &packed), "1=a|2=b");
+        assert_reads(&[
+            ("", packed.repeat(2), "line 4: the row repeats the header", ""),
+            ("", [&packed[..], b"3,c\n"].concat(), "cannot unpack", ""),
+            ("", gzipped(&packed), "compressed more than once", ""),
+        ]);
         let last = packed.len() - 1;
         assert_reads(&[("", &packed[..last - 1], "cannot unpack", "")]);
         packed[last - 1] ^= 1;
         assert_reads(&[("", &packed, "cannot unpack", "")]);
     }
     assert_reads(&[
-        ("", zipped(&[("a.csv", &parts.concat()), ("__MACOSX/._a.csv", "")]), "1=a|2=b", ""),
-        ("", zipped(&[("a.csv", parts[0]), ("b.csv", parts[0])]), "has 2 files", ""),
+        ("", zipped(&[("a.csv", &parts.concat())]), "the file is a ZIP archive: unpack it", ""),
+        ("", gzipped(&workbook(&["id,name\n1,a"])), "1=a", ""),
+        ("--columns id,name", b"1,a".to_vec(), "1=a", ""),
     ]);
 }
 
@@ -481,7 +502,7 @@ fn records_that_can_be_no_rows_are_refused_early() {
     {
         let Flags { file, columns } = Flags::parse_from(["import", "--key", "id"]);
         let input = start.as_bytes().chain(Unread);
-        let error = file.read(Path::new("in"), input, &std::env::temp_dir(), &columns, &mut |_| Ok(())).unwrap_err();
+        let error = file.read(Path::new("in"), input, &columns, &mut |_| Ok(())).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
 }
