@@ -6,4 +6,4 @@ mod verifier;
 
 pub use explain::{explain, explain_io, explain_pem};
 pub use parse::{certificates, private_key, revocation_lists};
-pub use verifier::{client_config, provider, verifier, verifier_with, verify_host};
+pub use verifier::{client_config, provider, verifier, verify_host};

@@ -65,7 +65,17 @@ fn follow_login(store: Option<&dyn Partitions>, file: &Path, name: &StoreName) {
 /// Connects to the store that the file now lists under this name. Returns `None` if the file has no such store.
 pub(super) fn connect(file: &Path, name: &StoreName, durability: Durability) -> Result<Option<AnyStore>, StoreError> {
     let Some(address) = address_of(file, name)? else { return Ok(None) };
-    let store = AnyStore::connect_lazily(&address, durability)?;
+    // The operator may not know the file, because `tables move-to-stores` writes one.
+    let store = AnyStore::connect_lazily(&address, durability).map_err(|error| match error {
+        StoreError::Refused { action, source } => {
+            let why = seriatim_core::text::with_causes(source.as_ref());
+            StoreError::Refused {
+                action,
+                source: format!("{why}. To change the address, edit {}", file.display()).into(),
+            }
+        }
+        error => error,
+    })?;
     follow_login(store.0.partitions(), file, name);
     Ok(Some(store))
 }

@@ -176,7 +176,7 @@ pub struct PostgresStore {
 
 impl PostgresStore {
     /// Connects to `postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=verify-full`. The address may have libpq's
-    /// options and its `key=value` form, or a form of JDBC, SQLAlchemy, Prisma or pgx. It may name several hosts, or a
+    /// options and its `key=value` form. It may name several hosts, or a
     /// pooler in transaction mode. Writes use `synchronous_commit = on`, whatever the server's default. With
     /// [`Durability::Sync`], connecting and writing fail if the server's `fsync` is off.
     ///

@@ -19,7 +19,7 @@
 //!
 //! | file in `redis/` | job |
 //! |---|---|
-//! | `address.rs` | the forms and options of an address; `address/correction.rs` writes the address that a refusal names |
+//! | `address.rs` | the forms and options of an address |
 //! | `servers.rs`, `sentinel.rs`, `cluster.rs`, `cluster/` | finding the primary for a call, also after a failover |
 //! | `session.rs`, `settings.rs` | refusing replicas and unsafe settings; the meaning of a server's errors |
 //! | `transport.rs`, `reply.rs` | connecting, TLS, logging in, and the Redis protocol |

@@ -1,18 +1,8 @@
 //! TLS to a Redis or PostgreSQL server: which certificates a client accepts, and which certificate it presents.
 //!
-//! # The problem
-//!
-//! Operators expect that certificates which work with `psql` or `redis-cli` work here too. Those programs use OpenSSL.
-//! rustls verifies certificates with webpki, by the rules of the public web, and refuses much that private authorities
-//! issue: X.509 version 1, a host in the common name, or keys on the curve P-521. This folder accepts those too, and
-//! adds some checks that OpenSSL makes and webpki omits.
-//!
-//! # The path of a call
-//!
 //! A driver parses its address into a [`Tls`], and calls [`Tls::config`], which reads the files and returns a rustls
-//! configuration. During the handshake, rustls calls the [`Verifier`] in that configuration. The verifier asks webpki
-//! first. If the address names a CA file and webpki refuses for one of the reasons above, the verifier checks the chain
-//! and the host itself. Revocation is checked last. [`explain`] turns a failed handshake into advice.
+//! configuration. Its [`Verifier`] leaves chains, host names and revocation to rustls, and makes as many of these checks
+//! as the address asks for. [`explain`] turns a failed handshake into advice.
 //!
 //! A configuration names its own cryptography, so it does not matter which rustls provider the program has enabled or
 //! installed. It resumes no sessions, because the session cache has a lock, which a `fork()` could leave held.
@@ -26,15 +16,9 @@
 //! | file | job |
 //! |---|---|
 //! | `tls.rs` | the settings, reading their files, the verifier, and the explanation of errors |
-//! | `tls/chain.rs` | finding and checking a chain of certificates without webpki |
-//! | `tls/host.rs` | matching a certificate's names with the host, as libpq does |
-//! | `tls/revocation.rs` | parsing and checking certificate revocation lists |
-//! | `tls/p521.rs` | signatures and the key exchange on the curve P-521 |
+//! | `tls/trust.rs` | which roots and revocation lists count for a server's certificate |
 
-mod chain;
-mod host;
-mod p521;
-mod revocation;
+mod trust;
 
 use std::error::Error;
 use std::io;
@@ -52,9 +36,14 @@ use seriatim_files::tls as files;
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
-use self::chain::Chain;
-use self::revocation::RevocationList;
+use self::trust::{RevocationList, Trust};
 use crate::BoxError;
+
+/// The remedy for a server's certificate that rustls does not take.
+const REISSUE: &str = "issue a new one with `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 \
+                       -keyout new.key -out new.pem -subj /CN=HOST -addext subjectAltName=DNS:HOST \
+                       -addext basicConstraints=critical,CA:FALSE -CA ca.pem -CAkey ca.key`. For an IP address, write IP: in \
+                       place of DNS:. Without an authority, leave out -CA and -CAkey, and use new.pem as the CA file";
 
 /// How thoroughly a client checks the server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +74,8 @@ impl Tls {
     /// Reads the files that the settings name, and builds a rustls configuration. A store calls this for each new
     /// connection, so that it picks up renewed certificates without a restart.
     pub fn config(&self) -> Result<ClientConfig, BoxError> {
-        let provider = p521::provider();
-        let trust = if self.verify == Verify::Nothing { None } else { Some(self.trust(&provider)?) };
+        let provider = files::provider();
+        let trust = if self.verify == Verify::Nothing { None } else { Some(self.trust()?) };
         let verifier = Verifier {
             trust,
             checks_host: self.verify == Verify::Host,
@@ -104,27 +93,22 @@ impl Tls {
     }
 
     /// Loads the trusted certificates and the revocation lists.
-    fn trust(&self, provider: &Arc<CryptoProvider>) -> Result<Trust, BoxError> {
+    fn trust(&self) -> Result<Trust, BoxError> {
         let trusted = match &self.roots {
-            Some(file) => read("CA file", file, files::certificates)?,
-            None => {
-                let mut trusted = rustls_native_certs::load_native_certs().certs;
-                // Skip the system's certificates that rustls cannot parse, so that one odd certificate does not prevent
-                // all connections.
-                trusted.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+            Some(file) => {
+                let trusted = read("CA file", file, files::certificates)?;
+                let checked = trusted.iter().try_for_each(|der| RootCertStore::empty().add(der.clone()));
+                checked.map_err(|error| unusable("CA file", file, &files::explain(&error)))?;
                 trusted
             }
+            None => rustls_native_certs::load_native_certs().certs,
         };
-        let web_pki =
-            files::verifier_with(trusted.clone(), Arc::clone(provider)).map_err(|error| match &self.roots {
-                Some(file) => unusable("CA file", file, &files::explain(&error)),
-                None => {
-                    "the system has no trusted certificates for TLS: install them, or name a CA file in the address"
-                        .into()
-                }
-            })?;
-        let revocations = self.revocations.as_deref().map(revocation_lists).transpose()?;
-        Ok(Trust { web_pki, trusted, has_ca_file: self.roots.is_some(), revocations })
+        if trusted.is_empty() {
+            return Err(
+                "the system has no trusted certificates for TLS: install them, or name a CA file in the address".into(),
+            );
+        }
+        Ok(Trust::new(trusted, self.revocations.as_deref().map(revocation_lists).transpose()?))
     }
 }
 
@@ -132,8 +116,9 @@ fn revocation_lists(paths: &[PathBuf]) -> Result<Vec<RevocationList>, BoxError> 
     let mut lists = Vec::new();
     for file in paths {
         for der in read("revocation list", file, files::revocation_lists)? {
-            let damaged = || unusable("revocation list", file, "it is damaged, or something else: replace it");
-            lists.push(RevocationList::parse(der).ok_or_else(damaged)?);
+            let why = "it is damaged, or no complete list of version 2: set `crlnumber` in the authority's configuration, \
+                       and write the list again with `openssl ca -gencrl`";
+            lists.push(RevocationList::parse(der).ok_or_else(|| unusable("revocation list", file, why))?);
         }
     }
     Ok(lists)
@@ -200,8 +185,41 @@ pub(super) fn explain(error: &(dyn Error + 'static)) -> Option<String> {
             | CertificateRevoked
             | UnsupportedCertificate),
         ) => format!("TLS failed: the server refused the client certificate ({alert:?}): use one that it trusts"),
-        error => format!("TLS failed: {}", files::explain(error)),
+        error => match unsupported(error) {
+            Some(why) => format!("TLS failed: {why}: {REISSUE}"),
+            None => format!("TLS failed: {}", files::explain(error)),
+        },
     })
+}
+
+/// The cause of an error, if it is a kind of certificate that OpenSSL's clients take and rustls does not.
+fn unsupported(error: &rustls::Error) -> Option<&'static str> {
+    use CertificateError::*;
+    let fault = match error {
+        rustls::Error::InvalidCertificate(fault) => fault,
+        rustls::Error::AlertReceived(AlertDescription::HandshakeFailure) => {
+            return Some(
+                "the server has ended the handshake. Check whether it requires a client certificate, and which curves it \
+                 allows. If its certificate has a key on the curve P-521",
+            );
+        }
+        _ => return None,
+    };
+    match fault {
+        Other(other) => match other.0.downcast_ref()? {
+            webpki::Error::UnsupportedCertVersion => Some("the certificate is not X.509 version 3"),
+            webpki::Error::CaUsedAsEndEntity => Some("the server's certificate is marked as an authority's"),
+            _ => None,
+        },
+        NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            Some("the certificate has no subject alternative name, and its common name does not count")
+        }
+        UnsupportedSignatureAlgorithmContext { .. } | UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Some(
+            "the certificate's signature is unsupported, as one by a key on the curve P-521 or by ECDSA with SHA-512 is. \
+             With an authority whose key is RSA, P-256 or P-384",
+        ),
+        _ => None,
+    }
 }
 
 /// Fails the handshake if the server's certificate is not from a trusted authority, or is for another host. [`Verify`]
@@ -218,67 +236,25 @@ struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// The authorities whose certificates are accepted.
-#[derive(Debug)]
-struct Trust {
-    web_pki: Arc<dyn ServerCertVerifier>,
-    trusted: Vec<CertificateDer<'static>>,
-    /// Whether the trusted certificates come from a CA file in the address, and not from the system. With a CA file,
-    /// the verifier also accepts what libpq and `redis-cli` accept and webpki refuses. The system's public authorities
-    /// keep to webpki's rules, and need no such exceptions.
-    has_ca_file: bool,
-    revocations: Option<Vec<RevocationList>>,
-}
-
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(trust) = &self.trust else { return Ok(ServerCertVerified::assertion()) };
-        let find_chain = || Chain::find(certificate, intermediates, &trust.trusted, &self.algorithms, now);
-        if let Err(error) = trust.web_pki.verify_server_cert(certificate, intermediates, host, ocsp, now) {
-            let rustls::Error::InvalidCertificate(fault) = &error else { return Err(error) };
-            let webpki_error = if let CertificateError::Other(other) = fault { other.0.downcast_ref() } else { None };
-            match (fault, webpki_error) {
-                // webpki checks the host's name last, so this error means that the rest of the certificate is valid. If
-                // the name matters, it is checked again below, by libpq's more lenient rules.
-                (CertificateError::NotValidForNameContext { .. }, _) if trust.has_ca_file || !self.checks_host => {}
-                // webpki cannot read a certificate of X.509 version 1, so check the chain without webpki.
-                (_, Some(webpki::Error::UnsupportedCertVersion)) if trust.has_ca_file => {
-                    find_chain().ok_or(CertificateError::UnknownIssuer)?.verify(now)?;
-                }
-                // The server's certificate is marked as an authority's, as `openssl req` does by default. Check this
-                // chain without webpki too.
-                (_, Some(webpki::Error::CaUsedAsEndEntity)) if trust.has_ca_file => {
-                    find_chain().ok_or_else(|| error.clone())?.verify(now)?
-                }
-                _ => return Err(error),
+        match trust.verify(certificate, intermediates, host, now) {
+            // The host's name is checked last, so the rest of the certificate is valid.
+            Err(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }))
+                if !self.checks_host =>
+            {
+                Ok(ServerCertVerified::assertion())
             }
-            if self.checks_host {
-                host::verify(certificate, host)?;
-                // The host may have matched the certificate's common name. webpki compares only the alternative names
-                // with the issuers' name constraints, so compare the host with those constraints here.
-                if !find_chain().is_some_and(|chain| chain.permits(host)) {
-                    return Err(error);
-                }
-            }
+            verified => verified,
         }
-        // webpki lets every trusted certificate issue others, even if that certificate is no authority or limits the
-        // length of chains. `Chain::find` respects such limits, so it has to find a chain too.
-        if trust.has_ca_file && chain::has_limited_anchor(certificate, intermediates, &trust.trusted) {
-            find_chain().ok_or(CertificateError::UnknownIssuer)?;
-        }
-        chain::check_key_usage(certificate)?;
-        if let Some(lists) = &trust.revocations {
-            let chain = find_chain().ok_or(CertificateError::UnknownRevocationStatus)?;
-            revocation::check(&chain, lists, &self.algorithms, now)?;
-        }
-        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -39,20 +39,9 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// # Errors
 /// If `trusted` is empty or holds an invalid certificate.
 pub fn verifier(trusted: Vec<CertificateDer<'static>>) -> Result<Arc<dyn ServerCertVerifier>, Error> {
-    verifier_with(trusted, provider())
-}
-
-/// As [`verifier`], with the signature algorithms of another provider.
-///
-/// # Errors
-/// If `trusted` is empty or holds an invalid certificate.
-pub fn verifier_with(
-    trusted: Vec<CertificateDer<'static>>,
-    provider: Arc<CryptoProvider>,
-) -> Result<Arc<dyn ServerCertVerifier>, Error> {
     let mut roots = RootCertStore::empty();
     trusted.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
-    let web_pki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
+    let web_pki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
     Ok(Arc::new(Verifier { web_pki: web_pki.map_err(|error| Error::General(error.to_string()))?, trusted }))
 }
 

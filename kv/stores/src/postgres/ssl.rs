@@ -81,9 +81,6 @@ impl Ssl {
             (Mode::Allow | Mode::Prefer, _) if self.is_direct => {
                 Some("sslnegotiation=direct cannot do without TLS: use sslmode=require, verify-ca or verify-full")
             }
-            (Mode::VerifyCa | Mode::VerifyFull, Roots::Unused) => {
-                Some("sslmode verifies the server, and another option says not to: remove one of them")
-            }
             (mode, Roots::System) if mode != Mode::VerifyFull => {
                 Some("the system's authorities sign certificates for anybody: use sslmode=verify-full with them")
             }
@@ -98,9 +95,7 @@ impl Ssl {
     pub fn towards(&self, ip: Option<IpAddr>) -> Ssl {
         let mode = match (ip, self.mode) {
             (None, _) => Mode::Disable,
-            (Some(ip), Mode::Allow | Mode::Prefer) if !ip.to_canonical().is_loopback() => {
-                if self.roots == Roots::Unused { Mode::Require } else { Mode::VerifyFull }
-            }
+            (Some(ip), Mode::Allow | Mode::Prefer) if !ip.to_canonical().is_loopback() => Mode::VerifyFull,
             (Some(_), mode) => mode,
         };
         Ssl { mode, ..self.clone() }

@@ -75,7 +75,8 @@ fn refusal_of_an_option_names_the_address_of_the_rows() {
     put(&server.store(), 1).unwrap();
     let address = format!("valkey://127.0.0.1:{}?prefix=app", server.listen());
     let refusal = seriatim_core::text::with_causes(&connect(&address, Process).unwrap_err());
-    let (_, reached) = refusal.split_once("its rows are at ").expect(&refusal);
+    assert!(refusal.contains("just remove it"), "{refusal}");
+    let (reached, _) = address.split_once('?').unwrap();
     assert_eq!(read(&RedisStore::connect(reached, Process).unwrap()).unwrap(), [1]);
 }
 
@@ -349,7 +350,8 @@ fn sentinels_lead_to_the_primary_of_the_moment() {
     assert_refused(connect(&address.replace("/main", "/other"), Process), "knows no primary named \"other\"");
     assert_refused(connect(&without(&address, &["sentinel_password"]), Process), "sentinel_password");
     assert_refused(connect(&address.replace("watchword", "wrong"), Process), "authentication failed");
-    let plain = address.replace("+sentinel", "").replace("/main", "").replace("sentinel_password", "password");
+    let plain =
+        without(&address, &["sentinel_password"]).replace("+sentinel://", "://:watchword@").replace("/main", "");
     assert_refused(connect(&plain, Process), "use redis+sentinel://");
 
     let [store, idle] = [(); 2].map(|()| RedisStore::connect(&address, Process).unwrap());

@@ -25,7 +25,7 @@ fn databases_share_a_server_by_schema() {
     };
     let (odd, behind) = (format!("schema={role}%20%22'A"), &pooler);
     let (one, other, logged) =
-        (store(behind, &odd), store(behind, ""), store(behind, &format!("currentSchema={role}_B")));
+        (store(behind, &odd), store(behind, ""), store(behind, &format!("search_path={role}_B")));
     put(&one, 1).and(put(&other, 2)).unwrap();
     create(&logged).apply(&entry(1)).unwrap();
     assert_eq!((read(&one).unwrap(), read(&other).unwrap(), pointers(&logged)), (vec![1], vec![2], vec![1]));

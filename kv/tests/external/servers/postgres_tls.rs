@@ -1,5 +1,6 @@
 //! TLS to a real PostgreSQL server.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::Command;
@@ -32,11 +33,17 @@ impl Harness {
 
     /// Also makes a further set of the script's files.
     fn with(set: &str) -> Harness {
-        let (port, files) = (Port::reserve().unwrap(), Certificates::new().unwrap());
+        let files = Certificates::new().unwrap();
         seriatim_kit::installed("openssl", "openssl");
         let made =
             Command::new("sh").args(["-c", FURTHER_FILES, "sh", set]).current_dir(files.directory()).output().unwrap();
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        Harness::serving(files)
+    }
+
+    /// Starts a server, which takes a copy of the files.
+    fn serving(files: Certificates) -> Harness {
+        let port = Port::reserve().unwrap();
         let server = Server::with_tls(port.address().port(), &files, RULES);
         let roles = ["either", "secure", "plain", "scram"];
         server.run(&roles.map(|role| format!("CREATE ROLE {role} SUPERUSER LOGIN PASSWORD 'hunter2';")).concat());
@@ -144,92 +151,61 @@ fn wrong_certificate_or_host_name_is_refused() {
     it.refuses("either", full, "not valid for the name localhost; it names DnsName(elsewhere.test)");
     assert!(it.has_tls("either", authority));
     it.server.set("ssl_cert_file", "common-name.pem");
-    assert!(it.has_tls("either", full));
-    let by_number = it.address("either", full).replace("localhost", "127.0.0.1");
-    assert_refused(connect(&by_number, Process), "not valid for the name 127.0.0.1");
-    it.server.set("ssl_cert_file", "self-signed.pem");
-    it.refuses("either", authority, "the certificate is not in the CA file");
-    assert!(it.has_tls("either", "sslmode=verify-full&sslrootcert=~/self-signed.pem"));
-    it.server.set("ssl_cert_file", "version-1.pem");
-    it.server.set("ssl_key_file", "client.key");
     assert!(it.has_tls("either", authority));
-    it.refuses("either", full, "it names CN=tester");
+    it.present("version-1", "client.key");
     assert!(it.has_tls("scram", "sslmode=require&channel_binding=require"));
-}
-
-#[test]
-fn certificates_that_libpq_accepts_are_accepted() {
-    let it = Harness::start();
-    let connect_to = |host: &str, ca: &str| {
-        let options = format!("sslmode=verify-full&sslrootcert=~/{ca}.pem&channel_binding=require");
-        connect(&it.address("scram", &options).replace("localhost", host), Process)
-    };
-    for (name, ca, host) in [
-        ("wildcard", "ca", "one.db.test"),
-        ("address", "ca", "127.0.0.1"),
-        ("old", "ca", "localhost"),
-        ("old-below-middle", "ca", "localhost"),
-        ("old-self-signed", "old-self-signed", "localhost"),
-        ("marked", "ca", "localhost"),
-        ("below-p521", "p521", "localhost"),
-        ("pss", "rsa", "localhost"),
-    ] {
-        it.present(name, "server.key");
-        connect_to(host, ca).unwrap_or_else(|error| panic!("{name}: {error:?}"));
-        assert_refused(connect_to("two.one.db.test", ca), "not valid for the name");
-    }
-    it.present("p521", "p521.key");
-    connect_to("localhost", "p521").unwrap();
-    it.server.set("ssl_max_protocol_version", "TLSv1.2");
-    connect_to("localhost", "p521").unwrap();
-    it.server.set("ssl_ecdh_curve", "secp521r1");
-    connect_to("localhost", "p521").unwrap();
-    it.server.set("ssl_ecdh_curve", "secp256k1");
-    it.present("server", "server.key");
-    it.server.set("ssl_max_protocol_version", "TLSv1.3");
-    it.refuses("either", "", "sslmode=disable");
-}
-
-#[test]
-fn old_style_certificate_needs_a_sound_chain() {
-    let it = Harness::start();
+    it.present("pss", "server.key");
+    assert!(it.has_tls("scram", "sslmode=verify-full&sslrootcert=~/rsa.pem&channel_binding=require"));
     for (name, why) in [
-        ("old-self-signed", "unknown issuer"),
-        ("old-below-namesake", "unknown issuer"),
-        ("old-below-client", "unknown issuer"),
-        ("old-below-constrained", "UnhandledCriticalExtension"),
-        ("old-expired", "expired at"),
-        ("marked-for-clients", "not for servers"),
+        ("below-namesake", "signature does not match"),
+        ("below-client", "TLS failed"),
+        ("below-constrained", "NameConstraintViolation"),
+        ("expired", "expired at"),
+        ("for-clients", "not for servers"),
     ] {
         it.present(name, "server.key");
-        it.refuses("either", "sslmode=verify-ca&sslrootcert=~/ca.pem", why);
+        it.refuses("either", authority, why);
     }
 }
 
 #[test]
-fn common_name_does_not_escape_name_constraints() {
-    let it = Harness::with("constraints");
-    for ca in ["ca", "constrained", "constrained-and-ca"] {
-        it.verify("constrained-named", ca, "elsewhere.test").unwrap();
-        it.verify("constrained-common", ca, "one.elsewhere.test").unwrap();
-        for name in ["constrained-unnamed", "constrained-address"] {
-            assert_refused(it.verify(name, ca, "one.db.test"), "not valid for the name");
-        }
+fn command_in_a_refusal_issues_a_good_certificate() {
+    let it = Harness::start();
+    let mut commands = BTreeSet::new();
+    for (name, key, ca, why) in [
+        ("version-1", "client.key", "ca", "not X.509 version 3"),
+        ("common-name", "server.key", "ca", "no subject alternative name"),
+        ("self-signed", "server.key", "self-signed", "marked as an authority's"),
+        ("below-p521", "server.key", "p521", "P-521"),
+        ("p521", "p521.key", "p521", "P-521"),
+    ] {
+        it.present(name, key);
+        let address = it.address("either", &format!("sslmode=verify-full&sslrootcert=~/{ca}.pem"));
+        let refusal = connect(&address, Process).unwrap_err().to_string();
+        assert!(refusal.contains(why), "{name}: {refusal}");
+        commands.insert(refusal.split('`').nth(1).expect(&refusal).replace("HOST", "localhost"));
     }
-    it.verify("wildcard", "constrained-and-ca", "one.db.test").unwrap();
+    let command = commands.pop_first().filter(|_| commands.is_empty()).expect("all name the same command");
+    let alone = command.replace(" -CA ca.pem -CAkey ca.key", "").replace("new.", "alone.");
+    let script = format!("{command} && {alone} && chmod 644 ./*");
+    let made = Command::new("sh").args(["-c", &script]).current_dir(it.files.directory()).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+    let it = Harness::serving(it.files);
+    for (name, ca) in [("new", "ca"), ("alone", "alone")] {
+        it.present(name, &format!("{name}.key"));
+        assert!(it.has_tls("scram", &format!("sslmode=verify-full&sslrootcert=~/{ca}.pem&channel_binding=require")));
+    }
 }
 
 #[test]
 fn trusted_certificate_issues_only_what_it_may() {
     let it = Harness::with("issuers");
     it.verify("new-self-signed", "new-self-signed", "localhost").unwrap();
-    for age in ["old", "new"] {
-        for ca in ["short", "old-root", "usage-root"] {
-            it.verify(&format!("{age}-by-{ca}"), ca, "localhost").unwrap();
-        }
-        for (issuer, ca) in [("no-authority", "no-authority"), ("below-short", "short")] {
-            assert_refused(it.verify(&format!("{age}-by-{issuer}"), ca, "localhost"), "unknown issuer");
-        }
+    for ca in ["short", "old-root", "usage-root"] {
+        it.verify(&format!("new-by-{ca}"), ca, "localhost").unwrap();
+    }
+    for (issuer, ca) in [("no-authority", "no-authority"), ("below-short", "short")] {
+        assert_refused(it.verify(&format!("new-by-{issuer}"), ca, "localhost"), "unknown issuer");
     }
 }
 
@@ -238,14 +214,6 @@ fn key_that_only_signs_certificates_is_refused() {
     let it = Harness::with("usages");
     it.verify("signer-and-server", "ca", "localhost").unwrap();
     assert_refused(it.verify("signer", "ca", "localhost"), "not for servers");
-    assert_refused(it.verify("signer-self-signed", "signer-self-signed", "localhost"), "not for servers");
-}
-
-#[test]
-fn each_curve_may_sign_with_sha_512() {
-    let it = Harness::with("sha512");
-    it.verify("sha512-by-p256", "ca", "localhost").unwrap();
-    it.verify("sha512-by-p384", "p384", "localhost").unwrap();
 }
 
 #[test]
@@ -253,13 +221,17 @@ fn revocation_list_counts_only_within_its_scope() {
     let it = Harness::with("scopes");
     let with = |list: &str| format!("sslmode=require&sslrootcert=~/ca.pem&sslcrl=~/{list}.crl");
     it.present("in-part-1", "server.key");
-    for list in ["empty", "servers", "part-1"] {
+    for list in ["empty", "part-1"] {
         assert!(it.has_tls("either", &with(list)), "{list}");
     }
-    for list in ["authorities", "part-2", "reasons", "delta", "unknown"] {
-        println!("{list}");
+    for list in ["authorities", "part-2"] {
         it.refuses("either", &with(list), "no revocation list is from");
     }
+    for list in ["servers", "reasons", "delta", "unknown"] {
+        it.refuses("either", &with(list), "no complete list");
+    }
+    it.present("server", "server.key");
+    it.refuses("either", &with("part-1"), "no revocation list is from");
 }
 
 #[test]
@@ -271,14 +243,20 @@ fn revoked_certificate_is_refused() {
         it.refuses("either", &with(lists), "is revoked");
     }
     it.refuses("either", &with("sslcrl=~/stale.crl"), "the revocation list expired at 2021");
-    it.refuses("either", &with("sslcrl=~/namesake.crl"), "no revocation list is from");
+    it.refuses("either", &with("sslcrl=~/namesake.crl"), "revocation list");
+    it.refuses("either", &with("sslcrl=~/version-1.crl"), "openssl ca -gencrl");
+    let empty = tempfile::tempdir().unwrap();
+    it.refuses("either", &with(&format!("sslcrldir={}", empty.path().display())), "no revocation list is from");
     it.refuses("either", &with("sslcrl=~/ca.pem"), "holds no revocation list");
-    it.present("old", "server.key");
+    it.present("unlisted", "server.key");
     assert!(it.has_tls("either", &with("sslcrl=~/revoked.crl")));
-    it.present("old-below-middle", "server.key");
+    it.present("below-middle", "server.key");
     it.refuses("either", &with("sslcrl=~/empty.crl"), "no revocation list is from");
     assert!(it.has_tls("either", &with("sslcrl=~/middle-and-empty.crl")));
     it.refuses("either", &with("sslcrl=~/middle-and-revoked.crl"), "is revoked");
+    let trusting_middle = |list: &str| with(list).replace("/ca.pem", "/middle-and-ca.pem");
+    assert!(it.has_tls("either", &trusting_middle("sslcrl=~/middle-and-empty.crl")));
+    it.refuses("either", &trusting_middle("sslcrl=~/middle-and-revoked.crl"), "is revoked");
 }
 
 #[test]

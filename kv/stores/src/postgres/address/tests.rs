@@ -1,5 +1,4 @@
-//! Tests that the addresses which hosting providers and frameworks hand out are understood, and that addresses keep the
-//! meaning they had in earlier releases.
+//! Tests of the addresses that are understood, and of the messages for the others.
 
 use super::*;
 use crate::logins::HasLogin;
@@ -22,40 +21,28 @@ fn summary(text: &str) -> String {
 }
 
 #[test]
-fn addresses_of_providers_and_frameworks_are_understood() {
+fn addresses_of_providers_are_understood() {
     let cases = r#"
         postgresql://u:p@db.c9.eu-west-1.rds.amazonaws.com:5432/d?sslmode=verify-full&sslrootcert=global-bundle.pem
             u p db.c9.eu-west-1.rds.amazonaws.com:5432 d VerifyFull File("global-bundle.pem") [] 16
-        postgresql+psycopg2://u:p@/d?host=/cloudsql/project:region:instance
+        postgresql://u:p@/d?host=/cloudsql/project:region:instance
             u p /cloudsql/project:region:instance:5432 d Prefer Default [] 16
-        postgresql+pg8000://u:p@/d?unix_sock=/cloudsql/a:b:c/.s.PGSQL.5433
-            u p /cloudsql/a:b:c:5433 d Prefer Default [] 16
         postgresql://u:p@localhost/d?host=/cloudsql/a:b:c&schema=Shop&connection_limit=3
             u p /cloudsql/a:b:c:5432 d Prefer Default ["Shop"] 3
         'postgresql://u:p@ep-1-pooler.aws.neon.tech/d?sslmode=require&channel_binding=require&options=endpoint%3Dep-1'
             u p ep-1-pooler.aws.neon.tech:5432 d Require Default [] 16
         "postgres://postgres.ref:p@aws-0.pooler.supabase.com:6543/postgres?sslmode=require&pgbouncer=true"
             postgres.ref p aws-0.pooler.supabase.com:6543 postgres Require Default [] 16
-        postgres://u@srv:p@ss@srv.postgres.database.azure.com/d?ssl=true
+        postgres://u%40srv:p%40ss@srv.postgres.database.azure.com/d?sslmode=verify-full
             u@srv p@ss srv.postgres.database.azure.com:5432 d VerifyFull Default [] 16
-        jdbc:postgresql://h:25060/d?user=u@srv&password=a+b%2B&ssl=true&currentSchema=One,"Two"&ApplicationName=x
-            u@srv a b+ h:25060 d VerifyFull Default ["one", "Two"] 16
-        jdbc:postgresql://h/d?ssl&sslfactory=org.postgresql.ssl.NonValidatingFactory
-            - - h:5432 d Require Unused [] 16
-        jdbc:postgresql://h/d?ssl=
-            - - h:5432 d VerifyFull Default [] 16
-        jdbc:postgresql:d
-            - - localhost:5432 d Prefer Default [] 16
-        postgresql+asyncpg://u:a+b@h/d?ssl=verify-ca
-            u a+b h:5432 d VerifyCa Default [] 16
-        postgresql+psycopg://u@/d?host=a:1&host=b:2
+        postgres://h:25060/d?user=u@srv&password=a+b%2B&search_path=One,"Two"
+            u@srv a+b+ h:25060 d Prefer Default ["one", "Two"] 16
+        postgresql://u@/d?host=a&host=b&port=1,2&dbname=
             u - a:1,b:2 d Prefer Default [] 16
-        postgres://u:p@[::1]/d?sslmode=no-verify&port=6432&
+        postgres://u:p@[::1]:6432/d?sslmode=no-verify&
             u p ::1:6432 d Require Unused [] 16
-        postgres://h/d?sslaccept=strict&sslcert=ca.pem&connection_limit=1
-            - - h:5432 d VerifyFull File("ca.pem") [] 2
-        postgres://h/d?pool_max_conns=10&sslrootcert=system&search_path=app
-            - - h:5432 d VerifyFull System ["app"] 10
+        postgres://h/d?connection_limit=1&sslrootcert=system&search_path=app
+            - - h:5432 d VerifyFull System ["app"] 2
         host = a,b port=1,2 dbname=d user=u password='a \' b' sslmode=allow sslrootcert=''
             u a ' b a:1,b:2 d Allow Default [] 16"#;
     let lines: Vec<_> = cases.trim().lines().collect();
@@ -64,36 +51,42 @@ fn addresses_of_providers_and_frameworks_are_understood() {
     }
 }
 
-/// Earlier releases parsed an address with `tokio_postgres`, and recorded a hash of its hosts to recognise the store.
-/// So this parser must yield the same hosts and settings.
+/// A hash of this text is stored.
 #[test]
-fn earlier_addresses_keep_their_meaning() {
-    for text in [
-        "postgres://u:p%2F%ff@h",
-        "postgresql://u:p/a?s:s#@a:1,[::1],b:/d%20b?application_name=x@y&options=-c%20a%3Db+c",
-        "postgres://u:@%2Ftmp%2Fa@b:7/d?connect_timeout=-1&keepalives=0",
-        "postgres://a:1/d?host=/x,y&port=2&dbname=e&user=u&target_session_attrs=read-write",
-        "postgres://localhost/d?host=/x",
-        "postgres://:7/d?host=/x",
-        "postgres:///?hostaddr=10.0.0.1,10.0.0.2&load_balance_hosts=random&keepalives_idle=3",
-        " host=::1 host=/x,b hostaddr=::1 password=a\\ b'c port=9 user='a b'dbname=d channel_binding=disable ",
+fn place_of_an_address_never_changes() {
+    for (text, place) in [
+        ("postgres://u:p%2F%ff@H", "H:5432"),
+        ("postgresql://u:p/a:s#@a:1,[::1],b:/d%20b?application_name=x@y&options=-c%20a%3Db+c", "a,::1,b:1"),
+        ("postgres://u:@%2Ftmp%2Fa@b:7/d?connect_timeout=-1&keepalives=0", "/tmp/a@b:7"),
+        ("postgres://a:1/d?host=/x,y&port=2&dbname=e&user=u&target_session_attrs=read-write", "a,/x,y:1"),
+        ("postgres://localhost/d?host=/cloudsql/a:b:c", "localhost,/cloudsql/a:b:c:5432"),
+        ("postgres://:7/d?host=/x", ",/x:7"),
+        ("postgres:///?hostaddr=10.0.0.1,10.0.0.2&load_balance_hosts=random", "10.0.0.1,10.0.0.2:5432"),
+        (" host=::1 host=/x,b hostaddr=::1 password=a\\ b'c port=9 user='a b'dbname=d ", "::1,/x,b,::1:9"),
     ] {
-        let (old, Address { config: new, place, servers, .. }) = (text.parse::<Config>().unwrap(), parse(text));
-        let names = old.get_hosts().iter().map(|host| match host {
-            Host::Tcp(name) => name.clone(),
-            Host::Unix(directory) => directory.display().to_string(),
-        });
-        let names: Vec<_> = names.chain(old.get_hostaddrs().iter().map(ToString::to_string)).collect();
-        assert_eq!(place, format!("{}:{}", names.join(","), old.get_ports().first().unwrap_or(&5432)));
-        assert!(servers.len() >= old.get_hosts().len() - usize::from(text.contains("//:")), "{text}");
-        assert_eq!(servers.last().unwrap().port, *old.get_ports().last().unwrap_or(&5432), "{text}");
-        let fields = |it: &Config| {
-            let login =
-                (it.get_user(), it.get_password(), it.get_dbname(), it.get_options(), it.get_application_name());
-            let times = (it.get_connect_timeout(), it.get_keepalives(), it.get_keepalives_idle());
-            format!("{login:?} {times:?} {:?} {:?}", it.get_channel_binding(), it.get_load_balance_hosts())
-        };
-        assert_eq!(fields(&new), fields(&old));
+        assert_eq!(parse(text).place, place, "{text}");
+    }
+}
+
+#[test]
+fn other_dialects_are_refused_with_the_forms() {
+    for text in [
+        "jdbc:postgresql://h/d?password=hunter2&ssl=true",
+        "postgresql+psycopg2://u:hunter2@h/d",
+        "postgres://u:hunter2@/d?host=a:1&host=b:2",
+        "postgres://u:hunter2@/d?unix_sock=/x/.s.PGSQL.5433",
+        "postgres://u:hunter2@h/d?port=6432",
+        "postgres://u:hunter2@h/d?currentSchema=a",
+        "postgres://u:hunter2@h/d?sslaccept=strict",
+        "postgres://u:hunter2@h/d?tcp_user_timeout=1",
+        "postgres://u:a@hunter2@h/d",
+        "postgres://u:hunter2/d",
+        "Host=h;Password=hunter2",
+        "host=h;password=hunter2",
+        "host=h password='hunter2",
+    ] {
+        let error = Address::parse(text).err().expect(text).source.to_string();
+        assert!(syntax::is_address(text) && error.contains(FORMS) && !error.contains("hunter2"), "{text}: {error}");
     }
 }
 
@@ -101,32 +94,23 @@ fn earlier_addresses_keep_their_meaning() {
 fn errors_name_the_option_but_never_a_password() {
     for (text, why) in [
         ("postgres://u:hunter2@h/d?sslmod=require", "the option `sslmod` is unknown"),
-        ("jdbc:postgresql://h/d?password=hunter2&ssl=true&colour=red", "the option `colour` is unknown"),
-        ("host=h password='hunter2' colour=red", "the option `colour` is unknown"),
-        ("host=h password=my hunter2=x", "the option after `password` is unknown"),
-        ("postgres://h/d?password=a&hunter2=b", "the option after `password` is unknown"),
-        ("postgres://u:a@b?hunter2=c@h/d", "is unknown, or a part of the password"),
-        ("postgres://u:hunter2/d", "a port must be a number"),
+        ("host=h password=my hunter2=x", "may be a part of the password"),
+        ("postgres://h/d?password=a&hunter2=b", "may be a part of the password"),
+        ("postgres://u:a@b?hunter2=c@h/d", "may be a part of the password"),
         ("postgres://h/d?sslmode=hunter2", "`sslmode` must be one of: disable, allow, prefer, require"),
+        ("postgres://h/d?connect_timeout=hunter2", "`connect_timeout` has an invalid value"),
         ("postgres://h/d?connection_limit=-1", "`connection_limit` must be a whole number"),
         ("postgres://h/d?sslmode=", "`sslmode` is empty"),
         ("host=h channel_binding=''", "`channel_binding` is empty"),
-        ("postgres://h/d?sslmode=disable&ssl=true", "another permits plain text"),
-        ("postgres://h/d?sslmode=prefer&requiressl=1", "another permits plain text"),
         ("postgres://h/d?sslmode=verify-full&sslmode=disable", "`sslmode` has two values"),
         ("host=h password=hunter2 password=other", "`password` has two values"),
         ("postgres://h/d?schema=a&search_path=b", "no effect beside `schema`"),
-        ("postgres://h/d?target_session_attrs=standby", "must be one of"),
-        ("postgres://u:a@b/hunter2@h/d?colour=red", "or remove it"),
-        ("postgres://u:hunter2/d?colour=red", "or remove it"),
-        ("host=h user=u;password=hunter2 colour=red", "or remove it"),
-        ("postgres://h/d?passfile=x", "`passfile` is not supported"),
-        ("postgres://h/d?gssencmode=require", "`gssencmode` must be one of"),
+        ("postgres://h/d?target_session_attrs=standby", "any or read-write"),
+        ("postgres://h/d?target_session_attrs=read-only", "any or read-write"),
+        ("postgres://h/d?passfile=x", "`passfile` is unknown"),
+        ("postgres://h/d?gssencmode=require", "`gssencmode` is unknown"),
         ("postgres://h/d?sslnegotiation=direct", "cannot do without TLS"),
         ("postgres://h/d?sslrootcert=system&sslmode=require", "use sslmode=verify-full"),
-        ("postgres://h/d?sslmode=verify-full&sslaccept=accept_invalid_certs", "remove one of them"),
-        ("Host=h;Password=hunter2", "`;` separates nothing"),
-        ("host=h password='hunter2", "a quote must be closed"),
         ("host=a,b,c port=1,2", "one for each host"),
         ("postgres://", "names no host"),
         ("", "names no host"),
@@ -147,26 +131,12 @@ fn user_that_names_the_database_is_not_rotated() {
 }
 
 #[test]
-fn option_without_effect_is_refused_with_the_address_to_use() {
-    for (text, to_use) in [
-        ("postgres://u:hunter2@h/d?statement_timeout=5&schema=a%20b", "postgres://u:PASSWORD@h/d?schema=a%20b"),
-        ("postgresql+asyncpg://u@h:1?pool_timeout=0&supa=x", "postgresql+asyncpg://u@h:1"),
-        ("jdbc:postgresql://h/d?tcpKeepAlive=true&password=hunter2&ssl", "jdbc:postgresql://h/d?password=PASSWORD&ssl"),
-        ("host = h password='hunter2 x' TimeZone=UTC user='a b'", "host = h password=PASSWORD user='a b'"),
-    ] {
-        let error = Address::parse(text).err().expect(text).source.to_string();
-        assert_eq!(error.split_once("or use ").map(|(_, address)| address), Some(to_use), "{error}");
-        assert_eq!(parse(to_use).servers[0].host, Host::Tcp("h".into()));
-    }
-}
-
-#[test]
 fn remote_host_needs_verified_tls_unless_told_otherwise() {
     for (options, local, remote) in [
         ("", Mode::Prefer, Mode::VerifyFull),
         ("sslmode=allow", Mode::Allow, Mode::VerifyFull),
         ("sslmode=prefer&sslrootcert=ca.pem", Mode::Prefer, Mode::VerifyFull),
-        ("sslaccept=accept_invalid_certs", Mode::Prefer, Mode::Require),
+        ("sslmode=no-verify", Mode::Require, Mode::Require),
         ("sslmode=require", Mode::Require, Mode::Require),
         ("sslmode=disable", Mode::Disable, Mode::Disable),
     ] {
