@@ -30,12 +30,6 @@ pub enum StartError {
         /// The cause.
         source: ImageError,
     },
-    /// The wall clock is far ahead of the last durable time. Only earlier releases refuse to start for that.
-    #[error("the clock is {ahead_days} days ahead of the last durable time: correct the clock")]
-    ClockAhead {
-        /// How far, in whole days.
-        ahead_days: u64,
-    },
     /// A cluster member's directory was opened as a standalone one.
     #[error(
         "the data directory belongs to a member of a cluster: serve it with `seriatim serve`, or with `seriatim tables serve --stores FILE`"

@@ -96,14 +96,8 @@ pub struct GroupCommit<S: Storage> {
     sequencer_id: SequencerId,
     settings: Settings,
     slicing: Slicing,
-    /// Every member can read a commit that is logged in slices.
-    may_slice: bool,
     /// The owner never blocks, and wakes for timers: groups may overlap, and wait for more commits.
     is_paced: bool,
-    /// Every member can replay the records of feeds.
-    may_create_feeds: bool,
-    /// Every member can replay the records about their histories.
-    may_use_history: bool,
     /// The next start would pass through large tails again, as this run's start has. An image of small tails ends that.
     replay_has_large_tails: bool,
     demand: Demand,
@@ -220,8 +214,6 @@ impl<S: Storage> GroupCommit<S> {
             history,
             #[cfg(feature = "cluster")]
             transfers: Default::default(),
-            may_create_feeds: matches!(log, Quorum::Solo(_)),
-            may_use_history: matches!(log, Quorum::Solo(_)),
             replay_has_large_tails: had_large_tails,
             run: RunState::new(run, &published, &settings),
             log,
@@ -230,7 +222,6 @@ impl<S: Storage> GroupCommit<S> {
             sequencer_id: store,
             settings,
             slicing: Slicing::DEFAULT,
-            may_slice: true,
             is_paced: false,
             demand: Demand::default(),
             holds: Holds::default(),
@@ -340,11 +331,6 @@ impl<S: Storage> GroupCommit<S> {
     /// For tests, which want small slices.
     pub fn set_slicing(&mut self, slicing: Slicing) {
         self.slicing = slicing;
-    }
-
-    /// Whether every member can read a commit that is logged in slices.
-    pub fn allow_slices(&mut self, may_slice: bool) {
-        self.may_slice = may_slice;
     }
 
     /// 64 random bits.
@@ -553,7 +539,7 @@ impl<S: Storage> GroupCommit<S> {
         ids_max: usize,
         decide: impl FnOnce(&mut LargeCommit<C>, bool) -> Result<Decision, E>,
     ) -> Option<Result<Decision, E>> {
-        let needs_slices = self.may_slice && commit.stored().len() > self.slicing.large_ids && !commit.has_lost();
+        let needs_slices = commit.stored().len() > self.slicing.large_ids && !commit.has_lost();
         let decision = if self.is_out_of_space() {
             Ok(Decision::Denied(CommitError::Overloaded(Full::Disk)))
         } else if !needs_slices

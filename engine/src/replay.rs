@@ -24,10 +24,7 @@ pub(crate) fn enter_group<'g>(published: &mut Published, group: &Group<'g>) -> R
         _ => published.skip_stray_ticks(group.records().map(|record| (record.kind, record.payload))),
     };
     if stray > 0 {
-        warn!(
-            record = group.header().first.0,
-            "skipped a stray tick that an earlier release logged; no commit is lost"
-        );
+        warn!(record = group.header().first.0, "skipped a stray tick in the log; no commit is lost");
     }
     let mut records = group.records();
     records.by_ref().take(stray).for_each(drop);

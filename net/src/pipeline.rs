@@ -43,7 +43,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::Sequencer;
-use seriatim_core::feed::FeedRequest;
 use seriatim_engine::driver::{Injector, SyncMonitor};
 use seriatim_engine::{Clock, Count, Failure, Now, RecoveryReport};
 use seriatim_wal::Storage;
@@ -533,12 +532,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Some(AnyRequest::CommitWithWrites(items)) if self.injector.is_some() => {
                 self.commit_writes_with_bugs(connection, frame, items)
             }
-            Some(request) => {
-                if matches!(request, AnyRequest::Feed(FeedRequest::Create { .. } | FeedRequest::List(Some(_)))) {
-                    self.check_members_for_feeds();
-                }
-                self.handler.decide_any(connection, frame, request, self.clock.now());
-            }
+            Some(request) => self.handler.decide_any(connection, frame, request, self.clock.now()),
             None => {}
         }
     }

@@ -69,23 +69,17 @@ fn returning_leader_forgets_its_unreplicated_commits() {
 
 #[test]
 fn next_leader_knows_every_id_of_a_large_commit() {
-    for has_old_member in [false, true] {
-        let mut cluster = Cluster::of_three();
-        cluster.links.lock().unwrap().has_old_member = has_old_member;
-        let [large, first, last, untouched] = [(); 4].map(|()| cluster.begin());
-        cluster.commit(large, &large_set()).unwrap();
-        let longest = cluster.links.lock().unwrap().longest_message;
-        assert_eq!(longest > 256 << 10, has_old_member, "it travels whole only to the first release: {longest}");
-        cluster.transfer_to(1);
-        for (tx, key) in [(first, "large 0"), (last, "large 79999")] {
-            let outcome = cluster.commit(tx, &change_set(&[key]));
-            assert!(
-                matches!(outcome, Err(CommitError::Conflict { winner, .. }) if winner == Some(large)),
-                "{outcome:?}"
-            );
-        }
-        assert_eq!(cluster.commit(untouched, &change_set(&["c"])), Ok(CommitNumber(2)));
+    let mut cluster = Cluster::of_three();
+    let [large, first, last, untouched] = [(); 4].map(|()| cluster.begin());
+    cluster.commit(large, &large_set()).unwrap();
+    let longest = cluster.links.lock().unwrap().longest_message;
+    assert!(longest <= 256 << 10, "it travels in slices: {longest}");
+    cluster.transfer_to(1);
+    for (tx, key) in [(first, "large 0"), (last, "large 79999")] {
+        let outcome = cluster.commit(tx, &change_set(&[key]));
+        assert!(matches!(outcome, Err(CommitError::Conflict { winner, .. }) if winner == Some(large)), "{outcome:?}");
     }
+    assert_eq!(cluster.commit(untouched, &change_set(&["c"])), Ok(CommitNumber(2)));
 }
 
 #[test]

@@ -107,29 +107,21 @@ fn exchange(from: &mut Member, to: &mut Member, message: &[u8]) {
 }
 
 #[test]
-fn release_of_a_member_that_has_left_is_unknown() {
-    let (mut one, two) = pair();
-    assert_eq!(one.sockets.replays_feeds(2), Some(true));
-    drop(two);
-    until([&mut one], "lost", |[one]| !one.sockets.is_connected(2));
-    assert_eq!(one.sockets.replays_feeds(2), None);
-}
-
-#[test]
-fn member_with_feeds_refuses_a_release_without_them() {
+fn member_without_a_common_version_is_refused() {
     let (mut one, mut two) = pair();
     let old = TcpListener::bind("127.0.0.1:0").unwrap();
     let old_address = (3, old.local_addr().unwrap().to_string());
-    let opening = |magic: &[u8], rest| [magic, &[1, 0, 2, 0], &vec![0; rest]].concat();
-    one.sockets.require_feeds();
+    let opening = |magic: &[u8], rest| [magic, &[1, 0, 3, 0], &vec![0; rest]].concat();
     one.sockets.set_members(&[two.address(), old_address]);
-    assert_eq!([2, 3].map(|id| one.sockets.replays_feeds(id)), [Some(true), None]);
 
     one.turn();
     let (mut called, _) = old.accept().unwrap();
     called.write_all(&opening(b"SRTC", 32)).unwrap();
-    until([&mut one], "refused", |[one]| one.sockets.replays_feeds(3) == Some(false));
-    assert_eq!(one.sockets.fault(3), Some(PeerFault::Version { first: 1, last: 2 }));
+    until([&mut one], "refused", |[one]| one.sockets.fault(3).is_some());
+    assert_eq!(
+        one.sockets.fault(3).unwrap().to_string(),
+        "it supports only protocol versions 1 to 3: upgrade that member"
+    );
     assert!(!one.sockets.send(3, b"a record".to_vec()));
 
     // The old member learns why, from the versions in the challenge.
@@ -138,7 +130,7 @@ fn member_with_feeds_refuses_a_release_without_them() {
     caller.set_nonblocking(true).unwrap();
     let mut challenge = Vec::new();
     until([&mut one], "closed", |_| caller.read_to_end(&mut challenge).is_ok());
-    assert_eq!(challenge[..8], *b"SRTC\x03\0\x04\0");
+    assert_eq!(challenge[..8], *b"SRTC\x04\0\x04\0");
     exchange(&mut one, &mut two, b"a record");
 }
 

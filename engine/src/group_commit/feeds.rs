@@ -226,16 +226,6 @@ impl<S: Storage> GroupCommit<S> {
         self.run.publisher.allow_entries_up_to(self.settings.feeds.entry_bytes_max);
     }
 
-    /// Whether every member can replay the records of feeds. Otherwise none is created, or looked up by its ID.
-    pub fn allow_feeds(&mut self, may_create: bool) {
-        self.may_create_feeds = may_create;
-    }
-
-    /// Whether a member has to know feeds to get this state, or the log since its image.
-    pub fn has_feeds(&self) -> bool {
-        self.published.has_used_feeds() || self.core().has_feeds()
-    }
-
     /// Whether a follow has what it waits for, or fails.
     pub fn is_follow_due(&self, follow: &Follow) -> bool {
         self.published.feeds().is_due(follow, self.published.csn())
@@ -265,10 +255,6 @@ impl<S: Storage> GroupCommit<S> {
         let (feeds, csn) = (self.published.feeds(), self.published.csn());
         let known = |reply| Ok(Due::now(FeedAnswer::Known(reply)));
         let (feed, change) = match request {
-            // A creator asks this before it changes its stores.
-            FeedRequest::List(Some(_)) if !self.may_create_feeds && !self.has_feeds() => {
-                return Err(FeedError::Unsupported);
-            }
             FeedRequest::List(feed) => {
                 let list = feeds.list(feed, self.settings.feeds.tail_bytes_max).into_iter();
                 return known(Ok(FeedReply::Feeds(list.map(|info| self.with_local_state(info)).collect())));
@@ -366,10 +352,8 @@ impl<S: Storage> GroupCommit<S> {
 
     fn log_change(&mut self, feed: FeedId, change: FeedChange) -> Result<Due<FeedAnswer>, FeedError> {
         self.check_open()?;
-        match (&change, self.core().has_feed(feed)) {
-            (FeedChange::Create(_), false) if !self.may_create_feeds => return Err(FeedError::Unsupported),
-            (FeedChange::Remove, false) => return Ok(Due::after_all(self, FeedAnswer::Known(Ok(FeedReply::Done)))),
-            _ => {}
+        if matches!(change, FeedChange::Remove) && !self.core().has_feed(feed) {
+            return Ok(Due::after_all(self, FeedAnswer::Known(Ok(FeedReply::Done))));
         }
         let (ticket, place) = (self.run.publisher.change_feed(feed, change)?, Arc::<OnceLock<Reply>>::default());
         self.run.feeds.unpublished.push_back(place.clone());

@@ -129,17 +129,17 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
-    /// The messages with which members fill each other's histories. `knows_them` tells which members may get any.
+    /// The messages with which members fill each other's histories. `is_connected` tells which members can be asked.
     #[inline]
     pub fn history_messages(
         &mut self,
-        knows_them: impl Fn(MemberId) -> bool,
+        is_connected: impl Fn(MemberId) -> bool,
         now: Duration,
     ) -> Vec<(MemberId, Vec<u8>)> {
         let Some(history) = self.history.shared().filter(|_| self.transfers.is_due(now)) else { return Vec::new() };
         let member = self.member();
         let others = member.members().iter().map(|other| other.id).filter(|id| *id != member.id());
-        let sources: Vec<_> = others.filter(|id| knows_them(*id)).collect();
+        let sources: Vec<_> = others.filter(|id| is_connected(*id)).collect();
         self.transfers.advance(history, self.published.feeds(), &sources, now)
     }
 

@@ -36,8 +36,6 @@ pub(super) struct HistoryWatch {
     repairs: BTreeMap<(FeedId, StoreName), Repair>,
     /// The stores whose replicas this run has given up recently, and when.
     given_up: BTreeMap<(FeedId, StoreName), Duration>,
-    /// This run has logged a record about a history, which may not be published yet.
-    has_logged: bool,
     /// When the open blocks were last taken, although they could still grow.
     all_taken_at: Option<Duration>,
     /// A replay would record entries again that have expired, unless an image covers them.
@@ -69,21 +67,11 @@ impl HistoryWatch {
 }
 
 impl<S: Storage> GroupCommit<S> {
-    /// Whether every member can replay records about histories. Until then the feeds do not rely on theirs.
-    pub fn allow_history(&mut self, is_allowed: bool) {
-        self.may_use_history = is_allowed;
-    }
-
-    /// Whether a member has to know histories to get this state, or the log since its image.
-    pub fn has_history(&self) -> bool {
-        self.published.has_used_history() || self.run.history.has_logged
-    }
-
     /// The mode that this sequencer gives a feed while it leads.
     pub(super) fn history_mode(&self, feed: FeedId) -> HistoryMode {
         if self.history.is_read_only() {
             self.published.feeds().history_mode(feed).unwrap_or_default()
-        } else if !self.history.is_on() || !(self.may_use_history || self.has_history()) {
+        } else if !self.history.is_on() {
             HistoryMode::Off
         } else if self.history.settings().strict_replicas {
             HistoryMode::StrictReplicas
@@ -104,9 +92,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// If the log takes no record now, the next maintenance comes to the same conclusion.
     fn log_history_change(&mut self, feed: FeedId, change: HistoryChange) -> bool {
-        let is_logged = self.is_open() && self.run.publisher.change_history(&HistoryRecord { feed, change }).is_ok();
-        self.run.history.has_logged |= is_logged;
-        is_logged
+        self.is_open() && self.run.publisher.change_history(&HistoryRecord { feed, change }).is_ok()
     }
 
     #[inline]

@@ -577,23 +577,6 @@ fn replay_refuses_a_remap_that_a_fitted_tail_has_refused() {
 }
 
 #[test]
-fn feed_relies_on_no_history_until_every_member_replays_that() {
-    let disk = MemoryStorage::new();
-    disk.set_history(MemoryHistory::default());
-    let mut node = Node::start(disk, options(), FeedSettings::default(), FakeClock::default());
-    node.log.allow_history(false);
-    node.ask(create()).unwrap();
-    node.write_released(2, 100);
-    assert!(matches!(node.ask(release_of_store(2, 1, 0)), Err(FeedError::ReplicasAbsent { .. })));
-    assert_eq!((node.log.has_history(), node.log.published().save_image()[0]), (false, 4));
-    assert_eq!(node.read_after(0), Ok(vec![1, 2]), "it is kept and served all the same");
-
-    node.log.allow_history(true);
-    node.pass_ms(250);
-    assert_eq!((node.log.has_history(), node.log.published().save_image()[0]), (true, 5));
-}
-
-#[test]
 fn store_in_repair_keeps_its_entries_from_expiring() {
     let mut node = Node::with_history(limited(50_000));
     let released = node.write_released(30, 1_000);

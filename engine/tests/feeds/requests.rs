@@ -119,30 +119,20 @@ fn request_without_effect_writes_nothing() {
     let (tx, unknown) = (node.begin(), FeedError::UnknownFeed(FEED));
     node.publish();
     let records = node.log.log().stats().records;
-    node.log.allow_feeds(false);
-    assert_eq!(node.ask(create()), Err(FeedError::Unsupported));
     assert_eq!(node.commit(tx, &keys([]), writes(0, b"")), Err(unknown.clone()));
     assert_eq!([node.ask(stage(tx, 0, b"")), node.ask(release("store", at(0)))], [Err(unknown.clone()), Err(unknown)]);
     assert_eq!(node.ask(FeedRequest::Remove(FEED)), DONE);
-    assert_eq!((node.log.log().stats().records, node.log.has_feeds()), (records, false));
+    assert_eq!(node.log.log().stats().records, records);
     assert_eq!(node.log.published().save_image()[0], 3);
 
-    node.log.allow_feeds(true);
-    let created = node.send(create());
-    assert!(node.log.has_feeds());
-    let created = node.answer(created);
+    let created = node.ask(create());
     assert_eq!(created, Ok(FeedReply::Feeds(vec![node.info()])));
-    node.log.allow_feeds(false);
     assert_eq!([node.ask(create()), node.ask(release("store", at(0)))], [created, DONE]);
     assert_eq!(node.ask(hold("store", None, None)), Err(FeedError::WrongKind(name("store"))));
     assert_eq!(node.ask(release("other", at(0))), Err(FeedError::UnknownHolder(name("other"))));
     assert_eq!((node.log.log().stats().records, node.log.published().save_image()[0]), (records + 1, 4));
     assert_eq!(node.ask(FeedRequest::Remove(FEED)), DONE);
-    assert_eq!(
-        (node.log.published().save_image()[0], node.log.has_feeds()),
-        (3, true),
-        "the log still has its records"
-    );
+    assert_eq!(node.log.published().save_image()[0], 3);
 }
 
 #[test]

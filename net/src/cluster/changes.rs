@@ -1,13 +1,11 @@
 //! Changes of the membership and of the leader that operators ask for. A reply waits until its change has taken effect.
-//!
-//! A cluster with feeds adds only a server that can replay them. Until the leader has reached it, that server is a *candidate*.
 
 use std::time::Duration;
 
 use seriatim_engine::driver::GroupCommit;
 use seriatim_quorum::raft::{Change, ChangeRefusal, Member, MemberId, Members as Membership, Raft, Standing};
 use seriatim_wal::Storage;
-use seriatim_wire::{ErrorCode, ErrorReply, MembersChange, MembersRefusal, reply};
+use seriatim_wire::{MembersChange, MembersRefusal, reply};
 
 use super::monitor::UNREACHABLE_AFTER;
 use crate::transport::connection::Connection;
@@ -33,11 +31,6 @@ struct PendingChange {
 enum Goal {
     Change(Change),
     Leader(MemberId),
-    /// To add this server, once its release is known.
-    Candidate(Member),
-    /// The candidate's release has no feeds.
-    TooOld,
-    Refused(MembersRefusal),
 }
 
 impl Changes {
@@ -50,8 +43,7 @@ impl Changes {
         change: &MembersChange<'_>,
         now: Duration,
     ) {
-        let has_feeds = log.has_feeds();
-        match propose(log.member_mut(), change, has_feeds, now) {
+        match propose(log.member_mut(), change, now) {
             Ok(change) => {
                 connection.waiting += 1;
                 self.pending.push(PendingChange { connection: connection.id, id, change, until: now + CHANGE_TIMEOUT });
@@ -60,40 +52,7 @@ impl Changes {
         }
     }
 
-    /// The IDs and peer addresses of the candidates.
-    pub fn candidates(&self) -> Vec<(MemberId, String)> {
-        let candidate = |asked: &PendingChange| match &asked.change {
-            Goal::Candidate(new) => Some((new.id, new.peers.clone())),
-            _ => None,
-        };
-        self.pending.iter().filter_map(candidate).collect()
-    }
-
-    /// The servers whose addition is proposed, and not known to be committed.
-    pub fn additions(&self) -> impl Iterator<Item = MemberId> {
-        self.pending.iter().filter_map(|asked| match &asked.change {
-            Goal::Change(Change::Add(new)) => Some(new.id),
-            _ => None,
-        })
-    }
-
-    /// Proposes or refuses the candidates whose release has become known.
-    pub fn admit_candidates<S: Storage>(
-        &mut self,
-        member: &mut Raft<S>,
-        replays_feeds: impl Fn(MemberId) -> Option<bool>,
-    ) {
-        for asked in &mut self.pending {
-            let Goal::Candidate(new) = &asked.change else { continue };
-            asked.change = match replays_feeds(new.id) {
-                Some(true) => submit(member, Change::Add(new.clone())).unwrap_or_else(Goal::Refused),
-                Some(false) => Goal::TooOld,
-                None => continue,
-            };
-        }
-    }
-
-    /// Answers the changes that are done, refused or timed out.
+    /// Answers the changes that are done or timed out.
     pub fn answer<S: Storage>(&mut self, member: &Raft<S>, connections: &mut ConnectionTable, now: Duration) {
         self.pending.retain(|asked| {
             let is_done = match &asked.change {
@@ -102,27 +61,14 @@ impl Changes {
                     Standing::Follows(known) => known == Some(*leader),
                     _ => *leader == member.id(),
                 },
-                Goal::Candidate(_) => false,
-                Goal::TooOld | Goal::Refused(_) => true,
             };
             if !is_done && now < asked.until {
                 return true;
             }
             if let Some(connection) = connections.for_reply(asked.connection) {
                 connection.waiting = connection.waiting.saturating_sub(1);
-                let (output, id) = (&mut connection.output, asked.id);
-                match asked.change {
-                    Goal::TooOld => {
-                        let message =
-                            "this cluster has feeds, which the new member's release cannot replay: upgrade it";
-                        ErrorReply { closes: false, ..ErrorReply::new(ErrorCode::BadVersion, message) }
-                            .encode(output, id);
-                    }
-                    Goal::Refused(refusal) => reply::change_members(output, id, Err(refusal)),
-                    _ => {
-                        reply::change_members(output, id, if is_done { Ok(()) } else { Err(MembersRefusal::TimedOut) })
-                    }
-                }
+                let result = if is_done { Ok(()) } else { Err(MembersRefusal::TimedOut) };
+                reply::change_members(&mut connection.output, asked.id, result);
             }
             false
         });
@@ -132,7 +78,6 @@ impl Changes {
 fn propose<S: Storage>(
     member: &mut Raft<S>,
     change: &MembersChange<'_>,
-    has_feeds: bool,
     now: Duration,
 ) -> Result<Goal, MembersRefusal> {
     change.check()?;
@@ -144,15 +89,13 @@ fn propose<S: Storage>(
             }
             return member.hand_over(Some(id)).map(Goal::Leader).map_err(refusal);
         }
-        MembersChange::Add { id, peer, client, rack } => {
-            let new =
-                Member { id, peers: peer.to_owned(), clients: client.to_owned(), rack: rack.to_owned(), votes: false };
-            // Raft refuses an address that is taken, and that refusal says more than a timeout.
-            if has_feeds && member.members().iter().all(|known| known.id != id && known.peers != peer) {
-                return Ok(Goal::Candidate(new));
-            }
-            Change::Add(new)
-        }
+        MembersChange::Add { id, peer, client, rack } => Change::Add(Member {
+            id,
+            peers: peer.to_owned(),
+            clients: client.to_owned(),
+            rack: rack.to_owned(),
+            votes: false,
+        }),
         MembersChange::Promote { id } => Change::Promote(id),
         MembersChange::Remove { id } => {
             let is_alive = |other: &MemberId| {
@@ -173,10 +116,6 @@ fn propose<S: Storage>(
             Change::Remove(id)
         }
     };
-    submit(member, change)
-}
-
-fn submit<S: Storage>(member: &mut Raft<S>, change: Change) -> Result<Goal, MembersRefusal> {
     if !is_done(&change, member.members()) {
         member.change(&change).map_err(refusal)?;
     }

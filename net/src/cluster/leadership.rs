@@ -24,7 +24,6 @@ use super::messenger::Messenger;
 use super::monitor::Monitor;
 use super::peers::Peers;
 use crate::loop_clock::LoopClock;
-use crate::transport::table::ConnectionTable;
 
 /// Time that a stopping leader waits in each step, for its decisions to commit and for a successor: 2 s.
 const LEAVE_STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -222,12 +221,6 @@ impl Leadership {
         clock.advance();
         share_time(member, clock);
         true
-    }
-
-    /// Resumes the requests that waited for Raft.
-    pub fn resume<S: Storage>(&mut self, member: &mut Raft<S>, connections: &mut ConnectionTable, now: Duration) {
-        self.changes.admit_candidates(member, |id| self.messenger.replays_log(id));
-        self.changes.answer(member, connections, now);
     }
 
     /// Advances a stop: a leader commits and answers all decisions, then transfers leadership. Each step has a timeout,

@@ -70,27 +70,8 @@ pub trait Peers: Send {
     /// 50 ms as well. With `None`, call it every turn.
     fn wake_fd(&self) -> Option<RawFd>;
 
-    /// Whether every other member is known to read commits that are logged in slices. Until then large commits are logged whole.
-    fn all_read_slices(&self) -> bool {
-        false
-    }
-
-    /// Whether a listed member can replay feeds; `None` if that is not known. One that could is not known once its connection is
-    /// lost, because it may return with another release. A cluster creates its first feed only if all can.
-    fn replays_feeds(&self, _member: MemberId) -> Option<bool> {
-        None
-    }
-
-    /// From now on, sends nothing to a member that cannot replay feeds.
-    fn require_feeds(&mut self) {}
-
-    /// As [`Peers::replays_feeds`], for the records about the histories of feeds. Feeds rely on their histories only if all can.
-    fn replays_history(&self, _member: MemberId) -> Option<bool> {
-        None
-    }
-
-    /// From now on, sends nothing to a member that cannot replay those records.
-    fn require_history(&mut self) {}
+    /// Whether the outgoing connection to this member is established.
+    fn is_connected(&self, member: MemberId) -> bool;
 }
 
 /// [`Peers`] over TCP. No connection is established before [`introduce`](PeerSockets::introduce).
@@ -103,8 +84,6 @@ pub struct PeerSockets {
     accept_is_due: bool,
     options: PeerOptions,
     here: Option<MemberIdentity>,
-    /// The oldest protocol version that is accepted.
-    oldest: u16,
     outgoing: Vec<Outgoing>,
     unauthenticated: VecDeque<Unauthenticated>,
     incoming: Vec<Incoming>,
@@ -130,7 +109,6 @@ impl PeerSockets {
             accept_is_due: false,
             options,
             here: None,
-            oldest: handshake::VERSION_FIRST,
             outgoing: Vec::new(),
             unauthenticated: VecDeque::new(),
             incoming: Vec::new(),
@@ -157,11 +135,6 @@ impl PeerSockets {
         self.outgoing.retain(|link| link.member != member);
         self.outgoing.iter_mut().for_each(|link| *link = Outgoing::new(link.member, &link.address));
         self.wake();
-    }
-
-    /// Whether the outgoing connection to this member is established.
-    pub fn is_connected(&self, member: MemberId) -> bool {
-        self.outgoing.iter().any(|link| link.member == member && link.is_connected())
     }
 
     /// Why there is no connection to this member; `None` if there is one, or it is not known yet.
@@ -200,7 +173,7 @@ impl PeerSockets {
             }
         });
         for link in &mut self.outgoing {
-            link.drive(self.options.secret.as_ref(), self.oldest, now);
+            link.drive(self.options.secret.as_ref(), now);
         }
         // Afterwards, so that the next address follows a failed one at once.
         self.dial(now);
@@ -276,7 +249,7 @@ impl PeerSockets {
             let incoming = &mut self.incoming;
             let has_capacity =
                 |member| incoming.len() < INCOMING_MAX || incoming.iter().any(|caller| caller.member == member);
-            match pending.authenticate(self.here, self.oldest, self.options.secret.as_ref(), has_capacity) {
+            match pending.authenticate(self.here, self.options.secret.as_ref(), has_capacity) {
                 Ok(Some(member)) => {
                     incoming.retain(|caller| caller.member != member);
                     incoming.push(Incoming::new(member, pending.channel));
@@ -293,7 +266,7 @@ impl PeerSockets {
         let Some(here) = self.here else { return };
         for place in 0..self.outgoing.len() {
             let token = self.next_token();
-            self.outgoing[place].dial((here, self.oldest), &self.options, (token, self.poll.registry()), now);
+            self.outgoing[place].dial(here, &self.options, (token, self.poll.registry()), now);
         }
     }
 }
@@ -331,43 +304,8 @@ impl Peers for PeerSockets {
         Some(self.poll.as_raw_fd())
     }
 
-    fn all_read_slices(&self) -> bool {
-        self.outgoing.iter().all(|link| link.version >= handshake::VERSION_WITH_SLICES)
-    }
-
-    fn replays_feeds(&self, member: MemberId) -> Option<bool> {
-        self.has_version(member, handshake::VERSION_WITH_FEEDS)
-    }
-
-    fn require_feeds(&mut self) {
-        self.require_version(handshake::VERSION_WITH_FEEDS);
-    }
-
-    fn replays_history(&self, member: MemberId) -> Option<bool> {
-        self.has_version(member, handshake::VERSION_WITH_HISTORY)
-    }
-
-    fn require_history(&mut self) {
-        self.require_version(handshake::VERSION_WITH_HISTORY);
-    }
-}
-
-impl PeerSockets {
-    fn has_version(&self, member: MemberId, version: u16) -> Option<bool> {
-        let link = self.outgoing.iter().find(|link| link.member == member && link.version > 0)?;
-        Some(link.version >= version).filter(|has| !has || link.is_connected())
-    }
-
-    fn require_version(&mut self, version: u16) {
-        if self.oldest < version {
-            self.oldest = version;
-            // Also those in a handshake, which may have passed the check of versions already.
-            for link in self.outgoing.iter_mut().filter(|link| link.version < self.oldest || !link.is_connected()) {
-                let version = link.version;
-                *link = Outgoing::new(link.member, &link.address);
-                link.version = version;
-            }
-        }
+    fn is_connected(&self, member: MemberId) -> bool {
+        self.outgoing.iter().any(|link| link.member == member && link.is_connected())
     }
 }
 

@@ -67,7 +67,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.step(Self::update_role, Self::around_role)?;
         self.handler.group_commit.offer_state();
         if let Some(cluster) = &mut self.cluster {
-            cluster.resume(self.handler.group_commit.member_mut(), &mut self.connections, self.clock.now().monotonic);
+            cluster.changes.answer(
+                self.handler.group_commit.member(),
+                &mut self.connections,
+                self.clock.now().monotonic,
+            );
         }
         self.handler.confirmation.note_confirmed(self.handler.group_commit.member().confirmed_round());
         self.send_to_members();
@@ -207,8 +211,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if let Some(workers) = &self.workers {
             workers.share_lead(cluster.certain_until(member), next_round, member.confirmed_round());
         }
-        cluster.messenger.send(&mut self.handler.group_commit, cluster.changes.candidates());
-        debug_assert_eq!(self.handler.group_commit.member().next_round(), next_round, "workers missed a round");
+        cluster.messenger.send(&mut self.handler.group_commit);
+        assert_eq!(self.handler.group_commit.member().next_round(), next_round, "workers missed a round");
     }
 
     pub(super) fn is_serving(&self) -> bool {
@@ -265,32 +269,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             );
         };
         cluster.changes.start(&mut self.handler.group_commit, connection, id, change, self.clock.now().monotonic);
-    }
-
-    /// Allows the first feed only if every member is known to replay it. From then on no other can connect.
-    pub(super) fn check_members_for_feeds(&mut self) {
-        let Some(cluster) = &self.cluster else { return };
-        let (log, messenger) = (&mut self.handler.group_commit, &cluster.messenger);
-        let members = log.member().members().iter().map(|member| member.id).chain(cluster.changes.additions());
-        let doubtful = members.filter(|id| *id != log.member().id() && messenger.replays_feeds(*id) != Some(true));
-        let doubtful: Vec<_> = doubtful.filter(|_| !log.has_feeds()).collect();
-        if !doubtful.is_empty() {
-            tracing::warn!(
-                "refused to create a feed: start members {doubtful:?} with a release that has feeds, or remove them"
-            );
-        }
-        log.allow_feeds(doubtful.is_empty());
-        self.check_members_for_history();
-    }
-
-    /// Lets the feeds rely on their histories once every member is known to replay that. From then on no other can connect.
-    pub(super) fn check_members_for_history(&mut self) {
-        let Some(cluster) = &self.cluster else { return };
-        let (log, messenger) = (&mut self.handler.group_commit, &cluster.messenger);
-        let members = log.member().members().iter().map(|member| member.id).chain(cluster.changes.additions());
-        let do_all =
-            members.filter(|id| *id != log.member().id()).all(|id| messenger.replays_history(id) == Some(true));
-        log.allow_history(do_all);
     }
 
     /// Before a stop: runs turns until this member has left.

@@ -52,7 +52,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             return;
         }
         self.close_unauthorized();
-        self.check_members_for_history();
         self.syncs.check_stall(&self.handler.group_commit, &self.handler.counts, now.monotonic);
         // Before the run is counted, which is what a probe waits for.
         self.reports.catch_up.set(self.obstacle_to_catching_up());

@@ -46,10 +46,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     pub(super) fn update_cluster_metrics(&mut self) {}
 
-    pub(super) fn check_members_for_feeds(&mut self) {}
-
-    pub(super) fn check_members_for_history(&mut self) {}
-
     pub(super) fn change_members(&mut self, connection: &mut Connection, id: u64, _: &MembersChange<'_>) {
         reply::change_members(&mut connection.output, id, Err(MembersRefusal::NoCluster));
     }

@@ -129,6 +129,7 @@ impl Confirmation {
 
     /// The round that covers a connection's last read, unless that round is confirmed.
     fn round_of(&mut self, connection: &mut Connection) -> u64 {
+        assert_ne!(self.next_round, NO_ROUND, "a proof without a round would count as confirmed");
         self.await_round(*connection.proof.round.get_or_insert(self.next_round))
     }
 

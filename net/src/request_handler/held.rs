@@ -131,7 +131,7 @@ impl Held {
         (moved.chained, self.chained) = self.chained.drain(..).partition(|(_, begin)| moves(begin.connection));
         let reply_bytes: usize = moved.replies.iter().map(|held| held.cost.bytes).sum();
         moved.bytes = reply_bytes + moved.chained.len() * size_of::<WaitingBegin>();
-        self.bytes -= moved.bytes;
+        self.bytes = self.bytes.checked_sub(moved.bytes).expect("all that is held has been counted");
         moved
     }
 

@@ -36,7 +36,8 @@ impl ConnectionTable {
     }
 
     pub fn insert(&mut self, connection: Box<Connection>) {
-        self.all.insert(connection.id, connection);
+        let replaced = self.all.insert(connection.id, connection);
+        assert!(replaced.is_none(), "two connections share an ID, so one would get the other's replies");
     }
 
     pub fn remove(&mut self, id: ConnectionId) -> Option<Box<Connection>> {

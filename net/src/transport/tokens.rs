@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A line that starts with `limited` is that of a client with only the rights that follow its hash. `rights.rs` has
-//! their syntax. Releases that know no rights refuse such a line, and so the whole file.
+//! their syntax.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,6 +1,5 @@
 //! Members of a cluster on the test's own thread, connected through memory.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::RawFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,15 +19,6 @@ pub struct Links {
     pub messages: Vec<(MemberId, MemberId, Vec<u8>)>,
     /// Messages from and to this member are lost.
     pub cut_off: Option<MemberId>,
-    /// One member runs the first release.
-    pub has_old_member: bool,
-    /// What is known of a member's release; by default that it has feeds.
-    pub replays_feeds: BTreeMap<MemberId, Option<bool>>,
-    /// The members that accept no other release.
-    pub requiring_feeds: BTreeSet<MemberId>,
-    /// The members of a release without histories, and those that accept no such release.
-    pub without_history: BTreeSet<MemberId>,
-    pub requiring_history: BTreeSet<MemberId>,
     pub longest_message: usize,
 }
 
@@ -48,11 +38,7 @@ impl Peers for MemoryPeers {
     fn send(&mut self, to: MemberId, message: Vec<u8>) -> bool {
         let mut links = self.1.lock().unwrap();
         links.longest_message = links.longest_message.max(message.len());
-        let refuses =
-            |one, other| links.requiring_feeds.contains(&one) && links.replays_feeds.get(&other) == Some(&Some(false));
-        let is_connected = links.cut_off.is_none_or(|member| member != to && member != self.0)
-            && !refuses(self.0, to)
-            && !refuses(to, self.0);
+        let is_connected = links.cut_off.is_none_or(|member| member != to && member != self.0);
         links.messages.extend(is_connected.then_some((self.0, to, message)));
         is_connected
     }
@@ -66,24 +52,8 @@ impl Peers for MemoryPeers {
         None
     }
 
-    fn all_read_slices(&self) -> bool {
-        !self.1.lock().unwrap().has_old_member
-    }
-
-    fn replays_feeds(&self, member: MemberId) -> Option<bool> {
-        self.1.lock().unwrap().replays_feeds.get(&member).copied().unwrap_or(Some(true))
-    }
-
-    fn require_feeds(&mut self) {
-        self.1.lock().unwrap().requiring_feeds.insert(self.0);
-    }
-
-    fn replays_history(&self, member: MemberId) -> Option<bool> {
-        Some(!self.1.lock().unwrap().without_history.contains(&member))
-    }
-
-    fn require_history(&mut self) {
-        self.1.lock().unwrap().requiring_history.insert(self.0);
+    fn is_connected(&self, _: MemberId) -> bool {
+        true
     }
 }
 

@@ -1,8 +1,6 @@
-//! Feeds in a cluster: leader changes, state transfer, and members of a release without feeds.
+//! Feeds in a cluster: leader changes, state transfer, and histories.
 
-use seriatim_core::FeedRecord;
 use seriatim_wal::{HistoryFiles, MemoryHistory};
-use seriatim_wire::MembersChange;
 
 use super::short_bound::{LAG_MAX, await_bound};
 use super::*;
@@ -138,64 +136,13 @@ fn member_that_gets_an_image_can_serve_the_feed() {
 }
 
 #[test]
-fn first_feed_needs_every_member_and_later_members_need_feeds() {
-    let mut cluster = Cluster::of_three();
-    let set = |cluster: &Cluster, id, replays| cluster.links.lock().unwrap().replays_feeds.insert(id, replays);
-    let members =
-        |cluster: &mut Cluster| cluster.leader().pipeline.inspect_member().unwrap().0.members().iter().count();
-    cluster.change(MembersChange::Add { id: 44, peer: "learner:1", client: "learner:2", rack: "" });
-    for (id, replays) in [(cluster.id(1), Some(false)), (cluster.id(2), None), (44, None)] {
-        set(&cluster, id, replays);
-        assert_eq!(cluster.feed(FeedRequest::List(Some(FEED))), Err(FeedError::Unsupported));
-        assert_eq!(cluster.feed(create()), Err(FeedError::Unsupported));
-        set(&cluster, id, Some(true));
-    }
-    assert!(cluster.links.lock().unwrap().requiring_feeds.is_empty());
+fn first_feed_needs_only_a_majority() {
+    let mut cluster = Cluster::with_histories(&Default::default());
+    let absent = cluster.id(2);
+    cluster.links.lock().unwrap().cut(absent);
     cluster.feed(create()).unwrap();
-    cluster.pass_ms(300);
-    assert_eq!(cluster.links.lock().unwrap().requiring_feeds.len(), 3);
-
-    let operator = cluster.leader().connect(0);
-    let add = MembersChange::Add { id: 55, peer: "new:1", client: "new:2", rack: "" };
-    for (replays, error, count) in [(false, Some(ErrorCode::BadVersion), 4), (true, None, 5)] {
-        set(&cluster, 55, None);
-        let id = cluster.leader().send(operator, |out, id| request::change_members(out, id, &add));
-        cluster.pass_ms(300);
-        assert_eq!((cluster.leader().has_reply(operator, id), members(&mut cluster)), (false, 4));
-        set(&cluster, 55, Some(replays));
-        cluster.pass_ms(600);
-        assert!(cluster.leader().has_reply(operator, id));
-        assert_eq!((cluster.leader().error(operator, id), members(&mut cluster)), (error, count));
-    }
-}
-
-#[test]
-fn new_leader_keeps_an_unapplied_feed_from_an_old_member() {
-    let mut cluster = Cluster::of_three();
-    let [leader, old] = [0, 2].map(|place| cluster.id(place));
-    // Whether a member has the feed's record waiting in its log, and whether it has applied it.
-    let has_feed = |cluster: &Cluster, place: usize| {
-        let (raft, published, _) = cluster.members[place].pipeline.inspect_member().unwrap();
-        (raft.has_undelivered(FeedRecord::has_kind), published.has_used_feeds())
-    };
-    cluster.links.lock().unwrap().cut(old);
-    let client = cluster.leader().connect(1);
-    let id = cluster.leader().send_feed(client, create());
-    while !cluster.leader().has_reply(client, id) {
-        cluster.pass_ms(2);
-    }
-    // The leader fails before the second member learns of the commit, and the third returns with an older release.
-    cluster.links.lock().unwrap().cut(leader);
-    cluster.links.lock().unwrap().replays_feeds.insert(old, Some(false));
-    cluster.pass_ms(100);
-    assert_eq!(has_feed(&cluster, 1), (true, false));
-    cluster.pass_ms(3_000);
-    assert_eq!(has_feed(&cluster, 2), (false, false), "the old member");
-
-    cluster.links.lock().unwrap().replays_feeds.clear();
-    cluster.pass_ms(3_000);
-    assert_eq!(has_feed(&cluster, 2), (false, true), "after its upgrade");
-    assert_eq!(cluster.feed(release(0, 0, 0)), Ok(FeedReply::Done));
+    cluster.pass_ms(600);
+    assert_eq!(cluster.history().mode, HistoryMode::On);
 }
 
 #[test]
@@ -376,31 +323,6 @@ fn member_at_its_size_limit_replaces_a_damaged_file() {
     assert_eq!(cluster.history().start, CommitNumber(0));
     assert_eq!(cluster.whole_history(), ENTRIES);
     assert!(stored_bytes() <= bytes_max);
-}
-
-#[test]
-fn feed_relies_on_its_history_after_the_last_upgrade() {
-    let mut cluster = Cluster::with_histories(&Default::default());
-    let old = cluster.id(2);
-    cluster.links.lock().unwrap().without_history.insert(old);
-    cluster.feed(create()).unwrap();
-    cluster.write_released(&[b"entry"]);
-    cluster.pass_ms(600);
-    assert_eq!(cluster.history().mode, HistoryMode::Off);
-    assert!(matches!(cluster.feed(release(1, 1, 0)), Err(FeedError::ReplicasAbsent { .. })));
-    assert!(cluster.links.lock().unwrap().requiring_history.is_empty());
-
-    cluster.links.lock().unwrap().without_history.clear();
-    cluster.pass_ms(600);
-    assert_eq!((cluster.history().mode, cluster.feed(release(1, 1, 0))), (HistoryMode::On, Ok(FeedReply::Done)));
-    assert_eq!(cluster.links.lock().unwrap().requiring_history.len(), 3);
-
-    let operator = cluster.leader().connect(0);
-    cluster.links.lock().unwrap().without_history.insert(55);
-    let add = MembersChange::Add { id: 55, peer: "new:1", client: "new:2", rack: "" };
-    let id = cluster.leader().send(operator, |out, id| request::change_members(out, id, &add));
-    cluster.pass_ms(600);
-    assert_eq!(cluster.leader().error(operator, id), Some(ErrorCode::BadVersion));
 }
 
 #[test]

@@ -74,16 +74,8 @@ impl Peers for PeerNetwork {
         arrived.into_iter().for_each(|(_, from, message)| each(from, message));
     }
 
-    fn all_read_slices(&self) -> bool {
+    fn is_connected(&self, _: MemberId) -> bool {
         true
-    }
-
-    fn replays_feeds(&self, _: MemberId) -> Option<bool> {
-        Some(true)
-    }
-
-    fn replays_history(&self, _: MemberId) -> Option<bool> {
-        Some(true)
     }
 
     fn wake_fd(&self) -> Option<std::os::fd::RawFd> {

@@ -9,8 +9,7 @@
 //! later and is current, so it takes two targets in a row to catch up.
 //!
 //! Heartbeats carry two fields that the core does not use there: `index` is the leader's commit index, and `reject` says that
-//! the leader does not hear this follower. A leader of an earlier release sets neither. Its followers take the commit index
-//! from appends, which an idle leader sends every 15 s.
+//! the leader does not hear this follower.
 
 use std::time::Duration;
 
@@ -47,8 +46,6 @@ pub enum NotCaughtUp {
 pub(super) struct CatchUp {
     /// The greatest commit index that the leader has sent; 0 if it is unknown.
     committed: u64,
-    /// Whether the leader's heartbeats carry that index.
-    is_in_heartbeats: bool,
     /// The index that is being timed, and since when.
     target: Option<(u64, Duration)>,
     /// Targets in a row that were reached in time.
@@ -64,7 +61,6 @@ impl CatchUp {
             MessageType::MsgHeartbeat if message.reject => *self = CatchUp::default(),
             MessageType::MsgHeartbeat => {
                 self.committed = self.committed.max(message.index);
-                self.is_in_heartbeats = message.index != 0;
                 let done = message.commit.min(applied);
                 // Heartbeats that arrive in a burst have waited in a buffer, and show no round trip.
                 let reached = self.target.take_if(|(index, since)| *index <= done && now >= *since + TICK);
@@ -76,13 +72,6 @@ impl CatchUp {
                 }
             }
             _ => {}
-        }
-    }
-
-    /// The leader is not sending appends in sequence, as while it sends an image. Its commit index may be far ahead.
-    pub fn doubt_appends(&mut self) {
-        if !self.is_in_heartbeats {
-            *self = CatchUp::default();
         }
     }
 
@@ -129,24 +118,5 @@ mod tests {
             lag.observe(&heartbeat(5, 900), 5, resumed + beat * HEARTBEAT);
             assert!(!lag.keeps_up(resumed + beat * HEARTBEAT));
         }
-    }
-
-    #[test]
-    fn leader_of_an_earlier_release_is_judged_by_its_appends() {
-        let (mut lag, mut now) = (CatchUp::default(), Duration::ZERO);
-        let append = |commit| Message { msg_type: MessageType::MsgAppend, commit, ..Message::default() };
-        let mut beats = |lag: &mut CatchUp, acknowledged| {
-            for _ in 0..5 {
-                now += HEARTBEAT;
-                lag.observe(&heartbeat(acknowledged, 0), acknowledged, now);
-            }
-            lag.keeps_up(now)
-        };
-        assert!(!beats(&mut lag, 5));
-        lag.observe(&append(900), 5, Duration::ZERO);
-        assert!(!beats(&mut lag, 899));
-        assert!(beats(&mut lag, 900));
-        lag.doubt_appends();
-        assert!(!beats(&mut lag, 900));
     }
 }

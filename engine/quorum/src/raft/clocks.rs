@@ -10,8 +10,6 @@
 //! |---|---|---|
 //! | a leader's appends and heartbeats | logged time | |
 //! | answers to heartbeats and to requests for votes | logged time | wall clock |
-//!
-//! A member of an earlier release sets neither. It counts as having the leader's clock.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -68,7 +66,7 @@ impl Clocks {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => message.reject_hint = logged_ms(),
             MessageType::MsgHeartbeatResponse | MessageType::MsgRequestVoteResponse => {
                 message.reject_hint = logged_ms();
-                // A clock at the epoch is wrong, and must not pass for an earlier release.
+                // A clock at the epoch is wrong, and must not pass for an unknown one.
                 message.request_snapshot = self.own_ms.max(1);
             }
             _ => {}
@@ -153,7 +151,7 @@ impl<S: Storage> Raft<S> {
                 return Some(self.clocks.own_ms);
             }
             let report = self.clocks.report(*voter, self.core.raft.term)?;
-            Some(report.clock.map_or(self.clocks.own_ms, |clock| clock.ms_at(now + self.clocks.suspended)))
+            Some(report.clock?.ms_at(now + self.clocks.suspended))
         };
         let voters = self.membership.voters();
         reached_by_majority(voters.iter().filter_map(clock_of).collect(), voters.len())

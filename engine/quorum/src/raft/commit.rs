@@ -71,14 +71,6 @@ impl<S: Storage> Raft<S> {
         Ok(Some(prepared))
     }
 
-    /// Whether a group that is not delivered yet has a record of a wanted kind. Reads all of them.
-    pub fn has_undelivered(&self, is_wanted: impl Fn(u8) -> bool) -> bool {
-        let entries = self.core.store();
-        let undelivered = (self.deliveries.applied().0 + 1..=entries.last()).filter_map(|index| entries.get(index));
-        let mut groups = undelivered.filter_map(|entry| Group::of_loose(&entry.data, self.store).ok());
-        groups.any(|group| group.records().any(|record| is_wanted(record.kind)))
-    }
-
     /// As [`ReplicatedLog::group`], for a caller that keeps it.
     pub fn shared_group(&self) -> Option<SharedGroup> {
         self.deliveries.group().cloned()

@@ -53,7 +53,6 @@ impl<S: Storage> Raft<S> {
             }
             PeerMessage::LeaderAddress { term, peers } if self.follows(from, term) => {
                 self.peers.note_leader(from, peers);
-                self.catch_up.doubt_appends();
             }
             PeerMessage::RoundAck { .. } | PeerMessage::ConfirmLeader { .. } | PeerMessage::LeaderAddress { .. } => {}
         }

@@ -19,7 +19,10 @@ pub enum PeerFault {
     #[error("the remote end is not a member of this cluster")]
     Foreign,
     /// There is no common protocol version.
-    #[error("it supports only protocol versions {first} to {last}")]
+    #[error(
+        "it supports only protocol versions {first} to {last}: upgrade {}",
+        if *last < super::handshake::VERSION_OLDEST { "that member" } else { "this member" }
+    )]
     Version {
         /// The oldest version it supports.
         first: u16,

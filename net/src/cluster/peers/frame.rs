@@ -54,6 +54,7 @@ pub(super) enum BrokenFrame {
 
 /// Appends a frame.
 pub(super) fn put(out: &mut Vec<u8>, kind: Kind, payload: &[u8]) {
+    assert!(payload.len() <= WHOLE_BYTES_MAX, "the receiver would refuse this frame, and close the connection");
     let start = out.len();
     out.reserve(HEADER_BYTES + payload.len());
     for word in [payload.len() as u32, kind as u32, crc32c::crc32c(payload)] {

@@ -25,15 +25,9 @@ use super::fault::{PeerFault, PeerRefusal};
 
 const CALLS: [u8; 4] = *b"SRTP";
 const ANSWERS: [u8; 4] = *b"SRTC";
-/// The oldest protocol version.
-pub(super) const VERSION_FIRST: u16 = 1;
-/// From this version on a member reads commits that are logged in slices.
-pub(super) const VERSION_WITH_SLICES: u16 = 2;
-/// From this version on a member replays feeds. One that has a feed accepts no older version.
-pub(super) const VERSION_WITH_FEEDS: u16 = 3;
-/// From this version on a member replays the records about histories. One whose feeds rely on theirs accepts no older version.
-pub(super) const VERSION_WITH_HISTORY: u16 = 4;
-const VERSION_NEWEST: u16 = VERSION_WITH_HISTORY;
+/// The range of protocol versions that this member speaks. A version also stands for the kinds of records that a member can replay.
+pub(super) const VERSION_OLDEST: u16 = 4;
+const VERSION_NEWEST: u16 = 4;
 const RANDOM_BYTES: usize = 32;
 
 /// Size of a hello. No more is read from a new connection before the challenge is sent.
@@ -46,8 +40,8 @@ pub(super) const VERDICT_BYTES: usize = 1 + PROOF_BYTES;
 #[derive(Clone)]
 pub struct PeerSecret {
     key: Arc<[u8]>,
-    /// The same secret without byte-order mark, UTF-16 and CRLF, if that differs. Earlier versions know only the bytes as saved,
-    /// and another member's file may be plain, so both forms are accepted and tried.
+    /// The same secret without byte-order mark, UTF-16 and CRLF, if that differs. Another member's file may have another
+    /// encoding, so both forms are accepted and tried.
     decoded: Option<Arc<PeerSecret>>,
 }
 
@@ -109,9 +103,9 @@ pub(super) struct Hello {
 }
 
 impl Hello {
-    pub fn encode(&self, oldest: u16) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let Hello { from: MemberIdentity { sequencer_id, member }, to } = *self;
-        let mut out = opening(CALLS, oldest);
+        let mut out = opening(CALLS);
         out.extend_from_slice(&sequencer_id.to_le_bytes());
         out.extend_from_slice(&member.to_le_bytes());
         out.extend_from_slice(&to.to_le_bytes());
@@ -120,23 +114,23 @@ impl Hello {
     }
 
     /// Reads [`HELLO_BYTES`].
-    pub fn decode(mut bytes: &[u8], oldest: u16) -> Result<Hello, PeerFault> {
-        check_opening(&mut bytes, CALLS, oldest)?;
+    pub fn decode(mut bytes: &[u8]) -> Result<Hello, PeerFault> {
+        check_opening(&mut bytes, CALLS)?;
         let sequencer_id = u128::from_le_bytes(take(&mut bytes));
         let member = u64::from_le_bytes(take(&mut bytes));
         Ok(Hello { from: MemberIdentity { sequencer_id, member }, to: u64::from_le_bytes(take(&mut bytes)) })
     }
 }
 
-pub(super) fn challenge(oldest: u16) -> Vec<u8> {
-    let mut out = opening(ANSWERS, oldest);
+pub(super) fn challenge() -> Vec<u8> {
+    let mut out = opening(ANSWERS);
     out.extend_from_slice(&random::<RANDOM_BYTES>());
     out
 }
 
-/// Validates a challenge of [`CHALLENGE_BYTES`], and returns the newest version that its sender supports.
-pub(super) fn check_challenge(mut bytes: &[u8], oldest: u16) -> Result<u16, PeerFault> {
-    check_opening(&mut bytes, ANSWERS, oldest)
+/// Validates a challenge of [`CHALLENGE_BYTES`].
+pub(super) fn check_challenge(mut bytes: &[u8]) -> Result<(), PeerFault> {
+    check_opening(&mut bytes, ANSWERS)
 }
 
 /// The caller's proof that it knows the secret; `transcript` is its hello and the challenge.
@@ -178,21 +172,21 @@ fn sum(secret: Option<&PeerSecret>, side: &[u8; 6], transcript: &[u8]) -> Hmac<S
     sum
 }
 
-fn opening(magic: [u8; 4], oldest: u16) -> Vec<u8> {
+fn opening(magic: [u8; 4]) -> Vec<u8> {
     let mut out = magic.to_vec();
-    [oldest, VERSION_NEWEST].into_iter().for_each(|version| out.extend_from_slice(&version.to_le_bytes()));
+    [VERSION_OLDEST, VERSION_NEWEST].into_iter().for_each(|version| out.extend_from_slice(&version.to_le_bytes()));
     out
 }
 
-fn check_opening(bytes: &mut &[u8], magic: [u8; 4], oldest: u16) -> Result<u16, PeerFault> {
+fn check_opening(bytes: &mut &[u8], magic: [u8; 4]) -> Result<(), PeerFault> {
     if take(bytes) != magic {
         return Err(PeerFault::Foreign);
     }
     let [first, last] = [u16::from_le_bytes(take(bytes)), u16::from_le_bytes(take(bytes))];
-    if first > VERSION_NEWEST || last < oldest {
+    if first > VERSION_NEWEST || last < VERSION_OLDEST {
         return Err(PeerFault::Version { first, last });
     }
-    Ok(last)
+    Ok(())
 }
 
 fn take<const COUNT: usize>(bytes: &mut &[u8]) -> [u8; COUNT] {
@@ -208,15 +202,15 @@ mod tests {
     #[test]
     fn handshake_messages_round_trip_and_check_versions() {
         let hello = Hello { from: MemberIdentity { sequencer_id: 7 << 100, member: 1 }, to: 2 };
-        let bytes = hello.encode(1);
-        assert_eq!((bytes.len(), Hello::decode(&bytes, 1)), (HELLO_BYTES, Ok(hello)));
-        let challenge = challenge(1);
-        assert_eq!((challenge.len(), check_challenge(&challenge, 3)), (CHALLENGE_BYTES, Ok(4)));
+        let bytes = hello.encode();
+        assert_eq!((bytes.len(), Hello::decode(&bytes)), (HELLO_BYTES, Ok(hello)));
+        let challenge = challenge();
+        assert_eq!((challenge.len(), check_challenge(&challenge)), (CHALLENGE_BYTES, Ok(())));
         let of = |first, last| [&ANSWERS[..], &[first, 0, last, 0]].concat();
-        assert_eq!(check_challenge(&of(1, 1), 1), Ok(1), "the first release");
-        assert_eq!(check_challenge(&bytes, 1), Err(PeerFault::Foreign), "a socket that has reached itself");
-        assert_eq!(check_challenge(&of(5, 9), 1), Err(PeerFault::Version { first: 5, last: 9 }));
-        assert_eq!(check_challenge(&of(1, 2), VERSION_WITH_FEEDS), Err(PeerFault::Version { first: 1, last: 2 }));
+        assert_eq!([of(1, 4), of(4, 9)].map(|overlapping| check_challenge(&overlapping)), [Ok(()), Ok(())]);
+        assert_eq!(check_challenge(&bytes), Err(PeerFault::Foreign), "a socket that has reached itself");
+        assert_eq!(check_challenge(&of(5, 9)), Err(PeerFault::Version { first: 5, last: 9 }));
+        assert_eq!(check_challenge(&of(1, 3)), Err(PeerFault::Version { first: 1, last: 3 }));
     }
 
     #[test]

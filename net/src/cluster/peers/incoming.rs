@@ -37,7 +37,6 @@ impl Unauthenticated {
     pub fn authenticate(
         &mut self,
         here: Option<MemberIdentity>,
-        oldest: u16,
         secret: Option<&PeerSecret>,
         has_capacity: impl FnOnce(MemberId) -> bool,
     ) -> Result<Option<MemberId>, PeerFault> {
@@ -47,10 +46,10 @@ impl Unauthenticated {
         self.channel.flush()?;
         if self.hello.is_none() {
             let Some(mut transcript) = self.channel.read_handshake(HELLO_BYTES)? else { return Ok(None) };
-            let hello = Hello::decode(&transcript, oldest);
+            let hello = Hello::decode(&transcript);
             if hello != Err(PeerFault::Foreign) {
                 // Sent on a version mismatch too, because it lists the supported versions.
-                let challenge = handshake::challenge(oldest);
+                let challenge = handshake::challenge();
                 self.channel.out.extend_from_slice(&challenge);
                 self.channel.flush()?;
                 transcript.extend_from_slice(&challenge);

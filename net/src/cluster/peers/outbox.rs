@@ -52,6 +52,7 @@ impl Outbox {
             self.waiting -= message.len() + MESSAGE_COST;
             frame::put(out, Kind::Whole, &message);
         }
+        assert!(self.waiting == 0 || !self.messages.is_empty(), "an empty queue must have all its capacity");
         if let Some((message, sent)) = &mut self.long {
             let rest = &message[*sent..];
             if rest.len() > PIECE_BYTES {

@@ -46,8 +46,6 @@ pub(super) struct Outgoing {
     proves_decoded: bool,
     /// Why there is no connection, once that is known.
     pub fault: Option<PeerFault>,
-    /// The newest version that the member supported when it was last reached; 0 before that.
-    pub version: u16,
 }
 
 enum State {
@@ -68,7 +66,6 @@ struct PendingHandshake {
     /// Hello and challenge, which both proofs cover.
     transcript: Vec<u8>,
     has_proven: bool,
-    version: u16,
 }
 
 impl Outgoing {
@@ -88,7 +85,6 @@ impl Outgoing {
             created: Instant::now(),
             proves_decoded: false,
             fault: None,
-            version: 0,
         }
     }
 
@@ -106,7 +102,7 @@ impl Outgoing {
     /// Connects to the next of the member's socket addresses, if one is due.
     pub fn dial(
         &mut self,
-        (from, oldest): (MemberIdentity, u16),
+        from: MemberIdentity,
         options: &PeerOptions,
         (token, registry): (Token, &Registry),
         now: Instant,
@@ -121,9 +117,9 @@ impl Outgoing {
             let wrap = |stream| options.dialled(stream, &self.address);
             match TcpStream::connect(socket).and_then(|stream| Channel::open(stream, token, registry, wrap)) {
                 Ok(mut channel) => {
-                    let transcript = Hello { from, to: self.member }.encode(oldest);
+                    let transcript = Hello { from, to: self.member }.encode();
                     channel.out.extend_from_slice(&transcript);
-                    let pending = Some(PendingHandshake { transcript, has_proven: false, version: 0 });
+                    let pending = Some(PendingHandshake { transcript, has_proven: false });
                     self.state = State::Dialled { socket, channel, since: now, pending };
                 }
                 Err(error) => self.end_turn(socket, error.into()),
@@ -143,7 +139,7 @@ impl Outgoing {
     }
 
     /// Advances the handshake or writes queued messages, if the socket is ready.
-    pub fn drive(&mut self, secret: Option<&PeerSecret>, oldest: u16, now: Instant) {
+    pub fn drive(&mut self, secret: Option<&PeerSecret>, now: Instant) {
         let State::Dialled { socket, channel, since, pending } = &mut self.state else { return };
         let limit = if self.candidates.are_several() && !self.is_slow { SHORT_DIAL_MAX } else { DIAL_MAX };
         let is_late = pending.is_some() && now.saturating_duration_since(*since) > limit;
@@ -152,13 +148,12 @@ impl Outgoing {
         }
         let secret = secret.and_then(PeerSecret::decoded).filter(|_| self.proves_decoded).or(secret);
         let result = match pending {
-            Some(pending) => pending.advance(channel, secret, oldest),
+            Some(pending) => pending.advance(channel, secret),
             None => check_open(channel).map(|()| true),
         };
         match result {
             Ok(true) => {
-                if let Some(pending) = pending.take() {
-                    self.version = pending.version;
+                if pending.take().is_some() {
                     tracing::info!("connected to member {} at {}", self.member, self.address);
                     (self.fault, self.preferred, self.is_slow) = (None, Some(*socket), false);
                     self.logged.clear();
@@ -169,12 +164,7 @@ impl Outgoing {
             }
             Ok(false) if is_late => self.fail(PeerFault::Broken(io::ErrorKind::TimedOut), now),
             Ok(false) => {}
-            Err(fault) => {
-                if let PeerFault::Version { last, .. } = fault {
-                    self.version = last;
-                }
-                self.fail(fault, now);
-            }
+            Err(fault) => self.fail(fault, now),
         }
     }
 
@@ -232,9 +222,6 @@ impl Outgoing {
             is_secret_refused |= *fault == PeerFault::Refused(PeerRefusal::Secret);
             lines.push(match candidate.socket {
                 None => self.fault.insert(PeerFault::Unresolved).to_string(),
-                Some(_) if matches!(fault, PeerFault::Version { last, .. } if *last < handshake::VERSION_WITH_HISTORY) => {
-                    "this cluster has feeds, which its release cannot replay: upgrade it".to_owned()
-                }
                 Some(socket) if socket.to_string() == self.address => fault.to_string(),
                 Some(socket) => format!("{socket}: {fault}"),
             });
@@ -259,11 +246,11 @@ impl Outgoing {
 
 impl PendingHandshake {
     /// Returns true once the other member has accepted.
-    fn advance(&mut self, channel: &mut Channel, secret: Option<&PeerSecret>, oldest: u16) -> Result<bool, PeerFault> {
+    fn advance(&mut self, channel: &mut Channel, secret: Option<&PeerSecret>) -> Result<bool, PeerFault> {
         channel.flush()?;
         if !self.has_proven {
             let Some(challenge) = channel.read_handshake(CHALLENGE_BYTES)? else { return Ok(false) };
-            self.version = handshake::check_challenge(&challenge, oldest)?;
+            handshake::check_challenge(&challenge)?;
             self.transcript.extend_from_slice(&challenge);
             channel.out.extend_from_slice(&handshake::proof(secret, &self.transcript));
             channel.flush()?;
