@@ -1,6 +1,6 @@
 //! Images: the serialized published state. Recovery loads an image and replays the log after it.
 //!
-//! Writes the lowest version that can hold the state, so that older releases can read it: 3; 4, which ends with the feeds
+//! Writes the lowest version that can hold the state: 3; 4, which ends with the feeds
 //! (`feeds/image.rs`); or 5, which adds how they rely on their histories. Also reads version 2, which has no batches, and version 1, which also lacks checkpoints, stores
 //! and the write deadlines of invalid transactions. Varints are as in [`crate::event`]; a list is its length followed
 //! by its items. Invalid transactions are sorted and delta-encoded, about 4 bytes each; the pointers that snapshots

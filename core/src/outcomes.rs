@@ -7,7 +7,7 @@
 //!
 //! An invalid transaction gets its outcome, aborted, when it is pruned: until then the invalid set answers for it. A pruned
 //! interval, whose begins a crash has lost, is too long to list. It is three aborted outcomes instead: its first pointer, its
-//! last, and its first again. No other pointer occurs twice, and a release that does not know this form reads nothing wrong.
+//! last, and its first again. No other pointer occurs twice.
 //!
 //! By default the last 2^20 outcomes are kept, whatever their age, and an older outcome is reported as `Forgotten`. A
 //! limit by age would cost too much: ten minutes at a million transactions a second take 10 GB.

@@ -1,7 +1,7 @@
 //! Owner notes: the log records that say which session has begun a transaction, and with which label.
 //!
-//! A note has the form of [`EventKind::StoreRemoved`], for a bookmark of the sequencer that never exists. Earlier releases
-//! therefore skip it, and can still follow such a log as members or open it. Its name is [`OWN_PREFIX`], a tag and a body:
+//! A note has the form of [`EventKind::StoreRemoved`], for a bookmark of the sequencer that never exists.
+//! Its name is [`OWN_PREFIX`], a tag and a body:
 //!
 //! | tag | body | meaning |
 //! |---|---|---|

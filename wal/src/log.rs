@@ -202,7 +202,7 @@ impl<S: Storage> Log<S> {
     }
 
     /// Lets no further group overlap another, because the log is about to be closed. Returns true once a start would find at
-    /// most one group in doubt. Otherwise that start writes a segment of version 3, which earlier releases refuse.
+    /// most one group in doubt. Otherwise that start writes a segment of version 3.
     pub fn end_overlaps(&mut self) -> bool {
         self.is_stopping = true;
         !self.has_overlapped

@@ -138,7 +138,7 @@ impl Recovered {
     }
 
     /// The greatest commit time found, in ms since the Unix epoch; 0 if there is none. It is that of
-    /// [`Recovered::last_stamp`], unless an earlier version wrote the log with a clock that had gone back.
+    /// [`Recovered::last_stamp`], unless the times in the log go back.
     pub fn latest_time_ms(&self) -> u64 {
         self.latest_time_ms
     }

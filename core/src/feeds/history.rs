@@ -26,7 +26,7 @@ impl Feeds {
         self.get(feed).ok().map(|feed| feed.history)
     }
 
-    /// Whether any feed relies on its history. A release without histories cannot read such a state.
+    /// Whether any feed relies on its history. Such a state needs version 5 of the image.
     pub fn relies_on_history(&self) -> bool {
         self.iter().any(|(_, feed)| feed.relies_on_history())
     }

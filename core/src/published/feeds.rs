@@ -38,7 +38,6 @@ pub(crate) struct FeedState {
     /// The commit time of the group that is being applied.
     at_ms: u64,
     was_used: bool,
-    was_history_used: bool,
     pub(super) recorder: Recorder,
     counts: FeedCounts,
     answers: Option<Vec<Result<FeedReply, FeedError>>>,
@@ -136,7 +135,6 @@ impl FeedState {
 
     /// Reads the end of an image whose feeds rely on their histories.
     pub(crate) fn decode_history(&mut self, rest: &mut &[u8]) -> Result<(), EventError> {
-        self.was_history_used = true;
         self.feeds.decode_history(rest)
     }
 
@@ -170,20 +168,14 @@ impl Published {
         &self.feeds.feeds
     }
 
-    /// Whether its image, or a record that it has applied since, needs a release that knows feeds.
+    /// Whether its image, or a record that it has applied since, has had anything to do with feeds.
     pub fn has_used_feeds(&self) -> bool {
         self.feeds.was_used
-    }
-
-    /// Whether its image, or a record that it has applied since, needs a release that knows the histories of feeds.
-    pub fn has_used_history(&self) -> bool {
-        self.feeds.was_history_used
     }
 
     /// Applies a record about the history of a feed.
     pub fn apply_history_record(&mut self, record: &HistoryRecord) {
         self.feeds.was_used = true;
-        self.feeds.was_history_used = true;
         self.feeds.counts.dropped_consumers += self.feeds.feeds.apply_history(record);
     }
 
@@ -227,7 +219,6 @@ impl Published {
         debug_assert_eq!(self.csn, CommitNumber(0), "the state has commits of its own");
         self.csn = continued.end;
         self.feeds.was_used = true;
-        self.feeds.was_history_used = true;
         self.feeds.feeds.continue_feed(continued);
     }
 

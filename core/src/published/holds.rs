@@ -23,7 +23,7 @@ impl Published {
     /// The pointers that may belong to these writers; `None` if there never were any.
     pub fn unregistered(&self, writers: Unregistered) -> Option<RangeInclusive<WritePointer>> {
         let after = self.stores.own(writers.after()).or((writers == Unregistered::Plain).then_some(WritePointer(0)))?;
-        // A bookmark is 0 until its second event, and a run of an earlier release does not heed it.
+        // A bookmark is 0 until its second event, and it does not count in a run without terms.
         let until = self.stores.own(writers.until()).filter(|until| until.0 > 0 && self.terms().is_some());
         Some(WritePointer(after.0 + 1)..=until.unwrap_or(WritePointer::MAX))
     }

@@ -4,7 +4,6 @@
 //! The end of a transaction costs nothing here.
 //!
 //! An image has the notes in its list of bookmarks, 16 bytes in each entry. All these entries have one name, and the last is empty.
-//! An earlier release therefore reads them as one bookmark without a meaning.
 
 use std::sync::Arc;
 
@@ -52,7 +51,7 @@ impl Published {
     }
 
     pub(super) fn apply_owner_note(&mut self, note: OwnerNote<'_>) {
-        // An earlier release prunes at every note. Nothing can change between the notes of a series.
+        // A note has the form of a removal, which prunes. Once is enough: nothing changes between the notes of a series.
         if matches!(note, OwnerNote::Label(_)) {
             self.prune();
         }

@@ -1,6 +1,6 @@
-//! Replay of logs with *stray ticks*, which the first release could write.
+//! Replay of logs with *stray ticks*.
 //!
-//! There a member that was taking over could log ticks of its idle sequencer. That sequencer hands out nothing, so they describe
+//! These are ticks that the idle sequencer of a member has logged during a takeover. That sequencer hands out nothing, so they describe
 //! no pointer and can be left out. They always lead their group, and the record after them was encoded with a fresh
 //! [`PointerContext`]. Only these shapes are recognised; any other event that goes back is refused as ever:
 //!

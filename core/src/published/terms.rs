@@ -1,7 +1,7 @@
 //! The terms of a run: the settings that its clients rely on after it has ended.
 //!
-//! Each run logs them with its start, as the name of a bookmark. A run without that bookmark is of an earlier release.
-//! The bookmark stays at 0, so a cluster member of such a release, which takes it for a store, prunes nothing.
+//! Each run logs them with its start, as the name of a bookmark. The bookmark stays at 0.
+//! A stored run may lack it, and its terms are then unknown.
 
 use super::Published;
 use super::holds::{PLAIN_USED, Unregistered};
@@ -19,7 +19,7 @@ const SHORT_HOLDS: &str = "short-holds";
 const REMOTE_BEGINS: &str = "remote-begins";
 /// The greatest term that fits into the name: 557 years.
 const TERM_MS_MAX: u64 = (1 << 44) - 1;
-/// What a run of an earlier release announced by default. Its actual setting is unknown.
+/// What a run without terms is taken to have announced: the default setting.
 const UNKNOWN_SNAPSHOT_AGE_MS: u64 = 60_000;
 
 /// What a run promises to its clients, in ms.
@@ -69,7 +69,7 @@ impl Published {
             .filter_map(|name| Terms::parse(name).map(|(boot, terms)| (name, boot, terms)))
     }
 
-    /// The terms of the current run; `None` if it is of an earlier release.
+    /// The terms of the current run; `None` if it has logged none.
     pub fn terms(&self) -> Option<Terms> {
         self.all_terms().find(|(_, boot, _)| *boot == self.boot).map(|(.., terms)| terms)
     }

@@ -228,12 +228,7 @@ impl Sequencer {
         self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether any feed exists once all decisions are published.
-    pub fn has_feeds(&self) -> bool {
-        !self.ledger().accounts.is_empty()
-    }
-
-    /// Whether this one does.
+    /// Whether this feed exists once all decisions are published.
     pub fn has_feed(&self, feed: FeedId) -> bool {
         self.ledger().accounts.contains_key(&feed)
     }

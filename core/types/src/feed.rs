@@ -526,7 +526,7 @@ pub enum FeedError {
         /// The limit.
         max: u64,
     },
-    /// The sequencer, or a member of its cluster, is of a release without feeds.
+    /// The sequencer cannot serve this request about feeds.
     #[error(
         "the sequencer or a member of its cluster does not support feeds: upgrade all members, and start any that is down"
     )]

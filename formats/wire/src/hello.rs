@@ -51,7 +51,7 @@ impl fmt::Debug for Hello<'_> {
 }
 
 const FLAG_STORE: u8 = 1;
-/// A flag in the optional byte behind the credentials. Servers that do not know that byte ignore it.
+/// A flag in the optional byte behind the credentials.
 const WISH_SEQUENCER: u8 = 1;
 /// Another flag in that byte.
 const WISH_TOKEN_NAMES: u8 = 2;
@@ -192,7 +192,7 @@ impl Default for HelloLimits {
     }
 }
 
-/// The optional parts of the protocol that a server supports. Unknown bits are kept and mean nothing.
+/// The parts of the protocol that a server supports, which a client checks at its hello. Unknown bits are kept and mean nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Features(pub u64);
 

@@ -95,7 +95,7 @@ impl State {
         }
     }
 
-    /// Numbers that this version does not know are skipped, those that an older server does not send are 0.
+    /// Numbers that this version does not know are skipped, those that the server does not send are 0.
     pub(crate) fn decode(body: &[u8]) -> Result<State, DecodeError> {
         let mut reader = Reader(body);
         let mut state = State { store: SequencerId(reader.u128()?), boot: reader.u64()?, ..State::default() };

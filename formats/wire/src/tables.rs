@@ -39,8 +39,7 @@ pub enum TableOp {
     ExtendedTransaction = 42,
     /// A follow as an [`ExtendedCall`](extended::ExtendedCall).
     ExtendedFollow = 43,
-    /// A step as an [`ExtendedCall`](extended::ExtendedCall), with a [`JobStep`](jobs::JobStep) or a job that has an ID. It
-    /// has a code of its own so that a server of release `d8ee047b` refuses it as unknown, and not as malformed.
+    /// A step as an [`ExtendedCall`](extended::ExtendedCall), with a [`JobStep`](jobs::JobStep) or a job that has an ID.
     JobTransaction = 44,
     /// A [`WorkerCall`](jobs::WorkerCall). It is no [`Call`].
     Worker = 45,

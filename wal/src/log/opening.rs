@@ -300,7 +300,7 @@ mod tests {
         let open = || Log::open(storage.clone(), Options { segment_bytes: 64 << 10, ..Options::default() }).unwrap();
         let (mut log, _) = open();
         for commit_time_ms in [500, 900, 100] {
-            // As an earlier version wrote them.
+            // A stored log may have times that go back.
             log.latest_time_ms = 0;
             log.append(1, b"x").unwrap();
             log.submit(&Stamp { commit_time_ms, ..Stamp::default() }).unwrap();

@@ -60,7 +60,7 @@ impl Directory {
             TryLockError::Error(source) => error("lock", &self.path)(source),
         })?;
         self.remove_temporary().map_err(error("remove temporary files from", &self.path))?;
-        // Earlier versions left the modes to the umask, and their segments are recycled for new records.
+        // Existing files may have wider modes, and segments are recycled for new records.
         for (file, _) in self.list().map_err(error("list", &self.path))?.files {
             restrict(&self.file_path(file));
         }

@@ -46,7 +46,7 @@ impl Birth {
 /// See [`crate::Storage::is_copy`].
 pub(super) fn is_copy(directory: &Path) -> io::Result<bool> {
     let file = match File::open(directory.join(NAME)) {
-        // The directory is new, was restored by a command, or is of an earlier release.
+        // The file is optional: a directory that is new, or that a command has restored, has none.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         opened => opened?,
     };

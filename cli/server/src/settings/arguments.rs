@@ -38,8 +38,8 @@ pub fn local_path(path: PathBuf) -> Result<PathBuf, &'static str> {
 
 /// Replaces a leading `~` or `$HOME` with the home directory.
 ///
-/// A path whose first two components exist as written is kept. Earlier versions created data directories under `./~`, and expanding such a path would
-/// silently start an empty sequencer.
+/// A path whose first two components exist as written is kept. A data directory may lie under `./~`, and expanding its
+/// path would silently start an empty sequencer.
 pub fn expand_home(path: PathBuf) -> Result<PathBuf, &'static str> {
     let is_literal = path.components().take(2).collect::<PathBuf>().exists();
     match ["~", "$HOME", "${HOME}"].iter().find_map(|home| path.strip_prefix(home).ok()) {

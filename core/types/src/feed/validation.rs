@@ -27,7 +27,7 @@ pub struct Validation {
 }
 
 impl Validation {
-    /// Whether this is the default, which a sequencer of any release can decide.
+    /// Whether this is the default.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.ranges.is_empty() && self.ids_validated_to == CommitNumber(0)
