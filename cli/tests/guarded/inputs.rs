@@ -209,7 +209,15 @@ fn files_saved_on_windows_are_accepted() {
         shell.succeeds(&server.status("--tls-ca ca --token-file token"), "");
         shell.succeeds("$S check history history && $S bench report runs --html page", "with 2 runs");
     }
-    assert_eq!(tls::certificates(&windows_forms(&pem("first")).concat()).unwrap().len(), 3);
+}
+
+#[test]
+fn bundle_that_mixes_encodings_is_refused() {
+    let [utf8, little, big] = &windows_forms(&pem("first"));
+    for (first, second) in [(utf8, little), (little, utf8), (little, big), (big, little)] {
+        let error = tls::certificates(&[&first[..], second].concat()).unwrap_err();
+        assert!(error.to_string().contains("as UTF-8"), "{error}");
+    }
 }
 
 #[test]

@@ -7,6 +7,8 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
+use crate::text::{BOM, decode_lossy};
+
 const BEGIN: &str = "-----BEGIN";
 const ENCRYPTED: &str = "the private key is encrypted: remove the passphrase with `openssl pkey -in FILE -out key.pem`";
 /// Ends of PEM labels, and what a file with such a label holds. The first match counts.
@@ -28,7 +30,7 @@ pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Erro
     if Certificate::from_der(content).is_ok() {
         return Ok(vec![content.to_vec().into()]);
     }
-    let text = normalize(content);
+    let text = pem_text(content, "a certificate")?;
     // The parser would skip it, and take the rest of the bundle.
     let is_flat = |line: &str| line.strip_prefix("-----BEGIN CERTIFICATE-----").is_some_and(|rest| !rest.is_empty());
     let has_flat_certificate = text.lines().any(is_flat);
@@ -46,7 +48,7 @@ pub fn private_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
     if let Some(key) = der_key(content) {
         return Ok(key.clone_key());
     }
-    let text = normalize(content);
+    let text = pem_text(content, "a TLS private key")?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         match text.contains("ENCRYPTED PRIVATE KEY") || text.contains("4,ENCRYPTED") {
             true => cause(ENCRYPTED),
@@ -63,7 +65,7 @@ pub fn revocation_lists(content: &[u8]) -> Result<Vec<CertificateRevocationListD
     if matches!(content, [0x30, 0x80..=0x84, ..]) {
         return Ok(vec![content.to_vec().into()]);
     }
-    let text = normalize(content);
+    let text = pem_text(content, "a revocation list")?;
     match CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(found) if found.is_empty() => Err(cause("the file holds no revocation list: replace or remove it")),
         found => found.map_err(|error| diagnose(content, &text, "a revocation list", error)),
@@ -76,15 +78,21 @@ fn der_key(content: &[u8]) -> Option<PrivateKeyDer<'_>> {
     PrivateKeyDer::try_from(content).ok().filter(|_| !is_pkcs12)
 }
 
-/// Removes whatever would make the parser skip a section silently.
-///
-/// PEM is ASCII. Dropping zeros and other bytes removes byte-order marks and decodes UTF-16, even in a bundle that was concatenated
-/// from files of different encodings.
-fn normalize(content: &[u8]) -> String {
-    let ascii: String = content.iter().copied().filter(|byte| (1..128).contains(byte)).map(char::from).collect();
+/// Decodes a text file, and removes whatever would make the parser skip a section silently.
+fn pem_text(content: &[u8], wanted: &str) -> Result<String, Error> {
+    let text = decode_lossy(content).map_err(|why| match diagnose(content, "", wanted, Error::NoItemsFound) {
+        Error::NoItemsFound => Error::Io(why),
+        wrong_der => wrong_der,
+    })?;
+    // A marker's dashes, if they are in UTF-8 or the other byte order and were decoded as UTF-16.
+    if text.contains(['\u{2d2d}', '\u{2d00}']) {
+        return Err(cause(
+            "the file starts as UTF-16 but mixes encodings: save each part as UTF-8, and join them again",
+        ));
+    }
     // A concatenated file may have lacked its last line break.
-    let separated = ascii.replace("----------BEGIN", "-----\n-----BEGIN");
-    separated.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
+    let separated = text.replace(BOM, "").replace("----------BEGIN", "-----\n-----BEGIN");
+    Ok(separated.lines().flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
 fn diagnose(content: &[u8], text: &str, wanted: &str, error: Error) -> Error {
