@@ -164,6 +164,8 @@ fn variable_that_would_be_ignored_is_refused() {
         ("config", "SERIATIM_DATA_DIR", "SERIATIM_DATA?"),
         ("config", "SERIATIM_CONFLICT_INDEX", "SERIATIM_CONFLICT_INDEX_MB?"),
         ("config", "SERIATIM_tokens", "SERIATIM_TOKENS?"),
+        ("config", "SERIATIM_IO_THREADS", "SERIATIM_THREADS?"),
+        ("config", "SERIATIM_SPIN_US", "no such setting"),
         ("config", "SERIATIM_BACKUP_TO", "tables serve"),
         ("config tables", "SERIATIM_TOKENS", "write SERIATIM_TABLES_TOKENS"),
         ("config tables", "SERIATIM_CONFIG", "write SERIATIM_TABLES_CONFIG"),
@@ -180,7 +182,7 @@ fn variable_that_would_be_ignored_is_refused() {
 
 #[test]
 fn variables_of_other_programs_are_left_alone() {
-    let of_clients = "TOKEN TOKEN_FILE TLS_CA ADDR HOST URL";
+    let of_clients = "TOKEN TOKEN_FILE TLS_CA ADDR HOST URL TIMEOUT_MS";
     let of_kubernetes = "PORT SERVICE_HOST SERVICE_PORT_CLIENT PORT_7600_TCP_ADDR MEMBERS_PORT_7602_TCP TABLES_PORT \
                          TABLES_SERVICE_HOST TABLES_MEMBERS_PORT_7651_TCP_PROTO";
     let of_tests = "BIN ADAPTER CI_CACHE REDIS_SERVER S3_SERVER POSTGRES_PROGRAMS PACKAGES REVISION COMMIT SEED FIRST_SEED \

@@ -1,7 +1,8 @@
 //! Refuses an environment variable that is meant as a setting, and that the server would not read.
 //!
 //! Applications, commands and test suites also have variables that start with `SERIATIM_`. Such a variable therefore
-//! counts as meant for the server only if it resembles a setting. All that starts with `SERIATIM_TABLES_` is the table server's.
+//! counts as meant for the server only if it resembles a setting or ends with a unit, as settings do.
+//! All that starts with `SERIATIM_TABLES_` is the table server's.
 
 use clap::Command;
 
@@ -13,6 +14,8 @@ const OF_CLIENTS: [&str; 6] = ["log", "token", "token-file", "tls-ca", "addr", "
 const TUNING: [&str; 5] = ["conflict-index-mb", "open-max", "threads", "no-busy-poll", "log-format"];
 /// The first words of the settings that say where a table server keeps its data. A sequencer has none of them.
 const OF_TABLE_SERVER: [&str; 2] = ["stores", "backup"];
+/// The last words of the settings that are a time or a size.
+const UNITS: [&str; 4] = ["us", "ms", "secs", "mb"];
 
 /// Checks the environment of this process. `is_set` tells whether the server has got a setting in a form that it reads.
 pub(super) fn refuse_unread(
@@ -47,8 +50,8 @@ fn remedy(settings: &Settings, command: &Command, variable: &str, is_set: impl F
     }
     let is_table_server = settings.prefix == TABLES_PREFIX;
     let misspelt = |meant: &str| format!("did you mean {}? Otherwise unset it", settings.variable(meant));
+    let unknown = || format!("there is no such setting; `seriatim {} default` lists them all", settings.config);
     if let Some(key) = key_after(TABLES_PREFIX) {
-        let unknown = || format!("there is no such setting; `seriatim {} default` lists them all", settings.config);
         return is_table_server.then(|| nearest(command, &key).map_or_else(unknown, misspelt));
     }
     if OF_CLIENTS.contains(&key.as_str()) || (is_table_server && TUNING.contains(&key.as_str())) {
@@ -62,8 +65,14 @@ fn remedy(settings: &Settings, command: &Command, variable: &str, is_set: impl F
     if !is_table_server && OF_TABLE_SERVER.iter().any(|word| starts_with_words(&key, word)) {
         return Some("only `seriatim tables serve` has such a setting, so unset the variable".to_owned());
     }
-    let alike = names().filter(|setting| !OF_CLIENTS.contains(setting) && resembles(&key, setting));
-    alike.min_by_key(|setting| strsim::damerau_levenshtein(&key, setting)).map(misspelt)
+    // A table server may share its environment with a sequencer, whose further settings look like these two cases.
+    let has_words_in_front = |setting: &str| !is_table_server && ends_with_words(&key, setting);
+    // An application's variable with a unit is usually a timeout.
+    let has_unit = !is_table_server && !key.contains("timeout") && UNITS.iter().any(|unit| ends_with_words(&key, unit));
+    let alike = names()
+        .filter(|setting| !OF_CLIENTS.contains(setting) && (resembles(&key, setting) || has_words_in_front(setting)));
+    let meant = alike.min_by_key(|setting| strsim::damerau_levenshtein(&key, setting));
+    meant.map(misspelt).or_else(|| has_unit.then(unknown))
 }
 
 /// Whether `key` is `setting` with a slip of the finger, or with words missing or added at its end.
@@ -76,4 +85,8 @@ fn resembles(key: &str, setting: &str) -> bool {
 
 fn starts_with_words(text: &str, words: &str) -> bool {
     text.strip_prefix(words).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+}
+
+fn ends_with_words(text: &str, words: &str) -> bool {
+    text.strip_suffix(words).is_some_and(|rest| rest.ends_with('-'))
 }
