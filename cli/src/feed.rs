@@ -70,7 +70,7 @@ impl SequencerArgs {
         };
         let entries = match &sequencer {
             Sequencer::Embedded(embedded) => embedded.registry()?,
-            Sequencer::Served(client) => client.registry()?.unwrap_or_default(),
+            Sequencer::Served(client) => client.registry()?,
         };
         let runs = Runs::of(entries.iter().map(|(name, _)| name));
         Ok((Box::new(move |request| sequencer.feed(request)), runs))

@@ -144,9 +144,6 @@ pub fn run(command: &StoreCommand) -> Outcome {
         StoreCommand::Ls(args) => list(args),
         StoreCommand::Register(RegisterArgs { store: args, strict }) => {
             let client = args.common.target.connect_timed()?;
-            if *strict && client.registry()?.is_none() {
-                return Err("this server is too old for --strict".into());
-            }
             let client = match strict {
                 // A strict registration takes three calls.
                 true => client.with_registered_stores().with_request_timeout(client.time_left() / 3),

@@ -147,7 +147,7 @@ fn view_of_a_child_outlasts_that_of_its_parent(client: &Client) {
         Vec::new()
     });
     drop((view, db));
-    let reached = || client.short_bound().unwrap().filter(|bound| *bound >= seen);
+    let reached = || Some(client.short_bound().unwrap()).filter(|bound| *bound >= seen);
     let bound = seriatim_kit::until("the short bound has reached the view", reached);
     allow_end.write_all(&[0]).unwrap();
     child();

@@ -287,6 +287,9 @@ pub enum Cause {
         "this is a sequencer: use Client::connect, or open the tables at `seriatim tables serve`, by default on port 7650"
     )]
     NotTableServer,
+    /// The server lacks a part of the protocol that this client needs.
+    #[error("the server is too old for this client: upgrade the server")]
+    ServerTooOld,
     /// The client has a token and no TLS, and the address is not loopback. The client has not connected to it.
     #[error(
         "the token would cross the network in plain text: turn on TLS, or set the option trust_network if nobody can read \
@@ -310,7 +313,7 @@ impl Cause {
         match self {
             Cause::Io(_) => !self.is_untrusted() && !self.is_invalid_address(),
             Cause::Closed | Cause::Silent | Cause::Pending(_) => true,
-            Cause::NotSequencer | Cause::NotTableServer | Cause::TokenInPlainText => false,
+            Cause::NotSequencer | Cause::NotTableServer | Cause::ServerTooOld | Cause::TokenInPlainText => false,
             Cause::Server(error) => error.code.is_retryable(),
             Cause::Protocol(_) | Cause::OtherStore | Cause::Forgotten | Cause::Forked | Cause::ClientClosed => false,
         }

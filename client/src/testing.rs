@@ -45,8 +45,7 @@ impl TemporaryTables {
         let output = server.0.stdout.as_mut().expect("the output is piped");
         let address = BufReader::new(output).lines().next().ok_or_else(|| {
             io::Error::other(format!(
-                "the throw-away server {name} has ended without an address: see its message on standard error, and \
-                 upgrade the binary if it is of an earlier release"
+                "the throw-away server {name} has ended without an address: see its message on standard error"
             ))
         })??;
         let db = Tables::open(address.as_str(), ClientOptions::default()).map_err(io::Error::other)?;

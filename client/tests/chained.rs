@@ -14,6 +14,8 @@ use tokio::runtime::Runtime;
 const COMMIT: (Op, u8) = (Op::Commit, 0);
 const BEGIN: (Op, u8) = (Op::Begin, 0);
 const CHAINED: (Op, u8) = (Op::Begin, FLAG_CHAINED);
+/// The features of a table server's built-in sequencer.
+const BUILT_IN: Features = Features(0b111_1010_1100);
 
 /// A server, a client, and a transaction that has written. The server's record of reads starts after the begin.
 fn begun(server: ScriptedServer, options: ClientOptions) -> (ScriptedServer, Client, Tx) {
@@ -66,20 +68,20 @@ fn next_transactions_keep_the_options_and_the_label() {
 }
 
 #[test]
-fn old_server_gets_a_commit_and_then_a_begin() {
+fn built_in_sequencer_gets_a_commit_and_then_a_begin() {
     let server = ScriptedServer::tcp();
-    server.greeting().features = Features::default();
+    server.greeting().features = BUILT_IN;
     let (server, client, tx) = begun(server, ClientOptions::default());
     let _next = commit_and_check(&server, &client, &tx);
     assert_eq!(server.take_reads(), [[COMMIT], [BEGIN]]);
 }
 
 #[test]
-fn reconnect_to_an_old_server_sends_no_chained_begin() {
+fn reconnect_to_a_built_in_sequencer_sends_no_chained_begin() {
     let (server, client) = connected_with(ClientOptions { attempts_max: 1, ..Default::default() });
     // The client does not reconnect by itself for a detached transaction.
     let tx = client.begin(BeginOptions { detached: true, ..SHORT }).unwrap();
-    server.greeting().features = Features::default();
+    server.greeting().features = BUILT_IN;
     server.restart();
     client.ping().unwrap_err();
     let _next = commit_and_check(&server, &client, &tx);

@@ -12,7 +12,7 @@ use seriatim_core::{
 };
 use seriatim_kit::{ALWAYS, FeedCall, ScriptedServer, Verdict, wait_until};
 use seriatim_wire::feed::{self, Call, FeedOp};
-use seriatim_wire::{ErrorCode, ErrorReply, Features, Op, reply};
+use seriatim_wire::{ErrorCode, ErrorReply, Op, reply};
 
 const FEED: FeedId = FeedId(9);
 const SHORTLY: Duration = Duration::from_millis(30);
@@ -194,29 +194,13 @@ fn unanswered_piece_leaves_no_doubt_and_a_commit_does() {
 }
 
 #[test]
-fn old_server_is_sent_nothing() {
-    let server = ScriptedServer::tcp();
-    server.greeting().features = Features::CHAINED_BEGIN;
-    let client = connect(&server);
-    for error in [commit(&client, b"w").unwrap_err(), client.feed(&FeedRequest::List(None)).unwrap_err()] {
-        assert!(matches!(error, Error::Feed(FeedError::Unsupported)) && !error.is_retryable(), "{error:?}");
-    }
-    assert!(server.feed_requests(|_| Some(())).is_empty());
-}
-
-#[test]
-fn short_bound_is_asked_only_of_a_server_that_has_one() {
-    let old = ScriptedServer::tcp();
-    old.greeting().features = Features(Features::ALL.0 & !Features::SHORT_BOUND.0);
-    assert_eq!(connect(&old).short_bound().unwrap(), None);
-    assert!(old.feed_requests(|_| Some(())).is_empty());
-
+fn short_bound_is_returned() {
     let (new, client) = connected();
     new.script_feed(FeedOp::Request, 1, |call| {
         feed::reply(call.out, call.id, &Ok(FeedReply::ShortBound(WritePointer(7))));
         Verdict::Done
     });
-    assert_eq!(client.short_bound().unwrap(), Some(WritePointer(7)));
+    assert_eq!(client.short_bound().unwrap(), WritePointer(7));
 }
 
 #[test]

@@ -27,7 +27,22 @@ fn invalid_address_is_not_repeated() {
 }
 
 #[test]
-fn addresses_of_earlier_releases_are_taken() {
+fn server_that_lacks_a_feature_is_refused() {
+    use seriatim_client::Cause;
+    use seriatim_wire::Features;
+
+    let server = ScriptedServer::tcp();
+    let bits = (0..64).map(|bit| Features(1 << bit)).filter(|bit| Features::ALL.contains(*bit));
+    for offered in bits.map(|lacking| Features::ALL.0 ^ lacking.0).chain([0, Features::TABLES.0]) {
+        server.greeting().features = Features(offered);
+        let error = Client::connect_via_tables(server.address(), ClientOptions::default()).unwrap_err();
+        assert!(matches!(error, seriatim_client::Error::Connect { cause: Cause::ServerTooOld, .. }), "{error:?}");
+        assert!(!error.is_retryable() && error.to_string().contains("upgrade the server"), "{error}");
+    }
+}
+
+#[test]
+fn unusable_address_in_a_list_is_skipped() {
     let server = ScriptedServer::tcp();
     for other in ["127.0.0.1:0", "no-port", "unix:"] {
         let client = Client::connect(format!("{other},{}", server.address()), ClientOptions::default()).unwrap();

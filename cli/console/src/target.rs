@@ -245,16 +245,8 @@ impl ServerArgs {
 
     /// As [`ServerArgs::with_advice`], for a client of these addresses that accepts a table server too.
     fn with_advice_for_admin(&self, addresses: &str, error: seriatim_client::Error) -> Box<dyn Error> {
-        if !matches!(error, seriatim_client::Error::Connect { cause: Cause::NotSequencer, .. }) {
-            let serve = if addresses.ends_with(TABLE_SERVER_PORT) { SERVE_TABLES } else { SERVE };
-            return ServerArgs::new(addresses, None, self.tls_ca.clone()).with_advice(error, serve);
-        }
-        let addr = without_passwords(addresses);
-        format!(
-            "{addr} is a table server of an earlier release, which lets no command reach its sequencer: upgrade it, or \
-             give a sequencer's address, by default with port 7600"
-        )
-        .into()
+        let serve = if addresses.ends_with(TABLE_SERVER_PORT) { SERVE_TABLES } else { SERVE };
+        ServerArgs::new(addresses, None, self.tls_ca.clone()).with_advice(error, serve)
     }
 
     fn lasting_options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {

@@ -72,8 +72,7 @@ impl Client {
     /// table server takes only 64 such clients, and its built-in sequencer offers them no queues for hot keys.
     ///
     /// # Errors
-    /// As [`Client::connect`]. [`Cause::NotSequencer`](crate::Cause::NotSequencer) means a table server of an earlier
-    /// release.
+    /// As [`Client::connect`].
     pub fn connect_via_tables(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<Client, Error> {
         let kind = ServerKind::SequencerViaTables;
         let shared = SharedConnection::connect(addresses.into(), kind, options, Patience::of(None))?;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use seriatim_types::feed::validation::Validation;
-use seriatim_types::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
+use seriatim_types::feed::{FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_types::{BeginOptions, ChangeSet, CommitNumber, Submission, WritePointer};
+use seriatim_wire::DecodeError;
 
 use crate::blocking::client::Client;
 use crate::blocking::pipeline::Pipelined;
@@ -13,7 +14,7 @@ use crate::blocking::tx::Tx;
 use crate::connection::call::Call;
 use crate::connection::call_retry::{self, poll_once};
 use crate::connection::feed_calls;
-use crate::error::Error;
+use crate::error::{Cause, Error};
 
 impl Client {
     /// As [`Client::commit`], and logs `writes` as an entry of a feed if the commit passes. Both take one sync.
@@ -22,7 +23,7 @@ impl Client {
     /// Staged pieces stay with the transaction until it ends, and a repeated call that would stage others is refused.
     ///
     /// # Errors
-    /// As [`Client::commit`]. [`Error::Feed`] if the writes were refused, or the server has no feeds; nothing was decided then.
+    /// As [`Client::commit`]. [`Error::Feed`] if the writes were refused; nothing was decided then.
     pub fn commit_with_writes<'c>(
         &self,
         tx: WritePointer,
@@ -93,22 +94,21 @@ impl Client {
     /// A follow has its `wait_ms` in addition to the request timeout, and delays no other call.
     ///
     /// # Errors
-    /// [`Error::Feed`] if it was refused, or the server has no feeds. Connection and server errors.
+    /// [`Error::Feed`] if it was refused. Connection and server errors.
     pub fn feed(&self, request: &FeedRequest) -> Result<FeedReply, Error> {
         poll_once(feed_calls::ask(self.link(), self.connection(), request))
     }
 
     /// The short bound, up to which the stores of feeds may overwrite rows. Every open transaction, and every snapshot
-    /// that was requested in the last second, sees all commits up to this bound. The role client may ask. `None` if the
-    /// server is of a release without a short bound.
+    /// that was requested in the last second, sees all commits up to this bound. The role client may ask.
     ///
     /// # Errors
     /// Connection and server errors.
-    pub fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
-        match self.feed(&FeedRequest::ShortBound) {
-            Ok(FeedReply::ShortBound(bound)) => Ok(Some(bound)),
-            Ok(_) | Err(Error::Feed(FeedError::Unsupported)) => Ok(None),
-            Err(error) => Err(error),
-        }
+    pub fn short_bound(&self) -> Result<WritePointer, Error> {
+        let FeedReply::ShortBound(bound) = self.feed(&FeedRequest::ShortBound)? else {
+            let wrong = DecodeError::OutOfRange { what: "the number of short bounds in the reply", value: 0 };
+            return Err(Error::Lost(Cause::Protocol(wrong.into())));
+        };
+        Ok(bound)
     }
 }

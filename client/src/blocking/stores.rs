@@ -32,7 +32,7 @@ impl Client {
         let may_stand_for_others = name.bookmark_text().is_none()
             && !name.as_str().starts_with(TABLES_PREFIX)
             && name.as_str() != UNREGISTERED_PARTICIPANTS;
-        if self.connection().is_registered && may_stand_for_others && self.registry()?.is_some() {
+        if self.connection().is_registered && may_stand_for_others {
             self.ask_to_register(&name.alias_bookmark())?;
         }
         let is_new = match self.ask_store(StoreRequest::Register { name: name.as_str() })? {
@@ -99,14 +99,13 @@ impl Client {
     }
 
     /// The [bookmarks](StoreName::bookmark) and the registered stores, in the order of their names. The role client may
-    /// ask. `None` if the server is of a release without bookmarks, which would take one for a store.
+    /// ask.
     ///
     /// # Errors
     /// Connection and server errors.
-    pub fn registry(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, Error> {
+    pub fn registry(&self) -> Result<Vec<(StoreName, RegisteredStore)>, Error> {
         match self.ask(Call::Registry)? {
-            Done::Store(StoreReply::Pruning(report)) => Ok(Some(report.stores)),
-            Done::Pong => Ok(None),
+            Done::Store(StoreReply::Pruning(report)) => Ok(report.stores),
             other => Err(other.unexpected()),
         }
     }

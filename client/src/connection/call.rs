@@ -29,8 +29,8 @@ pub(crate) struct Declared(pub BeginOptions, pub bool);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Call<'c> {
     Begin(Declared, Option<&'c Arc<str>>),
-    /// A begin that waits for the commits before it. It is a plain one if a reconnect has led to a server without that
-    /// feature, so the caller checks the snapshot.
+    /// A begin that waits for the commits before it. It is a plain one if a reconnect has led to the built-in sequencer of a
+    /// table server, so the caller checks the snapshot.
     ChainedBegin(Declared, Option<&'c Arc<str>>),
     /// A begin in a queue; a plain one if the server has none. It also aborts the given transaction, without a reply.
     QueuedBegin(Declared, Option<&'c Arc<str>>, Queue, Option<&'c Priority>, Option<WritePointer>),
@@ -112,7 +112,7 @@ impl Call<'_> {
             Call::Fence(timeout_ms) => session.fence(timeout_ms),
             Call::Image(image) => session.image(image),
             Call::Store(store) => session.store(store),
-            Call::Registry => session.registry().unwrap_or_else(|| session.ping(&[])),
+            Call::Registry => session.registry(),
             Call::Batch(batch) => session.batch(batch),
             Call::Feed(request) => session.feed(request)?,
             Call::Table(call) => session.table(call),

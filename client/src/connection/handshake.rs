@@ -26,6 +26,26 @@ pub(crate) enum ServerKind {
     Tables,
 }
 
+/// What the built-in sequencer of a table server does not offer. A client does without it there.
+const HOT_KEYS: u64 =
+    Features::CHAINED_BEGIN.0 | Features::QUEUED_BEGIN.0 | Features::PRIORITY.0 | Features::QUEUED_READS.0;
+
+impl ServerKind {
+    /// Refuses a server of another kind, and one that lacks a feature. So no call has to check for its own.
+    fn check(self, offered: Features) -> Result<(), Cause> {
+        let is_built_in = offered.contains(Features::VIA_TABLES) && offered.0 & HOT_KEYS == 0;
+        let needed = match (self, offered.contains(Features::TABLES)) {
+            (ServerKind::Tables, true) => Features::TABLES,
+            (ServerKind::Tables, false) => return Err(Cause::NotTableServer),
+            (ServerKind::Sequencer, true) => return Err(Cause::NotSequencer),
+            (ServerKind::SequencerViaTables, true) => Features::VIA_TABLES,
+            _ if is_built_in => Features(Features::ALL.0 & !HOT_KEYS),
+            _ => Features::ALL,
+        };
+        if offered.contains(needed) { Ok(()) } else { Err(Cause::ServerTooOld) }
+    }
+}
+
 /// One candidate's chance to answer.
 #[derive(Debug)]
 pub(crate) struct Turn {
@@ -100,18 +120,15 @@ fn greet(
                 Answer::Hello(hello) if wanted.store.is_some_and(|store| store != hello.store) => {
                     return Err(Cause::OtherStore);
                 }
-                Answer::Hello(hello) => match (kind, session.features().contains(Features::TABLES)) {
-                    (ServerKind::Sequencer | ServerKind::SequencerViaTables, true) => return Err(Cause::NotSequencer),
-                    (ServerKind::Tables, false) => return Err(Cause::NotTableServer),
-                    _ => welcome = Some(hello),
-                },
+                Answer::Hello(hello) => {
+                    kind.check(session.features())?;
+                    welcome = Some(hello);
+                }
                 Answer::Members(members) if members.leader != members.me => {
                     let leader = members.leading().map_or("", |leader| &leader.client);
                     return Err(ServerError::from(ErrorReply::new(ErrorCode::NotLeader, leader)).into());
                 }
                 Answer::Members(_) => may_lead = true,
-                // A server without cluster support is standalone.
-                Answer::Error(error) if error.code == ErrorCode::UnknownOp => may_lead = true,
                 Answer::Error(error) => return Err(Cause::Server(error.into())),
                 // The session rejects replies to requests that were not sent.
                 _ => {}

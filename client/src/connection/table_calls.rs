@@ -17,9 +17,6 @@ use crate::error::{Cause, Error};
 use crate::protocol::session::ProtocolError;
 use crate::util::clock::Deadline;
 
-/// Replaces the answer of a server that does not know the extended requests.
-const EARLIER_RELEASE: &str = "this table server is of an earlier release, which does not have this call: upgrade it";
-
 /// The caller's part of a reply, or the failure that the server has reported, unless the reply is malformed.
 type Taken<T> = Result<Result<T, tables::Failure>, ProtocolError>;
 
@@ -49,7 +46,7 @@ pub(crate) fn ask_extended<T>(
     deadline: Deadline,
     mut take: impl FnMut(ExtendedReply<'_>) -> Taken<T>,
 ) -> Result<T, Error> {
-    let result = repeat(link, call, deadline, |call, newer_cursor| {
+    repeat(link, call, deadline, |call, newer_cursor| {
         let request = ExtendedCall { call: call.clone(), extension: extension.clone() };
         let done = link.call(Call::ExtendedTable(&request), deadline)?;
         let Done::Table(_, body) = done else { return Ok(Round::Other(done)) };
@@ -58,8 +55,7 @@ pub(crate) fn ask_extended<T>(
             *newer_cursor = Some(cursor.to_vec());
         }
         Ok(Round::Reply(reply.map_err(Into::into).and_then(&mut take)))
-    });
-    result.map_err(explain_unknown_op)
+    })
 }
 
 /// As [`ask`], for the request of a worker. `request` makes each copy of it. Only a copy that is sent may outlast the
@@ -71,14 +67,13 @@ pub(crate) fn ask_as_worker<'r>(
     wait: Duration,
 ) -> Result<WorkerAnswer, Error> {
     // The request has no cursor and decides no transaction, so it is repeated as the list of tables is.
-    let result = repeat(link, &tables::Call::Tables, deadline, |_, _| {
+    repeat(link, &tables::Call::Tables, deadline, |_, _| {
         drop(link.ready(deadline)?);
         let request = request();
         let done = link.call(Call::Worker(&request), Deadline { at: deadline.at + wait, ..deadline })?;
         let Done::Table(_, body) = done else { return Ok(Round::Other(done)) };
         Ok(Round::Reply(WorkerAnswer::decode_reply(&request, &body).map_err(Into::into)))
-    });
-    result.map_err(explain_unknown_op)
+    })
 }
 
 /// Sends several requests of a worker together, and repeats none. A request that fails in any way has no answer.
@@ -89,15 +84,6 @@ pub(crate) fn try_as_worker(link: &Link, requests: &[WorkerCall<'_>], deadline: 
         _ => None,
     };
     requests.iter().zip(replies).map(answer).collect()
-}
-
-fn explain_unknown_op(error: Error) -> Error {
-    match error {
-        Error::Server(error) if error.code == ErrorCode::UnknownOp => {
-            Error::Table(tables::Failure::new(FailureKind::Unsupported, EARLIER_RELEASE))
-        }
-        error => error,
-    }
 }
 
 /// What came back for one copy of a request.

@@ -283,10 +283,9 @@ impl Session {
         self.requests.in_flight()
     }
 
-    /// Sets whether the next begins say that their stores are registered. They do only if the server has
-    /// [`Features::REGISTERED_BEGIN`].
+    /// Sets whether the next begins say that their stores are registered.
     pub fn set_stores_registered(&mut self, are_registered: bool) {
-        self.requests.is_registered = are_registered && self.features.contains(Features::REGISTERED_BEGIN);
+        self.requests.is_registered = are_registered;
     }
 
     /// Begins `count` transactions. Their pointers are consecutive, starting at the returned index.
@@ -326,9 +325,7 @@ impl Session {
         self.begin_with_priority(options, label, queue, None)
     }
 
-    /// As [`Session::begin_queued`]. A priority must name the same queue, and is left out unless the server has
-    /// [`Features::PRIORITY`]. A server without [`Features::QUEUED_READS`] would let readers pass one by one. So a reader
-    /// queues there only for a reservation, and otherwise gets `None`.
+    /// As [`Session::begin_queued`]. A priority must name the same queue.
     pub fn begin_with_priority(
         &mut self,
         options: BeginOptions,
@@ -336,16 +333,7 @@ impl Session {
         queue: Queue,
         priority: Option<&Priority>,
     ) -> Option<AnswerPlace> {
-        let mut priority = priority.cloned().map(Box::new);
-        if let Some(priority) = priority.as_mut().filter(|_| !self.features.contains(Features::QUEUED_READS)) {
-            if priority.is_reader && priority.reserved.is_empty() {
-                return None;
-            }
-            priority.is_reader = false;
-            priority.reserved_reads = 0;
-            priority.reserved_ranges = None;
-        }
-        let after = After::Queue(queue, priority.filter(|_| self.features.contains(Features::PRIORITY)));
+        let after = After::Queue(queue, priority.cloned().map(Box::new));
         let is_supported = self.features.contains(Features::QUEUED_BEGIN);
         is_supported.then(|| self.requests.begin(options, label, after, 1, &self.limits, self.current.as_ref()))
     }
@@ -488,10 +476,8 @@ impl Session {
     }
 
     /// Asks for the registered stores and the bookmarks, which come as the stores of a pruning report.
-    ///
-    /// `None`, and nothing is sent, unless the server has [`Features::BOOKMARKS`].
-    pub fn registry(&mut self) -> Option<AnswerPlace> {
-        self.features.contains(Features::BOOKMARKS).then(|| self.requests.alone(Op::Pruning, request::registry))
+    pub fn registry(&mut self) -> AnswerPlace {
+        self.requests.alone(Op::Pruning, request::registry)
     }
 
     /// Sends a request to a table server.

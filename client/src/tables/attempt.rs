@@ -492,8 +492,7 @@ impl State {
     #[cold]
     fn fail(&mut self, mut error: Error) -> Error {
         self.history.tx = self.tx.or(self.history.tx);
-        // A server of an earlier release has not even read the request that the client reports as unsupported.
-        let has_ended = matches!(&error, Error::Table(failure) if !matches!(failure.kind, FailureKind::Again | FailureKind::Unsupported));
+        let has_ended = matches!(&error, Error::Table(failure) if failure.kind != FailureKind::Again);
         self.tx.take_if(|_| has_ended);
         self.abort();
         if self.is_miss(&error) {

@@ -6,7 +6,7 @@ use seriatim_types::feed::{
 use seriatim_types::{ChangeSet, Changes, CommitNumber, Submission, WritePointer};
 use seriatim_wire::feed::{self, FeedOp, Outcomes};
 use seriatim_wire::tables::TableOp;
-use seriatim_wire::{BODY_BYTES_MAX, Features, HelloLimits};
+use seriatim_wire::{BODY_BYTES_MAX, HelloLimits};
 
 use super::{Answer, ProtocolError, Session, check_count};
 use crate::protocol::requests::{AnswerPlace, AnyOp};
@@ -32,8 +32,7 @@ impl Session {
     /// [`Session::next_any_answer`].
     ///
     /// # Errors
-    /// [`FeedError::Unsupported`] unless the server has [`Features::FEEDS`], or an error for a change set or a piece that is too
-    /// large. Nothing is sent.
+    /// If the change set or the piece is too large. Nothing is sent.
     pub fn commit_with_writes<'c>(
         &mut self,
         tx: WritePointer,
@@ -41,16 +40,10 @@ impl Session {
         writes: &FeedWrites<'_>,
     ) -> Result<AnswerPlace, FeedError> {
         let submission = submission.into();
-        self.check_feeds()?;
         if let Changes::Given(changes) = submission.changes {
             self.check_len(changes)?;
         }
         let (piece, validation) = writes.without_validation().ok_or(FeedError::MalformedValidation)?;
-        let writes = match self.features.contains(Features::VALIDATING_COMMIT) {
-            true => writes,
-            false if validation.is_empty() => &piece,
-            false => return Err(FeedError::Unsupported),
-        };
         let piece_max = frame_room(&self.limits, submission).saturating_sub(validation.len()).min(PIECE_BYTES_MAX);
         check_limit(FeedLimit::PieceBytes, piece.bytes.len(), piece_max)?;
         Ok(self.requests.commit_with_writes(tx, submission, writes, &self.limits))
@@ -59,30 +52,17 @@ impl Session {
     /// Sends a request about feeds. Take the reply with [`Session::next_any_answer`].
     ///
     /// # Errors
-    /// [`FeedError::Unsupported`] unless the server has [`Features::FEEDS`], or [`FeedError::OverLimit`]. Nothing is sent.
+    /// [`FeedError::OverLimit`]. Nothing is sent.
     pub fn feed(&mut self, request: &FeedRequest) -> Result<AnswerPlace, FeedError> {
-        self.check_feeds()?;
         match request {
             FeedRequest::Create { stores, .. } => check_limit(FeedLimit::Holders, stores.len(), HOLDERS_MAX)?,
             FeedRequest::Stage { bytes, .. } => {
                 let max = piece_bytes_max(&self.limits, (&ChangeSet::default()).into());
                 check_limit(FeedLimit::PieceBytes, bytes.len(), max)?;
             }
-            FeedRequest::History(_) | FeedRequest::Repair { .. } if !self.features.contains(Features::HISTORY) => {
-                return Err(FeedError::Unsupported);
-            }
-            FeedRequest::ShortBound | FeedRequest::HoldShortBound { .. }
-                if !self.features.contains(Features::SHORT_BOUND) =>
-            {
-                return Err(FeedError::Unsupported);
-            }
             _ => {}
         }
         Ok(self.requests.alone(AnyOp::Feed(FeedOp::Request), |out, id| feed::request(out, id, request)))
-    }
-
-    fn check_feeds(&self) -> Result<(), FeedError> {
-        if self.features.contains(Features::FEEDS) { Ok(()) } else { Err(FeedError::Unsupported) }
     }
 }
 

@@ -7,7 +7,8 @@ use seriatim_core::{
     BeginError, Changes, CommitError, CommitNumber, Full, InvalidCause, Snapshot, SnapshotId, Submission,
 };
 use seriatim_wire::{
-    Block, CommitItem, ErrorCode, ErrorReply, Features, HelloLimits, HelloReply, Op, Request, SequencerId, State, reply,
+    Block, CommitItem, ErrorCode, ErrorReply, Features, HelloLimits, HelloReply, Members, Op, Request, SequencerId,
+    State, reply,
 };
 
 use crate::sequencer::TestSequencer;
@@ -126,6 +127,7 @@ impl Call<'_> {
                 reply::timestamps(out, id, &sequencer.timestamps(count as u32).map(|first| Block { first, count }));
             }
             Request::State => reply::state(out, id, &State { csn: sequencer.snapshot().csn, ..State::default() }),
+            Request::Members => reply::members(out, id, &Members::default()),
             Request::List(_) => reply::list(out, id, false, &[]),
             Request::Reset { .. } => reply::reset(out, id, sequencer.reset()),
             Request::Ping(bytes) => reply::ping(out, id, bytes),
