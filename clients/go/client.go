@@ -27,9 +27,8 @@ type Client struct {
 	unremoved    markedIDs // the transactions that may have written, and whose pointer was then withheld
 	leasedInPart markedIDs // the batches of which a lease has lacked an unapplied part
 
-	conn     atomic.Pointer[conn]
-	features atomic.Uint64 // of the latest connection
-	boot     atomic.Uint64 // likewise
+	conn atomic.Pointer[conn]
+	boot atomic.Uint64 // of the latest connection
 
 	openTxs openTxs
 	timers  sync.Pool // not shared between clients: a timer belongs to its bubble of testing/synctest

@@ -98,6 +98,8 @@ func (c *Client) hello(stream io.Writer, frames *frameReader, expected *Sequence
 		err = errorf(ErrWrongStore, "it is a table server: call OpenTables, or Connect to a sequencer, by default on port 7600")
 	case !tables && c.tables:
 		err = errorf(ErrWrongStore, "it is a sequencer: call Connect, or OpenTables with a table server (`seriatim tables serve`), by default on port 7650")
+	case !tables && server.features&sequencerFeatures != sequencerFeatures:
+		err = &ServerError{Code: codeBadVersion, closes: true, Message: "the server is too old for this client: upgrade the server"}
 	case expected != nil && server.sequencer != *expected:
 		err = errorf(ErrWrongStore, "it has the ID %v instead of %v: check the address", server.sequencer, *expected)
 	}

@@ -367,7 +367,7 @@ type ServerError struct {
 }
 
 const (
-	codeUnknownOp          = 2
+	codeBadVersion         = 3
 	codeOverloaded         = 7
 	codeDiskFull           = 8
 	codeShuttingDown       = 9

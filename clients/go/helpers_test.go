@@ -179,7 +179,7 @@ func (f *fake) serve(socket net.Conn) {
 			for _, limit := range []uint32{bodyBytesMax, 1 << 20, 1024, 60_000, 5000} {
 				b = le.AppendUint32(b, limit)
 			}
-			a.reply(appendU64(b, featureChained|featureQueued|uint64(bit(f.tables.Load(), featureTables)))...)
+			a.reply(appendU64(b, sequencerFeatures|uint64(bit(f.tables.Load(), featureTables)))...)
 		case a.op == opPing:
 			a.reply(a.body...)
 		case a.op == opRegisterStore && string(a.body[1:]) == placeholderStore:

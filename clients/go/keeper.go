@@ -111,7 +111,6 @@ func (k *keeper) take(t turn) {
 // serve gives a connection to the callers, and returns once it has failed. Meanwhile it repeats the cleanups that were denied,
 // and runs the heartbeat.
 func (k *keeper) serve(opened *conn) {
-	k.features.Store(opened.server.features)
 	k.boot.Store(opened.server.boot)
 	if k.openTxs.exist() { // A follower redirects this, and only the leader's grace period counts.
 		opened.submit(&request{op: opStatus, body: appendU64(nil, 0)})

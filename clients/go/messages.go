@@ -7,12 +7,8 @@ import (
 
 const (
 	protocolVersion   = 1
-	featureChained    = 1
-	featureQueued     = 2
-	featureRegistered = 8
-	featurePriority   = 16
 	featureTables     = 64
-	featureReads      = 2048
+	sequencerFeatures = 0b1101_1011_1111 // those that a sequencer must have
 )
 
 // A SequencerID identifies a data directory, or a cluster, for its whole life.

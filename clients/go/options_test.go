@@ -83,13 +83,14 @@ func TestCAFiles(t *testing.T) {
 		return loadCAFile(path)
 	}
 	utf16 := "\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00"
-	for _, good := range []string{string(der), text, "\ufeff" + strings.ReplaceAll(text, "\n", "\r"), utf16} {
+	for _, good := range []string{string(der), text, "\ufeff" + strings.ReplaceAll(text, "\n", "\r\n")} {
 		equal(t, must(load(good)).Equal(want), true)
 	}
 	equal(t, must(newSettings([]Option{WithCAFile(path), WithTLS(nil)})).tls.RootCAs.Equal(want), true)
 	key := string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))
-	for _, bad := range []string{"", "text", text + text[:100], key} {
+	for _, bad := range []string{"", "text", text + text[:100], key, utf16} {
 		is(t, errOf(load(bad)), ErrInvalidArgument)
 	}
+	equal(t, strings.HasSuffix(errOf(load(utf16)).Error(), "is UTF-16: save it as UTF-8"), true)
 	equal(t, strings.Contains(errOf(loadCAFile(key)).Error(), "KEY"), false)
 }

@@ -23,12 +23,6 @@ type priority struct {
 	isReader      bool // the transaction only reads the queue's ID
 }
 
-// skipsQueue reports whether the begin is an ordinary one. An older server would let readers pass one by one, so a reader queues
-// there only to reserve. p may be nil.
-func (p *priority) skipsQueue(features uint64) bool {
-	return p != nil && p.isReader && len(p.reserved) == 0 && features&featureReads == 0
-}
-
 func (p *priority) hasReads() bool { return p.isReader || p.reservedReads > 0 }
 
 // appendReads appends the fields of flagReads, without ranges.

@@ -67,7 +67,7 @@ func (c *Client) run(ctx context.Context, chain *Chain, fn func(*Tx) error, o *t
 			return err
 		}
 		place.failed(tx, lost, hasLost, next.hasQueue, !o.hasQueue || o.queue == lost)
-		if pause := pauses.next(); next.hasQueue || !hasLost || place.next.skipsQueue(c.features.Load()) {
+		if pause := pauses.next(); next.hasQueue || !hasLost {
 			c.wait(ctx, c.life.Done(), time.Now().Add(pause))
 		}
 		if !o.hasQueue {
@@ -83,9 +83,9 @@ func (c *Client) beginIn(ctx context.Context, chain *Chain, options *beginOption
 	return c.begin(ctx, options)
 }
 
-// lostKey returns the change ID of the conflict that ended tx, if there was one and the server has queues.
+// lostKey returns the change ID of the conflict that ended tx, if there was one.
 func (c *Client) lostKey(tx *Tx) (uint64, bool) {
-	if tx == nil || c.features.Load()&featureQueued == 0 {
+	if tx == nil {
 		return 0, false
 	}
 	tx.mu.Lock()

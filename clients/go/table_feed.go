@@ -274,7 +274,7 @@ func (f *Follower) ask(call *call, at *place, action byte, fields func() []byte,
 			}
 		}
 		if err = call.retry(err); err != nil {
-			return explainUnknownOp(op, err)
+			return err
 		}
 	}
 }

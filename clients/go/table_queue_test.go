@@ -197,7 +197,7 @@ func TestAWorkerEndsWithAFailureThatCannotPass(t *testing.T) {
 	for want, answer := range map[error]func(asked){
 		ErrInvalidArgument: func(a asked) { a.reply(failureInvalid, 0, 0, 0) },
 		ErrForbidden:       func(a asked) { a.reply(failureForbidden, 0, 0, 0) },
-		ErrUnsupported:     func(a asked) { a.refuse(codeUnknownOp) },
+		ErrUnsupported:     func(a asked) { a.reply(failureUnsupported, 0, 0, 0) },
 		ErrUnauthorized:    func(a asked) { a.refuse(codeUnauthorized) },
 		ErrProtocol:        func(a asked) { a.reply(0, 3) },
 	} {

@@ -186,17 +186,9 @@ func (c *call) askTablesAnew(q question, pointer uint64, newBody func() []byte) 
 			}
 		}
 		if err = c.retry(err); err != nil {
-			return d, inDoubt, explainUnknownOp(q.op, err)
+			return d, inDoubt, err
 		}
 	}
-}
-
-// explainUnknownOp replaces the error with which a table server answers an extended operation that it does not know.
-func explainUnknownOp(op opcode, err error) error {
-	if refusal, ok := err.(*ServerError); ok && refusal.Code == codeUnknownOp && op >= opTransactionExtended {
-		return errorf(ErrUnsupported, "this table server is of an earlier release, which lacks the call: upgrade it")
-	}
-	return err
 }
 
 // opOfAction returns the first operation that has an action. Each later operation accepts all that the earlier ones accept.

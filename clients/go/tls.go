@@ -4,13 +4,16 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/base64"
+	"encoding/pem"
 	"io"
 	"os"
 	"strings"
 )
 
-const caFileBytesMax = 4 << 20
+const (
+	caFileBytesMax   = 4 << 20
+	beginCertificate = "-----BEGIN CERTIFICATE-----"
+)
 
 // WithTLS uses TLS with a copy of this configuration, or with the system's certificates if it is nil. Unless it has a ServerName,
 // the certificate must name the host of the address. Unix sockets never use TLS.
@@ -47,30 +50,42 @@ func loadCAFile(path string) (*x509.CertPool, error) {
 	if len(data) > caFileBytesMax {
 		return nil, errorf(ErrInvalidArgument, "the CA file %s is larger than 4 MiB: check the path", path)
 	}
-	// Without its zero bytes, PEM in UTF-16 reads as ASCII. encoding/pem would skip a damaged block silently.
-	text := string(bytes.ReplaceAll(data, []byte{0}, nil))
-	if blocks := strings.Split(text, "-----BEGIN CERTIFICATE-----")[1:]; len(blocks) > 0 {
-		data = nil
-		for _, block := range blocks {
-			body, _, whole := strings.Cut(block, "-----END CERTIFICATE-----")
-			der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(body), ""))
-			if !whole || err != nil {
-				return nil, errorf(ErrInvalidArgument, "the CA file %s contains a truncated or damaged certificate", path)
-			}
-			data = append(data, der...)
-		}
-	} else if strings.Contains(text, "PRIVATE KEY-----") {
-		return nil, errorf(ErrInvalidArgument, "the CA file %s contains a private key and no certificate", path)
-	}
-	certificates, err := x509.ParseCertificates(data)
-	if err != nil || len(certificates) == 0 {
-		return nil, errorf(ErrInvalidArgument, "the CA file %s contains no valid certificate in PEM or DER format", path)
+	certificates, err := x509.ParseCertificates(derOf(data))
+	// encoding/pem skips a damaged block silently.
+	if err != nil || len(certificates) < max(1, bytes.Count(data, []byte(beginCertificate))) {
+		return nil, errorf(ErrInvalidArgument, "the CA file %s %s", path, whyUnusable(string(data)))
 	}
 	pool := x509.NewCertPool()
 	for _, certificate := range certificates {
 		pool.AddCert(certificate)
 	}
 	return pool, nil
+}
+
+// derOf joins the certificates of PEM text. It returns any other data as it is.
+func derOf(data []byte) (der []byte) {
+	if !bytes.Contains(data, []byte(beginCertificate)) {
+		return data
+	}
+	text := bytes.ReplaceAll(data, []byte("\ufeff"), nil)
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type == "CERTIFICATE" {
+			der = append(der, block.Bytes...)
+		}
+	}
+	return der
+}
+
+func whyUnusable(content string) string {
+	switch {
+	case strings.HasPrefix(content, "\xff\xfe") || strings.HasPrefix(content, "\xfe\xff"):
+		return "is UTF-16: save it as UTF-8"
+	case strings.Contains(content, beginCertificate):
+		return "contains a certificate that is truncated or has lost its line breaks: copy the file again"
+	case strings.Contains(content, "PRIVATE KEY-----"):
+		return "contains a private key and no certificate"
+	}
+	return "contains no valid certificate in PEM or DER format"
 }
 
 func readAtMost(path string, limit int64) ([]byte, error) {

@@ -45,7 +45,7 @@ func (w *writer) fill() bool {
 	for ; taken < len(w.queue.requests) && len(w.out) < bufferBytes; taken++ {
 		req := w.queue.requests[taken]
 		w.encode(req, 0)
-		if req.chains && w.server.features&featureChained != 0 {
+		if req.chains {
 			req.spares = sparesFor(req)
 			w.encode(req.spares, flagChained)
 		}
@@ -95,18 +95,18 @@ func (w *writer) encodeWithBase(req *request) (flags byte) {
 	}
 	base, body := req.before.base, w.body[:0]
 	p := req.options.priority
-	if req.options.hasQueue && w.server.features&featureQueued != 0 && !p.skipsQueue(w.server.features) {
+	if req.options.hasQueue {
 		flags = flagQueued
 		body = appendVarint(appendU64(body, req.options.queue), uint64(w.queueWait(req).Milliseconds()))
-		if p != nil && w.server.features&featurePriority != 0 {
+		if p != nil {
 			flags, body = flagQueued|flagPriority, p.append(body, w.now)
-			if p.hasReads() && w.server.features&featureReads != 0 {
+			if p.hasReads() {
 				flags, body = flags|flagReads, p.appendReads(body)
 			}
 		}
 	}
 	if req.op == opBegin {
-		flags |= bit(w.client.stores.hasNamed.Load() && w.server.features&featureRegistered != 0, flagRegistered)
+		flags |= bit(w.client.stores.hasNamed.Load(), flagRegistered)
 		w.body = appendBegin(body, &req.options, int(req.count), base)
 	} else {
 		w.body = appendBase(append(body, bit(base != nil, 1)), base)

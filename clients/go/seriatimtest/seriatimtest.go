@@ -63,7 +63,7 @@ func Start(t testing.TB) (address string) {
 	line, err := bufio.NewReader(output).ReadString('\n')
 	if kill.Stop(); err != nil {
 		ending := stop()
-		t.Fatalf("seriatimtest: `%v` gave no address (%v): check that it is a release with --temporary\n%s", server, ending, &log)
+		t.Fatalf("seriatimtest: `%v` gave no address (%v). It said:\n%s", server, ending, &log)
 	}
 	t.Cleanup(func() {
 		if err := stop(); err != nil {

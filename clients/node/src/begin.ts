@@ -6,7 +6,7 @@ import type { Connection, Request } from "./connection.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { OverloadedError, ProtocolError, type SeriatimError } from "./errors.js";
 import { deadlineOf } from "./lifetime.js";
-import { type Refusal, readBeginRefusal, type Welcome } from "./replies.js";
+import { type Refusal, readBeginRefusal } from "./replies.js";
 import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
 import type { BeginOptions } from "./types.js";
@@ -43,11 +43,6 @@ export interface Priority {
   readonly reservedReads: number;
   /** Whether the transaction only reads the queue's ID. */
   readonly isReader: boolean;
-}
-
-/** An older server would let readers pass one by one, so a reader queues there only to reserve. */
-export function skipsQueue(priority: Priority | undefined, server: Welcome | undefined): boolean {
-  return priority?.isReader === true && priority.reserved.length === 0 && !server?.queuedReads;
 }
 
 export interface Begun {
@@ -107,12 +102,11 @@ export class BeginCall extends ViewCall<Begun> {
 
   send(connection: Connection, now: number): void {
     const { terms, dispatcher } = this;
-    const queue = connection.server?.queues && !skipsQueue(terms.priority, connection.server) ? terms.queue : undefined;
+    const { queue, priority } = terms;
     const shares = queue === undefined && this.withBase && !this.alone;
     if (shares && connection.shared instanceof BeginRequest && connection.shared.join(this, connection)) return;
     const request = new BeginRequest(dispatcher, this, dispatcher.session.known(this.withBase), now);
-    const priority = connection.server?.priorities ? terms.priority : undefined;
-    const hasReads = priority !== undefined && (priority.isReader || priority.reservedReads > 0) && connection.server?.queuedReads;
+    const hasReads = priority !== undefined && (priority.isReader || priority.reservedReads > 0);
     const flags = QUEUED | (priority === undefined ? 0 : PRIORITY) | (hasReads ? READS : 0);
     const out = connection.start(request, (queue === undefined ? 0 : flags) | dispatcher.session.beginFlag);
     if (queue !== undefined) {

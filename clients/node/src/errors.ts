@@ -135,7 +135,7 @@ export class FeedError extends SeriatimError {
   }
 }
 
-/** The table server is of an earlier release, or its database lacks the feature. The message names the remedy. */
+/** The table server or its database cannot do this. The message names the remedy. */
 export class UnsupportedError extends SeriatimError {
   override name = "UnsupportedError";
 }

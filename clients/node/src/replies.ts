@@ -19,6 +19,9 @@ import {
 import type { Batch, BatchPart, InvalidCause, Key, ServerState, Status } from "./types.js";
 import { malformed, printable, type Reader } from "./wire.js";
 
+const TABLES = 64;
+const SEQUENCER_FEATURES = 0b1101_1011_1111;
+
 /** The reply to a hello. */
 export interface Welcome {
   readonly sequencerId: Uint8Array;
@@ -26,14 +29,9 @@ export interface Welcome {
   readonly bodyBytesMax: number;
   readonly beginsMax: number;
   readonly snapshotAgeMs: number;
-  readonly chains: boolean;
-  readonly queues: boolean;
-  /** Whether a begin can promise that its stores are registered. */
-  readonly holds: boolean;
-  readonly priorities: boolean;
   readonly tables: boolean;
-  /** Whether readers can share a turn and a reservation. */
-  readonly queuedReads: boolean;
+  /** Whether it has all features that a sequencer must have. */
+  readonly isFullSequencer: boolean;
 }
 
 export function readWelcome(reader: Reader): Welcome {
@@ -54,12 +52,8 @@ export function readWelcome(reader: Reader): Welcome {
     bodyBytesMax,
     beginsMax,
     snapshotAgeMs,
-    chains: (features & 1) !== 0,
-    queues: (features & 2) !== 0,
-    holds: (features & 8) !== 0,
-    priorities: (features & 16) !== 0,
-    tables: (features & 64) !== 0,
-    queuedReads: (features & 2048) !== 0,
+    tables: (features & TABLES) !== 0,
+    isFullSequencer: (features & SEQUENCER_FEATURES) === SEQUENCER_FEATURES,
   };
 }
 

@@ -2,7 +2,7 @@
 
 import * as check from "./arguments.js";
 import { backoff } from "./backoff.js";
-import { type Priority, skipsQueue, type Terms } from "./begin.js";
+import type { Priority, Terms } from "./begin.js";
 import { pause } from "./call.js";
 import type { ChangeSet } from "./changes.js";
 import type { Dispatcher } from "./dispatcher.js";
@@ -75,7 +75,7 @@ export class Runner {
         const reasons = causesOf(error).filter((each) => each instanceof SeriatimError);
         // After an UnavailableError the client has already retried until the deadline.
         const retryable = reasons.length > 0 && reasons.every((each) => each.retryable && !(each instanceof UnavailableError));
-        const lost = this.#dispatcher.session.server?.queues ? reasons.find((each) => each instanceof ConflictError)?.changeId : undefined;
+        const lost = reasons.find((each) => each instanceof ConflictError)?.changeId;
         if (lost !== undefined) this.#conflicted(work, lost);
         if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw tx?.report(error) ?? error;
         if (lost !== undefined) allLost = new Set(allLost).add(lost);
@@ -87,7 +87,7 @@ export class Runner {
           // The queue did not help: the winner is outside it, or the lease was too short.
           if (mayReserve) priority = reserving(priority, allLost ?? [], changes, performance.now() - begunAt);
         } else priority &&= unreserved(priority.since, false);
-        const joinsQueue = queue === undefined && lost !== undefined && !skipsQueue(priority, this.#dispatcher.session.server);
+        const joinsQueue = queue === undefined && lost !== undefined;
         if (!joinsQueue) await pause(this.#dispatcher, backoff(attempt), options.signal);
         queue = lost;
       }

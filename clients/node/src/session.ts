@@ -1,7 +1,7 @@
 // What a client knows over all of its connections, and the invariants that replies must keep.
 
 import { randomBytes } from "node:crypto";
-import { WentBackError, WrongStoreError } from "./errors.js";
+import { ServerError, WentBackError, WrongStoreError } from "./errors.js";
 import type { Welcome } from "./replies.js";
 import { readView, type View } from "./view.js";
 import { malformed, REGISTERED, type Reader, type Writer } from "./wire.js";
@@ -68,7 +68,7 @@ export class Session {
 
   /** The frame flag that every begin has. */
   get beginFlag(): number {
-    return this.registersStores && this.server?.holds ? REGISTERED : 0;
+    return this.registersStores ? REGISTERED : 0;
   }
 
   writeHello(out: Writer): void {
@@ -83,6 +83,9 @@ export class Session {
   /** Pins the sequencer ID: another sequencer lacks this one's decisions. */
   welcomed(server: Welcome): void {
     if (server.tables !== this.tables) throw new WrongStoreError(10, this.tables ? NO_TABLES : NO_SEQUENCER);
+    if (!server.tables && !server.isFullSequencer) {
+      throw new ServerError(3, "BadVersion: the server is too old for this client: upgrade the server");
+    }
     this.#sequencerId ??= server.sequencerId;
     if (Buffer.compare(this.#sequencerId, server.sequencerId) !== 0) {
       const other = this.tables ? "has another database" : "is another sequencer";

@@ -46,7 +46,7 @@ export class Spare implements Request {
 
   /** Follows the commit's first request only. */
   send(connection: Connection, now: number): void {
-    if (this.#known !== undefined || !this.#wanted || !connection.server?.chains) return;
+    if (this.#known !== undefined || !this.#wanted) return;
     this.#known = this.#dispatcher.session.known();
     this.#askedAt = now;
     this.#staleAt = now + Math.min(AGE_MS_MAX, (this.#terms.lifetimeMs ?? Infinity) / 2);

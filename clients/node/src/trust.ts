@@ -10,7 +10,6 @@ import { InvalidArgumentError } from "./errors.js";
 
 const FILE_BYTES_MAX = 4 << 20;
 const BEGIN = "-----BEGIN CERTIFICATE-----";
-const CERTIFICATE = /-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----/g;
 
 export async function secureContext(tls: unknown): Promise<SecureContext | undefined> {
   if (tls === undefined || tls === false) return undefined;
@@ -34,22 +33,21 @@ async function read(path: string): Promise<Buffer> {
 
 /** The certificates as PEM. Never none, which would mean Node's own. */
 function certificates(path: string, data: Buffer): string[] {
-  // PEM is ASCII, so removing the zero bytes decodes UTF-16 of either byte order.
-  const text = data.toString("latin1").replaceAll("\0", "");
-  const bodies = Array.from(text.matchAll(CERTIFICATE), (match) => Buffer.from(match[1] ?? "", "base64"));
-  const refuse = (what: string) => new InvalidArgumentError(`the CA file ${path} contains ${what}`);
-  if (bodies.length !== text.split(BEGIN).length - 1) throw refuse("a truncated or damaged certificate");
-  if (bodies.length === 0 && text.includes("PRIVATE KEY-----")) throw refuse("a private key and no certificate");
+  // A context skips what it cannot read, so each certificate is parsed here.
+  const [, ...sections] = data.toString("latin1").split(BEGIN);
   try {
-    const found: string[] = [];
-    let rest = bodies.length > 0 ? Buffer.concat(bodies) : data;
-    do {
-      const certificate = new X509Certificate(rest);
-      found.push(certificate.toString());
-      rest = rest.subarray(certificate.raw.length);
-    } while (rest.length > 0);
-    return found;
+    if (sections.length > 0) return sections.map((section) => new X509Certificate(BEGIN + section).toString());
+    const certificate = new X509Certificate(data);
+    if (certificate.raw.length === data.length) return [certificate.toString()];
   } catch {
-    throw refuse("no valid certificate in PEM or DER format");
+    // OpenSSL's message names no way out.
   }
+  throw new InvalidArgumentError(`the CA file ${path} ${whyUnusable(data.toString("latin1"))}`);
+}
+
+function whyUnusable(bytes: string): string {
+  if (bytes.startsWith("\xff\xfe") || bytes.startsWith("\xfe\xff")) return "is UTF-16: save it as UTF-8";
+  if (bytes.includes(BEGIN)) return "contains a certificate that is truncated or has lost its line breaks: copy the file again";
+  if (bytes.includes("PRIVATE KEY-----")) return "contains a private key and no certificate";
+  return "contains neither certificates in PEM format nor a single one in DER format";
 }

@@ -81,7 +81,8 @@ test("CA files", async () => {
   };
   const pem = rootCertificates[0] ?? "";
   const der = new X509Certificate(pem).raw;
-  for (const content of [`${pem}\r\n${pem}`, Buffer.from(`\ufeff${pem}`, "utf16le"), der]) assert.ok(await load(content));
+  for (const content of [`${pem}\r\n${pem}`, `\ufeff${pem}`, der]) assert.ok(await load(content));
+  await assert.rejects(load(Buffer.from(`\ufeff${pem}`, "utf16le")), /is UTF-16: save it as UTF-8/);
   for (const content of ["", "text", pem.slice(0, 200), der.subarray(0, 200)]) await assert.rejects(load(content), InvalidArgumentError);
   await assert.rejects(secureContext(join(directory.path, "missing")), InvalidArgumentError);
   await assert.rejects(secureContext({ ca: pem }), InvalidArgumentError);

@@ -57,7 +57,7 @@ test("a function that keeps conflicting over a key begins in its queue", async (
     const run = server.client.run((tx) => tx.write(key));
     for (let left = attempts; left > 0; left--) {
       const begin = await server.next(Op.begin);
-      queued.push(begin.flags === QUEUED);
+      queued.push((begin.flags & QUEUED) !== 0);
       begin.begun(++pointer);
       const commit = await server.next(Op.commit);
       commit.reply((out) => (left === 1 ? out.u8(0).varint(2) : out.u8(1).u64(pointer).u64(changeId(key)).varint(1).u64(0n).text("")));

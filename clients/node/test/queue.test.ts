@@ -221,7 +221,7 @@ test("a worker ends when the server refuses its Take", async () => {
     await serve(server, "take", failure(kind));
     await assert.rejects(worker, { name });
   }
-  for (const [name, code] of Object.entries({ UnsupportedError: 2, UnauthorizedError: 12 })) {
+  for (const [name, code] of Object.entries({ ServerError: 2, UnauthorizedError: 12 })) {
     const worker = server.db.work("q", never);
     (await expect(server, "take")).refuse(code);
     await assert.rejects(worker, { name });

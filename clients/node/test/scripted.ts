@@ -55,7 +55,7 @@ export class Scripted {
   readonly #server = createServer({ noDelay: true }, (socket) => this.#serve(socket));
   #client: Client | undefined;
   #db: Database | undefined;
-  #features = 11n;
+  #features = 0b1101_1011_1111n;
   #pointer = 1000n;
   #snapshotAgeMs = 0;
   /** The ops received, other than those that it answers itself. */

@@ -69,11 +69,7 @@ test("replies are decoded as in the protocol's page", () => {
     bodyBytesMax: 16 << 20,
     beginsMax: 1024,
     snapshotAgeMs: 60_000,
-    chains: false,
-    queues: false,
-    holds: false,
-    priorities: false,
-    queuedReads: false,
+    isFullSequencer: false,
   });
 
   for (const [name, number] of Object.entries({ "begin reply, unchanged": 41n, "begin reply, difference": 42n })) {

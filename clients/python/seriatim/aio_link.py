@@ -33,7 +33,7 @@ class Link(asyncio.BufferedProtocol):
 
     def __init__(self, session: Session, greeted: blocking.Link, reply_timeout: float) -> None:
         """Takes over a connection whose hello was answered."""
-        self.candidate, self.features = greeted.candidate, greeted.features
+        self.candidate = greeted.candidate
         self.replied: set[Op] = set()
         self._session = session
         self._socket, self._cipher = greeted.detach()
@@ -305,8 +305,8 @@ class Link(asyncio.BufferedProtocol):
         at, silence = self._timer_at, self.silence
         if not now <= at <= now + seconds or silence is not None and at > self._silent_since + silence:
             self._set_timer(now + seconds, now)
-        data = ask.own_frame(self.features, request_id, seconds)
-        self._send(data + ask.chained_frame(self.features, self._ids, self._abandoned), now)
+        data = ask.own_frame(request_id, seconds)
+        self._send(data + ask.chained_frame(self._ids, self._abandoned), now)
         return request_id, caller
 
     async def begin(self, ask: Ask, seconds: float) -> Reader:

@@ -188,7 +188,7 @@ class Forbidden(SeriatimError):
 
 
 class Unsupported(SeriatimError):
-    """The table server is of an earlier release, or its database cannot do this. The message names the remedy."""
+    """The table server or its database cannot do this. The message names the remedy."""
 
 
 class AlreadyCommitted(SeriatimError):
@@ -269,6 +269,11 @@ class ServerError(SeriatimError):
         if self.name == "NotLeader":  # The text is the leader's address.
             text = f"the leader is {text}" if text else "the cluster has no leader"
         super().__init__(f"{self.name}: {text}" if text else self.name)
+
+
+def too_old_server() -> ServerError:
+    """A `BadVersion` for a server that lacks a feature."""
+    return ServerError(3, True, 0, 0, "the server is too old for this client: upgrade the server")
 
 
 def wrong_server(wants_tables: bool) -> ServerError:

@@ -11,7 +11,7 @@ from typing import Any
 
 from .errors import SeriatimError, ServerError
 from .interrupts import from_handler
-from .messages import QUEUED_BEGIN, Priority
+from .messages import Priority
 from .session import jitter, pauses
 from .transaction import Changes
 
@@ -72,7 +72,7 @@ class Attempts:
         """Returns the pause before the next attempt in seconds, or None if there is none."""
         if tx._pointer is None and isinstance(error, ServerError) and error.name == "StillQueued":
             return 0.0
-        lost = tx._lost if tx._session.features & QUEUED_BEGIN else None
+        lost = tx._lost
         if lost is not None and self._hot_keys.get(self._code, (None, 0))[0] != lost:
             if len(self._hot_keys) >= _FUNCTIONS_MAX:
                 self._hot_keys.clear()  # Functions that are still hot return with their next conflict.
@@ -91,7 +91,7 @@ class Attempts:
         if self._queue is not None and lost is not None and not had_reserved and self._failures >= _FAILURES_MIN:
             # The queue did not help: the winner is outside it, or the lease was too short.
             self._priority = self._reserving(self._priority, tx)
-        joins_queue = self._queue is None and lost is not None and not self._priority.skips_queue(tx._session.features)
+        joins_queue = self._queue is None and lost is not None
         self._queue, longest = lost, next(self._pauses)
         return 0.0 if joins_queue else jitter(longest)
 

@@ -297,7 +297,7 @@ class Keeper:
             link = self._greeting = Link(self.session, candidate, connection, cipher, self.route.request_timeout)
             if self._closed:
                 link.close()
-            link.features = self.session.welcome(link.ask(self.session.hello(), until))
+            self.session.welcome(link.ask(self.session.hello(), until))
             link.silence = self.route.silence()
             return link
         except BaseException as error:

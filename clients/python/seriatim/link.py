@@ -85,7 +85,6 @@ class Link:
         self.candidate = candidate
         self.replied: set[Op] = set()
         """The requests that the server has answered on this connection."""
-        self.features = 0
         self.lost: BaseException | None = None
         self._session = session
         self._ids = itertools.count(1)
@@ -186,8 +185,8 @@ class Link:
                 self._queue.extend(self._session.cleanup_frames(self._ids, self.cleanups))
             if ask.op is Op.WORKER:
                 self.of_workers.add(request_id)
-            data = ask.own_frame(self.features, request_id, until - call.active_at)
-            self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned) if ask.then else data)
+            data = ask.own_frame(request_id, until - call.active_at)
+            self._queue.append(data + ask.chained_frame(self._ids, self._abandoned) if ask.then else data)
             reply = self._wait(call, until, ask.op in _WAITING_OPS)
             if self._answered:
                 self._answered.discard(request_id)

@@ -84,18 +84,10 @@ def read_welcome(reader: Reader) -> Welcome:
     return Welcome(reader.u16(), reader.take(16), reader.u64(), reader.u64(), *(reader.u32() for _ in range(5)))
 
 
-CHAINED_BEGIN = 1
-"""The feature bit of a server that accepts chained begins."""
-QUEUED_BEGIN = 2
-"""The feature bit of a server that accepts queued begins."""
-REGISTERED_BEGIN = 8
-"""The feature bit of a server that accepts the promise of registered stores."""
-PRIORITY_BEGIN = 16
-"""The feature bit of a server that accepts a priority with them."""
 TABLES = 64
 """The feature bit of a table server."""
-QUEUED_READS = 2048
-"""The feature bit of a server that lets readers share a turn and a reservation."""
+SEQUENCER = 0b1101_1011_1111
+"""The feature bits that a sequencer must have."""
 
 
 def read_features(reader: Reader) -> int:
@@ -126,10 +118,6 @@ class Priority(NamedTuple):
     """How many IDs at the end of `reserved` the transaction only reads."""
     is_reader: bool = False
     """Whether the transaction only reads the queue's ID."""
-
-    def skips_queue(self, features: int) -> bool:
-        """An older server would let readers pass one by one, so a reader queues there only to reserve."""
-        return self.is_reader and not self.reserved and not features & QUEUED_READS
 
     def encode_reads(self) -> bytes:
         """The fields of the flag READS, without ranges. Empty if the begin does not need that flag."""

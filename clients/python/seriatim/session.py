@@ -28,6 +28,7 @@ from .errors import (
     UnknownOutcome,
     Untrusted,
     WentBack,
+    too_old_server,
     wrong_server,
 )
 from .fork import process
@@ -50,42 +51,37 @@ class Ask(NamedTuple):
     late: Callable[[Reader], Ask | None] | None = None
     """Makes a cleanup request from a reply that arrives after the caller has given up."""
     then: Ask | None = None
-    """A begin for the same write: a spare, or a chained one if the server accepts that. Its reply goes to its `late`."""
+    """A begin for the same write: a spare, or a chained one. Its reply goes to its `late`."""
     queued: Begin | None = None
-    """The options of a begin that waits in a queue, if the server has queues."""
+    """The options of a begin that waits in a queue."""
     until: float | None = None
     """The deadline of the transaction that a cleanup ends. After it, the cleanup is not repeated."""
     registered: bool = False
     """Whether it is a begin with the promise of `Begin.registered`."""
 
-    def _flags(self, features: int) -> int:
-        return REGISTERED if self.registered and features & messages.REGISTERED_BEGIN else 0
+    def _flags(self) -> int:
+        return REGISTERED if self.registered else 0
 
-    def own_frame(self, features: int, request_id: int, seconds: float) -> bytes:
+    def own_frame(self, request_id: int, seconds: float) -> bytes:
         """The frame of this request, whose caller waits `seconds` for the reply."""
-        flags = self._flags(features)
-        if self.queued is None or not features & messages.QUEUED_BEGIN:
+        flags = self._flags()
+        if self.queued is None:
             return frame(self.op, request_id, self.body, flags)
         queue, priority = messages.queue(self.queued, seconds), self.queued.priority
-        if priority is not None and priority.skips_queue(features):
-            return frame(self.op, request_id, self.body, flags)
-        if priority is None or not features & messages.PRIORITY_BEGIN:
+        if priority is None:
             return frame(self.op, request_id, queue + self.body, flags | QUEUED)
-        reads = priority.encode_reads() if features & messages.QUEUED_READS else b""
+        reads = priority.encode_reads()
         flags |= QUEUED | PRIORITY | (READS if reads else 0)
         return frame(self.op, request_id, queue + priority.encode() + reads + self.body, flags)
 
-    def chained_frame(self, features: int, ids: Iterator[int], abandoned: dict[int, Callable[[Reader], Ask | None]]) -> bytes:
-        """The frame of `then`, if the server accepts it. No call waits for its reply, so it counts as abandoned."""
+    def chained_frame(self, ids: Iterator[int], abandoned: dict[int, Callable[[Reader], Ask | None]]) -> bytes:
+        """The frame of `then`. No call waits for its reply, so it counts as abandoned."""
         begin = self.then
         if begin is None or begin.late is None:
             return b""
-        flags = CHAINED if begin.op is Op.BEGIN else 0
-        if flags and not features & messages.CHAINED_BEGIN:
-            return b""
         request_id = next(ids)
         abandoned[request_id] = begin.late
-        return frame(begin.op, request_id, begin.body, flags | begin._flags(features))
+        return frame(begin.op, request_id, begin.body, (CHAINED if begin.op is Op.BEGIN else 0) | begin._flags())
 
     def __repr__(self) -> str:
         return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.
@@ -137,8 +133,6 @@ class Session:
         self._pointer = 0
         self._csn = 0
         self.server: Welcome | None = None
-        self.features = 0
-        """Those of the latest connection."""
         self.reached_server = False
         self.process = process()
         self.unremoved = Pointers()
@@ -213,8 +207,8 @@ class Session:
         wishes = messages.WISH_TOKEN_NAMES if self._tables else messages.WISH_LASTING_SESSION if self.may_last() else b""
         return Ask(Op.HELLO, messages.hello(self._id, self._store, self._label, self._token) + wishes)
 
-    def welcome(self, reply: Reader) -> int:
-        """Processes the reply to a hello, and returns the features of its connection.
+    def welcome(self, reply: Reader) -> None:
+        """Processes the reply to a hello.
 
         Pins the sequencer ID: another sequencer lacks this one's decisions.
         """
@@ -224,8 +218,9 @@ class Session:
         features = messages.read_features(reply)
         if bool(features & messages.TABLES) != self._tables:
             raise wrong_server(self._tables)
-        self.server, self._store, self.reached_server, self.features = server, server.store, True, features
-        return features
+        if not self._tables and features & messages.SEQUENCER != messages.SEQUENCER:
+            raise too_old_server()
+        self.server, self._store, self.reached_server = server, server.store, True
 
     def known(self) -> tuple[Snapshot | None, int, int]:
         """The newest snapshot, pointer and commit number, against which the reply to a request made now is read."""

@@ -54,8 +54,3 @@ class Status(NamedTuple):
     def __str__(self) -> str:
         more = "" if self.csn is None else f" as {self.csn}"
         return self.state.name.lower() + (more if self.cause is None else f", {self.cause.name.lower().replace('_', ' ')}")
-
-
-# Pickles name a class by its module, and a process of an earlier release has to find it there.
-Outcome.__module__ = "seriatim.errors"
-State.__module__ = Cause.__module__ = Status.__module__ = "seriatim.messages"

@@ -15,7 +15,6 @@ from .errors import (
     ServerError,
     TransactionLost,
     UnknownOutcome,
-    Unsupported,
 )
 from .interrupts import reraise_interrupt
 from .messages import Op
@@ -24,7 +23,6 @@ from .table_messages import Failure, TableInfo
 from .wire import Reader, u64
 
 _MAY_HAVE_EFFECT = ("ShuttingDown", "LogFailed", "SlowReader")
-_EXTENDED = (Op.EXTENDED_TRANSACTION, Op.EXTENDED_FOLLOW, Op.JOB_TRANSACTION, Op.WORKER)
 
 
 def exchange(
@@ -55,10 +53,6 @@ def exchange(
             except ServerError as error:
                 reraise_interrupt(error)
                 sent, why = sent or error.name in _MAY_HAVE_EFFECT or error.code not in CODES, error
-                if error.name == "UnknownOp" and copy.op in _EXTENDED:
-                    raise Unsupported(
-                        "this table server is of an earlier release, which lacks this call: upgrade it"
-                    ) from None
                 if not error.passes:
                     raise
             else:

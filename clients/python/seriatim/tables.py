@@ -758,7 +758,7 @@ def open_tables(
     `store` is the expected sequencer ID.
 
     `tls` is an `ssl.SSLContext`, True for the system's certificates, or the path of a CA file, in which `~` is expanded. The
-    file is in PEM or DER format, and has at most 4 MiB. PEM may be encoded as UTF-8, UTF-16 or Latin-1, with any line ends.
+    file is in PEM or DER format, and has at most 4 MiB.
     Without `tls`, the token goes only to loopback addresses and Unix sockets, unless `trust_network` is true.
 
     Each read or commit has `timeout` seconds, by default 10, including reconnects. Without a `timeout`, this call gives up

@@ -3,7 +3,6 @@
 import codecs
 import errno
 import os
-import re
 import ssl
 import threading
 from collections.abc import Callable
@@ -19,7 +18,7 @@ Tls = ssl.SSLContext | str | os.PathLike[str] | bool | None
 _READ_BYTES = 1 << 16
 _FILE_BYTES_MAX = 4 << 20
 _LOCK_SECONDS_MAX = 1.0
-_BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
+_BEGIN = b"-----BEGIN CERTIFICATE-----"
 
 
 def context(tls: Tls) -> ssl.SSLContext | None:
@@ -44,19 +43,23 @@ def _trust(path: str) -> ssl.SSLContext:
         raise InvalidArgument(f"cannot read the CA file {path}: {error.strerror}") from None
     if len(data) > _FILE_BYTES_MAX:
         raise InvalidArgument(f"the CA file {path} is larger than {_FILE_BYTES_MAX >> 20} MiB: check the path")
-    text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "latin-1", "replace")
-    bodies = re.findall(f"{_BEGIN}([A-Za-z0-9+/=\\s]+){_END}", text, re.ASCII)
-    if len(bodies) != text.count(_BEGIN):
-        raise InvalidArgument(f"the CA file {path} contains a truncated or damaged certificate")
-    if not bodies and "PRIVATE KEY-----" in text:
-        raise InvalidArgument(f"the CA file {path} contains a private key and no certificate")
     try:
-        der = b"".join(ssl.PEM_cert_to_DER_cert(_BEGIN + body + _END) for body in bodies) or data
-        if der:  # Without any data the context would trust the system's certificates.
-            return ssl.create_default_context(cadata=der)
+        if data:  # Without any data the context would trust the system's certificates.
+            # `ssl` takes bytes for DER, and text for PEM. That text must be ASCII, even in its comments.
+            return ssl.create_default_context(cadata=data.decode("ascii", "ignore") if _BEGIN in data else data)
     except (ssl.SSLError, ValueError) as error:
         reraise_interrupt(error)
-    raise InvalidArgument(f"the CA file {path} contains no valid certificate in PEM or DER format")
+    raise InvalidArgument(f"the CA file {path} {_why_unusable(data)}")
+
+
+def _why_unusable(data: bytes) -> str:
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return "is UTF-16: save it as UTF-8"
+    if _BEGIN in data:
+        return "contains a certificate that is truncated or has lost its line breaks: copy the file again"
+    if b"PRIVATE KEY-----" in data:
+        return "contains a private key and no certificate"
+    return "contains no valid certificate in PEM or DER format"
 
 
 class Cipher:

@@ -14,7 +14,7 @@ import seriatim
 from seriatim import Outcome, State, aio, chain, messages
 from seriatim.link import Link
 from seriatim.messages import Op
-from seriatim.wire import CHAINED, Reader
+from seriatim.wire import CHAINED
 
 from .fixtures import WithServer, forking
 
@@ -71,15 +71,6 @@ class Chains(WithServer):
                 write(tx)
         self.assertEqual(seen, [[BEGIN], [COMMIT, CHAINED_BEGIN], [COMMIT, CHAINED_BEGIN], [ABORT]])
         self.assert_ended(2, 1)
-
-    def test_server_without_the_feature_gets_plain_begins(self) -> None:
-        self.assertEqual([messages.read_features(Reader(rest)) for rest in (b"", b"\1", b"\3" + bytes(9))], [0, 0, 3])
-        with mock.patch.object(messages, "read_features", return_value=0):
-            client = self.connect()
-        with writes() as seen, client.chain() as transactions:
-            for _ in range(2):
-                transactions.run(write, retries=0)
-        self.assertEqual(seen, [[BEGIN], [COMMIT]] * 2)
 
     def test_chained_transaction_has_the_label(self) -> None:
         with self.client.chain(label="import") as transactions:

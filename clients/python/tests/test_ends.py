@@ -151,12 +151,6 @@ class Ends(WithServer):
         self.assertIs(self.client.settle(pickle.loads(pickle.dumps(tx.write_pointer))).state, State.COMMITTED)
         self.assertFalse(self.client.snapshot().is_visible(tx.write_pointer))
 
-    def test_pickles_name_modules_that_earlier_releases_have(self) -> None:
-        values = seriatim.Outcome.UNKNOWN, seriatim.Status(State.INVALID, None, seriatim.Cause.ASKED)
-        data = pickle.dumps(values, 0)
-        self.assertEqual(set(re.findall(rb"seriatim\.\w+", data)), {b"seriatim.errors", b"seriatim.messages"})
-        self.assertEqual(pickle.loads(data), values)
-
     def test_a_removal_under_an_ended_pointer_allows_no_abort(self) -> None:
         with self.client.transaction() as tx:
             versions = {tx.write_pointer: 1}

@@ -159,10 +159,10 @@ class Texts(unittest.TestCase):
             os.truncate(Path(home, "ca"), size or len(content))
             return tls.context("~/ca").cert_store_stats()["x509"]
 
-    def test_ca_file_loads_whole_in_any_encoding(self) -> None:
+    def test_ca_file_loads_whole(self) -> None:
         first, second = CA_FILE.read_text(), (CERTIFICATES / "second.pem").read_text()
-        for encoding in ("utf-8", "utf-8-sig", "utf-16", "latin-1"):
-            for newline in ("\n", "\r\n", ""):
+        for encoding in ("utf-8", "utf-8-sig", "latin-1"):
+            for newline in ("\n", "\r\n"):
                 self.assertEqual(self.load(f"{first}# Zürich\n{second}".replace("\n", newline).encode(encoding)), 2)
         self.assertEqual(self.load(ssl.PEM_cert_to_DER_cert(first)), 1)
 
@@ -175,6 +175,9 @@ class Texts(unittest.TestCase):
             ("no valid certificate", lambda: self.load(b"")),
             ("no valid certificate", lambda: self.load(b"text")),
             ("truncated", lambda: self.load(CA_FILE.read_bytes()[:200])),
+            ("truncated", lambda: self.load(CA_FILE.read_bytes() + CA_FILE.read_bytes()[:200])),
+            ("line breaks", lambda: self.load(CA_FILE.read_bytes().replace(b"\n", b""))),
+            ("is UTF-16: save it as UTF-8", lambda: self.load(CA_FILE.read_text().encode("utf-16"))),
             ("No such file", lambda: tls.context(CERTIFICATES / "missing")),
         ):
             with self.assertRaisesRegex(InvalidArgument, reason) as caught:

@@ -92,12 +92,6 @@ class Begins(WithQueues):
             for _, sent in self.begins[-2:]:
                 self.assertTrue(wait_ms - spent_ms - 1 <= sent <= wait_ms, f"{sent} for {wait_ms}")
 
-    def test_server_without_queues_gets_a_plain_begin(self) -> None:
-        self.patch(messages, "read_features", return_value=messages.CHAINED_BEGIN)
-        with self.connect().transaction(queue="k") as tx:
-            tx.write("k")
-        self.assertEqual((self.queues(), tx.csn), ([None], 1))
-
     def test_wrong_queue_is_refused(self) -> None:
         for queue in (-1, 2**64):
             self.assertRaises(seriatim.InvalidArgument, self.client.transaction, queue=queue)
@@ -168,13 +162,7 @@ class Runs(WithQueues):
         self.client.transactional(queue=7)(self.change)()
         self.assertEqual((self.queues(), self.jitter.call_count), ([7, 7], 1))
 
-    def test_every_attempt_pauses_without_queues(self) -> None:
-        self.patch(messages, "read_features", return_value=0)
-        self.losses = 2
-        self.connect().run(self.change)
-        self.assertEqual((self.queues(), self.jitter.call_count), ([None] * 3, 2))
-
-    def test_reader_pauses_if_the_server_cannot_queue_readers(self) -> None:
+    def test_reader_queues_without_a_pause(self) -> None:
         def read(tx: Any) -> None:
             tx.read("k")
             tx.write("own")
@@ -183,9 +171,6 @@ class Runs(WithQueues):
 
         self.client.run(read)
         self.assertEqual((self.queues(), self.jitter.call_count), ([None, K], 0))
-        self.patch(messages, "read_features", return_value=messages.QUEUED_BEGIN | messages.PRIORITY_BEGIN)
-        self.connect().run(read)
-        self.assertEqual((self.queues(), self.jitter.call_count), ([None, None], 1))
 
     def test_function_queues_while_it_changes_the_key(self) -> None:
         def run(key: str = "k") -> None:

@@ -128,16 +128,6 @@ class TableServer(Server):
     _DEFAULTS = ()
 
 
-class DirectTableServer(TableServer):
-    """Serves a direct database, which only a Rust program can create. It therefore has the data of a compatibility test."""
-
-    def __init__(self, directory: Path, *options: str, host: str | None = None) -> None:
-        super().__init__(directory, *options, host=host)
-        fixture = ROOT / "verify/compat/stored-d59a238.tar.gz"
-        unpack = ["tar", "-xzf", str(fixture), "--no-same-owner", "--strip-components=2", "direct/embedded/data"]
-        subprocess.run(unpack, cwd=directory, check=True)
-
-
 class Shared:
     """The servers for all scenarios that harm none. Each starts when it is first needed."""
 
@@ -163,9 +153,6 @@ class Shared:
     async def tables_with_drops(self) -> Server:
         """A table server with a history of its feed. Scenarios drop tables there, so each follower needs a filter."""
         return await self._server("drops", TableServer, *SMALL)
-
-    async def direct_tables(self) -> Server:
-        return await self._server("direct", DirectTableServer, *SMALL)
 
     async def pair(self) -> list[Server]:
         """Two table servers of one database in Redis."""

@@ -13,7 +13,6 @@ import {
   LostError,
   OverloadedError,
   type SeriatimError,
-  ServerError,
   StoreError,
   TableConflictError,
   UnavailableError,
@@ -38,8 +37,6 @@ const Fault = {
   reused: 12,
 } as const;
 const FeedReason = { gone: 1, restored: 2, cleared: 4 } as const;
-/** The code of the error frame UnknownOp. */
-const UNKNOWN_OP = 2;
 
 /** The actions of Follow. The last two need the extended form. */
 export const Follow = { open: 0, poll: 1, acknowledge: 2, firstCopy: 3, remove: 4, consume: 5, watch: 6 } as const;
@@ -131,13 +128,6 @@ export class TableCall<T> extends SimpleCall<T> {
         this.fail(error);
       }
     }
-  }
-
-  override refused(refusal: Refusal): void {
-    const isExtended = this.op >= Op.extendedTransaction;
-    const isUnknown = refusal.error instanceof ServerError && refusal.error.code === UNKNOWN_OP;
-    if (!isExtended || !isUnknown) super.refused(refusal);
-    else this.fail(new UnsupportedError("this table server is of an earlier release, which lacks this call: upgrade the server"));
   }
 }
 

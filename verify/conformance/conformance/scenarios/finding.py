@@ -5,7 +5,7 @@ import contextlib
 import time
 from typing import get_args
 
-from proxy import REPLY, Connection, Frame, cut, hold, refuse
+from proxy import REPLY, Connection, Frame, cut, hold, refuse, replace
 
 from seriatim.messages import Op
 
@@ -19,6 +19,7 @@ GRACE_SECONDS = 5
 STALL_SECONDS = 5
 """What a busy machine may add to a deadline."""
 
+BAD_VERSION = 3
 WRONG_STORE = 10
 
 
@@ -112,6 +113,22 @@ async def name_leaves_an_address_that_refuses(stage: Stage) -> None:
     first.trap(Op.HELLO, refuse(WRONG_STORE, closes=True), times=NEVER)
     first.disconnect()
     await client.committed("a")
+
+
+@scenario()
+async def server_that_lacks_a_feature_is_refused(stage: Stage) -> None:
+    at = 54  # The features in the reply to a Hello.
+    server = await stage.server()
+
+    def without_bit_11(welcome: bytes) -> bytes:
+        return welcome[: at + 1] + bytes((welcome[at + 1] & ~8,)) + welcome[at + 2 :]
+
+    for change in (without_bit_11, lambda welcome: welcome[:at]):
+        proxy = await stage.proxy(server)
+        proxy.trap(Op.HELLO + REPLY, replace(change), times=NEVER)
+        error = await fails(stage.connect(proxy.address, timeout_ms=PATIENT), "server", code=BAD_VERSION, retryable=False)
+        expect("upgrade the server" in error["message"], f"the remedy in {error['message']!r}")
+    await (await stage.connect(proxy.address, server.address, timeout_ms=PATIENT)).committed("a")
 
 
 @scenario(alone=True)

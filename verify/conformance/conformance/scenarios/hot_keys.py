@@ -4,14 +4,14 @@ import asyncio
 import contextlib
 import itertools
 
-from proxy import ALWAYS, REPLY, Frame, replace
+from proxy import Frame
 
 from seriatim import change_id
 from seriatim.messages import Op
 from seriatim.wire import PRIORITY, QUEUED, READS, Reader
 
 from ..adapter import StepError
-from ..handles import PATIENT, Client, Transaction
+from ..handles import Client, Transaction
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import until
 
@@ -210,19 +210,3 @@ async def queued_begin_says_what_it_only_reads(stage: Stage) -> None:
     for uses, flag in (("adds", READS), ("reads writes", 0), ("reads marks", 0), ("reads adds", 0)):
         await lose(client, rival, 1, **dict.fromkeys(uses.split(), hot))
         equal(proxy.seen(Op.BEGIN)[-1].flags, QUEUED | PRIORITY | flag, f"the flags after {uses}")
-
-
-@scenario()
-async def old_server_queues_readers_to_reserve(stage: Stage) -> None:
-    """A server without feature bit 11 would let readers pass one by one, so they queue for nothing else."""
-
-    def without_bit_11(welcome: bytes) -> bytes:
-        at = 55  # The second byte of the features.
-        return welcome[:at] + bytes((welcome[at] & ~8,)) + welcome[at + 1 :]
-
-    proxy = await stage.proxy(await stage.server())
-    proxy.trap(Op.HELLO + REPLY, replace(without_bit_11), ALWAYS)
-    client = await stage.connect(proxy.address, timeout_ms=PATIENT, reply_timeout_ms=PATIENT)
-    await lose(client, await stage.connect(proxy.server.address), 3, reads=["hot"], writes=["own"])
-    equal([begin.flags for begin in proxy.seen(Op.BEGIN)], [0, 0, 0, QUEUED | PRIORITY], "the flags")
-    equal(set(priority_of(proxy.seen(Op.BEGIN)[-1])[1]), {change_id("hot"), change_id("own")}, "the reserved IDs")

@@ -1,15 +1,10 @@
-"""Tables: the extended calls with an earlier release's server, a direct database, and a token that lacks their rights."""
+"""Tables: the extended calls with a token that lacks their rights."""
 
 from collections.abc import Awaitable, Callable
 
-from proxy import ALWAYS, refuse
-
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import TableServer
-from ..table_frames import EXTENDED
-from ..tables import Tables, integer
-
-_UNKNOWN_OP = 2
+from ..tables import Tables
 
 
 def _extended_calls(db: Tables) -> dict[str, Callable[[], Awaitable[object]]]:
@@ -39,38 +34,6 @@ def _extended_calls(db: Tables) -> dict[str, Callable[[], Awaitable[object]]]:
         "failed_jobs": lambda: db.call("failed_jobs"),
         "work": lambda: db.work(idle_ms=0).next_job(),
     }
-
-
-async def _plain_calls_work(db: Tables) -> None:
-    """These need no extended request, although they are as new as the others."""
-    key, counters = ["a", integer(1)], f"{db.table}-counters"
-    await db.call("put", keys=[key], value="1")
-    await db.call("add", table=counters, key="n", amount="1")
-    tx = await db.run(deadline_ms=60_000)
-    await tx.do("scan", prefix=["a"])
-    equal((await tx.do("next", count=9, tuples=True))["entries"], [[key, "1"]], "a scan of a tuple")
-    equal(await tx.get("refused"), None, "the write of a refused call")
-    await tx.end()
-
-
-@scenario()
-async def table_server_of_an_earlier_release(stage: Stage) -> None:
-    proxy, db, _ = await stage.proxied_tables()
-    trap = proxy.trap(EXTENDED, refuse(_UNKNOWN_OP), ALWAYS)
-    for number, (name, call) in enumerate(_extended_calls(db).items(), 1):
-        error = await fails(call(), "unsupported", retryable=False)
-        expect("upgrade" in error["message"].lower(), f"{name}: the remedy in {error['message']!r}")
-        equal(len(trap.caught), number, f"{name}: the extended requests so far")
-    await _plain_calls_work(db)
-
-
-@scenario()
-async def table_direct_database(stage: Stage) -> None:
-    db = await stage.tables((await stage.shared.direct_tables()).address)
-    for name, call in _extended_calls(db).items():
-        error = await fails(call(), "unsupported", retryable=False)
-        expect("logged" in error["message"], f"{name}: the remedy in {error['message']!r}")
-    await _plain_calls_work(db)
 
 
 @scenario()

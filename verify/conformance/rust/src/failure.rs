@@ -206,6 +206,7 @@ fn of_cause(cause: &Cause) -> Value {
         Cause::Protocol(ProtocolError::PointerWentBack { .. } | ProtocolError::SnapshotWentBack { .. }) => {
             kind("went-back")
         }
+        Cause::ServerTooOld => json!({"kind": "server", "code": ErrorCode::BadVersion.to_u16()}),
         Cause::TokenInPlainText => kind("untrusted"),
         Cause::Protocol(_) => kind("protocol"),
         _ => kind("unavailable"),

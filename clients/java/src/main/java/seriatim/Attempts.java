@@ -147,8 +147,7 @@ final class Attempts {
         }
         SeriatimException refusal = tx == null ? null : tx.lifecycle().refusal();
         Long lost = null;
-        if (refusal instanceof ConflictException conflict
-                && engine.session().server().hasQueues()) {
+        if (refusal instanceof ConflictException conflict) {
             lost = conflict.changeId();
             hotKeys.conflicted(function, lost);
             allLost = new HashSet<>(allLost);
@@ -170,8 +169,7 @@ final class Attempts {
             // The queue did not help: the winner is outside it, or the lease was too short.
             priority = priority.reserving(allLost, tx.lifecycle().changes(), Time.now() - begunAt);
         }
-        boolean joinsQueue =
-                queue == null && lost != null && !priority.skipsQueue(engine.session().server());
+        boolean joinsQueue = queue == null && lost != null;
         queue = lost;
         pause = joinsQueue ? 0 : Time.pause(failures);
         failures++;

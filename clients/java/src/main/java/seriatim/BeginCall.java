@@ -30,27 +30,23 @@ final class BeginCall extends Call<BeginCall.Begun> {
     }
 
     @Override
-    int frameFlags(Welcome server) {
-        boolean isRegistered = server.hasRegisteredBegins() && engine().stores().hasNamed();
-        return orderFlags(server) | (isRegistered ? REGISTERED : 0);
+    int frameFlags() {
+        return orderFlags() | (engine().stores().hasNamed() ? REGISTERED : 0);
     }
 
     /** The flags that say when the server begins it. */
-    private int orderFlags(Welcome server) {
+    private int orderFlags() {
         if (chained) {
             return CHAINED;
         }
-        if (options.queue() == null || !server.hasQueues()) {
+        if (options.queue() == null) {
             return 0;
         }
         Priority priority = options.priority();
-        if (priority != null && priority.skipsQueue(server)) {
-            return 0;
-        }
-        if (priority == null || !server.hasPriorities()) {
+        if (priority == null) {
             return QUEUED;
         }
-        return QUEUED | PRIORITY | (priority.hasReads() && server.hasQueuedReads() ? READS : 0);
+        return QUEUED | PRIORITY | (priority.hasReads() ? READS : 0);
     }
 
     /**
@@ -66,7 +62,7 @@ final class BeginCall extends Call<BeginCall.Begun> {
 
     @Override
     void encode(Encoder out, Exchange exchange) {
-        int flags = orderFlags(engine().session().server());
+        int flags = orderFlags();
         if ((flags & QUEUED) != 0) {
             // The wait ends well before the call, the connection or the transaction would time out.
             long patience =

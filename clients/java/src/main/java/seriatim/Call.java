@@ -34,7 +34,7 @@ abstract class Call<T> extends Calls.Node {
     /** Reads the reply for all calls of the exchange. An exception makes them give up. */
     abstract void reply(Decoder in, Exchange exchange);
 
-    int frameFlags(Welcome server) {
+    int frameFlags() {
         return 0;
     }
 
@@ -49,7 +49,7 @@ abstract class Call<T> extends Calls.Node {
     }
 
     /** A call to send right behind this one, or null. */
-    Call<?> takeFollower(Welcome server) {
+    Call<?> takeFollower() {
         return null;
     }
 

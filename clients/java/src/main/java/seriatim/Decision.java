@@ -142,10 +142,10 @@ final class Decision extends Call<Long> {
     }
 
     @Override
-    Call<?> takeFollower(Welcome server) {
+    Call<?> takeFollower() {
         BeginCall begin = follower;
         follower = null;
-        return server.hasChains() && !isDone() ? begin : null;
+        return isDone() ? null : begin;
     }
 
     @Override

@@ -624,7 +624,7 @@ final class Engine {
         }
         link.send(sharers, session.known(), now);
         dueAt(now + patience());
-        Call<?> follower = call.takeFollower(link.server());
+        Call<?> follower = call.takeFollower();
         if (follower != null && !follower.isDone()) {
             follower.startClock(now);
             calls.add(follower);

@@ -98,7 +98,7 @@ final class Link {
     void send(List<Call<?>> calls, Session.Known known, long now) {
         Call<?> first = calls.get(0);
         Exchange exchange = new Exchange(first.op(), calls, now, known);
-        int start = out.startFrame(exchange.op(), first.frameFlags(server), ++lastId);
+        int start = out.startFrame(exchange.op(), first.frameFlags(), ++lastId);
         first.encode(out, exchange);
         int length = out.endFrame(start);
         if (length > server.bodyLimit()) {

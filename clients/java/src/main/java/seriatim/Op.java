@@ -39,7 +39,7 @@ enum Op {
         return code;
     }
 
-    /** Whether a table server of an earlier release lacks it. */
+    /** Whether it has the fields of an extended request. */
     boolean isExtended() {
         return code >= TRANSACTION_EXTENDED.code;
     }

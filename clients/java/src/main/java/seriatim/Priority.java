@@ -48,13 +48,6 @@ final class Priority {
         return isReader || reservedReads > 0;
     }
 
-    /**
-     * An older server would let readers pass one by one, so a reader queues there only to reserve.
-     */
-    boolean skipsQueue(Welcome server) {
-        return isReader && !reserves() && !server.hasQueuedReads();
-    }
-
     /** After an attempt that took this long, and lost although it was queued. */
     Priority reserving(Set<Long> lost, ChangeSet changes, long took) {
         Set<Long> writes = changes.writes().keySet();

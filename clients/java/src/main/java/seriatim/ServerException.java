@@ -7,6 +7,7 @@ import java.util.Set;
 public class ServerException extends SeriatimException {
     static final int FRAME_TOO_LARGE = 1;
     static final int UNKNOWN_OP = 2;
+    static final int BAD_VERSION = 3;
     static final int DISK_FULL = 8;
     static final int WRONG_STORE = 10;
     static final int NOT_LEADER = 11;

@@ -83,6 +83,12 @@ final class Session {
                             : "this is a sequencer: call Client.connect, or give Tables.open the"
                                     + " address of `seriatim tables serve` (port 7650 by default)");
         }
+        if (!welcome.hasTables() && !welcome.hasSequencerFeatures()) {
+            throw new ServerException(
+                    ServerException.BAD_VERSION,
+                    true,
+                    "the server is too old for this client: upgrade the server");
+        }
         if (sequencerId != null && !Arrays.equals(sequencerId, welcome.sequencerId())) {
             throw new WrongStoreException(
                     true, "the server has another sequencer ID: check the address");

@@ -87,7 +87,7 @@ final class StepCall<T> extends TableCall<T> {
     }
 
     @Override
-    Call<?> takeFollower(Welcome server) {
+    Call<?> takeFollower() {
         SpareCall begin = follower;
         follower = null;
         return begin;

@@ -88,11 +88,7 @@ class TableCall<T> extends Call<T> {
         if (refusal.hadNoEffect()) {
             copiesInDoubt--;
         }
-        if (op.isExtended() && refusal.code() == ServerException.UNKNOWN_OP) {
-            giveUp(UnsupportedException.ofEarlierRelease());
-        } else {
-            super.refused(refusal);
-        }
+        super.refused(refusal);
     }
 
     @Override

@@ -61,8 +61,7 @@ final class TemporaryServer {
             process.destroy();
             throw failure(
                     String.format(
-                            "`%s tables serve --temporary` did not start: upgrade Seriatim if it"
-                                    + " lacks that option. It said: %s",
+                            "`%s tables serve --temporary` did not start. It said: %s",
                             binary,
                             new String(Files.readAllBytes(log), StandardCharsets.UTF_8).strip()),
                     null);

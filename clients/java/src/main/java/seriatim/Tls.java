@@ -1,7 +1,6 @@
 package seriatim;
 
 import java.io.ByteArrayInputStream;
-import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
@@ -13,10 +12,7 @@ import java.security.cert.Certificate;
 import java.security.cert.CertificateException;
 import java.security.cert.CertificateFactory;
 import java.security.cert.X509Certificate;
-import java.util.Base64;
 import java.util.List;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
 
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLEngine;
@@ -30,8 +26,6 @@ import javax.net.ssl.TrustManagerFactory;
 final class Tls {
     private static final int FILE_BYTES_MAX = 4 << 20;
     private static final String BEGIN = "-----BEGIN CERTIFICATE-----";
-    private static final Pattern PEM =
-            Pattern.compile(BEGIN + "([A-Za-z0-9+/=\\s]+)-----END CERTIFICATE-----");
 
     private final SSLContext context;
     private final boolean isUsers;
@@ -74,15 +68,19 @@ final class Tls {
         Arguments.require(
                 data.length <= FILE_BYTES_MAX,
                 "the CA file " + file + " is larger than 4 MiB: check the path");
+        String text = new String(data, StandardCharsets.UTF_8).replace("\ufeff", "");
+        // The runtime reads PEM and DER, but no byte-order mark.
+        byte[] content = text.contains(BEGIN) ? text.getBytes(StandardCharsets.UTF_8) : data;
         try {
             KeyStore roots = KeyStore.getInstance(KeyStore.getDefaultType());
             roots.load(null, null);
             for (Certificate root :
                     CertificateFactory.getInstance("X.509")
-                            .generateCertificates(new ByteArrayInputStream(der(file, data)))) {
+                            .generateCertificates(new ByteArrayInputStream(content))) {
                 roots.setCertificateEntry("root " + roots.size(), root);
             }
-            if (roots.size() == 0) {
+            // The runtime skips a truncated last certificate silently.
+            if (roots.size() < Math.max(1, text.split(BEGIN, -1).length - 1)) {
                 throw new CertificateException();
             }
             TrustManagerFactory trust =
@@ -92,33 +90,22 @@ final class Tls {
             context.init(null, trust.getTrustManagers(), null);
             return new Tls(context, false);
         } catch (GeneralSecurityException | IOException _) {
-            throw new IllegalArgumentException(
-                    "the CA file " + file + " contains no valid certificate in PEM or DER format");
+            throw new IllegalArgumentException("the CA file " + file + " " + whyUnusable(data));
         }
     }
 
-    /**
-     * The runtime's own PEM parser refuses UTF-16, a byte-order mark, and a key beside the
-     * certificates.
-     */
-    private static byte[] der(Path file, byte[] data) {
-        boolean utf16 =
-                data.length > 1
-                        && (data[0] == -1 && data[1] == -2 || data[0] == -2 && data[1] == -1);
-        String text =
-                new String(data, utf16 ? StandardCharsets.UTF_16 : StandardCharsets.ISO_8859_1);
-        ByteArrayOutputStream der = new ByteArrayOutputStream();
-        Matcher block = PEM.matcher(text);
-        for (int at = text.indexOf(BEGIN); at >= 0; at = text.indexOf(BEGIN, at + 1)) {
-            Arguments.require(
-                    block.region(at, text.length()).lookingAt(),
-                    "the CA file " + file + " contains a truncated or damaged certificate");
-            der.writeBytes(Base64.getMimeDecoder().decode(block.group(1)));
+    private static String whyUnusable(byte[] data) {
+        String bytes = new String(data, StandardCharsets.ISO_8859_1);
+        if (bytes.startsWith("\377\376") || bytes.startsWith("\376\377")) {
+            return "is UTF-16: save it as UTF-8";
         }
-        Arguments.require(
-                der.size() > 0 || !text.contains("PRIVATE KEY-----"),
-                "the CA file " + file + " contains a private key and no certificate");
-        return der.size() > 0 ? der.toByteArray() : data;
+        if (bytes.contains("PRIVATE KEY-----")) {
+            return "contains a private key: give a file that has only certificates";
+        }
+        return bytes.contains(BEGIN)
+                ? "contains a certificate that is truncated or has lost its line breaks: copy the"
+                        + " file again"
+                : "contains no valid certificate in PEM or DER format";
     }
 
     /** Whether the context is the user's own. */

@@ -4,6 +4,11 @@ import java.nio.charset.StandardCharsets;
 
 /** The reply to a Hello. */
 final class Welcome {
+    /** The feature bits that a sequencer must have. */
+    static final long SEQUENCER_FEATURES = 0b1101_1011_1111;
+
+    private static final long TABLES = 64;
+
     /** Asks a table server to tell a follower the token of each commit. */
     private static final int WISH_TOKEN_NAMES = 2;
 
@@ -88,29 +93,11 @@ final class Welcome {
         return gracePeriod;
     }
 
-    boolean hasChains() {
-        return (features & 1) != 0;
-    }
-
-    boolean hasQueues() {
-        return (features & 2) != 0;
-    }
-
-    /** Whether a begin can promise that its stores are registered. */
-    boolean hasRegisteredBegins() {
-        return (features & 8) != 0;
-    }
-
     boolean hasTables() {
-        return (features & 64) != 0;
+        return (features & TABLES) != 0;
     }
 
-    boolean hasPriorities() {
-        return (features & 16) != 0;
-    }
-
-    /** Whether readers can share a turn and a reservation. */
-    boolean hasQueuedReads() {
-        return (features & 2048) != 0;
+    boolean hasSequencerFeatures() {
+        return (features & SEQUENCER_FEATURES) == SEQUENCER_FEATURES;
     }
 }

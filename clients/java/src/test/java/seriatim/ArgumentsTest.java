@@ -96,17 +96,15 @@ public final class ArgumentsTest {
                         + "\r\n-----END CERTIFICATE-----\r\n";
         String key = "-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----\n";
         Path file = FOLDER.newFile().toPath();
-        for (byte[] good :
-                List.of(
-                        der,
-                        (key + pem + pem).getBytes(StandardCharsets.UTF_8),
-                        pem.getBytes(StandardCharsets.UTF_16))) {
+        for (byte[] good : List.of(der, ("\ufeff" + pem + pem).getBytes(StandardCharsets.UTF_8))) {
             assertNotNull(CLIENT.withTls(Files.write(file, good)).tls());
         }
-        for (String bad : List.of("", "secret", key, pem + pem.substring(0, 100))) {
+        for (String bad : List.of("", "secret", key, key + pem, pem + pem.substring(0, 100))) {
             Files.writeString(file, bad);
             assertFalse(refused(() -> CLIENT.withTls(file)).contains("secret"));
         }
+        Files.writeString(file, pem, StandardCharsets.UTF_16);
+        assertTrue(refused(() -> CLIENT.withTls(file)).endsWith("is UTF-16: save it as UTF-8"));
         assertTrue(refused(() -> CLIENT.withTls(file.resolveSibling("absent"))).contains("absent"));
     }
 

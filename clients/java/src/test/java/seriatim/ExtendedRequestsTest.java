@@ -99,14 +99,12 @@ public final class ExtendedRequestsTest {
         }
     }
 
-    /** The server's own text would only name an opcode. */
     @Test
-    public void earlierServerGivesUnsupportedAndTheRemedy() throws IOException {
+    public void refusedCommitIsNotInDoubtAndAborts() throws IOException {
         CompletableFuture<?> commit = start(() -> db.commit(tx -> tx.delete("t", "k")));
         peer.reply(peer.expect(Op.TRANSACTION), ok());
         peer.refuse(peer.expect(Op.TRANSACTION_EXTENDED), ServerException.UNKNOWN_OP);
-        SeriatimException error = Peer.failure(UnsupportedException.class, commit);
-        assertTrue(error.getMessage().endsWith("upgrade it"));
+        SeriatimException error = Peer.failure(ServerException.class, commit);
         assertSame(Outcome.NOT_COMMITTED, error.outcome());
         expectAction(StepCall.ABORT);
     }

@@ -44,7 +44,7 @@ final class Peer implements AutoCloseable {
             new ServerSocket(0, 8, InetAddress.getByName("127.0.0.1"));
     private Client client;
     private Tables tables;
-    private long features = 3;
+    private long features = Welcome.SEQUENCER_FEATURES;
     private Socket socket;
     private long pointer = 100;
 
@@ -74,7 +74,7 @@ final class Peer implements AutoCloseable {
 
     /** A sequencer for the client of another peer. */
     static Peer withoutClient() throws IOException {
-        return new Peer(3);
+        return new Peer(Welcome.SEQUENCER_FEATURES);
     }
 
     static Peer ofTables() throws IOException {

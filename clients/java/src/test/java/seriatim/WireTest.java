@@ -91,7 +91,7 @@ public final class WireTest {
         Welcome welcome = new Welcome(Checkout.decoder(Checkout.body("hello reply")));
         assertEquals(1024, welcome.beginLimit());
         assertEquals(60 * Time.SECOND, welcome.snapshotAge());
-        assertFalse(welcome.hasChains());
+        assertFalse(welcome.hasSequencerFeatures());
     }
 
     /** One transaction after another, through the public API. */

@@ -276,7 +276,7 @@ public final class WorkerTest {
     public void refusedTakeEndsTheWorker() throws IOException {
         CompletableFuture<?> worker = start(() -> db.work("q", _ -> {}));
         peer.refuse(expectOfWorker(WorkerCall.TAKE), ServerException.UNKNOWN_OP);
-        Peer.failure(UnsupportedException.class, worker);
+        Peer.failure(ServerException.class, worker);
         worker = start(() -> db.work("q", _ -> {}));
         peer.refuse(expectOfWorker(WorkerCall.TAKE), ServerException.UNAUTHORIZED);
         Peer.failure(UnauthorizedException.class, worker);
