@@ -2,7 +2,7 @@
 # Tests this tree's binaries (SERIATIM_BIN, or target/debug/seriatim) against the earlier releases. README.md explains the tests.
 #
 #   run.sh                                    the stored data of all releases, and the newest release's handbook
-#   run.sh --binaries                         also that release's own clients and its binary, which it builds first
+#   run.sh --binaries                         also a rolling upgrade from that release's binary, which it builds first
 #   run.sh [--binaries] RELEASE [TESTS...]    one release, and only the named tests: run.sh fbb9ef8 test_stored.DirectTables
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -37,7 +37,7 @@ for release in "${releases[@]}"; do
         start "$release" "${chosen[@]}"
     else
         start "$release" test_stored
-        if [[ $release == "$newest" ]]; then start "$release" test_handbook test_programs.OldClients; fi
+        if [[ $release == "$newest" ]]; then start "$release" test_handbook; fi
     fi
 done
 if ((${#running[@]} == 0)); then
@@ -47,7 +47,7 @@ fi
 wait_for_tests
 
 if $with_binary && [[ $newest == "$only"* && ${#chosen[@]} == 0 ]]; then
-    for tests in test_programs.OldExamples test_newest_{servers,logged,direct}; do start "$newest" "$tests"; done
+    start "$newest" test_rolling
     wait_for_tests
 fi
 exit "$code"

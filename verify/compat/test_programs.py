@@ -1,46 +1,14 @@
-"""The newest release's clients work with this tree's server. These tests need no old binary."""
+"""Runs the examples of a release's pages with this tree's server, for `test_handbook.py`."""
 
-import asyncio
 import os
-import sys
 import unittest
 
-from processes import NEW, OLD_TREE, Case, commit, run
-
-import seriatim
-from seriatim import State, aio
+from processes import NEW, OLD_TREE, run
 
 JUNIT = "/usr/share/java/junit4.jar"
 # The programs run for seconds, so optimising them would only cost time.
 QUICK_JAVA = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 QUICK_GO = {"GOFLAGS": "-buildvcs=false -gcflags=-N -ldflags=-w", "GOTOOLCHAIN": "local", "GOWORK": "off"}
-
-
-class OldClients(Case):
-    def test_old_python_client_commits_and_conflicts(self) -> None:
-        with seriatim.connect(self.box.serve(NEW, "data").address) as client:
-            with self.assertRaises(seriatim.Conflict) as raised, client.transaction() as loser:
-                loser.write(b"alice")
-                winner = commit(client)
-            self.assertEqual(raised.exception.winner, winner)
-            self.assertFalse(loser.is_visible(winner))
-            self.assertTrue(client.snapshot().is_visible(winner))
-            self.assertGreater(client.timestamps(3)[0], winner)
-
-    def test_old_asyncio_client_commits(self) -> None:
-        async def outcome(address: str) -> State:
-            async with await aio.connect(address) as client:
-                async with client.transaction() as tx:
-                    tx.write(b"alice")
-                return (await client.status(tx.write_pointer)).state
-
-        self.assertEqual(asyncio.run(outcome(self.box.serve(NEW, "data").address)), State.COMMITTED)
-
-    def test_old_python_example_pays(self) -> None:
-        example = (OLD_TREE / "clients/python/examples/first.py").read_text()
-        self.assertIn("127.0.0.1:7600", example)
-        program = example.replace("127.0.0.1:7600", self.box.serve(NEW, "data").address)
-        self.assertEqual(run(sys.executable, "-B", "-c", program), "{'alice': 7, 'bob': 3}\n")
 
 
 class OldExamples(unittest.TestCase):
