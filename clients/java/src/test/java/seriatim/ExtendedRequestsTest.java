@@ -99,6 +99,7 @@ public final class ExtendedRequestsTest {
         }
     }
 
+    /** The server has not read the request, so the transaction is still open there. */
     @Test
     public void refusedCommitIsNotInDoubtAndAborts() throws IOException {
         CompletableFuture<?> commit = start(() -> db.commit(tx -> tx.delete("t", "k")));
