@@ -516,10 +516,9 @@ impl Db {
         self.backend.logged("collect garbage")?.collect()
     }
 
-    /// The sequencer's short bound, up to which commits may overwrite rows in the stores. `None` if the sequencer has
-    /// no such bound. It is meant for benchmarks, and is not a stable API.
+    /// The sequencer's short bound, up to which commits may overwrite rows in the stores. It is meant for benchmarks, and is not a stable API.
     #[doc(hidden)]
-    pub fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
+    pub fn short_bound(&self) -> Result<WritePointer, Error> {
         Ok(self.backend.coordinator.short_bound()?)
     }
 

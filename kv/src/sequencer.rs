@@ -134,7 +134,7 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// The write pointer up to which stores may overwrite rows. Every open transaction, and every snapshot that was
     /// taken in the last second, sees all commits up to it.
-    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError>;
+    fn short_bound(&self) -> Result<WritePointer, TransportError>;
 
     /// The write pointers up to which a cleaner may now remove versions from a store. Use these bounds with a snapshot
     /// that is taken after this call.
@@ -377,7 +377,7 @@ impl<C: Coordinator> Coordinator for Arc<C> {
         (**self).feed(request)
     }
 
-    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
+    fn short_bound(&self) -> Result<WritePointer, TransportError> {
         (**self).short_bound()
     }
 

@@ -12,14 +12,14 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
-import test_programs
+import old_examples
 from processes import NEW, OLD_TREE, ROOT, Case, run
 
 # This tree's clients beside the release's pages and examples.
 TREE = ROOT / "target/compat/handbook"
 CLIENTS = ("clients", "formats/wire", "package.json")
 PAGES = ("README.md", "docs/*.md", "client/*.md", "clients/*/*.md", "kv/README.md")
-RUST_PAGES = ("kv/README.md", "client/README.md", "client/SEQUENCER.md", "docs/rust.md", "docs/embedded.md", "docs/older.md")
+RUST_PAGES = ("kv/README.md", "client/README.md", "client/SEQUENCER.md", "docs/rust.md", "docs/embedded.md")
 RUST_CRATES = (
     "seriatim_client",
     "seriatim_core",
@@ -42,6 +42,8 @@ class Step(NamedTuple):
 
 
 STEPS: tuple[Step, ...] = (Step("examples/shop/orders/go.mod", "go 1.21", "go 1.27", "The Go client needs Go 1.27"),)
+# The page of features that are gone, and words of their entry in the changelog.
+WITHDRAWN_PAGE, WITHDRAWN_ENTRY = "docs/older.md", "Direct databases and stores in layout 1 are refused"
 
 
 def setUpModule() -> None:  # noqa: N802
@@ -51,6 +53,7 @@ def setUpModule() -> None:  # noqa: N802
     for pattern in PAGES:
         for page in OLD_TREE.glob(pattern):
             copy(page.relative_to(OLD_TREE), OLD_TREE)
+    (TREE / WITHDRAWN_PAGE).unlink()
     shutil.copytree(OLD_TREE / "examples", TREE / "examples")
     for step in STEPS:
         text = (TREE / step.page).read_text()
@@ -67,15 +70,15 @@ def blocks(page: Path, language: str) -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE)
 
 
-class Examples(test_programs.OldExamples):
+class Examples(old_examples.OldExamples):
     tree = TREE
 
 
 class Pages(Case):
     def test_changelog_has_every_step(self) -> None:
         changelog = " ".join((ROOT / "CHANGELOG.md").read_text().split())
-        for step in STEPS:
-            self.assertIn(step.entry, changelog)
+        for entry in (WITHDRAWN_ENTRY, *(step.entry for step in STEPS)):
+            self.assertIn(entry, changelog)
 
     def test_python_programs_run(self) -> None:
         pages = [TREE / "README.md", *sorted(TREE.glob("docs/*.md")), *sorted(TREE.glob("clients/python/*.md"))]

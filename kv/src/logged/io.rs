@@ -60,18 +60,14 @@ pub trait Io {
     /// Asks the sequencer for the write pointers up to which garbage collection may remove old versions.
     async fn clean_bound(&self) -> Result<CleanBound, Error>;
     /// Asks the sequencer for the *short bound*: the write pointer up to which every open transaction, and every
-    /// snapshot of the last second, sees all commits. `None` if the sequencer has no such bound.
-    async fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
-        Ok(None)
-    }
-    /// Whether a transaction is still open. Returns false if the sequencer cannot tell.
-    async fn is_open(&self, _tx: WritePointer) -> Result<bool, Error> {
-        Ok(false)
-    }
+    /// snapshot of the last second, sees all commits.
+    async fn short_bound(&self) -> Result<WritePointer, Error>;
+    /// Whether a transaction is still open.
+    async fn is_open(&self, tx: WritePointer) -> Result<bool, Error>;
     /// Enters the database under `name` in the sequencer's registry of stores. Programs refuse to open a database that
     /// is not in this registry.
     async fn register(&self, name: &StoreName) -> Result<(), Error>;
-    /// Whether the sequencer's registry of stores has the database `name`. Returns true if the sequencer cannot tell.
+    /// Whether the sequencer's registry of stores has the database `name`.
     async fn is_registered(&self, name: &StoreName) -> Result<bool, Error>;
     /// Tells the sequencer's registry of stores that the database `name` has been cleaned up to the pointer `bound`.
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error>;

@@ -90,7 +90,7 @@ struct Goal {
     end: FeedPosition,
     /// The last entry that is not held back from a store that takes overwrites.
     due: CommitNumber,
-    /// The write pointer up to which entries may be applied as overwrites, if the sequencer has such a bound.
+    /// The write pointer up to which entries may be applied as overwrites. `None` just after a restore.
     short_bound: Option<WritePointer>,
 }
 

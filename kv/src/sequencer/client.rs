@@ -92,7 +92,7 @@ impl Coordinator for Client {
     }
 
     fn entries(&self) -> Result<Vec<(StoreName, RegisteredStore)>, TransportError> {
-        Ok(self.registry()?.unwrap_or_default())
+        Ok(self.registry()?)
     }
 
     fn limited_to(&self, limit: Duration) -> Option<Box<dyn Coordinator>> {
@@ -111,7 +111,7 @@ impl Coordinator for Client {
         Ok(Client::status(self, tx)?)
     }
 
-    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
+    fn short_bound(&self) -> Result<WritePointer, TransportError> {
         Ok(Client::short_bound(self)?)
     }
 

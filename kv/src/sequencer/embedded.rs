@@ -117,8 +117,8 @@ impl Coordinator for Embedded {
         Ok(Embedded::status(self, tx))
     }
 
-    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
-        Embedded::short_bound(self).map(Some).map_err(|failure| TransportError::new(failure, false))
+    fn short_bound(&self) -> Result<WritePointer, TransportError> {
+        Embedded::short_bound(self).map_err(|failure| TransportError::new(failure, false))
     }
 
     fn commit_to_feed(

@@ -166,7 +166,7 @@ impl<C: Coordinator, I: CoordinatorInterceptor> Coordinator for InterceptedCoord
         self.interceptor.feed(request, |request| self.inner.feed(request))
     }
 
-    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
+    fn short_bound(&self) -> Result<WritePointer, TransportError> {
         self.inner.short_bound()
     }
 

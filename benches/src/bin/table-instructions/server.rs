@@ -76,7 +76,7 @@ fn confirm_dump() {
 /// store, and releases them at the sequencer.
 fn apply_up_to(db: &Db, last: WritePointer) {
     let deadline = Instant::now() + TIMEOUT;
-    while db.short_bound().expect("the sequencer answers").expect("the sequencer has a short bound") < last {
+    while db.short_bound().expect("the sequencer answers") < last {
         assert!(Instant::now() < deadline, "the short bound does not reach {last}");
         thread::sleep(BOUND_POLL);
     }

@@ -346,7 +346,7 @@ fn copy_holds_no_overwrite_back_and_needs_its_entries() {
         {
             site.put(1, b"new");
             let written = seriatim_kv::Coordinator::snapshot(&site.sequencer).unwrap().read_pointer;
-            seriatim_kit::wait_until("the stores may overwrite", || db.short_bound().unwrap() >= Some(written));
+            seriatim_kit::wait_until("the stores may overwrite", || db.short_bound().unwrap() >= written);
             db.catch_up().unwrap();
         }
         false

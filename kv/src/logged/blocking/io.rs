@@ -311,7 +311,7 @@ impl Io for Blocking {
         self.sequencer.clean_bound().map_err(Error::Transport)
     }
 
-    async fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
+    async fn short_bound(&self) -> Result<WritePointer, Error> {
         self.sequencer.short_bound().map_err(Error::Transport)
     }
 

@@ -28,7 +28,7 @@ pub(super) type Places = BTreeMap<Partition, Vec<u8>>;
 /// Works through the records that are due, and advances `places` past them.
 pub(super) async fn take_turn(db: &Logged, io: &impl Io, store: usize, places: &mut Places) -> Result<(), Error> {
     let (began, earlier_timeline) = (io.now(), db.end(io).await?.timeline);
-    let Some(short_bound) = io.short_bound().await? else { return Ok(()) };
+    let short_bound = io.short_bound().await?;
     let basis = Basis::read(db, io).await?;
     // If a restore has begun a new timeline, the bound may belong to the old one.
     if basis.timeline != earlier_timeline {

@@ -121,7 +121,7 @@ impl<'a, I: Io> Turn<'a, I> {
         let end = db.refresh(io).await?;
         // If a restore has begun a new timeline, the bound may belong to the old one.
         let is_restored = earlier_timeline != end.timeline;
-        let short_bound = offered.filter(|_| !is_restored).map(|bound| db.hooks().short_bound(bound));
+        let short_bound = (!is_restored).then(|| db.hooks().short_bound(offered));
         let Some(bound) = short_bound else { return Ok(Goal { end, due: end.csn, short_bound }) };
         let room = if cause.may_hold_back() { maintenance.tail_share() } else { 0 };
         let bytes_max = room.try_into().unwrap_or(usize::MAX);

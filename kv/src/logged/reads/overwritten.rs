@@ -64,6 +64,6 @@ async fn is_protected(io: &impl Io, snapshot: &Snapshot, holder: Option<WritePoi
         return Ok(true);
     }
     // The short bound may go back in a new run, so the run is checked after the bound.
-    let is_spared = io.short_bound().await?.is_some_and(|short| short <= snapshot.settled());
+    let is_spared = io.short_bound().await? <= snapshot.settled();
     Ok(is_spared && io.snapshot().await?.id.boot == snapshot.id.boot)
 }

@@ -290,11 +290,7 @@ impl Attempt<'_, '_> {
 
     /// The write pointer up to which every open transaction and every view sees all commits.
     fn short_bound(&self) -> Result<WritePointer, Error> {
-        let io = &self.found.io;
-        match ready(io.short_bound())? {
-            Some(bound) => Ok(bound),
-            None => Ok(ready(io.clean_bound())?.visible),
-        }
+        ready(self.found.io.short_bound())
     }
 
     /// Waits until every open transaction and every view sees the commits up to `based_at`, or will fail to read the

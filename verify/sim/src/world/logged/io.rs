@@ -272,9 +272,9 @@ impl Io for SimIo {
         }
     }
 
-    async fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
+    async fn short_bound(&self) -> Result<WritePointer, Error> {
         match self.feed(FeedRequest::ShortBound).await? {
-            FeedReply::ShortBound(bound) => Ok(Some(bound)),
+            FeedReply::ShortBound(bound) => Ok(bound),
             other => panic!("unexpected reply: {other:?}"),
         }
     }
