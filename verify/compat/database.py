@@ -99,7 +99,10 @@ def assert_as_recorded(box: Sandbox, exported: str, name: str) -> None:
     expected = [row for row in recorded if (row["table"], row.get("kind")) != ("expiring", "ttl=24h")]
     found = [row for row in parse(exported) if row != {"table": "expiring", "kind": "ttl=24h", "empty": True}]
     for row, old in zip(found, expected, strict=False):
-        # f4a505e4 did not export the time at which a row's table lets it expire.
+        # f4a505e4 exported a queue as a plain table.
+        if row.get("kind") == "queue":
+            del row["kind"]
+        # It did not export the time at which a row's table lets it expire.
         if "expires_ms" not in old and row.get("kind", "").startswith("ttl="):
             row.pop("expires_ms", None)
     assert found == expected, next((row, old) for row, old in itertools.zip_longest(found, expected) if row != old)
