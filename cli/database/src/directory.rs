@@ -130,7 +130,9 @@ pub fn has_unfinished_restore(directory: &Path) -> bool {
 pub fn refuse_unfinished_restore(directory: &Path) -> Result<(), String> {
     if directory.join(MIGRATED).join(EMBEDDED_LOG).exists() && !directory.join(EMBEDDED_LOG).exists() {
         let directory = directory.display();
-        return Err(format!("the migration of {directory} has not finished: repeat `seriatim tables migrate --data DIR`"));
+        return Err(format!(
+            "the migration of {directory} has not finished: repeat `seriatim tables migrate --data DIR`"
+        ));
     }
     if !has_unfinished_restore(directory) {
         return Ok(());

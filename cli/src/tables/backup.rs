@@ -84,7 +84,9 @@ impl BackupArgs {
         let place = match (&self.data, &self.stores) {
             (Some(data), _) => Place::embedded(data)?,
             (None, None) => Place::Running(target),
-            (None, Some(file)) => Place::Served(Stores::in_file(file, DurabilityArgs { accept_volatile: true })?, target),
+            (None, Some(file)) => {
+                Place::Served(Stores::in_file(file, DurabilityArgs { accept_volatile: true })?, target)
+            }
         };
         Ok(place.open_for_reading()?.db)
     }

@@ -33,7 +33,8 @@ pub use self::report::Summary;
 use self::report::{Report, Source};
 use super::restore::migrated::create_embedded;
 
-pub const EXAMPLES: &str = "First stop all programs and table servers of the database. With --stores, its sequencer must run.
+pub const EXAMPLES: &str =
+    "First stop all programs and table servers of the database. With --stores, its sequencer must run.
 
 Examples:
   seriatim tables migrate --data bank --dry-run
@@ -144,7 +145,8 @@ fn migrate_directory(args: &MigrateArgs, data: &Path) -> Result<Report, Box<dyn 
             return Err("the temporary directory is inside the database: choose another with --temp-dir".into());
         }
         let work = tempfile::Builder::new().prefix("seriatim-migrating-").tempdir_in(&parent);
-        let work = work.map_err(|error| format!("write {}: {error}; choose another with --temp-dir", parent.display()))?;
+        let work =
+            work.map_err(|error| format!("write {}: {error}; choose another with --temp-dir", parent.display()))?;
         let (mut old, _) = read(&mut directory, work.path())?;
         if args.to.is_none() && moved.is_none() {
             directory.check_swap()?;

@@ -165,8 +165,7 @@ fn keep_rebuilding(args: &RebuildArgs, db: &Db, mut backup: Option<Source>) -> R
         }
         let error = match ended {
             Err(RebuildError::Database(error)) if is_passing(&error) => error,
-            Ok(Rebuilt { outcome: rebuild::Outcome::Incomplete, .. }) if accepts_loss != args.accept_loss =>
-            {
+            Ok(Rebuilt { outcome: rebuild::Outcome::Incomplete, .. }) if accepts_loss != args.accept_loss => {
                 accepts_loss = true;
                 continue;
             }

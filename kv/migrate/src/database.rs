@@ -300,6 +300,7 @@ pub(crate) fn recognise(stores: Vec<Box<dyn OldStore>>, sequencer: &Sequencer) -
             return Err(mismatch(store.name(), "holds a direct database, and another store a logged one"));
         }
     }
+    first_layout::require_all_stores(&stores, contents, sequencer)?;
     Err(Error::Current)
 }
 

@@ -7,7 +7,9 @@
 //! The stores that have today's format already are read as well, so that the result is a whole backup.
 
 use seriatim_core::feed::rows::{ENTRY_FORMAT, TAG_COUNTER, TAG_EXPIRING, TAG_FOLD, TAG_MESSAGE};
-use seriatim_core::feed::{FeedError, FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow};
+use seriatim_core::feed::{
+    FeedError, FeedId, FeedInfo, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow,
+};
 use seriatim_core::{StoreName, WritePointer};
 use seriatim_kv::Version;
 use seriatim_kv::logged::{Manifest, Map, Pieces};
@@ -39,10 +41,7 @@ pub(crate) fn find(
 ) -> Result<Found, Error> {
     let (manifest, own_names) = common_manifest(&stores, contents, sequencer)?;
     let feed = manifest.feed();
-    let info = match sequencer.feed(FeedRequest::List(Some(feed)))? {
-        Ok(FeedReply::Feeds(mut feeds)) => feeds.pop(),
-        _ => None,
-    };
+    let info = feed_info(sequencer, feed)?;
     // A conversion creates the feed in its last step.
     let info = info.ok_or_else(|| Error::Unfinished {
         state: "the database has no feed, so its conversion or its creation was interrupted, or the feed was removed"
@@ -60,8 +59,7 @@ pub(crate) fn find(
     }
     let mut places = Vec::new();
     for (partition, name) in (0..).zip(&map.places) {
-        let index = own_names.iter().position(|own| own.as_ref() == Some(name));
-        let index = index.ok_or_else(|| mismatch(name, "is not listed, was wiped, or is at another address"))?;
+        let index = index_of(name, &own_names)?;
         let header = check_partition(&*stores[index], partition, sequencer, feed, info.timeline.0)?;
         places.push((index, header));
     }
@@ -104,6 +102,31 @@ pub(crate) fn find(
     })
 }
 
+/// Fails unless these stores, of which none has layout 1, are all that their database has. Another might have layout 1.
+pub(crate) fn require_all_stores(
+    stores: &[Box<dyn OldStore>],
+    contents: Vec<Content>,
+    sequencer: &Sequencer,
+) -> Result<(), Error> {
+    let (manifest, own_names) = common_manifest(stores, contents, sequencer)?;
+    let stored = feed_info(sequencer, manifest.feed())?.map_or_default(|info| info.map);
+    let map = Map::of(&manifest, &stored).map_err(|error| Error::Sequencer(error.into()))?;
+    map.places.iter().try_for_each(|name| index_of(name, &own_names).map(drop))
+}
+
+fn feed_info(sequencer: &Sequencer, feed: FeedId) -> Result<Option<FeedInfo>, Error> {
+    Ok(match sequencer.feed(FeedRequest::List(Some(feed)))? {
+        Ok(FeedReply::Feeds(mut feeds)) => feeds.pop(),
+        _ => None,
+    })
+}
+
+/// The place among the listed stores of the store that has this name in the database.
+fn index_of(name: &StoreName, own_names: &[Option<StoreName>]) -> Result<usize, Error> {
+    let index = own_names.iter().position(|own| own.as_ref() == Some(name));
+    index.ok_or_else(|| mismatch(name, "is not listed, was wiped, or is at another address"))
+}
+
 /// The manifest of the stores, and the name that each has in the database. An empty store has none.
 fn common_manifest(
     stores: &[Box<dyn OldStore>],
@@ -129,7 +152,7 @@ fn common_manifest(
         }
         own_names.push(Some(own_name));
     }
-    Ok((common.expect("a store has layout 1"), own_names))
+    Ok((common.expect("a store has a manifest"), own_names))
 }
 
 /// Returns a partition's header, provided that the feed goes on from there.

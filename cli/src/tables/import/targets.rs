@@ -52,14 +52,7 @@ impl<'a> Targets<'a> {
         let (all, stored) = (transfer::all_tables(db)?, db.tables()?);
         let kind = |table: &Table| Some(Kind::of(table)).filter(|it| *it == Kind::Counters || stored.contains(table));
         let existing = all.iter().map(|table| (table.name().to_owned(), kind(table))).collect();
-        Ok(Targets {
-            db,
-            args,
-            existing,
-            tables: Vec::new(),
-            empty: Vec::new(),
-            places: HashMap::new(),
-        })
+        Ok(Targets { db, args, existing, tables: Vec::new(), empty: Vec::new(), places: HashMap::new() })
     }
 
     pub fn tables(&self) -> &[Table] {

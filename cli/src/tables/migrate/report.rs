@@ -67,7 +67,8 @@ fn texts(pointers: &[WritePointer]) -> Vec<String> {
 
 impl Summary {
     pub fn of(old: &OldDatabase) -> Summary {
-        let tables = old.tables().map(|(name, size)| TableSummary { table: name.into(), rows: size.rows, bytes: size.bytes });
+        let tables =
+            old.tables().map(|(name, size)| TableSummary { table: name.into(), rows: size.rows, bytes: size.bytes });
         let tables = Vec::from_iter(tables);
         let leftovers = old.leftovers();
         Summary {
@@ -101,7 +102,8 @@ impl Report {
     pub fn of(old: &OldDatabase, source: Source, args: &MigrateArgs) -> Report {
         let keeps_feed = old.format() == Format::FirstLayout;
         // An embedded database leaves its sequencer behind altogether.
-        let leftovers = if matches!(source, Source::Stores { .. }) { old.leftovers().clone() } else { Default::default() };
+        let leftovers =
+            if matches!(source, Source::Stores { .. }) { old.leftovers().clone() } else { Default::default() };
         Report {
             found: Some(if keeps_feed { "layout 1" } else { "direct" }),
             summary: Some(Summary::of(old)),
@@ -168,7 +170,10 @@ impl Report {
                 let data = data.display();
                 writeln!(out, "next:  move {data}/store out of {data}")?;
                 if *has_moved {
-                    writeln!(out, "       give each name in {data}/{MOVED_STORES_FILE} an empty store; {empty_stores}")?;
+                    writeln!(
+                        out,
+                        "       give each name in {data}/{MOVED_STORES_FILE} an empty store; {empty_stores}"
+                    )?;
                 }
                 writeln!(out, "       seriatim tables rebuild --data {data} --backup {backup}")
             }
@@ -183,7 +188,10 @@ impl Report {
                 writeln!(out, "       seriatim tables restore {backup} --stores new.toml --to NEW_DIR")?;
                 writeln!(out, "       start the programs with new.toml, and with the new sequencer in NEW_DIR")?;
                 if !self.stale_registrations.is_empty() || !self.stale_batches.is_empty() {
-                    writeln!(out, "if the old sequencer goes on serving others, it cleans up only after these commands,")?;
+                    writeln!(
+                        out,
+                        "if the old sequencer goes on serving others, it cleans up only after these commands,"
+                    )?;
                     writeln!(out, "which give the old database up. Leave out a name that belongs to another store:")?;
                 }
                 for batch in &self.stale_batches {

@@ -58,7 +58,11 @@ impl DatedSource for Dated<'_> {
 /// Creates an embedded database with the rows of `old` in a missing directory.
 pub fn create_embedded(old: &mut OldDatabase, directory: &Path) -> Result<(), Box<dyn Error>> {
     let at_ms = old.extent().newest.ms_since_epoch();
-    restore_source(&mut Dated { old, at_ms }, Purpose::Migrating { had_feed: false }, &Target { directory, stores: None })
+    restore_source(
+        &mut Dated { old, at_ms },
+        Purpose::Migrating { had_feed: false },
+        &Target { directory, stores: None },
+    )
 }
 
 #[derive(Serialize)]

@@ -49,7 +49,10 @@ pub(super) fn check(stores: &[Box<dyn OldStore>], sequencer: &Sequencer) -> Resu
         let hashes = BTreeSet::from_iter(rows.iter().map(|(row, _)| placement(row)));
         let agree_modulo = |count: u64| BTreeSet::from_iter(hashes.iter().map(|hash| hash % count)).len() == 1;
         // An embedded database has only its own store.
-        if sequencer.has_clients() && hashes.len() >= KEYS_TELLING && FACTORS.iter().any(|factor| agree_modulo(factor * stores.len() as u64)) {
+        if sequencer.has_clients()
+            && hashes.len() >= KEYS_TELLING
+            && FACTORS.iter().any(|factor| agree_modulo(factor * stores.len() as u64))
+        {
             return Err(mismatch(store.name(), "belongs to a database with more stores than are listed"));
         }
         keys_by_store.push(hashes.len());
