@@ -213,7 +213,9 @@ class Sandbox(contextlib.ExitStack):
     def load_stores(self, directory: Path) -> dict[str, str]:
         """Starts a store for each dump that `dump_stores` has left in a directory."""
         dumps = sorted(directory.glob("*.rdb"))
-        stores = {dump.stem: (self.start_redis_cluster if dump.stem == "cluster" else self.start_redis)(dump) for dump in dumps}
+        stores = {
+            dump.stem: (self.start_redis_cluster if dump.stem == "cluster" else self.start_redis)(dump) for dump in dumps
+        }
         return stores | {dump.stem: self.start_postgres(dump) for dump in sorted(directory.glob("*.sql"))}
 
 

@@ -192,7 +192,11 @@ class Refusals(MigrationCase):
 
     def test_wrong_stores_and_sequencers_are_refused(self) -> None:
         other = self.box.serve(NEW, self.box.new_path()).address
-        for db in (self.load_stored("8ad96bf", "direct/redis"), self.load_stored("f4a505e", "direct/redis"), self.load("mixed")):
+        for db in (
+            self.load_stored("8ad96bf", "direct/redis"),
+            self.load_stored("f4a505e", "direct/redis"),
+            self.load("mixed"),
+        ):
             bern, oslo, rome = db.stores.values()
             self.assert_not_migrated(replace(db, address=other), "check the stores file and --addr")
             for stores in ({"bern": bern}, {"bern": bern, "oslo": oslo}, {**db.stores, "rome": self.box.start_redis()}):
@@ -220,11 +224,14 @@ class Refusals(MigrationCase):
         def cut(file: Path) -> None:
             file.write_bytes(file.read_bytes()[: file.stat().st_size // 2])
 
+        def remove(file: Path) -> None:
+            file.unlink()
+
         files = [("direct-embedded", "0.jnl"), ("direct-embedded", "synced")]
         files += [("converted-embedded", f"keyspaces/1/{name}") for name in ("tables/*", "v*", "current")]
-        for (part, pattern), damage in itertools.product(files, (flip, cut, Path.unlink)):
+        for (part, pattern), damage in itertools.product(files, (flip, cut, remove)):
             # The first releases wrote no such file.
-            if (pattern, damage) == ("synced", Path.unlink):
+            if (pattern, damage) == ("synced", remove):
                 continue
             with self.subTest(file=pattern, damage=damage.__name__):
                 db = self.load(part)

@@ -185,7 +185,9 @@ class LoggedTables(Case):
 
     def test_old_backup_of_tables_restores_whole(self) -> None:
         directory, shop = self.unpack("logged/servers")
-        db = restore(self.box, directory / "tables-backup", {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()})
+        db = restore(
+            self.box, directory / "tables-backup", {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}
+        )
         assert_export_is_the_same(self, db.export(), "logged/servers")
         server = self.box.serve_stores(NEW, db.stores, db.address)
         shop.assert_continues(server)
