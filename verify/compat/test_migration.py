@@ -197,10 +197,11 @@ class Refusals(MigrationCase):
             self.load_stored("f4a505e", "direct/redis"),
             self.load("mixed"),
         ):
-            bern, oslo, rome = db.stores.values()
+            bern, oslo, rome = (db.stores[name] for name in ("bern", "oslo", "rome"))
             self.assert_not_migrated(replace(db, address=other), "check the stores file and --addr")
             for stores in ({"bern": bern}, {"bern": bern, "oslo": oslo}, {**db.stores, "rome": self.box.start_redis()}):
                 self.assert_not_migrated(replace(db, stores=stores), "check the stores file and --addr")
+            # Only in a direct database does the list decide where a row is. The mixed stores know their own names.
             if oslo.startswith("redis"):
                 swapped = {"bern": oslo, "oslo": bern, "rome": rome}
                 self.assert_not_migrated(replace(db, stores=swapped), "check the stores file and --addr")
