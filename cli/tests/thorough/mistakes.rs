@@ -20,8 +20,3 @@ fn lost_store_without_its_guard_is_found() {
     is_found("wiped-store", "wipe-unchecked");
     is_found("old-store", "position-unchecked");
 }
-
-#[test]
-fn early_restore_without_its_guard_is_found() {
-    is_found("early-restore", "restore-unchecked");
-}

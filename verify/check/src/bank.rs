@@ -16,7 +16,7 @@ pub mod audit;
 pub mod client;
 pub mod coupons;
 mod expected_state;
-pub mod fault_schedule;
+mod fault_schedule;
 mod report;
 pub mod rows;
 mod run;

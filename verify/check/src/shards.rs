@@ -87,7 +87,7 @@ enum Victim {
     Applier,
     /// Half of the clients; a further client dies between its writes and its commit
     Clients,
-    /// The sequencer, right after a snapshot has shown a new commit
+    /// The sequencer, while commits wait for its disk
     Sequencer,
 }
 
@@ -115,7 +115,8 @@ pub fn run(args: &ShardsArgs) -> Outcome {
     if args.storage == StorageKind::Memory {
         return usage_error("--storage memory loses all data when the server is killed; use --storage disk or lossy");
     }
-    let requirements = Requirements { arguments: SERVER_FLAGS, storage: args.storage, ..Requirements::SERVER };
+    let requirements =
+        Requirements { arguments: SERVER_FLAGS, storage: args.storage, hangs: true, ..Requirements::SERVER };
     harness::run("shards", &args.harness, requirements, |harness| check(args, harness))
 }
 

@@ -17,17 +17,12 @@ use crate::harness::threads::lock;
 const CLIENT_KILL_EVERY: Duration = Duration::from_secs(1);
 /// How long a requested server kill waits for an auditor to see a fresh commit. After that the schedule kills the
 /// server itself.
-pub const KILL_TIMEOUT: Duration = Duration::from_millis(500);
+const KILL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest time for which a run goes on after its end, until a client was killed half-way through a transaction.
 const OVERTIME_MAX: Duration = Duration::from_secs(30);
 /// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
 /// if it was durable before it became visible.
 const FRESH: Duration = Duration::from_millis(1);
-
-/// Whether a commit of this age is fresh. A busy machine shows none that is, so the limit grows with the wait for such a commit.
-pub fn is_fresh(age: Duration, waited: Duration) -> bool {
-    age <= FRESH.max(waited / 40)
-}
 
 /// Decides when the server is killed, and lets an auditor choose the exact moment.
 pub struct FaultSchedule<'a> {
@@ -45,9 +40,9 @@ impl<'a> FaultSchedule<'a> {
         lock(&self.kill_requested).is_some()
     }
 
-    /// Sends a requested kill if the commit is fresh.
+    /// Sends a requested kill if the commit is fresh. A busy machine shows none that is, so the limit grows with the wait.
     pub fn saw_commit(&self, age: Duration) {
-        self.kill_if(|waited| is_fresh(age, waited));
+        self.kill_if(|waited| age <= FRESH.max(waited / 40));
     }
 
     /// Sends SIGKILL if a kill is requested and due after its wait, and clears the request.

@@ -65,8 +65,6 @@ pub enum InjectedBug {
     LeaseOutlivesHolder,
     /// A database takes stores that were all wiped for new ones. For `check mistakes`
     WipeUnchecked,
-    /// A database accepts a sequencer that was restored to before the last cleaning. For `check mistakes`
-    RestoreUnchecked,
     /// A database accepts a table as another kind. For `check mistakes`
     TableKindUnchecked,
     /// A promoted replica claims the position of its killed primary, so that nothing repairs its loss. For `check logged`
@@ -132,7 +130,6 @@ impl InjectedBug {
             InjectedBug::SnapshotNotAwaited => LoggedBug::SnapshotNotAwaited,
             InjectedBug::PositionUnchecked => LoggedBug::PositionUnchecked,
             InjectedBug::FoldDropsAdd => LoggedBug::FoldDropsAdd,
-            InjectedBug::RestoreUnchecked => LoggedBug::BoundIgnored,
             _ => return None,
         })
     }

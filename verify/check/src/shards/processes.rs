@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::Duration;
 
-use seriatim_client::{Client, ReadSnapshot, WritePointer};
+use seriatim_client::WritePointer;
 use seriatim_kit::{Process, Redis};
 use seriatim_redis_store::{Entry, Store};
 
@@ -12,12 +12,14 @@ use super::bank::{ACCOUNTS, without_expiry};
 use super::client::Role;
 use super::{PAUSE, ShardsArgs, TIMEOUT};
 use crate::bank::accounts::TransferId;
-use crate::bank::fault_schedule::{KILL_TIMEOUT, is_fresh};
 use crate::error::{CheckError, asking, doing};
 use crate::harness::args::value_name;
 use crate::harness::server::open_log;
 use crate::harness::stores::{redis_failed, start_redis};
 use crate::harness::{Harness, child_process};
+
+/// How long the sequencer's disk hangs before a kill. Some client asks for a commit within that time.
+const HANG: Duration = Duration::from_millis(300);
 
 pub struct Processes<'a> {
     args: &'a ShardsArgs,
@@ -83,12 +85,16 @@ impl<'a> Processes<'a> {
         Ok(victims.len() as u64 + 1)
     }
 
-    /// Kills the sequencer right after a snapshot has shown a new commit. What that snapshot shows must survive.
+    /// Kills the sequencer while commits wait for its disk. Whatever a snapshot shows at that moment must survive.
     pub fn restart_sequencer(&self, store: &Store) -> Result<(), CheckError> {
         let (servers, violations) = (&self.harness.servers, &self.harness.violations);
         let leader = &servers.all()[servers.leader()?];
-        let before = snapshot_with_fresh_commit(&self.harness.connect()?)?;
+        let reader = self.harness.connect()?;
+        leader.set_hanging(true)?;
+        self.harness.wait(HANG)?;
+        let before = without_expiry(&reader.snapshot()?)?;
         leader.kill();
+        leader.set_hanging(false)?;
         let read = store.scan(&before, ACCOUNTS).map_err(asking("read the accounts"))?;
         leader.restart()?;
         let after = without_expiry(&self.harness.connect()?.snapshot()?)?;
@@ -137,20 +143,5 @@ impl<'a> Processes<'a> {
             command.args(["check", "shards-client"]).args(flags).args(shards).stdout(output).stderr(errors)
         });
         started.map_err(doing("start a child"))
-    }
-}
-
-/// Takes snapshots until one shows a commit that has only just become visible, or until the time for that is over.
-fn snapshot_with_fresh_commit(client: &Client) -> Result<ReadSnapshot, CheckError> {
-    let started = Instant::now();
-    let (mut previous, mut previously_asked) = (client.snapshot()?.csn(), started);
-    loop {
-        let asked = Instant::now();
-        let snapshot = client.snapshot()?;
-        let (age_max, waited) = (previously_asked.elapsed(), started.elapsed());
-        if snapshot.csn() > previous && is_fresh(age_max, waited) || waited >= KILL_TIMEOUT {
-            return Ok(without_expiry(&snapshot)?);
-        }
-        (previous, previously_asked) = (snapshot.csn(), asked);
     }
 }
