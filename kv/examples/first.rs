@@ -6,7 +6,6 @@ use seriatim_kv::{Db, MemoryStore};
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect("127.0.0.1:7600", ClientOptions::default())?;
     let db = Db::new(MemoryStore::new(), client); // the server orders transactions, the store keeps the values
-    db.init_logged()?; // commits carry their writes, so each takes one sync
     let accounts = db.table("accounts");
     let coins = |value: Option<Vec<u8>>| value.map_or(0, |value| value[0]);
 

@@ -21,7 +21,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let sequencer = seriatim_net::Embedded::open(directory.path().join("log"), &seriatim_net::Options::default())?;
     let db = Db::sharded(stores, sequencer);
-    db.init_logged()?;
 
     let accounts = db.table("accounts");
     db.run(|tx| ACCOUNTS.iter().try_for_each(|name| tx.put(&accounts, name.as_bytes(), &[100])))?;

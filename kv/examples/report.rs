@@ -15,7 +15,6 @@ fn coins(value: Option<Vec<u8>>) -> u64 {
 
 fn main() -> Result<(), Error> {
     let db = Db::in_memory()?;
-    db.init_logged()?;
     let purses = db.table("purses");
     db.run(|tx| (0..PURSES).try_for_each(|purse| tx.put(&purses, &purse.to_be_bytes(), &100u64.to_le_bytes())))?;
 

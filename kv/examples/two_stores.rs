@@ -13,7 +13,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The sequencer is in this process, with a log of its own. `Client::connect(…)` would share one with others.
     let sequencer = seriatim_net::Embedded::open(directory.path().join("log"), &seriatim_net::Options::default())?;
     let db = Db::sharded([store("left")?, store("right")?], sequencer);
-    db.init_logged()?;
 
     let stock = db.table("stock");
     // The commit is one record in the sequencer's log. Both stores get their rows from there, also after a power failure.

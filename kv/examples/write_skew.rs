@@ -7,7 +7,6 @@ use seriatim_kv::{Db, Error, Isolation, RetryPolicy, RunOptions};
 fn main() -> Result<(), Error> {
     for isolation in [Isolation::Snapshot, Isolation::Serializable] {
         let db = Db::in_memory()?;
-        db.init_logged()?;
         let on_call = db.table("on call");
         db.run(|tx| [b"ann", b"bob"].iter().try_for_each(|doctor| tx.put(&on_call, *doctor, b"yes")))?;
 

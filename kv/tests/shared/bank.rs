@@ -1,4 +1,4 @@
-//! A logged database in stores that a test can stop, fill and replace.
+//! A database in stores that a test can stop, fill and replace.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Layout, Partition, Partitions, Position, Put, Query, Read, Scanned, Step, StoreScan,
+    Answer, Confirmation, Header, Partition, Partitions, Position, Put, Query, Read, Scanned, Step, StoreScan,
     Wait,
 };
-use seriatim_kv::{Db, Location, MemoryStore, Page, PageLimits, Store, StoreError, Versions};
+use seriatim_kv::{Db, Location, MemoryStore, Page, PageLimits, StoreError};
 use seriatim_net::{Embedded, FeedSettings};
 
 use crate::support::accounts::sharded;
@@ -40,7 +40,9 @@ pub struct NodeState {
     pub waiting: AtomicUsize,
     /// The bytes of the values that reads have returned outside the background threads.
     pub bytes_read: AtomicUsize,
-    /// The most of them in one call.
+    /// The number of those values.
+    pub versions_read: AtomicUsize,
+    /// The most bytes in one call.
     pub largest_read: AtomicUsize,
     /// The calls that have read outside the background threads.
     pub read_calls: AtomicUsize,
@@ -87,12 +89,12 @@ impl Node {
     }
 
     pub fn call<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
-        call(self.rows()?.partitions().unwrap())
+        call(&*self.rows()?)
     }
 
     pub fn write<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let rival = self.0.rival.lock().unwrap().clone();
-        call(rival.unwrap_or(self.rows()?).partitions().unwrap())
+        call(&*rival.unwrap_or(self.rows()?))
     }
 
     /// A background thread reads at times of its own, even while the store refuses it, and would take the hook from the test.
@@ -105,7 +107,9 @@ impl Node {
     /// Counts one call that has returned these pages.
     pub fn count_read<'a>(&self, pages: impl Iterator<Item = &'a Page>) {
         let versions = pages.flat_map(|page| &page.rows).flat_map(|row| &row.versions.newest);
-        let bytes = versions.filter(|_| !is_applier()).flat_map(|version| &version.value).map(Vec::len).sum();
+        let values = Vec::from_iter(versions.filter(|_| !is_applier()).flat_map(|version| &version.value));
+        let bytes = values.iter().map(|value| value.len()).sum();
+        self.0.versions_read.fetch_add(values.len(), Ordering::SeqCst);
         self.0.read_calls.fetch_add(usize::from(!is_applier()), Ordering::SeqCst);
         self.0.bytes_read.fetch_add(bytes, Ordering::SeqCst);
         self.0.largest_read.fetch_max(bytes, Ordering::SeqCst);
@@ -138,9 +142,7 @@ impl Node {
         let held: Vec<_> = answers.filter_map(|(number, answer)| Some((number, answer.header?, answer.page))).collect();
         let (replica, numbers) = (MemoryStore::new(), held.iter().map(|(number, ..)| *number).collect::<Vec<_>>());
         let empty = Header { position: Position::default(), bound: WritePointer(0), ..held[0].1 };
-        let partitions = replica.partitions().unwrap();
-        let layout = self.layout().unwrap().unwrap();
-        partitions.create(layout, &self.manifest().unwrap().unwrap(), &numbers, empty).unwrap();
+        replica.create(&self.manifest().unwrap().unwrap(), &numbers, empty).unwrap();
         for (partition, Header { timeline, position, bound, .. }, page) in held {
             assert_eq!(page.next, None);
             let versions =
@@ -156,45 +158,21 @@ impl Node {
                 removals: vec![],
                 bound,
             };
-            partitions.apply(&[step]).unwrap();
+            replica.apply(&[step]).unwrap();
         }
         Arc::new(replica)
     }
 }
 
-impl Store for Node {
-    const VERSIONED: bool = true;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.rows()?.put(row, version, value)
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.rows()?.remove(row, version)
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.rows()?.versions(row, at_most, limit)
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.rows()?.scan(start, end, at_most, limits)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        self.rows()?.flush()
-    }
-
-    fn store_location(&self) -> Location {
+impl Partitions for Node {
+    fn location(&self) -> Location {
         Location::At(format!("{:p}", self.0))
     }
 
-    fn partitions(&self) -> Option<&dyn Partitions> {
-        Some(self)
+    fn row_bytes_max(&self) -> usize {
+        usize::MAX
     }
-}
 
-impl Partitions for Node {
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
         self.call(|rows| rows.manifest())
     }
@@ -205,16 +183,11 @@ impl Partitions for Node {
 
     fn create(
         &self,
-        layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
-        self.call(|rows| rows.create(layout, manifest, partitions, header))
-    }
-
-    fn layout(&self) -> Result<Option<Layout>, StoreError> {
-        self.call(|rows| rows.layout())
+        self.call(|rows| rows.create(manifest, partitions, header))
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
@@ -303,7 +276,7 @@ impl Partitions for Node {
     }
 }
 
-/// A logged database in the stores `a` and `b`.
+/// A database in the stores `a` and `b`.
 pub struct Bank {
     pub sequencer: Embedded,
     pub a: Node,
@@ -313,6 +286,11 @@ pub struct Bank {
 impl Bank {
     pub fn new() -> Bank {
         Bank::on(embedded())
+    }
+
+    /// Stores that have no database yet.
+    pub fn empty() -> Bank {
+        Bank { sequencer: embedded(), a: Node::default(), b: Node::default() }
     }
 
     pub fn on(sequencer: Embedded) -> Bank {

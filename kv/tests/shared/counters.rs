@@ -1,19 +1,18 @@
 //! Counters on every store: conflicts, folds and totals. `counter_model.rs` interleaves them at random.
 
-use seriatim_kv::{Db, Error, Isolation, RunOptions, Store, StoreName, Table, Tx};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Error, Isolation, RunOptions, StoreName, Table, Tx};
 
-use crate::support::{Harness, IS_LOGGED, Op, once};
+use crate::support::{CommitFault, Harness, Op, once};
 
 crate::on_every_store!(
     only_adds_pass_each_other,
     own_adds_writes_and_savepoints_combine,
     sum_beyond_64_bits_fails_reads_until_it_is_back,
     scan_finds_keys_with_adds_versions_or_both,
-    deleted_counter_stays_deleted_after_cleaning;
-    // They leave an invalid add in the store, or fail the flush of a fold. A logged fold is a commit.
-    direct:
+    deleted_counter_stays_deleted_after_cleaning,
     cleaning_folds_adds_and_keeps_the_value,
-    adds_stay_until_their_fold_is_durable,
+    failed_fold_keeps_the_value,
 );
 
 pub fn table() -> Table {
@@ -36,7 +35,7 @@ pub fn clean(db: &Db) -> Result<seriatim_kv::Cleaned, Error> {
     db.clean(&StoreName::new("store").unwrap())
 }
 
-fn only_adds_pass_each_other(store: impl Store) {
+fn only_adds_pass_each_other(store: impl Partitions) {
     type Work = fn(&mut Tx<'_>) -> Result<(), Error>;
     let blind: Work = |tx| tx.add(&table(), b"n", 1);
     let read: Work = |tx| tx.counter(&table(), b"n").and_then(|_| tx.add(&table(), b"other", 1));
@@ -68,7 +67,7 @@ fn only_adds_pass_each_other(store: impl Store) {
     assert!(!loses(Isolation::Serializable, blind, blind));
 }
 
-fn own_adds_writes_and_savepoints_combine(store: impl Store) {
+fn own_adds_writes_and_savepoints_combine(store: impl Partitions) {
     let Harness { db, .. } = Harness::new(store);
     add(&db, b"n", 10);
     let seen = db.run(|tx| {
@@ -88,7 +87,7 @@ fn own_adds_writes_and_savepoints_combine(store: impl Store) {
     assert_eq!(now(&db), i64::MAX);
 }
 
-fn sum_beyond_64_bits_fails_reads_until_it_is_back(store: impl Store) {
+fn sum_beyond_64_bits_fails_reads_until_it_is_back(store: impl Partitions) {
     let harness = Harness::new(store);
     let db = &harness.db;
     let is_refused = |read: Result<(), Error>| matches!(read, Err(Error::CounterOutOfRange { key, .. }) if key == b"n");
@@ -101,7 +100,7 @@ fn sum_beyond_64_bits_fails_reads_until_it_is_back(store: impl Store) {
         let mut scan = view.scan(&table(), ..).unwrap();
         assert_eq!(scan.next().unwrap().unwrap().key, b"a", "other counters stay readable");
         assert!(is_refused(scan.next().unwrap().map(drop)));
-        assert!(!IS_LOGGED.get() || view.count(&table(), ..).unwrap() == 2);
+        assert_eq!(view.count(&table(), ..).unwrap(), 2);
     };
     add(db, b"a", 1);
     // These are enough adds for a running total.
@@ -120,7 +119,7 @@ fn sum_beyond_64_bits_fails_reads_until_it_is_back(store: impl Store) {
     assert_eq!(now(db), 7);
 }
 
-fn scan_finds_keys_with_adds_versions_or_both(store: impl Store) {
+fn scan_finds_keys_with_adds_versions_or_both(store: impl Partitions) {
     let Harness { db, .. } = Harness::new(store);
     let key = |number: u16| number.to_be_bytes();
     db.run(|tx| (0..600).step_by(2).try_for_each(|number| tx.put(&table(), &key(number), &2_i64.to_be_bytes())))
@@ -145,47 +144,48 @@ fn scan_finds_keys_with_adds_versions_or_both(store: impl Store) {
     assert_eq!(found, expected.collect::<Vec<_>>());
 }
 
-fn cleaning_folds_adds_and_keeps_the_value(store: impl Store) {
+fn cleaning_folds_adds_and_keeps_the_value(store: impl Partitions) {
     let harness = Harness::new(store);
     let db = &harness.db;
     (0..40).for_each(|_| add(db, b"n", 1));
     let old = db.snapshot().unwrap();
     harness.sequencer.add_reader(old.snapshot());
     let before = old.entry(&table(), b"n").unwrap();
-    harness.store.leave_versions_from(2);
+    harness.sequencer.script().faults.push_back(CommitFault::RequestLost);
     assert!(db.run_with(once(), |tx| tx.add(&table(), b"n", 1_000).and_then(|()| tx.add(&table(), b"o", 1))).is_err());
-    harness.store.unhook();
     add(db, b"n", 2);
-    let cleaned = clean(db).unwrap();
-    assert_eq!((cleaned.outdated, cleaned.invalid), (41, 1), "40 adds and their total");
-    assert_eq!((old.entry(&table(), b"n").unwrap(), now(db), harness.versions()), (before, 42, 2));
+    clean(db).unwrap();
+    assert_eq!((old.entry(&table(), b"n").unwrap(), now(db)), (before, 42));
     harness.sequencer.remove_reader(old.snapshot());
-    (0..2).for_each(|_| _ = clean(db).unwrap());
+    drop(old);
+    (0..3).for_each(|_| _ = clean(db).unwrap());
     assert_eq!((now(db), harness.versions()), (42, 1));
 }
 
-fn adds_stay_until_their_fold_is_durable(store: impl Store) {
+fn failed_fold_keeps_the_value(store: impl Partitions) {
     let harness = Harness::new(store);
+    harness.db.run(|tx| put(tx, 5)).unwrap();
     (0..3).for_each(|_| add(&harness.db, b"n", 1));
-    // The second pass finds the fold of the first, which is still not durable.
-    for _ in 0..2 {
-        harness.store.fail_from(Op::Flush, 1, false);
-        assert!(clean(&harness.db).is_err());
-        assert_eq!((now(&harness.db), harness.versions()), (3, 4));
+    harness.db.catch_up().unwrap();
+    // A fold is a commit, which the store then applies.
+    for fault in [CommitFault::RequestLost, CommitFault::ReplyLost] {
+        harness.sequencer.script().faults.push_back(fault);
+        harness.store.fail_from(Op::Write, 1, false);
+        drop(clean(&harness.db));
+        assert_eq!(harness.sequencer.script().faults, [], "the pass has tried to fold");
+        harness.store.unhook();
+        assert_eq!(harness.now(&table(), b"n"), Some(8_i64.to_be_bytes().into()));
     }
-    harness.store.unhook();
-    clean(&harness.db).unwrap();
-    assert_eq!((now(&harness.db), harness.versions()), (3, 1));
+    (0..3).for_each(|_| _ = clean(&harness.db).unwrap());
+    assert_eq!((now(&harness.db), harness.versions()), (8, 1));
 }
 
-fn deleted_counter_stays_deleted_after_cleaning(store: impl Store) {
-    // A program of an earlier release might read a direct database, so the deletion has to stay there.
-    let is_removed = IS_LOGGED.get();
+fn deleted_counter_stays_deleted_after_cleaning(store: impl Partitions) {
     let harness = Harness::new(store);
     add(&harness.db, b"n", 7);
     harness.db.run(|tx| tx.delete(&table(), b"n")).unwrap();
     (0..3).for_each(|_| _ = clean(&harness.db).unwrap());
-    assert_eq!((harness.now(&table(), b"n"), harness.versions()), (None, usize::from(!is_removed)));
+    assert_eq!((harness.now(&table(), b"n"), harness.versions()), (None, 0));
     add(&harness.db, b"n", 1);
     assert_eq!(now(&harness.db), 1);
 }

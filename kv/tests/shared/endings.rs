@@ -2,29 +2,23 @@
 
 use std::time::Duration;
 
-use crate::support::{CommitFault, Harness, Op, last_error, once};
-use seriatim_kv::core::{InvalidCause, Status};
-use seriatim_kv::{Error, KEY_BYTES_MAX, Outcome, RetryPolicy, RunOptions, Store, Table, Tx, VALUE_BYTES_MAX};
+use crate::support::{CommitFault, Harness, last_error, once};
+use seriatim_kv::core::Status;
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Error, KEY_BYTES_MAX, Outcome, RetryPolicy, RunOptions, Table, Tx, VALUE_BYTES_MAX};
 
 crate::on_every_store!(
     an_error_in_the_closure_aborts_and_writes_nothing,
     a_panic_in_the_closure_aborts_and_writes_nothing,
-    a_commit_that_was_not_sent_is_rolled_back_and_run_again,
+    a_commit_that_was_not_sent_is_run_again,
     a_lost_reply_is_settled_as_committed,
     a_lost_request_is_settled_as_invalid_and_run_again,
-    a_lost_refusal_is_rolled_back_and_run_again,
+    a_lost_refusal_is_run_again,
     an_outcome_that_cannot_be_learned_is_unknown,
     a_deadline_that_passed_stops_the_writes,
     retries_are_bounded,
-    oversized_write_fails_and_transaction_continues;
-    // A logged commit neither writes to the store nor rolls back.
-    direct:
-    a_refusal_is_rolled_back_durably_before_the_abort,
-    refused_put_is_rolled_back,
-    doubtful_put_invalidates,
-    a_flush_that_fails_invalidates,
-    a_rollback_that_fails_invalidates,
-    abort_by_another_client_is_rolled_back,
+    oversized_write_fails_and_transaction_continues,
+    abort_by_another_client_writes_nothing,
 );
 
 pub fn table() -> Table {
@@ -36,7 +30,7 @@ fn put_two(tx: &mut Tx<'_>) -> Result<(), Error> {
     tx.put(&table(), b"b", b"new")
 }
 
-fn an_error_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
+fn an_error_in_the_closure_aborts_and_writes_nothing(store: impl Partitions) {
     let harness = Harness::new(store);
     let failed: Result<(), Error> = harness.db.run(|tx| {
         put_two(tx)?;
@@ -49,7 +43,7 @@ fn an_error_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
     assert_eq!(harness.store.take_ops(), []);
 }
 
-fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
+fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Partitions) {
     let harness = Harness::new(store);
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         harness.db.run(|tx| -> Result<(), Error> {
@@ -64,70 +58,7 @@ fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
-fn a_refusal_is_rolled_back_durably_before_the_abort(store: impl Store) {
-    let harness = Harness::new(store);
-    let sequencer = harness.sequencer.clone();
-    harness.store.before(move |op| {
-        if op != Op::Put {
-            assert!(matches!(sequencer.last_status(), Status::Open | Status::Refused), "ended before {op:?}");
-        }
-        Ok(())
-    });
-    let conflict = harness.db.run_with(once(), |tx| {
-        put_two(tx)?;
-        // Commit directly in the sequencer, so that this transaction stays the newest.
-        harness.sequencer.commit_of_another(&table(), b"b");
-        Ok(())
-    });
-    assert!(conflict.unwrap_err().is_conflict());
-    use Op::*;
-    assert_eq!(harness.store.take_ops(), [Put, Put, Flush, Remove, Remove, Flush]);
-    assert_eq!(harness.sequencer.last_status(), Status::Aborted);
-    assert_eq!(harness.versions(), 0);
-}
-
-fn refused_put_is_rolled_back(store: impl Store) {
-    let harness = Harness::new(store);
-    harness.store.fail_from(Op::Put, 2, true);
-    let failed = harness.db.run_with(once(), put_two);
-    assert!(matches!(failed, Err(Error::Store(_))));
-    assert_eq!((harness.versions(), harness.sequencer.last_status()), (0, Status::Aborted));
-}
-
-fn doubtful_put_invalidates(store: impl Store) {
-    let harness = Harness::new(store);
-    harness.store.fail_from(Op::Put, 2, false);
-    let failed = harness.db.run_with(once(), put_two);
-    assert!(matches!(failed, Err(Error::Store(_))));
-    // It may still land after the rollback.
-    assert_eq!(harness.sequencer.last_status(), Status::Invalid(InvalidCause::Asked));
-}
-
-fn a_flush_that_fails_invalidates(store: impl Store) {
-    let harness = Harness::new(store);
-    harness.store.fail_from(Op::Flush, 1, false);
-    let failed = harness.db.run_with(once(), put_two);
-    assert!(matches!(failed, Err(Error::Store(_))));
-    assert_eq!(harness.sequencer.last_status(), Status::Invalid(InvalidCause::Asked));
-}
-
-fn a_rollback_that_fails_invalidates(store: impl Store) {
-    let harness = Harness::new(store);
-    for (op, nth) in [(Op::Remove, 1), (Op::Remove, 2), (Op::Flush, 2)] {
-        harness.store.fail_from(op, nth, true);
-        let conflict = harness.db.run_with(once(), |tx| {
-            put_two(tx)?;
-            harness.sequencer.commit_of_another(&table(), b"b");
-            Ok(())
-        });
-        assert!(conflict.unwrap_err().is_conflict(), "the refusal is told, not the trouble after it");
-        assert_eq!(harness.sequencer.last_status(), Status::Invalid(InvalidCause::Asked), "{op:?} {nth}");
-        harness.store.unhook();
-        assert_eq!(harness.now(&table(), b"a"), None);
-    }
-}
-
-fn a_commit_that_was_not_sent_is_rolled_back_and_run_again(store: impl Store) {
+fn a_commit_that_was_not_sent_is_run_again(store: impl Partitions) {
     let harness = Harness::new(store);
     harness.sequencer.script().faults.push_back(CommitFault::NotSent);
     let done = harness.db.run_with(RunOptions::default(), put_two).unwrap();
@@ -135,7 +66,7 @@ fn a_commit_that_was_not_sent_is_rolled_back_and_run_again(store: impl Store) {
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
-fn a_lost_reply_is_settled_as_committed(store: impl Store) {
+fn a_lost_reply_is_settled_as_committed(store: impl Partitions) {
     let harness = Harness::new(store);
     harness.sequencer.script().faults.push_back(CommitFault::ReplyLost);
     let retry = RetryPolicy { settle_for: Duration::MAX, ..RetryPolicy::once() };
@@ -145,7 +76,7 @@ fn a_lost_reply_is_settled_as_committed(store: impl Store) {
     assert_eq!(harness.now(&table(), b"b").as_deref(), Some(&b"new"[..]));
 }
 
-fn a_lost_request_is_settled_as_invalid_and_run_again(store: impl Store) {
+fn a_lost_request_is_settled_as_invalid_and_run_again(store: impl Partitions) {
     let harness = Harness::new(store);
     harness.sequencer.script().faults.push_back(CommitFault::RequestLost);
     let done = harness.db.run_with(RunOptions::default(), put_two).unwrap();
@@ -153,7 +84,7 @@ fn a_lost_request_is_settled_as_invalid_and_run_again(store: impl Store) {
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0), "the invalid attempt was cleaned up");
 }
 
-fn a_lost_refusal_is_rolled_back_and_run_again(store: impl Store) {
+fn a_lost_refusal_is_run_again(store: impl Partitions) {
     let harness = Harness::new(store);
     harness.sequencer.script().faults.push_back(CommitFault::ReplyLost);
     let mut first = true;
@@ -168,7 +99,7 @@ fn a_lost_refusal_is_rolled_back_and_run_again(store: impl Store) {
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
-fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Store) {
+fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Partitions) {
     let harness = Harness::new(store);
     let db = &harness.db;
     harness.sequencer.script().disconnects_after_commit = true;
@@ -179,33 +110,28 @@ fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Store) {
         let error = db.run_with(options, |tx| tx.put(&table(), key, b"new")).unwrap_err();
         assert!(matches!(error, Error::Unknown { source: Some(_), .. }), "{error}");
         assert_eq!((error.outcome(), error.is_retryable()), (Outcome::Unknown, false));
-        assert!(!harness.store.take_ops().contains(&Op::Remove), "what may have committed is not taken back");
         harness.sequencer.script().unreachable = false;
         assert_eq!(harness.now(&table(), key).is_some(), committed);
     }
 }
 
-fn abort_by_another_client_is_rolled_back(store: impl Store) {
+fn abort_by_another_client_writes_nothing(store: impl Partitions) {
     let harness = Harness::new(store);
     let sequencer = harness.sequencer.clone();
-    harness.store.before(move |op| {
-        if op == Op::Flush && sequencer.last_status() == Status::Open {
-            sequencer.another_ends(sequencer.last(), Status::Aborted);
-        }
-        Ok(())
-    });
+    harness.sequencer.script().before_commit =
+        Some(Box::new(move || sequencer.another_ends(sequencer.last(), Status::Aborted)));
     assert!(matches!(last_error(harness.db.run_with(once(), put_two)), Error::AbortedByOther { .. }));
     assert_eq!(harness.versions(), 0);
 }
 
-fn a_deadline_that_passed_stops_the_writes(store: impl Store) {
+fn a_deadline_that_passed_stops_the_writes(store: impl Partitions) {
     let harness = Harness::new(store);
     let options = RunOptions { timeout_ms: Some(0), ..once() };
     assert!(matches!(last_error(harness.db.run_with(options, put_two)), Error::Refused(_)));
     assert_eq!((harness.store.take_ops(), harness.sequencer.last_status()), (vec![], Status::Aborted));
 }
 
-fn retries_are_bounded(store: impl Store) {
+fn retries_are_bounded(store: impl Partitions) {
     let harness = Harness::new(store);
     let retry = RetryPolicy { attempts_max: 5, pause_first: Duration::ZERO, ..RetryPolicy::default() };
     let mut runs = 0;
@@ -219,11 +145,12 @@ fn retries_are_bounded(store: impl Store) {
     assert_eq!((runs, harness.versions(), harness.sequencer.unended().len()), (5, 0, 0));
 }
 
-fn oversized_write_fails_and_transaction_continues<S: Store>(store: S) {
+fn oversized_write_fails_and_transaction_continues(store: impl Partitions) {
+    let row_bytes_max = store.row_bytes_max();
     let harness = Harness::new(store);
     let table = table();
     // Zeros take two bytes each, and the table's name has some too.
-    let key_bytes_max = KEY_BYTES_MAX.min((S::ROW_BYTES_MAX - 100) / 2);
+    let key_bytes_max = KEY_BYTES_MAX.min((row_bytes_max - 100) / 2);
     let done = harness.db.run(|tx| {
         let long = vec![0; KEY_BYTES_MAX + 1];
         assert!(matches!(tx.get(&table, &long), Err(Error::KeyTooLong { .. })));
@@ -238,8 +165,8 @@ fn oversized_write_fails_and_transaction_continues<S: Store>(store: S) {
         for n in 0..3_u8 {
             tx.delete(&table, &[n])?;
         }
-        if S::ROW_BYTES_MAX <= KEY_BYTES_MAX {
-            assert!(matches!(tx.put(&table, &long[..S::ROW_BYTES_MAX], b""), Err(Error::KeyTooLong { .. })));
+        if row_bytes_max <= KEY_BYTES_MAX {
+            assert!(matches!(tx.put(&table, &long[..row_bytes_max], b""), Err(Error::KeyTooLong { .. })));
         }
         tx.put(&table, &long[..key_bytes_max], b"longest key")
     });

@@ -1,13 +1,14 @@
 //! Isolation between transactions, on every store.
 
 use std::cell::Cell;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::skew;
-use crate::support::{Harness, Op, last_error, number, once};
+use crate::support::open::OpenTx;
+use crate::support::{CommitFault, Harness, last_error, number, once};
 use seriatim_kv::core::{Status, WritePointer};
-use seriatim_kv::{Db, Error, Isolation, RunOptions, Store, Table};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Error, Isolation, RunOptions, Table};
 
 crate::on_every_store!(
     a_lost_update_is_refused_and_the_retry_keeps_both,
@@ -21,17 +22,13 @@ crate::on_every_store!(
     view_is_stable_during_commits,
     a_transaction_that_wrote_nothing_commits_nothing,
     two_tables_commit_together,
-    value_expires_after_time_to_live;
-    // A logged store never has a version that is not committed.
-    direct:
-    half_written_transaction_is_invisible,
-    a_dead_writers_versions_stay_excluded,
+    value_expires_after_time_to_live,
     a_newest_version_is_found_below_many_excluded_ones,
     reads_skip_invalid_and_open_versions,
     a_deletion_that_does_not_commit_leaves_the_value,
 );
 
-fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Store) {
+fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("counters");
     let add = |db: &Db, amount: u64| {
@@ -54,7 +51,7 @@ fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Store) {
     assert_eq!(harness.sequencer.unended().len(), 0);
 }
 
-fn a_conflict_names_table_key_and_winner(store: impl Store) {
+fn a_conflict_names_table_key_and_winner(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     let winner = Cell::new(WritePointer(0));
@@ -72,15 +69,15 @@ fn a_conflict_names_table_key_and_winner(store: impl Store) {
     assert_eq!((table.as_str(), key.as_slice(), named), ("t", &b"k\0"[..], Some(winner.get())));
 }
 
-fn write_skew_is_possible_under_snapshot_isolation(store: impl Store) {
+fn write_skew_is_possible_under_snapshot_isolation(store: impl Partitions) {
     skew::key_write_skew_commits_under_snapshot(&Harness::new(store).db);
 }
 
-fn write_skew_is_refused_where_both_are_serializable(store: impl Store) {
+fn write_skew_is_refused_where_both_are_serializable(store: impl Partitions) {
     skew::key_write_skew_is_refused_if_serializable(&Harness::new(store).db);
 }
 
-fn scan_conflicts_with_the_insert_of_any_writer(store: impl Store) {
+fn scan_conflicts_with_the_insert_of_any_writer(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     let (options, of_writer) = (once(), skew::options(Isolation::Snapshot));
@@ -100,54 +97,7 @@ fn scan_conflicts_with_the_insert_of_any_writer(store: impl Store) {
     assert_eq!(harness.now(&table, b"own"), Some(vec![1]));
 }
 
-fn half_written_transaction_is_invisible(store: impl Store) {
-    let harness = Harness::new(store);
-    let table = Table::new("t");
-    for key in [b"a", b"b", b"c"] {
-        harness.set(&table, key, b"old");
-    }
-    let seen = Arc::new(Mutex::new(Vec::new()));
-    let (db, read_table, note) = (harness.db.clone(), table.clone(), seen.clone());
-    harness.store.before(move |_| {
-        let view = db.snapshot().unwrap();
-        let values = [b"a", b"b", b"c"].map(|key| view.get(&read_table, key).unwrap().unwrap());
-        let scanned = view.scan(&read_table, ..).unwrap().map(|entry| entry.unwrap().value);
-        note.lock().unwrap().push((values.to_vec(), scanned.collect::<Vec<_>>()));
-        Ok(())
-    });
-    let put_all = |tx: &mut seriatim_kv::Tx<'_>| [b"a", b"b", b"c"].iter().try_for_each(|k| tx.put(&table, *k, b"new"));
-    harness.db.run(put_all).unwrap();
-    let seen = std::mem::take(&mut *seen.lock().unwrap());
-    assert_eq!(seen.len(), 4, "before each of three puts and the flush");
-    let old = vec![b"old".to_vec(); 3];
-    assert!(seen.iter().all(|(got, scanned)| *got == old && *scanned == old), "{seen:?}");
-    assert_eq!(harness.now(&table, b"c").as_deref(), Some(&b"new"[..]));
-}
-
-fn a_dead_writers_versions_stay_excluded(store: impl Store) {
-    let harness = Harness::new(store);
-    let table = Table::new("t");
-    harness.set(&table, b"a", b"old");
-    harness.set(&table, b"b", b"old");
-    let mut puts = 0;
-    harness.store.before(move |op| {
-        puts += usize::from(op == Op::Put);
-        assert!(puts < 2, "injected: the writer dies between its two writes");
-        Ok(())
-    });
-    let died = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        harness.db.run(|tx| tx.put(&table, b"a", b"half").and_then(|()| tx.put(&table, b"b", b"half")))
-    }));
-    assert!(died.is_err());
-    harness.store.unhook();
-    assert!(matches!(harness.sequencer.last_status(), Status::Invalid(_)), "{:?}", harness.sequencer.last_status());
-    assert_eq!(harness.versions(), 3, "the half that was written is still there");
-    assert_eq!(harness.now(&table, b"a").as_deref(), Some(&b"old"[..]));
-    harness.db.run(|tx| tx.put(&table, b"a", b"next")).unwrap();
-    assert_eq!(harness.now(&table, b"a").as_deref(), Some(&b"next"[..]));
-}
-
-fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Store) {
+fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"theirs", b"1");
@@ -167,7 +117,7 @@ fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Store) {
     assert_eq!(harness.now(&table, b"mine"), None);
 }
 
-fn a_scan_merges_own_writes_and_the_snapshot(store: impl Store) {
+fn a_scan_merges_own_writes_and_the_snapshot(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     for key in ["b", "d", "f", "h"] {
@@ -202,7 +152,7 @@ fn a_scan_merges_own_writes_and_the_snapshot(store: impl Store) {
     );
 }
 
-fn view_is_stable_during_commits(store: impl Store) {
+fn view_is_stable_during_commits(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     for n in 0..600_u32 {
@@ -225,58 +175,42 @@ fn view_is_stable_during_commits(store: impl Store) {
     assert_eq!(seen + scan.count(), 600);
 }
 
-fn a_newest_version_is_found_below_many_excluded_ones(store: impl Store) {
+fn a_newest_version_is_found_below_many_excluded_ones(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"a", b"good");
     harness.set(&table, b"b", b"good");
-    harness.store.fail_from(Op::Flush, 1, false);
-    for _ in 0..100 {
-        let lost =
-            harness.db.run_with(once(), |tx| tx.put(&table, b"a", b"bad").and_then(|()| tx.put(&table, b"b", b"bad")));
-        assert!(matches!(lost, Err(Error::Store(_))));
-    }
-    harness.store.unhook();
     harness.set(&table, b"c", b"good");
-    let view = harness.db.snapshot().unwrap();
+    // Another process has none of the rows in its cache.
+    let view = Db::new(harness.store.clone(), harness.sequencer.clone()).snapshot().unwrap();
+    harness.sequencer.add_reader(view.snapshot());
+    for _ in 0..100 {
+        harness.db.run(|tx| tx.put(&table, b"a", b"later").and_then(|()| tx.put(&table, b"b", b"later"))).unwrap();
+    }
+    assert_eq!(harness.versions(), 203);
     assert_eq!(view.get(&table, b"a").unwrap().as_deref(), Some(&b"good"[..]));
     let scanned: Vec<_> = view.scan(&table, ..).unwrap().map(|entry| entry.unwrap().value).collect();
     assert_eq!(scanned, [b"good", b"good", b"good"]);
 }
 
-fn reads_skip_invalid_and_open_versions(store: impl Store) {
+fn reads_skip_invalid_and_open_versions(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"k", b"first");
-    harness.set(&table, b"k", b"second");
-    harness.store.leave_versions_from(2);
-    let left =
-        harness.db.run_with(once(), |tx| tx.put(&table, b"k", b"invalid").and_then(|()| tx.put(&table, b"l", b"")));
-    left.unwrap_err();
-    let seen = Arc::new(Mutex::new(Vec::new()));
-    let (db, of, note) = (harness.db.clone(), table.clone(), seen.clone());
-    harness.store.before(move |op| {
-        let mut seen = note.lock().unwrap();
-        if op == Op::Flush && seen.is_empty() {
-            // The newest version is now that of an open transaction. Another transaction commits one above it.
-            let views = [db.snapshot().unwrap(), {
-                db.run(|tx| tx.put(&of, b"k", b"third")).unwrap();
-                db.snapshot().unwrap()
-            }];
-            for view in views {
-                seen.push(view.get(&of, b"k").unwrap().unwrap());
-                seen.extend(view.scan(&of, ..).unwrap().map(|entry| entry.unwrap().value));
-            }
-        }
-        Ok(())
-    });
-    harness.db.run_with(once(), |tx| tx.put(&table, b"k", b"open")).expect_err("it has lost the race");
-    assert_eq!(*seen.lock().unwrap(), [&b"second"[..], b"second", b"third", b"third"]);
-    assert_eq!(harness.now(&table, b"k").as_deref(), Some(&b"third"[..]));
-    assert_eq!(harness.versions(), 4, "what was invalid is still there");
+    harness.sequencer.script().faults.push_back(CommitFault::RequestLost);
+    harness.db.run_with(once(), |tx| tx.put(&table, b"k", b"invalid")).unwrap_err();
+    let open = OpenTx::begin(&harness.db);
+    harness.set(&table, b"l", b"newer than the open transaction");
+    let view = Db::new(harness.store.clone(), harness.sequencer.clone()).snapshot().unwrap();
+    harness.sequencer.add_reader(view.snapshot());
+    assert!(open.pointer < view.snapshot().read_pointer);
+    open.end(|tx| tx.put(&Table::new("t"), b"k", b"was open")).unwrap();
+    assert_eq!(harness.now(&table, b"k").as_deref(), Some(&b"was open"[..]));
+    assert_eq!(view.get(&table, b"k").unwrap().unwrap(), b"first");
+    assert_eq!(view.scan(&table, ..).unwrap().next().unwrap().unwrap().value, b"first");
 }
 
-fn a_deletion_that_does_not_commit_leaves_the_value(store: impl Store) {
+fn a_deletion_that_does_not_commit_leaves_the_value(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"k", b"kept");
@@ -287,11 +221,10 @@ fn a_deletion_that_does_not_commit_leaves_the_value(store: impl Store) {
         Ok(())
     });
     lost.expect_err("it has lost the race for the other key");
-    assert!(harness.store.take_ops().contains(&Op::Remove), "the deletion was in the store");
     assert_eq!(harness.now(&table, b"k").as_deref(), Some(&b"kept"[..]));
 }
 
-fn a_transaction_that_wrote_nothing_commits_nothing(store: impl Store) {
+fn a_transaction_that_wrote_nothing_commits_nothing(store: impl Partitions) {
     let harness = Harness::new(store);
     let done = harness.db.run_with(RunOptions::default(), |tx| tx.get(&Table::new("t"), b"k")).unwrap();
     assert_eq!((done.value, done.csn), (None, None));
@@ -299,7 +232,7 @@ fn a_transaction_that_wrote_nothing_commits_nothing(store: impl Store) {
     assert_eq!(harness.store.take_ops(), []);
 }
 
-fn two_tables_commit_together(store: impl Store) {
+fn two_tables_commit_together(store: impl Partitions) {
     let harness = Harness::new(store);
     let (first, second) = (harness.db.table("first"), harness.db.table("second"));
     let done = harness.db.run_with(once(), |tx| {
@@ -314,7 +247,7 @@ fn two_tables_commit_together(store: impl Store) {
     assert_eq!(view.entry(&first, b"k").unwrap().unwrap().version, view.entry(&second, b"k").unwrap().unwrap().version);
 }
 
-fn rollback_to_checkpoint_restores_writes(store: impl Store) {
+fn rollback_to_checkpoint_restores_writes(store: impl Partitions) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"kept", b"1");
@@ -343,7 +276,7 @@ fn rollback_to_checkpoint_restores_writes(store: impl Store) {
     assert_eq!(values, [Some(b"1+".to_vec()), None, None, Some(b"5".to_vec())]);
 }
 
-fn value_expires_after_time_to_live(store: impl Store) {
+fn value_expires_after_time_to_live(store: impl Partitions) {
     let harness = Harness::new(store);
     let passing = Table::new("t").with_time_to_live(Duration::from_millis(2_500));
     harness.set(&passing, b"k", b"old");
@@ -354,8 +287,6 @@ fn value_expires_after_time_to_live(store: impl Store) {
         let view = harness.db.snapshot().unwrap();
         assert_eq!(view.scan(&passing, ..).unwrap().count(), usize::from(wanted.is_some()), "after {passed}");
         harness.sequencer.pass_ms(1_000);
-        // A direct database notices the time only when a transaction ends.
-        harness.set(&Table::new("another"), b"k", b"");
     }
     // A rewrite renews the value, and a transaction's own writes never expire.
     let seen = harness.db.run(|tx| {

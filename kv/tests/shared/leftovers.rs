@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{Partition, Partitions, Put, Query, Read, Step};
-use seriatim_kv::{PageLimits, Row, Store, Table};
+use seriatim_kv::{PageLimits, Row, Table};
 
 use super::observer::{HOUR, Observer, tag_of};
 
-crate::tests_of_cases!(direct: [], bare: [], logged: [search_removes_only_the_rows_of_ended_generations]);
+crate::tests_of_cases!(search_removes_only_the_rows_of_ended_generations);
 
 /// The rows of all generations in both partitions, with their records of expiring versions and their horizons.
 fn rows_of_generations(store: &dyn Partitions) -> Vec<(Partition, Row)> {
@@ -44,7 +44,7 @@ fn put_back(store: &dyn Partitions, partition: Partition, Row { row, versions }:
     store.apply(&[step]).unwrap();
 }
 
-fn search_removes_only_the_rows_of_ended_generations(store: impl Store) {
+fn search_removes_only_the_rows_of_ended_generations(store: impl Partitions) {
     let (observer, db) = Observer::start_on(Arc::new(store));
     let visits = Table::new("visits").with_adds();
     let sessions = Table::new("sessions").with_time_to_live(Duration::from_secs(HOUR));

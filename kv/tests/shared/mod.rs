@@ -6,13 +6,9 @@
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub mod bank;
 pub mod cleaning;
-#[cfg(all(feature = "client", feature = "embedded"))]
-pub mod conversion;
 pub mod counters;
 pub mod endings;
 pub mod hermitage;
-#[cfg(all(feature = "client", feature = "embedded"))]
-pub mod identity;
 pub mod isolation;
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub mod leftovers;

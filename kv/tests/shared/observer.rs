@@ -11,9 +11,9 @@ use seriatim_core::{
 };
 use seriatim_kv::logged::{Io, Logged, Settings, ready};
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    Answer, Confirmation, Header, Partition, Partitions, Read, Scanned, Step, StoreScan,
 };
-use seriatim_kv::{Begun, Coordinator, Db, Error, Store, StoreError, Table, TransportError};
+use seriatim_kv::{Begun, Coordinator, Db, Error, StoreError, Table, TransportError};
 
 use super::bank::{Hook, Node, run_hook};
 use crate::support::{Sequencer, name};
@@ -61,7 +61,7 @@ impl Observer {
     }
 }
 
-impl<S: Store + Clone> Observer<S> {
+impl<S: Partitions + Clone> Observer<S> {
     pub fn start_on(node: S) -> (Observer<S>, Logged) {
         let observer = Observer {
             sequencer: Arc::default(),
@@ -84,7 +84,7 @@ impl<S: Store + Clone> Observer<S> {
     }
 
     pub fn store(&self) -> &dyn Partitions {
-        self.node.partitions().unwrap()
+        &self.node
     }
 
     /// A process that commits, and ends without having written to the store.
@@ -109,7 +109,7 @@ impl<S: Store + Clone> Observer<S> {
     }
 }
 
-impl<S: Store + Clone> Io for Observer<S> {
+impl<S: Partitions + Clone> Io for Observer<S> {
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
         let reply = Coordinator::feed(&*self.sequencer, request)?;
         if let FeedReply::Page(page) = &reply {
@@ -132,10 +132,6 @@ impl<S: Store + Clone> Io for Observer<S> {
 
     async fn manifest(&self, _: usize) -> Result<Option<Vec<u8>>, StoreError> {
         self.store().manifest()
-    }
-
-    async fn layout(&self, _: usize) -> Result<Option<Layout>, StoreError> {
-        self.store().layout()
     }
 
     async fn read(&self, _: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
@@ -202,7 +198,7 @@ impl<S: Store + Clone> Io for Observer<S> {
                 false => CommitError::Expired { tx }.into(),
             });
         }
-        Ok(Coordinator::commit_with_writes(&*self.sequencer, tx, changes, writes.feed, writes.bytes).unwrap())
+        Ok(Coordinator::commit_to_feed(&*self.sequencer, tx, &changes, writes.feed, writes.bytes, None).unwrap())
     }
 
     async fn abort(&self, tx: WritePointer) -> Result<(), Error> {
@@ -226,7 +222,7 @@ impl<S: Store + Clone> Io for Observer<S> {
         unreachable!()
     }
 
-    async fn create(&self, _: usize, _: Layout, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
+    async fn create(&self, _: usize, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
         unreachable!()
     }
 

@@ -1,6 +1,5 @@
 //! The partitions of every store: the rules of a step, pages, scans, creation, and concurrent appliers.
 
-mod second_layout;
 
 use std::cell::Cell;
 use std::sync::Barrier;
@@ -10,42 +9,24 @@ use std::time::Duration;
 use seriatim_kv::core::feed::Timeline;
 use seriatim_kv::core::{CommitNumber, WritePointer};
 use seriatim_kv::store::partitions::{
-    Header, Layout, Order, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Scanned, Step, StoreScan,
+    Header, Order, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Scanned, Step, StoreScan,
     scan_each_partition,
 };
-use seriatim_kv::{MemoryStore, Page, PageLimits, Store, VALUE_BYTES_MAX};
+use seriatim_kv::{MemoryStore, Page, PageLimits, VALUE_BYTES_MAX};
 
-use self::second_layout::*;
 
-crate::on_every_store!(;
-    // The calls of `Partitions`, without a database, so once is enough.
-    bare:
+crate::on_every_store!(
     steps_follow_their_rules,
     random_steps_match_the_model,
-    creation_is_once_and_ends_direct_calls,
-    creation_refuses_a_direct_store,
-    creation_and_first_put_exclude_each_other,
+    creation_is_once,
     pages_are_bounded_and_miss_no_version,
+    long_rows_count_towards_a_page,
     hot_row_is_read_and_cleared_at_any_version,
     concurrent_appliers_keep_reads_atomic,
-    layout_two_steps_follow_their_rules,
-    layout_two_random_steps_match_the_model,
-    layout_two_creation_is_once_and_ends_direct_calls,
-    layout_two_creation_refuses_a_direct_store,
-    layout_two_creation_and_first_put_exclude_each_other,
-    layout_two_pages_are_bounded_and_miss_no_version,
-    layout_two_hot_row_is_read_and_cleared_at_any_version,
-    layout_two_concurrent_appliers_keep_reads_atomic,
     overwrites_follow_their_rules,
     row_read_honours_its_limit_beyond_the_newest,
     reads_pass_over_many_rows_of_other_partitions,
-    upgrade_goes_through_its_stages,
 );
-
-thread_local! {
-    /// The layout in which the cases on this thread create their stores.
-    pub static LAYOUT: Cell<Layout> = const { Cell::new(Layout::One) };
-}
 
 /// The partitions that [`create`] gives a store.
 pub const PARTITIONS: [Partition; 3] = [0, 1, Partition::MAX];
@@ -65,15 +46,10 @@ pub fn header(csn: u64) -> Header {
     Header { timeline: TIMELINE, position: position(csn), bound: WritePointer(0), undoing: None }
 }
 
-/// Creates the partitions 0, 1 and 65535, in this thread's [`LAYOUT`].
-pub fn create(store: &impl Store) -> &dyn Partitions {
-    create_in(store, LAYOUT.get())
-}
-
-pub fn create_in(store: &impl Store, layout: Layout) -> &dyn Partitions {
-    let partitions = store.partitions().unwrap();
-    assert_eq!(partitions.create(layout, b"manifest", &PARTITIONS, header(0)).unwrap(), b"manifest");
-    partitions
+/// Creates the [`PARTITIONS`].
+pub fn create(store: &impl Partitions) -> &dyn Partitions {
+    assert_eq!(store.create(b"manifest", &PARTITIONS, header(0)).unwrap(), b"manifest");
+    store
 }
 
 pub fn put<'a>(row: &'a [u8], version: u64, value: Option<&'a [u8]>) -> Put<'a> {
@@ -199,7 +175,7 @@ fn walk(partitions: &dyn Partitions, partition: Partition, at_most: WritePointer
     all
 }
 
-fn steps_follow_their_rules(store: impl Store) {
+fn steps_follow_their_rules(store: impl Partitions) {
     let partitions = create(&store);
     let check = |step: Step<'_>, after: Header, versions: &[u64]| {
         assert_eq!(partitions.apply(std::slice::from_ref(&step)).unwrap(), [Some(after)], "{step:?}");
@@ -233,7 +209,7 @@ fn steps_follow_their_rules(store: impl Store) {
     assert!(partitions.apply(&[]).unwrap().is_empty() && partitions.read(&[]).unwrap().is_empty());
 }
 
-pub fn random_steps_match_the_model(store: impl Store) {
+pub fn random_steps_match_the_model(store: impl Partitions) {
     const ROWS: [&[u8]; 5] = [b"\0\0", b"a\0\x01", b"a\0\xff", b"\xff\xff\xff\xff\xff\xff\xff\xffg", b"[z"];
     const NUMBERS: [Partition; 4] = [0, 1, Partition::MAX, 7];
     const RESERVED_ROW: usize = 3;
@@ -241,7 +217,6 @@ pub fn random_steps_match_the_model(store: impl Store) {
     let row_of = |index: u8, at: usize| [ROWS[at], &[if at == RESERVED_ROW { 0 } else { index }]].concat();
     let rows = [0, 1, 2, 3].map(|index| [0, 1, 2, 3, 4].map(|at| row_of(index, at)));
     let rows = &rows;
-    let is_second_layout = LAYOUT.get() == Layout::Two;
     // The versions rise slowly. An overwrite takes the highest version so far, because it never replaces a newer one.
     let highest = Cell::new(HIGH + 9);
     let (memory, mut rng) = (MemoryStore::new(), fastrand::Rng::with_seed(1));
@@ -263,7 +238,7 @@ pub fn random_steps_match_the_model(store: impl Store) {
         let mut overwrites = Vec::new();
         for (at, row) in rows.iter().enumerate().rev() {
             let is_allowed = at != RESERVED_ROW && to > from && puts.iter().all(|put| put.row != &row[..]);
-            if is_second_layout && is_allowed && rng.bool() {
+            if is_allowed && rng.bool() {
                 overwrites.push(put(row, highest.get(), values[rng.usize(..4)]));
             }
         }
@@ -325,9 +300,8 @@ pub fn random_steps_match_the_model(store: impl Store) {
                 expected.versions.newest.truncate(found.versions.newest.len().max(1));
                 expected.versions.more = true;
             }
-            // In the second layout, a page of a range may end early too, and at a row of another partition.
+            // A page of a range may end early too, and at a row of another partition.
             if let (Query::Range { start, .. }, Some(next)) = (&read.query, &found.page.next)
-                && is_second_layout
             {
                 assert!(next > start && expected.page.next.as_ref().is_none_or(|expected| next <= expected));
                 expected.page.rows.retain(|expected| expected.row < *next);
@@ -340,58 +314,31 @@ pub fn random_steps_match_the_model(store: impl Store) {
     assert_eq!((found.headers, found.confirmed), (expected.headers, found.replicas));
 }
 
-fn creation_is_once_and_ends_direct_calls(store: impl Store) {
-    let (partitions, start) = (store.partitions().unwrap(), Barrier::new(3));
+fn creation_is_once(store: impl Partitions) {
+    let (partitions, start) = (&store, Barrier::new(3));
     assert_eq!((partitions.manifest().unwrap(), header_of(partitions, 0)), (None, None));
-    assert_eq!(partitions.layout().unwrap(), None);
     assert_eq!(partitions.apply(&entry(1)).unwrap(), [None]);
     assert_eq!(partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap().headers, [None]);
-    let layout = LAYOUT.get();
     let create = |own: u8| {
         start.wait();
-        partitions.create(layout, &[own, 0xff, b'\''], &[own.into()], header(own.into())).unwrap()
+        partitions.create(&[own, 0xff, b'\''], &[own.into()], header(own.into())).unwrap()
     };
     let all = thread::scope(|scope| [0, 1, 2].map(|own| scope.spawn(move || create(own))).map(|it| it.join().unwrap()));
     assert!(all.iter().all(|manifest| partitions.manifest().unwrap().as_ref() == Some(manifest)));
-    assert_eq!(partitions.layout().unwrap(), Some(layout));
     for own in 0..3 {
         assert_eq!(header_of(partitions, own.into()), (own == all[0][0]).then(|| header(own.into())));
     }
-    let at = WritePointer(1);
-    for row in [&b"row"[..], &[0xff; 9]] {
-        let writes = [store.put(row, at, None), store.put_and_flush(row, at, b""), store.remove(row, at)];
-        let reads = [store.versions(row, at, 1).err(), store.versions_page(row, at, 1).err()];
-        let scan = store.scan(b"", row, at, PageLimits::default()).err();
-        for error in writes.map(Result::err).into_iter().chain(reads).chain([scan]) {
-            assert!(error.as_ref().is_some_and(|error| error.is_logged()), "{error:?}");
-        }
-    }
 }
 
-fn creation_refuses_a_direct_store(store: impl Store) {
-    store.put_and_flush(&[0xff; 9], WritePointer(1), b"").unwrap();
-    let partitions = store.partitions().unwrap();
-    let error = partitions.create(LAYOUT.get(), b"manifest", &[0], header(0)).unwrap_err();
-    assert!(error.is_direct() && error.is_definite(), "{error}");
-    assert_eq!((partitions.manifest().unwrap(), header_of(partitions, 0)), (None, None));
-    store.put(b"row", WritePointer(1), None).unwrap();
+fn long_rows_count_towards_a_page(store: impl Partitions) {
+    let rows: Vec<_> = (0..500_u16).map(|number| [&[b'k'; 2_500][..], &number.to_be_bytes()].concat()).collect();
+    let puts = Vec::from_iter(rows.iter().map(|row| put(row, 1, Some(b""))));
+    create(&store).apply(&[step(0, 1, &puts, &[])]).unwrap();
+    let found = walk(&store, 0, WritePointer::MAX, PageLimits { rows: 1024, versions: 16 });
+    assert!(found.into_iter().map(|stored| stored.0).eq(rows));
 }
 
-fn creation_and_first_put_exclude_each_other(store: impl Store) {
-    let start = Barrier::new(2);
-    let (written, created) = thread::scope(|scope| {
-        let writer = scope.spawn(|| (start.wait(), store.put(b"row", WritePointer(1), None)).1);
-        let created = (start.wait(), store.partitions().unwrap().create(LAYOUT.get(), b"manifest", &[0], header(0))).1;
-        (writer.join().unwrap(), created)
-    });
-    match (written, created) {
-        (Ok(()), Err(error)) => assert!(error.is_direct(), "{error}"),
-        (Err(error), Ok(_)) => assert!(error.is_logged(), "{error}"),
-        both => panic!("{both:?}"),
-    }
-}
-
-fn pages_are_bounded_and_miss_no_version(store: impl Store) {
+fn pages_are_bounded_and_miss_no_version(store: impl Partitions) {
     let (partitions, bytes) = (create(&store), vec![7; VALUE_BYTES_MAX]);
     // The lengths of each row's values, oldest first.
     let lengths: [&[usize]; 5] = [&[300_000; 6], &[5, 1 << 20, 0, 5], &[9; 20], &[600_000], &[VALUE_BYTES_MAX, 1]];
@@ -415,7 +362,7 @@ fn pages_are_bounded_and_miss_no_version(store: impl Store) {
 /// The longest row that every store takes.
 const LONG_ROW_BYTES: usize = 2_600;
 
-fn hot_row_is_read_and_cleared_at_any_version(store: impl Store) {
+fn hot_row_is_read_and_cleared_at_any_version(store: impl Partitions) {
     let partitions = create(&store);
     let puts: Vec<_> = (1..=3_000).map(|version| put(b"row", version, Some(b"value"))).collect();
     partitions.apply(&[step(0, 1, &puts, &[])]).unwrap();
@@ -431,16 +378,15 @@ fn hot_row_is_read_and_cleared_at_any_version(store: impl Store) {
 }
 
 /// Each step replaces the only version of two rows. The appliers name the partitions in opposite orders.
-pub fn concurrent_appliers_keep_reads_atomic(store: impl Store) {
+pub fn concurrent_appliers_keep_reads_atomic(store: impl Partitions) {
     const LAST: u64 = 100;
     const ROWS: [[&[u8]; 2]; 2] = [[b"a", b"b"], [b"c", b"d"]];
     let partitions = create(&store);
-    let layout = LAYOUT.get();
     let step_of = |partition: Partition, csn: u64| {
         let [first, second] = ROWS[usize::from(partition)];
         let puts = [first, second].map(|row| put(row, csn, Some(b"")));
         let removals = [removal(first, csn, Reach::Hidden), removal(second, csn, Reach::Below)];
-        if layout == Layout::Two && csn.is_multiple_of(2) {
+        if csn.is_multiple_of(2) {
             Step { partition, ..overwrite(csn - 1, csn, &puts) }
         } else {
             Step { partition, ..step(csn - 1, csn, &puts, &removals) }
@@ -491,3 +437,77 @@ pub fn concurrent_appliers_keep_reads_atomic(store: impl Store) {
     });
     assert_eq!(pointers(partitions), [LAST, LAST]);
 }
+
+/// A step of partition 0 that only overwrites.
+pub fn overwrite<'a>(from: u64, to: u64, overwrites: &[Put<'a>]) -> Step<'a> {
+    Step { overwrites: overwrites.into(), ..step(from, to, &[], &[]) }
+}
+
+fn all_versions(partitions: &dyn Partitions, partition: Partition) -> Vec<Stored> {
+    walk(partitions, partition, WritePointer::MAX, PageLimits::default())
+}
+
+fn overwrites_follow_their_rules(store: impl Partitions) {
+    let partitions = create(&store);
+    let check = |step: Step<'_>, csn: u64, versions: &[u64]| {
+        assert_eq!(partitions.apply(std::slice::from_ref(&step)).unwrap(), [Some(header(csn))], "{step:?}");
+        assert_eq!(pointers(partitions), versions, "{step:?}");
+    };
+    let value = |version| put(b"row", version, Some(b"value"));
+    let deletion = |version| put(b"row", version, None);
+    check(overwrite(0, 1, &[deletion(1)]), 1, &[]);
+    check(overwrite(1, 2, &[value(2)]), 2, &[2]);
+    check(overwrite(2, 3, &[value(3)]), 3, &[3]);
+    // A step that is late, early or on another timeline overwrites nothing.
+    check(overwrite(1, 2, &[value(2)]), 3, &[3]);
+    check(overwrite(0, 3, &[deletion(1)]), 3, &[3]);
+    check(overwrite(4, 5, &[value(5)]), 3, &[3]);
+    check(Step { timeline: Timeline(1), ..overwrite(3, 4, &[value(4)]) }, 3, &[3]);
+    // The older versions stay below an overwrite, and come back when it is removed.
+    check(step(3, 4, &[value(4), deletion(5)], &[]), 4, &[5, 4, 3]);
+    check(overwrite(4, 6, &[value(6)]), 6, &[6, 4, 3]);
+    check(step(6, 6, &[], &[removal(b"row", 6, Reach::Only)]), 6, &[4, 3]);
+    check(Step { overwrites: vec![value(7)], ..step(6, 7, &[], &[removal(b"row", 7, Reach::Only)]) }, 7, &[3]);
+    check(step(7, 8, &[value(8)], &[]), 8, &[8, 3]);
+    check(overwrite(8, 9, &[value(9)]), 9, &[9, 3]);
+    check(overwrite(9, 10, &[deletion(10)]), 10, &[]);
+    check(step(10, 11, &[value(11)], &[]), 11, &[11]);
+    let wrong_steps = [
+        overwrite(11, 11, &[value(12)]),
+        overwrite(11, 12, &[put(&[0xff; 9], 12, Some(b""))]),
+        overwrite(11, 12, &[put(b"", 12, Some(b""))]),
+        overwrite(11, 12, &[value(u64::MAX)]),
+    ];
+    for wrong in wrong_steps {
+        assert!(partitions.apply(&[wrong]).unwrap_err().is_definite());
+    }
+    assert_eq!((header_of(partitions, 0), pointers(partitions)), (Some(header(11)), vec![11]));
+}
+
+fn row_read_honours_its_limit_beyond_the_newest(store: impl Partitions) {
+    let partitions = create(&store);
+    let puts = Vec::from_iter((1..=9).map(|version| put(b"row", version, Some(b"value"))));
+    partitions.apply(&[step(0, 1, &puts, &[])]).unwrap();
+    let read = |at_most, limit| {
+        let query = Query::Row { row: b"row".to_vec(), at_most: WritePointer(at_most), limit };
+        let mut answers = partitions.read(&[Read { partition: 0, query }]).unwrap();
+        let versions = answers.remove(0).page.rows.remove(0).versions;
+        assert!(versions.more);
+        Vec::from_iter(versions.newest.iter().map(|version| version.pointer.0))
+    };
+    assert_eq!(read(100, 6), [9, 8, 7, 6, 5, 4]);
+    assert_eq!(read(8, 3), [8, 7, 6]);
+}
+
+fn reads_pass_over_many_rows_of_other_partitions(store: impl Partitions) {
+    let partitions = create(&store);
+    let others = Vec::from_iter((0..5_000_u16).map(|number| [&b"m"[..], &number.to_be_bytes()].concat()));
+    let others = Vec::from_iter(others.iter().map(|row| put(row, 1, Some(b""))));
+    let own = [put(b"a", 1, Some(b"")), put(b"z", 1, Some(b""))];
+    partitions.apply(&[overwrite(0, 1, &own), Step { partition: 1, ..overwrite(0, 1, &others) }]).unwrap();
+    let expected = [b"a", b"z"].map(|row| (row.to_vec(), 1_u64, Some(Vec::<u8>::new())));
+    assert_eq!(all_versions(partitions, 0), expected);
+    assert_eq!(newest_versions(partitions, whole_scan(&[0])), expected);
+    assert_eq!(newest_versions(partitions, whole_scan(&PARTITIONS)).len(), 5_002);
+}
+

@@ -1,22 +1,16 @@
-//! Reverse scans, counts and deletions of ranges, in every store and both layouts.
+//! Reverse scans, counts and deletions of ranges, in every store.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_kv::{Db, Error, Scan, Store, Table, Tx, View};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Error, Scan, Table, Tx, View};
 
 use crate::support::{Sequencer, once};
 
-crate::on_every_store!(;
-    // Each case makes its database logged itself.
-    bare:
-    ranges_agree_with_a_model_in_layout_one,
-    ranges_agree_with_a_model_in_layout_two,
-    large_values_come_in_reverse_in_layout_one,
-    large_values_come_in_reverse_in_layout_two,
-);
+crate::on_every_store!(ranges_agree_with_a_model, large_values_come_in_reverse);
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -31,19 +25,9 @@ pub struct Site<S> {
     pub sequencer: Arc<Sequencer>,
 }
 
-impl<S: Store> Site<S> {
+impl<S: Partitions> Site<S> {
     pub fn new(store: S) -> Site<S> {
-        Site { store: Arc::new(store), sequencer: Arc::default() }
-    }
-
-    pub fn in_layout_one(store: S) -> Site<S> {
-        let site = Site::new(store);
-        site.open().init_logged_in_first_layout(3).unwrap();
-        site
-    }
-
-    pub fn in_layout_two(store: S) -> Site<S> {
-        let site = Site::new(store);
+        let site = Site { store: Arc::new(store), sequencer: Arc::default() };
         site.open().init_logged_with(3).unwrap();
         site
     }
@@ -115,16 +99,9 @@ fn write(tx: &mut Tx<'_>, table: &Table, model: &mut Model, random: &mut fastran
     Ok(())
 }
 
-fn ranges_agree_with_a_model_in_layout_one(store: impl Store) {
-    agree_with_a_model(&Site::in_layout_one(store));
-}
-
-fn ranges_agree_with_a_model_in_layout_two(store: impl Store) {
-    agree_with_a_model(&Site::in_layout_two(store));
-}
-
 /// One reader keeps its cache of ranges, which scans in both directions fill, and the other has no cache.
-fn agree_with_a_model(site: &Site<impl Store>) {
+fn ranges_agree_with_a_model(store: impl Partitions) {
+    let site = Site::new(store);
     // `Site::view` keeps the versions of each view. The age of a view would only measure the speed of the machine.
     site.sequencer.script().snapshot_age = Some(DAY);
     let mut random = fastrand::Rng::with_seed(1);
@@ -167,16 +144,9 @@ fn agree_with_a_model(site: &Site<impl Store>) {
     }
 }
 
-fn large_values_come_in_reverse_in_layout_one(store: impl Store) {
-    read_large_values(&Site::in_layout_one(store));
-}
-
-fn large_values_come_in_reverse_in_layout_two(store: impl Store) {
-    read_large_values(&Site::in_layout_two(store));
-}
-
 /// The values exceed a partition's share of a page, a whole page, and what the cache takes.
-fn read_large_values(site: &Site<impl Store>) {
+fn large_values_come_in_reverse(store: impl Partitions) {
+    let site = Site::new(store);
     let lengths = [3 << 20, 1, 400_000, 400_000, 0, 1_200_000, 9, 9, 200_000, 2 << 20, 5];
     let (db, table) = (site.open(), Table::new("t"));
     let model = Model::from_iter((0..).zip(lengths).map(|(number, len)| (key(number), vec![number as u8; len])));

@@ -3,7 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use seriatim_kv::{Db, Table, View};
+use seriatim_kv::backup::Copier;
+use seriatim_kv::{Db, Table, Version, View};
+
+/// The rows that a backup of a quiet database gets.
+pub fn copy_rows(db: &Db) -> Vec<(Vec<u8>, Version)> {
+    db.catch_up().unwrap();
+    let mut copier = Copier::begin(db).unwrap();
+    std::iter::from_fn(|| copier.next_page().unwrap()).flatten().map(|copied| (copied.row, copied.version)).collect()
+}
 
 pub fn put_all(db: &Db, table: &Table, keys: Range<u16>, value: &[u8]) {
     db.run(|tx| keys.clone().try_for_each(|key| tx.put(table, &key.to_be_bytes(), value))).unwrap();

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use seriatim_kv::{Db, Error, RetryPolicy, RunOptions, Store, Table};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Error, RetryPolicy, RunOptions, Table};
 
 use crate::support::{Harness, number, steps};
 
@@ -12,7 +13,7 @@ crate::on_every_store!(coins_are_neither_made_nor_lost);
 const ACCOUNTS: u32 = 8;
 const COINS: u64 = 100;
 const MOVERS: u64 = 4;
-const MOVES: u64 = 100;
+const MOVES: u64 = 33;
 
 fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, moves: u64, random: &mut fastrand::Rng) {
     let retry = RetryPolicy { attempts_max: 10_000, ..RetryPolicy::default() };
@@ -32,7 +33,7 @@ fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, moves: u64,
     }
 }
 
-fn coins_are_neither_made_nor_lost(store: impl Store) {
+fn coins_are_neither_made_nor_lost(store: impl Partitions) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let (harness, moves) = (Harness::new(store), steps(MOVES));

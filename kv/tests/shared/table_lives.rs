@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use seriatim_kv::{Db, Error, Store, Table, Tx, transfer};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Error, Table, Tx, transfer};
 
-use crate::support::{Harness, IS_LOGGED, once, version_count};
+use crate::support::{Harness, once, version_count};
 
 crate::on_every_store!(
     cleared_tables_lose_their_rows_and_their_space,
@@ -40,15 +41,8 @@ pub fn collect(db: &Db) {
     }
 }
 
-fn cleared_tables_lose_their_rows_and_their_space(store: impl Store) {
+fn cleared_tables_lose_their_rows_and_their_space(store: impl Partitions) {
     let h = Harness::new(store);
-    if !IS_LOGGED.get() {
-        h.set(&plain(), b"k", b"v");
-        for refused in [h.db.create_table(&plain()), h.db.empty_table("t"), h.db.drop_table("t")] {
-            assert!(matches!(refused, Err(Error::NotLogged { .. })), "{refused:?}");
-        }
-        return assert_eq!(keys(&h.db, &plain()), [b"k"]);
-    }
     let neighbour = Table::new("t\0");
     h.set(&neighbour, b"k", b"stays");
     let seven = Some(7_i64.to_be_bytes().to_vec());
@@ -78,7 +72,7 @@ fn cleared_tables_lose_their_rows_and_their_space(store: impl Store) {
     assert_eq!(h.now(&neighbour, b"k").unwrap(), b"stays");
 }
 
-fn delete_leaves_the_kind_open(store: impl Store) {
+fn delete_leaves_the_kind_open(store: impl Partitions) {
     let h = Harness::new(store);
     let kinds = |name: &str| {
         let table = Table::new(name);
@@ -98,7 +92,7 @@ fn delete_leaves_the_kind_open(store: impl Store) {
     }
 }
 
-fn delete_conflicts_with_a_first_write_of_its_key(store: impl Store) {
+fn delete_conflicts_with_a_first_write_of_its_key(store: impl Partitions) {
     let h = Harness::new(store);
     for (number, is_delete_first) in [(0, false), (1, false), (2, true), (3, true)] {
         let deleted = Table::new(&number.to_string());

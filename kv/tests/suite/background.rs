@@ -1,9 +1,9 @@
-//! Cleaning in the background, and copies beside a cleaner.
+//! Cleaning in the background.
 
 use std::sync::Arc;
 
 use seriatim_kit::wait_until;
-use seriatim_kv::{Db, Error, MemoryStore, StoreError, Table, backup};
+use seriatim_kv::{Db, MemoryStore, StoreError, Table};
 
 use crate::support::{Harness, Op};
 
@@ -11,8 +11,9 @@ use crate::support::{Harness, Op};
 fn cleaner_outlives_an_error_and_ends_with_the_last_clone() {
     let (harness, table) = (Harness::new(MemoryStore::new()), Table::new("t"));
     (1..=3).for_each(|value| harness.set(&table, b"a", &[value]));
+    harness.db.catch_up().unwrap();
     let mut has_failed = false;
-    harness.store.before(move |op| match op == Op::Remove && !std::mem::replace(&mut has_failed, true) {
+    harness.store.before(move |op| match op == Op::Write && !std::mem::replace(&mut has_failed, true) {
         true => Err(StoreError::Refused { action: "write", source: "injected".into() }),
         false => Ok(()),
     });
@@ -34,28 +35,4 @@ fn directory_is_unlocked_when_a_cleaning_db_is_dropped() {
         db.run(|tx| (0..2_000u32).try_for_each(|key| tx.put(&table, &key.to_be_bytes(), &[round]))).unwrap();
         db.clean_in_background().unwrap();
     }
-}
-
-#[test]
-fn copy_beside_a_fold_keeps_every_add() {
-    let (harness, table) = (Harness::new(MemoryStore::new()), Table::new("t").with_adds());
-    harness.set(&table, b"a", &100i64.to_be_bytes());
-    for key in [b"a", b"a", b"b"] {
-        harness.db.run(|tx| tx.add(&table, key, 5)).unwrap();
-    }
-    let snapshot = Arc::clone(harness.db.snapshot().unwrap().snapshot());
-    harness.sequencer.add_reader(&snapshot);
-    harness.db.run(|tx| tx.add(&table, b"a", 1_000)).unwrap();
-    let (mut copied, mut folded) = (Vec::new(), 0);
-    backup::copy(&harness.db, &snapshot, |row, version| {
-        folded += harness.db.clean_pass(&mut |_| std::ops::ControlFlow::Continue(()))?.outdated;
-        copied.push((row.to_vec(), version.clone()));
-        Ok::<(), Error>(())
-    })
-    .unwrap();
-    assert!(folded >= 3);
-    let restored = Db::new(MemoryStore::new(), Arc::clone(&harness.sequencer));
-    backup::load(&restored, &copied).unwrap();
-    restored.attach().unwrap();
-    assert_eq!([b"a", b"b"].map(|key| restored.snapshot().unwrap().counter(&table, key).unwrap()), [110, 5]);
 }

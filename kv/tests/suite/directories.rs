@@ -61,12 +61,12 @@ fn only_an_unfinished_store_is_created_again() {
     }
 }
 
-/// Transactions of earlier releases do not say that their store is registered, and no operator can reach this sequencer.
+/// A transaction that does not say that its store is registered leaves a hold, and no operator can reach this sequencer.
 #[test]
 fn cleaning_releases_the_hold_on_a_private_sequencer() {
     let root = tempfile::tempdir().unwrap();
     let log = || seriatim_net::Embedded::open(root.path().join("log"), &seriatim_net::Options::default()).unwrap();
-    drop(Db::open(&root).unwrap());
+    Db::open(&root).unwrap().init_logged().unwrap();
     let sequencer = log();
     sequencer.invalidate(sequencer.begin(&Default::default()).unwrap().first).unwrap();
     drop(sequencer);

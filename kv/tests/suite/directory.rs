@@ -1,15 +1,14 @@
-//! A logged store in a directory: crashes, damage, and earlier releases.
+//! A store in a directory: crashes, and the file `version`.
 
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Layout, Query, Read, UpgradeStage};
-use seriatim_kv::{Durability, FjallStore, Store};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Durability, FjallStore};
 
-use crate::shared::partitions::{PARTITIONS, create, create_in, entry, header, header_of, pointers};
+use crate::shared::partitions::{create, entry, header, header_of, pointers};
 
 fn open(directory: &Path) -> FjallStore {
     FjallStore::open(directory, Durability::Sync).unwrap()
@@ -20,7 +19,7 @@ fn crash_keeps_the_steps_up_to_the_last_confirmation() {
     let parent = tempfile::tempdir().unwrap();
     let [directory, crashed] = ["store", "crashed"].map(|name| parent.path().join(name));
     let store = open(&directory);
-    let partitions = create_in(&store, Layout::Two);
+    let partitions = create(&store);
     partitions.apply(&entry(1)).unwrap();
     assert_eq!(partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap().headers, [Some(header(1))]);
     partitions.apply(&[entry(2), entry(3)].concat()).unwrap();
@@ -33,7 +32,7 @@ fn crash_keeps_the_steps_up_to_the_last_confirmation() {
     drop(store);
     for (path, csn) in [(crashed, 1), (directory, 3)] {
         let store = open(&path);
-        let partitions = store.partitions().unwrap();
+        let partitions = &store;
         assert_eq!((header_of(partitions, 0), pointers(partitions)), (Some(header(csn)), (1..=csn).rev().collect()));
     }
 }
@@ -42,7 +41,7 @@ fn crash_keeps_the_steps_up_to_the_last_confirmation() {
 fn routine_confirmation_names_only_flushed_steps() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    let partitions = create_in(&store, Layout::Two);
+    let partitions = create(&store);
     let manifest = || fs::read(directory.path().join("keyspaces/1/current")).unwrap();
     let before = manifest();
     partitions.apply(&entry(1)).unwrap();
@@ -52,102 +51,21 @@ fn routine_confirmation_names_only_flushed_steps() {
     assert_ne!(manifest(), before);
 }
 
-/// Earlier releases wrote a logged store through fjall, and compressed its long values in the journal.
+/// A file among the tables stands for the fence, whatever the file `version` holds.
 #[test]
-fn journal_of_an_earlier_release_is_emptied_by_the_first_flush() {
-    let directory = tempfile::tempdir().unwrap();
-    let [version, journal] = ["version", "0.jnl"].map(|name| directory.path().join(name));
-    create_in(&open(directory.path()), Layout::Two);
-    fs::write(&version, b"FJL\x03").unwrap();
-    let database = fjall::Database::builder(&directory).open().unwrap();
-    let rows = database.keyspace("seriatim_rows", Default::default).unwrap();
-    let long_value = [&[0, 0][..], &1_u64.to_be_bytes(), &[0, 1], &[7; 50_000]].concat();
-    for row in [b"\xfckept", b"\xfcgone"] {
-        rows.insert(row, &long_value).unwrap();
-    }
-    rows.remove(b"\xfcgone").and_then(|()| rows.insert([0xff; 32], [0])).unwrap();
-    drop((rows, database));
-    fs::write(&version, b"SRT2").unwrap();
-
-    for (has_records, flushes) in [(true, false), (true, true), (false, false)] {
-        let store = open(directory.path());
-        let partitions = store.partitions().unwrap();
-        let value_of = |row: &[u8]| {
-            let query = Query::Row { row: row.into(), at_most: WritePointer::MAX, limit: 1 };
-            let page = partitions.read(&[Read { partition: 0, query }]).unwrap().remove(0).page;
-            page.rows.into_iter().next().and_then(|mut found| found.versions.newest.remove(0).value)
-        };
-        assert_eq!([value_of(b"kept"), value_of(b"gone")], [Some(vec![7; 50_000]), None]);
-        assert_eq!(journal.metadata().unwrap().len() > 0, has_records);
-        if flushes {
-            partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap();
+fn fence_is_raised_again_by_the_next_opening() {
+    for has_inner_fence in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let version = directory.path().join("version");
+        create(&open(directory.path())).apply(&entry(1)).unwrap();
+        assert_eq!(fs::read(&version).unwrap(), b"SRT2");
+        if has_inner_fence {
+            File::create(directory.path().join("keyspaces/1/tables/logged")).unwrap();
         }
+        fs::write(&version, b"FJL\x03").unwrap();
+        assert_eq!(pointers(&open(directory.path())), [1]);
+        assert_eq!(fs::read(&version).unwrap(), b"SRT2");
     }
-}
-
-/// Earlier releases hand the directory straight to fjall.
-#[test]
-fn earlier_releases_cannot_open_a_logged_store() {
-    let directory = tempfile::tempdir().unwrap();
-    let is_fenced = || matches!(fjall::Database::builder(&directory).open(), Err(fjall::Error::InvalidVersion(_)));
-    for _ in 0..2 {
-        create(&open(directory.path()));
-        assert!(is_fenced());
-    }
-    // As an operator who follows fjall's message might leave it.
-    fs::write(directory.path().join("version"), b"FJL\x03").unwrap();
-    drop(open(directory.path()));
-    assert!(is_fenced());
-}
-
-/// The releases that know only the first layout verify the file `version` before they change anything. They accept
-/// fjall's own bytes there, and the bytes `SRTL`.
-#[test]
-fn file_version_follows_the_layout_and_the_upgrade() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("version");
-    let version = || fs::read(&file).unwrap();
-    create_in(&open(directory.path()), Layout::One).apply(&entry(1)).unwrap();
-    assert_eq!(version(), b"SRTL");
-    // As a crash leaves the file, just before the store is fenced.
-    fs::write(&file, b"SRT2").unwrap();
-    let store = open(directory.path());
-    assert_eq!(version(), b"SRTL");
-    store.partitions().unwrap().upgradable().unwrap().fence(&PARTITIONS).unwrap();
-    assert_eq!(version(), b"SRT2");
-    drop(store);
-    fs::write(&file, b"SRTL").unwrap();
-    let store = open(directory.path());
-    assert_eq!(version(), b"SRT2");
-    let upgrade = store.partitions().unwrap().upgradable().unwrap();
-    assert_eq!(upgrade.stage().unwrap(), UpgradeStage::Fenced);
-    assert_eq!(pointers(&*upgrade.side(Layout::One)), [1]);
-    upgrade.finish().unwrap();
-    drop(store);
-    assert_eq!(open(directory.path()).partitions().unwrap().layout().unwrap(), Some(Layout::Two));
-    assert_eq!(version(), b"SRT2");
-}
-
-/// Such a release takes the fence out of the file `version` while it opens a store, and keeps a file among the tables.
-#[test]
-fn interrupted_opening_by_an_earlier_release_is_completed() {
-    let directory = tempfile::tempdir().unwrap();
-    create(&open(directory.path())).apply(&entry(1)).unwrap();
-    File::create(directory.path().join("keyspaces/1/tables/logged")).unwrap();
-    fs::write(directory.path().join("version"), b"FJL\x03").unwrap();
-    assert_eq!(pointers(open(directory.path()).partitions().unwrap()), [1]);
-    assert!(matches!(fjall::Database::builder(&directory).open(), Err(fjall::Error::InvalidVersion(_))));
-}
-
-/// A crash has come between the fence and the manifest.
-#[test]
-fn fence_without_a_manifest_is_lowered() {
-    let directory = tempfile::tempdir().unwrap();
-    let version = directory.path().join("version");
-    open(directory.path()).put(b"row", WritePointer(1), Some(b"direct")).unwrap();
-    fs::write(&version, b"SRTL").unwrap();
-    assert_eq!(open(directory.path()).versions(b"row", WritePointer(1), 1).unwrap().newest.len(), 1);
-    assert_eq!(fs::read(version).unwrap(), b"FJL\x03");
 }
 
 #[cfg(feature = "embedded")]

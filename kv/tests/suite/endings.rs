@@ -7,8 +7,6 @@ use crate::support::{Harness, last_error, once};
 use seriatim_kv::Error;
 use seriatim_kv::core::Status;
 
-crate::also_logged!(transaction_keeps_the_snapshot_age_of_its_begin);
-
 /// A restarted sequencer may announce a greater age, which brings no cleaned version back.
 #[test]
 fn transaction_keeps_the_snapshot_age_of_its_begin() {

@@ -4,11 +4,11 @@ mod background;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod contexts;
 #[cfg(all(feature = "client", feature = "embedded"))]
-mod conversion;
-#[cfg(feature = "embedded")]
 mod counter_costs;
 mod counter_model;
 mod counters;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod creation;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 mod damage;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
@@ -20,6 +20,8 @@ mod directory;
 mod endings;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod identity;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+mod journals;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod logged_db;
 #[cfg(all(feature = "client", feature = "embedded"))]
@@ -30,8 +32,6 @@ mod pages;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod queues;
 mod ranges;
-#[cfg(feature = "embedded")]
-mod recorded;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod sequencers;
 #[path = "../shared/mod.rs"]
@@ -43,32 +43,18 @@ mod table_lives;
 
 use shared::support;
 
-/// Runs all cases of `on_every_store!`.
-#[macro_export]
-macro_rules! tests_of_cases {
-    (direct: [$($direct:ident)*], bare: [$($bare:ident)*], logged: [$($logged:ident)*]) => {
-        $crate::on_local_stores!(is_logged: false, $($direct)* $($bare)*);
-        mod logged {
-            $(use super::$logged;)*
-            $crate::on_local_stores!(is_logged: true, $($logged)*);
-        }
-    };
-}
-
 /// Makes the tests `memory::case` and `fjall::case` of each case.
 #[macro_export]
-macro_rules! on_local_stores {
-    (is_logged: $is_logged:literal, $($case:ident)*) => {
+macro_rules! tests_of_cases {
+    ($($case:ident)*) => {
         mod memory {
             $(#[test] fn $case() {
-                $crate::support::IS_LOGGED.set($is_logged);
                 super::$case(seriatim_kv::MemoryStore::new());
             })*
         }
         #[cfg(feature = "fjall")]
         mod fjall {
             $(#[test] fn $case() {
-                $crate::support::IS_LOGGED.set($is_logged);
                 let directory = tempfile::tempdir().unwrap();
                 super::$case(seriatim_kv::FjallStore::open(&directory, seriatim_kv::Durability::Process).unwrap());
             })*

@@ -116,5 +116,5 @@ fn abort_reason_returns_only_the_closures_own_type() {
     assert!(error.abort_reason::<Outer>().is_some() && error.abort_reason::<io::Error>().is_none());
     let unchanged = error.into_abort_reason::<io::Error>().unwrap_err();
     assert_eq!(unchanged.into_abort_reason::<Outer>().unwrap().0.to_string(), "inner");
-    assert!(matches!(Error::Unnamed.into_abort_reason::<Outer>(), Err(Error::Unnamed)));
+    assert!(matches!(Error::NoCheckpoint.into_abort_reason::<Outer>(), Err(Error::NoCheckpoint)));
 }

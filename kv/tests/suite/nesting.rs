@@ -40,7 +40,7 @@ fn call_inside_a_closure_needs_an_independent_db() {
 }
 
 #[test]
-fn direct_database_refuses_a_nested_run() {
+fn first_transaction_refuses_a_nested_run() {
     let db = Db::new(MemoryStore::new(), embedded());
     assert!(matches!(db.run(|_| db.clone().run(|_| Ok(()))), Err(Error::Argument { .. })));
 }

@@ -12,16 +12,7 @@ use seriatim_kv::core::{BeginOptions, ChangeSet, Status, TransactionView};
 use seriatim_kv::{Coordinator, Db, EmbeddedService, Error, MemoryStore, RunOptions, StoreName, Table, Tx};
 
 use crate::support::serving::{Serving, embedded};
-use crate::support::{of_this_kind, once};
-
-crate::also_logged!(
-    database_updates_take_turns,
-    adds_never_conflict_also_as_batches,
-    only_an_unused_transaction_moves_into_a_queue,
-    slow_update_commits_beside_quick_writers,
-    slow_reader_commits_beside_adds_and_inserts,
-    waiting_in_a_queue_uses_no_attempt,
-);
+use crate::support::{once};
 
 const CALLERS: u32 = 16;
 const ROUNDS: u32 = 100;
@@ -46,9 +37,9 @@ fn increment(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Error> {
     tx.put(&table, key, &(count + 1).to_be_bytes())
 }
 
-fn updates_take_turns(coordinator: impl Coordinator, recorded: bool) {
-    let db = of_this_kind(Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator));
-    let options = RunOptions { recorded, ..RunOptions::default() };
+fn updates_take_turns(coordinator: impl Coordinator) {
+    let db = Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator).independent();
+    let options = RunOptions::default();
     assert_few(in_threads(|| {
         (0..ROUNDS).map(|_| db.run_with(options, |tx| increment(tx, b"n")).unwrap().attempts).sum()
     }));
@@ -58,30 +49,28 @@ fn updates_take_turns(coordinator: impl Coordinator, recorded: bool) {
 
 #[test]
 fn database_updates_take_turns() {
-    for recorded in [false, true] {
         let (server, sequencer) = (Serving::start(), embedded());
-        updates_take_turns(sequencer.clone(), recorded);
-        updates_take_turns(server.client(), recorded);
+        updates_take_turns(sequencer.clone());
+        updates_take_turns(server.client());
         let client = server.client();
         wait_until("the unused transactions are aborted", || client.state().unwrap().open == 0);
         assert_eq!((client.state().unwrap().invalid, sequencer.snapshot().invalid.len()), (0, 0));
-    }
 }
 
 #[test]
-fn adds_never_conflict_also_as_batches() {
+fn adds_never_conflict() {
     let server = Serving::start();
     let shards = ["a", "b"].map(|name| (StoreName::new(name).unwrap(), MemoryStore::new()));
-    let (db, table) = (of_this_kind(Db::sharded(shards, server.client())), Table::new("t").with_adds());
-    let add = |round| db.run_with(RunOptions { recorded: round % 2 == 0, ..once() }, |tx| tx.add(&table, b"n", 1));
-    let commits = in_threads(|| (0..ROUNDS).map(|round| add(round).unwrap().attempts).sum());
+    let (db, table) = (Db::sharded(shards, server.client()).independent(), Table::new("t").with_adds());
+    let add = || db.run_with(once(), |tx| tx.add(&table, b"n", 1));
+    let commits = in_threads(|| (0..ROUNDS).map(|_| add().unwrap().attempts).sum());
     assert_eq!(db.snapshot().unwrap().counter(&table, b"n").unwrap(), i64::from(commits));
 }
 
 /// Makes `n` hot for one call site, then runs `work` there. Returns whether its transaction was replaced.
 fn is_replaced(work: fn(&mut Tx<'_>) -> Result<(), Error>) -> bool {
     let server = Serving::start();
-    let (db, admin) = (of_this_kind(Db::new(MemoryStore::new(), server.client())), server.client());
+    let (db, admin) = (Db::new(MemoryStore::new(), server.client()).independent(), server.client());
     let run = |work: &dyn Fn(&mut Tx<'_>) -> Result<(), Error>| db.run_with(once(), work);
     run(&|tx| increment(tx, b"n").and_then(|()| db.run(|other| increment(other, b"n")))).unwrap_err();
     wait_until("the loser is aborted", || admin.state().unwrap().open == 0);
@@ -202,13 +191,12 @@ fn embedded_queue_passes_a_holder_that_never_ends() {
 }
 
 /// Each attempt of the slow transaction has a quick writer of one of its keys beside it, which never queues.
-fn slow_update_gets_its_turn(coordinator: impl Coordinator, recorded: bool) {
-    let db = of_this_kind(Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator));
+fn slow_update_gets_its_turn(coordinator: impl Coordinator) {
+    let db = Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator).independent();
     let (keys, mut quick) = ([b"a", b"b", b"c"], Vec::new());
-    let done = db.run_with(RunOptions { recorded, ..RunOptions::default() }, |tx| {
+    let done = db.run_with(RunOptions::default(), |tx| {
         keys.iter().try_for_each(|key| increment(tx, *key))?;
-        let options = RunOptions { recorded, ..once() };
-        quick.push(db.run_with(options, |tx| tx.put(&Table::new("t"), keys[quick.len() % 3], &[0; 4])).map(drop));
+        quick.push(db.run_with(once(), |tx| tx.put(&Table::new("t"), keys[quick.len() % 3], &[0; 4])).map(drop));
         Ok(())
     });
     let done = done.unwrap();
@@ -220,16 +208,14 @@ fn slow_update_gets_its_turn(coordinator: impl Coordinator, recorded: bool) {
 
 #[test]
 fn slow_update_commits_beside_quick_writers() {
-    for recorded in [false, true] {
-        slow_update_gets_its_turn(embedded(), recorded);
+        slow_update_gets_its_turn(embedded());
         let server = Serving::start();
-        slow_update_gets_its_turn(server.client(), recorded);
-    }
+        slow_update_gets_its_turn(server.client());
 }
 
 #[test]
 fn slow_reader_commits_beside_adds_and_inserts() {
-    let db = of_this_kind(Db::in_memory().unwrap());
+    let db = Db::in_memory().unwrap().independent();
     let (counters, rows) = (db.table("counters").with_adds(), db.table("rows"));
     let serializable = |options| RunOptions { isolation: seriatim_kv::core::Isolation::Serializable, ..options };
     for adds in [true, false] {
@@ -243,11 +229,10 @@ fn slow_reader_commits_beside_adds_and_inserts() {
         });
         done.unwrap();
         match refusal {
-            // A reserved range names the writer's key, and a reserved prefix names itself.
-            Some(Error::RetriesExhausted { last, .. }) if adds || db.is_logged().unwrap() => {
+            // A reserved range names the writer's key.
+            Some(Error::RetriesExhausted { last, .. }) => {
                 assert!(matches!(*last, Error::Conflict { csn, .. } if csn.0 == 0), "{last}");
             }
-            Some(Error::RetriesExhausted { last, .. }) => assert!(matches!(*last, Error::RangeConflict { .. })),
             other => panic!("{other:?}"),
         }
     }
@@ -270,7 +255,7 @@ fn reserved_range_refuses_only_the_writers_inside_it() {
 #[test]
 fn waiting_in_a_queue_uses_no_attempt() {
     let (sequencer, table) = (embedded(), Table::new("t"));
-    let db = of_this_kind(Db::new(MemoryStore::new(), sequencer.clone()));
+    let db = Db::new(MemoryStore::new(), sequencer.clone()).independent();
     let mut priority = seriatim_kv::core::Priority::new(table.change_id(b"n").unwrap());
     (priority.lease_ms, priority.reserved) = (1_500, vec![priority.queue]);
     let options = BeginOptions::default();

@@ -7,7 +7,7 @@ use crate::shared::ranges::{Site, entries};
 use crate::support::{last_error, once};
 
 fn with_keys(table: &Table, keys: &[&str]) -> Db {
-    let db = Site::in_layout_two(MemoryStore::new()).open();
+    let db = Site::new(MemoryStore::new()).open();
     db.run(|tx| keys.iter().try_for_each(|key| tx.put(table, key.as_bytes(), &[0; 8]))).unwrap();
     db
 }
@@ -15,23 +15,6 @@ fn with_keys(table: &Table, keys: &[&str]) -> Db {
 fn keys_of(db: &Db, table: &Table) -> Vec<String> {
     let all = entries(db.snapshot().unwrap().scan(table, ..));
     all.into_iter().map(|(key, _)| String::from_utf8(key).unwrap()).collect()
-}
-
-#[test]
-fn direct_database_refuses_the_calls_on_ranges() {
-    let (db, table) = (Site::new(MemoryStore::new()).open(), Table::new("t"));
-    db.run(|tx| tx.put(&table, b"key", b"")).unwrap();
-    let view = db.snapshot().unwrap();
-    let results = [
-        view.scan_reverse(&table, ..).map(drop),
-        view.count(&table, ..).map(drop),
-        db.run(|tx| tx.scan_reverse(&table, ..).map(drop)),
-        db.run(|tx| tx.count(&table, ..).map(drop)),
-        db.run(|tx| tx.delete_range(&table, ..).map(drop)),
-    ];
-    for result in results {
-        assert!(matches!(result, Err(Error::NotLogged { .. })), "{result:?}");
-    }
 }
 
 #[test]

@@ -12,18 +12,7 @@ use seriatim_kv::{Coordinator, Db, Error, MemoryStore, RetryPolicy, RunOptions, 
 use seriatim_net::{Embedded, Options};
 
 use crate::support::serving::{Serving, embedded, small};
-use crate::support::{hooked, last_error, number, of_this_kind, once, version_count, versions_after_catch_up};
-
-// The cleaning of a half-written transaction applies only to direct databases.
-crate::also_logged!(
-    read_after_snapshot_expiry_fails,
-    embedded_sequencer_loses_no_increment,
-    shared_client_loses_no_increment,
-    #[cfg(feature = "fjall")]
-    a_database_in_a_directory_keeps_what_it_acknowledged,
-    in_memory_database_commits_and_reads,
-    view_expires_at_the_sequencers_snapshot_age,
-);
+use crate::support::{last_error, number, once, version_count, versions_after_catch_up};
 
 const THREADS: u64 = 4;
 const ROUNDS: u64 = 50;
@@ -37,7 +26,7 @@ fn forgetful() -> Options {
 fn count_together(db: &Db, store: &MemoryStore) {
     let table = Table::new("counters");
     let retry = RetryPolicy { attempts_max: 10_000, ..RetryPolicy::default() };
-    // On a busy machine, a logged database would otherwise begin to overwrite the versions that are counted.
+    // On a busy machine, a database would otherwise begin to overwrite the versions that are counted.
     let _keeps_versions = db.snapshot().unwrap();
     thread::scope(|scope| {
         for _ in 0..THREADS {
@@ -74,36 +63,20 @@ fn check_conflict_names_key_and_aborts(db: &Db, coordinator: &impl Coordinator) 
 /// Cleans until each key has one version and no transaction is invalid. The bounds advance as snapshots and write
 /// deadlines expire.
 fn clean_all(coordinator: impl Coordinator + Clone) {
-    let store = Arc::new(hooked(MemoryStore::new()));
-    let db = Db::new(store.clone(), coordinator.clone()).independent();
+    let store = Arc::new(MemoryStore::new());
+    let db = Db::new(store.clone(), coordinator.clone());
     let (table, name) = (Table::new("t"), StoreName::new("t").unwrap());
     for value in [b"1", b"2", b"3"] {
         db.run(|tx| tx.put(&table, b"a", value)).unwrap();
     }
-    store.leave_versions_from(2);
-    let quick = RunOptions { timeout_ms: Some(1_000), ..once() };
-    let began = std::time::Instant::now();
-    let failed = db.run_with(quick, |tx| {
-        tx.put(&table, b"a", b"half")?;
-        tx.put(&table, b"b", b"half")
-    });
-    failed.unwrap_err();
-    store.unhook();
-    // On a busy machine, a snapshot may be older than the sequencer's short snapshot age when it arrives.
-    let invalid_count = || seriatim_kit::until("a snapshot arrives", || coordinator.snapshot().ok()).invalid.len();
-    let clean = || seriatim_kit::until("a pass succeeds", || db.clean(&name).ok());
-    assert_eq!((version_count(&store), invalid_count()), (4, 1));
-    let cleaned = clean();
-    assert!(cleaned.invalid == 0 || began.elapsed().as_secs() >= 1, "its client may write for a second");
-    let (mut invalid, mut outdated) = (cleaned.invalid, cleaned.outdated);
-    while (invalid, outdated) != (1, 2) {
-        let cleaned = clean();
-        invalid += cleaned.invalid;
-        outdated += cleaned.outdated;
-        // A view could expire on a busy machine.
+    let dead = coordinator.begin(BeginOptions { timeout_ms: Some(1_000), ..BeginOptions::default() }).unwrap().tx;
+    assert!(matches!(coordinator.settle(dead).unwrap(), Status::Invalid(_)));
+    seriatim_kit::wait_until("one version and no invalid transaction are left", || {
+        // On a busy machine, a snapshot may be older than the sequencer's short snapshot age when it arrives.
+        let is_forgotten = db.clean(&name).is_ok() && coordinator.snapshot().is_ok_and(|it| it.invalid.is_empty());
         assert_eq!(db.run(|tx| tx.get(&table, b"a")).unwrap().as_deref(), Some(&b"3"[..]));
-    }
-    assert_eq!((version_count(&store), invalid_count()), (1, 0));
+        is_forgotten && version_count(&store) == 1
+    });
 }
 
 #[test]
@@ -121,7 +94,7 @@ fn a_store_is_cleaned_over_a_server() {
 #[test]
 fn read_after_snapshot_expiry_fails() {
     let sequencer = Embedded::in_memory(&forgetful()).unwrap();
-    let db = of_this_kind(Db::new(MemoryStore::new(), sequencer.clone()));
+    let db = Db::new(MemoryStore::new(), sequencer.clone()).independent();
     let table = Table::new("t");
     for key in 0..1_000_u64 {
         db.run(|tx| tx.put(&table, &key.to_be_bytes(), b"v")).unwrap();
@@ -166,7 +139,7 @@ fn read_after_snapshot_expiry_fails() {
 fn embedded_sequencer_loses_no_increment() {
     let sequencer = embedded();
     let store = Arc::new(MemoryStore::new());
-    let db = of_this_kind(Db::new(store.clone(), sequencer.clone()));
+    let db = Db::new(store.clone(), sequencer.clone()).independent();
     count_together(&db, &store);
     check_conflict_names_key_and_aborts(&db, &sequencer);
 }
@@ -176,7 +149,7 @@ fn shared_client_loses_no_increment() {
     let mut serving = Serving::start();
     let client = serving.client();
     let store = Arc::new(MemoryStore::new());
-    let db = of_this_kind(Db::new(store.clone(), client.clone()));
+    let db = Db::new(store.clone(), client.clone()).independent();
     count_together(&db, &store);
     check_conflict_names_key_and_aborts(&db, &client);
     serving.stop();
@@ -192,7 +165,7 @@ fn a_database_in_a_directory_keeps_what_it_acknowledged() {
     let table = Table::new("t");
     let mut last = None;
     for round in 0..3_u64 {
-        let db = of_this_kind(Db::open(&directory).unwrap());
+        let db = Db::open(&directory).unwrap().independent();
         let done = db.run_with(RunOptions::default(), |tx| {
             assert_eq!(number(tx.get(&table, b"n")?), round);
             tx.put(&table, b"n", &(round + 1).to_le_bytes())
@@ -206,7 +179,7 @@ fn a_database_in_a_directory_keeps_what_it_acknowledged() {
 
 #[test]
 fn in_memory_database_commits_and_reads() {
-    let db = of_this_kind(Db::in_memory().unwrap());
+    let db = Db::in_memory().unwrap().independent();
     let table = db.table("t");
     db.run(|tx| tx.put(&table, b"k", b"v")).unwrap();
     assert_eq!(db.snapshot().unwrap().get(&table, b"k").unwrap().as_deref(), Some(&b"v"[..]));
@@ -219,7 +192,7 @@ fn view_expires_at_the_sequencers_snapshot_age() {
     options.snapshot_age_ms = 100;
     let serving = Serving::with(options.clone());
     let embedded = Embedded::in_memory(&options).unwrap();
-    for db in [Db::new(MemoryStore::new(), serving.client()), Db::new(MemoryStore::new(), embedded)].map(of_this_kind) {
+    for db in [Db::new(MemoryStore::new(), serving.client()), Db::new(MemoryStore::new(), embedded)] {
         let view = db.snapshot().unwrap();
         // The default would be a minute.
         let taken = Instant::now();
@@ -242,7 +215,7 @@ fn small_segments_take_large_writes_with_many_change_ids() {
     let writes: Vec<u8> = (0..20 * max).map(|place| (place % 251) as u8).collect();
     let changes = ChangeSet { writes: (0..100).map(|key| ChangeId::of(&[key])).collect(), ..ChangeSet::default() };
     sequencer.feed(FeedRequest::Stage { tx, feed, index: 0, bytes: writes[..max as usize].to_vec() }).unwrap();
-    let commit = |writes| Coordinator::commit_with_writes(&sequencer, tx, changes.clone(), feed, writes);
+    let commit = |writes| Coordinator::commit_to_feed(&sequencer, tx, &changes, feed, writes, None);
     assert!(matches!(commit(&writes[1..]), Err(WritesFailure::Feed(FeedError::OtherPiece { index: 0, .. }))));
     commit(&writes).unwrap();
 

@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use seriatim_kv::{Coordinator, Db, Error, Isolation, MemoryStore, RetryPolicy, RunOptions, Table, Tx};
+use seriatim_kv::{Db, Error, Isolation, MemoryStore, RetryPolicy, RunOptions, Table, Tx};
 
 use crate::shared::skew::{
     ON_CALL, all_on_call, doctors, key_write_skew_commits_under_snapshot, key_write_skew_is_refused_if_serializable,
@@ -11,30 +11,23 @@ use crate::shared::skew::{
 };
 #[cfg(all(feature = "client", feature = "embedded"))]
 use crate::support::serving::{Serving, embedded};
-use crate::support::{IS_LOGGED, last_error, of_this_kind};
+use crate::support::{last_error, };
 
-/// Runs every case over both, as `in_process::case` and `over_tcp::case`, first on a direct database and then on a logged one.
+/// Runs every case over both, as `in_process::case` and `over_tcp::case`.
 macro_rules! on_every_sequencer {
     ($($case:ident),* $(,)?) => {
         mod in_process {
             use super::*;
-            $(#[test] fn $case() { on_both_kinds(super::$case, embedded); })*
+            $(#[test] fn $case() { super::$case(&Db::new(MemoryStore::new(), embedded()).independent()); })*
         }
         mod over_tcp {
             use super::*;
             $(#[test] fn $case() {
                 let serving = Serving::start();
-                on_both_kinds(super::$case, || serving.client());
+                super::$case(&Db::new(MemoryStore::new(), serving.client()).independent());
             })*
         }
     };
-}
-
-fn on_both_kinds<C: Coordinator>(case: fn(&Db), sequencer: impl Fn() -> C) {
-    for is_logged in [false, true] {
-        IS_LOGGED.set(is_logged);
-        case(&of_this_kind(Db::new(MemoryStore::new(), sequencer())));
-    }
 }
 
 #[cfg(all(feature = "client", feature = "embedded"))]
@@ -47,17 +40,12 @@ on_every_sequencer!(
     a_phantom_is_refused_if_serializable,
     a_key_that_was_not_there_is_checked_against_every_writer,
     every_kind_of_write_into_a_scanned_range_is_refused,
-    writes_outside_range_conflict_only_on_same_prefix,
+    writes_outside_the_range_do_not_conflict,
     range_is_checked_against_every_writer,
     empty_and_read_only_scans_never_conflict,
     a_refused_scan_is_run_again_and_sees_what_it_missed,
     concurrent_count_then_insert_is_serial,
 );
-
-/// The prefix by which this kind of database tracks a scan.
-fn tracked(if_logged: &'static str, if_direct: &'static str) -> &'static [u8] {
-    if IS_LOGGED.get() { if_logged.as_bytes() } else { if_direct.as_bytes() }
-}
 
 /// Signs off if at least two are on call in the ward.
 fn sign_off_by_count(me: usize) -> impl Fn(&mut Tx<'_>) -> Result<(), Error> {
@@ -81,7 +69,7 @@ fn range_write_skew_is_refused_if_serializable(db: &Db) {
     let refused = overlapping(db, Isolation::Serializable, sign_off_by_count(0), sign_off_by_count(1)).unwrap_err();
     assert!(
         matches!(&refused, Error::RangeConflict { table, prefix, winner: Some(_), .. }
-        if table == "on_call" && prefix == tracked("ward/7/", "ward")),
+        if table == "on_call" && prefix == b"ward/7/"),
         "{refused}"
     );
     assert!(refused.is_conflict() && refused.is_retryable());
@@ -110,7 +98,7 @@ fn a_phantom_gets_in_under_snapshot(db: &Db) {
 
 fn a_phantom_is_refused_if_serializable(db: &Db) {
     let refused = overlapping(db, Isolation::Serializable, book("ann"), book("ben")).unwrap_err();
-    let expected = tracked("room/101/2026-12-01/", "room/101/2026-12");
+    let expected = b"room/101/2026-12-01/";
     assert!(matches!(&refused, Error::RangeConflict { prefix, .. } if prefix == expected), "{refused}");
     assert_eq!(bookings(db), 1);
 }
@@ -145,7 +133,7 @@ fn every_kind_of_write_into_a_scanned_range_is_refused(db: &Db) {
     }
 }
 
-fn writes_outside_range_conflict_only_on_same_prefix(db: &Db) {
+fn writes_outside_the_range_do_not_conflict(db: &Db) {
     let table = Table::new("t");
     let against = |write: &'static [u8], other: &Table| {
         let scan = |tx: &mut Tx<'_>| {
@@ -157,7 +145,7 @@ fn writes_outside_range_conflict_only_on_same_prefix(db: &Db) {
     assert!(against(b"invoices/7/1", &table), "another prefix");
     assert!(against(b"accounts/7/1", &Table::new("u")), "another table");
     assert!(!against(b"accounts/7/1", &table), "within");
-    assert_eq!(against(b"accounts/8/1", &table), IS_LOGGED.get(), "beside it, with the same first eight bytes");
+    assert!(against(b"accounts/8/1", &table), "beside it, with the same first eight bytes");
 }
 
 fn range_is_checked_against_every_writer(db: &Db) {

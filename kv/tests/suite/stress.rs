@@ -2,8 +2,6 @@
 
 use crate::support::Harness;
 
-crate::also_logged!(a_database_crosses_threads_and_spawn_blocking);
-
 #[test]
 fn a_database_crosses_threads_and_spawn_blocking() {
     let db = Harness::new(seriatim_kv::MemoryStore::new()).db;

@@ -1,4 +1,4 @@
-//! Creating, emptying and dropping tables, where the kind of store does not matter. `logged_db/drops.rs` has the failures.
+//! Creating, emptying and dropping tables, where the kind of store does not matter. `drops.rs` has the failures.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -6,18 +6,15 @@ use std::thread;
 use seriatim_kv::{Db, Error, Isolation, MemoryStore, Mismatch, RunOptions, Table, Tx};
 
 use crate::shared::table_lives::{collect, counters, expiring, keys, plain};
-use crate::support::{Harness, IS_LOGGED, last_error, name, once, version_count};
+use crate::support::{Harness, last_error, name, once, version_count};
 
-fn logged() -> Harness<MemoryStore> {
-    IS_LOGGED.set(true);
+fn harness() -> Harness<MemoryStore> {
     Harness::new(MemoryStore::new())
 }
 
 /// The add commits after the delete has found the table without a kind.
 #[test]
 fn delete_loses_to_an_add_that_overtakes_its_commit() {
-    for is_logged in [false, true] {
-        IS_LOGGED.set(is_logged);
         let h = Harness::new(MemoryStore::new());
         h.set(&Table::new("other"), b"k", b"v");
         let db = h.db.clone();
@@ -25,12 +22,11 @@ fn delete_loses_to_an_add_that_overtakes_its_commit() {
         let lost = last_error(h.db.run_with(once(), |tx| tx.delete(&plain(), b"k")));
         assert!(matches!(&lost, Error::Conflict { key, .. } if key == b"k"), "{lost:?}");
         assert_eq!(h.db.snapshot().unwrap().counter(&counters(), b"k").unwrap(), 7);
-    }
 }
 
 #[test]
 fn calls_on_ranges_see_only_the_rows_after_an_empty() {
-    let h = logged();
+    let h = harness();
     h.set(&plain(), b"old", b"v");
     h.db.empty_table("t").unwrap();
     [b"a", b"b"].iter().for_each(|key| h.set(&plain(), *key, b"v"));
@@ -43,7 +39,7 @@ fn calls_on_ranges_see_only_the_rows_after_an_empty() {
 
 #[test]
 fn empty_start_or_prefix_deletes_nothing() {
-    let h = logged();
+    let h = harness();
     h.set(&plain(), b"k", b"v");
     for refused in [
         h.db.run(|tx| tx.delete_range(&plain(), ""..)),
@@ -56,7 +52,7 @@ fn empty_start_or_prefix_deletes_nothing() {
 
 #[test]
 fn put_makes_no_lasting_table_of_a_dropped_expiring_one() {
-    let db = logged().db;
+    let db = harness().db;
     let put = |table: &Table| db.run(|tx| tx.put(table, b"k", b"v"));
     for create in [&(|| put(&expiring())) as &dyn Fn() -> _, &|| db.create_table(&expiring()).map(drop)] {
         create().unwrap();
@@ -74,7 +70,7 @@ fn put_makes_no_lasting_table_of_a_dropped_expiring_one() {
 
 #[test]
 fn create_fixes_the_kind_and_can_be_repeated() {
-    let db = logged().db;
+    let db = harness().db;
     assert_eq!([(); 2].map(|()| db.create_table(&counters()).unwrap()), [true, false]);
     assert_eq!(db.tables().unwrap(), [counters()]);
     let put = db.run(|tx| tx.put(&plain(), b"k", b"v")).unwrap_err();
@@ -89,7 +85,7 @@ fn create_fixes_the_kind_and_can_be_repeated() {
 #[test]
 fn of_two_concurrent_creations_one_succeeds() {
     for rival in [plain(), counters()] {
-        let h = logged();
+        let h = harness();
         let (db, is_same) = (h.db.clone(), rival == plain());
         h.sequencer.script().before_commit = Some(Box::new(move || assert!(db.create_table(&rival).unwrap())));
         match h.db.create_table(&plain()) {
@@ -101,7 +97,7 @@ fn of_two_concurrent_creations_one_succeeds() {
 
 #[test]
 fn absent_reserved_and_malformed_tables_change_nothing() {
-    let db = logged().db;
+    let db = harness().db;
     assert_eq!([db.empty_table("t").unwrap(), db.drop_table("t").unwrap()], [false; 2]);
     for refused in [db.create_table(&Table::new("seriatim.x")), db.drop_table("seriatim.shares")] {
         assert!(matches!(refused, Err(Error::TableReserved { .. })), "{refused:?}");
@@ -122,7 +118,7 @@ fn writers_and_serializable_readers_lose_to_a_drop() {
         (|tx| tx.get(&plain(), b"k").map(drop), Isolation::Snapshot, false),
         (|_| Ok(()), Isolation::Serializable, false),
     ];
-    let h = logged();
+    let h = harness();
     for (work, isolation, is_refused) in works {
         h.set(&plain(), b"k", b"v");
         let result = h.db.run_with(RunOptions { isolation, ..once() }, |tx| {
@@ -142,7 +138,7 @@ fn writers_and_serializable_readers_lose_to_a_drop() {
 
 #[test]
 fn write_that_began_before_a_drop_lands_after_it() {
-    let h = logged();
+    let h = harness();
     h.set(&plain(), b"old", b"v");
     // The writer is another process, which learns of the drop only from the feed.
     let writer = Db::new(h.store.clone(), h.sequencer.clone());
@@ -163,7 +159,7 @@ fn write_that_began_before_a_drop_lands_after_it() {
 
 #[test]
 fn empty_wins_against_writers_and_yields_to_a_new_kind() {
-    let h = logged();
+    let h = harness();
     h.set(&plain(), b"k", b"v");
     let db = h.db.clone();
     h.sequencer.script().before_commit = Some(Box::new(move || db.run(|tx| tx.put(&plain(), b"k", b"w")).unwrap()));
@@ -181,7 +177,7 @@ fn empty_wins_against_writers_and_yields_to_a_new_kind() {
 
 #[test]
 fn altered_kind_applies_to_the_emptied_table() {
-    let h = logged();
+    let h = harness();
     h.set(&plain(), b"old", b"v");
     let db = h.db.clone();
     h.sequencer.script().before_commit = Some(Box::new(move || assert!(db.empty_table("t").unwrap())));
@@ -193,7 +189,7 @@ fn altered_kind_applies_to_the_emptied_table() {
 /// A running total, a fold or a horizon of the old counters must not count for the new counters.
 #[test]
 fn counters_start_over_after_totals_folds_and_horizons() {
-    let h = logged();
+    let h = harness();
     let count = || h.db.snapshot().unwrap().counter(&counters(), b"k").unwrap();
     for round in 0..70 {
         let adds = if round < 2 { 100 } else { 1 };
@@ -213,7 +209,7 @@ fn counters_start_over_after_totals_folds_and_horizons() {
 /// Each transaction adds to two counters, so a table that is emptied atomically always has both equal.
 #[test]
 fn concurrent_empties_never_split_a_transaction() {
-    let h = logged();
+    let h = harness();
     h.db.create_table(&counters()).unwrap();
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {

@@ -6,7 +6,7 @@ use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, HolderLimits, Release};
 use seriatim_core::{
     Advice, Applied, BeginError, BeginOptions, Begun, ChangeSet, Checkpointing, CommitError, CommitNumber, Decision,
-    End, InvalidCause, LabelId, Limits, OUTCOMES_MAX_DEFAULT, OpenTransaction, Owner, Published, Publisher, Resume,
+    End, InvalidCause, LabelId, Limits, OUTCOMES_MAX_DEFAULT, OpenTransaction, Owner, Published, Publisher, RegisteredStore, Resume,
     Scratch, Sequencer, SequencerTime, Snapshot, Status, StoreName, StoreRefusal, Submission, WritePointer,
 };
 use seriatim_core::{FeedChange, FeedRecord, HolderChange, LoggedEntry};
@@ -158,6 +158,18 @@ impl TestSequencer {
             apply(published, &Event::StoreRegistered { name: name.clone(), at_ms: 0 });
             is_new
         })
+    }
+
+    /// Removes a store or a bookmark from the registry.
+    pub fn remove_store(&self, name: &StoreName) {
+        self.decide(|State { published, .. }| apply(published, &Event::StoreRemoved { name: name.clone() }));
+    }
+
+    /// The registered stores, and the bookmarks.
+    pub fn registry(&self) -> Vec<(StoreName, RegisteredStore)> {
+        let state = self.state();
+        let stores = state.published.stores();
+        stores.bookmarks().chain(stores.iter()).map(|(name, entry)| (name.clone(), *entry)).collect()
     }
 
     /// Takes a store's report, and forgets the invalid transactions that all stores have cleaned.

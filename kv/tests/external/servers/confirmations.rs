@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_kit::{Link, Proxy, Redis, Unit, Way, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
-use seriatim_kv::store::partitions::{Layout, Partitions};
+use seriatim_kv::store::partitions::{Partitions};
 use seriatim_kv::{Durability, RedisStore};
 
 use super::partitions::{BRIEFLY, PATIENTLY, counts, replicated_redis};
@@ -56,7 +56,7 @@ impl Disguised {
     }
 }
 
-/// The server of a logged store, which syncs each second.
+/// The server of a store, which syncs each second.
 fn syncing_each_second() -> RedisServer {
     assert!(
         Redis::has_waitaof(),
@@ -114,7 +114,7 @@ fn redis_that_hides_its_replicas_is_served_if_volatile() {
     let [strict, lenient] = [Sync, Process].map(|durability| disguised.store(durability));
     assert_eq!([strict.risk(), lenient.risk()], [None, None]);
     disguised.replace(Some(["master_replid", "hidden_field_"]));
-    assert_refused(strict.create(Layout::Two, b"manifest", &[0], header(0)), "--accept-volatile");
+    assert_refused(strict.create(b"manifest", &[0], header(0)), "--accept-volatile");
     assert_eq!(strict.manifest().unwrap(), None);
     assert_eq!(counts(create(&lenient), 0, PATIENTLY), (0, 0));
     assert!(lenient.risk().unwrap().contains("does not list its replicas"));
@@ -149,7 +149,7 @@ fn move_refused_for_a_replica_names_cause_and_way_out() {
     let (source, destination) = (RedisServer::start(), RedisServer::with(Redis::SYNCED));
     let (disguised, sequencer) = (Disguised::of(&destination), embedded());
     let first = Db::sharded([(name("a"), source.store())], sequencer.clone());
-    let feed = first.init_logged_with(2).unwrap().feed.unwrap();
+    let feed = first.init_logged_with(2).unwrap().feed;
     set(&first, 1).unwrap();
     drop(first);
     let open = |durability| {

@@ -7,14 +7,14 @@ use std::{fs, thread};
 use seriatim_kit::{Certificates, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, Way, until, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Layout, Partitions, Query, Reach, Read};
-use seriatim_kv::{RedisStore, Store, StoreError};
+use seriatim_kv::store::partitions::{Partitions, Query, Reach, Read};
+use seriatim_kv::{RedisStore, StoreError};
 
-use super::{assert_refused, connect, put, read};
+use super::{assert_refused, connect, created, put, read};
 use crate::shared::partitions::{self, create, entry, header, header_of, pointers, removal, step};
 use crate::support::redis::RedisServer;
 
-crate::on_any_redis!(logged_store_without_config_is_proved_by_waitaof);
+crate::on_any_redis!(store_without_config_is_proved_by_waitaof);
 
 const BRIEFLY: Duration = Duration::from_millis(20);
 const PATIENTLY: Duration = Duration::from_secs(30);
@@ -50,18 +50,16 @@ fn without(address: &str, names: &[&str]) -> String {
 #[test]
 fn prefixes_share_a_server_and_touch_no_other_key() {
     let server = RedisServer::start();
-    put(&server.store(), 7).unwrap();
+    put(&created(server.store()), 7).unwrap();
     let stores = ["a", "a:"].map(|prefix| {
         server.run(&format!("ACL SETUSER {prefix} on >secret ~{prefix}{{* +@all"));
         with_prefix(&format!("{}?user={prefix}&pass=secret", server.address()), prefix)
     });
     assert_ne!(stores[0].check_creation().unwrap(), stores[1].check_creation().unwrap());
     assert!(read(&stores[0]).unwrap().is_empty());
-    assert_refused(put(&stores[0], 1), "a key prefix needs a logged database");
     create(&stores[0]).apply(&entry(1)).unwrap();
     assert_eq!(stores[1].manifest().unwrap(), None);
     create(&stores[1]).apply(&[entry(1), entry(2)].concat()).unwrap();
-    assert!(put(&stores[0], 1).unwrap_err().is_logged() && read(&stores[0]).unwrap_err().is_logged());
     assert_eq!(
         (pointers(&stores[0]), pointers(&stores[1]), read(&server.store()).unwrap()),
         (vec![1], vec![2, 1], vec![7])
@@ -72,21 +70,20 @@ fn prefixes_share_a_server_and_touch_no_other_key() {
 #[test]
 fn refusal_of_an_option_names_the_address_of_the_rows() {
     let server = RedisServer::start();
-    put(&server.store(), 1).unwrap();
+    put(&created(server.store()), 1).unwrap();
     let address = format!("valkey://127.0.0.1:{}?prefix=app", server.listen());
     let refusal = seriatim_core::text::with_causes(&connect(&address, Process).unwrap_err());
     let (_, reached) = refusal.split_once("its rows are at ").expect(&refusal);
     assert_eq!(read(&RedisStore::connect(reached, Process).unwrap()).unwrap(), [1]);
 }
 
-fn logged_store_without_config_is_proved_by_waitaof() {
+fn store_without_config_is_proved_by_waitaof() {
     let settings = format!("{} --maxmemory-policy volatile-lru --rename-command CONFIG hidden", Redis::EVERY_SECOND);
     let server = RedisServer::with(&settings);
     if !Redis::has_waitaof() {
-        return assert_refused(connect(&server.address(), Sync), "From Redis 7.2 on, a logged database accepts it");
+        return assert_refused(connect(&server.address(), Sync), "From Redis 7.2 on");
     }
     let store = RedisStore::connect(&server.address(), Sync).unwrap();
-    assert_refused(put(&store, 1), "seriatim tables init");
     create(&store).apply(&entry(1)).unwrap();
     assert!(store.syncs_slowly());
     for (setting, bad, good) in [("maxmemory-policy", "allkeys-lru", "noeviction"), ("appendonly", "no", "yes")] {
@@ -95,31 +92,6 @@ fn logged_store_without_config_is_proved_by_waitaof() {
         assert_refused(connect(&server.address(), Sync), setting);
         server.run(&format!("hidden SET {setting} {good}"));
     }
-}
-
-#[test]
-fn newest_versions_take_one_command_for_each_partition() {
-    let server = RedisServer::start();
-    let (store, rows) = (server.store(), Vec::from_iter((0..100u8).map(|row| [row])));
-    let puts = |version| Vec::from_iter(rows.iter().map(|row| partitions::put(row, version, Some(b"value"))));
-    create(&store).apply(&[step(0, 1, &puts(1), &[])]).unwrap();
-    let commands_of = |call: &dyn Fn()| {
-        let mut admin = server.connection().unwrap();
-        redis::cmd("CONFIG").arg("RESETSTAT").exec(&mut admin).unwrap();
-        call();
-        let info: String = redis::cmd("INFO").arg("stats").query(&mut admin).unwrap();
-        info.lines().find_map(|line| line.strip_prefix("total_commands_processed:")).unwrap().parse::<u32>().unwrap()
-            - 1
-    };
-    let read_at = |at_most| {
-        let query = |row: &[u8; 1]| Query::Row { row: row.into(), at_most: WritePointer(at_most), limit: 4 };
-        let answers =
-            store.read(&Vec::from_iter(rows.iter().map(|row| Read { partition: 0, query: query(row) }))).unwrap();
-        assert!(answers.iter().all(|answer| answer.page.rows[0].versions.newest[0].pointer.0 == at_most));
-    };
-    assert!(commands_of(&|| drop(store.apply(&[step(1, 2, &puts(2), &[])]).unwrap())) <= 11);
-    assert_eq!(commands_of(&|| read_at(2)), 1);
-    read_at(1);
 }
 
 #[test]
@@ -172,11 +144,11 @@ fn tls_refuses_a_wrong_authority_name_or_client() {
     let (certificates, port) = (Certificates::new().unwrap(), Port::reserve().unwrap());
     let server = RedisServer::with(&Redis::tls_settings(&certificates, port.address().port()));
     let right = format!("rediss://{}/1?{}", port.address(), Redis::tls_options(&certificates));
-    let (direct, large) = (RedisStore::connect(&right, Process).unwrap(), vec![7; 1 << 20]);
-    direct.put(b"large", WritePointer(1), Some(&large)).unwrap();
+    let (store, large) = (created(RedisStore::connect(&right, Process).unwrap()), vec![7; 1 << 20]);
+    store.apply(&[step(0, 1, &[partitions::put(b"large", 1, Some(&large))], &[])]).unwrap();
     server.run("CLIENT KILL TYPE normal");
-    put(&direct, 1).unwrap();
-    assert!(direct.versions(b"large", WritePointer::MAX, 1).unwrap().newest[0].value == Some(large));
+    put(&store, 1).unwrap();
+    assert!(partitions::newest_versions(&store, partitions::whole_scan(&[0]))[0].2 == Some(large));
     partitions::random_steps_match_the_model(RedisStore::connect(&right.replace("/1?", "/2?"), Process).unwrap());
 
     let (with_system_roots, with_other_ca) =
@@ -212,8 +184,7 @@ fn cluster_keeps_partitions_through_moves_and_failovers() {
 }
 
 fn partitions_conform(cluster: &RedisGroup) {
-    let needs_direct_rows = |name: &str| name.contains("direct_store") || name.contains("first_put");
-    for (at, (name, case)) in partitions::cases().into_iter().filter(|(name, _)| !needs_direct_rows(name)).enumerate() {
+    for (at, (name, case)) in partitions::cases().into_iter().enumerate() {
         println!("{name}");
         // Primaries and replicas serve as the address.
         case(with_prefix(&cluster.address_of(at % 6), name));
@@ -222,21 +193,20 @@ fn partitions_conform(cluster: &RedisGroup) {
 
 fn partitions_spread_over_all_primaries(cluster: &RedisGroup) {
     let store = RedisStore::connect(&cluster.address(), Process).unwrap();
-    assert_refused(put(&store, 1), "Redis Cluster needs a logged database");
     assert_eq!(
         store.check_creation().unwrap(),
         with_prefix(&cluster.address_of(4), "seriatim:").check_creation().unwrap()
     );
-    store.create(Layout::One, b"manifest", &Vec::from_iter(0..16), header(0)).unwrap();
+    store.create(b"manifest", &Vec::from_iter(0..16), header(0)).unwrap();
     for node in 0..3 {
-        assert!((5..=6).contains(&cluster.slots_on(node, "seriatim:*:newest*").unwrap().len()));
+        assert!((5..=6).contains(&cluster.slots_on(node, "seriatim:*:head").unwrap().len()));
         assert_eq!(cluster.ask(node, "KEYS rows").unwrap(), "");
     }
 }
 
 /// The primary with a partition, and its slot.
 fn place_of(cluster: &RedisGroup, prefix: &str, partition: u16) -> (usize, u16) {
-    let slot_on = |node| cluster.slots_on(node, &format!("{prefix}*:{partition}:newest")).unwrap().pop();
+    let slot_on = |node| cluster.slots_on(node, &format!("{prefix}*:{partition}:head")).unwrap().pop();
     cluster.primaries().into_iter().find_map(|node| Some((node, slot_on(node)?))).unwrap()
 }
 
@@ -245,10 +215,10 @@ fn creation_goes_on_after_any_step(cluster: &RedisGroup) {
     for node in 0..3 {
         let (store, all) = (with_prefix(&cluster.address(), &format!("cut{node}")), Vec::from_iter(0..8));
         cluster.ask(node, "ACL SETUSER default -zadd").unwrap();
-        store.create(Layout::One, b"first", &all, header(1)).unwrap_err();
+        store.create(b"first", &all, header(1)).unwrap_err();
         cluster.ask(node, "ACL SETUSER default +zadd").unwrap();
         assert_eq!(store.manifest().unwrap(), None);
-        assert_eq!(store.create(Layout::One, b"second", &[9], header(2)).unwrap(), b"first");
+        assert_eq!(store.create(b"second", &[9], header(2)).unwrap(), b"first");
         assert!(all.iter().all(|partition| header_of(&store, *partition) == Some(header(1))));
         assert_eq!(header_of(&store, 9), None);
     }
@@ -261,11 +231,11 @@ fn creation_goes_on_after_any_step(cluster: &RedisGroup) {
     };
     delete("cut0*:3:*");
     assert_eq!(
-        (store.create(Layout::One, b"first", &[3], header(1)).unwrap(), header_of(&store, 3)),
+        (store.create(b"first", &[3], header(1)).unwrap(), header_of(&store, 3)),
         (b"first".to_vec(), None)
     );
     delete("cut0{manifest}");
-    assert_refused(store.create(Layout::One, b"third", &[0, 3], header(1)), "has no manifest");
+    assert_refused(store.create(b"third", &[0, 3], header(1)), "has no manifest");
 }
 
 fn migration_is_followed_and_not_confirmed(cluster: &RedisGroup) {
@@ -281,12 +251,12 @@ fn migration_is_followed_and_not_confirmed(cluster: &RedisGroup) {
         let mut waiting = None;
         let between = |left| {
             match left_at_source() {
-                1 | 2 if waiting.is_none() => {
+                1..=3 if waiting.is_none() => {
                     let (before, store, next) = (retries(), &store, csn + 1);
                     waiting = Some(scope.spawn(move || store.apply(&entry(next)).unwrap()));
                     wait_until("the step is told to try again", || retries() != before);
                 }
-                1 | 2 => {}
+                1..=3 => {}
                 _ => {
                     csn += waiting.take().map_or(0, |step| step.join().map(|_| 1).unwrap()) + 1;
                     cluster.ask(to, "SCRIPT FLUSH").unwrap();
@@ -307,7 +277,7 @@ fn keys_of_different_times_are_missing(cluster: &RedisGroup) {
     let store = with_prefix(&cluster.address(), "mixed");
     create(&store).apply(&[entry(1), entry(2)].concat()).unwrap();
     let node = place_of(cluster, "mixed", 0).0;
-    let older = cluster.ask(node, "KEYS mixed*:0:older").unwrap();
+    let older = cluster.ask(node, "KEYS mixed*:0:older.0").unwrap();
     cluster.ask(node, &format!("COPY {older} {older}-copy")).unwrap();
     store.apply(&[step(2, 2, &[], &[removal(b"row", 2, Reach::Hidden)])]).unwrap();
     cluster.ask(node, &format!("RENAME {older}-copy {older}")).unwrap();
@@ -353,10 +323,8 @@ fn sentinels_lead_to_the_primary_of_the_moment() {
     assert_refused(connect(&plain, Process), "use redis+sentinel://");
 
     let [store, idle] = [(); 2].map(|()| RedisStore::connect(&address, Process).unwrap());
-    assert_refused(put(&store, 1), "Sentinels needs a logged database");
     create(&store).apply(&entry(1)).unwrap();
     assert_eq!(counts(&store, 1, PATIENTLY).unwrap(), (1, 1));
-    assert!(put(&RedisStore::connect(&group.address_of(0), Process).unwrap(), 1).unwrap_err().is_logged());
     group.cut_off(1, true).unwrap();
     store.apply(&entry(2)).unwrap();
     assert_eq!(newest(&idle), 2);

@@ -5,7 +5,7 @@ mod deployments;
 mod partitions;
 mod postgres;
 mod postgres_access;
-mod postgres_layout;
+mod postgres_lines;
 mod postgres_tls;
 mod rebuilds;
 mod reconnects;
@@ -13,7 +13,7 @@ mod redis;
 mod redis_chunks;
 mod traffic;
 
-use crate::support::calls::{assert_doubtful, assert_refused, connect, put, read, remove};
+use crate::support::calls::{assert_doubtful, assert_refused, confirm, connect, created, put, read, remove};
 use seriatim_kv::{Durability, PostgresStore, RedisStore};
 
 #[test]

@@ -1,23 +1,22 @@
-//! Logged stores on real servers: lost keys, full memory, missing rights, replicas and failovers.
+//! Stores on real servers: lost keys, full memory, missing rights, replicas and failovers.
 
 use std::time::Duration;
 
 use seriatim_kit::{Redis, Replicated, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Header, Layout, Partitions, Query, Reach, Read, Step};
-use seriatim_kv::{PostgresStore, RedisStore, Store};
+use seriatim_kv::store::partitions::{Header, Partitions, Query, Reach, Read, Step};
+use seriatim_kv::{PostgresStore, RedisStore, };
 
 use super::{assert_doubtful, assert_refused, connect};
-use crate::shared::partitions::{self, create, create_in, entry, header, header_of, pointers, put, removal, step};
-use crate::support::documented;
+use crate::shared::partitions::{self, create, entry, header, header_of, pointers, put, removal, step};
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
 
 crate::on_any_redis!(
     redis_confirms_only_what_a_failover_keeps,
     redis_replica_that_may_not_sync_confirms_nothing,
-    syncing_each_second_needs_waitaof_and_a_logged_store,
+    syncing_each_second_needs_waitaof,
     documented_rights_suffice_and_fewer_tear_no_step
 );
 
@@ -33,7 +32,7 @@ pub(super) fn counts(partitions: &dyn Partitions, replicas: u32, wait: Duration)
 }
 
 /// A replica lags, its primary is deposed, and a client of the new one repeats the lost step.
-fn fail_over<S: Store>(mut nodes: Replicated, connect: impl Fn(&str) -> S) {
+fn fail_over<S: Partitions>(mut nodes: Replicated, connect: impl Fn(&str) -> S) {
     let old = connect(&nodes.address());
     let deposed = create(&old);
     deposed.apply(&entry(1)).unwrap();
@@ -70,7 +69,7 @@ fn postgres_confirms_only_what_a_failover_keeps() {
 }
 
 /// The primary cannot tell these two replicas from one that has reconnected, and whose old connection has not timed out.
-fn confirm_with_twins(nodes: &Replicated, store: &impl Store) {
+fn confirm_with_twins(nodes: &Replicated, store: &impl Partitions) {
     let partitions = create(store);
     nodes.lag(2, true);
     assert_eq!(counts(partitions, 0, 10 * BRIEFLY), (1, 0));
@@ -124,7 +123,7 @@ fn redis_replica_that_may_not_sync_confirms_nothing() {
     let [strict, lenient] =
         [Sync, Process].map(|durability| RedisStore::connect(&nodes.address(), durability).unwrap());
     if !Redis::has_waitaof() {
-        assert_refused(strict.create(Layout::Two, b"manifest", &[0], header(0)), "replica-appendfsync=always");
+        assert_refused(strict.create(b"manifest", &[0], header(0)), "replica-appendfsync=always");
         assert_eq!(strict.manifest().unwrap(), None);
     }
     assert_eq!(counts(create(&lenient), 0, PATIENTLY), (1, 1));
@@ -139,23 +138,16 @@ fn redis_replica_that_may_not_sync_confirms_nothing() {
     assert_eq!((counts(&mended, 0, PATIENTLY), mended.why_unconfirmed()), ((1, 1), None));
 }
 
-fn syncing_each_second_needs_waitaof_and_a_logged_store() {
+fn syncing_each_second_needs_waitaof() {
     let server = RedisServer::with(Redis::EVERY_SECOND);
-    let in_database = |number: u8| format!("{}?db={number}", server.address());
-    super::put(&RedisStore::connect(&in_database(1), Process).unwrap(), 1).unwrap();
-    assert_refused(connect(&in_database(1), Sync), "seriatim tables convert");
     if !Redis::has_waitaof() {
-        create(&server.store());
-        return assert_refused(connect(&in_database(0), Sync), "appendfsync");
+        return assert_refused(connect(&server.address(), Sync), "appendfsync");
     }
-    let empty = RedisStore::connect(&in_database(0), Sync).unwrap();
-    assert_refused(super::put(&empty, 1), "seriatim tables init");
-    create(&empty);
-    let logged = RedisStore::connect(&in_database(0), Sync).unwrap();
+    let store = super::created(RedisStore::connect(&server.address(), Sync).unwrap());
     for (setting, bad, good) in [("maxmemory-policy", "allkeys-lru", "noeviction"), ("appendfsync", "no", "everysec")] {
         server.run(&format!("CONFIG SET {setting} {bad}"));
-        assert_refused(logged.confirm(&[0], 0, &|| BRIEFLY), setting);
-        assert_refused(connect(&in_database(0), Sync), setting);
+        assert_refused(store.confirm(&[0], 0, &|| BRIEFLY), setting);
+        assert_refused(connect(&server.address(), Sync), setting);
         server.run(&format!("CONFIG SET {setting} {good}"));
     }
 }
@@ -165,19 +157,17 @@ fn redis_partition_without_one_of_its_keys_is_missing() {
     let server = RedisServer::start();
     let store = server.store();
     create(&store).apply(&entry(1)).unwrap();
-    for name in ["newest", "older", "index"] {
+    for name in ["head", "newest.0", "older.0", "index.0"] {
         let key = format!("seriatim:{{0}}:{name}");
         server.run(&format!("RENAME {key} aside"));
-        assert_eq!((header_of(&store, 0), store.apply(&entry(2)).unwrap()), (None, vec![None]));
+        assert_eq!(header_of(&store, 0), None, "{name}");
         assert_eq!(store.confirm(&[0, 1], 0, &|| BRIEFLY).unwrap().headers, [None, Some(header(0))]);
-        server.run(&format!("SET {key} foreign"));
-        assert_doubtful(store.apply(&entry(2)), "WRONGTYPE");
         server.run(&format!("RENAME aside {key}"));
         server.run("SCRIPT FLUSH");
         assert_eq!((header_of(&store, 0), pointers(&store)), (Some(header(1)), vec![1]));
     }
     server.run("DEL rows");
-    assert!(store.create(Layout::One, b"other", &[0], header(0)).unwrap_err().to_string().contains("has no manifest"));
+    assert!(store.create(b"other", &[0], header(0)).unwrap_err().to_string().contains("has no manifest"));
     assert_eq!(pointers(&store), [1]);
 }
 
@@ -204,21 +194,10 @@ fn full_redis_refuses_puts_and_runs_everything_else() {
 }
 
 fn documented_rights_suffice_and_fewer_tear_no_step() {
-    let server = RedisServer::with(Redis::SYNCED);
-    let right = |word: &str| match word {
-        "WAITAOF" if !Redis::has_waitaof() => None,
-        _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
-        _ => Some(format!("~{word}")),
-    };
-    let rights: Vec<_> = documented("The Redis user of a store needs").filter_map(right).collect();
-    server.run(&format!("ACL SETUSER app on >secret {}", rights.join(" ")));
-    let store = RedisStore::connect(&format!("{}?user=app&pass=secret", server.address()), Sync).unwrap();
+    let server = RedisServer::as_documented();
+    let store = RedisStore::connect(&server.address_of_app(), Sync).unwrap();
     create(&store).apply(&entry(1)).unwrap();
     assert_eq!(store.manifest().unwrap().unwrap(), b"manifest");
-    // An earlier release reads a key with this command, which only the rights can make fail.
-    let client = redis::Client::open(format!("{}?user=app&pass=secret", server.address())).unwrap();
-    let read = command("ZRANGEBYLEX v:row - +").exec(&mut client.get_connection().unwrap());
-    assert_eq!(read.unwrap_err().code(), Some("NOPERM"));
     let change = [step(1, 2, &[put(b"sow", 2, None), put(b"row", 3, None)], &[removal(b"row", 3, Reach::Hidden)])];
     for denied in ["hset", "hdel", "zadd", "zrangebylex", "zremrangebylex"] {
         server.run(&format!("ACL SETUSER app -{denied}"));
@@ -259,18 +238,18 @@ fn redis_row_takes_at_most_twice_a_plain_key() {
         command("MSET").arg(pairs).exec(&mut server.connection().unwrap()).unwrap();
     });
     create(&store);
-    let logged = bytes_of(&|number, keys| {
+    let stored = bytes_of(&|number, keys| {
         let rows: Vec<_> = keys.iter().map(|key| key.replace(':', "\0\x01") + "\0\x01").collect();
         let puts: Vec<_> = rows.iter().map(|row| put(row.as_bytes(), 1, Some(&value))).collect();
         store.apply(&[Step { partition: number as u16 % 2, ..step(0, number as u64 + 1, &puts, &[]) }]).unwrap();
     });
-    println!("bytes for each row: {plain} plain, {logged} logged");
-    assert!((plain..=2 * plain).contains(&logged));
+    println!("bytes for each row: {plain} plain, {stored} in the store");
+    assert!((plain..=2 * plain).contains(&stored));
 }
 
-/// The commands and statements are those of the release fbb9ef8.
+/// The commands and statements are those with which the oldest format is read and written.
 #[test]
-fn earlier_releases_fail_on_a_logged_server() {
+fn commands_of_the_oldest_format_fail() {
     let server = RedisServer::start();
     create(&server.store());
     for line in ["ZADD rows 0 row", "ZREM rows row", "ZRANGEBYLEX rows [a (z LIMIT 0 257"] {
@@ -292,15 +271,14 @@ fn wiped_postgres_has_no_partitions() {
     let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
-    for (layout, wipe) in [(Layout::Two, "TRUNCATE"), (Layout::One, "TRUNCATE"), (Layout::Two, "DROP TABLE")] {
-        create_in(&store, layout).apply(&entry(1)).unwrap();
+    for wipe in ["TRUNCATE", "DROP TABLE"] {
+        create(&store).apply(&entry(1)).unwrap();
         server.run(&format!("{wipe} {role}.seriatim_versions"));
-        assert_eq!((header_of(&store, 0), store.layout().unwrap(), store.manifest().unwrap()), (None, None, None));
+        assert_eq!((header_of(&store, 0), store.manifest().unwrap()), (None, None));
         assert_eq!(store.apply(&entry(2)).unwrap(), [None]);
     }
 }
 
-/// The table is empty, but still refuses direct calls.
 #[test]
 fn truncated_postgres_becomes_no_new_database() {
     use std::sync::Arc;
@@ -314,7 +292,7 @@ fn truncated_postgres_becomes_no_new_database() {
     running.init_logged().unwrap();
     server.run(&format!("TRUNCATE {role}.seriatim_versions"));
     for refusal in [open().snapshot().map(drop).unwrap_err(), open().feed_report().unwrap_err()] {
-        assert!(matches!(refusal.mismatch(), Some(Mismatch::Wiped { .. })), "{refusal}");
+        assert!(matches!(refusal.mismatch(), Some(Mismatch::Missing { .. })), "{refusal}");
     }
     for db in [open(), running] {
         let refusal = db.init_logged().unwrap_err();
@@ -329,25 +307,19 @@ fn postgres_gets_large_steps_in_requests_of_their_own() {
     let server = Server::shared();
     let (role, value) = (server.new_role(), vec![0; 600 << 10]);
     let store = server.store(&role);
-    let steps = [0, 1].map(|partition| Step { partition, ..step(0, 1, &[put(b"row", 1, Some(&value))], &[]) });
+    let steps = [(0, b"row"), (1, b"sow")].map(|(partition, row)| Step { partition, ..step(0, 1, &[put(row, 1, Some(&value))], &[]) });
     assert_eq!(create(&store).apply(&steps).unwrap(), [Some(header(1)); 2]);
-    let transactions = format!("SELECT count(DISTINCT xmin::text) FROM {role}.seriatim_versions WHERE version = 1");
+    let transactions = format!("SELECT count(DISTINCT xmin::text) FROM {role}.seriatim_versions WHERE length(value) > 1000");
     assert_eq!(server.run(&transactions), "2");
 }
 
 /// The server caches a statement's plan after five runs.
 #[test]
 fn plans_from_a_small_table_do_not_scan_it_later() {
-    for layout in [Layout::One, Layout::Two] {
-        use_table_that_grows(layout);
-    }
-}
-
-fn use_table_that_grows(layout: Layout) {
     let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
-    create_in(&store, layout);
+    create(&store);
     server.run(&format!("VACUUM ANALYZE {role}.seriatim_versions"));
     let row = [Read { partition: 0, query: Query::Row { row: b"row".into(), at_most: WritePointer::MAX, limit: 4 } }];
     let use_row = |csn| {
@@ -371,12 +343,9 @@ fn use_table_that_grows(layout: Layout) {
 fn partitions_work_behind_a_pooler() {
     let server = Server::shared();
     for case in [partitions::random_steps_match_the_model, partitions::concurrent_appliers_keep_reads_atomic] {
-        for layout in [Layout::One, Layout::Two] {
             let role = server.new_role();
             let pooler = server.pooler(&role);
-            partitions::LAYOUT.set(layout);
             case(pooler.store(&role));
-        }
     }
 }
 
@@ -425,7 +394,7 @@ fn postgres_confirms_nothing_across_a_change_of_server() {
 }
 
 /// The creation must fail with this text, and leave both stores empty.
-fn assert_not_created<S: Store>(stores: [S; 2], why: &str) {
+fn assert_not_created<S: Partitions>(stores: [S; 2], why: &str) {
     let sequencer = seriatim_engine::Embedded::in_memory(&Default::default()).unwrap();
     let db = seriatim_kv::Db::sharded(["a", "b"].map(crate::support::name).into_iter().zip(stores), sequencer);
     let refusal = db.init_logged().unwrap_err().to_string();

@@ -3,12 +3,11 @@
 use std::os::unix::fs::symlink;
 use std::thread;
 
-use seriatim_core::WritePointer;
 use seriatim_kit::wait_until;
 use seriatim_kv::Durability::{Process, Sync};
-use seriatim_kv::{PostgresStore, Store, StoreError};
+use seriatim_kv::PostgresStore;
 
-use super::{assert_doubtful, assert_refused, connect, put, read, remove};
+use super::{assert_doubtful, assert_refused, confirm, connect, created, put, read, remove};
 use crate::support::postgres::Server;
 use crate::support::{documented, warnings_of};
 
@@ -16,15 +15,15 @@ use crate::support::{documented, warnings_of};
 fn stall_commit(server: &Server, role: &str) {
     server.run(&format!(
         "CREATE FUNCTION {role}.stall() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(60); RETURN NULL; END'; \
-         CREATE CONSTRAINT TRIGGER stall AFTER INSERT ON {role}.seriatim_versions INITIALLY DEFERRED \
-         FOR EACH ROW WHEN (NEW.version = 1) EXECUTE FUNCTION {role}.stall()"
+         CREATE CONSTRAINT TRIGGER stall AFTER INSERT OR UPDATE ON {role}.seriatim_versions INITIALLY DEFERRED \
+         FOR EACH ROW WHEN (position('value 1' IN NEW.value) > 0) EXECUTE FUNCTION {role}.stall()"
     ));
 }
 
 #[test]
 fn standby_is_refused_until_it_is_promoted() {
     let old = Server::start();
-    let single = old.store("tester");
+    let single = created(old.store("tester"));
     put(&single, 1).unwrap();
     let new = old.standby();
     assert_refused(connect(&new.address("tester"), Process), "standby");
@@ -60,7 +59,7 @@ fn standby_is_refused_until_it_is_promoted() {
 fn read_only_role_keeps_its_connection() {
     let server = Server::shared();
     let role = server.new_role();
-    put(&server.store(&role), 1).unwrap();
+    put(&created(server.store(&role)), 1).unwrap();
     server.run(&format!("ALTER ROLE {role} SET default_transaction_read_only = on"));
     let address = format!("postgres://{role}@{0},{0}/postgres", server.host());
     let store = PostgresStore::connect(&address, Process).unwrap();
@@ -78,10 +77,10 @@ fn schema_behind_a_pooler_is_chosen_as_documented() {
         server.run(&format!("GRANT ALL ON SCHEMA {schema} TO {role}"));
         server.run(&format!("{} = {schema}", statement.replace('…', &role)));
         let pooler = server.pooler_with(&role, &format!("pool_mode={mode}"));
-        let store = pooler.store(&role);
+        let store = created(pooler.store(&role));
         put(&store, 1).and(put(&store, 2)).and(remove(&store, 1)).unwrap();
         assert_eq!(read(&store).unwrap(), [2]);
-        assert_eq!(server.run(&format!("SELECT version FROM {schema}.seriatim_versions")), "2");
+        assert_eq!(server.run(&format!("SELECT count(*) FROM {schema}.seriatim_versions WHERE logged_key = 'nrow'")), "1");
     }
 }
 
@@ -90,9 +89,9 @@ fn session_pooling_works_and_statement_pooling_is_refused() {
     let server = Server::shared();
     let role = server.new_role();
     let pooler = server.pooler_with(&role, "pool_mode=session");
-    let store = pooler.store(&role);
+    let store = created(pooler.store(&role));
     server.run(&format!(
-        "ALTER TABLE {role}.seriatim_versions ADD CHECK (version <> 3 AND current_setting('synchronous_commit') = 'on')"
+        "ALTER TABLE {role}.seriatim_versions ADD CHECK (position('value 3' IN value) = 0 AND current_setting('statement_timeout') = '5s') NOT VALID"
     ));
     put(&store, 1).unwrap();
     assert_refused(put(&store, 3), "check constraint");
@@ -105,33 +104,31 @@ fn session_pooling_works_and_statement_pooling_is_refused() {
 #[test]
 fn sync_refuses_fsync_off_and_unlogged_tables() {
     let server = Server::start();
-    let (address, observer) = (server.address("tester"), server.store("tester"));
+    let address = server.address("tester");
     assert_refused(connect(&address, Sync), "fsync is off");
     assert_refused(connect(&address, Sync), "--accept-volatile");
     server.set("fsync", "on");
-    let [writer, remover] = [(); 2].map(|()| PostgresStore::connect(&address, Sync).unwrap());
-    put(&writer, 1).unwrap();
+    let store = created(PostgresStore::connect(&address, Sync).unwrap());
+    put(&store, 1).and_then(|()| confirm(&store)).unwrap();
     server.set("fsync", "off");
-    assert_refused(put(&writer, 2), "fsync is off");
-    assert_refused(remove(&remover, 1), "fsync is off");
-    assert_eq!(read(&observer).unwrap(), [1]);
+    assert_refused(confirm(&store), "fsync is off");
     server.run("ALTER TABLE seriatim_versions SET UNLOGGED");
     server.set("fsync", "on");
-    assert_refused(put(&writer, 2), "UNLOGGED");
-    assert_refused(put(&writer, 2), "--accept-volatile");
+    assert_refused(confirm(&store), "UNLOGGED");
+    assert_refused(confirm(&store), "--accept-volatile");
 }
 
 #[test]
 fn failed_statement_is_refused_and_lost_commit_doubtful() {
     let server = Server::shared();
     let role = server.new_role();
-    let (direct, pooler) = (server.store(&role), server.pooler(&role));
+    let (unpooled, pooler) = (created(server.store(&role)), server.pooler(&role));
     stall_commit(server, &role);
-    server.run(&format!("ALTER TABLE {role}.seriatim_versions ADD CHECK (version <> 2)"));
+    server.run(&format!("ALTER TABLE {role}.seriatim_versions ADD CHECK (position('value 2' IN value) = 0)"));
     let kill = format!(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}' AND wait_event = 'PgSleep'"
     );
-    for store in [pooler.store(&role), direct] {
+    for store in [pooler.store(&role), unpooled] {
         assert_refused(put(&store, 2), "check constraint");
         thread::scope(|scope| {
             scope.spawn(|| assert_doubtful(put(&store, 1), "terminating connection"));
@@ -143,37 +140,6 @@ fn failed_statement_is_refused_and_lost_commit_doubtful() {
 }
 
 #[test]
-fn write_that_no_standby_confirmed_is_doubtful() {
-    let server = Server::start();
-    let pooler = server.pooler("tester");
-    // This hides the server's warning from sessions that do not ask for it.
-    server.set("client_min_messages", "error");
-    let direct = server.store("tester");
-    server.set("synchronous_standby_names", "absent");
-    let interrupted = |function: &str, write: &(dyn Fn() -> Result<(), StoreError> + std::marker::Sync)| {
-        let interrupt = format!("SELECT {function}(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
-        thread::scope(|scope| {
-            let writer = scope.spawn(write);
-            wait_until("the write ends", || server.query(&interrupt).is_ok() && writer.is_finished());
-            writer.join().unwrap()
-        })
-    };
-    // Sessions wait only once the checkpointer has loaded the setting.
-    wait_until("writes wait for the standby", || interrupted("pg_terminate_backend", &|| put(&direct, 2)).is_err());
-    for store in [pooler.store("tester"), direct] {
-        // The second write of each kind finds its work done.
-        for write in [put, put, remove, remove] {
-            assert_doubtful(interrupted("pg_cancel_backend", &|| write(&store, 1)), "no synchronous standby");
-        }
-        assert_doubtful(interrupted("pg_terminate_backend", &|| remove(&store, 2)), "");
-    }
-    let _standby = server.standby();
-    server.set("synchronous_standby_names", "*");
-    let store = server.store("tester");
-    put(&store, 1).and(remove(&store, 3)).unwrap();
-}
-
-#[test]
 fn full_page_writes_off_is_warned_about() {
     let server = Server::start();
     assert_eq!(warnings_of(|| server.store("tester")), "");
@@ -182,35 +148,13 @@ fn full_page_writes_off_is_warned_about() {
 }
 
 #[test]
-fn store_without_the_required_version_is_left_unchanged() {
+fn connection_without_a_pooler_prepares_its_statements() {
     let server = Server::shared();
     let role = server.new_role();
-    let pooler = server.pooler(&role);
-    for store in [server.store(&role), pooler.store(&role)] {
-        server.run(&format!("TRUNCATE {role}.seriatim_versions"));
-        store.put(b"stamp", WritePointer(5), None).unwrap();
-        assert!(store.require_version(b"stamp", WritePointer(6)));
-        let read = store.versions(b"absent", WritePointer::MAX, 1).map(drop);
-        let scan = store.scan(b"a", b"z", WritePointer::MAX, Default::default()).map(drop);
-        for result in [read, scan, put(&store, 1), store.remove(b"stamp", WritePointer(5))] {
-            let Err(StoreError::Refused { source, .. }) = &result else { panic!("{result:?}") };
-            assert!(source.is::<seriatim_kv::store::RequiredVersionMissing>(), "{result:?}");
-        }
-        assert_eq!(server.run(&format!("SELECT version FROM {role}.seriatim_versions")), "5");
-        store.require_version(b"stamp", WritePointer(5));
-        put(&store, 1).unwrap();
-        assert_eq!(store.scan(b"a", b"z", WritePointer::MAX, Default::default()).unwrap().rows.len(), 2);
-    }
-}
-
-#[test]
-fn direct_connection_prepares_its_statements() {
-    let server = Server::shared();
-    let role = server.new_role();
-    let store = server.store(&role);
+    let store = created(server.store(&role));
     server.run(&format!(
         "CREATE FUNCTION {role}.prepared() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM pg_prepared_statements'; \
-         ALTER TABLE {role}.seriatim_versions ADD CHECK ({role}.prepared() > 0 AND current_setting('synchronous_commit') = 'on')"
+         ALTER TABLE {role}.seriatim_versions ADD CHECK ({role}.prepared() > 0) NOT VALID"
     ));
     put(&store, 1).unwrap();
 }
@@ -218,7 +162,7 @@ fn direct_connection_prepares_its_statements() {
 pub fn hang() {
     let server = Server::shared();
     let role = server.new_role();
-    let store = server.store(&role);
+    let store = created(server.store(&role));
     stall_commit(server, &role);
     assert_doubtful(put(&store, 1), "did not answer");
     put(&store, 2).unwrap();

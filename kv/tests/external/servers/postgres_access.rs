@@ -8,9 +8,9 @@ use seriatim_kv::Durability::Process;
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{Partitions, Query, Read};
 use seriatim_kv::store::postgres::query_rows;
-use seriatim_kv::{AnyStore, PostgresStore, Store, StoreError};
+use seriatim_kv::{AnyStore, PostgresStore, StoreError};
 
-use super::{assert_refused, put, read};
+use super::{assert_refused, created, put, read};
 use crate::shared::partitions::{create, entry, pointers, step};
 use crate::support::postgres::Server;
 
@@ -24,14 +24,15 @@ fn databases_share_a_server_by_schema() {
         PostgresStore::connect(&format!("{}?{options}", server.address(&role)), Process).unwrap()
     };
     let (odd, behind) = (format!("schema={role}%20%22'A"), &pooler);
-    let (one, other, logged) =
+    let (one, other, third) =
         (store(behind, &odd), store(behind, ""), store(behind, &format!("currentSchema={role}_B")));
+    let (one, other) = (created(one), created(other));
     put(&one, 1).and(put(&other, 2)).unwrap();
-    create(&logged).apply(&entry(1)).unwrap();
-    assert_eq!((read(&one).unwrap(), read(&other).unwrap(), pointers(&logged)), (vec![1], vec![2], vec![1]));
+    create(&third).apply(&entry(1)).unwrap();
+    assert_eq!((read(&one).unwrap(), read(&other).unwrap(), pointers(&third)), (vec![1], vec![2], vec![1]));
     assert_eq!(read(&store(server, &odd)).unwrap(), [1]);
     assert_eq!(pointers(&store(server, &format!("schema={role}_b&pgbouncer=true"))), [1]);
-    assert_ne!(one.store_location(), other.store_location());
+    assert_ne!(one.location(), other.location());
     let options =
         server.run(&format!("SELECT reloptions FROM pg_class WHERE oid = '{role}_b.seriatim_versions'::regclass"));
     assert!(options.contains("autovacuum_vacuum_scale_factor"), "{options}");
@@ -54,11 +55,10 @@ fn statements_in_a_refusal_give_the_missing_rights() {
     for options in ["", "schema=New", "options=-csearch_path%3Dclosed"] {
         follow(connect("App", options).map(drop), r#"the role "App" may not create the table"#);
         let store = connect("App", options).unwrap();
-        put(&store, 1).and(super::remove(&store, 1)).unwrap();
         follow(connect("second", options).map(drop), "the role second may not use the table");
-        put(&connect("second", options).unwrap(), 2).and(super::remove(&store, 2)).unwrap();
         follow(store.check_creation().map(drop), "does not own the table");
-        create(&store).apply(&entry(1)).unwrap();
+        create(&store);
+        put(&connect("second", options).unwrap(), 2).and(super::remove(&store, 2)).unwrap();
     }
     assert_eq!(server.run("SELECT has_schema_privilege('App', 'public', 'CREATE')"), "f");
     // `tables init` connects lazily, and is told all at once.
@@ -75,7 +75,9 @@ fn statements_in_a_refusal_give_the_missing_rights() {
 /// The server processes that have served 24 callers, each of which made 10 writes.
 fn backends_of_many_callers(server: &Server, role: &str, options: &str) -> BTreeSet<String> {
     let store = PostgresStore::connect(&format!("{}?{options}", server.address(role)), Process).unwrap();
-    server.run(&format!("ALTER TABLE {role}.seriatim_versions ADD pid integer DEFAULT pg_backend_pid()"));
+    create(&store);
+    let table = format!("{role}.seriatim_versions");
+    server.run(&format!("ALTER TABLE {table} ADD pid integer; ALTER TABLE {table} ALTER pid SET DEFAULT pg_backend_pid()"));
     thread::scope(|scope| {
         for caller in 0..24 {
             let store = &store;

@@ -291,11 +291,11 @@ fn stores_log_in_with_a_client_certificate() {
         let options = format!("{}&schema={schema}", with("client.pem", "client.key"));
         PostgresStore::connect(&it.address("tester", &options), Process).unwrap()
     };
-    let (direct, logged) = (store("direct"), store("logged"));
+    let (direct, logged) = (super::created(store("direct")), store("logged"));
     // Statements are prepared as they are without TLS.
     it.server.run(
         "CREATE FUNCTION prepared() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM pg_prepared_statements'; \
-         ALTER TABLE direct.seriatim_versions ADD CHECK (prepared() > 0)",
+         ALTER TABLE direct.seriatim_versions ADD CHECK (prepared() > 0) NOT VALID",
     );
     put(&direct, 1).unwrap();
     assert_eq!(read(&direct).unwrap(), [1]);

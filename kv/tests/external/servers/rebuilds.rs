@@ -1,7 +1,6 @@
 //! Rebuilds in real servers, which keep parts of a store that has lost data.
 
 use seriatim_kv::logged::rebuild::{self, Outcome, Request};
-use seriatim_kv::store::partitions::{Layout, Partitions};
 use seriatim_kv::{Db, Durability, RedisStore, StoreName};
 use seriatim_net::Embedded;
 
@@ -11,13 +10,11 @@ use crate::support::redis::RedisServer;
 use crate::support::serving::{embedded, small};
 
 /// Fills a new database, and rebuilds it after each of `losses`. Each loss returns the number of lost partitions.
-fn survives(layout: Layout, open: impl Fn(Embedded) -> Db, losses: &[&dyn Fn() -> usize]) {
+fn survives(open: impl Fn(Embedded) -> Db, losses: &[&dyn Fn() -> usize]) {
     let directory = tempfile::tempdir().unwrap();
     let sequencer = Embedded::open(directory.path(), &small()).unwrap();
     let open = || open(sequencer.clone());
-    let created =
-        if layout == Layout::One { open().init_logged_in_first_layout(2) } else { open().init_logged_with(2) };
-    created.unwrap();
+    open().init_logged_with(2).unwrap();
     for (round, lose) in (1..).zip(losses) {
         let db = open();
         write(&db, round);
@@ -51,21 +48,20 @@ fn redis_is_rebuilt_after_the_loss_of_any_key() {
         loss("DEL a*:{1}:head", 1)()
     };
     let (chunk, manifest) = (loss("DEL a*:{0}:index.0", 1), loss("DEL a*:{manifest}", 0));
-    survives(Layout::Two, |it| Db::new(store(), it), &[&loss("FLUSHALL", 2), &chunk, &manifest, &orphan]);
+    survives(|it| Db::new(store(), it), &[&loss("FLUSHALL", 2), &chunk, &manifest, &orphan]);
     assert_eq!(server.query::<Vec<String>>("KEYS *.77").unwrap(), ["ab:{1}:newest.77"]);
 
-    let (key, manifest) = (loss("DEL seriatim:{1}:index", 1), loss("DEL rows", 0));
-    survives(Layout::One, |it| Db::new(server.store(), it), &[&key, &manifest]);
-    assert_eq!(server.store().layout().unwrap(), Some(Layout::One));
+    let (key, manifest) = (loss("DEL seriatim:{1}:index.0", 1), loss("DEL rows", 0));
+    survives(|it| Db::new(server.store(), it), &[&key, &manifest]);
 }
 
 /// Fills four partitions without a history, and deletes the manifest. `repair` must then bring all rows back.
-fn survives_lost_manifest(layout: Layout, repair: impl Fn(&Db, &Embedded, u64)) {
+fn survives_lost_manifest(repair: impl Fn(&Db, &Embedded, u64)) {
     let server = RedisServer::start();
     let sequencer = embedded();
     let open = || Db::new(server.store(), sequencer.clone());
     let db = open();
-    let created = if layout == Layout::One { db.init_logged_in_first_layout(4) } else { db.init_logged_with(4) };
+    let created = db.init_logged_with(4);
     write(&db, 1);
     db.catch_up().unwrap();
     let expected = contents(&db).unwrap();
@@ -76,8 +72,8 @@ fn survives_lost_manifest(layout: Layout, repair: impl Fn(&Db, &Embedded, u64)) 
 }
 
 #[test]
-fn lost_manifest_of_the_first_layout_is_no_loss_of_rows() {
-    survives_lost_manifest(Layout::One, |db, _, _| {
+fn lost_manifest_is_no_loss_of_rows() {
+    survives_lost_manifest(|db, _, _| {
         assert_eq!(rebuild::plan(db, &Request::default()).unwrap().lost, []);
         assert_eq!(run(db, Request::default()).outcome, Outcome::Done);
     });
@@ -85,9 +81,8 @@ fn lost_manifest_of_the_first_layout_is_no_loss_of_rows() {
 
 #[test]
 fn number_of_partitions_must_fit_those_that_are_left() {
-    for layout in [Layout::Two, Layout::One] {
-        survives_lost_manifest(layout, |db, sequencer, database| {
-            // An earlier release has left no such record.
+        survives_lost_manifest(|db, sequencer, database| {
+            // Not every database has this record.
             let record = StoreName::bookmark(&format!("tables/{database:016x}/partitions/4")).unwrap();
             sequencer.remove_store(&record).unwrap();
             let with = |count| Request { partitions: Some(count), ..Request::default() };
@@ -97,7 +92,6 @@ fn number_of_partitions_must_fit_those_that_are_left() {
             }
             assert_eq!(run(db, with(4)).outcome, Outcome::Done);
         });
-    }
 }
 
 #[test]
@@ -108,5 +102,5 @@ fn postgres_is_rebuilt_after_truncate_and_drop() {
         server.run(&format!("{command} {role}.seriatim_versions"));
         2
     };
-    survives(Layout::One, |it| Db::new(server.store(&role), it), &[&|| loss("TRUNCATE"), &|| loss("DROP TABLE")]);
+    survives(|it| Db::new(server.store(&role), it), &[&|| loss("TRUNCATE"), &|| loss("DROP TABLE")]);
 }

@@ -9,10 +9,10 @@ use std::{fs, thread};
 
 use seriatim_kit::{Certificates, Fault, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, wait_until};
 use seriatim_kv::Durability::Process;
-use seriatim_kv::store::partitions::{Layout, Partitions, Query, Read};
-use seriatim_kv::{Db, PostgresStore, RedisStore, Store, StoreError};
+use seriatim_kv::store::partitions::{Partitions, Query, Read};
+use seriatim_kv::{Db, PostgresStore, RedisStore, StoreError};
 
-use crate::shared::partitions::{create_in, header, pointers, put, step};
+use crate::shared::partitions::{create, header, pointers, put, step};
 use crate::support::accounts::{set, sum};
 use crate::support::postgres::Server;
 use crate::support::redis::RedisServer;
@@ -93,8 +93,8 @@ fn behind_balancers(cluster: &RedisGroup) -> [Balancer; 2] {
     balancers
 }
 
-fn filled<S: Store>(store: S) -> S {
-    store.partitions().unwrap().create(Layout::Two, b"manifest", &Vec::from_iter(0..PARTITIONS), header(1)).unwrap();
+fn filled<S: Partitions>(store: S) -> S {
+    store.create(b"manifest", &Vec::from_iter(0..PARTITIONS), header(1)).unwrap();
     store
 }
 
@@ -138,31 +138,29 @@ fn reads_outlast_connections_that_are_dropped_silently() {
 /// A repetition could reach another primary. A mover would then take two nodes with different steps for the same node.
 #[test]
 fn mark_is_not_sent_again_after_its_connection_is_lost() {
-    fn check(store: impl Store, layout: Layout, balancers: &[Balancer]) {
-        let partitions = create_in(&store, layout);
+    fn check(store: impl Partitions, balancers: &[Balancer]) {
+        let partitions = create(&store);
         let apply_with_cut = |to| {
             balancers.iter().for_each(|balancer| *balancer.trigger.lock().unwrap() = Some(b"witness"));
             partitions.apply(&[step(0, to, &[put(b"witness", 7, Some(b""))], &[])])
         };
-        assert!(matches!(apply_with_cut(0), Err(StoreError::Doubtful { .. })), "{layout:?}");
+        assert!(matches!(apply_with_cut(0), Err(StoreError::Doubtful { .. })));
         assert!(pointers(partitions).is_empty());
         assert_eq!((apply_with_cut(1).unwrap(), pointers(partitions)), (vec![Some(header(1))], vec![7]));
     }
-    for layout in [Layout::One, Layout::Two] {
         let server = RedisServer::start();
         let balancer = Balancer::to(server.path("redis").display());
         let address = format!("redis://{}", balancer.proxy.address());
-        check(RedisStore::connect(&address, Process).unwrap(), layout, &[balancer]);
+        check(RedisStore::connect(&address, Process).unwrap(), &[balancer]);
 
         let server = Server::shared();
         let balancer = Balancer::to(server.directory().join(".s.PGSQL.5432").display());
         let address = format!("postgres://{}@{}/postgres", server.new_role(), balancer.proxy.address());
-        check(PostgresStore::connect(&address, Process).unwrap(), layout, &[balancer]);
-    }
+        check(PostgresStore::connect(&address, Process).unwrap(), &[balancer]);
     let directory = tempfile::tempdir().unwrap();
     let cluster = group(&directory, Some(2));
     let balancers = behind_balancers(&cluster);
-    check(RedisStore::connect(&cluster.address(), Process).unwrap(), Layout::Two, &balancers);
+    check(RedisStore::connect(&cluster.address(), Process).unwrap(), &balancers);
 }
 
 /// Forty callers read at once from servers that allow twelve clients. `run` sends a command to each of these servers.

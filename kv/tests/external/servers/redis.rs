@@ -1,18 +1,17 @@
 //! Single faults of a Redis server.
 
 use std::net::TcpListener;
-use std::sync::Arc;
 use std::thread;
 
 use seriatim_kit::wait_until;
 use seriatim_kv::Durability::{Process, Sync};
-use seriatim_kv::core::{Status, WritePointer};
+use seriatim_kv::RedisStore;
+use seriatim_kv::store::partitions::Partitions;
 use seriatim_kv::store::redis::{Content, plain_keys};
-use seriatim_kv::{Db, Error, PageLimits, RedisStore, Store, StoreName, Table, Versions};
 
-use super::{assert_doubtful, assert_refused, connect, put, read, remove};
+use super::{assert_doubtful, assert_refused, confirm, connect, created, put, read, remove};
+use crate::shared::partitions::{create, whole_scan};
 use crate::support::redis::{RedisServer, command};
-use crate::support::{Sequencer, warnings_of};
 
 /// Makes the server a replica of a primary that never answers.
 pub fn demote(server: &RedisServer) -> TcpListener {
@@ -22,31 +21,15 @@ pub fn demote(server: &RedisServer) -> TcpListener {
 }
 
 #[test]
-fn full_server_rolls_back_and_cleaning_frees_memory() {
-    let server = RedisServer::with("--maxmemory 6mb");
-    let (sequencer, table) = (Arc::new(Sequencer::default()), Table::new("t"));
-    let db = Db::new(server.store(), sequencer.clone());
-    let write = |rows: u32| db.run(|tx| (0..rows).try_for_each(|row| tx.put(&table, &row.to_be_bytes(), &[0; 7000])));
-    let Err(Error::Store(error)) = write(1000) else { panic!("7 MB fit") };
-    assert_doubtful(Err::<(), _>(error), "only some of the rows");
-    let keys_of_the_table: Vec<Vec<u8>> = server.query("KEYS v:t*").unwrap();
-    assert_eq!((sequencer.last_status(), keys_of_the_table), (Status::Aborted, vec![]));
-    assert!((0..100).any(|_| write(20).is_err()));
-    server.run("CONFIG SET maxmemory 4mb");
-    assert!(write(1).is_err());
-    assert!(db.clean(&StoreName::new("full").unwrap()).unwrap().outdated > 0);
-    write(20).unwrap();
-}
-
-#[test]
 fn replica_serves_neither_reads_nor_writes() {
     for hidden in ["", "--rename-command ROLE a", "--rename-command ROLE a --rename-command HELLO b"] {
         let server = RedisServer::with(hidden);
         let [reader, scanner, writer, remover, late] = [(); 5].map(|()| server.store());
+        create(&writer);
         let _primary = demote(&server);
         assert_refused(connect(&server.address(), Process), "replica");
         assert_refused(read(&reader), "replica");
-        assert_refused(scanner.scan(b"a", b"z", WritePointer::MAX, PageLimits::default()), "replica");
+        assert_refused(scanner.scan_partitions(&whole_scan(&[0])), "replica");
         assert_refused(put(&writer, 1), "replica");
         assert_refused(remove(&remover, 1), "replica");
         server.run("CONFIG SET replica-read-only no");
@@ -68,21 +51,18 @@ fn cluster_without_slots_is_refused_at_connect() {
 }
 
 #[test]
-fn changed_durability_settings_fail_the_next_write() {
+fn changed_durability_settings_fail_the_next_confirmation() {
     let server = RedisServer::as_documented();
-    let store = RedisStore::connect(&server.address(), Sync).unwrap();
+    let store = created(RedisStore::connect(&server.address(), Sync).unwrap());
     for (setting, bad, good) in [
-        ("appendfsync", "everysec", "always"),
+        ("appendfsync", "no", "always"),
         ("no-appendfsync-on-rewrite", "yes", "no"),
         ("maxmemory-policy", "allkeys-lru", "noeviction"),
         ("appendonly", "no", "yes"),
     ] {
-        put(&store, 1).unwrap();
-        remove(&store, 2).unwrap();
+        put(&store, 1).and_then(|()| confirm(&store)).unwrap();
         server.run(&format!("CONFIG SET {setting} {bad}"));
-        let error = put(&store, 2).unwrap_err();
-        assert_refused(put(&store, 3), setting);
-        assert_eq!(read(&server.store()).unwrap(), if error.is_definite() { &[1][..] } else { &[2, 1] });
+        assert_refused(confirm(&store), setting);
         server.run(&format!("CONFIG SET {setting} {good}"));
     }
 }
@@ -92,48 +72,20 @@ fn managed_server_works_without_admin_commands() {
     let server = RedisServer::with("--rename-command CONFIG a --rename-command HELLO b");
     server.run("ACL SETUSER app on >hunter2 ~* +@all -@dangerous");
     let address = format!("{}?user=app&pass=hunter2", server.address());
-    let store = RedisStore::connect(&address, Process).unwrap();
+    let store = created(RedisStore::connect(&address, Process).unwrap());
     put(&store, 1).and(put(&store, 2)).and(remove(&store, 1)).unwrap();
     assert_eq!(read(&store).unwrap(), [2]);
-    assert_refused(connect(&address, Sync), "allow CONFIG GET");
+    assert_refused(connect(&address, Sync), "cannot be read");
     assert_refused(connect(&format!("{address}x"), Process), "authentication failed (WRONGPASS)");
-}
-
-#[test]
-fn documented_permissions_are_enough() {
-    let server = RedisServer::as_documented();
-    let address = format!("redis://app:p%40ss@127.0.0.1:{}/3", server.listen());
-    let store = RedisStore::connect(&address, Process).unwrap();
-    put(&store, 1).and(remove(&store, 1)).unwrap();
-    server.run("ACL SETUSER app -eval -exists");
-    assert_refused(remove(&store, 1), "eval");
-    put(&store, 2).unwrap();
-    assert_eq!(read(&store).unwrap(), [2]);
-    assert!(read(&server.store()).unwrap().is_empty());
-}
-
-#[test]
-fn reader_without_eval_scans_with_a_warning() {
-    for arguments in ["--rename-command EVAL a", "--user default on nopass ~* +@all -eval"] {
-        let server = RedisServer::with(arguments);
-        let store = server.store();
-        put(&store, 1).and(put(&store, 2)).and(store.put(b"sow", WritePointer(1), None)).unwrap();
-        let scan = || {
-            let page = store.scan(b"a", b"z", WritePointer::MAX, PageLimits { rows: 1, versions: 1 }).unwrap();
-            let Versions { newest, more } = &page.rows[0].versions;
-            assert_eq!((newest.len(), newest[0].pointer.0, *more, page.next), (1, 2, true, Some(b"sow".to_vec())));
-        };
-        assert_eq!(warnings_of(|| (scan(), scan())).matches("denies EVAL").count(), 1);
-    }
 }
 
 #[test]
 fn user_that_may_only_read_keys_scans() {
     let server = RedisServer::start();
-    put(&server.store(), 1).unwrap();
+    put(&created(server.store()), 1).unwrap();
     server.run("ACL SETUSER reader on >secret %R~* +@all");
     let store = RedisStore::connect(&format!("{}?user=reader&pass=secret", server.address()), Process).unwrap();
-    assert_eq!(store.scan(b"a", b"z", WritePointer::MAX, PageLimits::default()).unwrap().rows.len(), 1);
+    assert_eq!(store.scan_partitions(&whole_scan(&[0])).unwrap().page.rows.len(), 1);
 }
 
 #[test]
@@ -159,6 +111,7 @@ fn rejected_writes_are_refused_and_the_store_recovers() {
         put(&stores[0], 1).unwrap();
     };
     let [lonely, broken, busy] = [(); 3].map(|()| [server.store(), server.store()]);
+    create(&lonely[0]);
     put(&lonely[0], 1).unwrap();
     server.run("CONFIG SET min-replicas-to-write 1");
     check(lonely, "NOREPLICAS", "CONFIG SET min-replicas-to-write 0");
@@ -179,7 +132,7 @@ fn rejected_writes_are_refused_and_the_store_recovers() {
 fn loading_server_is_refused_until_it_has_loaded() {
     let slow = "--enable-debug-command yes --key-load-delay 10000 --loading-process-events-interval-bytes 1024";
     let server = RedisServer::with(&format!("{slow} --rdbcompression no"));
-    let (writer, reader, mut admin) = (server.store(), server.store(), server.connection().unwrap());
+    let (writer, reader, mut admin) = (created(server.store()), server.store(), server.connection().unwrap());
     put(&writer, 1).unwrap();
     server.run("DEBUG POPULATE 3000 filler 1024");
     admin.send_packed_command(&command("DEBUG RELOAD").get_packed_command()).unwrap();
@@ -192,20 +145,9 @@ fn loading_server_is_refused_until_it_has_loaded() {
 }
 
 #[test]
-fn error_inside_exec_is_doubtful() {
-    let server = RedisServer::start();
-    let store = server.store();
-    server.run("SET v:other foreign");
-    assert_doubtful(store.put_all(WritePointer(1), &[(b"row", None), (b"other", None)]), "WRONGTYPE");
-    assert_eq!(read(&store).unwrap(), [1]);
-    assert_doubtful(store.remove_all(&[(b"row", WritePointer(1)), (b"other", WritePointer(1))]), "WRONGTYPE");
-    assert!(read(&store).unwrap().is_empty());
-}
-
-#[test]
 fn closed_connection_fails_only_a_put_in_flight() {
     let server = RedisServer::start();
-    let store = server.store();
+    let store = created(server.store());
     server.run("CLIENT KILL TYPE normal");
     assert!(read(&store).unwrap().is_empty());
     server.run("CLIENT KILL TYPE normal");
@@ -223,6 +165,7 @@ fn closed_connection_fails_only_a_put_in_flight() {
 pub fn hang() {
     let server = RedisServer::start();
     let store = RedisStore::connect(&format!("redis://127.0.0.1:{}", server.listen()), Process).unwrap();
+    create(&store);
     server.run("CLIENT PAUSE 60000 WRITE");
     assert_doubtful(put(&store, 1), "did not answer");
     wait_until("the connection is gone", || server.info("blocked_clients") == "0");

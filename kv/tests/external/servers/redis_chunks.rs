@@ -1,4 +1,4 @@
-//! The second layout in Redis: chunks that split and merge, lost keys, a full server, rights, and slots that move.
+//! The rows in Redis: chunks that split and merge, lost keys, a full server, rights, and slots that move.
 
 use std::time::Duration;
 
@@ -6,15 +6,14 @@ use seriatim_kit::RedisGroup;
 use seriatim_kv::Durability::Process;
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Header, Layout, Order, Partition, Partitions, Put, Query, Reach, Read, Step, StoreScan, Upgradable, UpgradeStage,
+    Header, Order, Partition, Partitions, Put, Query, Reach, Read, Step, StoreScan, 
 };
 use seriatim_kv::{PageLimits, RedisStore, StoreError};
 
 use super::assert_refused;
 use crate::shared::partitions::{
-    self, LAYOUT, create_in, entry, header, header_of, newest_versions, pointers, put, removal, step, whole_scan,
+    self, create, entry, header, header_of, newest_versions, pointers, put, removal, step, whole_scan,
 };
-use crate::support::documented;
 use crate::support::redis::{RedisServer, command};
 
 /// A limit with which a chunk holds about four short rows.
@@ -71,11 +70,9 @@ fn commands_of(server: &RedisServer, call: impl FnOnce()) -> Vec<String> {
 #[test]
 fn small_chunks_match_the_model() {
     let server = RedisServer::start();
-    let before = LAYOUT.replace(Layout::Two);
     partitions::random_steps_match_the_model(server.store().with_chunk_bytes(400));
     server.run("FLUSHALL");
     partitions::concurrent_appliers_keep_reads_atomic(server.store().with_chunk_bytes(300));
-    LAYOUT.set(before);
 }
 
 #[test]
@@ -83,7 +80,7 @@ fn keys_stay_small_and_go_with_their_rows() {
     let server = RedisServer::start();
     let [store, other] = [(); 2].map(|()| server.store().with_chunk_bytes(CHUNK_BYTES));
     let rows = rows(40);
-    create_in(&store, Layout::Two);
+    create(&store);
     // Each step adds a row, and a version of the first row. The two writers keep outdating each other's directory.
     for (csn, row) in (1..).zip(&rows) {
         let written = [put(row, csn, Some(b"value")), put(&rows[0], csn, Some(b"value"))];
@@ -112,7 +109,7 @@ fn keys_stay_small_and_go_with_their_rows() {
 fn overwrites_that_change_lengths_split_and_merge_chunks() {
     let server = RedisServer::start();
     let (store, rows) = (server.store().with_chunk_bytes(8 * CHUNK_BYTES), rows(2));
-    create_in(&store, Layout::Two);
+    create(&store);
     let chunks_after = |csn: u64, value: &[u8]| {
         store.apply(&[overwrite(csn, &Vec::from_iter(rows.iter().map(|row| put(row, csn, Some(value)))))]).unwrap();
         keys(&server, "newest.*").len()
@@ -128,7 +125,7 @@ fn chunk_that_is_lost_or_of_another_time_is_noticed() {
     let server = RedisServer::start();
     let (store, rows) = (server.store().with_chunk_bytes(CHUNK_BYTES), rows(8));
     let steps = [1, 2, 3].map(|csn| step(csn - 1, csn, &puts(&rows, csn), &[]));
-    create_in(&store, Layout::Two).apply(&steps).unwrap();
+    create(&store).apply(&steps).unwrap();
     let all = keys(&server, "*");
     assert!(all.len() > 4);
     for key in all {
@@ -155,7 +152,7 @@ fn chunk_that_is_lost_or_of_another_time_is_noticed() {
 fn gets_scans_and_overwrites_take_few_commands() {
     let server = RedisServer::start();
     let (store, rows) = (server.store(), rows(100));
-    create_in(&store, Layout::Two).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
+    create(&store).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
     let overwrite_all = || drop(store.apply(&[overwrite(2, &puts(&rows, 2))]).unwrap());
     assert_eq!(commands_of(&server, overwrite_all), ["evalsha:1", "hmget:2", "hset:2"]);
     assert_eq!(commands_of(&server, || assert_eq!(get(&store, 0, &rows), [2; 100])), ["hmget:2"]);
@@ -173,7 +170,7 @@ fn scans_together_answer_as_each_would_alone() {
     for chunk_bytes in [CHUNK_BYTES, 100 * CHUNK_BYTES] {
         server.run("FLUSHALL");
         let store = server.store().with_chunk_bytes(chunk_bytes);
-        create_in(&store, Layout::Two).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
+        create(&store).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
         store.apply(&[step(1, 2, &[put(&rows[20], 2, None)], &[])]).unwrap();
         let limits = PageLimits { rows: 5, versions: 4 };
         let at_most = WritePointer(2);
@@ -204,7 +201,7 @@ fn scans_together_answer_as_each_would_alone() {
 fn version_with_an_unknown_flag_is_corrupt() {
     let server = RedisServer::start();
     let store = server.store();
-    create_in(&store, Layout::Two).apply(&entry(1)).unwrap();
+    create(&store).apply(&entry(1)).unwrap();
     let flagged = b"\xff\xff\xff\xff\xff\xff\xff\xfe\x01\x01value";
     command("HSET seriatim:{0}:newest.0 row").arg(&flagged[..]).exec(&mut server.connection().unwrap()).unwrap();
     for limit in [1, 100] {
@@ -217,7 +214,7 @@ fn version_with_an_unknown_flag_is_corrupt() {
 fn full_server_splits_chunks_to_take_removals() {
     let server = RedisServer::start();
     let (store, rows) = (server.store().with_chunk_bytes(CHUNK_BYTES), rows(12));
-    create_in(&store, Layout::Two).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
+    create(&store).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
     server.run("CONFIG SET maxmemory 1");
     assert_refused(store.apply(&[overwrite(2, &puts(&rows, 2))]), "maxmemory");
     let deletions = Vec::from_iter(rows[..6].iter().map(|row| put(row, 2, None)));
@@ -228,19 +225,12 @@ fn full_server_splits_chunks_to_take_removals() {
 
 #[test]
 fn chunks_need_only_the_documented_rights() {
-    let server = RedisServer::start();
-    let right = |word: &str| match word {
-        "WAITAOF" => None,
-        _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
-        _ => Some(format!("~{word}")),
-    };
-    let rights = Vec::from_iter(documented("The Redis user of a store needs").filter_map(right));
-    server.run(&format!("ACL SETUSER app on >secret {}", rights.join(" ")));
-    let store = RedisStore::connect(&format!("{}?user=app&pass=secret", server.address()), Process).unwrap();
+    let server = RedisServer::as_documented();
+    let store = RedisStore::connect(&server.address_of_app(), Process).unwrap();
     let (store, rows) = (store.with_chunk_bytes(CHUNK_BYTES), rows(8));
-    create_in(&store, Layout::Two).apply(&[step(0, 1, &puts(&rows, 1), &[])]).unwrap();
+    create(&store).apply(&[step(0, 1, &puts(&rows, 1), &[])]).unwrap();
     assert_eq!(newest_versions(&store, whole_scan(&[0])).len(), 8);
-    // A user that was set up for an earlier release lacks only the command of reverse scans.
+    // Only reverse scans need this command.
     server.run("ACL SETUSER app -zrevrangebylex");
     assert_eq!(scan(&store, &[0]), [1; 8]);
     let error = store.scan_partitions(&StoreScan { order: Order::Descending, ..whole_scan(&[0]) }).unwrap_err();
@@ -263,54 +253,6 @@ fn chunks_need_only_the_documented_rights() {
     assert_eq!(keys(&server, "*").len(), 4);
 }
 
-#[test]
-fn running_program_follows_an_upgrade_by_another() {
-    let server = RedisServer::start();
-    let [upgrader, reader, writer] = [(); 3].map(|()| server.store());
-    create_in(&upgrader, Layout::One);
-    assert_eq!([&reader, &writer].map(|store| store.layout().unwrap()), [Some(Layout::One); 2]);
-    upgrader.fence(&[0]).unwrap();
-    // A program of an earlier release gets these bytes with every row, and shows them when it fails to decode them.
-    let fenced: Vec<u8> = command("HGET seriatim:{0}:newest").arg("").query(&mut server.connection().unwrap()).unwrap();
-    assert!(fenced.starts_with(b"upgraded by `seriatim tables upgrade`"));
-    assert_refused(server.store().apply(&entry(1)), "being upgraded");
-    upgrader.side(Layout::Two).add(0, header(0)).unwrap();
-    upgrader.drop_old(0).unwrap();
-    upgrader.finish().unwrap();
-    assert_eq!(writer.apply(&[overwrite(1, &[put(b"row", 1, Some(b""))])]).unwrap(), [Some(header(1))]);
-    assert_eq!((pointers(&reader), reader.layout().unwrap()), (vec![1], Some(Layout::Two)));
-}
-
-/// A running program of an earlier release adds a partition to a store unless one of the partition's keys exists.
-#[test]
-fn absent_and_dropped_partitions_stay_fenced() {
-    let server = RedisServer::start();
-    let store = server.store();
-    create_in(&store, Layout::One).apply(&entry(1)).unwrap();
-    server.run("CONFIG SET maxmemory 1");
-    store.fence(&[0, 7]).unwrap();
-    store.drop_old(0).unwrap();
-    assert_eq!(keys(&server, "*"), ["seriatim:{0}:newest"]);
-    for partition in [0, 7] {
-        let fields: Vec<String> = server.query(&format!("HVALS seriatim:{{{partition}}}:newest")).unwrap();
-        assert_eq!(fields, ["upgraded by `seriatim tables upgrade`: this program needs a newer release "]);
-        let queries = [Query::Header, Query::Row { row: b"row".to_vec(), at_most: WritePointer::MAX, limit: 1 }];
-        let answers = store.side(Layout::One).read(&queries.map(|query| Read { partition, query })).unwrap();
-        assert!(answers.iter().all(|answer| answer.header.is_none()));
-    }
-}
-
-#[test]
-fn interrupted_fence_is_recorded_in_the_manifest() {
-    let server = RedisServer::start();
-    let store = server.store();
-    create_in(&store, Layout::One);
-    // The script for this partition fails, after that for partition 0 has run.
-    server.run("SET seriatim:{7}:newest text");
-    store.fence(&[0, 7]).unwrap_err();
-    assert_eq!(store.stage().unwrap(), UpgradeStage::Fenced);
-}
-
 /// A case of the test that shares one cluster. Each reader starts without the partition's directory.
 pub fn rows_are_read_while_their_chunks_move(cluster: &RedisGroup) {
     const PARTITION: Partition = 77;
@@ -319,7 +261,7 @@ pub fn rows_are_read_while_their_chunks_move(cluster: &RedisGroup) {
     let write = |csn: u64| -> Option<Header> {
         store.apply(&[Step { partition: PARTITION, ..overwrite(csn, &puts(&rows, csn)) }]).unwrap()[0]
     };
-    store.create(Layout::Two, b"manifest", &[PARTITION], header(0)).unwrap();
+    store.create(b"manifest", &[PARTITION], header(0)).unwrap();
     assert_eq!([1, 2].map(&write), [Some(header(1)), Some(header(2))]);
     let slot_on = |node| Some((node, cluster.slots_on(node, "chunked*:head").unwrap().pop()?));
     let (from, slot) = cluster.primaries().into_iter().find_map(slot_on).unwrap();

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use seriatim_kit::{Proxy, Way};
-use seriatim_kv::{Db, Durability, PostgresStore, RedisStore, Store, Table};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Durability, PostgresStore, RedisStore, Table};
 
 use crate::support::Sequencer;
 use crate::support::postgres::Server;
@@ -23,12 +24,14 @@ fn forward(from: PathBuf, to: &Path) -> Arc<AtomicUsize> {
     result
 }
 
-fn sends_one_page(store: impl Store, sent: &AtomicUsize) {
+fn sends_one_page(store: impl Partitions, sent: &AtomicUsize) {
     let (db, table) = (Db::new(store, Arc::new(Sequencer::default())), Table::new("t"));
     let value = vec![7; 400_000];
     for _ in 0..4 {
         db.run(|tx| (0..4).try_for_each(|key| tx.put(&table, &[key], &value))).unwrap();
     }
+    db.catch_up().unwrap();
+    db.set_cache_bytes(0);
     let view = db.snapshot().unwrap();
     let scan = || view.scan(&table, ..).unwrap().next().unwrap().unwrap().value;
     for read in [&scan as &dyn Fn() -> Vec<u8>, &|| view.get(&table, &[1]).unwrap().unwrap()] {

@@ -25,19 +25,23 @@ impl RedisServer {
         RedisServer { server, directory }
     }
 
-    /// A server with the settings that the handbook gives for [`Durability::Sync`], and a user `app` with the password
-    /// `p@ss` and only the rights that it lists.
+    /// A server that syncs each write, and has a user `app` with the password `p@ss` and only the rights that the handbook
+    /// lists.
     pub fn as_documented() -> RedisServer {
-        let settings: Vec<_> = documented("Redis needs `appendonly").map(|each| format!("--{each}")).collect();
-        let server = RedisServer::with(&settings.join(" "));
+        let server = RedisServer::with(Redis::SYNCED);
         let right = |word: &str| match word {
-            _ if word.starts_with(char::is_uppercase) => format!("+{}", word.replace(' ', "|")),
-            _ => format!("~{word}"),
+            "WAITAOF" if !Redis::has_waitaof() => None,
+            _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
+            _ => Some(format!("~{word}")),
         };
-        let words = documented("The Redis user needs").chain(documented("The user also needs"));
-        let rights: Vec<_> = words.map(right).collect();
+        let rights: Vec<_> = documented("The Redis user of a store needs").filter_map(right).collect();
         server.run(&format!("ACL SETUSER app on >p@ss {}", rights.join(" ")));
         server
+    }
+
+    /// The address for the user of [`RedisServer::as_documented`].
+    pub fn address_of_app(&self) -> String {
+        format!("{}?user=app&pass=p%40ss", self.address())
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

@@ -1,11 +1,12 @@
 //! Sixty accounts, for tests of which stores and sequencers belong together.
 
-use seriatim_kv::{Db, Error, Store, Table};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Error, Table};
 use seriatim_net::Embedded;
 
 use super::name;
 
-pub fn sharded(sequencer: &Embedded, stores: &[(&str, &(impl Store + Clone))]) -> Db {
+pub fn sharded(sequencer: &Embedded, stores: &[(&str, &(impl Partitions + Clone))]) -> Db {
     Db::sharded(stores.iter().map(|&(listed, store)| (name(listed), store.clone())), sequencer.clone()).independent()
 }
 
@@ -18,7 +19,7 @@ pub fn set(db: &Db, coins: u8) -> Result<(), Error> {
     db.run(|tx| (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[coins])))
 }
 
-/// The sum of all accounts, on which the cache of a logged database and the stores must agree. Leaves the cache filled.
+/// The sum of all accounts, on which the cache of a database and the stores must agree. Leaves the cache filled.
 pub fn sum(db: &Db) -> Result<u32, Error> {
     let (cached, cached_at) = sum_in_time(db)?;
     // Setting the size empties the cache.
@@ -52,3 +53,17 @@ macro_rules! assert_mismatch {
     }};
 }
 pub(crate) use assert_mismatch;
+
+/// Reads, writes and every check must fail with this mismatch.
+macro_rules! assert_refused {
+    ($db:expr, $mismatch:pat) => {{
+        use $crate::support::accounts::{assert_mismatch, set, sum};
+
+        let db = &$db;
+        assert_mismatch!(sum(db), $mismatch);
+        assert_mismatch!(set(db, 9), $mismatch);
+        assert_mismatch!(db.verify(), $mismatch);
+        assert_mismatch!(db.clean(&$crate::support::name("bank")), $mismatch);
+    }};
+}
+pub(crate) use assert_refused;

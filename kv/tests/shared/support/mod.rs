@@ -1,8 +1,8 @@
-//! Test support: a sequencer that can lose messages, a store with a hook before every write, and both kinds of database.
+//! Test support: a sequencer that can lose messages, a store with a hook before every write, and a database over both.
 
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub mod accounts;
-pub mod counters;
+pub mod open;
 pub mod sequencer;
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub mod serving;
@@ -13,23 +13,26 @@ use std::sync::Arc;
 
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{Query, Read};
-use seriatim_kv::{Db, Error, PageLimits, RetryPolicy, RunOptions, Store, StoreName, Table};
+use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::{Db, Error, PageLimits, RetryPolicy, RunOptions, StoreName, Table};
 
 pub use sequencer::{CommitFault, Sequencer};
-pub use store::{HookedStore, Op, Own, hooked};
+pub use store::{HookedStore, Op, hooked};
 
-/// A database, with handles to its store and sequencer.
-pub struct Harness<S: Store> {
+/// A database, with handles to its store and sequencer. It is independent, so that a test can make one transaction overlap
+/// another by running it inside the closure of the other.
+pub struct Harness<S: Partitions> {
     pub db: Db,
     pub store: Arc<HookedStore<S>>,
     pub sequencer: Arc<Sequencer>,
 }
 
-impl<S: Store> Harness<S> {
+impl<S: Partitions> Harness<S> {
     pub fn new(store: S) -> Harness<S> {
         let store = Arc::new(hooked(store));
         let sequencer = Arc::new(Sequencer::default());
-        let db = of_this_kind(Db::new(store.clone(), sequencer.clone()));
+        let db = Db::new(store.clone(), sequencer.clone()).independent();
+        db.init_logged().unwrap();
         store.take_ops();
         Harness { db, store, sequencer }
     }
@@ -43,14 +46,9 @@ impl<S: Store> Harness<S> {
     pub fn now(&self, table: &Table, key: &[u8]) -> Option<Vec<u8>> {
         let read = |db: &Db| db.snapshot().unwrap().get(table, key).unwrap();
         let value = read(&self.db);
-        if IS_LOGGED.get() {
-            self.db.catch_up().unwrap();
-            assert_eq!(
-                read(&Db::new(self.store.clone(), self.sequencer.clone()).independent()),
-                value,
-                "from the store alone"
-            );
-        }
+        self.db.catch_up().unwrap();
+        let other_process = Db::new(self.store.clone(), self.sequencer.clone()).independent();
+        assert_eq!(read(&other_process), value, "from the store alone");
         value
     }
 
@@ -61,58 +59,41 @@ impl<S: Store> Harness<S> {
 }
 
 /// The number of versions in a store, without those of reserved rows.
-pub fn version_count(store: &impl Store) -> usize {
+pub fn version_count(store: &impl Partitions) -> usize {
     let index = expiry_index();
     version_count_where(store, |row| index.key_of(row).is_none())
 }
 
-/// The table in which a logged database keeps its reminders of expiries. [`version_count`] leaves it out.
+/// The table in which a database keeps its reminders of expiries. [`version_count`] leaves it out.
 pub fn expiry_index() -> Table {
     Table::new("seriatim.expiry")
 }
 
 /// The number of versions in those rows of tables for which `is_counted` is true.
-pub fn version_count_where(store: &impl Store, is_counted: impl Fn(&[u8]) -> bool) -> usize {
+pub fn version_count_where(store: &impl Partitions, is_counted: impl Fn(&[u8]) -> bool) -> usize {
     let (limits, at_most) = (PageLimits { rows: 1 << 30, versions: 1 << 30 }, WritePointer::MAX);
-    let pages = match store.partitions().filter(|partitions| partitions.manifest().unwrap().is_some()) {
-        Some(partitions) => {
-            let from = |partition, start| Read {
-                partition,
-                query: Query::Range { start, end: vec![0xff], at_most, limits, share: None },
-            };
-            let mut reads: Vec<_> = (0..16).map(|partition| from(partition, Vec::new())).collect();
-            let mut pages = Vec::new();
-            while !reads.is_empty() {
-                let answers = partitions.read(&reads).unwrap();
-                let unfinished = reads
-                    .iter()
-                    .zip(&answers)
-                    .filter_map(|(read, answer)| Some(from(read.partition, answer.page.next.clone()?)));
-                reads = unfinished.collect();
-                pages.extend(answers.into_iter().map(|answer| answer.page));
-            }
-            pages
-        }
-        None => vec![store.scan(b"", &[0xff; 8], at_most, limits).unwrap()],
-    };
+    let from =
+        |partition, start| Read { partition, query: Query::Range { start, end: vec![0xff], at_most, limits, share: None } };
+    let mut reads: Vec<_> = (0..16).map(|partition| from(partition, Vec::new())).collect();
+    let mut pages = Vec::new();
+    while !reads.is_empty() {
+        let answers = store.read(&reads).unwrap();
+        let unfinished =
+            reads.iter().zip(&answers).filter_map(|(read, answer)| Some(from(read.partition, answer.page.next.clone()?)));
+        reads = unfinished.collect();
+        pages.extend(answers.into_iter().map(|answer| answer.page));
+    }
     let rows = pages.iter().flat_map(|page| &page.rows);
     rows.filter(|found| is_counted(&found.row)).map(|row| row.versions.newest.len()).sum()
 }
 
-/// The same, once a logged store has all commits.
-pub fn versions_after_catch_up(db: &Db, store: &impl Store) -> usize {
-    IS_LOGGED.get().then(|| db.catch_up().unwrap());
+/// The same, once a store has all commits.
+pub fn versions_after_catch_up(db: &Db, store: &impl Partitions) -> usize {
+    db.catch_up().unwrap();
     version_count(store)
 }
 
-/// Makes a new database of the kind that this thread tests. It is independent, so that a test can make one transaction
-/// overlap another by running it inside the closure of the other.
-pub fn of_this_kind(db: Db) -> Db {
-    IS_LOGGED.get().then(|| db.init_logged().unwrap());
-    db.independent()
-}
-
-/// Whether this is the background thread of a logged database, which scripted faults leave alone.
+/// Whether this is the background thread of a database, which scripted faults leave alone.
 pub fn is_applier() -> bool {
     std::thread::current().name() == Some("seriatim-apply")
 }
@@ -150,20 +131,18 @@ pub fn warnings_of<T>(work: impl FnOnce() -> T) -> String {
 thread_local! {
     /// Divides the length of the long cases on this thread.
     pub static SHORTEN_BY: Cell<u64> = const { Cell::new(1) };
-    /// Whether the cases on this thread run on logged databases.
-    pub static IS_LOGGED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The number of steps of a long case. A logged database gets a third, because each of its scans reads 16 partitions.
+/// The number of steps of a long case.
 pub fn steps(full: u64) -> u64 {
-    full / SHORTEN_BY.get() / if IS_LOGGED.get() { 3 } else { 1 }
+    full / SHORTEN_BY.get()
 }
 
-/// The code spans in the sentence that begins with `start`, on the handbook's page about stores or about direct databases.
+/// The code spans in the sentence that begins with `start`, on the handbook's page about stores.
 #[cfg(any(feature = "postgres", feature = "redis"))]
 pub fn documented(start: &str) -> impl Iterator<Item = &'static str> {
-    let pages = concat!(include_str!("../../../../docs/stores.md"), include_str!("../../../../docs/older.md"));
-    let rest = &pages[pages.find(start).expect(start)..];
+    let page = include_str!("../../../../docs/stores.md");
+    let rest = &page[page.find(start).expect(start)..];
     let sentence = rest.split(". ").next().and_then(|text| text.split(".\n").next());
     sentence.unwrap_or_default().split('`').skip(1).step_by(2)
 }
@@ -171,33 +150,15 @@ pub fn documented(start: &str) -> impl Iterator<Item = &'static str> {
 /// A conformance case and its name.
 pub type Case<S> = (&'static str, fn(S));
 
-/// Declares cases that run on every store, in a direct and in a logged database. The cases after `direct:` concern only direct
-/// databases. The cases after `bare:` run once, because they use no database or choose its kind themselves.
+/// Declares cases that run on every store.
 ///
-/// The root of each test target defines `tests_of_cases!`, which chooses the stores and the cases of that target.
+/// The root of each test target defines `tests_of_cases!`, which chooses the stores of that target.
 #[macro_export]
 macro_rules! on_every_store {
-    ($($case:ident),* $(,)? $(; direct: $($direct:ident),* $(,)?)? $(; bare: $($bare:ident),* $(,)?)?) => {
-        /// The cases for the kind of database that this thread tests.
-        pub fn cases<S: seriatim_kv::Store>() -> Vec<$crate::support::Case<S>> {
-            let once: Vec<$crate::support::Case<S>> =
-                vec![$($((stringify!($direct), $direct),)*)? $($((stringify!($bare), $bare),)*)?];
-            let both: Vec<$crate::support::Case<S>> = vec![$((stringify!($case), $case)),*];
-            both.into_iter().chain(once.into_iter().filter(|_| !$crate::support::IS_LOGGED.get())).collect()
+    ($($case:ident),* $(,)?) => {
+        pub fn cases<S: seriatim_kv::store::partitions::Partitions>() -> Vec<$crate::support::Case<S>> {
+            vec![$((stringify!($case), $case)),*]
         }
-        $crate::tests_of_cases!(direct: [$($case)* $($($direct)*)?], bare: [$($($bare)*)?], logged: [$($case)*]);
-    };
-}
-
-/// Runs tests again on logged databases, as `also_logged::test`.
-#[macro_export]
-macro_rules! also_logged {
-    ($($(#[$condition:meta])* $test:ident),* $(,)?) => {
-        mod also_logged {
-            $($(#[$condition])* #[test] fn $test() {
-                $crate::support::IS_LOGGED.set(true);
-                super::$test();
-            })*
-        }
+        $crate::tests_of_cases!($($case)*);
     };
 }

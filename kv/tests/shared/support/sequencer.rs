@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use seriatim_kit::TestSequencer;
 use seriatim_kv::core::feed::validation::Validation;
-use seriatim_kv::core::feed::{FeedError, FeedId, FeedReply, FeedRequest};
+use seriatim_kv::core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_kv::core::{
-    BatchPart, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, Snapshot, Status,
+    BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, Priority, RegisteredStore, Snapshot, Status,
     StoreName, WritePointer,
 };
 use seriatim_kv::{
-    BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, Table, TransportError, WritesFailure,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, Table, TransportError, WritesFailure,
 };
+use seriatim_wire::SequencerId;
 
 use super::is_applier;
 
@@ -50,6 +51,7 @@ pub struct Script {
 }
 
 pub struct Sequencer {
+    id: SequencerId,
     sequencer: TestSequencer,
     script: Mutex<Script>,
     /// The settled pointers of readers without a transaction.
@@ -73,7 +75,7 @@ impl Deref for Sequencer {
 impl Sequencer {
     /// A sequencer whose first transaction gets this pointer.
     pub fn starting_at(first: WritePointer) -> Sequencer {
-        Sequencer { sequencer: TestSequencer::new(first), script: Mutex::default(), readers: Mutex::default() }
+        Sequencer { id: SequencerId(fastrand::u128(1..)), sequencer: TestSequencer::new(first), script: Mutex::default(), readers: Mutex::default() }
     }
 
     pub fn script(&self) -> MutexGuard<'_, Script> {
@@ -111,18 +113,17 @@ impl Sequencer {
         self.sequencer.snapshot().invalid.pointers.iter().collect()
     }
 
+    /// Begins a transaction and invalidates it, as the death of its client does.
+    pub fn leave_invalid(&self) -> WritePointer {
+        let tx = self.sequencer.begin(BeginOptions::default(), 1, None).unwrap().first;
+        assert!(self.sequencer.invalidate(tx, InvalidCause::Asked));
+        tx
+    }
+
     /// Commits a key without a store write.
     pub fn commit_of_another(&self, table: &Table, key: &[u8]) {
         let writes = [table.change_id(key).unwrap()].into_iter().collect();
         self.sequencer.another_commits(&ChangeSet { writes, ..ChangeSet::default() }, None);
-    }
-
-    /// Makes a commit, under the next fault.
-    fn send(
-        &self,
-        commit: impl FnOnce(&TestSequencer) -> Result<CommitNumber, CommitError>,
-    ) -> Result<CommitNumber, CommitFailure> {
-        self.send_in(self.arrive()?, commit)
     }
 
     /// Lets a commit arrive. No other commit is made while the script is locked.
@@ -135,6 +136,7 @@ impl Sequencer {
         Ok(self.script())
     }
 
+    /// Makes a commit, under the next fault.
     fn send_in(
         &self,
         mut script: MutexGuard<'_, Script>,
@@ -167,9 +169,8 @@ fn no_answer() -> TransportError {
 }
 
 impl Coordinator for Sequencer {
-    /// Always replies that different writes are already recorded.
-    fn record(&self, tx: WritePointer, _: ChangeSet, _: Vec<BatchPart>) -> Result<(), CommitFailure> {
-        Err(CommitError::NotInProgress { tx, ended: Status::Recorded }.into())
+    fn id(&self) -> SequencerId {
+        self.id
     }
 
     fn snapshot_age_max(&self) -> Duration {
@@ -182,34 +183,54 @@ impl Coordinator for Sequencer {
         Ok(Begun { tx: begun.first, snapshot: self.with_skipped(begun.snapshot) })
     }
 
-    fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
-        self.send(|sequencer| sequencer.commit(tx, &changes))
+    fn begin_labeled(&self, options: BeginOptions, _: &str) -> Result<Begun, BeginFailure> {
+        Coordinator::begin(self, options)
     }
 
-    fn commit_with_writes(
+    fn begin_all(&self, all: &[(BeginOptions, Option<Arc<str>>)]) -> Vec<Result<Begun, BeginFailure>> {
+        all.iter().map(|(options, _)| Coordinator::begin(self, *options)).collect()
+    }
+
+    fn has_queues(&self) -> bool {
+        false
+    }
+
+    fn begin_with_priority(
         &self,
-        tx: WritePointer,
-        changes: ChangeSet,
-        feed: FeedId,
-        writes: &[u8],
-    ) -> Result<CommitNumber, WritesFailure> {
-        Ok(self.send(|sequencer| sequencer.commit_with_writes(tx, &changes, feed, writes))?)
+        _: BeginOptions,
+        _: Option<&str>,
+        _: &Priority,
+        _: Option<WritePointer>,
+    ) -> Result<Option<Begun>, BeginFailure> {
+        unreachable!("this sequencer has no queues")
     }
 
     /// Keeps no rows, and so leaves every range to the committing process.
-    fn commit_validating(
+    fn commit_to_feed(
         &self,
         tx: WritePointer,
         changes: &ChangeSet,
         feed: FeedId,
         writes: &[u8],
-        validation: &Validation,
+        validation: Option<&Validation>,
     ) -> Result<CommitNumber, WritesFailure> {
         let script = self.arrive()?;
-        if !validation.is_plain() && validation.ranges_validated_to < self.sequencer.snapshot().csn {
+        if validation.is_some_and(|it| !it.is_plain() && it.ranges_validated_to < self.sequencer.snapshot().csn) {
             return Err(FeedError::NeedsValidation { needs_ids: false }.into());
         }
         Ok(self.send_in(script, |sequencer| sequencer.commit_with_writes(tx, changes, feed, writes))?)
+    }
+
+    fn commit_all(
+        &self,
+        all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+        _: Option<&mut ChainedBegin>,
+    ) -> Vec<Result<CommitNumber, WritesFailure>> {
+        all.iter().map(|(tx, changes, writes)| self.commit_to_feed(*tx, changes, writes.feed, writes.bytes, None)).collect()
+    }
+
+    fn commit_empty(&self, tx: WritePointer) -> Result<CommitNumber, CommitFailure> {
+        self.send_in(self.arrive()?, |sequencer| sequencer.commit(tx, &ChangeSet::default()))
     }
 
     fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
@@ -220,8 +241,12 @@ impl Coordinator for Sequencer {
         Ok(self.reach()?.abort(tx))
     }
 
-    fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
-        Ok(self.reach()?.invalidate(tx, InvalidCause::Asked))
+    fn abandon(&self, tx: WritePointer) {
+        drop(Coordinator::abort(self, tx));
+    }
+
+    fn status(&self, tx: WritePointer) -> Result<Status, TransportError> {
+        Ok(self.reach()?.status(tx))
     }
 
     fn settle(&self, tx: WritePointer) -> Result<Status, TransportError> {
@@ -230,6 +255,23 @@ impl Coordinator for Sequencer {
 
     fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
         Ok(self.with_skipped(self.reach()?.snapshot()))
+    }
+
+    /// Has no such bound, so stores never overwrite a version, and tests can count them.
+    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
+        Ok(None)
+    }
+
+    fn limited_to(&self, _: Duration) -> Option<Box<dyn Coordinator>> {
+        None
+    }
+
+    fn entries(&self) -> Result<Vec<(StoreName, RegisteredStore)>, TransportError> {
+        Ok(self.reach()?.registry())
+    }
+
+    fn try_remove(&self, name: &StoreName) {
+        self.sequencer.remove_store(name);
     }
 
     fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {
@@ -251,6 +293,7 @@ impl Coordinator for Sequencer {
         if self.script().drops_store_reports {
             return Err(no_answer().into());
         }
-        Ok(self.reach()?.store_cleaned(name, bound)?)
+        let name = name.split_run().map_or_else(|| name.clone(), |(bookmark, _)| bookmark);
+        Ok(self.reach()?.store_cleaned(&name, bound)?)
     }
 }

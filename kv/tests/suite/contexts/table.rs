@@ -1,18 +1,31 @@
 //! A participant of a few lines: versioned rows in memory, behind a buffer.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use seriatim_client::{BoxError, KeyedChanges, Participant, Rollback};
 use seriatim_kv::core::{CommitNumber, Snapshot, TransactionView, WritePointer};
-use seriatim_kv::{MemoryStore, Store};
 
 type Hook = Box<dyn FnOnce() + Send>;
 
+/// The values by key and version.
+#[derive(Default)]
+pub struct Rows(Mutex<BTreeMap<(String, WritePointer), u64>>);
+
+impl Rows {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, WritePointer), u64>> {
+        self.0.lock().unwrap()
+    }
+
+    pub fn version_count(&self) -> usize {
+        self.lock().len()
+    }
+}
+
 pub struct TestTable {
     name: &'static str,
-    pub store: Arc<MemoryStore>,
+    pub store: Arc<Rows>,
     state: Mutex<State>,
 }
 
@@ -98,9 +111,8 @@ impl TestTable {
     }
 
     fn stored(&self, key: &str, at_most: WritePointer) -> Vec<(WritePointer, u64)> {
-        let versions = self.store.versions(key.as_bytes(), at_most, usize::MAX).unwrap();
-        let value = |bytes: Option<Vec<u8>>| u64::from_le_bytes(bytes.unwrap().try_into().unwrap());
-        versions.newest.into_iter().map(|version| (version.pointer, value(version.value))).collect()
+        let versions = (key.to_owned(), WritePointer(0))..=(key.to_owned(), at_most);
+        self.store.lock().range(versions).rev().map(|((_, pointer), value)| (*pointer, *value)).collect()
     }
 }
 
@@ -137,9 +149,9 @@ impl Participant for TestTable {
             hook();
         }
         for (key, pointer, value) in self.state().buffer.drain(..) {
-            self.store.put(key.as_bytes(), pointer, Some(&value.to_le_bytes()))?;
+            self.store.lock().insert((key, pointer), value);
         }
-        Ok(self.store.flush()?)
+        Ok(())
     }
 
     fn rollback(&self) -> Result<Rollback, BoxError> {
@@ -150,9 +162,8 @@ impl Participant for TestTable {
         }
         let view = state.view.take().expect("a transaction is active");
         for key in &state.written {
-            view.pointers().try_for_each(|pointer| self.store.remove(key.as_bytes(), pointer))?;
+            view.pointers().for_each(|pointer| _ = self.store.lock().remove(&(key.clone(), pointer)));
         }
-        self.store.flush()?;
         Ok(Rollback::Clean)
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 use seriatim_kv::logged::ready;
 use seriatim_kv::store::partitions::{Put, Query, Read, Step};
-use seriatim_kv::{Db, MemoryStore, Store, Table, logged};
+use seriatim_kv::{Db, MemoryStore, Table, logged};
 
 use super::Node;
 use crate::shared::observer::Observer;
@@ -17,7 +17,7 @@ fn table() -> Table {
     Table::new("t").with_adds()
 }
 
-/// A logged database with one partition.
+/// A database with one partition.
 struct Counters {
     db: Db,
     store: Arc<MemoryStore>,
@@ -62,7 +62,7 @@ impl Counters {
 
     /// Writes a version that no garbage record lists.
     fn put_unlisted(&self, row: &[u8], version: WritePointer, value: &[u8]) {
-        let partitions = self.store.partitions().unwrap();
+        let partitions = &*self.store;
         let header = partitions.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap();
         let step = Step {
             partition: 0,
@@ -164,7 +164,7 @@ fn add_that_outlives_its_deletion_does_not_count() {
 }
 
 #[test]
-fn cleaning_finds_the_deletions_of_an_earlier_release() {
+fn cleaning_finds_deletions_without_a_garbage_record() {
     let counters = Counters::new();
     let committed = counters.add(b"kept", 1);
     counters.db.run(|tx| tx.put(&Table::new("plain"), b"empty", b"")).unwrap();

@@ -196,18 +196,6 @@ fn restore_of_the_sequencer_undoes_a_recent_drop() {
     assert_eq!(count(&db, &accounts().with_adds()), 0);
 }
 
-#[test]
-fn first_layout_takes_a_drop_only_after_its_upgrade() {
-    let db = Db::new(seriatim_kv::MemoryStore::new(), crate::support::serving::embedded());
-    db.init_logged_in_first_layout(2).unwrap();
-    assert!(db.create_table(&accounts()).unwrap());
-    set(&db, 1).unwrap();
-    assert!(matches!(db.drop_table("accounts"), Err(Error::NeedsUpgrade { .. })));
-    db.upgrade_stores().unwrap();
-    assert!(db.drop_table("accounts").unwrap());
-    assert_eq!(sum(&db).unwrap(), 0);
-}
-
 /// The writer's mirror skips the drop, because the writer has been idle for longer than `Settings::idle_after`.
 #[test]
 fn idle_writer_learns_of_a_drop_while_all_stores_are_down() {

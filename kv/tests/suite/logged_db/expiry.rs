@@ -16,6 +16,7 @@ use seriatim_net::Embedded;
 
 use super::programs::forgetful;
 use super::{Bank, Node};
+use crate::shared::rows::copy_rows;
 use crate::support::serving::embedded;
 use crate::support::{Sequencer, expiry_index, name, version_count, version_count_where};
 
@@ -343,16 +344,8 @@ fn later_write_replaces_the_time_and_the_earlier_end_counts() {
 fn no_reader_or_consumer_sees_an_envelope() {
     let it = Clocked::new();
     it.put(&plain(), "a", Some(Duration::ZERO));
-    let mut envelope = Vec::new();
-    let snapshot = Coordinator::snapshot(&*it.sequencer).unwrap();
     let row = logged::row(&plain(), b"a").unwrap();
-    let copied = seriatim_kv::backup::copy::<Error>(&it.db, &snapshot, |copied_row, version| {
-        if *copied_row == row {
-            envelope = version.value.clone().unwrap();
-        }
-        Ok(())
-    });
-    copied.unwrap();
+    let envelope = copy_rows(&it.db).into_iter().find(|(copied, _)| *copied == row).unwrap().1.value.unwrap();
     assert!(envelope.len() > b"value".len() && envelope.ends_with(b"value"), "a backup keeps the deadline");
 
     // An application's value may look like the envelope of an expired value.
@@ -376,23 +369,9 @@ fn no_reader_or_consumer_sees_an_envelope() {
 }
 
 #[test]
-fn refusals_are_typed_and_an_upgrade_is_the_way_out() {
-    let put = |db: &Db, table: &Table| db.run(|tx| tx.put_expiring(table, b"k", &[0; 8], MINUTE));
-    assert!(matches!(put(&Db::in_memory().unwrap(), &plain()), Err(Error::NotLogged { .. })));
-
-    let db = Db::new(MemoryStore::new(), embedded());
-    db.init_logged_in_first_layout(2).unwrap();
-    assert!(matches!(put(&db, &Table::new("n").with_adds()), Err(Error::AddsWithTimeToLive { .. })));
-    assert!(matches!(put(&db, &plain()), Err(Error::NeedsUpgrade { .. })));
-    let brief = Table::new("brief").with_time_to_live(Duration::from_millis(1));
-    db.run(|tx| tx.put(&brief, b"old", b"")).unwrap();
-    let reminders = db.snapshot().unwrap().scan(&expiry_index(), ..).unwrap().count();
-    assert_eq!(reminders, 0, "an earlier release would show them");
-
-    let mut follower = db.follow(FollowOptions::default()).unwrap();
-    db.upgrade_stores().unwrap();
-    put(&db, &plain()).unwrap();
-    wait_until("the value of the first layout is deleted", || reaped(&mut follower) == ["old"]);
+fn counter_cannot_expire() {
+    let put = Db::in_memory().unwrap().run(|tx| tx.put_expiring(&Table::new("n").with_adds(), b"k", &[0; 8], MINUTE));
+    assert!(matches!(put, Err(Error::AddsWithTimeToLive { .. })));
 }
 
 #[test]

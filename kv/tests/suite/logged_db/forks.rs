@@ -8,7 +8,7 @@ use std::time::Duration;
 use seriatim_core::feed::FeedError;
 use seriatim_core::{BeginOptions, Snapshot, WritePointer};
 use seriatim_kv::testing::{CoordinatorInterceptor, InterceptedCoordinator};
-use seriatim_kv::{BeginFailure, Begun, Coordinator, Db, Error, FollowOptions, Follower, MemoryStore, Version, backup};
+use seriatim_kv::{BeginFailure, Begun, Coordinator, Db, Error, FollowOptions, Follower, MemoryStore};
 use seriatim_net::{Embedded, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 use tempfile::TempDir;
@@ -18,7 +18,7 @@ use super::failures::image_of;
 use super::restores::restore;
 use super::{Bank, Node, accounts, set, sum};
 use crate::support::serving::{Serving, small};
-use crate::support::{is_applier, name};
+use crate::support::{is_applier, once, name};
 
 fn directory_of(image: &[u8]) -> TempDir {
     let (image, directory) = (SavedState::read(image).unwrap(), tempfile::tempdir().unwrap());
@@ -45,14 +45,24 @@ fn assert_told<T: std::fmt::Debug>(result: Result<T, Error>) {
     assert!(matches!(result, Err(Error::Feed(FeedError::Restored { .. }))), "{result:?}");
 }
 
-/// The rows with the value 1 that a new process reads at the snapshot.
-fn ones(bank: &Bank, snapshot: &Snapshot) -> Result<usize, Error> {
-    let mut ones = 0;
-    let count = |_: &[u8], version: &Version| {
-        ones += usize::from(version.value == Some(vec![1]));
-        Ok::<_, Error>(())
-    };
-    backup::copy(&bank.open(), snapshot, count).map(|()| ones)
+/// Gives every transaction this snapshot in place of a new one.
+struct FixedSnapshot(Arc<Snapshot>);
+
+impl CoordinatorInterceptor for FixedSnapshot {
+    fn begin(&self, forward: impl FnOnce() -> Result<Begun, BeginFailure>) -> Result<Begun, BeginFailure> {
+        forward().map(|begun| if is_applier() { begun } else { Begun { snapshot: Arc::clone(&self.0), ..begun } })
+    }
+}
+
+/// The accounts with one coin that a new process reads at the snapshot.
+pub(super) fn ones(bank: &Bank, snapshot: &Arc<Snapshot>) -> Result<usize, Error> {
+    let sequencer = InterceptedCoordinator::new(bank.sequencer.clone(), FixedSnapshot(Arc::clone(snapshot)));
+    let db = Db::sharded([(name("a"), bank.a.clone()), (name("b"), bank.b.clone())], sequencer);
+    let read = db.run_with(once(), |tx| tx.scan(&accounts(), ..)?.map(|entry| Ok(usize::from(entry?.value == [1]))).sum());
+    match read {
+        Err(Error::RetriesExhausted { last, .. }) => Err(*last),
+        read => read.map(|done| done.value),
+    }
 }
 
 /// Runs an older copy of the sequencer for a moment, and then the original again, at which each account has two coins.

@@ -5,7 +5,6 @@ use std::thread::{self, JoinHandle};
 
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::Copier;
-use seriatim_kv::store::partitions::Layout;
 use seriatim_kv::{Db, Error, Table};
 
 use super::Node;
@@ -33,15 +32,11 @@ struct Database {
 
 impl Database {
     /// A database in which the counter `k` has an add.
-    fn new(layout: Layout) -> Database {
+    fn new() -> Database {
         let database = Database { node: Node::default(), sequencer: Arc::default() };
         database.node.stop_appliers();
         let db = database.open();
-        if layout == Layout::One {
-            db.init_logged_in_first_layout(1).unwrap();
-        } else {
-            db.init_logged_with(1).unwrap();
-        }
+        db.init_logged_with(1).unwrap();
         db.run(|tx| tx.add(&counters(), b"k", 5)).unwrap();
         db.catch_up().unwrap();
         database
@@ -120,49 +115,37 @@ impl Database {
     }
 }
 
-/// A change of a kind takes a second, so the layouts are tested side by side.
-fn on_both_layouts(test: fn(&Database)) {
-    thread::scope(|scope| {
-        for layout in [Layout::One, Layout::Two] {
-            scope.spawn(move || test(&Database::new(layout)));
-        }
-    });
-}
-
 #[test]
 fn late_fold_does_not_bring_a_deleted_key_back() {
-    on_both_layouts(|database| {
+    let database = Database::new();
         database.alter_and_delete();
         database.collect_without_folds();
         database.open().collect_due().unwrap();
         assert_eq!(database.read(&plain(), b"k"), None);
-    });
 }
 
 #[test]
 fn cleaning_does_not_bring_a_deleted_key_back() {
-    on_both_layouts(|database| {
+    let database = Database::new();
         database.alter_and_delete();
         database.open().clean(&name("store")).unwrap();
         assert_eq!(database.read(&plain(), b"k"), None);
-    });
 }
 
 #[test]
 fn old_add_does_not_count_once_the_table_has_adds_again() {
-    on_both_layouts(|database| {
+    let database = Database::new();
         database.alter_and_delete();
         database.collect_without_folds();
         let db = database.open();
         db.alter_table(&plain()).expect("the old add is not taken for an unfolded one");
         db.alter_table(&counters()).unwrap();
         assert_eq!(database.read(&counters(), b"k"), None);
-    });
 }
 
 #[test]
 fn fold_that_a_change_of_kind_overtakes_revives_no_key() {
-    on_both_layouts(|database| {
+    let database = Database::new();
         let (sender, receiver) = mpsc::channel();
         database.fold_around(move |database| {
             database.cover_add();
@@ -171,24 +154,22 @@ fn fold_that_a_change_of_kind_overtakes_revives_no_key() {
         });
         receiver.recv().unwrap().join().unwrap().unwrap();
         assert_eq!(database.read(&plain(), b"k"), None);
-    });
 }
 
 #[test]
 fn interrupted_change_of_kind_loses_no_add_and_no_delete() {
-    on_both_layouts(|database| {
+    let database = Database::new();
         database.interrupt_altering();
         database.delete(b"k");
         database.open().clean(&name("store")).unwrap();
         assert_eq!(database.read(&plain(), b"late"), Some(number(3)));
         assert_eq!(database.read(&plain(), b"k"), None);
         database.open().alter_table(&plain()).expect("no add is left unfolded");
-    });
 }
 
 #[test]
 fn repeated_change_of_kind_finishes_an_interrupted_one() {
-    let database = Database::new(Layout::Two);
+    let database = Database::new();
     database.interrupt_altering();
     let db = database.open();
     db.clean(&name("store")).unwrap();
@@ -203,7 +184,7 @@ fn repeated_change_of_kind_finishes_an_interrupted_one() {
 /// The second call finds the first one unfinished, and so takes the plain kind for the old one.
 #[test]
 fn overlapping_changes_of_kind_that_fail_leave_the_old_kind() {
-    let database = Database::new(Layout::Two);
+    let database = Database::new();
     database.cover_add();
     let db = database.open();
     let last = || db.feed_report().unwrap().feed.last;
@@ -226,17 +207,16 @@ fn overlapping_changes_of_kind_that_fail_leave_the_old_kind() {
 
 #[test]
 fn fold_that_a_delete_overtakes_revives_no_key() {
-    on_both_layouts(|database| {
+    let database = Database::new();
         database.interrupt_altering();
         database.fold_around(|database| database.delete(b"late"));
         assert_eq!(database.read(&plain(), b"late"), None);
-    });
 }
 
 /// A copy has no tombstones, so the add would count again after a restore.
 #[test]
 fn copy_leaves_out_an_add_that_only_a_tombstone_hides() {
-    let database = Database::new(Layout::Two);
+    let database = Database::new();
     let copied_adds = || {
         let mut copier = Copier::begin(&database.open()).unwrap();
         let rows = std::iter::from_fn(|| copier.next_page().unwrap()).flatten();
@@ -250,8 +230,8 @@ fn copy_leaves_out_an_add_that_only_a_tombstone_hides() {
 
 #[test]
 fn add_that_races_a_change_of_kind_stays_deleted() {
-    fn check(layout: Layout, collect: fn(&Db)) {
-        let database = Database::new(layout);
+    fn check(collect: fn(&Db)) {
+        let database = Database::new();
         database.interrupt_altering();
         database.delete(b"late");
         let db = database.open();
@@ -265,9 +245,7 @@ fn add_that_races_a_change_of_kind_stays_deleted() {
         assert_eq!(rows, 2, "the tombstone is gone, and the value of `k` and the add to `late` are left");
     }
     thread::scope(|scope| {
-        for layout in [Layout::One, Layout::Two] {
-            scope.spawn(move || check(layout, |db| assert!(db.collect_due().is_ok())));
-            scope.spawn(move || check(layout, |db| assert!(db.clean(&name("store")).is_ok())));
-        }
+            scope.spawn(|| check(|db| assert!(db.collect_due().is_ok())));
+            scope.spawn(|| check(|db| assert!(db.clean(&name("store")).is_ok())));
     });
 }

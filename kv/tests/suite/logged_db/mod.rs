@@ -21,11 +21,10 @@ mod overwrites;
 mod phantoms;
 mod programs;
 mod rebuilds;
-mod recognition;
+pub mod recognition;
 mod replicas;
 mod restores;
 mod scans;
-mod upgrades;
 mod validation;
 
 use crate::shared::bank::{Bank, Node, tail_bytes};

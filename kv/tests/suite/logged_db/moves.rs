@@ -162,15 +162,13 @@ fn stopped_move_holds_no_entries_and_goes_on_or_back() {
 
 #[test]
 fn unfit_change_is_refused_and_changes_nothing() {
-    let (bank, direct, other) = (Bank::new(), Node::default(), Bank::new());
-    set(&Db::new(direct.clone(), embedded()), 1).unwrap();
-    assert_eq!(refusal(bank.open_with(&direct).add_store(&name("c"))), MoveError::NotEmpty(name("c")));
+    let (bank, other) = (Bank::new(), Bank::new());
     assert_mismatch!(bank.open_with(&other.a).add_store(&name("c")), Mismatch::Database { .. });
     assert_mismatch!(bank.open_with(&bank.a).add_store(&name("c")), Mismatch::Shards { .. });
     assert_mismatch!(bank.open().add_store(&name("c")), Mismatch::Unlisted { .. });
     assert_mismatch!(sharded(&bank.sequencer, &[("a", &bank.a)]).remove_store(&name("b")), Mismatch::Unlisted { .. });
     assert_eq!(refusal(bank.open().remove_store(&name("c"))), MoveError::NotMember(name("c")));
-    assert!(matches!(Db::new(direct, embedded()).add_store(&name("c")), Err(Error::NotLogged { .. })));
+    assert!(matches!(Bank::empty().open().add_store(&name("c")), Err(Error::NoDatabase { .. })));
     assert_eq!(bank.open().feed_report().unwrap().feed.map.id, 0);
 
     let (only, sequencer) = (Node::default(), embedded());
@@ -388,7 +386,7 @@ fn sum_after_failover_in_move_and_restore(refuses_writes: bool) -> u32 {
     sum(&db).unwrap()
 }
 
-/// Removes the newest garbage record but one from a partition, as a move by an earlier release could during a failover.
+/// Removes the newest garbage record but one from a partition, as if a move had missed it during a failover.
 fn lose_a_garbage_record(store: &Node, partition: u16) {
     let [start, end] = b"gh".map(|tag| [&[0xff; 8][..], &[tag]].concat());
     let query = Query::Range { start, end, at_most: WritePointer::MAX, limits: PageLimits::default(), share: None };

@@ -64,10 +64,9 @@ fn view_keeps_its_values_and_a_bare_snapshot_is_refused() {
     drop(view);
     set(&db, 3).unwrap();
     overwrite(&bank, &db);
-    let reader = bank.open();
-    let copied = backup::copy(&reader, &bare, |_, _| Ok::<_, Error>(()));
-    assert!(matches!(copied, Err(Error::SnapshotTooOld { .. })), "{copied:?}");
-    assert_eq!(sum(&reader).unwrap(), 180);
+    let read = super::forks::ones(&bank, &bare);
+    assert!(matches!(read, Err(Error::SnapshotTooOld { .. })), "{read:?}");
+    assert_eq!(sum(&bank.open()).unwrap(), 180);
 }
 
 #[test]

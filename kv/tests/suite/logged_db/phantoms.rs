@@ -66,11 +66,8 @@ fn keys_read_by(db: &Db, scan: Work<'_>) -> [Vec<u32>; 2] {
 
 #[test]
 fn scan_conflicts_exactly_with_the_part_that_it_has_read() {
-    let (server, first_layout) = (Serving::start(), Db::new(MemoryStore::new(), embedded()));
-    first_layout.init_logged_in_first_layout(4).unwrap();
-    let [remote, temporary] = [Db::new(MemoryStore::new(), server.client()), Db::in_memory().unwrap()];
-    [&remote, &temporary].into_iter().for_each(|db| drop(db.init_logged().unwrap()));
-    for db in [remote, temporary, first_layout] {
+    let server = Serving::start();
+    for db in [Db::new(MemoryStore::new(), server.client()), Db::in_memory().unwrap()] {
         let assert_reads = |scan: Work<'_>, expected: Range<u32>| {
             assert_eq!(keys_read_by(&db, scan), [(); 2].map(|()| Vec::from_iter(expected.clone())));
         };

@@ -1,16 +1,16 @@
-//! Features of tables that a logged database provides in another way than a direct one.
+//! What programs rely on: the largest transaction, cleaning, changes of a kind, and the cost of a scan.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use seriatim_kit::wait_until;
-use seriatim_kv::{ChangeKind, Coordinator, Db, Error, FollowOptions, Mismatch, Replayed, RunOptions, Table};
+use seriatim_kv::{ChangeKind, Coordinator, Db, Error, FollowOptions, Mismatch, Table};
 use seriatim_kv::{TX_BYTES_MAX, VALUE_BYTES_MAX};
 use seriatim_net::{Embedded, Options};
 
 use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
 use crate::support::serving::{Serving, small};
-use crate::support::{name, once, version_count};
+use crate::support::{name, version_count};
 
 /// Snapshots expire soon, and there is no allowance for delayed writes.
 pub fn forgetful(snapshot_age_ms: u32) -> Options {
@@ -113,16 +113,6 @@ fn table_loses_its_adds_only_once_they_are_folded() {
     assert_eq!(bank.open().tables().unwrap(), [plain]);
 }
 
-#[test]
-fn recorded_commit_is_an_ordinary_one() {
-    let db = Db::in_memory().unwrap();
-    db.init_logged().unwrap();
-    let options = RunOptions { recorded: true, if_available: true, ..once() };
-    let done = db.run_with(options, |tx| tx.put(&accounts(), &[0], &[1])).unwrap();
-    assert!(done.csn.is_some() && !done.pending);
-    assert_eq!((db.replay().unwrap(), sum(&db).unwrap()), (Replayed::default(), 1));
-}
-
 #[cfg(feature = "fjall")]
 #[test]
 fn directory_is_recognised_and_unlocked_by_the_drop() {
@@ -130,7 +120,7 @@ fn directory_is_recognised_and_unlocked_by_the_drop() {
     Db::open(&directory).unwrap().init_logged().unwrap();
     for coins in 0..3 {
         let db = Db::open(&directory).unwrap();
-        assert_eq!((db.is_logged().unwrap(), tail_bytes(&db), sum(&db).unwrap()), (true, 0, 60 * u32::from(coins)));
+        assert_eq!((db.exists().unwrap(), tail_bytes(&db), sum(&db).unwrap()), (true, 0, 60 * u32::from(coins)));
         db.clean_in_background().unwrap();
         set(&db, coins + 1).unwrap();
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedError, FeedPiece, FeedReply, FeedRequest, Follow, Timeline};
 use seriatim_kit::wait_until;
-use seriatim_kv::backup::{self, BackupSource, EachEntry, EachRow, Extent};
+use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_kv::logged::rebuild::{self, Base, Damage, Outcome, RebuildError, Request, Stage};
 use seriatim_kv::store::partitions::{Header, Partitions, Query, Read};
 use seriatim_kv::{BoxError, Coordinator, Db, Error, FeedPosition, FollowOptions, Mismatch, Version};
@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use super::history::with_damaged_history;
 use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum};
 use crate::shared::rebuilds::{contents, run, tables, write};
+use crate::shared::rows::copy_rows;
 use crate::support::name;
 use crate::support::serving::small;
 
@@ -44,23 +45,19 @@ fn wipe(node: &Node) {
 }
 
 /// A backup in memory. The database must be quiet while it is taken or extended.
-struct Backup {
+#[derive(Clone)]
+pub(super) struct Backup {
     extent: Extent,
-    rows: Vec<(Vec<u8>, Version)>,
+    pub rows: Vec<(Vec<u8>, Version)>,
     entries: Vec<FeedPiece>,
     is_damaged: bool,
 }
 
 impl Backup {
-    fn of(db: &Db) -> Backup {
+    pub fn of(db: &Db) -> Backup {
         let feed = db.feed_report().unwrap().feed;
         let view = db.snapshot().unwrap();
-        let mut rows = Vec::new();
-        let copied = backup::copy(db, view.snapshot(), |row, version| {
-            rows.push((row.to_vec(), version.clone()));
-            Ok::<(), Error>(())
-        });
-        copied.unwrap();
+        let mut rows = copy_rows(db);
         rows.sort_by_key(|(row, _)| row[0] != 0xff);
         let at = FeedPosition { timeline: feed.timeline, csn: view.snapshot().csn };
         let newest = view.snapshot().read_pointer;
@@ -147,7 +144,7 @@ fn only_store_is_rebuilt_at_its_old_address_or_a_new_one() {
         assert_eq!((contents(&open(node)).unwrap(), node.manifest().unwrap()), (expected.clone(), manifest.clone()));
         wipe(node);
         assert_mismatch!(open(node).init_logged(), Mismatch::Missing { .. });
-        assert!(outlasting(open(node)).is_logged().unwrap());
+        assert!(outlasting(open(node)).exists().unwrap());
         assert_mismatch!(contents(&outlasting(open(node))), Mismatch::PartitionMissing { .. });
     }
     let strangers = sharded(&sequencer, &[("x", &Node::default()), ("y", &Node::default())]);
@@ -295,7 +292,7 @@ fn damaged_history_costs_no_older_copy() {
 fn whole_history_is_no_proof_without_the_record_of_creation() {
     let (bank, _directory) = with_history();
     set(&bank.open(), 1).unwrap();
-    // A restored or converted database has no such record.
+    // A restored database has no such record.
     let database = bank.open().verify().unwrap().database;
     let record = seriatim_core::StoreName::bookmark(&format!("tables/{database:016x}/began-empty")).unwrap();
     bank.sequencer.remove_store(&record).unwrap();

@@ -1,28 +1,18 @@
-//! How a logged database is created and recognised, and which stores and sequencers it refuses.
+//! How a database is recognised, and which stores and sequencers it refuses.
 
 use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedReply, FeedRequest};
-use seriatim_kv::{AnyStore, Coordinator, Db, Error, FollowOptions, MemoryStore, Mismatch, RunOptions, Table, backup};
+use seriatim_kv::{Coordinator, Db, Error, MemoryStore, Mismatch, Table, backup};
 
 use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum};
 use crate::support::serving::{Serving, embedded};
-use crate::support::{Own, last_error, name, once};
+use crate::support::accounts::assert_refused;
+use crate::support::{last_error, name, once};
 
-/// Reads, writes and every check must fail with this mismatch.
-macro_rules! assert_refused {
-    ($db:expr, $mismatch:pat) => {{
-        let db = &$db;
-        assert_mismatch!(sum(db), $mismatch);
-        assert_mismatch!(set(db, 9), $mismatch);
-        assert_mismatch!(db.verify(), $mismatch);
-        assert_mismatch!(db.clean(&name("bank")), $mismatch);
-    }};
-}
-
-fn feeds(sequencer: &impl Coordinator) -> usize {
+pub fn feeds(sequencer: &impl Coordinator) -> usize {
     let Ok(FeedReply::Feeds(feeds)) = sequencer.feed(FeedRequest::List(None)) else { panic!("no list") };
     feeds.len()
 }
@@ -32,7 +22,7 @@ fn creation_can_be_repeated_and_is_recognised() {
     let bank = Bank::new();
     set(&bank.open(), 1).unwrap();
     let (db, identity) = (bank.open(), bank.open().init_logged_with(4).unwrap());
-    assert!(db.is_logged().unwrap() && identity.feed.is_some());
+    assert!(db.exists().unwrap());
     assert_eq!((db.verify().unwrap(), db.examine().unwrap().unwrap()), (identity.clone(), identity.clone()));
     let records = db.identities().unwrap().into_iter().map(|(_, record)| record.unwrap());
     assert!(records.map(|record| (record.place, record.identity)).eq([(0, identity.clone()), (1, identity)]));
@@ -44,7 +34,7 @@ fn creation_can_be_repeated_and_is_recognised() {
 #[test]
 fn clients_that_start_at_once_create_one_database() {
     for _ in 0..10 {
-        let (bank, start) = (Bank { sequencer: embedded(), a: Node::default(), b: Node::default() }, Barrier::new(4));
+        let (bank, start) = (Bank::empty(), Barrier::new(4));
         let first_run = |key: u8| {
             let db = bank.open();
             start.wait();
@@ -54,25 +44,6 @@ fn clients_that_start_at_once_create_one_database() {
         thread::scope(|scope| (0..4).for_each(|key| drop(scope.spawn(move || first_run(key)))));
         assert_eq!((sum(&bank.open()).unwrap(), feeds(&bank.sequencer)), (4, 1));
     }
-}
-
-#[test]
-fn empty_stores_stay_direct_and_refuse_logged_calls() {
-    let (sequencer, a, b) = (embedded(), Node::default(), Node::default());
-    let db = sharded(&sequencer, &[("b", &b)]);
-    for _ in 0..2 {
-        assert!(!db.is_logged().unwrap());
-        let emitted = db.run(|tx| tx.emit("topic", b""));
-        let others = [db.follow(FollowOptions::default()).map(drop), db.catch_up(), db.feed_report().map(drop)];
-        assert!(others.iter().chain([&emitted]).all(|result| matches!(result, Err(Error::NotLogged { .. }))));
-        set(&db, 1).unwrap();
-    }
-    assert_mismatch!(db.init_logged(), Mismatch::Direct { .. });
-    assert_mismatch!(sharded(&sequencer, &[("a", &a), ("b", &b)]).init_logged(), Mismatch::Direct { .. });
-    let stores = [(name("a"), AnyStore::from(a.clone())), (name("own"), Own::default().into())];
-    assert!(matches!(Db::sharded(stores, sequencer.clone()).init_logged(), Err(Error::CannotBeLogged { .. })));
-    let untouched = sharded(&sequencer, &[("a", &a)]).identities().unwrap();
-    assert_eq!((untouched, feeds(&sequencer), sum(&db).unwrap()), (vec![(name("a"), None)], 0, 60));
 }
 
 #[test]
@@ -96,31 +67,16 @@ fn first_write_to_a_table_as_two_kinds_is_refused() {
 }
 
 #[test]
-fn transaction_on_empty_stores_goes_on_once_they_are_logged() {
-    let (sequencer, a) = (embedded(), Node::default());
-    let open = || Db::new(a.clone(), sequencer.clone());
-    let (db, view) = (open(), open().snapshot().unwrap());
-    let done = db.run_with(RunOptions::default(), |tx| {
-        open().init_logged()?;
-        tx.put(&accounts(), &[0], &[7])
-    });
-    assert_eq!((done.unwrap().attempts, db.is_logged().unwrap(), sum(&open()).unwrap()), (2, true, 7));
-    assert!(view.get(&accounts(), &[0]).map_or(true, |value| value.is_none()));
-}
-
-#[test]
 fn other_stores_lists_and_sequencers_are_refused() {
-    let (bank, empty, direct) = (Bank::new(), Node::default(), Node::default());
+    let (bank, empty) = (Bank::new(), Node::default());
     let (Bank { sequencer, a, b }, other) = (&bank, Bank::on(bank.sequencer.clone()));
     set(&bank.open(), 1).unwrap();
-    set(&sharded(sequencer, &[("a", &Node::default()), ("b", &direct)]), 2).unwrap();
     assert_refused!(sharded(sequencer, &[("a", b), ("b", a)]), Mismatch::Shards { .. });
     assert_refused!(sharded(sequencer, &[("a", a), ("b", a)]), Mismatch::Shards { .. });
     assert_refused!(sharded(sequencer, &[("a", a), ("z", b)]), Mismatch::Shards { .. });
     assert_refused!(sharded(sequencer, &[("a", a), ("b", b), ("c", &other.b)]), Mismatch::Database { .. });
     assert_refused!(Db::new(a.clone(), sequencer.clone()), Mismatch::Unlisted { .. });
     assert_refused!(sharded(sequencer, &[("a", a), ("b", &other.b)]), Mismatch::Database { .. });
-    assert_refused!(sharded(sequencer, &[("a", a), ("b", &direct)]), Mismatch::Missing { .. });
     assert_refused!(sharded(&embedded(), &[("a", a), ("b", b)]), Mismatch::Sequencer { .. });
     for stores in [[("a", a), ("b", &empty)], [("a", &empty), ("b", b)]] {
         assert_refused!(sharded(sequencer, &stores), Mismatch::Missing { .. });
@@ -146,42 +102,18 @@ fn store_replaced_under_a_client_is_refused() {
 }
 
 #[test]
-fn logged_store_under_a_direct_client_is_refused() {
-    let (bank, store) = (Bank::new(), Node::default());
-    let db = Db::new(store.clone(), bank.sequencer.clone());
-    set(&db, 1).unwrap();
-    store.replace(bank.a.replica());
-    assert_mismatch!(db.verify(), Mismatch::Logged { .. });
-    assert_mismatch!(sum(&db), Mismatch::Logged { .. });
-}
-
-#[test]
 fn wiped_stores_become_no_new_database() {
     let bank = Bank::new();
     set(&bank.open(), 1).unwrap();
     [&bank.a, &bank.b].into_iter().for_each(|node| drop(node.replace(Arc::default())));
     assert_refused!(bank.open(), Mismatch::Missing { .. });
     assert_mismatch!(bank.open().init_logged(), Mismatch::Missing { .. });
-}
-
-#[test]
-fn creation_that_was_cut_off_is_refused_and_completed() {
-    let (bank, sequencer) = (Bank { sequencer: embedded(), a: Node::default(), b: Node::default() }, embedded());
-    bank.b.set_down(true);
-    assert!(matches!(bank.open().init_logged(), Err(Error::Store(_))));
-    bank.b.set_down(false);
-    assert!(!bank.open().is_logged().unwrap(), "nothing is written unless all stores answer");
-
-    // The stores have their manifests, and the sequencer refuses the feed.
-    let bank = Bank { sequencer, ..bank };
-    let full: Vec<_> = (0..256).map(seriatim_core::feed::FeedId).collect();
-    let request = |request| drop(Coordinator::feed(&bank.sequencer, request).unwrap());
-    full.iter().for_each(|&feed| request(FeedRequest::Create { feed, stores: vec![] }));
-    assert!(matches!(bank.open().init_logged(), Err(Error::Feed(_))));
-    assert_refused!(bank.open(), _);
-    request(FeedRequest::Remove(full[0]));
-    bank.open().init_logged().unwrap();
-    set(&bank.open(), 1).unwrap();
+    assert_mismatch!(bank.open().exists(), Mismatch::Missing { .. });
+    assert_mismatch!(bank.open().tables(), Mismatch::Missing { .. });
+    assert_mismatch!(bank.open().catch_up(), Mismatch::Missing { .. });
+    assert_mismatch!(bank.open().feed_report(), Mismatch::Missing { .. });
+    assert!(bank.open().identities().unwrap().iter().all(|(_, record)| record.is_none()));
+    assert_eq!(feeds(&bank.sequencer), 1);
 }
 
 #[test]
@@ -189,22 +121,11 @@ fn removed_feed_is_refused_and_not_created_again() {
     let bank = Bank::new();
     let db = bank.open();
     set(&db, 1).and_then(|()| db.catch_up()).unwrap();
-    Coordinator::feed(&bank.sequencer, FeedRequest::Remove(db.verify().unwrap().feed.unwrap())).unwrap();
+    Coordinator::feed(&bank.sequencer, FeedRequest::Remove(db.verify().unwrap().feed)).unwrap();
     assert_mismatch!(set(&db, 2), Mismatch::NoFeed { .. });
     assert_refused!(bank.open(), Mismatch::NoFeed { .. });
     assert_mismatch!(bank.open().init_logged(), _);
     assert_eq!(feeds(&bank.sequencer), 0);
-}
-
-#[test]
-fn attach_and_detach_leave_a_logged_database_alone() {
-    let bank = Bank::new();
-    let db = bank.open();
-    set(&db, 1).unwrap();
-    for result in [db.attach().map(drop), db.detach(), backup::clear(&db, db.verify().unwrap())] {
-        assert!(matches!(result, Err(Error::NotDirect { .. })), "{result:?}");
-    }
-    assert_eq!(sum(&bank.open()).unwrap(), 60);
 }
 
 #[test]
@@ -260,7 +181,7 @@ fn blind_writes_fail_once_an_applier_has_met_a_wiped_store() {
 }
 
 #[test]
-fn drop_names_a_wiped_store_and_asks_for_no_upgrade() {
+fn drop_names_a_wiped_store() {
     let bank = Bank::new();
     let db = bank.open();
     set(&db, 1).unwrap();

@@ -9,15 +9,17 @@ use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::{self, LoggedRestore};
 use seriatim_kv::store::fjall::OpenError;
-use seriatim_kv::store::partitions::{Header, Layout, Partitions, Position, Query, Read, Removal, Step};
-use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
-use seriatim_kv::{Db, Error, MemoryStore, Mismatch, Store, StoreError, Table, Version};
+use seriatim_kv::store::partitions::{Header, Partitions, Position, Query, Read, Removal, Step};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
+use seriatim_kv::transfer::Selection;
+use seriatim_kv::{Db, Error, MemoryStore, Mismatch, StoreError, Table};
 use seriatim_net::{Embedded, Options, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 use tempfile::TempDir;
 
 use super::failures::image_of;
 use super::programs::forgetful;
+use super::rebuilds::Backup;
 use super::{Bank, Node, accounts, assert_mismatch, set, sum};
 use crate::support::serving::{embedded, small};
 use crate::support::{name, version_count};
@@ -65,31 +67,37 @@ fn store_may_pass_a_restored_log_only_on_the_old_timeline() {
     assert_eq!(sum(&Db::open(&directory).unwrap()).unwrap(), 180);
 }
 
-/// A bank with one coin in each account, and the rows of its backup.
-fn bank_and_rows() -> (Bank, Vec<(Vec<u8>, Version)>) {
+/// A bank with one coin in each account, and its backup.
+fn bank_and_backup() -> (Bank, Backup) {
     let bank = Bank::new();
-    let (original, mut rows) = (bank.open(), Vec::new());
+    let original = bank.open();
     set(&original, 1).unwrap();
-    let keep = |row: &[u8], version: &Version| {
-        rows.push((row.to_vec(), version.clone()));
-        Ok::<_, Error>(())
-    };
-    backup::copy(&original, original.snapshot().unwrap().snapshot(), keep).unwrap();
-    (bank, rows)
+    (bank, Backup::of(&original))
+}
+
+fn halves(backup: &Backup) -> [Backup; 2] {
+    let [mut first, mut second] = [backup.clone(), backup.clone()];
+    second.rows = first.rows.split_off(backup.rows.len() / 2);
+    [first, second]
+}
+
+fn load(restore: &mut LoggedRestore, backup: &Backup) -> Result<(), Error> {
+    let loaded = restore.load_source(&mut backup.clone(), &Selection::default(), &mut |_| Ok(()));
+    loaded.map(drop).map_err(|error| *error.downcast().expect("an error of the database"))
 }
 
 /// The primary does not know of such a replica, and no feed has the rows that it lacks.
 #[test]
 fn replica_that_left_during_a_restore_is_refused() {
-    let (bank, rows) = bank_and_rows();
+    let (bank, source) = bank_and_backup();
     let node = Node::default();
     let open = || Db::new(node.clone(), bank.sequencer.clone());
     let identity = backup::new_identity(&open(), bank.open().verify().unwrap().sequencer.unwrap());
     let mut restore = LoggedRestore::start(&open(), identity, 1).unwrap();
     let mut replicas = Vec::new();
-    for half in rows.chunks(rows.len().div_ceil(2)) {
+    for half in halves(&source) {
         replicas.push(node.replica());
-        restore.load(half).unwrap();
+        load(&mut restore, &half).unwrap();
     }
     restore.finish().unwrap();
     assert_eq!(sum(&open()).unwrap(), 60);
@@ -101,19 +109,19 @@ fn replica_that_left_during_a_restore_is_refused() {
 
 #[test]
 fn restore_notices_a_failover_to_a_replica_without_any_row() {
-    let (bank, rows) = bank_and_rows();
+    let (bank, source) = bank_and_backup();
     let (node, sequencer) = (Node::default(), bank.sequencer.clone());
     let db = Db::new(node.clone(), sequencer.clone());
     let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
     let loaded = || {
         let mut restore = LoggedRestore::start(&db, identity.clone(), 1).unwrap();
-        restore.load(&rows).map(|()| restore).unwrap()
+        load(&mut restore, &source).map(|()| restore).unwrap()
     };
 
     let (restore, replica) = (loaded(), MemoryStore::new());
     let header = header_of(&node);
     let (manifest, first) = (node.manifest().unwrap().unwrap(), Header { position: Position::default(), ..header });
-    replica.partitions().unwrap().create(Layout::Two, &manifest, &[0], first).unwrap();
+    replica.create(&manifest, &[0], first).unwrap();
     *node.0.successor.lock().unwrap() = Some(Arc::new(replica));
     assert_mismatch!(restore.finish(), Mismatch::PartitionMissing { .. });
     loaded().finish().unwrap();
@@ -129,7 +137,7 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
             .unwrap();
         let db = Db::new(node.clone(), Embedded::open(directory.path(), &Options::default()).unwrap());
         let mut restore = LoggedRestore::start(&db, identity.clone(), 1).unwrap();
-        restore.load(&rows).and_then(|()| restore.finish()).and_then(|()| db.catch_up()).unwrap();
+        load(&mut restore, &source).and_then(|()| restore.finish()).and_then(|()| db.catch_up()).unwrap();
         assert_eq!(sum(&db).unwrap(), 60);
     }
 }
@@ -139,10 +147,6 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
 struct LateRemovals(Arc<Mutex<Vec<Step<'static>>>>);
 
 impl Interceptor for LateRemovals {
-    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        forward()
-    }
-
     fn intercept_partitions<T>(
         &self,
         call: PartitionCall<'_>,
@@ -164,16 +168,16 @@ impl Interceptor for LateRemovals {
 
 #[test]
 fn repeated_restore_keeps_its_rows_after_a_late_removal() {
-    let (bank, rows) = bank_and_rows();
+    let (bank, source) = bank_and_backup();
     let node = Node::default();
     let late = LateRemovals::default();
     let db = Db::new(Intercepted::<_, LateRemovals>::new(node.clone(), late.clone()), bank.sequencer.clone());
     let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
     let mut killed = LoggedRestore::start(&db, identity.clone(), 4).unwrap();
-    killed.load(&rows).unwrap();
+    load(&mut killed, &source).unwrap();
 
     let mut repeated = LoggedRestore::start(&db, identity, 4).unwrap();
-    repeated.load(&rows).unwrap();
+    load(&mut repeated, &source).unwrap();
     let removals = late.0.lock().unwrap().clone();
     assert!(!removals.is_empty(), "the second restore has removed nothing");
     node.apply(&removals).unwrap();
@@ -190,10 +194,6 @@ fn header_of(node: &Node) -> Header {
 struct DownWhenPublished(Node);
 
 impl Interceptor for DownWhenPublished {
-    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        forward()
-    }
-
     fn intercept_partitions<T>(
         &self,
         call: PartitionCall<'_>,
@@ -209,20 +209,20 @@ impl Interceptor for DownWhenPublished {
 
 #[test]
 fn repeated_restore_keeps_its_partition_after_a_late_seizure() {
-    let (bank, rows) = bank_and_rows();
+    let (bank, source) = bank_and_backup();
     let node = Node::default();
     let db = Db::new(node.clone(), bank.sequencer.clone());
     let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
     let failing = Intercepted::<_, DownWhenPublished>::new(node.clone(), DownWhenPublished(node.clone()));
     let mut cut_off = LoggedRestore::start(&Db::new(failing, bank.sequencer.clone()), identity.clone(), 1).unwrap();
-    cut_off.load(&rows).unwrap();
+    load(&mut cut_off, &source).unwrap();
     cut_off.finish().unwrap_err();
     node.set_down(false);
     let found = header_of(&node);
 
     let mut repeated = LoggedRestore::start(&db, identity, 1).unwrap();
     let seized = header_of(&node);
-    repeated.load(&rows).unwrap();
+    load(&mut repeated, &source).unwrap();
     repeated.finish().unwrap();
     assert_eq!(header_of(&node).bound, WritePointer(0));
     node.replace_header(0, found, seized).unwrap();
@@ -231,16 +231,16 @@ fn repeated_restore_keeps_its_partition_after_a_late_seizure() {
 
 #[test]
 fn restore_cannot_go_on_after_a_failed_step() {
-    let (bank, rows) = bank_and_rows();
+    let (bank, source) = bank_and_backup();
     let node = Node::default();
     let db = Db::new(node.clone(), bank.sequencer.clone());
     let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
     let mut restore = LoggedRestore::start(&db, identity, 1).unwrap();
-    let (first_half, second_half) = rows.split_at(rows.len() / 2);
+    let [first_half, second_half] = halves(&source);
     node.set_down(true);
-    restore.load(first_half).unwrap_err();
+    load(&mut restore, &first_half).unwrap_err();
     node.set_down(false);
-    assert_mismatch!(restore.load(second_half), Mismatch::PartitionMissing { .. });
+    assert_mismatch!(load(&mut restore, &second_half), Mismatch::PartitionMissing { .. });
     assert_mismatch!(restore.finish(), Mismatch::PartitionMissing { .. });
 }
 

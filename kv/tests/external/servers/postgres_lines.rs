@@ -1,14 +1,13 @@
-//! The second layout in PostgreSQL: its costs, its flags, and what an upgrade does to programs that are running.
+//! The lines of the table in PostgreSQL: their costs and their flags.
 
 use seriatim_kit::wait_until;
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Header, Layout, Order, Partition, Partitions, Put, Query, Read, Step, StoreScan, Upgradable,
+    Header, Order, Partition, Partitions, Put, Query, Read, Step, StoreScan, 
 };
 use seriatim_kv::{PageLimits, PostgresStore, StoreError};
 
-use super::assert_refused;
-use crate::shared::partitions::{create_in, entry, header, header_of, pointers, put, step};
+use crate::shared::partitions::{create, entry, header, header_of, pointers, put, step};
 use crate::support::postgres::Server;
 
 const PARTITIONS: [Partition; 3] = [0, 1, Partition::MAX];
@@ -36,21 +35,12 @@ fn scan_up_to(at_most: u64) -> StoreScan<'static> {
     }
 }
 
-/// Upgrades a store whose partition 0 has applied the first entry, and leaves the other partitions out.
-fn finish_upgrade(store: &PostgresStore) {
-    let new = store.side(Layout::Two);
-    new.add(0, header(0)).unwrap();
-    new.apply(&entry(1)).unwrap();
-    store.drop_old(0).unwrap();
-    store.finish().unwrap();
-}
-
 #[test]
 fn newest_versions_are_read_with_one_statement() {
     let server = Server::start();
     server.set("log_statement", "all");
     let store = server.store("tester");
-    let partitions = create_in(&store, Layout::Two);
+    let partitions = create(&store);
     let rows = Vec::from_iter((0..128_u8).map(|number| [number]));
     for csn in 1..=2 {
         let puts = Vec::from_iter(rows.iter().map(|row| put(row, csn, Some(b"value"))));
@@ -71,7 +61,7 @@ fn newest_versions_are_read_with_one_statement() {
 fn scans_together_answer_as_each_would_alone() {
     let server = Server::shared();
     let store = server.store(&server.new_role());
-    let partitions = create_in(&store, Layout::Two);
+    let partitions = create(&store);
     let rows = Vec::from_iter((0..100_u8).map(|number| [number]));
     partitions.apply(&overwrite(1, &Vec::from_iter(rows.iter().map(|row| put(row, 1, Some(b"value")))))).unwrap();
     partitions.apply(&[step(1, 2, &[put(&[90], 2, None)], &[])]).unwrap();
@@ -98,7 +88,7 @@ fn overwrite_spares_the_index_and_delete_leaves_no_line() {
     let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
-    let partitions = create_in(&store, Layout::Two);
+    let partitions = create(&store);
     let count_lines = || server.run(&format!("SELECT count(*) FROM {role}.seriatim_versions"));
     let lines_when_empty = count_lines();
     let rows = Vec::from_iter((0..1_000_u16).map(u16::to_be_bytes));
@@ -121,7 +111,7 @@ fn version_with_an_unknown_flag_is_corrupt() {
     let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
-    let partitions = create_in(&store, Layout::Two);
+    let partitions = create(&store);
     partitions.apply(&[entry(1), entry(2)].concat()).unwrap();
     for (key, at_most) in [(r"'o\000\000nrow'", 1), ("'nrow'", 2)] {
         let table = format!("{role}.seriatim_versions");
@@ -130,47 +120,4 @@ fn version_with_an_unknown_flag_is_corrupt() {
         let scan = partitions.scan_partitions(&scan_up_to(at_most)).unwrap_err();
         assert!(matches!((&read, &scan), (StoreError::Corrupt { .. }, StoreError::Corrupt { .. })), "{read}, {scan}");
     }
-}
-
-#[test]
-fn running_store_follows_an_upgrade_by_another_role() {
-    let server = Server::shared();
-    let (owner, user) = (server.new_role(), server.new_role());
-    let running = [(); 3].map(|()| server.store(&owner));
-    create_in(&running[0], Layout::One).apply(&entry(1)).unwrap();
-    assert!(running.iter().all(|store| store.layout().unwrap() == Some(Layout::One)));
-    server.run(&format!(
-        "GRANT USAGE ON SCHEMA {owner} TO {user}; ALTER ROLE {user} SET search_path = {owner}; \
-         GRANT SELECT, INSERT, UPDATE, DELETE ON {owner}.seriatim_versions TO {user}"
-    ));
-    let command = server.store(&user);
-    command.fence(&PARTITIONS).unwrap();
-    assert_refused(running[0].apply(&entry(2)), "being upgraded");
-    assert_refused(running[0].add(7, header(0)), "being upgraded");
-    finish_upgrade(&command);
-    assert_eq!(header_of(&running[1], 0), Some(header(1)));
-    running[2].apply(&overwrite(2, &[put(b"row", 2, Some(b"new"))])).unwrap();
-    assert!(running.iter().all(|store| pointers(store) == [2] && store.layout().unwrap() == Some(Layout::Two)));
-}
-
-/// A release that knows only the first layout writes only where it finds a header that it can decode, or none at all.
-#[test]
-fn upgrade_leaves_earlier_releases_no_header_to_use() {
-    let server = Server::shared();
-    let role = server.new_role();
-    let store = server.store(&role);
-    create_in(&store, Layout::One).apply(&entry(1)).unwrap();
-    store.add(7, Header::draft(header(0).timeline)).unwrap();
-    let count =
-        |condition: &str| server.run(&format!("SELECT count(*) FROM {role}.seriatim_versions WHERE {condition}"));
-    let check = || {
-        let is_fenced = "position('use a newer release' IN value) > 0 AND length(value) NOT IN (28, 36)";
-        assert_eq!(count(&format!(r"length(logged_key) = 2 AND logged_key < '\x0400' AND {is_fenced}")), "1024");
-        assert_eq!(count(r"logged_key = '' AND value = '\006format\0022'"), "1");
-    };
-    store.fence(&PARTITIONS).unwrap();
-    check();
-    finish_upgrade(&store);
-    check();
-    assert_eq!(count(r"logged_key > '\x0000' AND logged_key < '\x0001'"), "0");
 }
