@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use seriatim_kit::wait_until;
+use seriatim_kv::store::partitions::Partitions;
 use seriatim_kv::store::partitions::Step;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
-use seriatim_kv::store::partitions::Partitions;
 use seriatim_kv::{Durability, RedisStore, StoreError};
 
 use crate::shared::{cleaning, counters, endings, isolation, model, stress};

@@ -40,7 +40,9 @@ fn assert_refused_and_unchanged<T: Debug + PartialEq>(old: impl Fn() -> AnyStore
     // Beside an empty store, which comes before it or behind it.
     for listed in ["a", "c"] {
         let empty = Node::default();
-        assert_all_refused(|| Db::sharded([(name(listed), empty.clone().into()), (name("b"), old())], sequencer.clone()));
+        assert_all_refused(|| {
+            Db::sharded([(name(listed), empty.clone().into()), (name("b"), old())], sequencer.clone())
+        });
         assert_eq!(empty.manifest().unwrap(), None);
     }
     assert_eq!(sequencer.registry().unwrap(), []);
@@ -66,7 +68,10 @@ fn old_redis_is_refused_and_unchanged() {
         // Each row has a sorted set of versions, and `rows` lists the rows.
         &[&["ZADD", "rows", "0", "t\0\x01k\0\x01"], &["ZADD", "v:t\0\x01k\0\x01", "0", "\0\0\0\0\0\0\0\x01\x01value"]],
         // Each partition has its header and its newest versions in one hash, and the manifest has no notice.
-        &[&["HSET", "rows", "manifest", "\x06format\x022"], &["HSET", "seriatim:{0}:newest", "", header, "row", "value"]],
+        &[
+            &["HSET", "rows", "manifest", "\x06format\x022"],
+            &["HSET", "seriatim:{0}:newest", "", header, "row", "value"],
+        ],
         // The change from that format was interrupted.
         &[&["HSET", "rows", "manifest", "\x06format\x022\x05stage\x07fenced\x06format\x022"]],
         // That format has lost its manifest.

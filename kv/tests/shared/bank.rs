@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Partition, Partitions, Position, Put, Query, Read, Scanned, Step, StoreScan,
-    Wait,
+    Answer, Confirmation, Header, Partition, Partitions, Position, Put, Query, Read, Scanned, Step, StoreScan, Wait,
 };
 use seriatim_kv::{Db, Location, MemoryStore, Page, PageLimits, StoreError};
 use seriatim_net::{Embedded, FeedSettings};
@@ -181,12 +180,7 @@ impl Partitions for Node {
         self.call(|rows| rows.check_creation())
     }
 
-    fn create(
-        &self,
-        manifest: &[u8],
-        partitions: &[Partition],
-        header: Header,
-    ) -> Result<Vec<u8>, StoreError> {
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         self.call(|rows| rows.create(manifest, partitions, header))
     }
 

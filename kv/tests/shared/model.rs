@@ -8,10 +8,7 @@ use seriatim_kv::{Error, Scan, StoreName, Table, View};
 
 use crate::support::{CommitFault, Harness, Op, once, steps};
 
-crate::on_every_store!(
-    every_view_agrees_with_the_model,
-    every_view_agrees_with_the_model_while_the_store_is_cleaned,
-);
+crate::on_every_store!(every_view_agrees_with_the_model, every_view_agrees_with_the_model_while_the_store_is_cleaned,);
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::{Db, PageLimits, StoreName, Table, Versions};
 
 use super::rows::copy_rows;

@@ -1,6 +1,5 @@
 //! The partitions of every store: the rules of a step, pages, scans, creation, and concurrent appliers.
 
-
 use std::cell::Cell;
 use std::sync::Barrier;
 use std::thread;
@@ -13,7 +12,6 @@ use seriatim_kv::store::partitions::{
     scan_each_partition,
 };
 use seriatim_kv::{MemoryStore, Page, PageLimits, VALUE_BYTES_MAX};
-
 
 crate::on_every_store!(
     steps_follow_their_rules,
@@ -301,8 +299,7 @@ pub fn random_steps_match_the_model(store: impl Partitions) {
                 expected.versions.more = true;
             }
             // A page of a range may end early too, and at a row of another partition.
-            if let (Query::Range { start, .. }, Some(next)) = (&read.query, &found.page.next)
-            {
+            if let (Query::Range { start, .. }, Some(next)) = (&read.query, &found.page.next) {
                 assert!(next > start && expected.page.next.as_ref().is_none_or(|expected| next <= expected));
                 expected.page.rows.retain(|expected| expected.row < *next);
                 expected.page.next = Some(next.clone());
@@ -510,4 +507,3 @@ fn reads_pass_over_many_rows_of_other_partitions(store: impl Partitions) {
     assert_eq!(newest_versions(partitions, whole_scan(&[0])), expected);
     assert_eq!(newest_versions(partitions, whole_scan(&PARTITIONS)).len(), 5_002);
 }
-

@@ -49,8 +49,10 @@ impl Counter {
     #[track_caller]
     fn cost(&self, view: &View, expected: i64) -> Cost {
         self.db.catch_up().unwrap();
-        let take =
-            || Cost { calls: self.node.0.read_calls.swap(0, SeqCst), versions: self.node.0.versions_read.swap(0, SeqCst) };
+        let take = || Cost {
+            calls: self.node.0.read_calls.swap(0, SeqCst),
+            versions: self.node.0.versions_read.swap(0, SeqCst),
+        };
         take();
         assert_eq!(view.counter(&table(), b"n").unwrap(), expected);
         take()

@@ -193,8 +193,7 @@ fn every_read_is_right_beside_crowds_of_old_transactions() {
 
 /// `KV_COUNTER_SEEDS` sets the number of seeds.
 fn run(has_crowds: bool) {
-    let seeds = std::env::var("KV_COUNTER_SEEDS")
-        .map_or(20, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("KV_COUNTER_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
     let reads = (0..seeds).map(|seed| {
         println!("seed {seed}");
         let store = Arc::new(Intercepted::<_, Scheduler>::new(MemoryStore::new(), Scheduler::default()));

@@ -112,7 +112,8 @@ impl Lifespan {
 
     fn open(calls: usize, bank: &Bank) -> Db {
         let lifespan = Lifespan(Arc::new(calls.into()));
-        let store = |listed, node: &Node| (name(listed), Intercepted::<_, Lifespan>::new(node.clone(), lifespan.clone()));
+        let store =
+            |listed, node: &Node| (name(listed), Intercepted::<_, Lifespan>::new(node.clone(), lifespan.clone()));
         let sequencer = InterceptedCoordinator::new(bank.sequencer.clone(), lifespan.clone());
         Db::sharded([store("a", &bank.a), store("b", &bank.b)], sequencer)
     }
@@ -120,7 +121,11 @@ impl Lifespan {
 
 impl Interceptor for Lifespan {
     fn intercept_metadata<T>(&self, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        if self.has_ended() { Err(StoreError::Refused { action: "answer", source: "injected".into() }) } else { forward() }
+        if self.has_ended() {
+            Err(StoreError::Refused { action: "answer", source: "injected".into() })
+        } else {
+            forward()
+        }
     }
 
     fn intercept_partitions<T>(

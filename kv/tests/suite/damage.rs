@@ -113,7 +113,11 @@ fn history_repairs_the_loss_of_the_last_commit() {
 fn every_damaged_or_missing_file_is_refused_by_name() {
     let mut directory = Directory::with(100);
     directory.commit(2);
-    assert_eq!(damage_each_file(&directory), 4, "the mark, the version, and the manifest of the keyspace with its checksum");
+    assert_eq!(
+        damage_each_file(&directory),
+        4,
+        "the mark, the version, and the manifest of the keyspace with its checksum"
+    );
 }
 
 #[test]

@@ -66,7 +66,9 @@ impl Directory {
     /// Those of the rows `[1]` to `[9]` that the store has.
     fn rows(&self) -> Vec<u8> {
         let store = self.open().unwrap();
-        (1..=9).filter(|row| value_of(&store, &[*row]).inspect(|value| assert_eq!(*value, [*row; 100])).is_some()).collect()
+        (1..=9)
+            .filter(|row| value_of(&store, &[*row]).inspect(|value| assert_eq!(*value, [*row; 100])).is_some())
+            .collect()
     }
 
     /// Asserts a refusal that changes nothing, and says this.
@@ -116,7 +118,11 @@ fn damaged_or_cut_journal_is_refused_with_its_offset() {
         let at_its_record = format!("0.jnl is damaged at byte {}:", offset - offset % record_bytes);
         overwrite(&path, offset, &[journal[offset] ^ 0x40]);
         // A changed sequence number may show only at the next record.
-        directory.assert_refused(if (5..13).contains(&(offset % record_bytes)) { "0.jnl is damaged" } else { &at_its_record });
+        directory.assert_refused(if (5..13).contains(&(offset % record_bytes)) {
+            "0.jnl is damaged"
+        } else {
+            &at_its_record
+        });
         fs::write(&path, &journal[..offset]).unwrap();
         directory.assert_refused(if offset == 0 { "0.jnl is" } else { &at_its_record });
         fs::write(&path, &journal).unwrap();

@@ -11,8 +11,8 @@ use seriatim_kit::wait_until;
 use seriatim_kv::core::{BeginOptions, ChangeSet, Status, TransactionView};
 use seriatim_kv::{Coordinator, Db, EmbeddedService, Error, MemoryStore, RunOptions, StoreName, Table, Tx};
 
+use crate::support::once;
 use crate::support::serving::{Serving, embedded};
-use crate::support::{once};
 
 const CALLERS: u32 = 16;
 const ROUNDS: u32 = 100;
@@ -49,12 +49,12 @@ fn updates_take_turns(coordinator: impl Coordinator) {
 
 #[test]
 fn database_updates_take_turns() {
-        let (server, sequencer) = (Serving::start(), embedded());
-        updates_take_turns(sequencer.clone());
-        updates_take_turns(server.client());
-        let client = server.client();
-        wait_until("the unused transactions are aborted", || client.state().unwrap().open == 0);
-        assert_eq!((client.state().unwrap().invalid, sequencer.snapshot().invalid.len()), (0, 0));
+    let (server, sequencer) = (Serving::start(), embedded());
+    updates_take_turns(sequencer.clone());
+    updates_take_turns(server.client());
+    let client = server.client();
+    wait_until("the unused transactions are aborted", || client.state().unwrap().open == 0);
+    assert_eq!((client.state().unwrap().invalid, sequencer.snapshot().invalid.len()), (0, 0));
 }
 
 #[test]
@@ -208,9 +208,9 @@ fn slow_update_gets_its_turn(coordinator: impl Coordinator) {
 
 #[test]
 fn slow_update_commits_beside_quick_writers() {
-        slow_update_gets_its_turn(embedded());
-        let server = Serving::start();
-        slow_update_gets_its_turn(server.client());
+    slow_update_gets_its_turn(embedded());
+    let server = Serving::start();
+    slow_update_gets_its_turn(server.client());
 }
 
 #[test]

@@ -9,9 +9,9 @@ use crate::shared::skew::{
     ON_CALL, all_on_call, doctors, key_write_skew_commits_under_snapshot, key_write_skew_is_refused_if_serializable,
     options, overlapping, still_on_call,
 };
+use crate::support::last_error;
 #[cfg(all(feature = "client", feature = "embedded"))]
 use crate::support::serving::{Serving, embedded};
-use crate::support::{last_error, };
 
 /// Runs every case over both, as `in_process::case` and `over_tcp::case`.
 macro_rules! on_every_sequencer {

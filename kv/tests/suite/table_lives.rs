@@ -15,13 +15,13 @@ fn harness() -> Harness<MemoryStore> {
 /// The add commits after the delete has found the table without a kind.
 #[test]
 fn delete_loses_to_an_add_that_overtakes_its_commit() {
-        let h = Harness::new(MemoryStore::new());
-        h.set(&Table::new("other"), b"k", b"v");
-        let db = h.db.clone();
-        h.sequencer.script().before_commit = Some(Box::new(move || db.run(|tx| tx.add(&counters(), b"k", 7)).unwrap()));
-        let lost = last_error(h.db.run_with(once(), |tx| tx.delete(&plain(), b"k")));
-        assert!(matches!(&lost, Error::Conflict { key, .. } if key == b"k"), "{lost:?}");
-        assert_eq!(h.db.snapshot().unwrap().counter(&counters(), b"k").unwrap(), 7);
+    let h = Harness::new(MemoryStore::new());
+    h.set(&Table::new("other"), b"k", b"v");
+    let db = h.db.clone();
+    h.sequencer.script().before_commit = Some(Box::new(move || db.run(|tx| tx.add(&counters(), b"k", 7)).unwrap()));
+    let lost = last_error(h.db.run_with(once(), |tx| tx.delete(&plain(), b"k")));
+    assert!(matches!(&lost, Error::Conflict { key, .. } if key == b"k"), "{lost:?}");
+    assert_eq!(h.db.snapshot().unwrap().counter(&counters(), b"k").unwrap(), 7);
 }
 
 #[test]

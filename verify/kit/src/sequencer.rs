@@ -6,8 +6,9 @@ use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, HolderLimits, Release};
 use seriatim_core::{
     Advice, Applied, BeginError, BeginOptions, Begun, ChangeSet, Checkpointing, CommitError, CommitNumber, Decision,
-    End, InvalidCause, LabelId, Limits, OUTCOMES_MAX_DEFAULT, OpenTransaction, Owner, Published, Publisher, RegisteredStore, Resume,
-    Scratch, Sequencer, SequencerTime, Snapshot, Status, StoreName, StoreRefusal, Submission, WritePointer,
+    End, InvalidCause, LabelId, Limits, OUTCOMES_MAX_DEFAULT, OpenTransaction, Owner, Published, Publisher,
+    RegisteredStore, Resume, Scratch, Sequencer, SequencerTime, Snapshot, Status, StoreName, StoreRefusal, Submission,
+    WritePointer,
 };
 use seriatim_core::{FeedChange, FeedRecord, HolderChange, LoggedEntry};
 

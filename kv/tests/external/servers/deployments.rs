@@ -230,10 +230,7 @@ fn creation_goes_on_after_any_step(cluster: &RedisGroup) {
         }
     };
     delete("cut0*:3:*");
-    assert_eq!(
-        (store.create(b"first", &[3], header(1)).unwrap(), header_of(&store, 3)),
-        (b"first".to_vec(), None)
-    );
+    assert_eq!((store.create(b"first", &[3], header(1)).unwrap(), header_of(&store, 3)), (b"first".to_vec(), None));
     delete("cut0{manifest}");
     assert_refused(store.create(b"third", &[0, 3], header(1)), "has no manifest");
 }

@@ -6,7 +6,7 @@ use seriatim_kit::{Redis, Replicated, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{Header, Partitions, Query, Reach, Read, Step};
-use seriatim_kv::{PostgresStore, RedisStore, };
+use seriatim_kv::{PostgresStore, RedisStore};
 
 use super::{assert_doubtful, assert_refused, connect};
 use crate::shared::partitions::{self, create, entry, header, header_of, pointers, put, removal, step};
@@ -307,9 +307,11 @@ fn postgres_gets_large_steps_in_requests_of_their_own() {
     let server = Server::shared();
     let (role, value) = (server.new_role(), vec![0; 600 << 10]);
     let store = server.store(&role);
-    let steps = [(0, b"row"), (1, b"sow")].map(|(partition, row)| Step { partition, ..step(0, 1, &[put(row, 1, Some(&value))], &[]) });
+    let steps = [(0, b"row"), (1, b"sow")]
+        .map(|(partition, row)| Step { partition, ..step(0, 1, &[put(row, 1, Some(&value))], &[]) });
     assert_eq!(create(&store).apply(&steps).unwrap(), [Some(header(1)); 2]);
-    let transactions = format!("SELECT count(DISTINCT xmin::text) FROM {role}.seriatim_versions WHERE length(value) > 1000");
+    let transactions =
+        format!("SELECT count(DISTINCT xmin::text) FROM {role}.seriatim_versions WHERE length(value) > 1000");
     assert_eq!(server.run(&transactions), "2");
 }
 
@@ -343,9 +345,9 @@ fn plans_from_a_small_table_do_not_scan_it_later() {
 fn partitions_work_behind_a_pooler() {
     let server = Server::shared();
     for case in [partitions::random_steps_match_the_model, partitions::concurrent_appliers_keep_reads_atomic] {
-            let role = server.new_role();
-            let pooler = server.pooler(&role);
-            case(pooler.store(&role));
+        let role = server.new_role();
+        let pooler = server.pooler(&role);
+        case(pooler.store(&role));
     }
 }
 

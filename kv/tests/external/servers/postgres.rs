@@ -80,7 +80,10 @@ fn schema_behind_a_pooler_is_chosen_as_documented() {
         let store = created(pooler.store(&role));
         put(&store, 1).and(put(&store, 2)).and(remove(&store, 1)).unwrap();
         assert_eq!(read(&store).unwrap(), [2]);
-        assert_eq!(server.run(&format!("SELECT count(*) FROM {schema}.seriatim_versions WHERE logged_key = 'nrow'")), "1");
+        assert_eq!(
+            server.run(&format!("SELECT count(*) FROM {schema}.seriatim_versions WHERE logged_key = 'nrow'")),
+            "1"
+        );
     }
 }
 

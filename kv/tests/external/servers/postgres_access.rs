@@ -77,7 +77,9 @@ fn backends_of_many_callers(server: &Server, role: &str, options: &str) -> BTree
     let store = PostgresStore::connect(&format!("{}?{options}", server.address(role)), Process).unwrap();
     create(&store);
     let table = format!("{role}.seriatim_versions");
-    server.run(&format!("ALTER TABLE {table} ADD pid integer; ALTER TABLE {table} ALTER pid SET DEFAULT pg_backend_pid()"));
+    server.run(&format!(
+        "ALTER TABLE {table} ADD pid integer; ALTER TABLE {table} ALTER pid SET DEFAULT pg_backend_pid()"
+    ));
     thread::scope(|scope| {
         for caller in 0..24 {
             let store = &store;

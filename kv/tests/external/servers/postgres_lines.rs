@@ -2,9 +2,7 @@
 
 use seriatim_kit::wait_until;
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{
-    Header, Order, Partition, Partitions, Put, Query, Read, Step, StoreScan, 
-};
+use seriatim_kv::store::partitions::{Header, Order, Partition, Partitions, Put, Query, Read, Step, StoreScan};
 use seriatim_kv::{PageLimits, PostgresStore, StoreError};
 
 use crate::shared::partitions::{create, entry, header, header_of, pointers, put, step};

@@ -81,17 +81,17 @@ fn lost_manifest_is_no_loss_of_rows() {
 
 #[test]
 fn number_of_partitions_must_fit_those_that_are_left() {
-        survives_lost_manifest(|db, sequencer, database| {
-            // Not every database has this record.
-            let record = StoreName::bookmark(&format!("tables/{database:016x}/partitions/4")).unwrap();
-            sequencer.remove_store(&record).unwrap();
-            let with = |count| Request { partitions: Some(count), ..Request::default() };
-            for wrong in [1, 2, 3, 5, 8] {
-                let refusal = rebuild::plan(db, &with(wrong)).unwrap_err().to_string();
-                assert!(refusal.contains("probably 4"), "{refusal}");
-            }
-            assert_eq!(run(db, with(4)).outcome, Outcome::Done);
-        });
+    survives_lost_manifest(|db, sequencer, database| {
+        // Not every database has this record.
+        let record = StoreName::bookmark(&format!("tables/{database:016x}/partitions/4")).unwrap();
+        sequencer.remove_store(&record).unwrap();
+        let with = |count| Request { partitions: Some(count), ..Request::default() };
+        for wrong in [1, 2, 3, 5, 8] {
+            let refusal = rebuild::plan(db, &with(wrong)).unwrap_err().to_string();
+            assert!(refusal.contains("probably 4"), "{refusal}");
+        }
+        assert_eq!(run(db, with(4)).outcome, Outcome::Done);
+    });
 }
 
 #[test]

@@ -148,15 +148,15 @@ fn mark_is_not_sent_again_after_its_connection_is_lost() {
         assert!(pointers(partitions).is_empty());
         assert_eq!((apply_with_cut(1).unwrap(), pointers(partitions)), (vec![Some(header(1))], vec![7]));
     }
-        let server = RedisServer::start();
-        let balancer = Balancer::to(server.path("redis").display());
-        let address = format!("redis://{}", balancer.proxy.address());
-        check(RedisStore::connect(&address, Process).unwrap(), &[balancer]);
+    let server = RedisServer::start();
+    let balancer = Balancer::to(server.path("redis").display());
+    let address = format!("redis://{}", balancer.proxy.address());
+    check(RedisStore::connect(&address, Process).unwrap(), &[balancer]);
 
-        let server = Server::shared();
-        let balancer = Balancer::to(server.directory().join(".s.PGSQL.5432").display());
-        let address = format!("postgres://{}@{}/postgres", server.new_role(), balancer.proxy.address());
-        check(PostgresStore::connect(&address, Process).unwrap(), &[balancer]);
+    let server = Server::shared();
+    let balancer = Balancer::to(server.directory().join(".s.PGSQL.5432").display());
+    let address = format!("postgres://{}@{}/postgres", server.new_role(), balancer.proxy.address());
+    check(PostgresStore::connect(&address, Process).unwrap(), &[balancer]);
     let directory = tempfile::tempdir().unwrap();
     let cluster = group(&directory, Some(2));
     let balancers = behind_balancers(&cluster);

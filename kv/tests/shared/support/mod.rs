@@ -12,8 +12,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::{Db, Error, PageLimits, RetryPolicy, RunOptions, StoreName, Table};
 
 pub use sequencer::{CommitFault, Sequencer};
@@ -72,14 +72,18 @@ pub fn expiry_index() -> Table {
 /// The number of versions in those rows of tables for which `is_counted` is true.
 pub fn version_count_where(store: &impl Partitions, is_counted: impl Fn(&[u8]) -> bool) -> usize {
     let (limits, at_most) = (PageLimits { rows: 1 << 30, versions: 1 << 30 }, WritePointer::MAX);
-    let from =
-        |partition, start| Read { partition, query: Query::Range { start, end: vec![0xff], at_most, limits, share: None } };
+    let from = |partition, start| Read {
+        partition,
+        query: Query::Range { start, end: vec![0xff], at_most, limits, share: None },
+    };
     let mut reads: Vec<_> = (0..16).map(|partition| from(partition, Vec::new())).collect();
     let mut pages = Vec::new();
     while !reads.is_empty() {
         let answers = store.read(&reads).unwrap();
-        let unfinished =
-            reads.iter().zip(&answers).filter_map(|(read, answer)| Some(from(read.partition, answer.page.next.clone()?)));
+        let unfinished = reads
+            .iter()
+            .zip(&answers)
+            .filter_map(|(read, answer)| Some(from(read.partition, answer.page.next.clone()?)));
         reads = unfinished.collect();
         pages.extend(answers.into_iter().map(|answer| answer.page));
     }

@@ -9,11 +9,12 @@ use seriatim_kit::TestSequencer;
 use seriatim_kv::core::feed::validation::Validation;
 use seriatim_kv::core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_kv::core::{
-    BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, Priority, RegisteredStore, Snapshot, Status,
-    StoreName, WritePointer,
+    BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, Priority, RegisteredStore, Snapshot,
+    Status, StoreName, WritePointer,
 };
 use seriatim_kv::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, Table, TransportError, WritesFailure,
+    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, Table, TransportError,
+    WritesFailure,
 };
 use seriatim_wire::SequencerId;
 
@@ -75,7 +76,12 @@ impl Deref for Sequencer {
 impl Sequencer {
     /// A sequencer whose first transaction gets this pointer.
     pub fn starting_at(first: WritePointer) -> Sequencer {
-        Sequencer { id: SequencerId(fastrand::u128(1..)), sequencer: TestSequencer::new(first), script: Mutex::default(), readers: Mutex::default() }
+        Sequencer {
+            id: SequencerId(fastrand::u128(1..)),
+            sequencer: TestSequencer::new(first),
+            script: Mutex::default(),
+            readers: Mutex::default(),
+        }
     }
 
     pub fn script(&self) -> MutexGuard<'_, Script> {
@@ -226,7 +232,9 @@ impl Coordinator for Sequencer {
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
         _: Option<&mut ChainedBegin>,
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
-        all.iter().map(|(tx, changes, writes)| self.commit_to_feed(*tx, changes, writes.feed, writes.bytes, None)).collect()
+        all.iter()
+            .map(|(tx, changes, writes)| self.commit_to_feed(*tx, changes, writes.feed, writes.bytes, None))
+            .collect()
     }
 
     fn commit_empty(&self, tx: WritePointer) -> Result<CommitNumber, CommitFailure> {

@@ -1,7 +1,7 @@
 //! A store that calls a hook before each write, to observe, fail or panic. Background threads pass unseen.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use seriatim_kv::StoreError;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};

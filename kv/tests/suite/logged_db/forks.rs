@@ -18,7 +18,7 @@ use super::failures::image_of;
 use super::restores::restore;
 use super::{Bank, Node, accounts, set, sum};
 use crate::support::serving::{Serving, small};
-use crate::support::{is_applier, once, name};
+use crate::support::{is_applier, name, once};
 
 fn directory_of(image: &[u8]) -> TempDir {
     let (image, directory) = (SavedState::read(image).unwrap(), tempfile::tempdir().unwrap());
@@ -58,7 +58,8 @@ impl CoordinatorInterceptor for FixedSnapshot {
 pub(super) fn ones(bank: &Bank, snapshot: &Arc<Snapshot>) -> Result<usize, Error> {
     let sequencer = InterceptedCoordinator::new(bank.sequencer.clone(), FixedSnapshot(Arc::clone(snapshot)));
     let db = Db::sharded([(name("a"), bank.a.clone()), (name("b"), bank.b.clone())], sequencer);
-    let read = db.run_with(once(), |tx| tx.scan(&accounts(), ..)?.map(|entry| Ok(usize::from(entry?.value == [1]))).sum());
+    let read =
+        db.run_with(once(), |tx| tx.scan(&accounts(), ..)?.map(|entry| Ok(usize::from(entry?.value == [1]))).sum());
     match read {
         Err(Error::RetriesExhausted { last, .. }) => Err(*last),
         read => read.map(|done| done.value),

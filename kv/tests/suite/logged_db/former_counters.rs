@@ -118,53 +118,53 @@ impl Database {
 #[test]
 fn late_fold_does_not_bring_a_deleted_key_back() {
     let database = Database::new();
-        database.alter_and_delete();
-        database.collect_without_folds();
-        database.open().collect_due().unwrap();
-        assert_eq!(database.read(&plain(), b"k"), None);
+    database.alter_and_delete();
+    database.collect_without_folds();
+    database.open().collect_due().unwrap();
+    assert_eq!(database.read(&plain(), b"k"), None);
 }
 
 #[test]
 fn cleaning_does_not_bring_a_deleted_key_back() {
     let database = Database::new();
-        database.alter_and_delete();
-        database.open().clean(&name("store")).unwrap();
-        assert_eq!(database.read(&plain(), b"k"), None);
+    database.alter_and_delete();
+    database.open().clean(&name("store")).unwrap();
+    assert_eq!(database.read(&plain(), b"k"), None);
 }
 
 #[test]
 fn old_add_does_not_count_once_the_table_has_adds_again() {
     let database = Database::new();
-        database.alter_and_delete();
-        database.collect_without_folds();
-        let db = database.open();
-        db.alter_table(&plain()).expect("the old add is not taken for an unfolded one");
-        db.alter_table(&counters()).unwrap();
-        assert_eq!(database.read(&counters(), b"k"), None);
+    database.alter_and_delete();
+    database.collect_without_folds();
+    let db = database.open();
+    db.alter_table(&plain()).expect("the old add is not taken for an unfolded one");
+    db.alter_table(&counters()).unwrap();
+    assert_eq!(database.read(&counters(), b"k"), None);
 }
 
 #[test]
 fn fold_that_a_change_of_kind_overtakes_revives_no_key() {
     let database = Database::new();
-        let (sender, receiver) = mpsc::channel();
-        database.fold_around(move |database| {
-            database.cover_add();
-            sender.send(database.start_altering()).unwrap();
-            database.delete(b"k");
-        });
-        receiver.recv().unwrap().join().unwrap().unwrap();
-        assert_eq!(database.read(&plain(), b"k"), None);
+    let (sender, receiver) = mpsc::channel();
+    database.fold_around(move |database| {
+        database.cover_add();
+        sender.send(database.start_altering()).unwrap();
+        database.delete(b"k");
+    });
+    receiver.recv().unwrap().join().unwrap().unwrap();
+    assert_eq!(database.read(&plain(), b"k"), None);
 }
 
 #[test]
 fn interrupted_change_of_kind_loses_no_add_and_no_delete() {
     let database = Database::new();
-        database.interrupt_altering();
-        database.delete(b"k");
-        database.open().clean(&name("store")).unwrap();
-        assert_eq!(database.read(&plain(), b"late"), Some(number(3)));
-        assert_eq!(database.read(&plain(), b"k"), None);
-        database.open().alter_table(&plain()).expect("no add is left unfolded");
+    database.interrupt_altering();
+    database.delete(b"k");
+    database.open().clean(&name("store")).unwrap();
+    assert_eq!(database.read(&plain(), b"late"), Some(number(3)));
+    assert_eq!(database.read(&plain(), b"k"), None);
+    database.open().alter_table(&plain()).expect("no add is left unfolded");
 }
 
 #[test]
@@ -208,9 +208,9 @@ fn overlapping_changes_of_kind_that_fail_leave_the_old_kind() {
 #[test]
 fn fold_that_a_delete_overtakes_revives_no_key() {
     let database = Database::new();
-        database.interrupt_altering();
-        database.fold_around(|database| database.delete(b"late"));
-        assert_eq!(database.read(&plain(), b"late"), None);
+    database.interrupt_altering();
+    database.fold_around(|database| database.delete(b"late"));
+    assert_eq!(database.read(&plain(), b"late"), None);
 }
 
 /// A copy has no tombstones, so the add would count again after a restore.
@@ -245,7 +245,7 @@ fn add_that_races_a_change_of_kind_stays_deleted() {
         assert_eq!(rows, 2, "the tombstone is gone, and the value of `k` and the add to `late` are left");
     }
     thread::scope(|scope| {
-            scope.spawn(|| check(|db| assert!(db.collect_due().is_ok())));
-            scope.spawn(|| check(|db| assert!(db.clean(&name("store")).is_ok())));
+        scope.spawn(|| check(|db| assert!(db.collect_due().is_ok())));
+        scope.spawn(|| check(|db| assert!(db.clean(&name("store")).is_ok())));
     });
 }

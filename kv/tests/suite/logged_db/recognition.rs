@@ -8,8 +8,8 @@ use seriatim_core::feed::{FeedReply, FeedRequest};
 use seriatim_kv::{Coordinator, Db, Error, MemoryStore, Mismatch, Table, backup};
 
 use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum};
-use crate::support::serving::{Serving, embedded};
 use crate::support::accounts::assert_refused;
+use crate::support::serving::{Serving, embedded};
 use crate::support::{last_error, name, once};
 
 pub fn feeds(sequencer: &impl Coordinator) -> usize {
