@@ -5,7 +5,6 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use seriatim_kv::store::partitions::Partitions;
 use seriatim_kv::{Durability, FjallStore};
 
 use crate::shared::partitions::{create, entry, header, header_of, pointers};

@@ -2,10 +2,10 @@
 
 use seriatim_kit::wait_until;
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Header, Order, Partition, Partitions, Put, Query, Read, Step, StoreScan};
-use seriatim_kv::{PageLimits, PostgresStore, StoreError};
+use seriatim_kv::store::partitions::{Order, Partition, Put, Query, Read, Step, StoreScan};
+use seriatim_kv::{PageLimits, StoreError};
 
-use crate::shared::partitions::{create, entry, header, header_of, pointers, put, step};
+use crate::shared::partitions::{create, entry, put, step};
 use crate::support::postgres::Server;
 
 const PARTITIONS: [Partition; 3] = [0, 1, Partition::MAX];

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::logged::ready;
-use seriatim_kv::store::partitions::{Put, Query, Read, Step};
+use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
 use seriatim_kv::{Db, MemoryStore, Table, logged};
 
 use super::Node;

@@ -9,15 +9,14 @@ use std::time::{Duration, Instant};
 use seriatim_core::Isolation;
 use seriatim_kit::wait_until;
 use seriatim_kv::{
-    ChangeKind, Coordinator, Db, Error, FollowOptions, Follower, MemoryStore, RetryPolicy, RunOptions, Table, Tx,
-    VALUE_BYTES_MAX, View, logged, transfer,
+    ChangeKind, Coordinator, Db, Error, FollowOptions, Follower, RetryPolicy, RunOptions, Table, Tx, VALUE_BYTES_MAX,
+    View, logged, transfer,
 };
 use seriatim_net::Embedded;
 
 use super::programs::forgetful;
 use super::{Bank, Node};
 use crate::shared::rows::copy_rows;
-use crate::support::serving::embedded;
 use crate::support::{Sequencer, expiry_index, name, version_count, version_count_where};
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use seriatim_kv::{Db, Error, Isolation, MemoryStore, RunOptions, Table, Tx};
 
 use super::Bank;
 use crate::support::once;
-use crate::support::serving::{Serving, embedded};
+use crate::support::serving::Serving;
 
 pub type Work<'a> = &'a dyn Fn(&mut Tx<'_>) -> Result<(), Error>;
 
