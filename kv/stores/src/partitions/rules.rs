@@ -40,6 +40,7 @@ impl Step<'_> {
             for put in &self.puts {
                 rows.put(put)?;
             }
+            assert!(self.overwrites.is_empty() || self.from < self.to, "`check_steps` lets no late step overwrite");
             rows.overwrite(&self.overwrites)?;
         }
         for &Removal { row, version, reach } in &self.removals {
@@ -87,5 +88,5 @@ pub(crate) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<()
 }
 
 fn refuse(why: String) -> Result<(), StoreError> {
-    Err(StoreError::Refused { action: super::APPLY, source: why.into() })
+    Err(StoreError::refused(super::APPLY, why))
 }
