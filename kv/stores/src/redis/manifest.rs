@@ -1,8 +1,8 @@
 //! The manifest of a store, and the recognition of data in an older format.
 //!
 //! The manifest is a field of a hash, and begins with a *notice*: a record with the format's number, and the *stage* of
-//! the store's creation. A store has an older format if that field begins in any other way, or if the key of the hash
-//! holds a sorted set.
+//! the store's creation. A store has an older format if that field begins in any other way, if the key of the hash
+//! holds a sorted set, or if the field is missing and a partition has its header in the key `newest`.
 
 use redis::{Value, cmd};
 use seriatim_wire::put_write;
@@ -12,7 +12,7 @@ use super::keys::ROWS;
 use super::session::{Call, Checks, Session, code};
 use crate::StoreError;
 use crate::connections::Request;
-use crate::partitions::{CREATE, FORMAT_NOTICE, OldFormat, Partition};
+use crate::partitions::{FORMAT_NOTICE, OldFormat, Partition};
 
 /// The name of the field with the manifest.
 pub(super) const FIELD: &str = "manifest";
@@ -24,6 +24,9 @@ pub(super) const PLANNED: &str = "planned";
 
 /// The text that the key `newest` of a partition may hold in place of a header. Such a key has no rows.
 const EMPTIED: &[u8] = b"upgraded by `seriatim tables upgrade`: this program needs a newer release ";
+
+/// The greatest number of partitions that a database in an older format has.
+const OLD_PARTITIONS_MAX: Partition = 1024;
 
 pub(super) fn notice(stage: &str) -> Vec<u8> {
     let mut bytes = FORMAT_NOTICE.to_vec();
@@ -54,7 +57,11 @@ impl RedisStore {
         let get = cmd("HGET").arg(self.keys().manifest()).arg(FIELD).clone();
         let call = Call::command(self.keys().manifest_slot(), get);
         let field: Option<Vec<u8>> = self.servers.run(action, Request::Read, &[call])?.remove(0);
-        field.map_or(Ok(None), |field| decode(action, &field))
+        match field {
+            Some(field) => decode(action, &field),
+            None if self.has_old_partitions(action)? => Err(OldFormat::refusal(action)),
+            None => Ok(None),
+        }
     }
 
     /// Whether the manifest's key holds a sorted set. The user of such a store may lack the right to run `HGET`, and
@@ -71,25 +78,23 @@ impl RedisStore {
         })
     }
 
-    /// Fails if the store has an older format, even if it has lost its manifest and only these partitions show that.
-    pub(super) fn refuse_old_format(&self, partitions: &[Partition]) -> Result<(), StoreError> {
-        if self.read_manifest(CREATE)?.is_some() {
-            return Ok(());
-        }
-        let get_old_header = |&partition: &Partition| {
+    /// Whether any partition has an older format. Nothing else shows that format in a store that has lost its manifest.
+    fn has_old_partitions(&self, action: &'static str) -> Result<bool, StoreError> {
+        let get_old_header = |partition: Partition| {
             let mut get = cmd("HGET");
             self.keys().add(&mut get, partition, "newest").arg("");
             Call::command(self.keys().slot(partition), get)
         };
-        let calls = Vec::from_iter(partitions.iter().map(get_old_header));
-        let headers: Vec<Option<Vec<u8>>> = self.servers.run(CREATE, Request::Read, &calls)?;
-        if headers.iter().flatten().any(|header| header != EMPTIED) { Err(OldFormat::refusal(CREATE)) } else { Ok(()) }
+        let calls = Vec::from_iter((0..OLD_PARTITIONS_MAX).map(get_old_header));
+        let headers: Vec<Option<Vec<u8>>> = self.servers.run(action, Request::Read, &calls)?;
+        Ok(headers.iter().flatten().any(|header| header != EMPTIED))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::partitions::CREATE;
 
     #[test]
     fn only_a_manifest_behind_the_notice_is_accepted() {

@@ -71,7 +71,7 @@ impl Partitions for RedisStore {
     }
 
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
-        self.refuse_old_format(partitions)?;
+        self.read_manifest(CREATE)?;
         self.servers.check(CREATE)?;
         if header.is_replacement() {
             return remains::restore_manifest(self, manifest);
