@@ -165,7 +165,7 @@ fn pgbouncer_transaction_mode() {
     assert_eq!(pooler.run("SET synchronous_commit = on\nSHOW synchronous_commit"), "off");
     assert!(pooler.query("PREPARE named AS SELECT 1\nEXECUTE named").is_err());
     server.run(&format!("ALTER ROLE {role} SET default_transaction_isolation = serializable"));
-    drop(pooler.store(&role));
+    pooler.store(&role).check_creation().unwrap();
     let table = format!("{role}.seriatim_versions");
     server.run(&format!(
         "ALTER TABLE {table} ADD CHECK (current_setting('statement_timeout') = '5s' \

@@ -82,7 +82,7 @@ impl Node {
         match self.0.is_down.load(Ordering::SeqCst)
             || is_applier() && self.0.is_down_for_appliers.load(Ordering::SeqCst)
         {
-            true => Err(StoreError::Refused { action: "answer", source: "injected".into() }),
+            true => Err(StoreError::refused("answer", "injected")),
             false => Ok(Arc::clone(&self.0.rows.lock().unwrap())),
         }
     }
@@ -230,7 +230,7 @@ impl Partitions for Node {
         }
         let lacks_room = has_entries && self.0.is_full.load(Ordering::SeqCst);
         if lacks_room || self.0.refuses_steps.load(Ordering::SeqCst) {
-            return Err(StoreError::Refused { action: "write", source: "injected".into() });
+            return Err(StoreError::refused("write", "injected"));
         }
         self.0.removals.fetch_add(steps.iter().map(|step| step.removals.len()).sum(), Ordering::SeqCst);
         self.write(|rows| rows.apply(steps))

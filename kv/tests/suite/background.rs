@@ -14,7 +14,7 @@ fn cleaner_outlives_an_error_and_ends_with_the_last_clone() {
     harness.db.catch_up().unwrap();
     let mut has_failed = false;
     harness.store.before(move |op| match op == Op::Write && !std::mem::replace(&mut has_failed, true) {
-        true => Err(StoreError::Refused { action: "write", source: "injected".into() }),
+        true => Err(StoreError::refused("write", "injected")),
         false => Ok(()),
     });
     for _ in 0..2 {

@@ -121,11 +121,7 @@ impl Lifespan {
 
 impl Interceptor for Lifespan {
     fn intercept_metadata<T>(&self, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        if self.has_ended() {
-            Err(StoreError::Refused { action: "answer", source: "injected".into() })
-        } else {
-            forward()
-        }
+        if self.has_ended() { Err(StoreError::refused("answer", "injected")) } else { forward() }
     }
 
     fn intercept_partitions<T>(

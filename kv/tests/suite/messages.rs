@@ -79,9 +79,9 @@ fn wrappers_show_every_cause_once_and_keep_the_chain() {
         (Error::abort(nested()), "the closure aborted the transaction"),
         (Error::Open { directory: "bank".into(), source: nested() }, r#"cannot open the database in "bank""#),
         (Error::Open { directory: "".into(), source: nested() }, "cannot open the database in memory"),
-        (StoreError::Refused { action: "put", source: nested() }.into(), "the store refused to put"),
+        (StoreError::refused("put", nested()).into(), "the store refused to put"),
         (
-            StoreError::Doubtful { action: "put", source: nested() }.into(),
+            StoreError::doubtful("put", nested()).into(),
             "the store failed to put, and the request may still take effect",
         ),
         (

@@ -215,7 +215,7 @@ fn demoted_redis_serves_no_partition() {
     create(&stores[0]);
     let _primary = super::redis::demote(&server);
     assert_refused(stores[0].read(&HEADER), "replica");
-    assert_refused(stores[1].apply(&entry(1)), "replica");
+    assert_doubtful(stores[1].apply(&entry(1)), "replica");
     assert_refused(stores[2].confirm(&[0], 0, &|| BRIEFLY), "replica");
     server.run("REPLICAOF NO ONE");
     assert_eq!(stores[1].apply(&entry(1)).unwrap(), [Some(header(1))]);
@@ -419,7 +419,7 @@ fn redis_under_two_addresses_stays_empty() {
 fn postgres_listed_twice_or_not_owned_stays_empty() {
     let server = Server::shared();
     let [role, other] = [(); 2].map(|()| server.new_role());
-    drop(server.store(&other));
+    server.store(&other).check_creation().unwrap();
     let table = format!("{other}.seriatim_versions");
     server.run(&format!("ALTER TABLE {table} OWNER TO tester; GRANT ALL ON {table} TO {other}"));
     assert_not_created([server.store(&role), server.store(&other)], "store \"b\" refused");

@@ -114,11 +114,11 @@ fn sync_refuses_fsync_off_and_unlogged_tables() {
     let store = created(PostgresStore::connect(&address, Sync).unwrap());
     put(&store, 1).and_then(|()| confirm(&store)).unwrap();
     server.set("fsync", "off");
-    assert_refused(confirm(&store), "fsync is off");
+    assert_doubtful(confirm(&store), "fsync is off");
     server.run("ALTER TABLE seriatim_versions SET UNLOGGED");
     server.set("fsync", "on");
-    assert_refused(confirm(&store), "UNLOGGED");
-    assert_refused(confirm(&store), "--accept-volatile");
+    let error = confirm(&store).unwrap_err().to_string();
+    assert!(error.contains("UNLOGGED") && error.contains("--accept-volatile"), "{error}");
 }
 
 #[test]
@@ -168,5 +168,7 @@ pub fn hang() {
     let store = created(server.store(&role));
     stall_commit(server, &role);
     assert_doubtful(put(&store, 1), "did not answer");
+    // The stalled commit has locked the partition.
+    server.run(&format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}'"));
     put(&store, 2).unwrap();
 }

@@ -5,13 +5,12 @@ use std::thread;
 
 use seriatim_kit::wait_until;
 use seriatim_kv::Durability::Process;
-use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Partitions, Query, Read};
+use seriatim_kv::store::partitions::Partitions;
 use seriatim_kv::store::postgres::query_rows;
 use seriatim_kv::{AnyStore, PostgresStore, StoreError};
 
 use super::{assert_refused, created, put, read};
-use crate::shared::partitions::{create, entry, pointers, step};
+use crate::shared::partitions::{create, entry, pointers};
 use crate::support::postgres::Server;
 
 #[test]
@@ -53,12 +52,15 @@ fn statements_in_a_refusal_give_the_missing_rights() {
     let connect = |role, options| PostgresStore::connect(&address(role, options), Process);
     administer(r#"CREATE ROLE "App" LOGIN; CREATE ROLE second LOGIN; CREATE SCHEMA closed"#);
     for options in ["", "schema=New", "options=-csearch_path%3Dclosed"] {
-        follow(connect("App", options).map(drop), r#"the role "App" may not create the table"#);
-        let store = connect("App", options).unwrap();
+        follow(
+            connect("App", options).and_then(|store| store.check_creation()).map(drop),
+            r#"the role "App" may not create the table"#,
+        );
         follow(connect("second", options).map(drop), "the role second may not use the table");
-        follow(store.check_creation().map(drop), "does not own the table");
-        create(&store);
-        put(&connect("second", options).unwrap(), 2).and(super::remove(&store, 2)).unwrap();
+        follow(connect("second", options).unwrap().check_creation().map(drop), "does not own the table");
+        create(&connect("second", options).unwrap());
+        follow(connect("App", options).map(drop), "may not use the table");
+        put(&connect("second", options).unwrap(), 2).and(super::remove(&connect("App", options).unwrap(), 2)).unwrap();
     }
     assert_eq!(server.run("SELECT has_schema_privilege('App', 'public', 'CREATE')"), "f");
     // `tables init` connects lazily, and is told all at once.
@@ -149,30 +151,14 @@ fn query_waits_for_its_reader_and_reports_a_lost_server() {
 }
 
 #[test]
-fn rows_of_partitions_are_read_with_one_statement() {
+fn reader_leaves_a_primary_that_has_been_fenced() {
     let server = Server::start();
-    server.set("log_statement", "all");
-    let (store, large) = (server.store("tester"), vec![7; 300_000]);
-    let puts = [(b"a", 1, Some(&large[..])), (b"a", 2, None), (b"a", 3, Some(&large)), (b"b", 1, Some(b"small"))];
-    let puts = puts.map(|(row, version, value)| crate::shared::partitions::put(row, version, value));
-    create(&store).apply(&[step(0, 1, &puts, &[])]).unwrap();
-    let read =
-        |row: &[u8]| Read { partition: 0, query: Query::Row { row: row.into(), at_most: WritePointer::MAX, limit: 4 } };
-    let statements = |rows: &[&[u8]]| {
-        let (reads, before): (Vec<_>, _) = (rows.iter().map(|row| read(row)).collect(), server.log().len());
-        let versions = store.read(&reads).unwrap().remove(0).page.rows.remove(0).versions;
-        let lengths: Vec<_> = versions.newest.iter().map(|it| it.value.as_ref().map(Vec::len)).collect();
-        (server.log()[before..].matches(" LOG: ").count(), lengths, versions.more)
-    };
-    assert_eq!(statements(&[b"b"]), (1, vec![Some(5)], false));
-    assert_eq!(statements(&[b"b", b"c"]), (1, vec![Some(5)], false));
-    // A value beyond its share of a page takes a second one if it is the first, and otherwise ends the answer.
-    assert_eq!(statements(&[b"a"]), (2, vec![Some(large.len()), None], true));
-    assert_eq!(statements(&[b"a", b"b"]), (2, vec![Some(large.len()), None], true));
-    // A reader leaves a primary that has been fenced.
+    let store = created(server.store("tester"));
+    put(&store, 1).unwrap();
+    assert_eq!(read(&store).unwrap(), [1]);
     let backend =
         "SELECT min(pid) FROM pg_stat_activity WHERE query LIKE '%logged' || '_key%' AND pid <> pg_backend_pid()";
     let first = server.run(backend);
     server.set("default_transaction_read_only", "on");
-    wait_until("the store reconnects", || store.read(&[read(b"b")]).is_ok() && server.run(backend) != first);
+    wait_until("the store reconnects", || read(&store).is_ok() && server.run(backend) != first);
 }

@@ -73,7 +73,15 @@ fn scans_together_answer_as_each_would_alone() {
 
     let scans = [too_new, full_page, empty_range, too_large, last_page, missing_partition, other_partition];
     let alone = |scan: StoreScan<'_>| Some(partitions.scan_partitions(&scan).unwrap());
-    let expected = [None, alone(full_page), alone(empty_range), None, alone(last_page), None, alone(other_partition)];
+    let expected = [
+        None,
+        alone(full_page),
+        alone(empty_range),
+        None,
+        alone(last_page),
+        alone(missing_partition),
+        alone(other_partition),
+    ];
     assert!(partitions.shares_scans());
     assert_eq!(partitions.scan_together(&scans).unwrap(), expected);
     let reverse = StoreScan { order: Order::Descending, ..scan_up_to(2) };

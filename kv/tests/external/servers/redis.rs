@@ -30,12 +30,13 @@ fn replica_serves_neither_reads_nor_writes() {
         assert_refused(connect(&server.address(), Process), "replica");
         assert_refused(read(&reader), "replica");
         assert_refused(scanner.scan_partitions(&whole_scan(&[0])), "replica");
-        assert_refused(put(&writer, 1), "replica");
-        assert_refused(remove(&remover, 1), "replica");
+        assert_doubtful(put(&writer, 1), "replica");
+        assert_doubtful(remove(&remover, 1), "replica");
         server.run("CONFIG SET replica-read-only no");
         assert_doubtful(remove(&late, 1), "replica");
         server.run("CONFIG SET replica-serve-stale-data no");
-        assert_refused(put(&writer, 1), "Link with MASTER is down");
+        let error = put(&writer, 1).unwrap_err();
+        assert!(error.to_string().contains("Link with MASTER is down"), "{error}");
         server.run("REPLICAOF NO ONE");
         put(&writer, 2).unwrap();
         assert_eq!(read(&reader).unwrap(), [2]);

@@ -242,7 +242,10 @@ impl Coordinator for Sequencer {
     }
 
     fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
-        Ok(self.reach()?.feed(request)?)
+        match request {
+            FeedRequest::HoldShortBound { .. } => Ok(self.reach().map(|_| FeedReply::ShortBound(WritePointer(0)))?),
+            request => Ok(self.reach()?.feed(request)?),
+        }
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {

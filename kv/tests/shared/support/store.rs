@@ -41,8 +41,8 @@ impl Hooks {
             calls += usize::from(called == op);
             match (called == op && calls >= nth, definite) {
                 (false, _) => Ok(()),
-                (true, true) => Err(StoreError::Refused { action: "write", source: "injected".into() }),
-                (true, false) => Err(StoreError::Doubtful { action: "write", source: "injected".into() }),
+                (true, true) => Err(StoreError::refused("write", "injected")),
+                (true, false) => Err(StoreError::doubtful("write", "injected")),
             }
         });
     }
@@ -79,7 +79,7 @@ impl Interceptor for Hooks {
         match call {
             _ if super::is_applier() => {}
             PartitionCall::Read(_) | PartitionCall::Scan(_) if self.fails_reads.load(Ordering::SeqCst) => {
-                return Err(StoreError::Refused { action: "read", source: "injected".into() });
+                return Err(StoreError::refused("read", "injected"));
             }
             PartitionCall::Read(_) | PartitionCall::Scan(_) => {}
             PartitionCall::Confirm(_) => self.run(Op::Confirm)?,
