@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use seriatim_kv::{Db, Table};
 
-use super::Node;
+use crate::shared::bank::Node;
 use crate::support::Sequencer;
 
 fn without_appliers(partitions: u16) -> (Db, Node) {

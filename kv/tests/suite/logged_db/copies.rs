@@ -12,7 +12,8 @@ use seriatim_net::Embedded;
 
 use super::failures::image_of;
 use super::restores::restore;
-use super::{Bank, assert_mismatch, set, sum};
+use crate::shared::bank::Bank;
+use crate::support::accounts::{assert_mismatch, set, sum};
 use crate::support::name;
 use crate::support::serving::small;
 

@@ -9,7 +9,7 @@ use seriatim_kv::logged::ready;
 use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
 use seriatim_kv::{Db, MemoryStore, Table, logged};
 
-use super::Node;
+use crate::shared::bank::Node;
 use crate::shared::observer::Observer;
 use crate::support::{Sequencer, name, version_count};
 

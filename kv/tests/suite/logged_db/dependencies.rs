@@ -13,7 +13,8 @@ use super::copies::copy;
 use super::failures::image_of;
 use super::programs::forgetful;
 use super::restores::restore;
-use super::{Bank, Node, accounts, assert_mismatch, set, sum};
+use crate::shared::bank::{Bank, Node};
+use crate::support::accounts::{accounts, assert_mismatch, set, sum};
 use crate::support::serving::Serving;
 use crate::support::{name, version_count};
 

@@ -13,8 +13,9 @@ use seriatim_kv::{Coordinator, Db, Error, FollowOptions, Table, logged};
 
 use super::failures::image_of;
 use super::restores::{bank_keeping_versions, restore};
-use super::{Bank, Node, accounts, set, sharded, sum};
+use crate::shared::bank::{Bank, Node};
 use crate::shared::rows::{count, fill};
+use crate::support::accounts::{accounts, set, sharded, sum};
 use crate::support::{Sequencer, name, version_count};
 
 /// A database in one store that only the test maintains. Its garbage is due at once.

@@ -15,7 +15,7 @@ use seriatim_kv::{
 use seriatim_net::Embedded;
 
 use super::programs::forgetful;
-use super::{Bank, Node};
+use crate::shared::bank::{Bank, Node};
 use crate::shared::rows::copy_rows;
 use crate::support::{Sequencer, expiry_index, name, version_count, version_count_where};
 

@@ -13,7 +13,8 @@ use seriatim_net::{Embedded, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
 use super::restores::bank_keeping_versions;
-use super::{Bank, accounts, assert_mismatch, set, sum, tail_bytes};
+use crate::shared::bank::{Bank, tail_bytes};
+use crate::support::accounts::{accounts, assert_mismatch, set, sum};
 use crate::support::serving::small;
 use crate::support::{last_error, name, once, version_count, warnings_of};
 

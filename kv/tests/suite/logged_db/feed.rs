@@ -10,7 +10,8 @@ use seriatim_kv::{
     TOPIC_BYTES_MAX, Table, VALUE_BYTES_MAX,
 };
 
-use super::{Bank, accounts, set, tail_bytes};
+use crate::shared::bank::{Bank, tail_bytes};
+use crate::support::accounts::{accounts, set};
 use crate::support::serving::Serving;
 use crate::support::{name, once};
 

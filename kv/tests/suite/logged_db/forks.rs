@@ -16,7 +16,8 @@ use tempfile::TempDir;
 use super::copies::copy;
 use super::failures::image_of;
 use super::restores::restore;
-use super::{Bank, Node, accounts, set, sum};
+use crate::shared::bank::{Bank, Node};
+use crate::support::accounts::{accounts, set, sum};
 use crate::support::serving::{Serving, small};
 use crate::support::{is_applier, name, once};
 

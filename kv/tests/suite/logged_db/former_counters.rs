@@ -7,7 +7,7 @@ use seriatim_kit::wait_until;
 use seriatim_kv::backup::Copier;
 use seriatim_kv::{Db, Error, Table};
 
-use super::Node;
+use crate::shared::bank::Node;
 use crate::support::sequencer::Script;
 use crate::support::{CommitFault, Sequencer, name};
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use seriatim_kv::{Db, Table};
 
-use super::Node;
+use crate::shared::bank::Node;
 use crate::shared::rows::{contents, delete_all, put_all};
 use crate::support::serving::embedded;
 

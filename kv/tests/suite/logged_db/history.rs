@@ -13,7 +13,8 @@ use seriatim_kv::{Db, FeedSettings, FollowOptions, Mismatch, PartitionState};
 use seriatim_net::Embedded;
 use tempfile::TempDir;
 
-use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum, tail_bytes};
+use crate::shared::bank::{Bank, Node, tail_bytes};
+use crate::support::accounts::{accounts, assert_mismatch, set, sharded, sum};
 use crate::support::serving::{Serving, small};
 use crate::support::{name, once, warnings_of};
 

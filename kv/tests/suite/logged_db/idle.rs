@@ -8,8 +8,8 @@ use seriatim_kv::logged::{Io, Logged, Settings, ready};
 use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::{Coordinator, Table};
 
-use super::set;
 use crate::shared::observer::{HOUR, Observer};
+use crate::support::accounts::set;
 use crate::support::{name, version_count};
 
 fn ranges_in(calls: &[Vec<Read>]) -> usize {

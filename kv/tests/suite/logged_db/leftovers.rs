@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use seriatim_kv::Table;
 
-use super::{accounts, set};
 use crate::shared::observer::{HOUR, Observer};
+use crate::support::accounts::{accounts, set};
 use crate::support::version_count;
 
 /// Lets a replica with the store's present rows take over just before the next garbage record is removed.

@@ -8,7 +8,7 @@ use seriatim_kv::logged::row;
 use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
 use seriatim_kv::{Db, Table, transfer};
 
-use super::Node;
+use crate::shared::bank::Node;
 use crate::support::Sequencer;
 
 /// A database with one partition and a hundred tables, which are all in the store.

@@ -26,6 +26,3 @@ mod replicas;
 mod restores;
 mod scans;
 mod validation;
-
-use crate::shared::bank::{Bank, Node, tail_bytes};
-use crate::support::accounts::{accounts, assert_mismatch, set, sharded, sum};

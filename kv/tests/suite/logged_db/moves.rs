@@ -17,9 +17,8 @@ use seriatim_wal::{DiskOptions, DiskStorage};
 use super::failures::image_of;
 use super::programs::forgetful;
 use super::restores::{forget_invalid, restore};
-use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
-use crate::shared::bank::shares;
-use crate::support::accounts::sharded;
+use crate::shared::bank::{Bank, Node, shares, tail_bytes};
+use crate::support::accounts::{accounts, assert_mismatch, set, sharded, sum};
 use crate::support::serving::{embedded, small};
 use crate::support::{CommitFault, Sequencer, name};
 

@@ -11,7 +11,8 @@ use seriatim_net::FeedSettings;
 
 use super::failures::image_of;
 use super::restores::restore;
-use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
+use crate::shared::bank::{Bank, Node, tail_bytes};
+use crate::support::accounts::{accounts, assert_mismatch, set, sum};
 use crate::support::version_count;
 
 /// A bank whose short bound follows the commits closely, and whose stores get entries only from `catch_up`.

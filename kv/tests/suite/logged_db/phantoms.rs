@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, Isolation, MemoryStore, RunOptions, Table, Tx};
 
-use super::Bank;
+use crate::shared::bank::Bank;
 use crate::support::once;
 use crate::support::serving::Serving;
 

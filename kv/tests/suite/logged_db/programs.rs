@@ -8,7 +8,8 @@ use seriatim_kv::{ChangeKind, Coordinator, Db, Error, FollowOptions, Mismatch, T
 use seriatim_kv::{TX_BYTES_MAX, VALUE_BYTES_MAX};
 use seriatim_net::{Embedded, Options};
 
-use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
+use crate::shared::bank::{Bank, Node, tail_bytes};
+use crate::support::accounts::{accounts, assert_mismatch, set, sum};
 use crate::support::serving::{Serving, small};
 use crate::support::{name, version_count};
 
@@ -130,7 +131,7 @@ fn directory_is_recognised_and_unlocked_by_the_drop() {
 fn scan_fetches_in_proportion_to_what_is_taken() {
     const LEN: usize = 40_000;
     let bank = Bank::new();
-    let (db, table) = (bank.open(), super::accounts());
+    let (db, table) = (bank.open(), accounts());
     db.run(|tx| (0..400_u16).try_for_each(|key| tx.put(&table, &key.to_be_bytes(), &[0; LEN]))).unwrap();
     db.catch_up().unwrap();
     let view = bank.open().snapshot().unwrap();

@@ -15,9 +15,10 @@ use seriatim_net::Embedded;
 use tempfile::TempDir;
 
 use super::history::with_damaged_history;
-use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum};
+use crate::shared::bank::{Bank, Node};
 use crate::shared::rebuilds::{contents, run, tables, write};
 use crate::shared::rows::copy_rows;
+use crate::support::accounts::{accounts, assert_mismatch, set, sharded, sum};
 use crate::support::name;
 use crate::support::serving::small;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedReply, FeedRequest};
 use seriatim_kv::{Coordinator, Db, Error, MemoryStore, Mismatch, Table, backup};
 
-use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum};
-use crate::support::accounts::assert_refused;
+use crate::shared::bank::{Bank, Node};
+use crate::support::accounts::{accounts, assert_mismatch, assert_refused, set, sharded, sum};
 use crate::support::serving::{Serving, embedded};
 use crate::support::{last_error, name, once};
 

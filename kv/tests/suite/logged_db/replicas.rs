@@ -7,7 +7,8 @@ use seriatim_core::feed::{FeedError, HolderKind, TailCause};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, PartitionState, RetryPolicy, RunOptions};
 
-use super::{Bank, Node, accounts, set, sum, tail_bytes};
+use crate::shared::bank::{Bank, Node, tail_bytes};
+use crate::support::accounts::{accounts, set, sum};
 use crate::support::serving::embedded;
 use crate::support::{last_error, name, once};
 

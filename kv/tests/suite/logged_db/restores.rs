@@ -20,7 +20,8 @@ use tempfile::TempDir;
 use super::failures::image_of;
 use super::programs::forgetful;
 use super::rebuilds::Backup;
-use super::{Bank, Node, accounts, assert_mismatch, set, sum};
+use crate::shared::bank::{Bank, Node};
+use crate::support::accounts::{accounts, assert_mismatch, set, sum};
 use crate::support::serving::{embedded, small};
 use crate::support::{name, version_count};
 

@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 
 use seriatim_kv::{Error, Scan, View};
 
-use super::{Bank, accounts, set, sum};
+use crate::shared::bank::Bank;
+use crate::support::accounts::{accounts, set, sum};
 
 #[test]
 fn scan_asks_each_store_once_for_about_its_share() {

@@ -10,7 +10,7 @@ use seriatim_kv::{Db, Error, MemoryStore, Table, Tx};
 use seriatim_net::{Embedded, Options};
 
 use super::phantoms::{Work, key, loss, rows, scan};
-use super::{Bank, tail_bytes};
+use crate::shared::bank::{Bank, tail_bytes};
 use crate::shared::observer::Observer;
 use crate::support::serving::{Serving, small};
 
