@@ -11,7 +11,7 @@ use seriatim_kv::{
     Coordinator, Db, Error, FeedFailure, FollowOptions, Mismatch, StoreError, Table, TransportError, Tx, backup,
 };
 
-use crate::logged_db::recognition::feeds;
+use crate::recognition::feeds;
 use crate::shared::bank::{Bank, Node};
 use crate::support::accounts::{accounts, assert_mismatch, assert_refused, set, sum};
 use crate::support::{last_error, name, once};

@@ -2,9 +2,15 @@
 
 mod background;
 #[cfg(all(feature = "client", feature = "embedded"))]
+mod collections;
+#[cfg(all(feature = "client", feature = "embedded"))]
 mod contexts;
 #[cfg(all(feature = "client", feature = "embedded"))]
+mod copies;
+#[cfg(all(feature = "client", feature = "embedded"))]
 mod counter_costs;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod counter_folds;
 mod counter_model;
 mod counters;
 #[cfg(all(feature = "client", feature = "embedded"))]
@@ -13,25 +19,67 @@ mod creation;
 mod damage;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 mod damaged_rows;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod dependencies;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 mod directories;
 #[cfg(feature = "fjall")]
 mod directory;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod drops;
 mod endings;
 #[cfg(all(feature = "client", feature = "embedded"))]
+mod expiry;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod failures;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod feed;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod forks;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod former_counters;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod full;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod history;
+#[cfg(all(feature = "client", feature = "embedded"))]
 mod identity;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod idle;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 mod journals;
 #[cfg(all(feature = "client", feature = "embedded"))]
-mod logged_db;
+mod leftovers;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod listing;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod messages;
 #[cfg(all(feature = "client", feature = "embedded"))]
+mod moments;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod moves;
+#[cfg(all(feature = "client", feature = "embedded"))]
 mod nesting;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod overwrites;
 mod pages;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod phantoms;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod programs;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod queues;
 mod ranges;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod rebuilds;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod recognition;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod replicas;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod restores;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod scans;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod sequencers;
 #[path = "../shared/mod.rs"]
@@ -40,6 +88,8 @@ mod shared;
 mod skew;
 mod stress;
 mod table_lives;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod validation;
 
 use shared::support;
 
