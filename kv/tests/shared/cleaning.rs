@@ -91,7 +91,8 @@ fn an_open_transaction_holds_back_what_it_may_need(store: impl Partitions) {
             Ok(())
         })
         .unwrap();
-    assert_eq!((harness.db.clean(&name()).unwrap().outdated, harness.sequencer.invalid()), (1, vec![]));
+    let cleaned = harness.db.clean(&name()).unwrap();
+    assert_eq!((cleaned.outdated, harness.sequencer.invalid()), (1, vec![]), "{cleaned:?}");
 }
 
 fn interrupted_cleaning_can_be_repeated(store: impl Partitions) {

@@ -144,7 +144,7 @@ impl CoordinatorInterceptor for Lifespan {
 }
 
 #[test]
-fn creation_that_ends_at_any_call_is_completed_by_a_run_or_a_view() {
+fn creation_that_ends_at_any_call_is_completed() {
     for begins_with_view in [false, true] {
         // For each state that a creator has left: the stores with a manifest, the feeds, and the registered databases.
         let mut states = Vec::new();

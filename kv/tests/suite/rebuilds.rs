@@ -15,7 +15,7 @@ use seriatim_net::Embedded;
 use tempfile::TempDir;
 
 use super::history::with_damaged_history;
-use crate::shared::bank::{Bank, Node};
+use crate::shared::bank::{Bank, Node, tail_bytes};
 use crate::shared::rebuilds::{contents, run, tables, write};
 use crate::shared::rows::copy_rows;
 use crate::support::accounts::{accounts, assert_mismatch, set, sharded, sum};
@@ -370,7 +370,7 @@ fn accepted_loss_keeps_an_older_copy() {
     set(&bank.open(), 1).unwrap();
     let older_copy = bank.b.replica();
     set(&bank.open(), 2).unwrap();
-    wait_until("the tail is empty", || super::tail_bytes(&bank.open()) == 0);
+    wait_until("the tail is empty", || tail_bytes(&bank.open()) == 0);
     bank.b.replace(older_copy);
     let rebuilt = run(&bank.open(), accepting_loss());
     assert!(rebuilt.plan.lost.iter().all(|lost| matches!(lost.base, Base::OlderCopy(_))));
@@ -392,7 +392,7 @@ fn accepted_loss_keeps_a_copy_without_its_undone_commits() {
     without_history.history.bytes_max = 0;
     bank.sequencer.set_feed_settings(without_history).unwrap();
     set(&bank.open(), 3).unwrap();
-    wait_until("the tail is empty", || bank.open().catch_up().is_ok() && super::tail_bytes(&bank.open()) == 0);
+    wait_until("the tail is empty", || bank.open().catch_up().is_ok() && tail_bytes(&bank.open()) == 0);
     bank.b.replace(older_copy);
     assert!(run(&bank.open(), accepting_loss()).has_changed_rows);
     let view = bank.open().snapshot().unwrap();
