@@ -81,8 +81,8 @@ fn an_open_transaction_holds_back_what_it_may_need(store: impl Partitions) {
     harness
         .db
         .run(|tx| {
-            harness.set(&table(), b"a", b"2");
             let dead = harness.sequencer.leave_invalid();
+            harness.set(&table(), b"a", b"2");
             let cleaned = harness.db.clean(&name()).unwrap();
             assert_eq!(cleaned.outdated, 0);
             assert!(cleaned.bounds.clean < tx.write_pointer(), "it may write yet");
