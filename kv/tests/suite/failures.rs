@@ -13,7 +13,7 @@ use seriatim_net::{Embedded, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
 use super::restores::bank_keeping_versions;
-use crate::shared::bank::{Bank, tail_bytes};
+use crate::shared::bank::{Bank, Node, tail_bytes};
 use crate::support::accounts::{accounts, assert_mismatch, set, sum};
 use crate::support::serving::small;
 use crate::support::{last_error, name, once, version_count, warnings_of};
@@ -237,7 +237,7 @@ fn committer_leaves_a_store_that_hangs_to_the_threads() {
 fn committer_leaves_the_garbage_to_the_threads() {
     // This sequencer tells background threads that nothing may be removed, so each removal is a committer's.
     let sequencer = crate::support::Sequencer::default();
-    let node = super::Node::default();
+    let node = Node::default();
     let db = Db::new(node.clone(), sequencer);
     db.init_logged().unwrap();
     let (has_arrived, arrival) = mpsc::channel();
