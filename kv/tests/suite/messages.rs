@@ -79,9 +79,9 @@ fn wrappers_show_every_cause_once_and_keep_the_chain() {
         (Error::abort(nested()), "the closure aborted the transaction"),
         (Error::Open { directory: "bank".into(), source: nested() }, r#"cannot open the database in "bank""#),
         (Error::Open { directory: "".into(), source: nested() }, "cannot open the database in memory"),
-        (StoreError::Refused { action: "put", source: nested() }.into(), "the store refused to put"),
+        (StoreError::refused("put", nested()).into(), "the store refused to put"),
         (
-            StoreError::Doubtful { action: "put", source: nested() }.into(),
+            StoreError::doubtful("put", nested()).into(),
             "the store failed to put, and the request may still take effect",
         ),
         (
@@ -116,5 +116,5 @@ fn abort_reason_returns_only_the_closures_own_type() {
     assert!(error.abort_reason::<Outer>().is_some() && error.abort_reason::<io::Error>().is_none());
     let unchanged = error.into_abort_reason::<io::Error>().unwrap_err();
     assert_eq!(unchanged.into_abort_reason::<Outer>().unwrap().0.to_string(), "inner");
-    assert!(matches!(Error::Unnamed.into_abort_reason::<Outer>(), Err(Error::Unnamed)));
+    assert!(matches!(Error::NoCheckpoint.into_abort_reason::<Outer>(), Err(Error::NoCheckpoint)));
 }
