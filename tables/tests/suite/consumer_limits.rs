@@ -223,9 +223,7 @@ fn rows_of_a_first_copy_have_positions_of_their_own() {
 
 /// A database with a history, in which three messages lie between changes, a drop and rows that are still there.
 fn with_earlier_messages(directory: &Path) -> Served {
-    let db = Db::open(directory).unwrap();
-    db.init_logged().unwrap();
-    let served = Served::of(db);
+    let served = Served::of(Db::open(directory).unwrap());
     let mut peer = served.connect();
     peer.write(&[put("dropped"), Write::Emit("topic", b"m1"), Write::Emit("topic", b"m2")]).unwrap();
     served.db.drop_table("a").unwrap();

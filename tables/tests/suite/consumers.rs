@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
 use seriatim_kit::{Link, Proxy, Unit, Way, connect, frames};
-use seriatim_kv::{FollowOptions, Table, backup};
+use seriatim_kv::{FollowOptions, Table};
 use seriatim_net::Server;
 use seriatim_wire::tables::extended::{
     Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Selector,
@@ -300,20 +300,6 @@ fn plain_follower_cannot_take_a_consumers_holder() {
 }
 
 #[test]
-fn first_layout_takes_a_consumer_only_after_its_upgrade() {
-    let db = seriatim_kv::Db::new(seriatim_kv::MemoryStore::new(), crate::support::sequencer());
-    db.init_logged_in_first_layout(2).unwrap();
-    let served = Served::of(db);
-    let mut peer = served.connect();
-    peer.write(&[Write::Put("source", b"a", b"")]).unwrap();
-    let refusal = index_all(&mut peer, &only_source()).unwrap_err();
-    assert!(refusal.message.contains("tables upgrade"), "{refusal}");
-    served.db.upgrade_stores().unwrap();
-    index_all(&mut peer, &only_source()).unwrap();
-    assert_indexed(&mut peer, &["a"]);
-}
-
-#[test]
 fn running_consumer_cannot_add_a_rebuilt_table() {
     let served = Served::start();
     let mut peer = served.connect();
@@ -459,32 +445,6 @@ fn row_that_gets_in_before_a_claim_ends_the_claim() {
     assert!(index_all(&mut peer, &only_source()).unwrap_err().message.contains("has rows"));
     peer.write(&[Write::Put("index", b"second", b""), Write::Add("counts", b"", 1)]).unwrap();
     assert_eq!(stored(&mut peer, &["index"]).len(), 2);
-}
-
-#[test]
-fn older_kind_of_backup_keeps_the_owner_of_a_table() {
-    let served = Served::start();
-    index_all(&mut served.connect(), &only_source()).unwrap();
-    let view = served.db.snapshot().unwrap();
-    let mut rows = Vec::new();
-    let copied = backup::copy(&served.db, view.snapshot(), |row, version| {
-        rows.push((row.to_vec(), version.clone()));
-        Ok::<(), seriatim_kv::Error>(())
-    });
-    copied.unwrap();
-
-    let sequencer = crate::support::sequencer();
-    let db = seriatim_kv::Db::new(seriatim_kv::MemoryStore::new(), sequencer.clone());
-    let identity = backup::new_identity(&db, sequencer.sequencer_id());
-    let mut restore = backup::LoggedRestore::start(&db, identity, 2).unwrap();
-    restore.load(&rows).and_then(|()| restore.finish()).unwrap();
-    // Snapshots see the restored rows once a transaction with a higher pointer has ended.
-    let newest = view.snapshot().read_pointer;
-    seriatim_kit::wait_until("a higher pointer", || {
-        sequencer.timestamps(1).is_ok() && sequencer.snapshot().read_pointer > newest
-    });
-    let refusal = db.run(|tx| tx.put(&Table::new("index"), b"foreign", b"")).unwrap_err();
-    assert!(refusal.to_string().contains("effects of consumer"), "{refusal}");
 }
 
 #[test]

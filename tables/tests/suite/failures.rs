@@ -9,7 +9,7 @@ use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, Tables, Tx}
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_kit::{Fault, Link, Proxy, Unit, Way, connect, frames, until, wait_until};
 use seriatim_kv::store::partitions::Query;
-use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{MemoryStore, StoreError};
 use seriatim_net::{Authenticator, Server, ServerOptions, Tokens};
 use seriatim_wire::feed::FeedOp;
@@ -19,7 +19,7 @@ use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{FailureKind, Target};
 use seriatim_wire::{ErrorCode, Hello, Role};
 
-use crate::support::{Running, Served, bare, keys, logged, new, options, sequencer, values};
+use crate::support::{Running, Served, bare, keys, logged, new, options, sequencer, values, with_log_that_can_hang};
 
 #[test]
 fn commit_that_is_sent_to_two_servers_has_one_outcome() {
@@ -120,17 +120,10 @@ fn commit_is_answered_while_its_spare_waits_for_the_feed() {
     assert_eq!(found, values(&[Some("1"), Some("2")]));
 }
 
-/// Direct puts, and logged reads of a row, wait while the lock is held.
+/// Reads of a row wait while the lock is held.
 struct Gate(Arc<RwLock<()>>);
 
 impl Interceptor for Gate {
-    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        if matches!(call, StoreCall::Put(_)) {
-            drop(self.0.read());
-        }
-        forward()
-    }
-
     fn intercept_partitions<T>(
         &self,
         call: PartitionCall<'_>,
@@ -168,16 +161,15 @@ fn store_that_hangs_delays_no_cached_read_or_commit() {
 
 #[test]
 fn commit_under_way_is_not_reported_as_ended() {
-    let lock = Arc::new(RwLock::new(()));
-    let store = Intercepted::<_, Gate>::new(MemoryStore::new(), Gate(Arc::clone(&lock)));
-    let served = Served::of(seriatim_kv::Db::new(store, sequencer()));
+    let (served, hangs) = with_log_that_can_hang();
     let mut peer = served.connect();
-    let (tx, hanging) = (Target::Open(peer.begin(&[Put("t", b"a", b"1")])), lock.write());
+    let tx = Target::Open(peer.begin(&[Put("t", b"a", b"1")]));
+    hangs.store(true, Ordering::SeqCst);
     peer.send_step(tx, &[], Commit);
     for action in [Abort, Get(keys("t", &["a"])), Settle] {
         assert_eq!(peer.step(tx, &[], action).unwrap_err().kind, FailureKind::Again);
     }
-    drop(hanging);
+    hangs.store(false, Ordering::SeqCst);
     peer.answer(Commit).unwrap();
 }
 
@@ -194,10 +186,6 @@ impl Cable {
 }
 
 impl Interceptor for Cable {
-    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        self.check().and_then(|()| forward())
-    }
-
     fn intercept_partitions<T>(
         &self,
         _: PartitionCall<'_>,

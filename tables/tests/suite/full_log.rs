@@ -5,15 +5,14 @@ use std::time::{Duration, Instant};
 
 use seriatim_client::tables::{RunOptions, Selection, TableKind, Tables};
 use seriatim_client::{Client, ClientOptions, Error};
-use seriatim_kit::{until, wait_until};
-use seriatim_kv::{Db, MemoryStore};
+use seriatim_kit::wait_until;
+use seriatim_kv::MemoryStore;
 use seriatim_net::{Embedded, Server, ServerOptions};
 use seriatim_wal::MemoryStorage;
 use seriatim_wire::tables::Action::{self, Get, Settle};
 use seriatim_wire::tables::Write::Put;
 use seriatim_wire::tables::extended::{Extension, Lease};
 use seriatim_wire::tables::{FailureKind, Target};
-use seriatim_wire::{ErrorCode, Hello};
 
 use crate::support::{Running, Served, keys, logged, new, options, values};
 
@@ -116,14 +115,4 @@ fn snapshot_keeps_its_values_when_commits_resume() {
         });
         assert_eq!(snapshot.get("t", "a").unwrap(), Some(b"old".into()));
     });
-}
-
-#[test]
-fn direct_database_sends_its_clients_away() {
-    let disk = MemoryStorage::new();
-    let served = Served::of(Db::new(MemoryStore::new(), embedded_on(&disk)));
-    fill(&disk, &served);
-    assert_eq!(until("a refusal", || served.greet(Hello::new(1)).err()), ErrorCode::ShuttingDown);
-    make_room(&disk, &served);
-    until("a connection", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
 }

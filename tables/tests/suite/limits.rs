@@ -13,7 +13,6 @@ use seriatim_kit::{until, wait_until};
 use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::Embedded;
 use seriatim_tables::TableLimits;
-use seriatim_wal::{MemoryStorage, Stall, Stallable};
 use seriatim_wire::tables::Action::{self, Get, Scan};
 use seriatim_wire::tables::Write::{Delete, Put};
 use seriatim_wire::tables::extended::{ExtendedCall, Extension, Lease, Part};
@@ -21,7 +20,9 @@ use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Begin, FailureKind, ITEMS_MAX, PAGE_BYTES, Target};
 use seriatim_wire::{ErrorCode, Hello, SequencerId};
 
-use crate::support::{Peer, Served, ascending, bare, keys, logged, new, options, sequencer, values, whole};
+use crate::support::{
+    Peer, Served, ascending, bare, keys, logged, new, options, sequencer, values, whole, with_log_that_can_hang,
+};
 
 #[test]
 fn bad_frames_get_typed_errors() {
@@ -78,20 +79,15 @@ fn timeout_may_be_as_long_as_the_sequencer_allows() {
 #[test]
 fn abandoned_transactions_are_aborted() {
     let sequencer = sequencer();
-    for db in [logged(MemoryStore::new(), sequencer.clone()), Db::new(MemoryStore::new(), sequencer.clone())] {
-        let served = Served::of(db);
-        let (mut stays, mut leaves) = (served.connect(), served.connect());
-        let brief =
-            stays.step(Target::New(Begin { timeout_ms: 1_000, ..Begin::default() }), &[], Action::Write).unwrap().0;
-        let [left, at_stop] = [&mut leaves, &mut stays].map(|peer| peer.begin(&[Put("t", b"a", b"1")]));
-        drop(leaves);
-        wait_until("two have ended", || {
-            served.counts.abandoned.get() == 2 && sequencer.status(left) == Status::Aborted
-        });
-        assert_eq!(stays.step(Target::Open(brief), &[], Action::Write).unwrap_err().kind, FailureKind::Lost);
-        drop(served);
-        wait_until("the third has ended", || sequencer.status(at_stop) == Status::Aborted);
-    }
+    let served = Served::of(logged(MemoryStore::new(), sequencer.clone()));
+    let (mut stays, mut leaves) = (served.connect(), served.connect());
+    let brief = stays.step(Target::New(Begin { timeout_ms: 1_000, ..Begin::default() }), &[], Action::Write).unwrap().0;
+    let [left, at_stop] = [&mut leaves, &mut stays].map(|peer| peer.begin(&[Put("t", b"a", b"1")]));
+    drop(leaves);
+    wait_until("two have ended", || served.counts.abandoned.get() == 2 && sequencer.status(left) == Status::Aborted);
+    assert_eq!(stays.step(Target::Open(brief), &[], Action::Write).unwrap_err().kind, FailureKind::Lost);
+    drop(served);
+    wait_until("the third has ended", || sequencer.status(at_stop) == Status::Aborted);
 }
 
 #[test]
@@ -153,9 +149,7 @@ fn scans_of_large_values_take_few_threads() {
     let directory = tempfile::tempdir().unwrap();
     let mut limits = TableLimits::default();
     limits.buffer_bytes_max = 4 << 20;
-    let db = Db::open(directory.path()).unwrap();
-    db.init_logged().unwrap();
-    let served = Served::with(db, &options(), limits);
+    let served = Served::with(Db::open(directory.path()).unwrap(), &options(), limits);
     let mut peers = Vec::from_iter((0..SCANS).map(|_| served.connect()));
     for key in 0..8 {
         peers[0].write(&[Put("t", &[key], &[7; 1 << 20])]).unwrap();
@@ -193,14 +187,7 @@ const PILED_COMMITS: u64 = 3_000;
 
 /// A server whose log hangs until the returned flag is cleared, and a connection whose commits wait for that.
 fn with_piled_commits() -> (Served, Peer, Arc<AtomicBool>) {
-    let hangs = Arc::new(AtomicBool::new(false));
-    let is_hanging = hangs.clone();
-    let disk = Stallable::new(MemoryStorage::new(), move |part, _| {
-        let hangs = part == Stall::Writes && is_hanging.load(Ordering::SeqCst);
-        std::thread::sleep(Duration::from_millis(hangs.into()));
-        hangs
-    });
-    let served = Served::of(logged(MemoryStore::new(), Embedded::over(Box::new(disk), &options().pipeline).unwrap().0));
+    let (served, hangs) = with_log_that_can_hang();
     let mut busy = served.connect();
     busy.write(&[Put("t", b"a", b"1")]).unwrap();
     let open: Vec<_> = (0..PILED_COMMITS).map(|number| busy.begin(&[Put("t", &number.to_le_bytes(), b"1")])).collect();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_kit::wait_until;
 use seriatim_kv::store::partitions::{Query, Read};
-use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{Db, MemoryStore, StoreError, StoreName, Table};
 use seriatim_net::Server;
 use seriatim_wire::tables::Action::{Abort, Commit, Count, Get, Scan};
@@ -29,10 +29,6 @@ struct Meter {
 struct Metered(Arc<Meter>);
 
 impl Interceptor for Metered {
-    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        forward()
-    }
-
     fn intercept_partitions<T>(
         &self,
         call: PartitionCall<'_>,

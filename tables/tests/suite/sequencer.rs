@@ -105,7 +105,7 @@ fn waiting_follow_gets_the_commit_of_a_table_client() {
     with_each_sequencer(|served, _| {
         let (admin, mut peer) = (admin_of(served), served.connect());
         peer.write(&[Put("t", b"a", b"1")]).unwrap();
-        let feed = served.db.verify().unwrap().feed.unwrap();
+        let feed = served.db.verify().unwrap().feed;
         let end_after = |after, wait_ms| {
             let follow = Follow { feed, after, skip: 0, needs: None, wait_ms, bytes_max: 1 << 20 };
             let Ok(FeedReply::Page(page)) = admin.feed(&FeedRequest::Follow(follow)) else { panic!("no page") };

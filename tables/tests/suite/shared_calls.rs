@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seriatim_kit::wait_until;
 use seriatim_kv::store::partitions::{Query, Read};
-use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{Db, Error, MemoryStore, StoreError, Table};
 use seriatim_wire::tables::Action::{Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Put, Set};
@@ -36,10 +36,6 @@ impl Meter {
 struct Metered(Arc<Meter>);
 
 impl Interceptor for Metered {
-    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        forward()
-    }
-
     fn intercept_partitions<T>(
         &self,
         call: PartitionCall<'_>,
@@ -65,10 +61,10 @@ impl Interceptor for Metered {
     }
 }
 
-pub fn metered(has_first_layout: bool) -> (Arc<Meter>, Db) {
+pub fn metered() -> (Arc<Meter>, Db) {
     let meter = Arc::<Meter>::default();
     let db = Db::new(Intercepted::<_, Metered>::new(MemoryStore::new(), Metered(Arc::clone(&meter))), sequencer());
-    if has_first_layout { db.init_logged_in_first_layout(4) } else { db.init_logged_with(4) }.unwrap();
+    db.init_logged_with(4).unwrap();
     (meter, db)
 }
 
@@ -108,7 +104,7 @@ fn results_of_gets(tables: usize) -> Vec<PartResult> {
 
 #[test]
 fn gets_of_several_tables_share_calls_without_a_cache() {
-    let (meter, db) = metered(false);
+    let (meter, db) = metered();
     db.set_cache_bytes(0);
     fill(&db);
     let served = Served::of(db);
@@ -123,7 +119,7 @@ fn gets_of_several_tables_share_calls_without_a_cache() {
 
 #[test]
 fn query_of_gets_and_cached_ranges_needs_no_thread() {
-    let (meter, db) = metered(false);
+    let (meter, db) = metered();
     fill(&db);
     let served = Served::of(db);
     let (mut peer, mut stuck) = (served.connect(), served.connect());
@@ -150,45 +146,42 @@ fn query_of_gets_and_cached_ranges_needs_no_thread() {
 
 #[test]
 fn parts_of_every_kind_share_calls_and_keep_their_results() {
-    for has_first_layout in [true, false] {
-        let (meter, db) = metered(has_first_layout);
-        db.set_cache_bytes(0);
-        fill(&db);
-        let served = Served::of(db);
-        let mut peer = served.connect();
-        let mut parts = Vec::new();
-        for (prefix, key) in GROUPS.into_iter().zip(FIRST_KEYS) {
-            for table in ["t1", "timed", "tally"] {
-                parts.push(Part::Entries(group(table, prefix, 2)));
-                parts.push(Part::Entries(Selection { is_reverse: true, ..group(table, prefix, 3) }));
-                parts.push(Part::Size(group(table, prefix, 0)));
-                parts.push(Part::Delete(group(table, prefix, 1)));
-                parts.push(Part::Keys(group(table, prefix, 5)));
-                parts.push(Part::Values(keys(table, &[key, "15", "25"])));
-            }
-            parts.push(Part::Counters(keys("tally", &[key, "12", "15", "absent"])));
+    let (meter, db) = metered();
+    db.set_cache_bytes(0);
+    fill(&db);
+    let served = Served::of(db);
+    let mut peer = served.connect();
+    let mut parts = Vec::new();
+    for (prefix, key) in GROUPS.into_iter().zip(FIRST_KEYS) {
+        for table in ["t1", "timed", "tally"] {
+            parts.push(Part::Entries(group(table, prefix, 2)));
+            parts.push(Part::Entries(Selection { is_reverse: true, ..group(table, prefix, 3) }));
+            parts.push(Part::Size(group(table, prefix, 0)));
+            parts.push(Part::Delete(group(table, prefix, 1)));
+            parts.push(Part::Keys(group(table, prefix, 5)));
+            parts.push(Part::Values(keys(table, &[key, "15", "25"])));
         }
-        let own = [
-            Put("t1", b"15", b"own"),
-            Delete("t1", b"21"),
-            Delete("t1", b"22"),
-            Add("tally", b"12", 1),
-            Add("tally", b"17", 1),
-            Set("tally", b"15", 7),
-            Delete("tally", b"25"),
-        ];
-        let [alone, together] = [(); 2].map(|()| Target::Open(peer.begin(&own)));
-        let mut expected = Vec::new();
-        for part in parts.chunks(1) {
-            expected.extend(peer.query(alone, part).unwrap().1);
-        }
-        assert_eq!(expected[18], PartResult::Counters(vec![0, 13, 7, 0]));
-        let (results, [reads, scans]) = meter.during(|| peer.query(together, &parts).unwrap().1);
-        assert_eq!(results, expected);
-        // A scan goes on alone if an earlier part has deleted some of the entries that were read ahead. A store in
-        // memory has no round trips to save, and in the second layout it takes each scan alone.
-        assert!(reads <= 50 && (scans <= 20 || !has_first_layout), "{reads} reads, {scans} scans");
+        parts.push(Part::Counters(keys("tally", &[key, "12", "15", "absent"])));
     }
+    let own = [
+        Put("t1", b"15", b"own"),
+        Delete("t1", b"21"),
+        Delete("t1", b"22"),
+        Add("tally", b"12", 1),
+        Add("tally", b"17", 1),
+        Set("tally", b"15", 7),
+        Delete("tally", b"25"),
+    ];
+    let [alone, together] = [(); 2].map(|()| Target::Open(peer.begin(&own)));
+    let mut expected = Vec::new();
+    for part in parts.chunks(1) {
+        expected.extend(peer.query(alone, part).unwrap().1);
+    }
+    assert_eq!(expected[18], PartResult::Counters(vec![0, 13, 7, 0]));
+    let (results, [reads, _]) = meter.during(|| peer.query(together, &parts).unwrap().1);
+    assert_eq!(results, expected);
+    // Scans are not counted: a store in memory has no round trips to save, and takes each scan alone.
+    assert!(reads <= 50, "{reads} reads");
 }
 
 #[test]
@@ -214,7 +207,7 @@ fn parts_beyond_a_full_reply_do_not_count_as_read() {
 fn counters_share_calls_in_every_kind_of_read() {
     // With 60 adds, a counter needs more than the first page of its adds.
     for adds in [1, 60] {
-        let (meter, db) = metered(false);
+        let (meter, db) = metered();
         let table = Table::new("tally").with_adds();
         let names = Vec::from_iter((0..100_u8).map(|number| [number]));
         for _ in 0..adds {

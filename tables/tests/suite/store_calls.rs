@@ -23,7 +23,7 @@ const LIST: &[u8] = &[2, 0];
 fn open(served: &Served) -> Db {
     let tables = Tables::open(served.address, ClientOptions::default()).unwrap();
     let sequencer = Client::connect_via_tables(served.address, ClientOptions::default()).unwrap();
-    let db = RunningServer { tables, sequencer }.open().unwrap().expect("the database is logged");
+    let db = RunningServer { tables, sequencer }.open().unwrap();
     db.set_cache_bytes(0);
     db
 }

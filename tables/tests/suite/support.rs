@@ -3,12 +3,15 @@
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::{AnyStore, Coordinator, Db, MemoryStore};
 use seriatim_net::{Embedded, ServerOptions, Stop, StorageKind};
 use seriatim_tables::{TableCounts, TableLimits, TableServer};
+use seriatim_wal::{MemoryStorage, Stall, Stallable};
 use seriatim_wire::tables::extended::{self, ExtendedCall, ExtendedReply, Extension, Part, PartResult, Selection};
 use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::{Found, Reply};
@@ -29,6 +32,19 @@ pub fn logged(store: impl Into<AnyStore>, sequencer: impl Coordinator) -> Db {
     let db = Db::new(store, sequencer);
     db.init_logged().unwrap();
     db
+}
+
+/// A server whose log hangs while the returned flag is set.
+pub fn with_log_that_can_hang() -> (Served, Arc<AtomicBool>) {
+    let hangs = Arc::new(AtomicBool::new(false));
+    let is_hanging = hangs.clone();
+    let disk = Stallable::new(MemoryStorage::new(), move |part, _| {
+        let hangs = part == Stall::Writes && is_hanging.load(Ordering::SeqCst);
+        thread::sleep(Duration::from_millis(hangs.into()));
+        hangs
+    });
+    let (sequencer, _) = Embedded::over(Box::new(disk), &options().pipeline).unwrap();
+    (Served::of(logged(MemoryStore::new(), sequencer)), hangs)
 }
 
 /// A server's thread, which ends with this value.

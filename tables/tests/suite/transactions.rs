@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use seriatim_client::{Client, ClientOptions};
+use seriatim_core::feed::{FeedPosition, Timeline};
+use seriatim_core::{ChangeSet, CommitNumber, WritePointer};
 use seriatim_kit::wait_until;
-use seriatim_kv::{Db, MemoryStore, Store, Table};
+use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent, LoggedRestore, new_identity};
+use seriatim_kv::store::Version;
+use seriatim_kv::{BoxError, Db, MemoryStore, Table};
 use seriatim_net::Server;
 use seriatim_wire::tables::Action::{self, Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Emit, Put, Set};
@@ -15,22 +19,28 @@ use crate::support::{Running, Served, bare, keys, logged, new, options, sequence
 
 #[test]
 fn remote_and_local_programs_share_tables_of_every_kind() {
-    for served in [Served::start(), Served::of(Db::new(MemoryStore::new(), sequencer()))] {
-        let (mut peer, db) = (served.connect(), served.db.with_label("local"));
-        let (brief, views) =
-            (Table::new("brief").with_time_to_live(Duration::from_secs(900)), Table::new("views").with_adds());
-        db.run(|tx| tx.put(&brief, b"a", b"1").and(tx.add(&views, b"a", 2))).unwrap();
-        let (tx, found) = peer.step(new(), &[Put("brief", b"b", b"2")], Get(keys("brief", &["a", "b", "c"]))).unwrap();
-        assert_eq!(found, values(&[Some("1"), Some("2"), None]));
-        peer.commit(tx, &[Add("views", b"a", -7), Set("views", b"b", 9)]).unwrap();
-        assert_eq!(peer.read(Count(keys("views", &["a", "b", "c"]))), Found::Counters(vec![-5, 9, 0]));
-        assert_eq!(db.snapshot().unwrap().get(&brief, b"b").unwrap().unwrap(), b"2");
+    let served = Served::start();
+    let (mut peer, db) = (served.connect(), served.db.with_label("local"));
+    let (brief, views) =
+        (Table::new("brief").with_time_to_live(Duration::from_secs(900)), Table::new("views").with_adds());
+    db.run(|tx| tx.put(&brief, b"a", b"1").and(tx.add(&views, b"a", 2))).unwrap();
+    let (tx, found) = peer.step(new(), &[Put("brief", b"b", b"2")], Get(keys("brief", &["a", "b", "c"]))).unwrap();
+    assert_eq!(found, values(&[Some("1"), Some("2"), None]));
+    peer.commit(tx, &[Add("views", b"a", -7), Set("views", b"b", 9)]).unwrap();
+    assert_eq!(peer.read(Count(keys("views", &["a", "b", "c"]))), Found::Counters(vec![-5, 9, 0]));
+    assert_eq!(db.snapshot().unwrap().get(&brief, b"b").unwrap().unwrap(), b"2");
 
-        let tx = peer.begin(&[Delete("brief", b"a")]);
-        let winner = db.run(|tx| tx.put(&brief, b"a", b"3").map(|()| tx.write_pointer())).unwrap();
-        let FailureKind::Conflict(it) = peer.commit(tx, &[]).unwrap_err().kind else { panic!() };
-        assert_eq!((&it.table[..], &it.key[..], it.winner, &it.label[..]), ("brief", &b"a"[..], Some(winner), "local"));
-    }
+    let tx = peer.begin(&[Delete("brief", b"a")]);
+    let winner = db.run(|tx| tx.put(&brief, b"a", b"3").map(|()| tx.write_pointer())).unwrap();
+    let FailureKind::Conflict(it) = peer.commit(tx, &[]).unwrap_err().kind else { panic!() };
+    assert_eq!((&it.table[..], &it.key[..], it.winner, &it.label[..]), ("brief", &b"a"[..], Some(winner), "local"));
+}
+
+#[test]
+fn server_creates_the_database_in_an_empty_store() {
+    let served = Served::of(Db::new(MemoryStore::new(), sequencer()));
+    assert!(served.db.exists().unwrap());
+    assert_eq!(served.connect().read(Get(keys("t", &["a"]))), values(&[None]));
 }
 
 #[test]
@@ -167,13 +177,41 @@ fn text_never_passes_for_a_counter() {
         peer.step(new(), &[Put("new", b"a", b"12345678")], Count(keys("new", &["a"]))).unwrap_err().kind,
         FailureKind::Invalid
     );
+}
 
-    // Rows without a kind, as an earlier release wrote them.
-    let (store, sequencer) = (MemoryStore::new(), sequencer());
-    let tx = sequencer.begin(&Default::default()).unwrap().first;
-    store.put(&seriatim_kv::logged::row(&Table::new("old"), b"a").unwrap(), tx, Some(b"12345678")).unwrap();
-    sequencer.commit(tx, &seriatim_core::ChangeSet::of_writes([&b"a"[..]])).unwrap();
-    let served = Served::of(Db::new(store, sequencer));
+/// A backup whose only row has the length of a counter, and whose table has no kind. A migration can write such a backup.
+struct RowWithoutKind {
+    version: WritePointer,
+}
+
+impl BackupSource for RowWithoutKind {
+    fn extent(&self) -> Extent {
+        let start = FeedPosition { timeline: Timeline(1), csn: CommitNumber(0) };
+        Extent { database: 1, partitions: 1, copied_at: start, end: start, newest: self.version }
+    }
+
+    fn read_rows(&mut self, each: EachRow<'_>) -> Result<(), BoxError> {
+        let row = seriatim_kv::logged::row(&Table::new("old"), b"a")?;
+        each(&row, &Version { pointer: self.version, value: Some(b"12345678".to_vec()) })
+    }
+
+    fn read_entries(&mut self, _: EachEntry<'_>) -> Result<(), BoxError> {
+        Ok(())
+    }
+}
+
+#[test]
+fn row_without_a_kind_never_passes_for_a_counter() {
+    let sequencer = sequencer();
+    let version = sequencer.begin(&Default::default()).unwrap().first;
+    sequencer.commit(version, &ChangeSet::of_writes([&b"a"[..]])).unwrap();
+    let db = Db::new(MemoryStore::new(), sequencer.clone());
+    let mut restore = LoggedRestore::start(&db, new_identity(&db, sequencer.sequencer_id()), 1).unwrap();
+    restore.load_source(&mut RowWithoutKind { version }, &Default::default(), &mut |_| Ok(())).unwrap();
+    restore.finish().unwrap();
+
+    let served = Served::of(db);
+    assert_eq!(served.connect().read(Get(keys("old", &["a"]))), values(&[Some("12345678")]));
     assert_eq!(served.connect().step(new(), &[], Count(keys("old", &["a"]))).unwrap_err().kind, FailureKind::Invalid);
     assert_eq!(served.connect().write(&[Add("old", b"b", 1)]).unwrap_err().kind, FailureKind::Invalid);
 }

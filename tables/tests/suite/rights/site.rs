@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use seriatim_core::feed::{FeedReply, FeedRequest, HolderInfo};
 use seriatim_kv::store::partitions::Query;
-use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{Coordinator, MemoryStore, StoreError};
 use seriatim_net::{Authenticator, Embedded, ServerOptions, Tokens};
 use seriatim_tables::{RightsCheck, TableLimits, TableServer};
@@ -39,10 +39,6 @@ pub fn tokens(shop: &str) -> Tokens {
 struct Damage;
 
 impl Interceptor for Damage {
-    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        forward()
-    }
-
     fn intercept_partitions<T>(
         &self,
         call: PartitionCall<'_>,
