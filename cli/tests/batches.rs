@@ -1,6 +1,6 @@
-//! `seriatim batch`, errors of `seriatim replay`, and the consistency checks of the workloads.
+//! `seriatim batch`, with the test as the client and the applier of the batches.
 
-use crate::common::Served;
+use crate::common::{Served, run};
 use serde_json::json;
 use seriatim_client::Writes;
 use seriatim_wire::BatchAction;
@@ -67,44 +67,24 @@ fn large_batch_is_recorded_with_a_log_message() {
     assert!(!seriatim_kit::until("the large batch is logged", read).contains(&small));
 }
 
-/// Arguments show in the process list, and addresses may contain passwords.
+/// The stores may be older than the archive, so the restored sequencer cannot trust the reports of applied parts.
 #[test]
-fn stores_file_errors_leak_no_password() {
+fn half_applied_batch_is_applied_again_after_a_restore() {
     let served = Served::start(&[]);
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("stores.toml");
-    let file = file.to_str().unwrap();
-    for (text, expected) in [
-        ("# mine\nbern = \"redis+unix://:secret@/nowhere\"\n", "store bern: the store refused to connect"),
-        ("# mine\nbern = redis://:secret@nowhere\n", "line 2: "),
-        ("bern = { secret = 1 }", "a store is a name and its address, as in bern = "),
-        ("\"\" = \"redis://:secret@nowhere\"", "stores.toml: "),
-        ("", "names no store"),
-    ] {
-        std::fs::write(file, text).unwrap();
-        assert!(!served.ask(&["replay", "--stores", file]).fails(1, expected).contains("secret"), "{text}");
-    }
-    assert_eq!(served.ask(&["replay"]).code, 2, "stores are required");
-}
+    let client = served.connect();
+    let mut writes = Writes::new();
+    writes.put("bern", b"alice", b"70").put("rome", b"bob", b"30");
+    let tx = client.record(&writes).unwrap().tx;
+    assert_eq!(client.batch_applied(tx, 0b01).unwrap(), None);
 
-#[test]
-fn replay_names_the_unreachable_store() {
-    let served = Served::start(&[]);
-    served.run("replay --store bern=redis+unix:///nowhere").fails(1, "store bern: the store refused to connect");
-    served.run("replay --store redis://127.0.0.1").fails(2, "NAME=URL");
-}
-
-#[test]
-fn workloads_pass_their_consistency_checks() {
-    let served = Served::start(&[]);
-    for workload in [
-        "smallbank --customers 50",
-        "ycsb a --records 200",
-        "ycsb d --records 200",
-        "ycsb e --records 200 --recorded",
-        "tpcc --warehouses 1 --snapshot-isolation",
-    ] {
-        let report = served.run(&format!("check {workload} --secs 1 -o json")).ok();
-        assert!(report["transactions"].as_u64().unwrap() > 0, "{workload}: {report}");
-    }
+    let home = tempfile::tempdir().unwrap();
+    let at = home.path().display();
+    run(&format!("backup create --data {} --to {at}/archive -o json", served.data().display())).ok();
+    run(&format!("backup restore {at}/archive --to {at}/data")).prints(0, "1 atomic batches must be applied again");
+    let restored = Served::start_in(home, &[]);
+    assert!(restored.run(&format!("batch show {tx}")).prints(0, "alice = 70").contains("bob = 30"));
+    let applier = restored.connect();
+    assert_eq!(applier.batch_applied(tx, 0b10).unwrap(), None);
+    assert!(applier.batch_applied(tx, 0b01).unwrap().is_some());
+    assert_eq!(restored.run("batch ls -o json").ok()["batches"], json!([]));
 }

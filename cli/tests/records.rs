@@ -1,4 +1,4 @@
-//! Atomic batches against a real server: records that are repeated, and bad arguments.
+//! Atomic batches against a real server: records that are repeated.
 
 use crate::common::Served;
 use seriatim_client::{Error, Writes};
@@ -25,13 +25,5 @@ fn other_writes_are_never_reported_as_recorded() {
     client.commit(by_pointer.id(), &ChangeSet::default()).unwrap();
     for tx in [&plain, &by_pointer, &by_pointer] {
         assert!(matches!(tx.commit_with(&first), Err(Error::OtherWrites { .. })));
-    }
-}
-
-#[test]
-fn store_without_a_name_is_refused_without_its_password() {
-    let served = Served::start(&[]);
-    for store in ["redis+unix://:hunter2@/nowhere", "redis+unix://:hunter2@/nowhere?db=1", "=redis+unix://:hunter2@/"] {
-        assert!(!served.ask(&["replay", "--store", store]).fails(2, "--store").contains("hunter2"), "{store}");
     }
 }

@@ -10,5 +10,6 @@ mod put_backs;
 mod restored_feeds;
 mod rust_client;
 mod server;
+mod store_lists;
 mod temporary;
 mod tuples;

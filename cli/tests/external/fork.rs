@@ -1,4 +1,4 @@
-//! A logged database in Redis across a real `fork()`.
+//! A database in Redis across a real `fork()`.
 
 use std::env;
 use std::process::Command;
@@ -38,13 +38,13 @@ fn increment_in_parent_and_children(client: &Client) {
 
 /// A child would keep the sockets and directory locks of concurrent tests open, so the test runs itself again in a new process.
 #[test]
-fn children_share_a_logged_database() {
+fn children_share_a_database() {
     if env::var_os(ALONE).is_some() {
         let served = Served::start(&[]);
         increment_in_parent_and_children(&served.connect());
     } else {
         let mut test = Command::new(env::current_exe().unwrap());
-        let output = test.arg("children_share_a_logged_database").env(ALONE, "1").output().unwrap();
+        let output = test.arg("children_share_a_database").env(ALONE, "1").output().unwrap();
         let printed = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
     }

@@ -3,7 +3,6 @@
 mod backups;
 mod buckets;
 mod cleaning;
-mod conversions;
 mod drops;
 mod elections;
 mod feeds;
@@ -20,7 +19,6 @@ mod salvages;
 mod sequencer;
 mod server;
 mod transfers;
-mod upgrades;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -81,6 +79,12 @@ impl Site {
 
     fn store(&self, number: u8) -> AnyStore {
         AnyStore::connect(&self.address("redis", number), Durability::Sync).unwrap()
+    }
+
+    /// Whether the Redis database with this number has no key.
+    fn is_empty(&self, number: u8) -> bool {
+        let count = "redis.call('SELECT', ARGV[1]) return redis.call('DBSIZE')";
+        self.redis.ask(&["EVAL", count, "0", &number.to_string()]).unwrap() == "0"
     }
 
     fn db(&self, stores: List<'_>, served: &Served) -> Db {

@@ -23,7 +23,7 @@ const READERS: [&str; 9] = [
     "SERIATIM_TLS_CERT=$C/first.pem SERIATIM_TLS_KEY=f $S config check /dev/null",
     "SERIATIM_TLS_CERT=$C/first.pem SERIATIM_TLS_KEY=$C/key.pem SERIATIM_CLUSTER_CA=f $S config check <(echo cluster-init = true)",
     "$S status --addr unix:none --tls-ca f",
-    "$S replay --addr unix:none --stores f",
+    "$S tables status --addr unix:none --stores f",
     "$S check history f",
     "$S bench report f --html page",
 ];

@@ -29,15 +29,12 @@ const OPENING_A_LOG: Readers = These(&[
     "serve",
     "tables serve",
     "tables init",
-    "tables convert",
-    "tables upgrade",
     "tables verify",
     "tables status",
     "tables clean",
     "tables restore",
     "tables import",
     "tables export",
-    "tables attach",
     "feed follow",
 ]);
 

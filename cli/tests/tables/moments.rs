@@ -170,12 +170,9 @@ fn export_and_put_back_judge_expiry_then_and_now() {
     );
     shop.run(&format!("export --backup backup --at commit:{moment} --table sessions --to then.csv"))
         .prints(0, "1 rows");
-    shop.open("logged").init_logged().unwrap();
-    shop.open("direct").verify().unwrap();
-    for data in ["logged", "direct"] {
-        shop.run(&format!("import then.csv --data {data}")).prints(0, "1 rows have expired already");
-        assert_eq!(shop.open(data).run(|tx| tx.get(&sessions, b"f81d")).unwrap(), None);
-    }
+    shop.open("other").init_logged().unwrap();
+    shop.run("import then.csv --data other").prints(0, "1 rows have expired already");
+    assert_eq!(shop.open("other").run(|tx| tx.get(&sessions, b"f81d")).unwrap(), None);
     assert_eq!(rows(export("--table visits --prefix-hex ff")), ["visits,counters,,0xff,5,"]);
     export("--table orders").fails(1, "there is no table");
     shop.run(&format!("export --data shop --at commit:{moment}")).fails(1, "give --backup");
@@ -261,8 +258,6 @@ fn keys_keep_their_deadlines_through_every_transfer() {
         shop.run(&format!("import {file} --data {file}.db")).prints(0, "1 rows have expired already");
         assert_eq!(export(&format!("--data {file}.db")), exported);
     }
-    shop.open("direct").verify().unwrap();
-    shop.run("import then.jsonl --data direct").fails(1, "its own time to live");
 
     // The restored database deletes the value that has expired since the moment.
     shop.run(&format!("restore backup --at commit:{moment} --to restored -o json")).ok();

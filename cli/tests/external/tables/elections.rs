@@ -37,5 +37,5 @@ fn single_pass_of_cleaning_outlasts_an_election() {
 #[test]
 fn backup_outlasts_an_election() {
     let backup = through_a_restart_of_the_leader("backup --to backup");
-    assert!(backup["databases"][0]["rows"].as_u64().unwrap() >= 12, "{backup}");
+    assert!(backup["copy"]["rows"].as_u64().unwrap() >= 12, "{backup}");
 }

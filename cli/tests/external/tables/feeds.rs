@@ -1,4 +1,4 @@
-//! `seriatim feed`, on a logged database.
+//! `seriatim feed`, on a database.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};

@@ -1,11 +1,11 @@
-//! `seriatim tables` on logged databases.
+//! `seriatim tables init` and `verify`, and the commands on a database that has lost a part.
 
 use seriatim_kit::postgres;
 use seriatim_kv::FollowOptions;
 
 use super::*;
 
-/// A logged database in the stores of `bank.toml`, and the flags that name it.
+/// A database in the stores of `bank.toml`, and the flags that name it.
 pub fn bank(site: &Site, served: &Served) -> (Db, String) {
     site.list("bank.toml", "redis", BANK);
     let at = format!("--stores bank.toml --addr {}", served.address);
@@ -31,7 +31,7 @@ pub fn copy_first_store(site: &Site, to: &str) {
 }
 
 #[test]
-fn init_is_repeatable_and_refuses_direct_data() {
+fn init_is_repeatable_and_keeps_the_database_of_a_program() {
     let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
@@ -43,14 +43,14 @@ fn init_is_repeatable_and_refuses_direct_data() {
     assert_eq!(served.json(&["feed", "ls"]).1["feeds"][0]["feed"], again["feed"]);
     assert_eq!(contents(&db).len(), 8 + 2 + 12);
 
-    let direct = site.db(&[("oslo", 2)], &served);
-    write(&direct, 1);
+    let shop = site.db(&[("oslo", 2)], &served);
+    write(&shop, 1);
     site.list("shop.toml", "redis", &[("oslo", 2)]);
     let at = format!("--stores shop.toml --addr {}", served.address);
-    site.run(&format!("init {at}")).fails(3, "direct");
-    site.run(&format!("verify {at}")).fails(1, "logged");
-    assert_eq!(contents(&direct), contents(&db));
-    assert_eq!(served.json(&["feed", "ls"]).1["feeds"].as_array().unwrap().len(), 1);
+    assert_eq!(site.run(&format!("init {at}")).ok()["changed"], false);
+    site.run(&format!("verify {at}")).ok();
+    assert_eq!(contents(&shop), contents(&db));
+    assert_eq!(served.json(&["feed", "ls"]).1["feeds"].as_array().unwrap().len(), 2);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn missing_log_is_named_and_not_replaced() {
     write(&Db::open(&bank).unwrap(), 1);
     let before = contents(&Db::open(&bank).unwrap());
     std::fs::rename(&log, &saved).unwrap();
-    for line in ["attach --yes", "verify", "status", "init", "clean --once"] {
+    for line in ["verify", "status", "init", "clean --once"] {
         let ended = run(line);
         assert!(!log.exists(), "{line}");
         ended.fails(1, "log is missing or empty");
@@ -155,7 +155,7 @@ fn wiped_postgres_table_is_named_and_restored() {
     let served = Served::start(&STEADY);
     let ask = |line: &str| run(&format!("{line} --addr {}", served.address));
     let has_table = || sql("SELECT to_regclass('seriatim_versions') IS NOT NULL").unwrap() == "t";
-    ask("verify").fails(1, "logged");
+    ask("verify").fails(1, "hold no database");
     ask("status").prints(0, "no identity record");
     ask("clean --once").fails(1, "hold no database");
     assert!(!has_table());
@@ -314,7 +314,7 @@ fn verify_warns_of_a_filling_tail_and_clean_releases_it() {
 }
 
 #[test]
-fn status_clean_and_attach_know_a_logged_database() {
+fn status_names_feed_and_tables_and_clean_keeps_the_rows() {
     let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
@@ -332,8 +332,29 @@ fn status_clean_and_attach_know_a_logged_database() {
         )
     );
     site.run(&format!("clean {at} --once")).prints(0, r#""done":true"#);
-    assert_eq!(site.run(&format!("attach {at} --yes")).ok()["changed"], false);
-    let other = Served::start(&STEADY);
-    site.run(&format!("attach --stores bank.toml --yes --addr {}", other.address)).fails(1, "logged");
     assert_eq!(contents(&db), before);
+}
+
+#[test]
+fn commands_that_change_no_rows_begin_no_history() {
+    let home = tempfile::tempdir().unwrap();
+    let served = Served::tables(command("tables serve --data bank --feed-history-mb 0").current_dir(&home));
+    served.run("tables put t k v").prints(0, "committed");
+    served.stop();
+    // Without the stored settings, a command that writes would begin a history with the defaults.
+    let history = home.path().join("bank/log/history");
+    std::fs::remove_dir_all(&history).unwrap();
+
+    let run = |line: &str| Ended::after(command(&format!("{line} --data bank")).current_dir(&home));
+    for line in [
+        "tables status",
+        "tables verify",
+        "tables export --to rows.jsonl",
+        "tables import rows.jsonl --dry-run",
+        "feed follow --once",
+    ] {
+        run(line).prints(0, "");
+        assert!(!history.exists(), "{line}");
+    }
+    run("feed ls").prints(0, "history: none");
 }

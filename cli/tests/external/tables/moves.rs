@@ -36,7 +36,7 @@ fn store_is_added_and_removed_while_a_program_follows() {
     let text = command(&format!("tables add-store oslo {at} --dry-run")).current_dir(&site.directory).spawn();
     Ended::of(text.unwrap()).prints(0, "FIRST let every program reach store");
     assert_eq!(site.run(&format!("init {at}")).ok()["changed"], false);
-    assert_eq!((shares(&site, &at), site.store(2).is_empty().unwrap()), (vec![8, 8], true));
+    assert_eq!((shares(&site, &at), site.is_empty(2)), (vec![8, 8], true));
 
     let both = [(); 2].map(|()| site.spawn(&format!("add-store oslo {at}")));
     assert!(both.map(Ended::of).map(last).iter().any(|report| report["keys_compared"].as_u64() > Some(0)));

@@ -88,28 +88,6 @@ fn database_that_a_new_address_has_created_is_taken_back() {
 }
 
 #[test]
-fn first_layout_waits_for_old_readers_unless_there_are_none() {
-    let site = Site::start();
-    let sequencer = Served::start(&["--conflict-index-mb", "4", "--snapshot-age-secs", "86400"]);
-    let at = format!("--stores bank.toml --addr {}", sequencer.address);
-    site.list("bank.toml", "redis", BANK);
-    site.run(&format!("init {at} --layout 1 --partitions 2")).ok();
-    let db = site.db(BANK, &sequencer);
-    write(&db, 1);
-    let before = contents(&db);
-    drop(db);
-    site.run(&format!("backup {at} --to backup --keep 1d")).prints(0, "");
-    site.redis.run(&["FLUSHDB"]).unwrap();
-
-    let mut waiting = site.spawn(&format!("rebuild {at} --backup backup"));
-    let mut warnings = BufReader::new(waiting.stderr.as_mut().unwrap()).lines();
-    assert!(warnings.any(|line| line.unwrap().contains("--no-old-readers")));
-    site.run(&format!("rebuild {at} --backup backup --no-old-readers")).prints(0, r#""result":"rebuilt""#);
-    assert_eq!(contents(&site.db(BANK, &sequencer)), before);
-    Ended::of(waiting).prints(0, r#""done":true"#);
-}
-
-#[test]
 fn embedded_store_is_rebuilt_from_a_backup_or_with_a_loss() {
     let home = tempfile::tempdir().unwrap();
     let run = |line: &str| Ended::after(&mut tables_in(home.path(), line));

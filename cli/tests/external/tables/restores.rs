@@ -1,4 +1,4 @@
-//! Logged databases whose cluster goes back to an earlier point, or whose store is wiped.
+//! Databases whose cluster goes back to an earlier point, or whose store is wiped.
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::feed::{FeedId, FeedRequest};

@@ -57,7 +57,7 @@ fn consume(follower: &mut Follower, numbers: std::ops::Range<u32>) {
 #[test]
 fn every_command_goes_through_an_embedded_server() {
     let home = tempfile::tempdir().unwrap();
-    run_in(&home, "init --data data --layout 1 --partitions 2").prints(0, "created");
+    run_in(&home, "init --data data --partitions 2").prints(0, "created");
     let served = serve(&home);
     let rows = "{\"table\":\"accounts\",\"key\":\"alice\",\"value\":\"100\"}\n\
                 {\"table\":\"visits\",\"kind\":\"counters\",\"key\":\"home\",\"value\":\"42\"}\n";
@@ -65,14 +65,11 @@ fn every_command_goes_through_an_embedded_server() {
     assert_eq!(served.run("tables get accounts alice").code, 3);
     feed(&format!("tables import - --addr {}", served.address), rows.as_bytes()).prints(0, "2 new");
     assert_eq!(served.run("tables get accounts alice").out(), "100\n");
-    served.run("tables upgrade --yes").prints(0, "to layout 2");
     assert_eq!(served.run("tables export").out(), rows);
-    served.run("tables status").prints(0, "layout     2");
+    served.run("tables status").prints(0, "belong together");
     served.run("tables verify").prints(0, "hold every commit");
     served.run("tables clean --once").prints(0, "obsolete versions");
     served.run("tables init").prints(0, "nothing was done");
-    served.run("tables attach --yes").prints(0, "nothing was done");
-    served.run("tables convert --yes").fails(1, "logged already");
     served.run("tables add-store oslo").fails(1, "move-to-stores");
     served.run("tables remove-store store").fails(1, "the only store");
     for line in ["status", "export", "init"] {
@@ -81,13 +78,13 @@ fn every_command_goes_through_an_embedded_server() {
 }
 
 #[test]
-fn direct_database_is_refused_with_the_way_that_works() {
+fn database_that_a_program_has_created_is_served_to_commands() {
     let home = tempfile::tempdir().unwrap();
     write(&Db::open(home.path().join("data")).unwrap(), 1);
     let served = serve(&home);
-    served.run("tables export").fails(1, "--data DIR");
+    let exported = served.run("tables export").prints(0, "accounts");
     served.stop();
-    run_in(&home, "export --data data").prints(0, "accounts");
+    assert_eq!(run_in(&home, "export --data data").out(), exported);
 }
 
 #[test]
@@ -128,7 +125,7 @@ fn database_moves_to_stores_under_a_writer_and_a_consumer() {
     }
     site.list("bank.toml", "redis", BANK);
     assert_eq!(move_with(" --dry-run").ok()["moves"].as_array().unwrap().len(), 4);
-    assert!(!kept_file.exists() && site.store(0).is_empty().unwrap());
+    assert!(!kept_file.exists() && site.is_empty(0));
 
     let db = client_of(&served);
     let mut follower = mailer(&db);
@@ -180,7 +177,7 @@ fn copy_of_a_moved_directory_leaves_the_stores_alone() {
     served.stop();
     let copied = std::process::Command::new("cp").args(["-a", "data", "copy"]).current_dir(&site.directory).status();
     assert!(copied.unwrap().success());
-    for line in ["export", "status", "attach --yes"] {
+    for line in ["export", "status", "init"] {
         run_in(&site.directory, &format!("{line} --data copy")).fails(1, "truncate -s 0 copy/log/origin");
     }
     // Merely opening the log would erase the sign of a copy.

@@ -71,7 +71,7 @@ fn server_takes_a_new_token_for_its_sequencer() {
 }
 
 #[test]
-fn only_a_logged_database_opens_without_one_store() {
+fn only_an_existing_database_opens_without_one_store() {
     let site = Site::start();
     let sequencer = Served::start(&STEADY);
     let flags = format!("--stores bank.toml --addr {}", sequencer.address);
@@ -88,7 +88,7 @@ fn only_a_logged_database_opens_without_one_store() {
 }
 
 #[test]
-fn direct_database_is_served_as_it_is() {
+fn database_of_a_program_is_served_only_with_its_sequencer() {
     let site = Site::start();
     let sequencer = Served::start(&STEADY);
     site.list("bank.toml", "redis", BANK);
@@ -97,7 +97,6 @@ fn direct_database_is_served_as_it_is() {
     served.run("tables get visits 00 --hex").prints(0, "1\n");
     served.run("tables put accounts alice 1").prints(0, "committed");
     served.stop();
-    assert!(!site.db(BANK, &sequencer).is_logged().unwrap());
     let other = Served::start(&STEADY);
     site.run(&format!("serve --listen 127.0.0.1:0 --stores bank.toml --addr {}", other.address)).fails(3, "sequencer");
 }

@@ -3,12 +3,12 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use serde_json::json;
 use seriatim_kit::postgres;
-use seriatim_kv::{RedisStore, Store};
 
 use super::*;
 
@@ -67,11 +67,11 @@ fn export_then_import_gives_equal_tables_for_any_bytes() {
         assert_eq!(report["compared"]["equal"], all.len());
         assert_eq!(everything(&Db::open(site.path(data)).unwrap()), all, "{file}");
     }
-    let direct = site.db(&[("oslo", 2)], &served);
-    direct.verify().unwrap();
+    let in_redis = site.db(&[("oslo", 2)], &served);
+    in_redis.init_logged().unwrap();
     let oslo = format!("--store oslo={} --addr {}", site.address("redis", 2), served.address);
     site.run(&format!("import all.jsonl {oslo}")).ok();
-    assert_eq!(everything(&direct), all);
+    assert_eq!(everything(&in_redis), all);
     assert_eq!(site.run(&format!("import {} {oslo} --table own", site.address("redis", 2))).ok()["rows"], 0);
     let piped = site.run("export --data one --table visits");
     piped.prints(0, r#"{"table":"visits","kind":"counters","key":"least","value":"-9223372036854775808"}"#);
@@ -297,7 +297,8 @@ fn export_outlasts_cleaning_and_appears_only_when_complete() {
     let export = site.spawn(&format!("export {at} --to out"));
     until("the export has its snapshot", || partial.exists().then_some(()));
     write(&db, 3);
-    let written = Instant::now();
+    // Folds of counters are commits too, so the number of this commit is not known in advance.
+    let (later, written) = (db.snapshot().unwrap().snapshot().csn.0, Instant::now());
     until("a pass has begun after the snapshot age", || {
         let is_late = written.elapsed() > Duration::from_millis(2_500);
         db.clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).unwrap();
@@ -305,12 +306,12 @@ fn export_outlasts_cleaning_and_appears_only_when_complete() {
     });
     assert!(!site.path("out").exists());
     is_released.store(true, Ordering::SeqCst);
-    assert_eq!(Ended::of(export).ok()["commit"], 2);
+    assert!(Ended::of(export).ok()["commit"].as_u64().unwrap() < later);
     assert_eq!(fs::read_to_string(site.path("out")).unwrap(), before);
 
     fs::write(&partial, "left by a kill\n".repeat(1000)).unwrap();
     site.run(&format!("import out.partial {at}")).fails(2, "an export that was cut off");
-    assert_eq!(site.run(&format!("export {at} --to out")).ok()["commit"], 3);
+    assert!(site.run(&format!("export {at} --to out")).ok()["commit"].as_u64().unwrap() >= later);
     assert!(!partial.exists() && !fs::read_to_string(site.path("out")).unwrap().contains("kill"));
 }
 
@@ -318,12 +319,23 @@ fn export_outlasts_cleaning_and_appears_only_when_complete() {
 fn export_keeps_no_file_if_a_second_read_differs() {
     let site = Site::start();
     let served = Served::start(&STEADY);
-    let put = site.db(&BANK[..1], &served).run_with(Default::default(), |tx| tx.put(&Table::new("t"), b"k", b"right"));
-    let (version, partial) = (put.unwrap().tx, site.path("out.partial"));
-    let store = RedisStore::connect(&site.address("redis", 0), Durability::Sync).unwrap();
+    let db = site.db(&BANK[..1], &served);
+    db.run(|tx| tx.put(&Table::new("t"), b"k", b"right")).unwrap();
+    db.catch_up().unwrap();
+    drop(db);
+    // Redis database 2 becomes a copy of the store with another value.
+    logged::copy_first_store(&site, "2");
+    let falsify = "redis.call('SELECT', 2) for _, key in ipairs(redis.call('KEYS', '*:newest.*')) do \
+        for _, field in ipairs(redis.call('HKEYS', key)) do \
+        redis.call('HSET', key, field, (string.gsub(redis.call('HGET', key, field), 'right', 'wrong'))) end end";
+    site.redis.run(&["EVAL", falsify, "0"]).unwrap();
+    let (partial, socket, swap) = (site.path("out.partial"), site.path("redis"), Once::new());
     site.proxy(move || {
         if partial.metadata().is_ok_and(|file| file.len() > 0) {
-            store.put(b"t\0\x01k\0\x01", version, Some(b"wrong")).unwrap();
+            swap.call_once(|| {
+                let mut redis = UnixStream::connect(&socket).unwrap();
+                redis.write_all(b"SWAPDB 0 2\r\n").and_then(|()| redis.read_exact(&mut [0])).unwrap();
+            });
         }
     });
     site.list("bank.toml", "proxy", &BANK[..1]);
