@@ -1,4 +1,4 @@
-//! `seriatim feed`: the feeds of logged databases, and their holders.
+//! `seriatim feed`: the feeds of databases, and their holders.
 
 mod delivery;
 mod follow;

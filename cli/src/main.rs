@@ -109,7 +109,7 @@ enum Command {
         after_help = "Examples:\n  seriatim tables serve\n  seriatim tables put accounts alice 100\n  seriatim tables scan accounts\n  seriatim tables init --stores bank.toml\n  seriatim tables status --stores bank.toml\n  seriatim tables clean --stores bank.toml\n  seriatim tables backup --stores bank.toml --to /backup/monday"
     )]
     Tables(tables::TablesCommand),
-    /// Follow and manage the feeds of logged databases: their committed writes, in order
+    /// Follow and manage the feeds of databases: their committed writes, in order
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim feed ls\n  seriatim feed follow --stores bank.toml --holder search"

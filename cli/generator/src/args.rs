@@ -92,7 +92,7 @@ pub struct TxArgs {
     /// Record an atomic batch of this size with each commit. It goes to no store and is reported as applied at once
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     pub recorded: u32,
-    /// Send this many bytes of writes with each commit, as a logged database does. They go to a feed of the benchmark's own,
+    /// Send this many bytes of writes with each commit, as a database of tables does. They go to a feed of the benchmark's own,
     /// which is released as it grows, and stays on the server empty
     #[arg(long, value_name = "BYTES", default_value_t = 0, conflicts_with_all = ["recorded", "embedded"])]
     pub feed_bytes: u32,

@@ -1,4 +1,4 @@
-//! `seriatim feed follow`: prints the transactions of a logged database, and acknowledges those that were delivered.
+//! `seriatim feed follow`: prints the transactions of a database, and acknowledges those that were delivered.
 //!
 //! It handles no signal: an acknowledgement always comes after the delivery, so a kill at any moment only repeats lines.
 

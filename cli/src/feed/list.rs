@@ -84,7 +84,7 @@ pub(super) fn run(args: &SequencerArgs) -> Outcome {
     let ask = args.open()?;
     let list = List { feeds: feeds(&ask, None)?.iter().map(|info| Feed::with_history(info, &ask)).collect() };
     args.output.finish(&list, |list, out| match &list.feeds[..] {
-        [] => writeln!(out, "there is no feed: `seriatim tables init` creates a logged database, which has one"),
+        [] => writeln!(out, "there is no feed: `seriatim tables init` creates a database, which has one"),
         feeds => feeds.iter().try_for_each(|feed| {
             feed.text(out)?;
             feed.warning().iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))

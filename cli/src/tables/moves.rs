@@ -1,4 +1,4 @@
-//! `seriatim tables add-store` and `remove-store`: move partitions of a logged database while transactions go on.
+//! `seriatim tables add-store` and `remove-store`: move partitions of a database while transactions go on.
 
 use std::error::Error;
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! `seriatim tables verify`: each store of a logged database against its identity and the feed, and the files of an
+//! `seriatim tables verify`: each store of a database against its identity and the feed, and the files of an
 //! embedded store against their checksums. It changes nothing, except that it replaces a damaged file.
 
 use std::collections::BTreeMap;

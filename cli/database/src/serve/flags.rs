@@ -73,7 +73,7 @@ pub struct TableServerArgs {
     /// the address. Stop and remove the database when standard input ends. Settings in the environment are ignored
     #[arg(long, conflicts_with_all = NOT_TEMPORARY)]
     pub(super) temporary: bool,
-    /// Serve the stores in this TOML file; empty stores become a logged database. The sequencer is built in if there is
+    /// Serve the stores in this TOML file; empty stores become a new database. The sequencer is built in if there is
     /// --data or --members, and otherwise at --addr. A settings file may list the stores itself, under `[stores]`
     #[arg(long, value_name = "FILE", conflicts_with = "dev")]
     pub(super) stores: Option<PathBuf>,
@@ -94,7 +94,7 @@ pub struct TableServerArgs {
     /// Megabytes for all open transactions and requests. The default shrinks on a small machine
     #[arg(long, value_name = "MB", default_value_t = (TableLimits::default().buffer_bytes_max >> 20) as u32, value_parser = value_parser!(u32).range(1..=1 << 20))]
     buffer_mb: u32,
-    /// Megabytes for the rows that a logged database has read; 0 turns the cache off. The default shrinks on a small machine
+    /// Megabytes for the rows that the server has read; 0 turns the cache off. The default shrinks on a small machine
     #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
     cache_mb: u32,
     /// Megabytes for the parts of its files that the embedded store has read. The default shrinks on a small machine
@@ -142,7 +142,7 @@ fn adapt(arg: Arg) -> Arg {
         "tls_ca" => of_stores(arg, "Connect to the sequencer over TLS, and verify it against this CA file (PEM)"),
         "conflict_index_mb" => arg.help(
             "Size of the built-in sequencer's conflict index in megabytes. The default shrinks on a small machine, and is \
-             at most 32 for an embedded logged database with a history",
+             at most 32 for an embedded database with a history",
         ),
         "no_busy_poll" => arg.help(
             "Do not busy-poll for fast syncs, or for the next request of a lone, quick client; saves CPU time, and adds \

@@ -90,7 +90,7 @@ function showDatabase({ database, sequencer, alarms }) {
   const history = sum((sequencer?.feeds ?? []).map(({ history_bytes }) => history_bytes));
   const facts = [lastCommit !== null && `last commit ${whole(lastCommit)}`, history > 0 && `history ${bytesText(history)}`];
   setText(byId("feed"), facts.filter(Boolean).join(", "));
-  showList(byId("stores"), stores, STORES, "No positions are known. Only the stores of a logged database have them.");
+  showList(byId("stores"), stores, STORES, "No positions are known yet.");
   const problems = stores.filter(({ problem }) => problem !== null).map(({ problem }) => escaped(problem));
   const list = byId("store-problems");
   // An unchanged text stays selected while the operator copies its command.
