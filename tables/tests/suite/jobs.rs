@@ -144,7 +144,7 @@ fn renewal_does_not_conflict_with_the_save() {
 #[test]
 fn backlog_beyond_the_head_comes_in_order_then_costs_nothing() {
     const JOBS: u64 = 4_500;
-    let (meter, db) = metered(false);
+    let (meter, db) = metered();
     let served = Served::of(db);
     let (mut peer, request) = (served.connect(), take(policy(HOUR_MS, 0), 0));
     assert_eq!(job_of(peer.work(&request)), None);
@@ -168,7 +168,7 @@ fn backlog_beyond_the_head_comes_in_order_then_costs_nothing() {
 
 #[test]
 fn worker_of_an_ordinary_table_does_not_read_its_rows() {
-    let (meter, db) = metered(false);
+    let (meter, db) = metered();
     let served = Served::of(db);
     let (mut peer, request) = (served.connect(), take(policy(HOUR_MS, 0), 0));
     let names = Vec::from_iter((0..20_000).map(|number| format!("user {number}")));

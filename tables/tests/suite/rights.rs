@@ -258,7 +258,7 @@ fn commit_of_an_operators_command_has_its_tokens_name() {
     let tables = Tables::open(site.served.address, options()).unwrap();
     let mut follower = tables.follow(FollowOptions::default()).unwrap();
     let sequencer = Client::connect_via_tables(site.served.address, options()).unwrap();
-    let db = RunningServer { tables, sequencer }.open().unwrap().unwrap().with_label("import");
+    let db = RunningServer { tables, sequencer }.open().unwrap().with_label("import");
     db.run(|tx| tx.put(&db.table("imported"), b"k", b"v")).unwrap();
     let commit = follower.poll(seriatim_kit::TIMEOUT).unwrap().remove(0);
     assert_eq!((commit.token_name.as_str(), commit.changes.len()), ("admin", 1));

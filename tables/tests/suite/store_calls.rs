@@ -17,7 +17,7 @@ use seriatim_wire::{Hello, Role};
 use crate::support::{Peer, Served, logged, options, sequencer};
 
 /// The call that lists the stores.
-const LIST: &[u8] = &[2, 0];
+const LIST: &[u8] = &[3, 0];
 
 /// Opens the server's database as a command does. No cache answers in place of the stores.
 fn open(served: &Served) -> Db {
@@ -116,7 +116,7 @@ fn pieces_count_as_memory_until_their_call_fails_or_ends() {
 fn call_of_another_release_is_refused() {
     let served = Served::start();
     let mut peer = served.connect();
-    for call in [&[][..], &[3, 0], &[2, 99], &[2, 10, 5, b's']] {
+    for call in [&[][..], &[2, 0], &[4, 0], &[3, 99], &[3, 7, 5, b's']] {
         assert_eq!(send(&mut peer, whole(call)), Err(FailureKind::Invalid), "{call:?}");
     }
 }
