@@ -1,5 +1,6 @@
 //! Prepares a directory before the engine opens it. A store with an [older format](super::old_format) is refused first.
-//! Then damaged files are [mended](super::damage), a verification changes nothing, and a repair drops what a crash has left.
+//! Then damaged files are [mended](super::damage), a verification changes nothing, and a repair drops what a crash has
+//! left.
 //!
 //! A *position* is one more than the sequence number of a batch. The [sync mark](super::mark), and the log of
 //! an embedded database, name positions that were synced. A store that lacks the records before such a position is
@@ -183,7 +184,7 @@ impl Verified {
     fn read(directory: &Path, has_log: bool) -> Result<Verified, OpenError> {
         let lock = lock(directory)?;
         let journals = read_journals(directory)?;
-        old_format::refuse_closed(directory, &journals)?;
+        old_format::refuse(directory, &journals)?;
         let was_mended = lock.is_some() && mend(directory)?;
         let mark = Mark::read(directory)?;
         let is_unfinished = mark.is_none() && creation::is_blank(directory, &journals)?;
@@ -243,8 +244,8 @@ impl Verified {
         Verified::read(&self.directory, self.has_log)?.locked()
     }
 
-    /// Creates the store's files, or drops what a crash has left in them. An existing store needs no free space for that.
-    /// The journals' last records may stay unsynced, because only a flush will count them as durable.
+    /// Creates the store's files, or drops what a crash has left in them. An existing store needs no free space for
+    /// that. The journals' last records may stay unsynced, because only a flush will count them as durable.
     pub(super) fn repair(self) -> Result<Repaired, OpenError> {
         let Verified { directory, mark, content, lock, has_log, was_mended } = self.locked()?;
         let content = match content {

@@ -190,10 +190,15 @@ impl Worker {
         if let Some(memtable) = self.seal() {
             self.check_room(&memtable).inspect_err(|_| lock(&self.purge_clock).note_blocked_flush())?;
             lock(&self.shared.requests).does_flush_lack_room = false;
+            assert!(
+                memtable.get_highest_seqno() >= self.tables().position().checked_sub(1),
+                "memtables are flushed in order"
+            );
             let vital_entries = self.write_table(&memtable).map_err(to_io)?;
             lock(&self.purge_clock).note_flush(memtable.size());
             // Reading the keys from the tables takes many blocks of each, which large values can make gigabytes.
             let position = Tables::of(&self.files.tree()).position();
+            assert!(memtable.get_highest_seqno() < Some(position), "the tables reach the end of a flushed memtable");
             let spare = lock(&self.spare_keys).take().map(|spare| spare.after_flush(vital_entries, position));
             drop(memtable);
             self.publish_tables(|view| view.sealed = None);
@@ -297,7 +302,8 @@ impl Worker {
         give_to_owner(&self.files.directory);
     }
 
-    /// Reads the keys from the tables, unless they are `known`. That also drops the removals that no table has any more.
+    /// Reads the keys from the tables, unless they are `known`. That also drops the removals that no table has any
+    /// more.
     fn save_spare_keys(&self, known: Option<SpareKeys>) {
         let known = known.filter(|spare| spare.removals() <= SPARE_REMOVALS_MAX);
         let spare = known.or_else(|| SpareKeys::of(&self.tables()).ok());
@@ -517,8 +523,8 @@ impl Worker {
         purged
     }
 
-    /// Compacts in the middle of a long job while level 0 is filling up. Each further table there slows the job's lookups
-    /// down, so under a steady load a job without compactions would never catch up.
+    /// Compacts in the middle of a long job while level 0 is filling up. Each further table there slows the job's
+    /// lookups down, so under a steady load a job without compactions would never catch up.
     ///
     /// Compactions that keep failing are left out, because the job may be what lets them succeed.
     fn merge_meanwhile(self: &Arc<Worker>) -> io::Result<()> {
@@ -567,7 +573,8 @@ impl Worker {
             if has_copied && !shortages.is_empty() {
                 continue;
             }
-            // The tables that a merge has written have had no turn. On a full volume no flush may come to make a purge due.
+            // The tables that a merge has written have had no turn. On a full volume no flush may come to make a purge
+            // due.
             if !has_merged || self.shared.space.full_volume().is_none() {
                 lock(&self.purge_clock).note_finished();
             }
@@ -661,7 +668,8 @@ impl Worker {
         self.shared.announce(|requests| requests.note_rewrite(result));
     }
 
-    /// Logs a failure, unless the job has given way. If the job may have met damage, the next job looks for that damage.
+    /// Logs a failure, unless the job has given way. If the job may have met damage, the next job looks for that
+    /// damage.
     ///
     /// Such a failure is logged too, because a merge's failed write has the same error as its failed read.
     fn report_failure(&self, action: &str, error: &io::Error, advice: &str) {
