@@ -116,6 +116,8 @@ fn export(args: &ExportArgs) -> Outcome {
         None => args.database.place()?.open_for_reading()?,
     };
     require_database(&db)?;
+    // The second read must come from the stores, and not from a cache of the first.
+    db.set_cache_bytes(0);
     let holder = client.as_ref().map(|client| Holder::begin(client, args.deadline, "export")).transpose()?;
     let view = if unpacked.is_some() { transfer::view_of_moment(&db)? } else { transfer::lasting_view(&db)? };
     let owner = if unpacked.is_some() { "the chosen moment" } else { "the database" };
