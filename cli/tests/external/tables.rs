@@ -28,8 +28,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
+use seriatim_core::WritePointer;
 use seriatim_kit::{Proxy, Redis, Signal, Supervised, Way, postgres, until};
-use seriatim_kv::{AnyStore, Db, Durability, StoreName, Table};
+use seriatim_kv::store::partitions::{Partitions, Query, Read};
+use seriatim_kv::{AnyStore, Db, Durability, PageLimits, RedisStore, StoreName, Table};
 
 use crate::common::rows::{contents, tables, write};
 use crate::common::{Ended, Served, command, signal};
@@ -85,6 +87,15 @@ impl Site {
     fn is_empty(&self, number: u8) -> bool {
         let count = "redis.call('SELECT', ARGV[1]) return redis.call('DBSIZE')";
         self.redis.ask(&["EVAL", count, "0", &number.to_string()]).unwrap() == "0"
+    }
+
+    /// The stored versions of a small table in a store, including tombstones.
+    fn versions(&self, number: u8, table: &str) -> usize {
+        let store = RedisStore::connect(&self.address("redis", number), Durability::Sync).unwrap();
+        let (start, end, limits) = (table.into(), format!("{table}\x01").into_bytes(), PageLimits::default());
+        let query = Query::Range { start, end, at_most: WritePointer::MAX, limits, share: None };
+        let reads = Vec::from_iter((0..16).map(|partition| Read { partition, query: query.clone() }));
+        store.read(&reads).unwrap().iter().flat_map(|it| &it.page.rows).map(|row| row.versions.newest.len()).sum()
     }
 
     fn db(&self, stores: List<'_>, served: &Served) -> Db {

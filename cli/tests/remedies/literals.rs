@@ -3,7 +3,7 @@
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// Sources that are no part of the binary, that only tests reach, or that build the command lines of other processes.
-const SKIPPED: [&str; 14] = [
+const SKIPPED: [&str; 13] = [
     "/tests",
     "/injected_bugs.rs",
     "benches/",

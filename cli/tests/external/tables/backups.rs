@@ -5,10 +5,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
-use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedError;
-use seriatim_kv::store::partitions::{Partitions, Query, Read};
-use seriatim_kv::{FollowOptions, PageLimits, RedisStore};
+use seriatim_kv::FollowOptions;
 
 use super::*;
 
@@ -122,12 +120,15 @@ fn restored_copy_keeps_its_readers_and_gets_a_new_feed() {
         let line = format!("feed follow --stores new.toml --once --addr {} {flags}", restored.address);
         Ended::after(command(&line).current_dir(&site.directory))
     };
-    assert_eq!(run("--holder audit").prints(0, "").lines().filter(|line| line.contains("accounts")).count(), 2);
-    // A reader that the backup does not know learns of the gap, also before the first commit.
-    run("--holder late").fails(3, "the feed was restored");
-    let told = new.follow(follow("late", None)).unwrap().poll(Duration::ZERO);
-    let Err(seriatim_kv::Error::Feed(FeedError::Restored { at, .. })) = told else { panic!("{told:?}") };
-    assert_eq!([run(&format!("--holder late --from {at}")).code, run("--holder late").code], [0, 0]);
+    // A reader that knows only its name is told of the restore, also before the first commit.
+    for (holder, unread) in [("audit", 2), ("late", 0)] {
+        run(&format!("--holder {holder}")).fails(3, "the feed was restored");
+        let told = new.follow(follow(holder, None)).unwrap().poll(Duration::ZERO);
+        let Err(seriatim_kv::Error::Feed(FeedError::Restored { at, .. })) = told else { panic!("{holder}: {told:?}") };
+        let lines = run(&format!("--holder {holder} --from {at}")).prints(0, "");
+        assert_eq!(lines.lines().filter(|line| line.contains("accounts")).count(), unread, "{holder}");
+        run(&format!("--holder {holder}")).prints(0, "");
+    }
     let mut follower = new.follow(follow("search", None)).unwrap();
     follower.first_copy().unwrap();
     write(&new, 3);
@@ -153,20 +154,13 @@ fn killed_restore_is_refused_and_starts_over() {
     back_up(&site, &served, "later");
     let attempt = killing_proxy(&site);
     // Each attempt gets further, until one has loaded rows that the last attempt must not keep.
-    let has_rows = || {
-        let store = RedisStore::connect(&site.address("redis", 3), Durability::Sync).unwrap();
-        let (start, end, limits) = (Vec::new(), vec![0xff], PageLimits::default());
-        let query = Query::Range { start, end, at_most: WritePointer::MAX, limits, share: None };
-        let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
-        store.read(&reads).unwrap().iter().any(|answer| !answer.page.rows.is_empty())
-    };
     for requests in (10..).step_by(9) {
         assert_eq!(attempt(requests).code, -1, "no attempt was killed after it had loaded rows");
         let left = site.db(RESTORED, &served);
         if left.identities().unwrap().iter().any(|(_, record)| record.is_some()) {
             assert_refused(&left);
         }
-        if has_rows() {
+        if site.versions(3, "visits") > 0 {
             break;
         }
     }

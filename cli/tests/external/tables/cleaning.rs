@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
 
+use super::moves::last;
 use super::*;
 
 #[test]
@@ -15,15 +16,15 @@ fn single_passes_remove_versions_and_let_the_sequencer_prune() {
     site.list("bank.toml", "redis", &[("any", 0)]);
     (1..=3).for_each(|round| write(&db, round));
     leave_invalid(&served);
-    let (before, mut outdated) = (contents(&db), 0);
-    // Of 12 keys: two old versions and three adds each, and four tombstones.
+    let before = contents(&db);
+    // The database would otherwise collect the garbage itself.
+    drop(db);
+    // Of 12 accounts, four are deleted, and the others were overwritten.
     until("everything obsolete is removed", || {
-        let pass = site.run(&format!("clean --once --stores bank.toml --addr {}", served.address)).ok();
-        assert_eq!(pass["done"], true);
-        outdated += pass["outdated"].as_u64().unwrap();
-        (outdated >= 64 && served.connect().state().unwrap().invalid == 0).then_some(())
+        last(site.run(&format!("clean --once --stores bank.toml --addr {}", served.address)));
+        (site.versions(0, "accounts") == 8 && served.connect().state().unwrap().invalid == 0).then_some(())
     });
-    assert_eq!((outdated, contents(&db)), (64, before));
+    assert_eq!(contents(&Db::new(site.store(0), served.connect())), before);
 }
 
 #[test]
@@ -97,7 +98,7 @@ fn embedded_database_is_cleaned_and_never_created() {
     site.run("clean --once --data bank").fails(1, "there is no embedded database in bank");
     assert!(!site.path("bank").exists());
     write(&Db::open(site.path("bank")).unwrap(), 1);
-    assert_eq!(site.run("clean --once --data bank").ok()["done"], true);
+    last(site.run("clean --once --data bank"));
     assert_eq!(site.run("status --data bank").ok()["tables"].as_array().unwrap().len(), 3);
     site.run("clean --data bank --store a=redis://b").fails(2, "cannot be used with");
 }

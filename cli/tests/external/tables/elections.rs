@@ -9,7 +9,7 @@ use super::*;
 const MEMBER: [&str; 4] = ["--admin", "off", "--conflict-index-mb", "4"];
 
 /// Runs a command on a cluster whose leader, the only address that it is given, is killed at its first request to a store.
-fn through_a_restart_of_the_leader(command: &str) -> Value {
+fn through_a_restart_of_the_leader(command: &str) -> Ended {
     let site = Site::start();
     let start = |arguments: &[&str]| Served::start(&[&MEMBER, arguments, &["--peers", "127.0.0.1:0"]].concat());
     let leader = start(&["--cluster-init"]);
@@ -25,17 +25,16 @@ fn through_a_restart_of_the_leader(command: &str) -> Value {
     let child = site.spawn(&format!("{command} --stores bank.toml --timeout-secs 60 --addr {address}"));
     let here = ["--listen", &address, "--peers", &peers, "--join", &followers[0].address];
     let _restarted = Served::start_in(directory.recv().unwrap(), &[&MEMBER[..], &here].concat());
-    Ended::of(child).ok()
+    Ended::of(child)
 }
 
 #[test]
 fn single_pass_of_cleaning_outlasts_an_election() {
-    let pass = through_a_restart_of_the_leader("clean --once");
-    assert_eq!(pass["done"], true);
+    through_a_restart_of_the_leader("clean --once").prints(0, r#""done":true"#);
 }
 
 #[test]
 fn backup_outlasts_an_election() {
-    let backup = through_a_restart_of_the_leader("backup --to backup");
+    let backup = through_a_restart_of_the_leader("backup --to backup").ok();
     assert!(backup["copy"]["rows"].as_u64().unwrap() >= 12, "{backup}");
 }

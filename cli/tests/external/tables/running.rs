@@ -118,7 +118,7 @@ fn database_moves_to_stores_under_a_writer_and_a_consumer() {
     for (stores, words) in [
         (&[("store", 0)][..], "another name"),
         (&[("bern", 0), ("rome", 0)], "rome"),
-        (&[("bern", 3)], "add an empty store"),
+        (&[("bern", 3)], "holds another database"),
     ] {
         site.list("bank.toml", "redis", stores);
         move_with("").fails(1, words);
