@@ -53,7 +53,14 @@ fn open(
 
 /// Each key is its own value, and each poll finds three commits.
 fn usual_reply(call: &Call<'_>) -> Reply<'static> {
-    let commit = |csn| Commit { position: format!("{START}{csn}"), tx: TX, at_ms: 0, label: "", writes: Vec::new() };
+    let commit = |csn| Commit {
+        position: format!("{START}{csn}"),
+        tx: TX,
+        at_ms: 0,
+        label: "",
+        writes: Vec::new(),
+        effect: None,
+    };
     let followed = match call {
         Call::Transaction(step) => {
             return found(match &step.action {

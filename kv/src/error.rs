@@ -91,9 +91,9 @@ pub enum Error {
     },
     /// Another transaction has emptied or dropped a table after this transaction's snapshot was taken. This transaction
     /// wrote to the table or, if it is serializable, read from the table. A new consumer that takes the table for its
-    /// effects has the same result, and so has a new time to live of the table. Run the transaction again.
+    /// effects has the same result, and so have a new time to live and the first use as a queue. Run the transaction again.
     #[error(
-        "transaction {tx} has used table {}, which was emptied, dropped, altered or given to a consumer meanwhile: run it again",
+        "transaction {tx} has used table {}, which was emptied, dropped, altered, made a queue or given to a consumer meanwhile: run it again",
         quote(table)
     )]
     DropConflict {

@@ -1,6 +1,6 @@
 //! The rules of job queues, without I/O, threads or clocks. Not a stable API.
 //!
-//! A queue is an ordinary table, whose keys start with the time at which a job is due. A *lease* moves the job to a key
+//! A queue is a table with a *mark*. Its keys start with the time at which a job is due. A *lease* moves the job to a key
 //! that is due when the lease ends, so the job of a worker that dies becomes due again by itself. Every other change of a
 //! job also deletes the job's present key. Of two concurrent changes, one therefore loses a conflict, and a job's effects
 //! commit at most once. All times are those of write pointers, so the clocks of clients and table servers do not matter.
@@ -21,17 +21,21 @@
 //! | `jobs/head.rs` | the first jobs of one queue, in a server's memory |
 //! | `jobs/board.rs` | all heads of a server, and the processes that run a suspect |
 //! | `jobs/take.rs` | gives the due jobs of a queue to workers |
-//! | `jobs/plain_rows.rs` | recognises jobs in an import, in a plain put, and before a change of a table's kind |
+//! | `jobs/mark.rs` | the mark that makes a table a queue |
+//! | `jobs/adoption.rs` | checks and records the jobs that a table has before it gets its mark |
+//! | `jobs/loading.rs` | the jobs among the rows of an import or a put-back |
 //! | `jobs/sweep.rs` | removes the records of jobs that no longer exist |
 //! | `jobs/injected_bugs.rs` | deliberate bugs, with which the simulator tests its own checks |
 
+pub(crate) mod adoption;
 mod board;
 mod changes;
 mod due;
 mod head;
 mod injected_bugs;
 mod key;
-pub(crate) mod plain_rows;
+pub(crate) mod loading;
+pub(crate) mod mark;
 mod record;
 mod sweep;
 mod take;
@@ -44,6 +48,7 @@ pub use self::board::{Board, Gap, ScannedGap};
 pub use self::changes::{Failure, Queue};
 pub use self::injected_bugs::JobBug;
 pub use self::key::JobKey;
+pub(crate) use self::record::{key_in_queue, side_rows_of};
 pub use self::sweep::{Swept, sweep};
 pub use self::take::{Pass, Taker};
 use crate::error::Error;

@@ -573,7 +573,7 @@ impl<'a> Tx<'a> {
         let mut reads = self.reads.into_inner();
         if reads.has_any() {
             reads.check_adds_to_read_counters(&self.writes);
-            if self.isolation != Isolation::Serializable {
+            if self.isolation != Isolation::Serializable && !reads.checks_scans_always {
                 reads.scans = Scans::new();
             }
         }

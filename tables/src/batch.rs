@@ -11,10 +11,9 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_core::{BeginError, CommitNumber, Full, Status, WritePointer};
 use seriatim_kv::hosted::{Chained, Committed, Held, Host, ReadContext, Run, SingleRead};
 use seriatim_kv::{Error, Table};
-use seriatim_wire::tables::extended::{Answer, ExtendedCall, ExtendedReply, Extension};
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
 use seriatim_wire::tables::store_calls::begin_answer;
-use seriatim_wire::tables::{Call, Failure, FailureKind, Follow, FollowAction, SpareKeys, Step, TableOp, Target};
+use seriatim_wire::tables::{Call, Failure, FailureKind, FollowAction, SpareKeys, Step, TableOp, Target};
 
 use crate::failure::{self, again, lost};
 use crate::job::{ClientRun, Job, Request, Work};
@@ -60,7 +59,7 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
                 commit_postponed(host, job);
             }
         }
-        Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease => {
+        Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) | Lane::LargeScan => {
             prepare_returned_spares(jobs);
             let shared_snapshot = begin(host, lane, jobs);
             give_snapshot(host, shared_snapshot, jobs);
@@ -162,19 +161,12 @@ fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mu
         if !work.reply.is_empty() || (work.held.is_none() && work.single.is_none()) {
             continue;
         }
-        let mut extension = Extension::None;
-        let call;
-        if request.op.is_extended() {
-            ExtendedCall { call, extension } = request.call();
-        } else {
-            call = request.plain_call(&mut spare_keys);
-        }
+        let call = request.call(&mut spare_keys);
         let Call::Transaction(step) = &call else { continue };
         let mut reply = mem::take(&mut work.reply);
-        let stepper = Stepper { host, request, extension: &extension, lane: Some(lane), context, out: &mut reply };
+        let stepper = Stepper { host, request, lane: Some(lane), context, out: &mut reply };
         let progress = stepper.advance(step, work);
         work.reply = reply;
-        drop(extension);
         spare_keys.reclaim(call);
         if progress == Progress::MayCommit {
             commit(host, vec![&mut **job], None);
@@ -258,10 +250,10 @@ fn answer_commit(
 /// Answers an extended commit or settle. A transaction without writes has the commit number 0, and no position.
 fn answer_with_position(request: &Request<'_>, tx: WritePointer, position: Option<FeedPosition>, out: &mut Vec<u8>) {
     let answer = match position.filter(|position| position.csn.0 > 0) {
-        Some(position) => Answer::Committed(position.csn, position.to_string()),
-        None => Answer::Committed(CommitNumber(0), String::new()),
+        Some(position) => Found::CommittedAt(position.csn, position.to_string()),
+        None => Found::CommittedAt(CommitNumber(0), String::new()),
     };
-    request.answer_extended(&ExtendedReply::Transaction(Ok((tx, answer))), out);
+    request.answer(&Reply::Transaction(Ok((tx, answer))), out);
 }
 
 /// Gives a job the reply for an error. See [`step::fail`].
@@ -277,27 +269,23 @@ fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
     if request.op == TableOp::Overview {
         return answer_overview(request, &mut work.reply);
     }
-    let ExtendedCall { call, extension } = request.call();
-    let reply = match (call, &extension) {
-        (
-            Call::Follow(Follow { holder, cursor, action: FollowAction::Poll(wait_ms) }),
-            Extension::Consume(filter, options),
-        ) => {
-            return consume::answer_consume(host, request, (holder, cursor), (filter, options), wait_ms, work);
+    let reply = match request.call(&mut SpareKeys::default()) {
+        Call::Follow(asked) => {
+            return match &asked.action {
+                FollowAction::Consume(options) => consume::answer_consume(host, request, &asked, options, work),
+                FollowAction::Watch(watch) => consume::answer_watch(host, request, watch, work),
+                _ => follow::answer(host, request, &asked, work),
+            };
         }
-        (Call::Follow(Follow { action: FollowAction::Poll(wait_ms), .. }), Extension::Watch(watch)) => {
-            return consume::answer_watch(host, request, watch, wait_ms, work);
-        }
-        (Call::Follow(asked), _) => return follow::answer(host, request, &asked, extension.filter(), work),
-        (Call::Transaction(Step { target: Target::Open(tx), .. }), _) => match settle(host, tx, request) {
+        Call::Transaction(Step { target: Target::Open(tx), .. }) => match settle(host, tx, request) {
             Ok(csn) if request.op.is_extended() => match host.position_of_settled(csn) {
                 Ok(position) => return answer_with_position(request, tx, Some(position), &mut work.reply),
                 Err(error) => Reply::Transaction(Err(again(error))),
             },
             settled => Reply::Transaction(settled.map(|csn| (tx, Found::Committed(csn)))),
         },
-        (Call::Transaction(_), _) => unreachable!("a begin takes another lane"),
-        (Call::Tables, _) => match host.tables() {
+        Call::Transaction(_) => unreachable!("a begin takes another lane"),
+        Call::Tables => match host.tables() {
             Ok(mut tables) => {
                 if let Some(limited) = request.limited() {
                     tables.retain(|table| limited.may_list(table.name()));

@@ -3,8 +3,8 @@
 
 use seriatim_kv::Error;
 use seriatim_kv::hosted::{ConsumerWork, Host, WorkRequest, has_lost_position};
-use seriatim_wire::tables::extended::{Consume, Effect, ExtendedReply, Filter, FollowAnswer, Watch};
-use seriatim_wire::tables::{Failure, FailureKind, FeedReason};
+use seriatim_wire::tables::replies::{Effect, Followed, Reply};
+use seriatim_wire::tables::{Consume, Failure, FailureKind, FeedReason, Follow, Watch};
 
 use crate::follow::{audience, commit_for_reply, effect_of};
 use crate::job::{ClientRun, Request, Work};
@@ -14,16 +14,17 @@ use crate::{failure, waiting};
 pub(crate) fn answer_consume<'h>(
     host: &'h Host,
     request: &Request<'_>,
-    (name, cursor): (&str, &[u8]),
-    (filter, consume): (&Filter<'_>, &Consume<'_>),
-    wait_ms: u64,
+    asked: &Follow<'_>,
+    consume: &Consume<'_>,
     work: &mut Work<'h>,
 ) {
     let limited = request.limited();
     let start = work.start.as_ref().expect("a consumer's request has a begin");
     let idle_at = work.awaits.take().map(|awaited| awaited.after);
+    let Follow { holder: name, cursor, .. } = *asked;
+    let filter = asked.filter.as_ref().expect("only a follow with a filter is decoded as a consume");
     let audience = audience(filter, limited.as_ref());
-    let Consume { batch, ref rebuilt, .. } = *consume;
+    let Consume { wait_ms, batch, ref rebuilt, .. } = *consume;
     let run = work.run.as_mut().expect("a consumer's request has a begin");
     let found =
         host.consume(&WorkRequest { name, audience, start, batch, rebuilt, idle_at, cursor }, &mut run.attempts);
@@ -43,17 +44,15 @@ pub(crate) fn answer_consume<'h>(
     let mut delivered = Vec::with_capacity(commits.len() + 1);
     for commit in &commits {
         let effect = piece.map_or_else(|| effect_of(commit), Effect::Piece);
-        delivered.push((commit_for_reply(commit, work.wants_token_names), effect));
+        delivered.push(commit_for_reply(commit, Some(effect), work.wants_token_names));
     }
     if let Some(rows) = &copied {
-        delivered.push((commit_for_reply(rows, false), Effect::Copy));
+        delivered.push(commit_for_reply(rows, Some(Effect::Copy), false));
     }
-    let answer = FollowAnswer::Work(held.as_ref().map(|held| held.tx()), delivered);
+    let answer = Followed::Work(held.as_ref().map(|held| held.tx()), delivered);
     let ticket = ticket.unwrap_or_default();
-    request.answer_extended(
-        &ExtendedReply::Follow(ticket.as_bytes(), Ok((&host.marked(position).to_string(), answer))),
-        &mut work.reply,
-    );
+    request
+        .answer(&Reply::Follow(ticket.as_bytes(), Ok((&host.marked(position).to_string(), answer))), &mut work.reply);
     match held {
         Some(held) => {
             request.counts.begun.add(1);
@@ -80,17 +79,17 @@ fn too_large() -> Failure {
 }
 
 /// Puts a key's value into the reply if the client has not seen that value, or else makes the request wait.
-pub(crate) fn answer_watch(host: &Host, request: &Request<'_>, watch: &Watch<'_>, wait_ms: u64, work: &mut Work<'_>) {
+pub(crate) fn answer_watch(host: &Host, request: &Request<'_>, watch: &Watch<'_>, work: &mut Work<'_>) {
     let (value, position) = match host.value_and_position(watch.table, watch.key) {
         Ok(found) => found,
         Err(error) => return fail(host, request, work, &error, failure::of_error(host, &error)),
     };
     let is_unchanged = value.as_deref() == watch.seen;
-    if is_unchanged && waiting::wait(request, work, wait_ms, position, Some((watch.table, watch.key))) {
+    if is_unchanged && waiting::wait(request, work, watch.wait_ms, position, Some((watch.table, watch.key))) {
         return;
     }
-    let answer = FollowAnswer::Value(value.as_deref());
-    request.answer_extended(&ExtendedReply::Follow(&[], Ok(("", answer))), &mut work.reply);
+    let answer = Followed::Value(value.as_deref());
+    request.answer(&Reply::Follow(&[], Ok(("", answer))), &mut work.reply);
 }
 
 /// Both kinds of request can safely be repeated, so after a transient failure the client is told to send them again.

@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use seriatim_kv::hosted::Usage;
 use seriatim_net::{Count, Histogram};
-use seriatim_wire::tables::extended::Extension;
 use seriatim_wire::tables::jobs::{WorkerAction, WorkerCall};
 use seriatim_wire::tables::{Action, Call, Failure, FailureKind};
 
@@ -113,14 +112,13 @@ impl TableCounts {
     }
 
     /// The latency histogram for this type of request. The indices below are positions in [`REQUESTS`].
-    pub(crate) fn time_of(&self, call: &Call<'_>, extension: &Extension<'_>) -> &Histogram {
+    pub(crate) fn time_of(&self, call: &Call<'_>) -> &Histogram {
         let index = match call {
             Call::Transaction(step) => match step.action {
-                Action::Write if matches!(extension, Extension::Query(_)) => 3,
-                Action::Write => 0,
+                Action::Write | Action::Claim(_) | Action::Manage(_) | Action::Job(_) => 0,
                 Action::Get(_) => 1,
                 Action::Count(_) => 2,
-                Action::Scan(_) => 3,
+                Action::Scan(_) | Action::Query(_) => 3,
                 Action::Commit => 4,
                 Action::Abort => 5,
                 Action::Settle => 6,

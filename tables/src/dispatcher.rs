@@ -24,7 +24,6 @@ use seriatim_core::{SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
 use seriatim_kv::hosted::{Held, Host, ReadContext, Run};
 use seriatim_net::port::{Port, Service};
 use seriatim_net::{ConnectionId, Grant, Histogram};
-use seriatim_wire::tables::extended::{ExtendedCall, Extension};
 use seriatim_wire::tables::replies::{Found, Reply};
 use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, TableOp, Target};
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
@@ -99,8 +98,6 @@ struct Slot<'h> {
     run: Option<Box<ClientRun>>,
     /// The memory that the transaction took at its last reply, which is counted against the server's limit.
     bytes: usize,
-    /// The further memory that [`Dispatcher::leased_bytes`] counts.
-    leased_bytes: usize,
     /// The end of the transaction's timeout, after which the dispatcher aborts it.
     deadline: Instant,
     /// Whether the transaction's commit request is under way. The client can then no longer abort it.
@@ -145,7 +142,7 @@ pub(crate) struct Dispatcher<'h> {
     waiting_begins: WaitingBegins<'h>,
     idle_workers: IdleWorkers<'h>,
     waits: Waits,
-    /// Requests whose work is postponed because unread replies or large leases take too much memory.
+    /// Requests whose work is postponed because unread replies take too much memory.
     /// [`Dispatcher::tick`] returns these requests to their work queues once that memory is free.
     deferred: Vec<Job<'h>>,
     /// The conflict history of each transaction that is between a failed attempt and the client's retry.
@@ -166,9 +163,6 @@ pub(crate) struct Dispatcher<'h> {
     pending: usize,
     /// The memory of all open transactions and unanswered requests.
     bytes: usize,
-    /// The payloads of the large jobs whose leases have not committed yet. They are no part of `bytes`, because a job that
-    /// exceeds the limit would otherwise stay at the head of its queue for ever.
-    leased_bytes: usize,
 }
 
 /// The label that a client has sent, cut to [`LABEL_BYTES_MAX`]. An empty text means that there is no label.
@@ -204,24 +198,18 @@ impl Service for Dispatcher<'_> {
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
-        let mut extension = Extension::None;
-        let op;
-        let call;
-        if frame.op <= TableOp::Tables as u8 {
-            call = Call::decode_reusing(frame, &mut self.spare_keys)?;
-            op = call.op();
-        } else if let Some(extended_op) = TableOp::from_u8(frame.op).filter(|op| op.is_extended()) {
-            ExtendedCall { call, extension } = ExtendedCall::decode(frame)?;
-            op = extended_op;
-        } else if frame.op == TableOp::Worker as u8 {
-            return self.take_workers_request(connection, role, grant, frame, out);
-        } else {
-            return self.take_operators_request(connection, role, grant, frame, out);
-        }
-        let time = self.counts.time_of(&call, &extension);
+        let op = match TableOp::from_u8(frame.op) {
+            Some(TableOp::Worker) => return self.take_workers_request(connection, role, grant, frame, out),
+            Some(TableOp::Store | TableOp::Overview) | None => {
+                return self.take_operators_request(connection, role, grant, frame, out);
+            }
+            Some(op) => op,
+        };
+        let call = Call::decode_reusing(frame, &mut self.spare_keys)?;
+        let time = self.counts.time_of(&call);
         let mut request = self.new_request(Sender { connection, role, grant }, frame.id, op, time);
-        request.bytes = memory_for(&call, &extension, frame.body.len());
-        self.dispatch(request, &call, &extension, frame.body, out);
+        request.bytes = memory_for(&call, frame.body.len());
+        self.dispatch(request, &call, frame.body, out);
         self.spare_keys.reclaim(call);
         Ok(())
     }
@@ -287,7 +275,6 @@ impl<'h> Dispatcher<'h> {
             requests: 0,
             last_abort: None,
             open: 0,
-            leased_bytes: 0,
             pending: 0,
             bytes: 0,
         }
@@ -298,14 +285,7 @@ impl<'h> Dispatcher<'h> {
     }
 
     /// Writes the reply to a new request to `out`, or else queues the request.
-    fn dispatch(
-        &mut self,
-        mut request: Request<'h>,
-        call: &Call<'_>,
-        extension: &Extension<'_>,
-        body: &[u8],
-        out: &mut Vec<u8>,
-    ) {
+    fn dispatch(&mut self, mut request: Request<'h>, call: &Call<'_>, body: &[u8], out: &mut Vec<u8>) {
         let connection = request.connection;
         // A client's abort is answered at once. The sequencer is told afterwards.
         if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = *call
@@ -322,7 +302,7 @@ impl<'h> Dispatcher<'h> {
             return request.fail(needs_logged_database(), out);
         }
         if let Some(limited) = request.limited()
-            && let Err(refusal) = self.check_rights(limited, connection, call, extension)
+            && let Err(refusal) = self.check_rights(limited, connection, call)
         {
             return request.fail(refusal, out);
         }
@@ -333,17 +313,17 @@ impl<'h> Dispatcher<'h> {
             // A single read that is answered at once takes no memory and no transaction, so no limit applies to it.
             work.is_single = true;
             work.single = self.host.single_read_at_once(request.arrived);
-            if work.single.is_some() && self.answer_at_once(&request, step, extension, &mut work, out) {
+            if work.single.is_some() && self.answer_at_once(&request, step, &mut work, out) {
                 return;
             }
         }
-        if let Err(failure) = self.admit(&mut request, call, extension, &mut work) {
+        if let Err(failure) = self.admit(&mut request, call, &mut work) {
             return request.fail(failure, out);
         }
         if let Call::Transaction(step) = call
             && work.held.is_some()
             && work.lane == Lane::Begin
-            && self.answer_at_once(&request, step, extension, &mut work, out)
+            && self.answer_at_once(&request, step, &mut work, out)
         {
             return self.take_back(&request, &mut work);
         }
@@ -354,22 +334,16 @@ impl<'h> Dispatcher<'h> {
     }
 
     /// Fails, and ends the request's transaction, if the request needs a right that its token lacks.
-    fn check_rights(
-        &mut self,
-        limited: Limited<'_>,
-        connection: ConnectionId,
-        call: &Call<'_>,
-        extension: &Extension<'_>,
-    ) -> Result<(), Failure> {
+    fn check_rights(&mut self, limited: Limited<'_>, connection: ConnectionId, call: &Call<'_>) -> Result<(), Failure> {
         let Call::Transaction(Step { target: Target::Open(tx), .. }) = *call else {
-            return limited.check(call, extension);
+            return limited.check(call);
         };
         // `resume` does no work for such a request. It may be a repeated commit from before the token lost a right, and
         // a refusal would claim that the commit has not happened.
         if self.clients[&connection].transactions.get(&tx).is_none_or(Slot::is_taken) {
             return Ok(());
         }
-        limited.check(call, extension).inspect_err(|_| _ = self.remove(connection, tx))
+        limited.check(call).inspect_err(|_| _ = self.remove(connection, tx))
     }
 
     /// Whether a request is a read that may do without a transaction.
@@ -385,14 +359,13 @@ impl<'h> Dispatcher<'h> {
         &mut self,
         request: &Request<'h>,
         step: &Step<'_>,
-        extension: &Extension<'_>,
         work: &mut Work<'h>,
         out: &mut Vec<u8>,
     ) -> bool {
         if out.len() >= UNSENT_BYTES_MAX && matches!(step.action, Action::Get(_) | Action::Scan(_)) {
             return false;
         }
-        let stepper = Stepper { host: self.host, request, extension, lane: None, context: &mut self.context, out };
+        let stepper = Stepper { host: self.host, request, lane: None, context: &mut self.context, out };
         stepper.advance(step, work) == Progress::Answered
     }
 
@@ -402,15 +375,9 @@ impl<'h> Dispatcher<'h> {
 
     /// Prepares the work on a new request, which includes the choice of its work queue. Returns the failure for the
     /// client if the request would exceed the limit on unanswered requests, open transactions or memory.
-    fn admit(
-        &mut self,
-        request: &mut Request<'h>,
-        call: &Call<'_>,
-        extension: &Extension<'_>,
-        work: &mut Work<'h>,
-    ) -> Result<(), Failure> {
-        match extension {
-            Extension::Watch(_) => self.admit_wait(Wait::Key, work)?,
+    fn admit(&mut self, request: &mut Request<'h>, call: &Call<'_>, work: &mut Work<'h>) -> Result<(), Failure> {
+        match call {
+            Call::Follow(Follow { action: FollowAction::Watch(_), .. }) => self.admit_wait(Wait::Key, work)?,
             _ => self.check_pending(request)?,
         }
         if let Call::Transaction(Step { target: Target::Open(tx), action, .. }) = call
@@ -419,35 +386,36 @@ impl<'h> Dispatcher<'h> {
             return Ok(());
         }
         match call {
-            Call::Transaction(Step { target: Target::New(begin), action, writes }) => {
+            Call::Transaction(Step { target: Target::New(begin), action, writes, is_extended }) => {
                 if !work.is_single {
                     self.check_waiting_begins(request)?;
                 }
-                let only_begins = matches!(action, Action::Write) && writes.0.is_empty() && !request.op.is_extended();
+                let only_begins = matches!(action, Action::Write) && writes.0.is_empty() && !is_extended;
                 work.is_spare = only_begins && begin.run == 0 && begin.site == 0;
-                self.begin(request, begin, (action, extension), work)
+                self.begin(request, begin, action, work)
             }
             // A consumer makes its first copy of the tables in a transaction, which counts against the same limits as
             // any other transaction.
             Call::Follow(Follow { action: FollowAction::FirstCopy(timeout_ms), .. }) => {
                 let begin = Begin { timeout_ms: *timeout_ms, ..Begin::default() };
-                self.begin(request, &begin, (&Action::Write, &Extension::None), work)?;
+                self.begin(request, &begin, &Action::Write, work)?;
                 work.lane = Lane::Other;
                 Ok(())
             }
             _ => {
-                match extension {
+                let action = if let Call::Follow(follow) = call { Some(&follow.action) } else { None };
+                match action {
                     // The transaction begins anew whenever the request looks for work, and so joins no hot key's queue.
-                    Extension::Consume(_, consume) => {
-                        self.begin(request, &Begin { run: 0, ..consume.begin }, (&Action::Write, extension), work)?;
+                    Some(FollowAction::Consume(consume)) => {
+                        self.begin(request, &Begin { run: 0, ..consume.begin }, &Action::Write, work)?;
                     }
                     _ => self.check_memory(request, 0).map_err(again)?,
                 }
                 work.wants_token_names = self.clients[&request.connection].wants_token_names;
-                work.lane = match (call, extension) {
-                    (_, Extension::Consume(..)) => Lane::Consume,
-                    (_, Extension::Watch(_)) => Lane::WatchedKey,
-                    (Call::Follow(Follow { action: FollowAction::Poll(_), .. }), _) => Lane::Poll,
+                work.lane = match action {
+                    Some(FollowAction::Consume(_)) => Lane::Consume,
+                    Some(FollowAction::Watch(_)) => Lane::WatchedKey,
+                    Some(FollowAction::Poll(_)) => Lane::Poll,
                     _ => Lane::Other,
                 };
                 Ok(())
@@ -531,7 +499,7 @@ impl<'h> Dispatcher<'h> {
             work.lane = Lane::alone(self.host.is_logged());
         }
         let slot = self.client(connection).transactions.get_mut(&tx).expect("it was found");
-        slot.is_committing = *action == Action::Commit;
+        slot.is_committing = matches!(action, Action::Commit);
         request.taken = Some(tx);
         work.held = slot.held.take();
         work.run = slot.run.take();
@@ -563,7 +531,6 @@ impl<'h> Dispatcher<'h> {
     /// still under way, the abort is left to the end of that request.
     fn free(&mut self, connection: ConnectionId, slot: Slot<'h>) -> Origin {
         self.open -= 1;
-        self.leased_bytes -= slot.leased_bytes;
         self.subtract_bytes(connection, slot.bytes);
         if let Some(held) = slot.held {
             self.abort_later(held);
@@ -630,7 +597,7 @@ impl<'h> Dispatcher<'h> {
                 self.answer_without_job(job, port);
                 None
             }
-            Task::Request(job) if self.must_wait(&job, port) => {
+            Task::Request(job) if deferral::awaits_readers(&job, port) => {
                 self.deferred.push(*job);
                 None
             }
@@ -697,13 +664,11 @@ impl<'h> Dispatcher<'h> {
                 && let Some(held) = held.take()
             {
                 let tx = held.tx();
-                let leased_bytes = held.leased_bytes();
-                let bytes = held.bytes().saturating_sub(leased_bytes);
+                let bytes = held.bytes();
                 let deadline = held.deadline();
-                let slot = Slot { held: Some(held), run, bytes, leased_bytes, deadline, is_committing: false, origin };
+                let slot = Slot { held: Some(held), run, bytes, deadline, is_committing: false, origin };
                 client.transactions.insert(tx, slot);
                 self.open += 1;
-                self.leased_bytes += leased_bytes;
                 self.add_bytes(connection, bytes);
             } else if let Some(run) = run {
                 self.keep_for_retry(connection, *run);

@@ -15,9 +15,8 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, StoreName};
 use seriatim_kv::hosted::{Audience, FeedRights, Host};
 use seriatim_kv::{ChangeKind, Committed, Error, FollowOptions, Follower};
-use seriatim_wire::tables::extended::{Effect, ExtendedReply, Filter, FollowAnswer};
-use seriatim_wire::tables::replies::{Commit, Followed, Reply};
-use seriatim_wire::tables::{Failure, FailureKind, FeedReason, Follow, FollowAction, Write};
+use seriatim_wire::tables::replies::{Commit, Effect, Followed, Reply};
+use seriatim_wire::tables::{Failure, FailureKind, FeedReason, Filter, Follow, FollowAction, Write};
 
 use crate::failure::{self, again, invalid};
 use crate::job::{Request, Work};
@@ -109,14 +108,9 @@ pub(crate) fn audience<'a>(filter: &'a Filter<'a>, limited: Option<&'a Limited<'
 }
 
 /// Works on a consumer's request, and puts the reply into `work`. A poll that has found nothing and still has time to
-/// wait gets no reply yet, and waits for a new entry. Only an extended request has a `filter`.
-pub(crate) fn answer<'h>(
-    host: &'h Host,
-    request: &Request<'_>,
-    asked: &Follow<'_>,
-    filter: Option<&Filter<'_>>,
-    work: &mut Work<'h>,
-) {
+/// wait gets no reply yet, and waits for a new entry.
+pub(crate) fn answer<'h>(host: &'h Host, request: &Request<'_>, asked: &Follow<'_>, work: &mut Work<'h>) {
+    let filter = asked.filter.as_ref();
     let mut consumer = None;
     let result = act(host, asked, filter.unwrap_or(&Filter::default()), request.limited(), &mut consumer, work);
     if let FollowAction::Poll(wait_ms) = asked.action
@@ -131,22 +125,17 @@ pub(crate) fn answer<'h>(
     }
     let cursor = consumer.as_ref().map(Consumer::cursor).unwrap_or_default();
     let position = consumer.map(|consumer| consumer.follower.position().to_string()).unwrap_or_default();
-    let for_reply = |commit| commit_for_reply(commit, work.wants_token_names);
+    let for_reply = |commit| commit_for_reply(commit, filter.map(|_| effect_of(commit)), work.wants_token_names);
     let followed = match (&result, &work.held) {
         // Every request of a consumer can safely be repeated, so after a transient failure the client is told to send
         // it again.
         (Err(failure @ Failure { kind: FailureKind::Unavailable, is_retryable: true, .. }), _) => Err(again(failure)),
-        // Programs of earlier releases know this reason, and recover from it with a first copy.
+        // A follower without a filter cannot ask for such a commit, so its only way on is a first copy.
         (Err(Failure { kind: FailureKind::Feed(FeedReason::Cleared, at), message, .. }), _) if filter.is_none() => {
             Err(Failure::new(FailureKind::Feed(FeedReason::Gone, at.clone()), message))
         }
         (Err(failure), _) => Err(failure.clone()),
         (Ok(_), Some(held)) => Ok(Followed::Copy(held.tx())),
-        (Ok(commits), None) if filter.is_some() => {
-            let commits = commits.iter().map(|commit| (for_reply(commit), effect_of(commit))).collect();
-            let reply = ExtendedReply::Follow(cursor.as_bytes(), Ok((&position, FollowAnswer::Commits(commits))));
-            return request.answer_extended(&reply, &mut work.reply);
-        }
         (Ok(commits), None) => Ok(Followed::Commits(commits.iter().map(for_reply).collect())),
     };
     let reply = Reply::Follow(cursor.as_bytes(), followed.map(|followed| (position.as_str(), followed)));
@@ -189,7 +178,7 @@ fn act<'h>(
         }
     };
     let consumer = consumer.insert(opened);
-    match (asked.action, work.start.take()) {
+    match (&asked.action, work.start.take()) {
         (FollowAction::Poll(_), _) => return consumer.poll(audience, limited).map_err(failed),
         (FollowAction::Acknowledge(position), _) => {
             let position = position.parse().map_err(invalid)?;
@@ -216,7 +205,11 @@ pub(crate) fn effect_of(committed: &Committed) -> Effect<'_> {
 }
 
 /// Converts a commit from the feed into the protocol's form, which lists its changes and then its messages as writes.
-pub(crate) fn commit_for_reply(committed: &Committed, with_token_name: bool) -> Commit<'_> {
+pub(crate) fn commit_for_reply<'c>(
+    committed: &'c Committed,
+    effect: Option<Effect<'c>>,
+    with_token_name: bool,
+) -> Commit<'c> {
     let changes = committed.changes.iter().map(|change| match &change.kind {
         ChangeKind::Put(value) => Write::Put(&change.table, &change.key, value),
         ChangeKind::Delete => Write::Delete(&change.table, &change.key),
@@ -229,6 +222,7 @@ pub(crate) fn commit_for_reply(committed: &Committed, with_token_name: bool) -> 
         at_ms: committed.at_ms,
         label: committed.label.as_deref().unwrap_or_default(),
         writes: changes.chain(messages).collect(),
+        effect,
     };
     if with_token_name && let Some(name) = &committed.token_name {
         commit.add_token(name);

@@ -12,7 +12,6 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_kv::hosted::{Held, KeyOwner, Misses, Postponed, Run, SingleRead, Start};
 use seriatim_kv::jobs::JobKey;
 use seriatim_net::{ConnectionId, Grant, Histogram};
-use seriatim_wire::tables::extended::{ExtendedCall, ExtendedReply, Extension};
 use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::Reply;
 use seriatim_wire::tables::{Call, Failure, SpareKeys, TableOp};
@@ -194,11 +193,8 @@ impl<'h> SpareJobs<'h> {
 
 /// Estimates the bytes of memory that a request needs: its `Job`, its body, and the bookkeeping that its reads and
 /// writes may add to its transaction.
-pub(crate) fn memory_for(call: &Call<'_>, extension: &Extension<'_>, body_bytes: usize) -> usize {
-    let mut added_to_transaction = if let Call::Transaction(step) = call { Held::overhead_of(step) } else { 0 };
-    if let Extension::Query(parts) = extension {
-        added_to_transaction += Held::overhead_of_query(parts);
-    }
+pub(crate) fn memory_for(call: &Call<'_>, body_bytes: usize) -> usize {
+    let added_to_transaction = if let Call::Transaction(step) = call { Held::overhead_of(step) } else { 0 };
     size_of::<Job<'_>>() + body_bytes + added_to_transaction
 }
 
@@ -233,15 +229,8 @@ impl Request<'_> {
     }
 
     /// Decodes the request again. The decoded form borrows from `body`, and so cannot be stored beside it.
-    pub fn call(&self) -> ExtendedCall<'_> {
-        if self.op.is_extended() {
-            return ExtendedCall::decode(&self.frame()).expect("it was checked on arrival");
-        }
-        ExtendedCall { call: self.plain_call(&mut SpareKeys::default()), extension: Extension::None }
-    }
-
-    /// Like [`Request::call`] for a request that is not extended, with the allocation of an earlier request's keys.
-    pub fn plain_call(&self, spare_keys: &mut SpareKeys) -> Call<'_> {
+    /// A read takes over the allocation of an earlier request's keys.
+    pub fn call(&self, spare_keys: &mut SpareKeys) -> Call<'_> {
         Call::decode_reusing(&self.frame(), spare_keys).expect("it was checked on arrival")
     }
 
@@ -260,14 +249,6 @@ impl Request<'_> {
 
     fn frame(&self) -> Frame<'_> {
         Frame { op: self.op as u8, flags: 0, id: self.id, body: &self.body }
-    }
-
-    /// Like [`Request::answer`], for a result that only an extended request can get. Failures go to [`Request::fail`].
-    pub fn answer_extended(&self, reply: &ExtendedReply<'_>, out: &mut Vec<u8>) {
-        self.note_latency();
-        let mut frame = self.op.reply(out, self.id);
-        reply.put(frame.body());
-        frame.finish();
     }
 
     /// Encodes the reply to this request at the end of `out`, and records its latency and any failure in the metrics.

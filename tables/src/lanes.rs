@@ -28,8 +28,6 @@ const COMMIT_BATCHES_ON_SLOW_VOLUME: usize = 16;
 /// A thread that reads large values from an embedded store holds several copies of each. So a lane of such threads gets one
 /// for this many bytes of the server's buffer, but at least two.
 const BUFFER_BYTES_PER_READER: usize = 2 << 20;
-/// The lease of a large job takes as much memory as this many reads.
-const READERS_PER_LEASE: usize = 4;
 /// A lane for a store hangs if none of its batches has started within this time.
 const HANGS_AFTER: Duration = Duration::from_millis(100);
 /// The most begins that this server lets wait at the sequencer for one hot key. Each takes a thread. With two, the
@@ -64,8 +62,6 @@ pub(crate) enum Lane {
     /// Scans and queries that may read large values from an embedded store. Each has a thread to itself, and the
     /// number of these threads fits the memory.
     LargeScan,
-    /// Leases from queues that may have large jobs. Fewer of these run at a time, because a lease writes its job again.
-    LargeLease,
     /// Aborts that must not be delayed, and whose thread waits for the sequencer's answer.
     Abort,
     /// Polls, in which consumers read the change feed. Only a few run at a time, because one entry of the feed may have
@@ -117,7 +113,7 @@ impl Lane {
             }
             Lane::Fetch(_) => Limits { jobs_per_batch: 128, ..one_by_one(2, 8) },
             Lane::Queue => one_by_one(8, 64),
-            Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease => one_by_one(16, 64),
+            Lane::Alone | Lane::Store(_) | Lane::LargeScan => one_by_one(16, 64),
             Lane::Abort => one_by_one(16, 16),
             Lane::Poll => one_by_one(2, 2),
             Lane::Consume | Lane::WatchedKey => one_by_one(2, 8),
@@ -171,7 +167,7 @@ impl<J: Queued> Queue<J> {
     fn delays_begins(&self, now: Instant) -> bool {
         match self.lane {
             Lane::Commit | Lane::Begin => true,
-            Lane::Fetch(_) | Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease => {
+            Lane::Fetch(_) | Lane::Alone | Lane::Store(_) | Lane::LargeScan => {
                 self.running.is_empty() || self.running.iter().any(|batch| now < batch.since + HANGS_AFTER)
             }
             _ => false,
@@ -220,7 +216,6 @@ impl<J: Queued> Lanes<J> {
             let mut limits = lane.limits(self.is_embedded);
             let threads_max = match lane {
                 Lane::Store(Some(0)) | Lane::LargeScan if self.is_embedded => self.readers_max,
-                Lane::LargeLease => self.readers_max.div_ceil(READERS_PER_LEASE),
                 _ => usize::MAX,
             };
             limits.batches = limits.batches.min(threads_max);

@@ -13,9 +13,10 @@ use seriatim_core::text::{conflict_winner, quote, quote_key};
 use seriatim_kv::Error;
 use seriatim_kv::hosted::{FeedRights, is_internal_table};
 use seriatim_net::{Grant, NamePattern, Right, Rights};
-use seriatim_wire::tables::extended::{Extension, Part, Selector};
 use seriatim_wire::tables::jobs::{JobAction, JobStep, Report, Take, WorkerAction, WorkerCall, failed_table};
-use seriatim_wire::tables::{Action, Call, Conflict, Failure, FailureKind, Step, Write};
+use seriatim_wire::tables::{
+    Action, Call, Conflict, Failure, FailureKind, Follow, FollowAction, Part, Selector, Step, Write,
+};
 
 pub use self::injected_bugs::RightsCheck;
 
@@ -49,20 +50,17 @@ impl<'g> Limited<'g> {
     }
 
     /// Fails if the request names a table, a topic or a consumer for which the token lacks the right.
-    pub fn check(self, call: &Call<'_>, extension: &Extension<'_>) -> Result<(), Failure> {
-        self.check_extension(extension)?;
+    pub fn check(self, call: &Call<'_>) -> Result<(), Failure> {
         match call {
             Call::Transaction(step) => self.check_step(step),
-            // A follower without a consumer's name changes nothing, and gets only what the token may read.
-            Call::Follow(follow) if follow.holder.is_empty() => Ok(()),
-            Call::Follow(follow) => self.require(RightsCheck::Consumer, Right::Consumers, follow.holder),
+            Call::Follow(follow) => self.check_follow(follow),
             Call::Tables => Ok(()),
         }
     }
 
-    fn check_extension(self, extension: &Extension<'_>) -> Result<(), Failure> {
+    fn check_follow(self, follow: &Follow<'_>) -> Result<(), Failure> {
         // Without this check, a consumer would get nothing of a table or topic that it has named, and would not notice.
-        for selector in extension.filter().iter().flat_map(|filter| &filter.selectors) {
+        for selector in follow.filter.iter().flat_map(|filter| &filter.selectors) {
             match *selector {
                 Selector::Prefix(table, _) | Selector::Tuple(table, _) => {
                     self.require(RightsCheck::Selector, Right::Read, table)?
@@ -70,28 +68,18 @@ impl<'g> Limited<'g> {
                 Selector::Topic(topic) => self.require(RightsCheck::Selector, Right::Topics, topic)?,
             }
         }
-        match extension {
-            Extension::Query(parts) => {
-                for part in parts {
-                    match part {
-                        Part::Delete(_) => self.require(RightsCheck::DeleteRange, Right::Write, part.table())?,
-                        _ => self.require(RightsCheck::Query, Right::Read, part.table())?,
-                    }
-                }
-                Ok(())
+        match &follow.action {
+            FollowAction::Watch(watch) => self.require(RightsCheck::Watch, Right::Read, watch.table)?,
+            FollowAction::Consume(consume) => {
+                consume.rebuilt.iter().try_for_each(|table| self.require(RightsCheck::Rebuild, Right::Write, table))?;
             }
-            Extension::Manage(manage) => self.require(RightsCheck::Manage, Right::Write, manage.table),
-            Extension::Lease(lease) => self.check_queue(lease.queue, lease.attempts_max > 0),
-            Extension::Job(JobStep { queue, action: JobAction::Failed { .. } }) => {
-                self.require(RightsCheck::Lease, Right::Read, &failed_table(queue))
-            }
-            Extension::Job(JobStep { queue, action }) => self.check_queue(queue, matches!(action, JobAction::Retry(_))),
-            Extension::Watch(watch) => self.require(RightsCheck::Watch, Right::Read, watch.table),
-            Extension::Claim(_) => self.check_claim(),
-            Extension::Consume(_, consume) => {
-                consume.rebuilt.iter().try_for_each(|table| self.require(RightsCheck::Rebuild, Right::Write, table))
-            }
-            _ => Ok(()),
+            _ => {}
+        }
+        // A follower without a consumer's name changes nothing, and gets only what the token may read.
+        if follow.holder.is_empty() {
+            Ok(())
+        } else {
+            self.require(RightsCheck::Consumer, Right::Consumers, follow.holder)
         }
     }
 
@@ -143,6 +131,16 @@ impl<'g> Limited<'g> {
             Action::Get(keys) => self.require(RightsCheck::Get, Right::Read, keys.table),
             Action::Count(keys) => self.require(RightsCheck::Count, Right::Read, keys.table),
             Action::Scan(range) => self.require(RightsCheck::Scan, Right::Read, range.table),
+            Action::Query(parts) => parts.iter().try_for_each(|part| match part {
+                Part::Delete(_) => self.require(RightsCheck::DeleteRange, Right::Write, part.table()),
+                _ => self.require(RightsCheck::Query, Right::Read, part.table()),
+            }),
+            Action::Claim(_) => self.check_claim(),
+            Action::Manage(manage) => self.require(RightsCheck::Manage, Right::Write, manage.table),
+            Action::Job(JobStep { queue, action: JobAction::Failed { .. } }) => {
+                self.require(RightsCheck::Lease, Right::Read, &failed_table(queue))
+            }
+            Action::Job(JobStep { queue, action }) => self.check_queue(queue, matches!(action, JobAction::Retry(_))),
             Action::Write | Action::Commit | Action::Abort | Action::Settle => Ok(()),
         }
     }

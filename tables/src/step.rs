@@ -7,12 +7,11 @@
 use seriatim_core::WritePointer;
 use seriatim_kv::Error;
 use seriatim_kv::hosted::{Held, Host, Misses, Patience, ReadContext, Recalled, SingleRead};
-use seriatim_wire::tables::extended::{Answer, ExtendedReply, Extension, Part};
 use seriatim_wire::tables::jobs::{JobAction, JobStep};
 use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
-use seriatim_wire::tables::{Action, Step};
+use seriatim_wire::tables::{Action, Part, Step};
 
-use crate::job::{ClientRun, Request, Work};
+use crate::job::{Request, Work};
 use crate::lanes::Lane;
 use crate::rights::Limited;
 use crate::{consume, failure};
@@ -50,8 +49,6 @@ enum Outcome {
 pub(crate) struct Stepper<'a, 'h> {
     pub host: &'h Host,
     pub request: &'a Request<'h>,
-    /// The action that follows the step's writes, if the step's own action cannot name it.
-    pub extension: &'a Extension<'a>,
     /// The work queue from which this thread has taken the request. `None` in the server's loop.
     pub lane: Option<Lane>,
     pub context: &'a mut ReadContext,
@@ -91,14 +88,14 @@ impl<'h> Stepper<'_, 'h> {
     fn patience(&self) -> Patience {
         match self.lane {
             None => Patience::None,
-            Some(Lane::Alone | Lane::Store(_) | Lane::LargeScan | Lane::LargeLease) => Patience::Full,
+            Some(Lane::Alone | Lane::Store(_) | Lane::LargeScan) => Patience::Full,
             Some(_) => Patience::Little,
         }
     }
 
     /// Whether this thread may make calls to the stores for this request alone.
     fn may_read_stores(&self) -> bool {
-        matches!(self.lane, Some(Lane::Store(_) | Lane::LargeScan | Lane::LargeLease))
+        matches!(self.lane, Some(Lane::Store(_) | Lane::LargeScan))
     }
 
     /// Passes on a request that scans these tables.
@@ -109,7 +106,7 @@ impl<'h> Stepper<'_, 'h> {
 
     /// Adds a request's writes to its transaction, unless an earlier call has, and then does its action.
     fn transact(&mut self, step: &Step<'_>, work: &mut Work<'h>) -> Result<Outcome, Error> {
-        let Work { held, has_written, misses, run, is_spare, .. } = work;
+        let Work { held, has_written, misses, is_spare, .. } = work;
         let held: &mut Held<'h> = held.as_mut().expect("the caller has checked");
         let tx = held.tx();
         let lane_for_long_work = Lane::alone(self.host.is_logged());
@@ -138,66 +135,58 @@ impl<'h> Stepper<'_, 'h> {
                 let recalled = self.recall(tx, |context, result| held.scan_from_memory(range, context, result))?;
                 return Ok(recalled.unwrap_or_else(|| self.to_store_lane(held, [range.table])));
             }
-            Action::Write if !matches!(self.extension, Extension::None) => {
-                return self.extend(held, misses, run.as_deref());
-            }
+            Action::Query(parts) => return self.query(held, parts, misses),
+            Action::Claim(_) | Action::Manage(_) | Action::Job(_) => return self.change(step, held, misses),
             Action::Write | Action::Abort | Action::Settle => Found::Nothing,
         };
         Ok(self.answer(step, tx, found))
     }
 
-    /// Does the action of an extended step. Each such action may need a store, but a query and the finish of a
-    /// job are first tried from memory.
+    /// Answers a query, from memory if it can.
     #[inline(never)]
-    fn extend(&mut self, held: &mut Held<'h>, misses: &mut Misses, run: Option<&ClientRun>) -> Result<Outcome, Error> {
-        if !self.may_read_stores() {
-            let parts = match self.extension {
-                Extension::Query(parts) => parts,
-                Extension::Job(JobStep { queue, action: JobAction::Finish(receipt) }) => {
-                    return Ok(match held.finish_from_memory(queue, receipt, misses, self.context)? {
-                        Ok(()) => self.answer_extended(held.tx(), Answer::JobFound(true), false),
-                        Err(unanswered) => next_lane(unanswered, misses).unwrap_or(Outcome::GoesOn(Lane::Store(None))),
-                    });
-                }
-                Extension::Lease(lease) if held.may_have_large_values(lease.queue) => {
-                    return Ok(Outcome::GoesOn(Lane::LargeLease));
-                }
-                _ => return Ok(Outcome::GoesOn(Lane::Store(None))),
-            };
-            if self.lane.is_none() && self.out.len() >= UNSENT_BYTES_MAX {
-                return Ok(Outcome::GoesOn(Lane::Begin));
-            }
-            return Ok(match held.query_from_memory(parts, misses, self.context)? {
-                Ok(results) => self.answer_extended(held.tx(), Answer::Parts(results), false),
-                Err(unanswered) => next_lane(unanswered, misses)
-                    .unwrap_or_else(|| self.to_store_lane(held, parts.iter().map(Part::table))),
-            });
-        }
+    fn query(&mut self, held: &mut Held<'h>, parts: &[Part<'_>], misses: &mut Misses) -> Result<Outcome, Error> {
         let mut has_more = false;
-        let answer = match self.extension {
-            Extension::Query(parts) => {
-                let results = held.query(parts)?;
-                let finished = parts.iter().zip(&results).filter(|(part, result)| part.is_finished_by(result));
-                has_more = finished.count() < parts.len();
-                Answer::Parts(results)
+        let results = if self.may_read_stores() {
+            let results = held.query(parts)?;
+            let finished = parts.iter().zip(&results).filter(|(part, result)| part.is_finished_by(result));
+            has_more = finished.count() < parts.len();
+            results
+        } else if self.lane.is_none() && self.out.len() >= UNSENT_BYTES_MAX {
+            return Ok(Outcome::GoesOn(Lane::Begin));
+        } else {
+            match held.query_from_memory(parts, misses, self.context)? {
+                Ok(results) => results,
+                Err(unanswered) => {
+                    let next = next_lane(unanswered, misses);
+                    return Ok(next.unwrap_or_else(|| self.to_store_lane(held, parts.iter().map(Part::table))));
+                }
             }
-            Extension::Claim(claim) => {
-                held.claim(self.request.owner_of_keys(), claim)?;
-                Answer::Plain(Found::Nothing)
-            }
-            Extension::Manage(manage) => Answer::Managed(held.manage(manage)?),
-            Extension::Lease(lease) => {
-                Answer::Leased(held.lease(lease, run.is_some_and(|run| run.attempts.is_retry()))?)
-            }
-            Extension::Job(step) => held.act_on_queue(step)?,
-            _ => unreachable!("only a follow has any other extension"),
         };
-        Ok(self.answer_extended(held.tx(), answer, has_more))
+        self.request.answer(&Reply::Transaction(Ok((held.tx(), Found::Parts(results)))), self.out);
+        Ok(Outcome::Answered { has_more })
     }
 
-    fn answer_extended(&mut self, tx: WritePointer, answer: Answer, has_more: bool) -> Outcome {
-        self.request.answer_extended(&ExtendedReply::Transaction(Ok((tx, answer))), self.out);
-        Outcome::Answered { has_more }
+    /// Does a claim, a change of a whole table, or an action on a queue. Each may need a store, but the finish of a job is
+    /// first tried from memory.
+    #[inline(never)]
+    fn change(&mut self, step: &Step<'_>, held: &mut Held<'h>, misses: &mut Misses) -> Result<Outcome, Error> {
+        let found = match &step.action {
+            Action::Job(JobStep { queue, action: JobAction::Finish(receipt) }) if !self.may_read_stores() => {
+                if let Err(unanswered) = held.finish_from_memory(queue, receipt, misses, self.context)? {
+                    return Ok(next_lane(unanswered, misses).unwrap_or(Outcome::GoesOn(Lane::Store(None))));
+                }
+                Found::JobFound(true)
+            }
+            _ if !self.may_read_stores() => return Ok(Outcome::GoesOn(Lane::Store(None))),
+            Action::Claim(claim) => {
+                held.claim(self.request.owner_of_keys(), claim)?;
+                Found::Nothing
+            }
+            Action::Manage(manage) => Found::Managed(held.manage(manage)?),
+            Action::Job(on_queue) => held.act_on_queue(on_queue)?,
+            _ => unreachable!("the caller does all other actions"),
+        };
+        Ok(self.answer(step, held.tx(), found))
     }
 
     /// Works on a read that has a snapshot but no transaction. If the read turns out to need a transaction, it starts

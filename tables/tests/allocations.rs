@@ -50,7 +50,7 @@ fn cached_get_allocates_nothing() {
     let (mut peer, get) = (served.connect(), Get(keys("t", &["a"])));
     peer.write(&[Put("t", b"a", b"1")]).unwrap();
     peer.read(get.clone());
-    let call = Call::Transaction(Step { target: once(), writes: Writes::default(), action: get.clone() });
+    let call = Call::Transaction(Step::new(once(), Writes::default(), get.clone()));
     let mut requests = Vec::new();
     for id in 0..GETS {
         let mut frame = call.op().request(&mut requests, id);

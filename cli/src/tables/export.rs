@@ -120,8 +120,9 @@ fn export(args: &ExportArgs) -> Outcome {
     let view = if unpacked.is_some() { transfer::view_of_moment(&db)? } else { transfer::lasting_view(&db)? };
     let owner = if unpacked.is_some() { "the chosen moment" } else { "the database" };
     let all = choose_tables(transfer::all_tables(&db)?, &selection, owner)?;
+    let kinds = all.iter().map(|table| Kind::at(&view, table)).collect::<Result<Vec<_>, _>>()?;
     // An export of some keys does not tell whether a table is empty.
-    let empty = if selection.keys == Keys::All { empty_with_kind(&view, &all)? } else { Vec::new() };
+    let empty = if selection.keys == Keys::All { empty_with_kind(&view, &all, &kinds)? } else { Vec::new() };
     let may_have_expiring_keys =
         all.iter().any(|table| table.time_to_live().is_some()) || transfer::may_have_expiring_keys(&db, &view)?;
     let lead = match &unpacked {
@@ -130,7 +131,7 @@ fn export(args: &ExportArgs) -> Outcome {
         None => args.clock.measure_lead(&db, client.as_ref())??,
     };
     lead.warn();
-    let tables = Tables { view, all, keys: selection.keys.clone(), empty, may_have_expiring_keys, lead, holder };
+    let tables = Tables { view, all, kinds, keys: selection.keys.clone(), empty, may_have_expiring_keys, lead, holder };
     let stored = db.tables()?;
     for table in tables.all.iter().filter(|table| !table.is_counters() && !stored.contains(table)) {
         tracing::warn!(
@@ -209,9 +210,9 @@ impl Report {
 }
 
 /// The indices of the tables that have no row to carry their kind. A plain one needs none: its first write creates it again.
-fn empty_with_kind(view: &View, all: &[Table]) -> Result<Vec<usize>, seriatim_kv::Error> {
+fn empty_with_kind(view: &View, all: &[Table], kinds: &[Kind]) -> Result<Vec<usize>, seriatim_kv::Error> {
     let mut empty = Vec::new();
-    for (at, table) in all.iter().enumerate().filter(|(_, table)| Kind::of(table) != Kind::Plain) {
+    for (at, table) in all.iter().enumerate().filter(|(at, _)| kinds[*at] != Kind::Plain) {
         if transfer::is_empty(view, table)? {
             empty.push(at);
         }
@@ -223,6 +224,8 @@ fn empty_with_kind(view: &View, all: &[Table]) -> Result<Vec<usize>, seriatim_kv
 struct Tables {
     view: View,
     all: Vec<Table>,
+    /// The kind of each of them.
+    kinds: Vec<Kind>,
     keys: Keys,
     /// As [`empty_with_kind`] gives them.
     empty: Vec<usize>,
@@ -265,7 +268,7 @@ impl Tables {
     ) -> Result<(), Box<dyn Error>> {
         let (mut progress, mut rows) = (Progress::new(), 0);
         for (at, table) in self.all.iter().enumerate() {
-            let (kind, name) = (Kind::of(table), table.name());
+            let (kind, name) = (self.kinds[at], table.name());
             // Without a kind, a row with a blank name could pass for an empty line.
             let kind_text =
                 if kind == Kind::Plain && !name.trim().is_empty() { String::new() } else { kind.to_string() };
@@ -285,7 +288,7 @@ impl Tables {
             })?;
         }
         for &at in &self.empty {
-            let (table, kind) = (self.all[at].name().as_bytes(), Kind::of(&self.all[at]).to_string());
+            let (table, kind) = (self.all[at].name().as_bytes(), self.kinds[at].to_string());
             each(
                 at,
                 &Line { table, kind: kind.as_bytes(), key: &[], value: &[], is_empty_table: true, expires_ms: None },
@@ -343,7 +346,8 @@ fn write(
     out: impl Write,
 ) -> Result<(Report, Digest), Box<dyn Error>> {
     let (mut out, mut digest, mut text, mut bytes) = (BufWriter::new(out), Digest::default(), Vec::new(), 0);
-    let mut reports: Vec<_> = tables.all.iter().map(|table| TableRows::of(table, 0)).collect();
+    let mut reports: Vec<_> =
+        tables.all.iter().zip(&tables.kinds).map(|(table, kind)| TableRows::of(table, *kind, 0)).collect();
     let has_hex_name = tables.all.iter().any(|table| !csv::is_inert(table.name()));
     let has_deadlines = format == FileFormat::Csv && tables.has_deadlines()?;
     let is_needed = [has_hex_name, !tables.empty.is_empty(), has_deadlines];

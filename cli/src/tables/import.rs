@@ -35,6 +35,7 @@ use self::report::{Compared, Found, Named, Report};
 use self::source::{Source, SourceArgs};
 use self::spool::Spool;
 use self::targets::{TableArgs, Targets};
+use super::jobs::declare_queues;
 use super::rows::columns::{Each, Part};
 use super::rows::kind::TableRows;
 
@@ -120,6 +121,7 @@ fn import(args: &ImportArgs) -> Outcome {
         return Err(format!("{}. Nothing was written", load::refusal(&found.different)).into());
     }
     if !args.dry_run {
+        declare_queues(&db, targets.with_kinds())?;
         targets.create_empty()?;
         let started = Instant::now();
         found = load.run(Step::Write).map_err(|error| match is_mismatch(&*error) {
@@ -204,7 +206,8 @@ fn count(
         }
         progress.bar("sorting", report.rows, || None);
     }
-    report.tables = targets.tables().iter().zip(counts).map(|(table, rows)| TableRows::of(table, rows)).collect();
+    report.tables =
+        targets.with_kinds().zip(counts).map(|((table, kind), rows)| TableRows::of(table, kind, rows)).collect();
     if args.duplicates == Duplicates::Refuse && report.duplicates.count > 0 {
         return Err(format!(
             "{} repeats {}: correct it, or choose with --duplicates first or --duplicates last. Nothing was written",

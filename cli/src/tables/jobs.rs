@@ -12,8 +12,8 @@ use serde_json::json;
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, note, stdout_result};
 use seriatim_core::text::quote;
 use seriatim_database::stores::{DatabaseArgs, History, fail_on_mismatch, require_database};
-use seriatim_kv::Db;
 use seriatim_kv::hosted::{Accuracy, Host, QueueSize};
+use seriatim_kv::{Db, Table};
 use seriatim_net::{Clock, SystemClock};
 use seriatim_values::bytes::Bytes;
 use seriatim_values::format::{duration, utc};
@@ -21,6 +21,7 @@ use seriatim_wire::tables::jobs::{GivenUpJob, JobAction, JobId, failed_table};
 
 use super::entries::shown;
 use super::manage::nonempty_name;
+use super::rows::kind::Kind;
 use crate::top::tables::rows_text;
 
 #[derive(Subcommand)]
@@ -126,6 +127,22 @@ fn host_of(db: Db) -> Result<Host, Box<dyn Error>> {
     Ok(Host::new(db.with_label("seriatim tables"))?)
 }
 
+/// Declares those of the tables whose kind is that of a queue. Returns whether one of them was no queue before.
+pub(super) fn declare_queues<'t>(
+    db: &Db,
+    tables: impl IntoIterator<Item = (&'t Table, Kind)>,
+) -> Result<bool, Box<dyn Error>> {
+    let queues = Vec::from_iter(tables.into_iter().filter(|(_, kind)| *kind == Kind::Queue));
+    if queues.is_empty() {
+        return Ok(false);
+    }
+    let (host, mut has_changed) = (host_of(db.clone())?, false);
+    for (table, _) in queues {
+        has_changed |= host.declare_queue(table.name())?;
+    }
+    Ok(has_changed)
+}
+
 fn open_for_reading(database: &DatabaseArgs) -> Result<Host, Box<dyn Error>> {
     host_of(database.place()?.open_for_reading()?.db)
 }
@@ -164,7 +181,7 @@ fn list(ListArgs { database, output }: &ListArgs) -> Outcome {
 
 fn write_queues(out: &mut dyn Write, queues: &[ListedQueue<'_>]) -> io::Result<()> {
     if queues.is_empty() {
-        note!("no queue has jobs");
+        note!("there is no queue");
         return Ok(());
     }
     writeln!(out, "{:<24}  {:>10}  {:>12}  {:>10}", "queue", "jobs", "oldest due", "given up")?;

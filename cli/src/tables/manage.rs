@@ -9,6 +9,7 @@ use seriatim_core::text::quote;
 use seriatim_database::stores::{DatabaseArgs, History, fail_on_mismatch, require_database};
 use seriatim_kv::{Db, StoreName, transfer};
 
+use super::jobs::declare_queues;
 use super::rows::kind::{Kind, table_name};
 use crate::confirm::ConfirmArgs;
 
@@ -44,7 +45,7 @@ struct TableArgs {
 pub struct CreateArgs {
     #[command(flatten)]
     table: TableArgs,
-    /// Kind of the table: plain, counters, or a time to live such as ttl=30m
+    /// Kind of the table: plain, counters, queue, or a time to live such as ttl=30m
     #[arg(long, value_name = "KIND", default_value = "plain")]
     kind: Kind,
 }
@@ -107,7 +108,8 @@ pub fn run(command: &ManageCommand) -> Outcome {
 }
 
 fn create(CreateArgs { table, kind }: &CreateArgs) -> Outcome {
-    let is_created = open(&table.database, History::Maintained)?.create_table(&kind.table(&table.name))?;
+    let (db, new) = (open(&table.database, History::Maintained)?, kind.table(&table.name));
+    let is_created = if *kind == Kind::Queue { declare_queues(&db, [(&new, *kind)])? } else { db.create_table(&new)? };
     let done = if is_created { "created" } else { "nothing was done: there is already" };
     table.report(is_created, &format!("{done} table {} ({kind})", quote(&table.name)))
 }

@@ -46,6 +46,7 @@ use super::import::load::{Command, Duplicates, Existing, Load, Step};
 use super::import::report::{Found, Named};
 use super::import::spool::Spool;
 use super::import::targets::name;
+use super::jobs::declare_queues;
 use super::restore::MOMENT_HELP;
 use super::restore::moment::{AsOf, DatedSource};
 use super::restore::unpacked::Unpacked;
@@ -133,6 +134,8 @@ struct Wanted {
     as_of: AsOf,
     /// The tables with the kinds that the database has for them now.
     tables: Vec<Table>,
+    /// The kinds that they had at the moment.
+    earlier_kinds: Vec<Kind>,
     rows: Spool,
     counts: Vec<TableRows>,
     expired: Named,
@@ -161,7 +164,7 @@ fn put_back(args: &PutBackArgs) -> Outcome {
             (read_wanted(args, &mut excerpt, Some(&proof), &selection, &db)?, Some(proof))
         }
     };
-    let Wanted { as_of, tables, rows, counts, expired } = wanted;
+    let Wanted { as_of, tables, earlier_kinds, rows, counts, expired } = wanted;
     let unknown = proof.as_ref().map(|proof| proof.unknown_keys(&db, &tables, args.overwrite)).transpose()?;
 
     let load = Load {
@@ -182,6 +185,9 @@ fn put_back(args: &PutBackArgs) -> Outcome {
         };
         Ok((found, newer))
     };
+    if !args.dry_run {
+        declare_queues(&db, tables.iter().zip(earlier_kinds))?;
+    }
     let started = Instant::now();
     let (found, deleted) =
         if args.dry_run { pass(&load, Step::Check)? } else { pass(&load, Step::Write).map_err(cut_off)? };
@@ -275,8 +281,14 @@ fn read_wanted(
     let now = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
     let lead = lead_of_backup(args, &unpacked, db)?;
     let rows = Spool::new(&temp_dir_or_default(args.temp_dir.as_deref()))?;
-    let mut wanted =
-        Wanted { as_of: unpacked.as_of, tables: Vec::new(), rows, counts: Vec::new(), expired: Named::default() };
+    let mut wanted = Wanted {
+        as_of: unpacked.as_of,
+        tables: Vec::new(),
+        earlier_kinds: Vec::new(),
+        rows,
+        counts: Vec::new(),
+        expired: Named::default(),
+    };
     let mut progress = Progress::new();
     let mut is_proven = proven_by(proof);
     for (index, earlier) in earlier_tables.iter().enumerate() {
@@ -304,7 +316,8 @@ fn read_wanted(
             progress.bar("sorting", count, || None);
             Ok(wanted.rows.push(index, &entry.key, &entry.value, expires_ms, 0)?)
         })?;
-        wanted.counts.push(TableRows::of(&table, count));
+        wanted.counts.push(TableRows::of(&table, Kind::at(&db.snapshot()?, &table)?, count));
+        wanted.earlier_kinds.push(Kind::at(&view, earlier)?);
         wanted.tables.push(table);
     }
     wanted.rows.finish()?;

@@ -89,11 +89,24 @@ fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
 }
 
-/// Writes jobs as plain rows, so that they can have any time.
-fn put_jobs(db: &Tables, table: &str, due_ms: u64, count: u64) {
-    let attempts = u64::from(table.ends_with(".failed"));
-    let key = |index| tuple::pack((due_ms + index, 1_000_000_000 + index, 0u32, attempts));
-    db.run(|tx| (0..count).try_for_each(|index| tx.put(table, key(index), "payload"))).unwrap();
+/// Imports rows of this kind with these keys.
+fn import(server: &Observed, table: &str, kind: &str, keys: impl IntoIterator<Item = Vec<u8>>) {
+    let line = |key: Vec<u8>| {
+        let key = String::from_iter(key.iter().map(|byte| format!("{byte:02x}")));
+        format!("{}\n", json!({ "table": table, "kind": kind, "key_hex": key, "value": "payload" }))
+    };
+    let file = tempfile::Builder::new().suffix(".jsonl").tempfile().unwrap();
+    fs::write(&file, String::from_iter(keys.into_iter().map(line))).unwrap();
+    server.run(&format!("tables import {} --addr {}", file.path().display(), server.address)).prints(0, "");
+}
+
+fn job_keys(due_ms: u64, count: u64, attempts: u64) -> impl Iterator<Item = Vec<u8>> {
+    (0..count).map(move |index| tuple::pack((due_ms + index, 1_000_000_000 + index, 0u32, attempts)))
+}
+
+/// Writes jobs that are given up as plain rows, so that they can have any time.
+fn put_failed_jobs(db: &Tables, due_ms: u64, count: u64) {
+    db.run(|tx| job_keys(due_ms, count, 1).try_for_each(|key| tx.put("mails.failed", key, "payload"))).unwrap();
 }
 
 fn jobs(server: &Observed, words: &str) -> Ended {
@@ -132,11 +145,11 @@ fn given_up_jobs_are_listed_retried_and_cancelled() {
     assert_eq!(json_lines(&retried), [expected]);
     let again = Worker::connect(&server, HOUR_MS).take();
     assert_eq!((again.id.as_str(), again.attempt), (alice.as_str(), 1));
-    put_jobs(&server.open(None), "mails.failed", began_ms, 1);
+    put_failed_jobs(&server.open(None), began_ms, 1);
     let unrecorded = tuple::pack((began_ms, 1_u64 << 62, 0, 1));
     server.open(None).put("mails.failed", unrecorded, "payload").unwrap();
     let waiting = tuple::pack((began_ms + HOUR_MS, 1_u64 << 62, 1, 1));
-    server.open(None).put("mails", waiting, "payload").unwrap();
+    import(&server, "mails", "plain", [waiting]);
     jobs(&server, &format!("cancel mails 1000000000-0 {0}-0 {0}-1", 1_u64 << 62)).prints(0, "cancelled 3 jobs");
     jobs(&server, "retry mails 17").fails(2, "two numbers joined by");
     jobs(&server, "retry mails").fails(2, "ID");
@@ -152,6 +165,66 @@ fn given_up_jobs_are_listed_retried_and_cancelled() {
     assert_eq!(*queues, json!([mails]));
     stopped(&format!("cancel mails {alice} {bob}")).prints(0, "cancelled 2 jobs");
     stopped(&format!("cancel mails {bob}")).prints(3, "cancelled 0 jobs");
+}
+
+#[test]
+fn two_exports_give_a_job_once_with_or_without_their_kind() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--dev");
+    let export = || server.run(&format!("tables export --table mails --addr {}", server.address)).prints(0, "");
+    server.open(None).enqueue("mails", "pay 25").unwrap();
+    let night = export();
+    let job = Worker::connect(&server, 1).take();
+    let morning = export();
+    assert!(night != morning && night.contains(r#""kind":"queue","#), "{night}");
+
+    for kind in [r#""kind":"queue","#, ""] {
+        let target = Observed::start(home.path(), "--dev");
+        for rows in [&night, &morning] {
+            fs::write(home.path().join("rows.jsonl"), rows.replace(r#""kind":"queue","#, kind)).unwrap();
+            target.run(&format!("tables import rows.jsonl --existing keep --addr {}", target.address)).prints(0, "");
+        }
+        assert_eq!(Worker::connect(&target, HOUR_MS).take().id, job.id);
+        assert_eq!(target.open(None).count(&Selection::table("mails")).unwrap(), 1, "{kind}");
+    }
+}
+
+#[test]
+fn import_keeps_jobs_and_rows_apart() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--dev");
+    let db = server.open(None);
+    db.enqueue("mails", "job").unwrap();
+    db.put("users", "alice", "no job").unwrap();
+    let run = |words: &str| server.run(&format!("tables {words} --addr {}", server.address));
+    for (table, other) in [("mails", "users"), ("users", "mails")] {
+        run(&format!("export --table {table} --to {table}.jsonl")).prints(0, "");
+        run(&format!("import {table}.jsonl --table {other}")).fails(1, "is no job");
+        assert_eq!(db.count(&Selection::table(other)).unwrap(), 1);
+    }
+    let job = json_lines(&fs::read_to_string(home.path().join("mails.jsonl")).unwrap()).remove(0);
+    let expiring =
+        json!({ "table": "mails", "key_hex": job["key_hex"], "value": "job", "expires_ms": now_ms() + HOUR_MS });
+    fs::write(home.path().join("expiring.jsonl"), format!("{expiring}\n")).unwrap();
+    run("import expiring.jsonl --existing overwrite").fails(1, "must not expire");
+    run("empty mails --yes").prints(0, "");
+    run("export --table mails").prints(0, r#"{"table":"mails","kind":"queue","empty":true}"#);
+}
+
+#[test]
+fn dropped_queue_is_put_back_and_keeps_its_kind_in_a_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--data shop");
+    let db = server.open(None);
+    let run = |words: &str| server.run(&format!("tables {words} --addr {}", server.address));
+    db.enqueue("mails", "job").unwrap();
+    let moment = db.follow(FollowOptions::default()).unwrap().position();
+    run("drop mails --yes").prints(0, "");
+    run("backup --to backup").prints(0, "");
+    run(&format!("put-back --table mails --at {moment}")).prints(0, "put back 1 of 1 rows");
+    assert_eq!(Worker::connect(&server, HOUR_MS).take().payload, b"job");
+    run("backup --to backup").prints(0, "");
+    server.run("tables export --backup backup --table mails").prints(0, r#""kind":"queue""#);
 }
 
 #[test]
@@ -258,8 +331,9 @@ fn queue_without_workers_may_have_the_name_of_a_failed_table() {
 fn retry_of_all_takes_each_job_once_beside_a_worker() {
     let home = tempfile::tempdir().unwrap();
     let server = Observed::start(home.path(), "--dev");
+    server.run(&format!("tables create mails --kind queue --addr {}", server.address)).prints(0, "(queue)");
     // The keys of jobs that are given up again lie between these two groups, and so ahead of the command.
-    put_jobs(&server.open(None), "mails.failed", now_ms() - HOUR_MS, 600);
+    put_failed_jobs(&server.open(None), now_ms() - HOUR_MS, 600);
     let last = tuple::pack((now_ms() + 2 * HOUR_MS, 2_000_000_000u64, 0u32, 1u64));
     server.open(None).put("mails.failed", last, "payload").unwrap();
     let is_over = AtomicBool::new(false);
@@ -310,7 +384,7 @@ fn queues_without_workers_are_in_the_metrics_after_a_restart() {
         let counter = |name| metrics.get(&format!("seriatim_tables_queue_{name}_total{{queue=\"mails\"}}"));
         ["failed_attempts", "given_up_jobs"].map(counter) == [Some(&1.0); 2]
     });
-    put_jobs(&server.open(None), "reports", now_ms() - HOUR_MS, 3);
+    import(&server, "reports", "queue", job_keys(now_ms() - HOUR_MS, 3, 0));
     server.open(None).put("users", "alice", "no job").unwrap();
     drop(server);
 

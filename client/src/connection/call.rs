@@ -7,11 +7,10 @@ use seriatim_types::{
     BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Full, HotId, Priority, Snapshot, Status,
     Submission, WritePointer,
 };
-use seriatim_wire::tables::extended::{Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer};
 use seriatim_wire::tables::jobs::WorkerCall;
 use seriatim_wire::tables::replies::{Followed, Reply};
 use seriatim_wire::tables::store_calls::StorePiece;
-use seriatim_wire::tables::{self, Begin, Follow, FollowAction, TableOp};
+use seriatim_wire::tables::{self, Begin, Consume, Filter, Follow, FollowAction, TableOp};
 use seriatim_wire::{
     BatchReply, BatchRequest, Block, ErrorCode, Fenced, ImageRequest, ListRequest, Members, MembersChange,
     MembersRefusal, Op, Queue, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
@@ -57,7 +56,6 @@ pub(crate) enum Call<'c> {
     Batch(&'c BatchRequest<'c>),
     Feed(&'c FeedRequest),
     Table(&'c tables::Call<'c>),
-    ExtendedTable(&'c ExtendedCall<'c>),
     Worker(&'c WorkerCall<'c>),
     StorePiece(&'c StorePiece<'c>),
     Overview,
@@ -116,7 +114,6 @@ impl Call<'_> {
             Call::Batch(batch) => session.batch(batch),
             Call::Feed(request) => session.feed(request)?,
             Call::Table(call) => session.table(call),
-            Call::ExtendedTable(call) => session.extended_table(call),
             Call::Worker(call) => session.worker(call),
             Call::StorePiece(piece) => session.store_piece(piece),
             Call::Overview => session.overview(),
@@ -200,7 +197,7 @@ impl Done {
             }
             Done::Table(TableOp::Follow, body) => {
                 // No other result has the layout of a first copy.
-                let copy = Follow { holder: "", cursor: &[], action: FollowAction::FirstCopy(0) };
+                let copy = Follow::new("", &[], FollowAction::FirstCopy(0));
                 match Reply::decode(&tables::Call::Follow(copy), body) {
                     Ok(Reply::Follow(_, Ok((_, Followed::Copy(tx))))) => Some(tx),
                     _ => None,
@@ -208,15 +205,11 @@ impl Done {
             }
             Done::Table(TableOp::ExtendedFollow, body) => {
                 // A first copy has the layout of work without commits. Only the result of a watch has no position.
-                let call = tables::Call::Follow(Follow { holder: "", cursor: &[], action: FollowAction::Poll(0) });
-                let extension = Extension::Consume(
-                    Filter::default(),
-                    Consume { begin: Begin::default(), batch: 1, rebuilt: Vec::new() },
-                );
-                match ExtendedReply::decode(&ExtendedCall { call, extension }, body) {
-                    Ok(ExtendedReply::Follow(_, Ok((position, FollowAnswer::Work(tx, _))))) => {
-                        tx.filter(|_| !position.is_empty())
-                    }
+                let consume = Consume { begin: Begin::default(), wait_ms: 0, batch: 1, rebuilt: Vec::new() };
+                let follow =
+                    Follow { filter: Some(Filter::default()), ..Follow::new("", &[], FollowAction::Consume(consume)) };
+                match Reply::decode(&tables::Call::Follow(follow), body) {
+                    Ok(Reply::Follow(_, Ok((position, Followed::Work(tx, _))))) => tx.filter(|_| !position.is_empty()),
                     _ => None,
                 }
             }
@@ -296,26 +289,32 @@ pub(crate) enum Failure {
 
 #[cfg(test)]
 mod tests {
-    use seriatim_wire::tables::extended::Effect;
     use seriatim_wire::tables::replies::Commit;
+    use seriatim_wire::tables::replies::Effect;
 
     use super::*;
 
     #[test]
     fn only_work_and_first_copies_of_a_follow_are_orphans() {
         let (tx, position) = (WritePointer(7), "0000000000000001:1");
-        let commits =
-            vec![(Commit { position: position.into(), tx, at_ms: 0, label: "", writes: Vec::new() }, Effect::Writes)];
+        let commits = vec![Commit {
+            position: position.into(),
+            tx,
+            at_ms: 0,
+            label: "",
+            writes: Vec::new(),
+            effect: Some(Effect::Writes),
+        }];
         for (position, answer, orphan) in [
-            (position, FollowAnswer::Work(Some(tx), commits.clone()), Some(tx)),
-            (position, FollowAnswer::Copy(tx), Some(tx)),
-            (position, FollowAnswer::Work(None, Vec::new()), None),
-            (position, FollowAnswer::Commits(commits), None),
+            (position, Followed::Work(Some(tx), commits.clone()), Some(tx)),
+            (position, Followed::Copy(tx), Some(tx)),
+            (position, Followed::Work(None, Vec::new()), None),
+            (position, Followed::Commits(commits), None),
             // This value takes as many bytes as a pointer.
-            ("", FollowAnswer::Value(Some(b"123456")), None),
+            ("", Followed::Value(Some(b"123456")), None),
         ] {
             let mut body = Vec::new();
-            ExtendedReply::Follow(b"", Ok((position, answer))).put(&mut body);
+            Reply::Follow(b"", Ok((position, answer))).put(&mut body);
             assert_eq!(Done::Table(TableOp::ExtendedFollow, body).orphan(), orphan);
         }
     }

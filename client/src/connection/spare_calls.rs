@@ -27,7 +27,7 @@ impl Link {
             label: options.label.as_deref().unwrap_or_default(),
             ..Begin::default()
         };
-        let step = Step { target: Target::New(begin), writes: Writes::default(), action: Action::Write };
+        let step = Step::new(Target::New(begin), Writes::default(), Action::Write);
         let call = tables::Call::Transaction(step);
         let Some(request) = self.queue_unawaited(&mut state, Call::Table(&call)) else { return };
         state.waiters.spares.asked.insert(request, options.clone());

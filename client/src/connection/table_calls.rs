@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use seriatim_types::WritePointer;
 use seriatim_types::feed::FeedPosition;
-use seriatim_wire::tables::extended::{Answer, ExtendedCall, ExtendedReply, Extension};
 use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::{Found, Reply};
-use seriatim_wire::tables::{self, Action, FailureKind, Follow, FollowAction, Step, Target, Writes};
+use seriatim_wire::tables::{self, Action, Consume, FailureKind, Follow, FollowAction, Step, Target, Watch, Writes};
 use seriatim_wire::{DecodeError, ErrorCode};
 
 use crate::connection::call::{Call, Done, Failure};
@@ -30,31 +29,11 @@ pub(crate) fn ask<T>(
     deadline: Deadline,
     mut take: impl FnMut(Reply<'_>) -> Taken<T>,
 ) -> Result<T, Error> {
-    repeat(link, call, deadline, |call, newer_cursor| {
+    let result = repeat(link, call, deadline, |call, newer_cursor| {
         let done = link.call(Call::Table(call), deadline)?;
         let Done::Table(_, body) = done else { return Ok(Round::Other(done)) };
         let reply = Reply::decode(call, &body);
         if let Ok(Reply::Follow(cursor @ [_, ..], Err(_))) = &reply {
-            *newer_cursor = Some(cursor.to_vec());
-        }
-        Ok(Round::Reply(reply.map_err(Into::into).and_then(&mut take)))
-    })
-}
-
-/// As [`ask`], for an extended request.
-pub(crate) fn ask_extended<T>(
-    link: &Link,
-    call: &tables::Call<'_>,
-    extension: &Extension<'_>,
-    deadline: Deadline,
-    mut take: impl FnMut(ExtendedReply<'_>) -> Taken<T>,
-) -> Result<T, Error> {
-    let result = repeat(link, call, deadline, |call, newer_cursor| {
-        let request = ExtendedCall { call: call.clone(), extension: extension.clone() };
-        let done = link.call(Call::ExtendedTable(&request), deadline)?;
-        let Done::Table(_, body) = done else { return Ok(Round::Other(done)) };
-        let reply = ExtendedReply::decode(&request, &body);
-        if let Ok(ExtendedReply::Follow(cursor @ [_, ..], Err(_))) = &reply {
             *newer_cursor = Some(cursor.to_vec());
         }
         Ok(Round::Reply(reply.map_err(Into::into).and_then(&mut take)))
@@ -178,11 +157,14 @@ fn repeat<T>(
 
 /// A follower's request with the latest cursor. A poll waits only for the rest of its time, or it would miss its deadline.
 fn resume<'a>(follow: &Follow<'a>, cursor: Option<&'a [u8]>, waited: Duration) -> tables::Call<'a> {
-    let action = match follow.action {
-        FollowAction::Poll(wait_ms) => FollowAction::Poll(wait_ms.saturating_sub(waited.as_millis() as u64)),
-        action => action,
-    };
-    tables::Call::Follow(Follow { holder: follow.holder, cursor: cursor.unwrap_or(follow.cursor), action })
+    let mut resumed = Follow { cursor: cursor.unwrap_or(follow.cursor), ..follow.clone() };
+    if let FollowAction::Poll(wait_ms)
+    | FollowAction::Consume(Consume { wait_ms, .. })
+    | FollowAction::Watch(Watch { wait_ms, .. }) = &mut resumed.action
+    {
+        *wait_ms = wait_ms.saturating_sub(waited.as_millis() as u64);
+    }
+    tables::Call::Follow(resumed)
 }
 
 fn has_no_effect(code: ErrorCode) -> bool {
@@ -203,23 +185,9 @@ fn cause_of_doubt(error: Error) -> Cause {
 /// Makes one step of a transaction, and returns its pointer with the result.
 pub(crate) fn step(link: &Link, step: Step<'_>, deadline: Deadline) -> Result<(WritePointer, Found), Error> {
     let target = step.target;
-    ask(link, &tables::Call::Transaction(step), deadline, |reply| match reply {
-        Reply::Transaction(result) => check_pointer(target, result),
-        _ => other_reply(),
-    })
-}
-
-/// As [`step`], in an extended request.
-pub(crate) fn extended_step(
-    link: &Link,
-    step: Step<'_>,
-    extension: &Extension<'_>,
-    deadline: Deadline,
-) -> Result<(WritePointer, Answer), Error> {
-    let target = step.target;
-    ask_extended(link, &tables::Call::Transaction(step), extension, deadline, |reply| {
-        let ExtendedReply::Transaction(result) = reply else { other_reply() };
-        if let Ok((_, Answer::Committed(csn, position))) = &result
+    ask(link, &tables::Call::Transaction(step), deadline, |reply| {
+        let Reply::Transaction(result) = reply else { other_reply() };
+        if let Ok((_, Found::CommittedAt(csn, position))) = &result
             && csn.0 != 0
         {
             position.parse::<FeedPosition>()?;
@@ -228,10 +196,10 @@ pub(crate) fn extended_step(
     })
 }
 
-fn check_pointer<T>(
+fn check_pointer(
     target: Target<'_>,
-    result: Result<(WritePointer, T), tables::Failure>,
-) -> Taken<(WritePointer, T)> {
+    result: Result<(WritePointer, Found), tables::Failure>,
+) -> Taken<(WritePointer, Found)> {
     match result {
         Ok((tx, _)) if tx.0 == 0 || matches!(target, Target::Open(own) if own != tx) => {
             Err(DecodeError::OutOfRange { what: "the transaction of a reply", value: tx.0 }.into())
@@ -246,7 +214,7 @@ pub(crate) fn abort(link: &Link, tx: WritePointer) {
 }
 
 pub(crate) fn abort_call(tx: WritePointer) -> tables::Call<'static> {
-    tables::Call::Transaction(Step { target: Target::Open(tx), writes: Writes::default(), action: Action::Abort })
+    tables::Call::Transaction(Step::new(Target::Open(tx), Writes::default(), Action::Abort))
 }
 
 #[track_caller]

@@ -499,11 +499,6 @@ impl Session {
         self.table_request(call.op(), |body| call.put(body))
     }
 
-    /// Sends an extended request to a table server.
-    pub(crate) fn extended_table(&mut self, call: &tables::extended::ExtendedCall<'_>) -> AnswerPlace {
-        self.table_request(call.op(), |body| call.put(body))
-    }
-
     pub(crate) fn worker(&mut self, call: &tables::jobs::WorkerCall<'_>) -> AnswerPlace {
         self.table_request(TableOp::Worker, |body| call.put(body))
     }

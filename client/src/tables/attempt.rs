@@ -8,12 +8,10 @@ use std::time::{Duration, Instant};
 use seriatim_types::feed::FeedPosition;
 use seriatim_types::{CommitNumber, WritePointer};
 use seriatim_wire::BODY_BYTES_MAX;
-use seriatim_wire::tables::extended::{
-    self, Answer, Claim, Extension, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, Manage, RESULT_BYTES_MAX,
-};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{
-    Action, Begin, Failure, FailureKind, ITEMS_MAX, Keys, PAGE_BYTES, Step, Target, Write, Writes,
+    self as wire, Action, Begin, Claim, Failure, FailureKind, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, ITEMS_MAX, Keys,
+    Manage, PAGE_BYTES, RESULT_BYTES_MAX, Step, Target, Write, Writes,
 };
 
 use crate::connection::handle::Handle;
@@ -214,7 +212,7 @@ impl State {
     }
 
     /// Buffers a write. Only a put can have a timing.
-    pub fn write(&mut self, write: Write<'_>, timing: Option<extended::Timing>) -> Result<(), Error> {
+    pub fn write(&mut self, write: Write<'_>, timing: Option<wire::Timing>) -> Result<(), Error> {
         let (name, key, value) = match write {
             Write::Put(table, key, value) => (table, key, value),
             Write::Delete(table, key) | Write::Add(table, key, _) | Write::Set(table, key, _) => (table, key, &[][..]),
@@ -284,8 +282,7 @@ impl State {
                 self.keep_open();
             }
             let request = action(Keys { table, keys: rest[..count].to_vec() });
-            let Answer::Plain(found) = self.act_until(request, None, deadline)? else { other_reply() };
-            match items_of(found) {
+            match items_of(self.act_until(request, false, deadline)?) {
                 first if items.is_empty() => items = first,
                 more => items.extend(more),
             }
@@ -323,13 +320,13 @@ impl State {
             "only a run with an idempotency key can store a result: use Tables::with_idempotency_key",
         ))?;
         check_size("a result", result.len(), RESULT_BYTES_MAX)?;
-        self.act_extended(&Extension::Claim(Claim { key: &key, fingerprint, result })).map(drop)
+        self.act(Action::Claim(Claim { key: &key, fingerprint, result })).map(drop)
     }
 
     /// Returns whether the table was created, or was found.
     pub fn manage(&mut self, manage: Manage<'_>) -> Result<bool, Error> {
         check_keys(manage.table, &[""])?;
-        let Answer::Managed(has_changed) = self.act_extended(&Extension::Manage(manage))? else { other_reply() };
+        let Found::Managed(has_changed) = self.act(Action::Manage(manage))? else { other_reply() };
         Ok(has_changed)
     }
 
@@ -357,12 +354,14 @@ impl State {
             return Ok(None);
         }
         let deadline = self.start_call();
-        let extension = plan.wants_position.then_some(&Extension::None);
+        let wants_position = plan.wants_position;
         let is_one_request = self.tx.is_none() && self.full.is_empty() && !self.is_last_group_too_large();
         match SpareOptions::of(&self.begin, self.label.as_ref()) {
             // A retry needs a begin of its own, which the server puts into the queue of a hot key.
-            Some(options) if is_one_request && !plan.is_retry => self.commit_only_writes(options, extension, deadline),
-            _ => self.send_commit(None, extension, deadline),
+            Some(options) if is_one_request && !plan.is_retry => {
+                self.commit_only_writes(options, wants_position, deadline)
+            }
+            _ => self.send_commit(None, wants_position, deadline),
         }
     }
 
@@ -370,18 +369,18 @@ impl State {
     fn commit_only_writes(
         &mut self,
         options: SpareOptions,
-        extension: Option<&Extension<'_>>,
+        wants_position: bool,
         deadline: Deadline,
     ) -> Result<Option<Commit>, Error> {
         let Plan { spare, wants_next } = self.connection.link().lock().waiters.spares.take(&options, Instant::now());
         self.tx = spare;
         self.is_in_spare = spare.is_some();
-        let mut result = self.send_commit(wants_next.then_some(&options), extension, deadline);
+        let mut result = self.send_commit(wants_next.then_some(&options), wants_position, deadline);
         let has_missed = result.as_ref().is_err_and(|error| self.is_miss(error));
         self.is_in_spare = false;
         if has_missed {
             self.connection.link().lock().waiters.spares.note_miss();
-            result = self.send_commit(None, extension, deadline);
+            result = self.send_commit(None, wants_position, deadline);
         }
         if result.is_ok() {
             let used_spare = spare.is_some() && !has_missed;
@@ -400,18 +399,18 @@ impl State {
     fn send_commit(
         &mut self,
         next: Option<&SpareOptions>,
-        extension: Option<&Extension<'_>>,
+        wants_position: bool,
         deadline: Deadline,
     ) -> Result<Option<Commit>, Error> {
         if self.tx.is_none() {
-            self.act_until(Action::Write, None, deadline)?;
+            self.act_until(Action::Write, false, deadline)?;
         }
         if let Some(options) = next {
             self.connection.link().ask_for_spare(options);
         }
-        let (csn, position) = match self.act_until(Action::Commit, extension, deadline)? {
-            Answer::Plain(Found::Committed(csn)) => (csn, None),
-            Answer::Committed(csn, position) => (csn, position.parse().ok()),
+        let (csn, position) = match self.act_until(Action::Commit, wants_position, deadline)? {
+            Found::Committed(csn) => (csn, None),
+            Found::CommittedAt(csn, position) => (csn, position.parse().ok()),
             _ => other_reply(),
         };
         self.history.has_committed = csn.0 != 0;
@@ -426,38 +425,27 @@ impl State {
         self.budget.as_ref().map_or(own, |budget| budget.lower_deadline(own))
     }
 
-    /// Does a read or a write of the plain protocol, after the writes so far.
+    /// Does an action, after the writes so far.
     pub fn act(&mut self, action: Action<'_>) -> Result<Found, Error> {
+        if action.writes() {
+            self.has_writes_at_server = true;
+            self.range_deletes += u64::from(matches!(action, Action::Query(_) | Action::Job(_)));
+        }
         let deadline = self.start_call();
-        let Answer::Plain(found) = self.act_until(action, None, deadline)? else { other_reply() };
-        Ok(found)
+        self.act_until(action, false, deadline)
     }
 
-    /// Makes an extended request, after the writes so far.
-    pub fn act_extended(&mut self, extension: &Extension<'_>) -> Result<Answer, Error> {
-        self.has_writes_at_server |= extension.writes();
-        self.range_deletes +=
-            u64::from(extension.writes() && matches!(extension, Extension::Query(_) | Extension::Job(_)));
-        let deadline = self.start_call();
-        self.act_until(Action::Write, Some(extension), deadline)
-    }
-
-    fn act_until(
-        &mut self,
-        action: Action<'_>,
-        extension: Option<&Extension<'_>>,
-        deadline: Deadline,
-    ) -> Result<Answer, Error> {
+    fn act_until(&mut self, action: Action<'_>, wants_position: bool, deadline: Deadline) -> Result<Found, Error> {
         // One large write may leave no space for keys.
-        let has_only_writes = action == Action::Commit || (action == Action::Write && extension.is_none());
+        let has_only_writes = matches!(action, Action::Commit | Action::Write);
         if self.is_last_group_too_large() && !has_only_writes {
             self.end_group(self.writes.len());
         }
         while let Some(end) = self.full.pop_front() {
-            self.step(end, Action::Write, None, deadline)?;
+            self.step(end, Action::Write, false, deadline)?;
         }
         self.count = 0;
-        self.step(self.writes.len(), action, extension, deadline)
+        self.step(self.writes.len(), action, wants_position, deadline)
     }
 
     fn labelled_begin(&self) -> Begin<'_> {
@@ -469,23 +457,20 @@ impl State {
         &mut self,
         end: usize,
         action: Action<'_>,
-        extension: Option<&Extension<'_>>,
+        wants_position: bool,
         deadline: Deadline,
-    ) -> Result<Answer, Error> {
+    ) -> Result<Found, Error> {
         if let Some(Err(error)) = self.budget.as_ref().map(Budget::check_deadline) {
             return Err(self.fail(error));
         }
         let target = self.tx.map_or(Target::New(self.labelled_begin()), Target::Open);
-        let (link, step) =
-            (self.connection.link(), Step { target, writes: Writes(&self.writes[self.sent..end]), action });
-        let result = match extension.or((self.sent < self.timed_end).then_some(&Extension::None)) {
-            Some(extension) => table_calls::extended_step(link, step, extension, deadline),
-            None => table_calls::step(link, step, deadline).map(|(tx, found)| (tx, Answer::Plain(found))),
-        };
-        let (tx, answer) = result.map_err(|error| self.fail(error))?;
+        let mut step = Step::new(target, Writes(&self.writes[self.sent..end]), action);
+        step.is_extended |= wants_position || self.sent < self.timed_end;
+        let (tx, found) =
+            table_calls::step(self.connection.link(), step, deadline).map_err(|error| self.fail(error))?;
         (self.tx, self.sent) = (Some(tx), end);
         self.history.tx = Some(tx);
-        Ok(answer)
+        Ok(found)
     }
 
     /// Ends the transaction after a failed request, and returns the error that all its further calls get.

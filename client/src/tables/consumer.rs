@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use seriatim_types::{StoreName, nesting};
-use seriatim_wire::tables::extended::{Consume, ExtendedReply, Extension, Filter, FollowAnswer, SELECTORS_MAX, Watch};
-use seriatim_wire::tables::{Call, Follow, FollowAction};
+use seriatim_wire::tables::replies::{Followed, Reply};
+use seriatim_wire::tables::{Call, Consume, Filter, Follow, FollowAction, SELECTORS_MAX, Watch};
 
 use crate::connection::table_calls::{self, other_reply};
 use crate::error::Error;
@@ -172,15 +172,16 @@ impl Tables {
     ) -> Result<Option<Vec<u8>>, Error> {
         self.refuse_nesting()?;
         check_keys(table, &[&key])?;
-        let (watch, began) = (Extension::Watch(Watch { table, key: key.as_ref(), seen }), Instant::now());
+        let began = Instant::now();
         loop {
             let wait_ms = next_wait_ms(timeout, began);
-            let call = Call::Follow(Follow { holder: "", cursor: &[], action: FollowAction::Poll(wait_ms) });
+            let action = FollowAction::Watch(Watch { table, key: key.as_ref(), seen, wait_ms });
+            let call = Call::Follow(Follow { holder: "", cursor: &[], filter: Some(Filter::default()), action });
             let deadline = Deadline::after(self.connection.timeout() + Duration::from_millis(wait_ms));
-            let value = table_calls::ask_extended(self.connection.link(), &call, &watch, deadline, |reply| {
-                let ExtendedReply::Follow(_, result) = reply else { other_reply() };
+            let value = table_calls::ask(self.connection.link(), &call, deadline, |reply| {
+                let Reply::Follow(_, result) = reply else { other_reply() };
                 Ok(result.map(|(_, answer)| match answer {
-                    FollowAnswer::Value(value) => value.map(<[u8]>::to_vec),
+                    Followed::Value(value) => value.map(<[u8]>::to_vec),
                     _ => other_reply(),
                 }))
             })?;
@@ -203,21 +204,20 @@ impl State {
         let returned = self.budget().take_ticket_to_return();
         let cursor = returned.as_deref().unwrap_or(NO_TICKET);
         let mut ticket = None;
-        let call = Call::Follow(Follow { holder: name.as_str(), cursor, action: FollowAction::Poll(wait_ms) });
         let work = self.begin_elsewhere(|connection, begin| {
             let rebuilt = options.rebuilt.iter().map(String::as_str).collect();
-            let consume = Extension::Consume(filter.clone(), Consume { begin, batch: options.batch.into(), rebuilt });
+            let action = FollowAction::Consume(Consume { begin, wait_ms, batch: options.batch.into(), rebuilt });
+            let call = Call::Follow(Follow { holder: name.as_str(), cursor, filter: Some(filter.clone()), action });
             let deadline = Deadline::after(connection.timeout() + Duration::from_millis(wait_ms));
-            let work = table_calls::ask_extended(connection.link(), &call, &consume, deadline, |reply| match reply {
-                ExtendedReply::Follow(cursor, Ok((_, FollowAnswer::Work(tx, commits)))) => {
+            let work = table_calls::ask(connection.link(), &call, deadline, |reply| match reply {
+                Reply::Follow(cursor, Ok((_, Followed::Work(tx, commits)))) => {
                     ticket = Ticket::of(cursor);
-                    let commits = commits.iter().map(|(commit, effect)| committed(commit, *effect));
-                    let mut commits = commits.collect::<Result<Vec<_>, _>>()?;
+                    let mut commits = commits.iter().map(committed).collect::<Result<Vec<_>, _>>()?;
                     // An empty commit only moves the position past commits that the filter has left out.
                     commits.retain(|commit| !commit.is_empty());
                     Ok(Ok(tx.map(|tx| (tx, commits))))
                 }
-                ExtendedReply::Follow(_, Err(failure)) => Ok(Err(failure)),
+                Reply::Follow(_, Err(failure)) => Ok(Err(failure)),
                 _ => other_reply(),
             });
             work.map_err(name_opt_in)

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use seriatim_types::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::DecodeError;
-use seriatim_wire::tables::extended::Fingerprint;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
-use seriatim_wire::tables::{Action, Begin, Call, FailureKind, Follow, FollowAction, Step, Target, Writes};
+use seriatim_wire::tables::{
+    Action, Begin, Call, FailureKind, Fingerprint, Follow, FollowAction, Step, Target, Writes,
+};
 
 use crate::config::address::Addresses;
 use crate::config::options::ClientOptions;
@@ -204,7 +205,7 @@ impl Tables {
         if tx.0 == 0 {
             return Err(Error::InvalidArgument(DecodeError::OutOfRange { what: "the transaction", value: 0 }));
         }
-        let step = Step { target: Target::Open(tx), writes: Writes::default(), action: Action::Settle };
+        let step = Step::new(Target::Open(tx), Writes::default(), Action::Settle);
         match table_calls::step(self.connection.link(), step, self.connection.deadline()) {
             Ok((_, Found::Committed(csn))) => Ok(Some(csn)),
             Ok(_) => other_reply(),
@@ -230,7 +231,7 @@ impl Tables {
     /// [consumer](Tables::consume) of this name starts over.
     pub fn remove_holder(&self, name: &StoreName) -> Result<(), Error> {
         self.refuse_nesting()?;
-        let call = Call::Follow(Follow { holder: name.as_str(), cursor: &[], action: FollowAction::Remove });
+        let call = Call::Follow(Follow::new(name.as_str(), &[], FollowAction::Remove));
         table_calls::ask(self.connection.link(), &call, self.connection.deadline(), |reply| match reply {
             Reply::Follow(_, result) => Ok(result.map(drop)),
             _ => other_reply(),

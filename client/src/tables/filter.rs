@@ -1,7 +1,7 @@
 //! The part of the feed that a follower or a consumer gets.
 
 use seriatim_types::tuple::{self, Pack};
-use seriatim_wire::tables::extended::{Filter, SELECTORS_MAX, Selector};
+use seriatim_wire::tables::{Filter, SELECTORS_MAX, Selector};
 
 use crate::error::Error;
 use crate::tables::attempt::check_keys;

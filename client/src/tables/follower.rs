@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use seriatim_types::feed::{FeedPosition, FeedPositionError, Timeline};
 use seriatim_types::tuple::{self, Unpack};
 use seriatim_types::{CommitNumber, StoreName, WritePointer};
-use seriatim_wire::tables::extended::{Effect, ExtendedReply, Extension, FollowAnswer, Piece};
-use seriatim_wire::tables::replies::{Commit, Followed, Reply};
+use seriatim_wire::tables::replies::{Commit, Effect, Followed, Piece, Reply};
 use seriatim_wire::tables::{Begin, Call, Failure, FailureKind, FeedReason, Follow, FollowAction, Write};
 
 use crate::connection::handle::Handle;
@@ -119,7 +118,6 @@ pub struct Message {
 pub struct Follower {
     connection: Handle,
     holder: Option<StoreName>,
-    /// Without a filter, the follower makes only the requests that every table server knows.
     filter: Option<FeedFilter>,
     cursor: Vec<u8>,
     /// The position of the cursor.
@@ -202,45 +200,24 @@ impl Follower {
     fn ask(&mut self, action: FollowAction<'_>) -> Result<Option<WritePointer>, Error> {
         let wait = Duration::from_millis(if let FollowAction::Poll(wait_ms) = action { wait_ms } else { 0 });
         let (holder, cursor) = (self.holder.as_ref().map_or("", StoreName::as_str), &self.cursor.clone());
-        let call = Call::Follow(Follow { holder, cursor, action });
+        let filter = self.filter.as_ref().map(FeedFilter::checked).transpose()?;
+        let call = Call::Follow(Follow { holder, cursor, filter, action });
         let (link, deadline) = (self.connection.link(), Deadline::after(self.connection.timeout() + wait));
-        let mut take = |cursor: &[u8], result: Result<(&str, FollowAnswer<'_>), Failure>| {
+        let result = table_calls::ask(link, &call, deadline, |reply| {
+            let Reply::Follow(cursor, result) = reply else { other_reply() };
             if let Ok((position, answer)) = &result {
                 let position = position.parse()?;
-                if let FollowAnswer::Commits(commits) = answer {
-                    let commits = commits.iter().map(|(commit, effect)| committed(commit, *effect));
-                    self.unread = commits.collect::<Result<_, _>>()?;
+                if let Followed::Commits(commits) = answer {
+                    self.unread = commits.iter().map(committed).collect::<Result<_, _>>()?;
                 }
                 self.fetched = position;
             }
             if !cursor.is_empty() {
                 cursor.clone_into(&mut self.cursor);
             }
-            Ok(result.map(|(_, answer)| if let FollowAnswer::Copy(tx) = answer { Some(tx) } else { None }))
-        };
-        let result = match &self.filter {
-            Some(filter) => {
-                table_calls::ask_extended(link, &call, &Extension::Filter(filter.checked()?), deadline, |reply| {
-                    let ExtendedReply::Follow(cursor, result) = reply else { other_reply() };
-                    take(cursor, result)
-                })
-            }
-            None => table_calls::ask(link, &call, deadline, |reply| {
-                let Reply::Follow(cursor, result) = reply else { other_reply() };
-                take(cursor, result.map(|(position, followed)| (position, as_extended(followed))))
-            }),
-        };
+            Ok(result.map(|(_, answer)| if let Followed::Copy(tx) = answer { Some(tx) } else { None }))
+        });
         result.map_err(name_opt_in)
-    }
-}
-
-fn as_extended(followed: Followed<'_>) -> FollowAnswer<'_> {
-    match followed {
-        Followed::Nothing => FollowAnswer::Nothing,
-        Followed::Commits(commits) => {
-            FollowAnswer::Commits(commits.into_iter().map(|commit| (commit, Effect::Writes)).collect())
-        }
-        Followed::Copy(tx) => FollowAnswer::Copy(tx),
     }
 }
 
@@ -259,7 +236,7 @@ pub(super) fn name_opt_in(mut error: Error) -> Error {
     error
 }
 
-pub(super) fn committed(commit: &Commit<'_>, effect: Effect<'_>) -> Result<Committed, FeedPositionError> {
+pub(super) fn committed(commit: &Commit<'_>) -> Result<Committed, FeedPositionError> {
     let (mut changes, mut messages) = (Vec::new(), Vec::new());
     let mut change =
         |table: &str, key: &[u8], kind| changes.push(Change { table: table.into(), key: key.into(), kind });
@@ -272,6 +249,7 @@ pub(super) fn committed(commit: &Commit<'_>, effect: Effect<'_>) -> Result<Commi
             Write::Emit(topic, payload) => messages.push(Message { topic: topic.into(), payload: payload.into() }),
         }
     }
+    let effect = commit.effect.unwrap_or(Effect::Writes);
     let (position, token_name) = commit.position_and_token();
     Ok(Committed {
         position: position.parse()?,

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use seriatim_types::WritePointer;
-use seriatim_wire::tables::extended::{Answer, Claim, ExtendedCall, Extension, Timing};
 use seriatim_wire::tables::jobs::{FailedPage, GivenUpJob, JobAction, JobId, JobStep};
-use seriatim_wire::tables::{Action, Call, Step, Target, Write, Writes};
+use seriatim_wire::tables::replies::Found;
+use seriatim_wire::tables::{Action, Call, Claim, Step, Target, Timing, Write, Writes};
 
 use crate::connection::table_calls::other_reply;
 use crate::error::Error;
@@ -68,26 +68,26 @@ impl Tx {
 
     /// Returns whether the action has found its job.
     pub(super) fn change_job(&self, queue: &str, action: JobAction<'_>) -> Result<bool, Error> {
-        let Answer::JobFound(is_found) = self.act_on_queue(queue, action)? else { other_reply() };
+        let Found::JobFound(is_found) = self.act_on_queue(queue, action)? else { other_reply() };
         Ok(is_found)
     }
 
     /// For a transaction that ends with its first reply.
     fn failed_page(&self, queue: &str, cursor: &[u8], limit: NonZeroU64) -> Result<FailedPage, Error> {
-        let Answer::FailedJobs(page) = self.act_on_queue(queue, JobAction::Failed { cursor, limit })? else {
+        let Found::FailedJobs(page) = self.act_on_queue(queue, JobAction::Failed { cursor, limit })? else {
             other_reply()
         };
         self.attempt().lock()?.forget_if_once();
         Ok(page)
     }
 
-    fn act_on_queue(&self, queue: &str, action: JobAction<'_>) -> Result<Answer, Error> {
+    fn act_on_queue(&self, queue: &str, action: JobAction<'_>) -> Result<Found, Error> {
         check_keys(queue, &[""])?;
         let mut state = self.attempt().lock()?;
         if matches!(action, JobAction::Retry(_)) {
             state.retried_queues.push(queue.to_owned());
         }
-        state.act_extended(&Extension::Job(JobStep { queue, action }))
+        state.act(Action::Job(JobStep { queue, action }))
     }
 }
 
@@ -111,8 +111,7 @@ impl Tables {
     pub fn enqueue_job(&self, queue: &str, payload: impl AsRef<[u8]>, delay: Duration) -> Result<String, Error> {
         let (id, payload) = (new_id().to_string(), payload.as_ref());
         // A repetition has another ID, which therefore is no part of the request.
-        let encode =
-            |bytes: &mut Vec<u8>| Write::put_timed(queue, &[], payload, Timing::DueAfter(whole_ms(delay)), bytes);
+        let encode = |bytes: &mut Vec<u8>| Write::put_enqueue_for_fingerprint(queue, payload, whole_ms(delay), bytes);
         let claim = self.claim_of_write(encode).map(|claim| Claim { result: id.as_bytes(), ..claim });
         self.write_once(claim, |tx| tx.enqueue_as(queue, &id, payload, delay))?;
         Ok(id)
@@ -160,9 +159,9 @@ impl FailedJob {
 
 /// Appends an action from its code on. That is the body of a request without writes, after the transaction's pointer.
 fn encode_action(job: JobStep<'_>, bytes: &mut Vec<u8>) {
-    let step = Step { target: Target::Open(WritePointer(1)), writes: Writes::default(), action: Action::Write };
+    let step = Step::new(Target::Open(WritePointer(1)), Writes::default(), Action::Job(job));
     let mut body = Vec::new();
-    ExtendedCall { call: Call::Transaction(step), extension: Extension::Job(job) }.put(&mut body);
+    Call::Transaction(step).put(&mut body);
     bytes.extend_from_slice(&body[size_of::<u64>()..]);
 }
 

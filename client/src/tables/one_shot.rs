@@ -3,8 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use seriatim_wire::tables::extended::{Claim, Fingerprint, Manage, ManageAction, Timing};
-use seriatim_wire::tables::{Begin, Write};
+use seriatim_wire::tables::{Begin, Claim, Fingerprint, Manage, ManageAction, Timing, Write};
 
 use crate::error::Error;
 use crate::tables::attempt::time_to_live_ms;

@@ -1,8 +1,8 @@
 //! The requests that read several parts, or delete a range. A reply may cover only some of a request, so this file keeps
 //! track of what each part still lacks.
 
-use seriatim_wire::tables::extended::{self, Answer, Extension, PARTS_MAX, PartResult};
-use seriatim_wire::tables::{ITEMS_MAX, Keys};
+use seriatim_wire::tables::replies::Found;
+use seriatim_wire::tables::{self as wire, Action, ITEMS_MAX, Keys, PARTS_MAX, PartResult};
 
 use crate::connection::table_calls::other_reply;
 use crate::error::Error;
@@ -80,14 +80,14 @@ impl<'p> Progress<'p> {
     }
 
     /// As much of the part's remainder as fits into `room`, but at least one key.
-    fn next_request(&self, room: &mut Room) -> extended::Part<'_> {
+    fn next_request(&self, room: &mut Room) -> wire::Part<'_> {
         match self.part {
-            Part::Values { table, keys } => extended::Part::Values(self.next_keys(table, keys, room)),
-            Part::Counters { table, keys } => extended::Part::Counters(self.next_keys(table, keys, room)),
-            Part::Entries(selection) | Part::Page(selection, _) => extended::Part::Entries(self.rest(selection, room)),
-            Part::Keys(selection) => extended::Part::Keys(self.rest(selection, room)),
-            Part::Size(selection) => extended::Part::Size(self.rest(selection, room)),
-            Part::Delete(selection) => extended::Part::Delete(self.rest(selection, room)),
+            Part::Values { table, keys } => wire::Part::Values(self.next_keys(table, keys, room)),
+            Part::Counters { table, keys } => wire::Part::Counters(self.next_keys(table, keys, room)),
+            Part::Entries(selection) | Part::Page(selection, _) => wire::Part::Entries(self.rest(selection, room)),
+            Part::Keys(selection) => wire::Part::Keys(self.rest(selection, room)),
+            Part::Size(selection) => wire::Part::Size(self.rest(selection, room)),
+            Part::Delete(selection) => wire::Part::Delete(self.rest(selection, room)),
         }
     }
 
@@ -104,12 +104,12 @@ impl<'p> Progress<'p> {
         Keys { table, keys }
     }
 
-    fn rest(&self, selection: &'p Selection, room: &mut Room) -> extended::Selection<'_> {
+    fn rest(&self, selection: &'p Selection, room: &mut Room) -> wire::Selection<'_> {
         let range = selection.range(selection.limit.map_or(0, |_| self.keys_left));
         let cursor = self.result.cursor();
         let lengths = [range.table.len(), range.prefix.len(), range.start.len(), range.end.map_or(0, <[u8]>::len)];
         room.take(0, lengths.iter().sum::<usize>() + cursor.len() + PART_OVERHEAD_BYTES);
-        extended::Selection { range, is_reverse: selection.is_reverse, cursor }
+        wire::Selection { range, is_reverse: selection.is_reverse, cursor }
     }
 
     /// Appends the next piece of the result.
@@ -136,7 +136,7 @@ impl<'p> Progress<'p> {
         }
     }
 
-    fn is_covered_by(&self, request: &extended::Part<'_>) -> bool {
+    fn is_covered_by(&self, request: &wire::Part<'_>) -> bool {
         !matches!(self.part, Part::Values { .. } | Part::Counters { .. }) || request.key_count() == self.keys_left
     }
 }
@@ -191,14 +191,14 @@ impl State {
         if asked.len() < unfinished.len() || !unfinished[last].is_covered_by(&asked[last]) {
             self.keep_open();
         }
-        let Answer::Parts(mut results) = self.act_extended(&Extension::Query(request))? else { other_reply() };
+        let Found::Parts(mut results) = self.act(Action::Query(request))? else { other_reply() };
         results.drain(..marks);
         Ok(results)
     }
 }
 
 /// The limit mark for these parts, if one of them has a limit. Only a page has to know whether further keys follow.
-fn limit_mark<'p>(parts: &[&mut Progress<'p>]) -> Option<extended::Part<'p>> {
+fn limit_mark<'p>(parts: &[&mut Progress<'p>]) -> Option<wire::Part<'p>> {
     let mut mark = None;
     for progress in parts {
         match progress.part {
@@ -206,7 +206,7 @@ fn limit_mark<'p>(parts: &[&mut Progress<'p>]) -> Option<extended::Part<'p>> {
             Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) | Part::Delete(selection)
                 if selection.limit.is_some() =>
             {
-                mark = mark.or_else(|| Some(extended::Part::limit_mark(selection.range(0).table)));
+                mark = mark.or_else(|| Some(wire::Part::limit_mark(selection.range(0).table)));
             }
             _ => {}
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::vec::IntoIter;
 
-use seriatim_wire::tables::extended::PartResult;
+use seriatim_wire::tables::PartResult;
 
 use crate::connection::table_calls::other_reply;
 use crate::tables::query::Part;

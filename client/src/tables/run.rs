@@ -9,8 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rustc_hash::FxBuildHasher;
 use seriatim_types::feed::FeedPosition;
 use seriatim_types::{CommitNumber, Isolation, WritePointer, nesting};
-use seriatim_wire::tables::Begin;
-use seriatim_wire::tables::extended::{Claim, Fingerprint};
+use seriatim_wire::tables::{Begin, Claim, Fingerprint};
 
 use crate::error::Error;
 use crate::tables::attempt::{Attempt, CommitPlan, timeout_ms};

@@ -11,10 +11,10 @@ use std::str::FromStr;
 
 use seriatim_types::text::quote;
 use seriatim_types::tuple::{self, Pack, Unpack};
-use seriatim_wire::tables::extended::Timing;
-use seriatim_wire::tables::extended::{self, Answer, Extension, Part, PartResult};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Action, Failure, FailureKind, ITEMS_MAX, Write, Writes};
+use seriatim_wire::tables::{
+    self as wire, Action, Failure, FailureKind, ITEMS_MAX, Part, PartResult, Timing, Write, Writes,
+};
 
 use crate::connection::table_calls::other_reply;
 use crate::error::Error;
@@ -198,9 +198,9 @@ impl<'a> Scan<'a> {
             let Found::Page(entries, has_more) = state.act(Action::Scan(range))? else { other_reply() };
             return Ok(Page { entries: entries.into(), asked, is_last: !has_more });
         }
-        let part = Part::Entries(extended::Selection { range, is_reverse: true, cursor: "" });
-        let query = Extension::Query(vec![Part::limit_mark(range.table), part]);
-        let Answer::Parts(mut results) = state.act_extended(&query)? else { other_reply() };
+        let part = Part::Entries(wire::Selection { range, is_reverse: true, cursor: "" });
+        let query = Action::Query(vec![Part::limit_mark(range.table), part]);
+        let Found::Parts(mut results) = state.act(query)? else { other_reply() };
         let Some(PartResult::Entries(entries, cursor)) = results.pop() else { other_reply() };
         Ok(Page { entries: entries.into(), asked, is_last: cursor.is_empty() })
     }

@@ -5,8 +5,7 @@ use std::ops::Deref;
 use std::str::FromStr;
 use std::time::Duration;
 
-use seriatim_wire::tables::Write;
-use seriatim_wire::tables::extended::Timing;
+use seriatim_wire::tables::{Timing, Write};
 use smallvec::SmallVec;
 
 use crate::error::Error;

@@ -1,17 +1,35 @@
 //! The messages of a table server, which has [`Features::TABLES`](crate::Features::TABLES). `formats/wire/TABLES.md` specifies them.
+//!
+//! | file | job |
+//! |---|---|
+//! | `requests.rs` | [`Call`], the request of an application's client, and the steps of a transaction |
+//! | `writes.rs`, `query.rs`, `claim.rs`, `manage.rs` | the writes and the larger actions of a step |
+//! | `follow.rs`, `filter.rs` | the requests of the feed's readers |
+//! | `replies.rs`, `failure.rs` | the replies to a call |
+//! | `jobs.rs` | the actions on a job queue, and the requests of its workers |
+//! | `store_calls.rs` | an operator's calls to the stores |
 
-pub mod extended;
+mod claim;
 mod failure;
+mod filter;
+mod follow;
 pub mod jobs;
+mod manage;
+mod query;
 pub mod replies;
 mod requests;
 #[doc(hidden)]
 pub mod store_calls;
 mod writes;
 
+pub use claim::{Claim, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, RESULT_BYTES_MAX};
 pub use failure::{Conflict, Failure, FailureKind, FeedReason};
-pub use requests::{Action, Begin, Call, Follow, FollowAction, Keys, Range, SpareKeys, Step, Target};
-pub use writes::{Write, Writes};
+pub use filter::{Filter, SELECTORS_MAX, Selector};
+pub use follow::{Consume, Follow, FollowAction, Watch};
+pub use manage::{Manage, ManageAction};
+pub use query::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
+pub use requests::{Action, Begin, Call, Keys, Range, SpareKeys, Step, Target};
+pub use writes::{Timing, Write, Writes};
 
 use crate::frame::{FrameWriter, Op};
 
@@ -35,12 +53,11 @@ pub enum TableOp {
     Store = 39,
     /// An admin's request for the server's reports. It is no [`Call`].
     Overview = 41,
-    /// A step as an [`ExtendedCall`](extended::ExtendedCall).
+    /// A step that [is extended](Step::is_extended).
     ExtendedTransaction = 42,
-    /// A follow as an [`ExtendedCall`](extended::ExtendedCall).
+    /// A follow with a [`Filter`].
     ExtendedFollow = 43,
-    /// A step as an [`ExtendedCall`](extended::ExtendedCall), with a [`JobStep`](jobs::JobStep) or a job that has an ID. It
-    /// has a code of its own so that a server of release `d8ee047b` refuses it as unknown, and not as malformed.
+    /// An extended step with an enqueue or a [`JobStep`](jobs::JobStep).
     JobTransaction = 44,
     /// A [`WorkerCall`](jobs::WorkerCall). It is no [`Call`].
     Worker = 45,
@@ -48,16 +65,23 @@ pub enum TableOp {
 
 impl TableOp {
     /// The operation of a request with this code.
+    #[inline]
     pub fn from_u8(code: u8) -> Option<TableOp> {
-        use TableOp::{
-            ExtendedFollow, ExtendedTransaction, Follow, JobTransaction, Overview, Store, Tables, Transaction, Worker,
-        };
-        [Transaction, Follow, Tables, Store, Overview, ExtendedTransaction, ExtendedFollow, JobTransaction, Worker]
-            .into_iter()
-            .find(|op| *op as u8 == code)
+        Some(match code {
+            36 => TableOp::Transaction,
+            37 => TableOp::Follow,
+            38 => TableOp::Tables,
+            39 => TableOp::Store,
+            41 => TableOp::Overview,
+            42 => TableOp::ExtendedTransaction,
+            43 => TableOp::ExtendedFollow,
+            44 => TableOp::JobTransaction,
+            45 => TableOp::Worker,
+            _ => return None,
+        })
     }
 
-    /// Whether a request with this operation is an [`ExtendedCall`](extended::ExtendedCall).
+    /// Whether the operation is the extended form of a step or a follow, which has further writes, actions and results.
     pub fn is_extended(self) -> bool {
         matches!(self, TableOp::ExtendedTransaction | TableOp::ExtendedFollow | TableOp::JobTransaction)
     }

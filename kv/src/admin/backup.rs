@@ -33,6 +33,7 @@ use crate::direct::recorded::readdress;
 use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::identity::{Identity, records, served_id};
+use crate::jobs::mark::queue_of_mark;
 use crate::logged::blocking::bookmarks;
 use crate::logged::blocking::io::Blocking;
 use crate::logged::follower::find_feed;
@@ -268,8 +269,8 @@ impl LoggedRestore {
         ready(self.restore.loader.load_rows(&self.io, versions))
     }
 
-    /// Writes the selected rows of a backup to the stores, as of the source's moment. The kinds of all tables are
-    /// written too. `progress` is called after each batch, and can end the loading with an error.
+    /// Writes the selected rows of a backup to the stores, as of the source's moment. The kinds of all tables and the
+    /// marks of queues are written too. `progress` is called after each batch, and can end the loading with an error.
     ///
     /// # Errors
     /// As for [`LoggedRestore::load`]. The errors of `source` and of `progress` are returned unchanged.
@@ -279,7 +280,12 @@ impl LoggedRestore {
         selection: &Selection,
         progress: &mut dyn FnMut(&Loaded) -> Result<(), BoxError>,
     ) -> Result<Loaded, BoxError> {
-        self.restore.loader.load_source(&self.io, source, &|row| selection.has_row(row), progress)
+        self.restore.loader.load_source(
+            &self.io,
+            source,
+            &|row| selection.has_row(row) || queue_of_mark(row).is_some(),
+            progress,
+        )
     }
 
     /// Makes the loaded rows durable, and enters the database in the sequencer's list of databases, so that programs

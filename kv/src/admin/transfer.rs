@@ -1,6 +1,5 @@
 //! The database's part of `seriatim tables import` and `export`. Not a stable API.
 
-use seriatim_core::text::quote;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 pub use crate::admin::selection::{Bounds, Keys, Selection};
@@ -8,8 +7,8 @@ use crate::counter::range;
 use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::jobs::JobId;
-use crate::jobs::plain_rows::{ApparentJob, ProvenJob, has_mark, job_of, proven_jobs};
+pub use crate::jobs::loading::{JobTable, LoadedJob, check_job};
+use crate::jobs::mark::{RECORDS, mark_key};
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
 use crate::read::catalog;
@@ -119,88 +118,20 @@ pub fn get_many(tx: &Tx<'_>, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option
 /// Sets a value that expires at `expires_ms`, or a value without a time to live of its own for `None`.
 ///
 /// # Errors
-/// As for [`Tx::put_expiring`], and an error of the argument for a job that would expire.
+/// As for [`Tx::put_expiring`].
 pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
-    put_value(tx, table, key, value, expires_ms)?;
-    match ApparentJob::all_of(table.name(), key).next() {
-        Some(job) if tx.is_logged() => job.put_record(tx, false),
-        _ => Ok(()),
-    }
-}
-
-fn put_value(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
-    if (table.expires() || expires_ms.is_some()) && is_for_workers(tx, table, key)? {
-        return Err(Error::argument(format!(
-            "the rows for table {} are jobs, which must not expire: load them without a time to live, into a table without one",
-            quote(table.name())
-        )));
-    }
     match expires_ms {
         Some(ms) => tx.put_until(table, key, value, WritePointer(ms.saturating_mul(POINTERS_PER_MS))),
         None => tx.put(table, key, value),
     }
 }
 
-/// The job of a row that is to be written, as the database knows that job.
-pub struct KnownJob<'a> {
-    job: ApparentJob<'a>,
-    /// The table and the key to which the job has moved.
-    moved_to: Option<(Table, Vec<u8>)>,
-}
-
-impl KnownJob<'_> {
-    /// Whether the job is in another row now. Every attempt moves a job, so a mere put of its earlier key would make the job
-    /// exist twice.
-    pub fn has_moved(&self) -> bool {
-        self.moved_to.is_some()
-    }
-
-    /// As [`put`], and deletes the row to which the job has moved.
-    ///
-    /// # Errors
-    /// As for [`put`].
-    pub fn put(
-        &self,
-        tx: &mut Tx<'_>,
-        table: &Table,
-        key: &[u8],
-        value: &[u8],
-        expires_ms: Option<u64>,
-    ) -> Result<(), Error> {
-        put_value(tx, table, key, value, expires_ms)?;
-        if let Some((table, key)) = &self.moved_to {
-            tx.delete(table, key)?;
-        }
-        self.job.put_record(tx, true)
-    }
-}
-
-/// For each of these keys, the job that it names, if the database knows that the row is a job.
+/// Whether a table is a queue.
 ///
 /// # Errors
-/// As for [`Tx::get_many`].
-pub fn known_jobs<'a>(tx: &Tx<'_>, table: &'a Table, keys: &[&[u8]]) -> Result<Vec<Option<KnownJob<'a>>>, Error> {
-    let know = |ProvenJob { job, other_row }| {
-        let Some((name, key)) = other_row else { return Ok(KnownJob { job, moved_to: None }) };
-        let table = tx.table_named(&name)?;
-        // A record outlives a job that was deleted as a plain row.
-        let exists = tx.get(&table, &key)?.is_some();
-        Ok(KnownJob { job, moved_to: exists.then_some((table, key)) })
-    };
-    proven_jobs(tx, table.name(), keys)?.into_iter().map(|job| job.map(know).transpose()).collect()
-}
-
-/// Whether a row is a job in a queue that has had workers.
-///
-/// # Errors
-/// As for [`Tx::get`].
-pub fn is_for_workers(tx: &Tx<'_>, table: &Table, key: &[u8]) -> Result<bool, Error> {
-    Ok(job_of(key).is_some() && has_mark(tx, table.name())?)
-}
-
-/// The ID of the job that a key seems to name. An application's own key may look the same.
-pub fn job_id(key: &[u8]) -> Option<JobId> {
-    job_of(key).map(|job| job.id)
+/// As for [`View::get`].
+pub fn is_queue(view: &View, table: &Table) -> Result<bool, Error> {
+    Ok(view.get(&RECORDS, &mark_key(table.name()))?.is_some())
 }
 
 /// The time from which the times to live of the transaction's calls of [`Tx::put_expiring`] count so far.

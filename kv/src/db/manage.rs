@@ -1,16 +1,14 @@
 //! The calls with which a program creates, alters, empties and drops tables.
 
-use std::collections::BTreeSet;
-
 use seriatim_core::text::quote;
 
 use super::Db;
 use super::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::jobs::plain_rows::{ApparentJob, is_record, side_rows_of};
+use crate::jobs::mark::{RECORDS, mark_key};
+use crate::jobs::{key_in_queue, side_rows_of};
 use crate::logged::Clearing;
-use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
 use crate::tx::manage::{CREATE, exists};
 
@@ -80,21 +78,19 @@ impl Db {
     ///
     /// # Errors
     /// [`Error::UnfoldedAdds`] and [`Error::TableInUse`], which leave the old kind; an error of the argument
-    /// if the table holds the jobs of a queue, and the new kind has a time to live or adds; or as for [`Db::verify`].
+    /// if the table is a queue, and the new kind has a time to live or adds; or as for [`Db::verify`].
     pub fn alter_table(&self, table: &Table) -> Result<(), Error> {
         self.verify()?;
         if !self.could_lose_jobs(table)? {
             return self.replace_kind(table);
         }
         let plain = Table::new(table.name());
-        let records_before = self.job_records(&plain)?;
-        if self.starts_with_job(&plain, !records_before.is_empty())? {
+        if self.is_queue(&plain)? {
             return Err(holds_jobs(&plain));
         }
         self.replace_kind(table)?;
-        // A transaction that was open at the first check may have enqueued a job. All such transactions have ended now. The new
-        // kind may already hide that job, but not its record.
-        if !self.job_records(&plain)?.is_subset(&records_before) {
+        // A transaction that was open at the first check may have declared the queue. All such transactions have ended now.
+        if self.snapshot()?.get(&RECORDS, &mark_key(table.name()))?.is_some() {
             self.replace_kind(&plain)?;
             return Err(holds_jobs(&plain));
         }
@@ -108,23 +104,21 @@ impl Db {
         Ok(is_harmful && self.tables()?.iter().all(|it| it.name() != new.name() || *it == Table::new(new.name())))
     }
 
-    /// The keys of the records of a queue's jobs. A record may outlive its job.
-    fn job_records(&self, queue: &Table) -> Result<BTreeSet<Vec<u8>>, Error> {
-        let rows = side_rows_of(queue.name());
+    /// Whether a plain table has the mark of a queue, or a job with a record that waits for the table's adoption.
+    fn is_queue(&self, table: &Table) -> Result<bool, Error> {
         let view = self.snapshot()?;
-        let keys = view.scan(&Table::new(JOB_RECORDS), rows)?.map(|entry| Ok(entry?.key));
-        keys.filter(|key| key.as_deref().map_or(true, is_record)).collect()
-    }
-
-    /// Whether the table's first row is a job that is not given up. Jobs that are given up may expire.
-    fn starts_with_job(&self, table: &Table, has_records: bool) -> Result<bool, Error> {
-        // The rows that an earlier release has written without a kind may be counters.
-        if !self.tables()?.contains(table) {
-            return Ok(false);
+        if view.get(&RECORDS, &mark_key(table.name()))?.is_some() {
+            return Ok(true);
         }
-        let first = self.snapshot()?.scan(table, ..)?.next().transpose()?;
-        let job = first.and_then(|entry| ApparentJob::all_of(table.name(), &entry.key).next());
-        Ok(job.is_some_and(|job| has_records || !job.is_given_up()))
+        for entry in view.scan(&RECORDS, side_rows_of(table.name()))? {
+            let entry = entry?;
+            if let Some(key) = key_in_queue(&entry.key, &entry.value)?
+                && view.get(table, &key)?.is_some()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn replace_kind(&self, table: &Table) -> Result<(), Error> {
@@ -157,7 +151,7 @@ impl Db {
 
 fn holds_jobs(queue: &Table) -> Error {
     Error::argument(format!(
-        "table {} is a queue, whose jobs would be lost in a table of another kind: let the workers finish the jobs, or empty \
+        "table {} is a queue, whose jobs would be lost in a table of another kind: let the workers finish the jobs, and drop \
          the table",
         quote(queue.name())
     ))

@@ -1,6 +1,6 @@
 //! The part of the feed that a remote consumer gets: what it has selected, as far as its token may read that.
 
-use seriatim_wire::tables::extended::Filter;
+use seriatim_wire::tables::Filter;
 
 use crate::error::Error;
 use crate::logged::follower::{Change, Committed, Message};

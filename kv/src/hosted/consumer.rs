@@ -42,8 +42,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use seriatim_core::feed::{FeedError, FeedPosition};
 use seriatim_core::text::quote;
 use seriatim_core::{ChangeId, Isolation, StoreName, WritePointer};
-use seriatim_wire::tables::ITEMS_MAX;
-use seriatim_wire::tables::extended::{Filter, Piece};
+use seriatim_wire::tables::replies::Piece;
+use seriatim_wire::tables::{Filter, ITEMS_MAX};
 
 pub(super) use self::assignment::Assignment;
 use self::copy::CopiedRows;
@@ -98,18 +98,13 @@ pub struct WorkRequest<'a> {
     pub rebuilt: &'a [&'a str],
     /// The position up to which an earlier call for the same request has found no work.
     pub idle_at: Option<FeedPosition>,
-    /// Empty if the client knows no tickets. A [ticket](ConsumerWork::ticket) says that the effects of that
-    /// work were too large, and any other bytes say nothing.
+    /// A [ticket](ConsumerWork::ticket) says that the effects of that work were too large, and any other bytes say nothing.
     pub cursor: &'a [u8],
 }
 
 impl WorkRequest<'_> {
     fn batch(&self) -> usize {
         self.batch.min(ITEMS_MAX as u64) as usize
-    }
-
-    fn knows_tickets(&self) -> bool {
-        !self.cursor.is_empty()
     }
 
     /// The failure of a consumer that does not accept pieces, at a commit that is too much for one transaction.
@@ -135,7 +130,7 @@ pub struct ConsumerWork<'h> {
     pub copied: Option<Committed>,
     /// The position up to which the consumer has had every commit, once this work has committed.
     pub position: FeedPosition,
-    /// Set if the consumer gets smaller work after this work was too slow or too large, and the client knows tickets.
+    /// Set if the consumer gets smaller work after this work was too slow or too large.
     pub ticket: Option<String>,
 }
 
@@ -145,12 +140,12 @@ impl<'h> ConsumerWork<'h> {
         ConsumerWork { held, commits: Vec::new(), piece: None, copied: None, position, ticket: None }
     }
 
-    fn unit(&self, place: u64, may_split: bool) -> Unit {
+    fn unit(&self, place: u64) -> Unit {
         let rows = self.copied.as_ref().map_or(0, Committed::items);
         let mut unit = Unit { place, commits: self.commits.len(), rows, ..Unit::default() };
         match &self.commits[..] {
             [piece] if self.piece.is_some() => (unit.commits, unit.of_piece) = (0, piece.items()),
-            [whole] if rows == 0 && may_split && whole.items() > 1 => unit.splittable = Some(whole.position.csn),
+            [whole] if rows == 0 && whole.items() > 1 => unit.splittable = Some(whole.position.csn),
             _ => {}
         }
         unit
@@ -289,10 +284,10 @@ impl Host {
         held.is_of_consumer = true;
         held.rebuilt = RebuiltTables::of(request.rebuilt);
         let mut work = ConsumerWork { commits, piece, copied, ..ConsumerWork::empty(None, position) };
-        let unit = work.unit(place, request.knows_tickets());
+        let unit = work.unit(place);
         if unit.items() > 0 {
             let assignment = Assignment::new(pace, unit, allowance.round, &held);
-            work.ticket = assignment.ticket().filter(|_| request.knows_tickets());
+            work.ticket = assignment.ticket();
             run.assignment = Some(Box::new(assignment));
         }
         Ok(ConsumerWork { held: Some(held), ..work })

@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{CommitNumber, Isolation, WritePointer};
-use seriatim_wire::tables::extended::Timing;
 use seriatim_wire::tables::replies::{Found, ResultWriter};
-use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Write, Writes};
+use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Timing, Write, Writes};
 use smallvec::SmallVec;
 
 use super::Host;
@@ -26,7 +25,7 @@ use crate::counter;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::jobs::plain_rows::job_of;
+use crate::jobs::mark::{RECORDS, mark_key, takes_only_jobs};
 use crate::logged::TokenName;
 use crate::logged::blocking::ToCommit;
 use crate::logged::blocking::holds::Hold;
@@ -89,10 +88,6 @@ pub struct Held<'h> {
     pub(super) is_of_consumer: bool,
     /// Set if the transaction takes the effects of a consumer that rebuilds its tables.
     pub(super) rebuilt: Option<Box<RebuiltTables>>,
-    /// The number of jobs that the transaction has added to queues.
-    pub(super) enqueued_jobs: u32,
-    /// See [`Held::leased_bytes`].
-    pub(super) leased_bytes: usize,
 }
 
 impl<'h> Held<'h> {
@@ -117,8 +112,6 @@ impl<'h> Held<'h> {
             is_managing: false,
             is_of_consumer: false,
             rebuilt: None,
-            enqueued_jobs: 0,
-            leased_bytes: 0,
         }
     }
 
@@ -198,8 +191,12 @@ impl<'h> Held<'h> {
                 previous_table = Some(write.table());
             }
         }
-        if let Action::Get(read) | Action::Count(read) = &step.action {
-            bytes += 2 * read.keys.len() * (Tx::ITEM_BYTES + read.table.len());
+        match &step.action {
+            Action::Get(read) | Action::Count(read) => {
+                bytes += 2 * read.keys.len() * (Tx::ITEM_BYTES + read.table.len())
+            }
+            Action::Query(parts) => bytes += Held::overhead_of_query(parts),
+            _ => {}
         }
         bytes
     }
@@ -246,8 +243,8 @@ impl<'h> Held<'h> {
         for &(write, timing) in writes {
             if let Write::Add(table, ..) | Write::Set(table, ..) = write {
                 self.note_counted(table);
-            } else if let Some(timing) = timing
-                && !self.prepare_timed(write, timing, patience)?
+            } else if let (Write::Put(queue, ..), Some(Timing::DueAfter(_))) = (write, timing)
+                && !self.prepare_enqueue(queue, patience)?
             {
                 return Ok(false);
             }
@@ -266,15 +263,31 @@ impl<'h> Held<'h> {
         Ok(true)
     }
 
-    /// Returns false if an enqueue or a put with a time to live would take more patience than the caller has.
+    /// Returns false if an enqueue would take more patience than the caller has.
     #[inline(never)]
-    fn prepare_timed(&mut self, write: Write<'_>, timing: Timing, patience: Patience) -> Result<bool, Error> {
-        Ok(match (timing, write) {
-            (Timing::DueAfter(_), _) => self.job_records(patience)?.is_some(),
-            // Such a put reads the job's record.
-            (_, Write::Put(_, key, _)) if job_of(key).is_some() => patience == Patience::Full,
-            _ => true,
-        })
+    fn prepare_enqueue(&mut self, queue: &str, patience: Patience) -> Result<bool, Error> {
+        Ok(self.job_records(patience)?.is_some() && self.prepare_queue(queue, patience)?)
+    }
+
+    /// Prepares the transaction for writes to a table, and returns the table. `None` if that would take more patience than
+    /// the caller has.
+    pub(super) fn written_table(&mut self, name: &str, patience: Patience) -> Result<Option<Arc<Known>>, Error> {
+        let is_noted = self.note_written(Write::Delete(name, &[]), patience)?;
+        Ok(is_noted.then(|| Arc::clone(&self.written[place_of(&self.written, name).expect("the table was noted")])))
+    }
+
+    /// Puts the row of a job, which is the only put that a queue takes. May wait for a store.
+    pub(super) fn put_job(&mut self, table: &str, key: &[u8], payload: &[u8]) -> Result<(), Error> {
+        self.check_not_managing()?;
+        if let Some(rebuilt) = &self.rebuilt {
+            rebuilt.check(Write::Put(table, key, payload), None)?;
+        }
+        let known = self.written_table(table, Patience::Full)?.expect("it may wait");
+        if known.table.is_counters() {
+            return Err(Error::NotACounter { table: table.to_owned(), key: key.to_vec(), len: payload.len() });
+        }
+        known.note_value(payload.len());
+        self.tx.put(&known.table, key, payload)
     }
 
     /// Adds one write to the transaction's buffer. May wait for a store.
@@ -315,7 +328,7 @@ impl<'h> Held<'h> {
     }
 
     /// Prepares the transaction for writes to the table of job records. `None` if that would take more patience than the
-    /// caller has. Unlike [`Held::internal_table`], this accepts layout 1, in which release `d8ee047b` has had queues.
+    /// caller has.
     #[inline(never)]
     pub(super) fn job_records(&mut self, patience: Patience) -> Result<Option<Arc<Known>>, Error> {
         let place = match place_of(&self.written, JOB_RECORDS) {
@@ -344,7 +357,7 @@ impl<'h> Held<'h> {
         };
         let known = match (self.stored_table(name), patience) {
             (Some(known), _) => known,
-            (None, Patience::Full) => self.table_to_write(name)?,
+            (None, Patience::Full) => return self.note_outside_catalog(name).map(|()| true),
             (None, Patience::Little) if !self.mode.is_logged() && self.host.kinds.get(name).is_some() => {
                 self.table_to_write(name)?
             }
@@ -354,13 +367,31 @@ impl<'h> Held<'h> {
         Ok(true)
     }
 
+    /// Notes the first write to a table that the catalog lacks, and so has to read the table's mark.
+    #[cold]
+    fn note_outside_catalog(&mut self, name: &str) -> Result<(), Error> {
+        let mut known = self.table_to_write(name)?;
+        if self.has_mark(name)? {
+            if known.is_stored {
+                known = known.as_queue(true);
+            } else {
+                // A stored mark may have outlived its table, and must not make the new one a queue.
+                self.job_records(Patience::Full)?;
+                self.tx.delete(&RECORDS, &mark_key(name))?;
+            }
+        }
+        let place = place_of(&self.written, name).expect_err("this is the first write to the table");
+        self.written.insert(place, known);
+        Ok(())
+    }
+
     /// Lets a new table become a table of counters after all, if the transaction has so far only deleted keys there.
     /// `place` is the table's index in `self.written`. Returns false if that would take more patience than the caller has.
     #[cold]
     fn reconsider_kind(&mut self, place: usize, patience: Patience) -> Result<bool, Error> {
         let old = Arc::clone(&self.written[place]);
         let name = old.table.name();
-        if old.is_stored || old.table.is_counters() || !self.counted.contains(name) {
+        if old.is_stored || old.is_queue || old.table.is_counters() || !self.counted.contains(name) {
             return Ok(true);
         }
         if patience != Patience::Full {
@@ -397,6 +428,7 @@ impl<'h> Held<'h> {
                 }
                 known.note_value(value.len());
                 match timing {
+                    None | Some(Timing::ExpiresAfter(_)) if known.is_queue => Err(takes_only_jobs(name)),
                     None => tx.put(&known.table, key, value),
                     Some(Timing::ExpiresAfter(ms)) => {
                         tx.put_expiring(&known.table, key, value, Duration::from_millis(ms.get()))

@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use seriatim_wire::tables::extended::{Claim, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, RESULT_BYTES_MAX};
+use seriatim_wire::tables::{Claim, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, RESULT_BYTES_MAX};
 
 use super::Held;
 use crate::error::Error;

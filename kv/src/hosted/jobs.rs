@@ -1,7 +1,8 @@
 //! Job queues in a table server. `jobs.rs` at the crate's root has their rules. This file runs those rules in a client's
 //! transaction, `jobs/workers.rs` in the server's own transactions, and `jobs/queues.rs` feeds the board.
-//! `jobs/operators.rs` runs the rules for an operator's commands.
+//! `jobs/operators.rs` runs the rules for an operator's commands, and `jobs/declare.rs` makes a table a queue.
 
+mod declare;
 mod operators;
 mod queues;
 mod workers;
@@ -9,18 +10,17 @@ mod workers;
 use std::ops::Bound;
 
 use seriatim_core::text::quote;
-use seriatim_wire::tables::extended::{Answer, Lease, Leased, Part, PartResult};
 use seriatim_wire::tables::jobs::{JobAction, JobStep, NoJobId, failed_table};
-use seriatim_wire::tables::{Keys, PAGE_BYTES, Write};
+use seriatim_wire::tables::replies::Found;
+use seriatim_wire::tables::{Keys, PAGE_BYTES, Part, PartResult, Write};
 
 pub use self::queues::FailureCounts;
 pub(super) use self::queues::Queues;
 use super::Held;
 use super::held::{KEYS_IN_FIRST_READ, Patience};
-use super::memory::{Misses, ReadContext, Recalled, SHARED_BYTES_MAX};
+use super::memory::{Misses, ReadContext, Recalled};
 use crate::error::Error;
-use crate::jobs::plain_rows::mark_key;
-use crate::jobs::{JobId, JobKey, Pass, Place, Queue, RowPage, Rows};
+use crate::jobs::{JobId, JobKey, Place, Queue, RowPage, Rows};
 use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
 
@@ -108,7 +108,7 @@ impl Rows for JobRows<'_, '_> {
         let table = table_name(at);
         let Some(value) = value else { return self.held.write_one(Write::Delete(&table, key)) };
         self.held.tx.moved_rows += u32::from(self.is_moving);
-        self.held.write_one(Write::Put(&table, key, value))
+        self.held.put_job(&table, key, value)
     }
 }
 
@@ -123,15 +123,11 @@ impl<'h> Held<'h> {
         act(&mut Queue::new(name, &mut JobRows { held: self, is_moving: true }))
     }
 
-    /// Adds a job to the transaction. `id` is the text of the job's ID, or empty if the server is to choose the ID. The
-    /// transaction must know the queue's table and that of the records, so that the call never waits.
+    /// Adds a job to the transaction. `id` is the text of the job's ID. The
+    /// transaction must be [prepared](Held::prepare_queue), and know the table of records, so that the call never waits.
     #[inline(never)]
     pub(super) fn enqueue(&mut self, queue: &str, id: &[u8], payload: &[u8], delay_ms: u64) -> Result<(), Error> {
-        let id = match id {
-            [] => JobId { serial: self.tx().0, index: self.enqueued_jobs },
-            text => parse_id(str::from_utf8(text).unwrap_or_default())?,
-        };
-        self.enqueued_jobs += 1;
+        let id = parse_id(str::from_utf8(id).unwrap_or_default())?;
         check_lasting(&self.table(queue)?.table)?;
         // A delay counts from the call. Without a delay, the job must be due for every transaction that sees it.
         let due_ms = match delay_ms {
@@ -164,68 +160,24 @@ impl<'h> Held<'h> {
     }
 
     /// Does a client's action on a queue. May wait for the stores.
-    pub fn act_on_queue(&mut self, JobStep { queue, action }: &JobStep<'_>) -> Result<Answer, Error> {
+    pub fn act_on_queue(&mut self, JobStep { queue, action }: &JobStep<'_>) -> Result<Found, Error> {
         if matches!(action, JobAction::Retry(_)) {
             check_lasting(&self.table(queue)?.table)?;
         }
+        // A search by ID must not take a row of an application's table for a job.
+        if matches!(action, JobAction::Cancel(_) | JobAction::Retry(_)) && !self.is_queue(queue)? {
+            self.host.adopt(queue)?;
+        }
         self.with_queue(queue, |queue| {
             Ok(match *action {
-                JobAction::Finish(receipt) => Answer::JobFound(queue.finish(JobKey::of_receipt(receipt)?)?),
-                JobAction::Cancel(id) => Answer::JobFound(queue.cancel(parse_id(id)?)?),
-                JobAction::Retry(id) => Answer::JobFound(queue.retry(parse_id(id)?)?),
+                JobAction::Finish(receipt) => Found::JobFound(queue.finish(JobKey::of_receipt(receipt)?)?),
+                JobAction::Cancel(id) => Found::JobFound(queue.cancel(parse_id(id)?)?),
+                JobAction::Retry(id) => Found::JobFound(queue.retry(parse_id(id)?)?),
                 JobAction::Failed { cursor, limit } => {
-                    Answer::FailedJobs(queue.failed(cursor, limit.get().try_into().unwrap_or(usize::MAX))?.1)
+                    Found::FailedJobs(queue.failed(cursor, limit.get().try_into().unwrap_or(usize::MAX))?.1)
                 }
-                _ => unreachable!("the server knows each action that it decodes"),
             })
         })
-    }
-
-    /// Leases a due job to a worker of release `d8ee047b`, or gives the job up. `is_retry` says that the worker's last attempt
-    /// at a lease has failed. May wait for the stores. As with a range delete, the server counts the payload's memory only
-    /// with the reply.
-    pub fn lease(&mut self, lease: &Lease<'_>, is_retry: bool) -> Result<Leased, Error> {
-        // A worker would otherwise read its job once a second for as long as the disk is full.
-        self.check_can_commit()?;
-        let Held { host, .. } = *self;
-        check_tables(lease.queue, lease.attempts_max > 0, |name| Ok(Some(self.table(name)?.table.clone())))?;
-        if is_retry {
-            host.queues.note_contention(lease.queue);
-        }
-        host.queues.note_time(self.tx.time());
-        host.prepare_head(lease.queue, 1, true)?;
-        let mut pass = Pass::new(&host.queues.board, self.csn(), host.queues.jobs_to_skip(lease.queue, 1));
-        let leased = self.with_queue(lease.queue, |queue| pass.lease(queue, lease))?;
-        if self.tx.has_writes() {
-            self.mark_queue(lease.queue)?;
-        }
-        if let Leased::Job(job) | Leased::GivenUp(job) = &leased
-            && job.payload.len() > SHARED_BYTES_MAX
-        {
-            self.leased_bytes = job.payload.len();
-        }
-        Ok(leased)
-    }
-
-    /// Whether a queue has no [mark](mark_key) yet.
-    fn lacks_mark(&mut self, queue: &str) -> Result<bool, Error> {
-        let mut is_marked = false;
-        let mut rows = JobRows { held: self, is_moving: false };
-        rows.read((queue, Place::Records), &[mark_key(queue)], &mut |_, _| is_marked = true)?;
-        Ok(!is_marked)
-    }
-
-    /// Gives a queue its mark, unless the queue has one.
-    fn mark_queue(&mut self, queue: &str) -> Result<(), Error> {
-        if !self.lacks_mark(queue)? {
-            return Ok(());
-        }
-        JobRows { held: self, is_moving: false }.write((queue, Place::Records), &mark_key(queue), Some(b""))
-    }
-
-    /// The part of [`Held::bytes`] that is the payload of a large job which the transaction has leased.
-    pub fn leased_bytes(&self) -> usize {
-        self.leased_bytes
     }
 }
 

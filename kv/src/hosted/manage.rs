@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seriatim_wire::tables::extended::{Manage, ManageAction};
+use seriatim_wire::tables::{Manage, ManageAction};
 
 use super::Held;
 use crate::error::Error;

@@ -10,8 +10,7 @@ mod ahead;
 
 use std::ops::Bound;
 
-use seriatim_wire::tables::extended::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
-use seriatim_wire::tables::{ITEMS_MAX, Keys, PAGE_BYTES, Write};
+use seriatim_wire::tables::{EncodedItems, ITEMS_MAX, Keys, PAGE_BYTES, PARTS_MAX, Part, PartResult, Selection, Write};
 
 use super::held::bounds_of;
 use super::memory::{PageSink, ValueSink};
@@ -208,7 +207,7 @@ impl Held<'_> {
 
     /// Estimates what the reads of a query can add to [`Held::bytes`]. The keys that a range delete finds are counted
     /// only with the reply, and its budget limits them to about 2 MiB.
-    pub fn overhead_of_query(parts: &[Part<'_>]) -> usize {
+    pub(super) fn overhead_of_query(parts: &[Part<'_>]) -> usize {
         parts.iter().map(|part| 2 * part.key_count().max(1) * (Tx::ITEM_BYTES + part.table().len())).sum()
     }
 

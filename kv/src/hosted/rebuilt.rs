@@ -4,8 +4,7 @@
 //! any other table would then happen twice.
 
 use seriatim_core::text::quote;
-use seriatim_wire::tables::Write;
-use seriatim_wire::tables::extended::Timing;
+use seriatim_wire::tables::{Timing, Write};
 
 use crate::error::Error;
 

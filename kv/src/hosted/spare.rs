@@ -7,8 +7,7 @@
 
 use std::time::Duration;
 
-use seriatim_wire::tables::extended::Timing;
-use seriatim_wire::tables::{Action, Step};
+use seriatim_wire::tables::{Action, Step, Timing};
 
 use super::Held;
 use crate::error::Error;
@@ -23,7 +22,7 @@ impl Held<'_> {
     #[inline]
     pub fn check_spare(&mut self, step: &Step<'_>, begins_spare: bool) -> Result<(), Error> {
         let was_spare = std::mem::replace(&mut self.is_spare, begins_spare);
-        if was_spare && step.action == Action::Commit && self.tx.may_write_expiring() {
+        if was_spare && matches!(step.action, Action::Commit) && self.tx.may_write_expiring() {
             self.check_age(step)?;
         }
         Ok(())

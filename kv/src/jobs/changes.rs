@@ -12,14 +12,14 @@ use super::record::{Record, Side, State, decode_renewal, encode_renewal};
 use super::{JobKey, Place, Rows};
 use crate::error::Error;
 
-/// Clients choose serial numbers from here on. A lower number is the pointer of the job's enqueue, until the year 2116.
-const CLIENT_SERIAL_MIN: u64 = 1 << 62;
+/// Clients choose serial numbers from here on. A lower number is the pointer of the job's enqueue, and such a job may have no record.
+pub(super) const CLIENT_SERIAL_MIN: u64 = 1 << 62;
 /// A longer error is cut to this length.
 const ERROR_BYTES_MAX: usize = 4 << 10;
 const LAPSED: &str =
     "the lease has ended without a report: the worker has died, was stopped, or could not reach the server";
-/// The error of a job that has no record, or whose last worker was of release `d8ee047b`.
-const UNREPORTED: &str = "the lease has ended, and the worker's release reports no errors: see the worker's log";
+/// The error of a job whose attempts are in its key, but in no record.
+const UNRECORDED: &str = "the job was stored or imported without its error: see the log of its worker";
 
 /// A failed attempt, for the server's log and metrics once its transaction has committed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,8 +67,8 @@ impl<'a> Queue<'a> {
         if self.remove_recorded(id)? {
             return Ok(true);
         }
-        // Programs often cancel a job that has already finished, so a search needs a reason. A server of release d8ee047b
-        // writes no record, and leaves the record behind when it moves a job.
+        // Programs often cancel a job that has already finished, so a search needs a reason: an ID that is stored without a
+        // record, or a record that names another key than its job has.
         let is_worth_search =
             id.serial < CLIENT_SERIAL_MIN || self.get(Place::Records, Side::Record.key(self.name, id))?.is_some();
         Ok(is_worth_search && self.cancel_by_search(id)?)
@@ -119,14 +119,14 @@ impl<'a> Queue<'a> {
             }
             keys.push(key);
             let (failed_at_ms, error) =
-                if failed_at_ms == 0 { (key.due_ms, UNREPORTED.to_owned()) } else { (failed_at_ms, error) };
+                if failed_at_ms == 0 { (key.due_ms, UNRECORDED.to_owned()) } else { (failed_at_ms, error) };
             jobs.push(GivenUpJob { id: key.id.to_string(), attempts: key.attempts, failed_at_ms, error, payload });
         }
         Ok((keys, FailedPage { cursor, jobs }))
     }
 
     /// Whether a row in the table of failed jobs is not given up, because a program uses that table as a queue of its own.
-    fn is_queued_among_failed(&mut self, key: JobKey) -> Result<bool, Error> {
+    pub(super) fn is_queued_among_failed(&mut self, key: JobKey) -> Result<bool, Error> {
         let own_record = Side::Record.key(&failed_table(self.name), key.id);
         Ok(key.attempts == 0 || self.get(Place::Records, own_record)?.is_some())
     }
@@ -224,17 +224,13 @@ impl<'a> Queue<'a> {
         Ok(jobs)
     }
 
-    /// Leases a job, and returns its new key. A worker that does not report, as those of release `d8ee047b`, ends every
-    /// failed attempt by letting the lease run out.
-    pub(super) fn lease(&mut self, job: &DueJob, lease_ms: u64, is_reporting: bool) -> Result<JobKey, Error> {
+    /// Leases a job, and returns its new key.
+    pub(super) fn lease(&mut self, job: &DueJob, lease_ms: u64) -> Result<JobKey, Error> {
         let due = job.record.key;
         let key = due.leased(self.rows.now_ms(), lease_ms);
         // The last error stays, because it is the last one again if the worker releases the job.
         let before = if self.hooks.lease_drops_error() { Record::waiting(due) } else { job.record.clone() };
-        let leased = match is_reporting {
-            true => Record { key, state: State::Running, lapses: job.lapses(), ..before },
-            false => Record::waiting(key),
-        };
+        let leased = Record { key, state: State::Running, lapses: job.lapses(), ..before };
         self.replace(due, &leased, &job.payload)?;
         if job.has_lapsed() {
             self.failures.push(Failure { key: due, final_error: None });
@@ -246,7 +242,7 @@ impl<'a> Queue<'a> {
     pub(super) fn give_up_due(&mut self, job: &DueJob) -> Result<(), Error> {
         let error = match &job.record {
             Record { failed_at_ms: 0, .. } if job.lapses() > 0 => LAPSED.to_owned(),
-            Record { failed_at_ms: 0, .. } => UNREPORTED.to_owned(),
+            Record { failed_at_ms: 0, .. } => UNRECORDED.to_owned(),
             Record { error, .. } if job.lapses() > 0 => {
                 format!("{LAPSED}. An earlier attempt has failed with: {error}")
             }
@@ -297,7 +293,7 @@ impl<'a> Queue<'a> {
     }
 
     /// The record and the payload of the job with this ID.
-    fn find(&mut self, id: JobId) -> Result<Option<(Record, Vec<u8>)>, Error> {
+    pub(super) fn find(&mut self, id: JobId) -> Result<Option<(Record, Vec<u8>)>, Error> {
         let Some(bytes) = self.get(Place::Records, Side::Record.key(self.name, id))? else { return Ok(None) };
         let record = Record::decode(id, &bytes)?;
         Ok(self.get(record.place(), record.key.pack())?.map(|payload| (record, payload)))
@@ -308,7 +304,7 @@ impl<'a> Queue<'a> {
         Ok(self.find(receipt.id)?.filter(|(record, _)| record.key == receipt && record.state == State::Running))
     }
 
-    /// The records of the jobs that have these keys. A server of release `d8ee047b` writes no record when it moves a job.
+    /// The records of the jobs that have these keys. A stored record that names another key does not count.
     fn records(&mut self, keys: &[JobKey]) -> Result<Vec<Record>, Error> {
         let mut records = Vec::with_capacity(keys.len());
         for (&key, bytes) in keys.iter().zip(self.side_rows(Side::Record, keys)?) {
@@ -318,7 +314,7 @@ impl<'a> Queue<'a> {
         Ok(records)
     }
 
-    fn side_rows(&mut self, side: Side, jobs: &[JobKey]) -> Result<Vec<Option<Vec<u8>>>, Error> {
+    pub(super) fn side_rows(&mut self, side: Side, jobs: &[JobKey]) -> Result<Vec<Option<Vec<u8>>>, Error> {
         let keys = Vec::from_iter(jobs.iter().map(|job| side.key(self.name, job.id)));
         let mut values = vec![None; keys.len()];
         self.rows.read((self.name, Place::Records), &keys, &mut |index, value| values[index] = Some(value))?;
@@ -340,6 +336,10 @@ impl<'a> Queue<'a> {
     fn put(&mut self, record: &Record, payload: &[u8]) -> Result<(), Error> {
         self.payload_bytes += payload.len();
         self.rows.write((self.name, record.place()), &record.key.pack(), Some(payload))?;
+        self.put_record(record)
+    }
+
+    pub(super) fn put_record(&mut self, record: &Record) -> Result<(), Error> {
         let record_key = Side::Record.key(self.name, record.key.id);
         self.rows.write((self.name, Place::Records), &record_key, Some(&record.encode()))
     }

@@ -77,7 +77,7 @@ pub(super) fn is_exhausted(key: JobKey, policy: &Policy) -> bool {
 /// The pause after the failure of the attempt with this key.
 pub(super) fn pause_ms(key: JobKey, policy: &Policy) -> u64 {
     let first_ms = match policy.first_pause_ms {
-        // Programs of release d8ee047b shorten the lease to get quick retries.
+        // A program that chooses a short lease expects quick retries too.
         0 => FIRST_PAUSE_MS_DEFAULT.min(policy.lease_ms.get()),
         chosen => chosen,
     };

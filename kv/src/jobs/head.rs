@@ -127,13 +127,12 @@ impl Head {
         self.untouched(key).remove(&key);
     }
 
-    /// Notes that a snapshot lacks a job. Returns false if the job stays, because it may be newer than the snapshot.
-    pub fn note_absent(&mut self, key: JobKey, snapshot: CommitNumber) -> bool {
+    /// Notes that a snapshot lacks a job. The job stays if it may be newer than the snapshot.
+    pub fn note_absent(&mut self, key: JobKey, snapshot: CommitNumber) {
         let is_gone = self.entries.get(&key).is_none_or(|entry| entry.since <= snapshot);
         if is_gone || self.hooks.forgets_newer_job() {
             self.remove(key);
         }
-        is_gone
     }
 
     /// Has a job looked at again from this time on.
@@ -170,14 +169,6 @@ impl Head {
             self.change(key, wanted.now_ms.saturating_add(OFFER_MS), Standing::Offered);
         }
         chosen
-    }
-
-    /// The jobs that are offered to transactions which may still fail.
-    pub fn offered(&self, now_ms: u64, snapshot: CommitNumber) -> Vec<JobKey> {
-        let is_offered = |entry: &Entry| entry.standing == Standing::Offered && entry.since <= snapshot;
-        Vec::from_iter(
-            ready(&self.ordinary, now_ms.saturating_add(OFFER_MS)).filter(|key| is_offered(&self.entries[key])),
-        )
     }
 
     /// The numbers of the ordinary jobs and of the suspects that are ready, each up to `most`. A gap that may have due

@@ -1,4 +1,4 @@
-//! The key of a job's row. Release `d8ee047b` has the same keys, so its servers and workers can share a queue.
+//! The key of a job's row.
 
 use seriatim_core::text::{quote, quote_key};
 use seriatim_core::tuple;
@@ -48,8 +48,8 @@ impl JobKey {
     }
 }
 
-/// Whether a key that is no job's lies among the jobs that are due at this time. The program has then probably named a
-/// table that is no queue.
+/// Whether a key that is no job's lies among the jobs that are due at this time. Such a stray row must not go
+/// unnoticed.
 pub(super) fn is_among_due(key: &[u8], now_ms: u64) -> bool {
     *key < *tuple::pack((now_ms.saturating_add(1),))
 }

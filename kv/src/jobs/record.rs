@@ -1,5 +1,7 @@
 //! The bytes of a job's record and of its renewal. "Job queues" in `kv/FORMAT.md` specifies them.
 
+use std::ops::Range;
+
 use seriatim_core::tuple;
 use seriatim_wire::tables::jobs::JobId;
 
@@ -10,8 +12,8 @@ use crate::store::StoreError;
 /// The first byte of all these keys. They share their table with the rows of consumers, whose keys start with UTF-8.
 pub(super) const KEY_START: u8 = 0xff;
 
-/// Added to the state in a record that an import or a put-back has written.
-const IMPORTED: u32 = 4;
+/// A stored state may have this added to it, which means nothing.
+const IGNORED_STATE_BIT: u32 = 4;
 
 /// The two kinds of rows that a job has beside its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,7 +29,7 @@ impl Side {
         key
     }
 
-    /// The queue, the job and the kind of the row with this key. `None` for a kind that a later release has added.
+    /// The queue, the job and the kind of the row with this key. `None` for any other row, such as a mark.
     pub fn of_key(key: &[u8]) -> Option<(String, JobId, Side)> {
         let (queue, serial, index, side): (String, u64, u32, u32) = tuple::unpack(key.get(1..)?).ok()?;
         let side = [Side::Record, Side::Renewal].into_iter().find(|known| *known as u32 == side)?;
@@ -35,14 +37,22 @@ impl Side {
     }
 }
 
-/// The key of the *mark* of a queue, which says that a worker has leased a job of that table. The sweep keeps a mark.
-pub(crate) fn mark_key(queue: &str) -> Vec<u8> {
-    [&[KEY_START], &tuple::pack((queue,))[..]].concat()
+/// The keys of the records and renewals of a queue's jobs.
+pub(crate) fn side_rows_of(queue: &str) -> Range<Vec<u8>> {
+    let Range { start, end } = tuple::range((queue,));
+    [&[KEY_START], &start[..]].concat()..[&[KEY_START], &end[..]].concat()
+}
+
+/// For a row among [`side_rows_of`] that is the record of a job which waits or runs: the job's key.
+pub(crate) fn key_in_queue(key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+    let Some((_, id, Side::Record)) = Side::of_key(key) else { return Ok(None) };
+    let record = Record::decode(id, value)?;
+    Ok((record.place() == Place::Queue).then(|| record.key.pack()))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
-    /// The job waits until it is due, or has a worker of release `d8ee047b`, which reports nothing.
+    /// The job waits until it is due.
     Waiting = 0,
     /// A worker has the job. Once the job is due, its lease has lapsed.
     Running = 1,
@@ -68,38 +78,28 @@ impl Record {
         Record { key, state: State::Waiting, lapses: 0, failed_at_ms: 0, error: String::new() }
     }
 
+    /// The same for a job in either of its queue's tables.
+    pub fn found_in(place: Place, key: JobKey) -> Record {
+        Record { state: if place == Place::Failed { State::GivenUp } else { State::Waiting }, ..Record::waiting(key) }
+    }
+
     /// The table that has the job.
     pub fn place(&self) -> Place {
         if self.state == State::GivenUp { Place::Failed } else { Place::Queue }
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(0)
-    }
-
-    /// The record of a row that only looks like a job. The job's next change writes an ordinary record.
-    pub fn encode_imported(&self) -> Vec<u8> {
-        self.encode_with(IMPORTED)
-    }
-
-    fn encode_with(&self, flags: u32) -> Vec<u8> {
         let Record { key, state, lapses, failed_at_ms, error } = self;
-        tuple::pack((key.due_ms, key.attempts, *state as u32 | flags, *lapses, *failed_at_ms, error.as_str()))
+        tuple::pack((key.due_ms, key.attempts, *state as u32, *lapses, *failed_at_ms, error.as_str()))
     }
 
     pub fn decode(id: JobId, bytes: &[u8]) -> Result<Record, Error> {
-        Record::decode_with_origin(id, bytes).map(|(record, _)| record)
-    }
-
-    /// Also returns whether the bytes are those of [`Record::encode_imported`].
-    pub fn decode_with_origin(id: JobId, bytes: &[u8]) -> Result<(Record, bool), Error> {
         let corrupt = || StoreError::Corrupt { what: "record of a job", bytes: bytes.to_vec() };
-        let (due_ms, attempts, state_and_flags, lapses, failed_at_ms, error): (u64, u64, u32, u64, u64, String) =
+        let (due_ms, attempts, code, lapses, failed_at_ms, error): (u64, u64, u32, u64, u64, String) =
             tuple::unpack(bytes).map_err(|_| corrupt())?;
         let mut states = [State::Waiting, State::Running, State::GivenUp].into_iter();
-        let state = states.find(|known| *known as u32 == state_and_flags & !IMPORTED).ok_or_else(corrupt)?;
-        let record = Record { key: JobKey { due_ms, id, attempts }, state, lapses, failed_at_ms, error };
-        Ok((record, state_and_flags & IMPORTED != 0))
+        let state = states.find(|known| *known as u32 == code & !IGNORED_STATE_BIT).ok_or_else(corrupt)?;
+        Ok(Record { key: JobKey { due_ms, id, attempts }, state, lapses, failed_at_ms, error })
     }
 }
 

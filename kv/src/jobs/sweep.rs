@@ -1,7 +1,7 @@
 //! Removes the renewals that have run out, and the records of jobs that were deleted as plain rows.
 //!
-//! Workers of release `d8ee047b` finish each job that way, and so does a program that empties a queue. A job's key and its record
-//! are always written together, so the sweep conflicts with any transaction that makes a record true again.
+//! That happens if a program empties a queue, or deletes a job's key. A job's key and its record are always written together,
+//! so the sweep conflicts with any transaction that makes a record true again.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

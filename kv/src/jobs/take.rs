@@ -4,7 +4,6 @@ use std::sync::Mutex;
 
 use seriatim_core::CommitNumber;
 use seriatim_wire::tables::PAGE_BYTES;
-use seriatim_wire::tables::extended::{Lease, Leased, QueuedJob};
 use seriatim_wire::tables::jobs::{Policy, TakenJob};
 
 use super::due::Decision;
@@ -97,56 +96,12 @@ impl<'a> Pass<'a> {
                 };
                 drop(board);
                 let index = waiting.remove(place);
-                let leased = queue.lease(&job, takers[index].policy.lease_ms.get(), true)?;
+                let leased = queue.lease(&job, takers[index].policy.lease_ms.get())?;
                 let (receipt, id) = (leased.pack(), key.id.to_string());
                 taken[index] = Some(TakenJob { receipt, id, attempt: leased.attempts, payload: job.payload });
             }
         }
         Ok(taken)
-    }
-
-    /// Leases a due job to a worker of release `d8ee047b`, or gives a job up.
-    pub fn lease(&mut self, queue: &mut Queue<'_>, lease: &Lease<'_>) -> Result<Leased, Error> {
-        let now_ms = queue.rows.now_ms();
-        let policy = Policy { lease_ms: lease.lease_ms, attempts_max: lease.attempts_max, first_pause_ms: 0 };
-        let mut newer_jobs = 0;
-        while newer_jobs < ROUNDS_MAX {
-            let mut board = lock(self.board);
-            // The head may have been filled after the worker's transaction began, with jobs that the transaction sees.
-            let wanted = Wanted { snapshot: CommitNumber(u64::MAX), ..self.wanted(queue, 1, 1) };
-            let offered = board.head(queue.name).offer(wanted).pop();
-            // The board does not learn whether the transaction of such a worker has failed.
-            let chosen = offered.or_else(|| fastrand::choice(board.head(queue.name).offered(now_ms, self.snapshot)));
-            let grace_until_ms = board.grace_until_ms;
-            drop(board);
-            let Some(key) = chosen else { break };
-            let Some(job) = queue.due_jobs(&[key])?.pop().flatten() else {
-                if !lock(self.board).head(queue.name).note_absent(key, self.snapshot) {
-                    newer_jobs += 1;
-                    self.offered.push(key);
-                }
-                continue;
-            };
-            let queued = |key: JobKey, payload| QueuedJob {
-                key: key.pack(),
-                id: key.id.to_string(),
-                attempts: key.attempts,
-                payload,
-            };
-            match job.decide(&policy, now_ms, grace_until_ms) {
-                Decision::NotBefore(ready_ms) => lock(self.board).head(queue.name).postpone(key, ready_ms),
-                Decision::GiveUp => {
-                    queue.give_up_due(&job)?;
-                    return Ok(Leased::GivenUp(queued(key, job.payload)));
-                }
-                Decision::Lease { .. } => {
-                    let leased = queue.lease(&job, lease.lease_ms.get(), false)?;
-                    return Ok(Leased::Job(queued(leased, job.payload)));
-                }
-            }
-        }
-        self.withdraw(queue.name);
-        Ok(Leased::Nothing)
     }
 
     /// Tells the board that the transaction has not committed.

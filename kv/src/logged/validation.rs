@@ -30,7 +30,8 @@ use super::prepared::Prepared;
 use super::{Hooks, Logged, kind_conflicts, owners};
 use crate::counter::rows::key_row;
 use crate::error::Error;
-use crate::read::row::{KeysPrefix, change_id};
+use crate::jobs::mark::queue_of_mark;
+use crate::read::row::{KeysPrefix, Table, change_id};
 use crate::store::is_reserved;
 use crate::tx::touched::FirstExpiry;
 
@@ -82,7 +83,9 @@ impl Watched<'_> {
             }
             if checks_ids && changed.id.is_none() {
                 changed.id = match table {
-                    Some(table) => Some(table.prefix.change_id(change.row)).filter(|id| self.ids.contains(id)),
+                    Some(table) => Some(table.prefix.change_id(change.row))
+                        .filter(|id| self.ids.contains(id))
+                        .or_else(|| self.marked_for_queue(change.row)),
                     None => declared_among(&self.ids, entry, (change, value), self.hooks)?,
                 };
             }
@@ -91,6 +94,11 @@ impl Watched<'_> {
             changed.id = self.marked_without_row(entry);
         }
         Ok(changed)
+    }
+
+    /// The commit that makes a table a queue may mark the same change IDs as a drop.
+    fn marked_for_queue(&self, row: &[u8]) -> Option<ChangeId> {
+        all_clearing_ids(&Table::new(&queue_of_mark(row)?)).find(|id| self.ids.contains(id))
     }
 
     /// `None` if this is not the row of a key.

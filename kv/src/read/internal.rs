@@ -8,8 +8,7 @@ pub(crate) const IDEMPOTENCY: &str = "seriatim.idempotency";
 pub(crate) const CONSUMERS: &str = "seriatim.consumers";
 /// What a consumer has itself added to the counters that its first copy has not reached.
 pub(crate) const CONSUMER_SUMS: &str = "seriatim.consumer_sums";
-/// The records and renewals of jobs. They share the table above, because a reader of release `d8ee047b` would get the changes
-/// of any further table, and may run beside this release.
+/// The marks of queues, and the records and renewals of their jobs. They share the table above.
 pub(crate) const JOB_RECORDS: &str = CONSUMER_SUMS;
 /// The keys that have a time to live, by the time of their expiry.
 pub(crate) const EXPIRY: &str = "seriatim.expiry";

@@ -6,7 +6,6 @@ use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 use super::{Tx, VALUE_BYTES_MAX};
 use crate::error::Error;
-use crate::jobs::plain_rows::check_may_expire;
 use crate::logged::expiry::{INDEX, has_indexed_time_to_live, is_index};
 use crate::read::row::{Table, pointers_in};
 use crate::read::{Entry, envelope, ready};
@@ -34,7 +33,6 @@ impl Tx<'_> {
     ///
     /// # Errors
     /// As for [`Tx::put`]. [`Error::NotLogged`] in a direct database, and [`Error::AddsWithTimeToLive`] in a table of counters.
-    /// An error of the argument for the key of a job in a queue.
     /// The commit fails with [`Error::NeedsUpgrade`] if a store still has the first layout.
     pub fn put_expiring(
         &mut self,
@@ -103,7 +101,6 @@ impl Tx<'_> {
         } else if value.len() > VALUE_BYTES_MAX {
             return Err(Error::ValueTooLong { len: value.len(), max: VALUE_BYTES_MAX });
         }
-        check_may_expire(self, table, key)?;
         self.write(table, key, Some(&envelope::seal(value, Some(deadline))))?;
         // The index among the written tables tells the commit to look for deadlines.
         if let Err(place) = self.tables.binary_search_by_key(&INDEX.identity(), Table::identity) {

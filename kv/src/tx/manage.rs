@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Tx;
 use crate::db::backend::Mode;
 use crate::error::Error;
+use crate::jobs::mark::{RECORDS, mark_key};
 use crate::logged::blocking::Driver;
 use crate::logged::generations::{Generations, all_clearing_ids};
 use crate::logged::{Clearing, kind_write, owners};
@@ -92,13 +93,20 @@ impl<'a> Tx<'a> {
         if has_values && has_adds {
             return Err(exists(&named, wanted));
         }
-        let table = wanted.in_generation(named.generation());
-        // The commit would store the kind anyway. As a write, the row makes two creations conflict, so that only one
-        // of them returns true.
+        self.store_kind(wanted.in_generation(named.generation()));
+        // A stored mark may have outlived its table, and must not make the new one a queue.
+        self.remove_queue_mark(wanted.name())?;
+        Ok(!has_values)
+    }
+
+    /// Makes the commit store the kind of a table that has none. As a write, the kind makes two creations conflict, so that
+    /// only one of them succeeds.
+    pub(crate) fn store_kind(&mut self, table: Table) {
         let (row, kind) = kind_write(&table);
         self.writes.insert(&row, kind.as_deref());
-        self.tables.push(table);
-        Ok(!has_values)
+        if let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity) {
+            self.tables.insert(place, table);
+        }
     }
 
     /// Makes the commit empty or drop a table, and returns true. Returns false if there is no such table. The
@@ -107,10 +115,28 @@ impl<'a> Tx<'a> {
         debug_assert!(!self.has_writes(), "the clearing of a table would drop other writes");
         let driver = self.driver(clearing.action())?;
         let old = self.resolve(&manageable(name)?)?.into_owned();
-        let Some(commit) = driver.plan_clearing(self.catalog_reader(driver), &old, clearing)? else { return Ok(false) };
-        self.writes = commit.writes;
-        self.marks = commit.marks;
-        Ok(true)
+        let commit = driver.plan_clearing(self.catalog_reader(driver), &old, clearing)?;
+        let is_found = commit.map(|commit| (self.writes, self.marks) = (commit.writes, commit.marks)).is_some();
+        Ok((clearing == Clearing::Drop && self.remove_queue_mark(name)?) || is_found)
+    }
+
+    /// Deletes the mark that makes a table a queue. Returns false if there is none.
+    fn remove_queue_mark(&mut self, table: &str) -> Result<bool, Error> {
+        let is_marked = self.get(&RECORDS, &mark_key(table))?.is_some();
+        if is_marked {
+            self.delete(&RECORDS, &mark_key(table))?;
+        }
+        Ok(is_marked)
+    }
+
+    /// Makes the commit conflict with every other transaction that writes to a table, whichever of both commits first.
+    pub(crate) fn exclude_other_writers(&mut self, table: &Table) -> Result<(), Error> {
+        let table = &*self.resolve(table)?;
+        let reads = self.reads.get_mut();
+        reads.scans.add(table, &..)?.end();
+        reads.checks_scans_always = true;
+        self.marks.extend(all_clearing_ids(table));
+        Ok(())
     }
 
     /// The table with this name, in the kind that is stored at the transaction's snapshot, or else as a plain table.

@@ -33,6 +33,7 @@ pub(crate) struct Reads(Option<Box<NotedReads>>);
 static NO_READS: NotedReads = NotedReads {
     rows: Buffer::new(),
     scans: Scans::new(),
+    checks_scans_always: false,
     predicates: BTreeMap::new(),
     first_expiry: None,
     adds: BTreeSet::new(),
@@ -78,6 +79,8 @@ pub(crate) struct NotedReads {
     /// The scans in a logged database. A transaction that is not serializable notes only its scans of counters, and drops them
     /// before its commit.
     pub scans: Scans,
+    /// Whether the commit checks `scans` even if the transaction is not serializable.
+    pub checks_scans_always: bool,
     /// The key prefixes that the commit reads, by their change IDs. In a direct database they stand for the scans.
     pub predicates: BTreeMap<ChangeId, Predicate>,
     /// The first expiry among the values that a serializable transaction has read.

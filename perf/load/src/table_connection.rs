@@ -42,7 +42,7 @@ impl Transaction {
                 (Target::New(Begin::default()), Action::Get(tables::Keys { table: TABLE, keys }))
             }
         };
-        Call::Transaction(Step { target, writes: Writes(writes), action })
+        Call::Transaction(Step::new(target, Writes(writes), action))
     }
 }
 

@@ -2,8 +2,7 @@
 
 use seriatim_core::Isolation;
 use seriatim_kv::hosted::Start;
-use seriatim_wire::tables::extended::{Extension, Part};
-use seriatim_wire::tables::{Action, Begin, Failure, Keys};
+use seriatim_wire::tables::{Action, Begin, Failure, Keys, Part};
 
 use super::{Dispatcher, RunId, SMALL_BYTES, has_long_timeout, label};
 use crate::failure::again;
@@ -11,9 +10,9 @@ use crate::job::{ClientRun, Request, Work};
 use crate::lanes::Lane;
 
 /// The single keys that a request reads, by table.
-fn keys_read<'a>(action: &'a Action<'a>, extension: &'a Extension<'a>) -> impl Iterator<Item = &'a Keys<'a>> {
+fn keys_read<'a>(action: &'a Action<'a>) -> impl Iterator<Item = &'a Keys<'a>> {
     let plain = if let Action::Get(keys) | Action::Count(keys) = action { Some(keys) } else { None };
-    let parts = if let Extension::Query(parts) = extension { &parts[..] } else { &[] };
+    let parts = if let Action::Query(parts) = action { &parts[..] } else { &[] };
     plain.into_iter().chain(parts.iter().filter_map(|part| match part {
         Part::Values(keys) | Part::Counters(keys) => Some(keys),
         _ => None,
@@ -27,7 +26,7 @@ impl<'h> Dispatcher<'h> {
         &mut self,
         request: &Request<'_>,
         begin: &Begin<'_>,
-        (action, extension): (&Action<'_>, &Extension<'_>),
+        action: &Action<'_>,
         work: &mut Work<'h>,
     ) -> Result<(), Failure> {
         self.check_memory(request, 0)?;
@@ -64,7 +63,7 @@ impl<'h> Dispatcher<'h> {
                 let may_queue = |read: &&Keys<'_>| {
                     may_wait && request.limited().is_none_or(|limited| limited.may_queue(read.table))
                 };
-                self.host.run(site, keys_read(action, extension).filter(may_queue))
+                self.host.run(site, keys_read(action).filter(may_queue))
             }
         };
         work.lane = if attempts.turn().is_some() {

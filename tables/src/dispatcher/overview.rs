@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use seriatim_net::{ConnectionId, Grant};
-use seriatim_wire::tables::extended::Extension;
 use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
@@ -39,7 +38,7 @@ impl Dispatcher<'_> {
     fn queue_overview(&mut self, connection: ConnectionId, role: Role, id: u64, out: &mut Vec<u8>) {
         // Only an admin gets any further, and an admin's rights are not limited.
         let sender = Sender { connection, role, grant: None };
-        let time = self.counts.time_of(&Call::Tables, &Extension::None);
+        let time = self.counts.time_of(&Call::Tables);
         // The request counts no memory, because an operator must be able to look at a server whose memory is used up.
         let request = self.new_request(sender, id, TableOp::Overview, time);
         if !request.is_admin(RightsCheck::Overview) {

@@ -35,14 +35,14 @@ impl<'h> Dispatcher<'h> {
         self.counts.monitoring.note_connections(port.connections() as u64);
         self.counts.open.set(self.open as u64);
         self.counts.pending.set((self.pending + self.waits.requests) as u64);
-        self.counts.buffered_bytes.set((self.bytes + self.leased_bytes) as u64);
+        self.counts.buffered_bytes.set(self.bytes as u64);
         std::mem::take(&mut self.ended)
     }
 
     /// Returns each postponed request to its work queue, if the request need not wait any more or its connection has ended.
     fn resume_deferred(&mut self, port: &Port) {
         for job in std::mem::take(&mut self.deferred) {
-            if self.must_wait(&job, port) && self.clients.contains_key(&job.request.connection) {
+            if super::deferral::awaits_readers(&job, port) && self.clients.contains_key(&job.request.connection) {
                 self.deferred.push(job);
             } else {
                 self.push(Box::new(job));

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use seriatim_net::{ConnectionId, Grant};
-use seriatim_wire::tables::extended::Extension;
 use seriatim_wire::tables::store_calls::{StorePiece, begin_answer};
 use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
@@ -41,7 +40,7 @@ impl<'h> Dispatcher<'h> {
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
         let piece = StorePiece::decode(frame)?;
-        let time = self.counts.time_of(&Call::Tables, &Extension::None);
+        let time = self.counts.time_of(&Call::Tables);
         let mut request = self.new_request(Sender { connection, role, grant }, frame.id, TableOp::Store, time);
         match self.join_piece(&mut request, &piece) {
             Ok(call) if piece.is_last => {

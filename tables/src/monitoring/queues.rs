@@ -1,7 +1,7 @@
 //! The figures of job queues. `sizes.rs` measures their tables, and the server counts their failures as it records them.
 //!
-//! No list of queues is stored. A queue is known by a table of jobs, so that it is reported without any worker, or by a
-//! worker, so that it is reported before its first job.
+//! A queue is known by its mark, so that it is reported without any worker, or by a worker, so that it is reported before
+//! its mark has been looked up.
 
 use std::collections::BTreeMap;
 

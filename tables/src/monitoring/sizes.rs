@@ -100,9 +100,9 @@ pub(crate) struct KnownTable {
     attempt: Option<Attempt>,
     /// The time at which `size` was last known to be current.
     pub measured_at: Option<Instant>,
-    /// `None` until the table's first keys have been read.
+    /// `None` until the table's mark has been looked up.
     pub content: Option<TableContent>,
-    /// The last attempt to read those keys.
+    /// The last attempt to look it up.
     recognition: Option<Attempt>,
     /// See [`QueueSize::unattended_from_ms`]. Always `None` for a table without jobs.
     pub unattended_from_ms: Option<u64>,
@@ -135,8 +135,7 @@ impl KnownTable {
     }
 
     fn set_content(&mut self, content: TableContent) {
-        // A queue that has run empty is still a queue.
-        if self.content == Some(content) || (self.has_jobs() && content == TableContent::Nothing) {
+        if self.content == Some(content) {
             return;
         }
         self.content = Some(content);

@@ -9,9 +9,8 @@ use seriatim_kv::{MemoryStore, Table};
 use seriatim_net::Embedded;
 use seriatim_wire::tables::Action::{Get, Scan};
 use seriatim_wire::tables::Write::{Delete, Put};
-use seriatim_wire::tables::extended::{Part, Selection};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{self, Begin, FailureKind, Target};
+use seriatim_wire::tables::{self, Begin, FailureKind, Part, Selection, Target};
 
 use crate::support::{Peer, Served, ascending, keys, logged, options, values, whole};
 

@@ -7,11 +7,10 @@ use seriatim_core::WritePointer;
 use seriatim_kit::{Link, Proxy, Unit, Way, connect, frames};
 use seriatim_kv::{FollowOptions, Table, backup};
 use seriatim_net::Server;
-use seriatim_wire::tables::extended::{
-    Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Selector,
+use seriatim_wire::tables::replies::{Followed, Found, Reply};
+use seriatim_wire::tables::{
+    Action, Begin, Call, Consume, Failure, FailureKind, Filter, Follow, FollowAction, Selector, Target, Write,
 };
-use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, Follow, FollowAction, Target, Write};
 use seriatim_wire::{ErrorCode, ErrorReply, Op};
 
 use crate::support::{Peer, Running, Served, logged, options, whole};
@@ -38,15 +37,14 @@ fn work_of(
     filter: &Filter<'_>,
     rebuilt: &[&str],
 ) -> Result<Option<(WritePointer, Vec<Delivered>)>, Failure> {
-    let call = Call::Follow(Follow { holder: consumer, cursor: b"", action: FollowAction::Poll(0) });
-    let extension =
-        Extension::Consume(filter.clone(), Consume { begin: Begin::default(), batch: 3, rebuilt: rebuilt.to_vec() });
-    let request = ExtendedCall { call, extension };
-    peer.send_extended(&request);
+    let action =
+        FollowAction::Consume(Consume { begin: Begin::default(), wait_ms: 0, batch: 3, rebuilt: rebuilt.to_vec() });
+    let request = Call::Follow(Follow { holder: consumer, cursor: b"-", filter: Some(filter.clone()), action });
+    peer.send(&request);
     let body = peer.receive().unwrap();
-    let Ok(ExtendedReply::Follow(_, result)) = ExtendedReply::decode(&request, &body) else { panic!("no reply") };
-    let (_, FollowAnswer::Work(tx, commits)) = result? else { panic!("no work") };
-    let changes = commits.iter().flat_map(|(commit, _)| &commit.writes).map(|write| match *write {
+    let Ok(Reply::Follow(_, result)) = Reply::decode(&request, &body) else { panic!("no reply") };
+    let (_, Followed::Work(tx, commits)) = result? else { panic!("no work") };
+    let changes = commits.iter().flat_map(|commit| &commit.writes).map(|write| match *write {
         Write::Put(table, key, value) => (table.to_owned(), key.to_vec(), Some(value.to_vec()), None),
         Write::Delete(table, key) => (table.to_owned(), key.to_vec(), None, None),
         Write::Add(table, key, amount) => (table.to_owned(), key.to_vec(), None, Some(amount)),
@@ -56,7 +54,7 @@ fn work_of(
 }
 
 fn remove_consumer(peer: &mut Peer) {
-    peer.send(&Call::Follow(Follow { holder: "copy", cursor: b"", action: FollowAction::Remove }));
+    peer.send(&Call::Follow(Follow::new("copy", b"", FollowAction::Remove)));
     peer.receive().unwrap();
 }
 

@@ -11,7 +11,6 @@ use seriatim_net::{Embedded, Server, ServerOptions};
 use seriatim_wal::MemoryStorage;
 use seriatim_wire::tables::Action::{self, Get, Settle};
 use seriatim_wire::tables::Write::Put;
-use seriatim_wire::tables::extended::{Extension, Lease};
 use seriatim_wire::tables::{FailureKind, Target};
 use seriatim_wire::{ErrorCode, Hello};
 
@@ -86,11 +85,8 @@ fn every_kind_of_read_goes_on() {
 fn transaction_that_began_without_space_never_commits() {
     with_each_sequencer(|disk, served, tables| {
         tables.put("t", "a", "old").unwrap();
-        tables.enqueue("queue", "job").unwrap();
         fill(disk, served);
         let mut peer = served.connect();
-        let lease = Extension::Lease(Lease { queue: "queue", lease_ms: NonZeroU64::MIN, attempts_max: 1 });
-        assert_eq!(peer.extended(new(), Action::Write, lease).unwrap_err().kind, FailureKind::Unavailable);
         let tx = peer.begin(&[Put("t", b"a", b"new")]);
 
         make_room(disk, served);

@@ -6,15 +6,14 @@ use seriatim_core::WritePointer;
 use seriatim_kv::{MemoryStore, Table};
 use seriatim_net::{Authenticator, ServerOptions, Tokens};
 use seriatim_tables::TableLimits;
-use seriatim_wire::tables::extended::Fingerprint::{self, AnyRun, Run, Write};
-use seriatim_wire::tables::extended::{Claim, Extension};
-use seriatim_wire::tables::{Action, FailureKind, Target};
+use seriatim_wire::tables::Fingerprint::{self, AnyRun, Run, Write};
+use seriatim_wire::tables::{Action, Claim, FailureKind, Target};
 use seriatim_wire::{Hello, Role};
 
 use crate::support::{Peer, Served, logged, new, options, sequencer};
 
 fn claim(peer: &mut Peer, target: Target<'_>, claim: Claim<'_>) -> Result<WritePointer, FailureKind> {
-    let answer = peer.extended(target, Action::Write, Extension::Claim(claim));
+    let answer = peer.step(target, &[], Action::Claim(claim));
     answer.map(|(tx, _)| tx).map_err(|failure| failure.kind)
 }
 

@@ -7,69 +7,88 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 use seriatim_kit::{until, wait_until};
 use seriatim_kv::{Table, transfer, tuple};
-use seriatim_wire::tables::extended::{Answer, ExtendedCall, Extension, Lease, Leased, Timing, Watch};
 use seriatim_wire::tables::jobs::{
     Fate, GivenUpJob, JobAction, JobStep, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer, WorkerCall,
 };
-use seriatim_wire::tables::{Action, Call, Failure, FailureKind, Follow, FollowAction, Step, Target, Write, Writes};
+use seriatim_wire::tables::replies::Found;
+use seriatim_wire::tables::{
+    Action, Call, Failure, Filter, Follow, FollowAction, Step, Target, Timing, Watch, Write, Writes,
+};
 
 use crate::shared_calls::metered;
 use crate::support::{Peer, Served, new};
 
-const QUEUE: &str = "tasks";
-const HOUR_MS: u64 = 3_600_000;
+pub const QUEUE: &str = "tasks";
+pub const HOUR_MS: u64 = 3_600_000;
 
-fn id(number: u64) -> String {
+pub fn id(number: u64) -> String {
     format!("{}-0", (1 << 62) + number)
 }
 
-fn policy(lease_ms: u64, attempts_max: u64) -> Policy {
+pub fn policy(lease_ms: u64, attempts_max: u64) -> Policy {
     Policy { lease_ms: NonZeroU64::new(lease_ms).unwrap(), attempts_max, first_pause_ms: 1 }
 }
 
-fn take(policy: Policy, wait_ms: u64) -> WorkerCall<'static> {
+pub fn take(policy: Policy, wait_ms: u64) -> WorkerCall<'static> {
     WorkerCall { queue: QUEUE, action: WorkerAction::Take(Take { worker: 7, process: 8, policy, wait_ms }) }
 }
 
-fn job_of(answer: Result<WorkerAnswer, Failure>) -> Option<TakenJob> {
+pub fn job_of(answer: Result<WorkerAnswer, Failure>) -> Option<TakenJob> {
     let Ok(WorkerAnswer::Taken(job)) = answer else { panic!("{answer:?}") };
     job
 }
 
 impl Peer {
-    fn enqueue(&mut self, numbers: std::ops::Range<u64>, delay_ms: u64) {
+    pub fn enqueue(&mut self, numbers: std::ops::Range<u64>, delay_ms: u64) {
         let tx = self.enqueue_in(new(), numbers, delay_ms);
         self.commit(tx, &[]).unwrap();
     }
 
-    fn enqueue_in(&mut self, target: Target<'_>, numbers: std::ops::Range<u64>, delay_ms: u64) -> WritePointer {
+    pub fn enqueue_in(&mut self, target: Target<'_>, numbers: std::ops::Range<u64>, delay_ms: u64) -> WritePointer {
+        self.try_enqueue_in(target, numbers, delay_ms).unwrap()
+    }
+
+    pub fn try_enqueue_in(
+        &mut self,
+        target: Target<'_>,
+        numbers: std::ops::Range<u64>,
+        delay_ms: u64,
+    ) -> Result<WritePointer, Failure> {
         let mut bytes = Vec::new();
         for number in numbers {
             Write::put_timed(QUEUE, id(number).as_bytes(), b"payload", Timing::DueAfter(delay_ms), &mut bytes);
         }
-        let call = Call::Transaction(Step { target, writes: Writes(&bytes), action: Action::Write });
-        self.send_extended(&ExtendedCall { call, extension: Extension::None });
-        self.answer(Action::Write).unwrap().0
+        self.write_timed(target, &bytes)
     }
 
-    fn take(&mut self, policy: Policy, wait_ms: u64) -> Option<TakenJob> {
+    pub fn write_timed(&mut self, target: Target<'_>, writes: &[u8]) -> Result<WritePointer, Failure> {
+        self.send(&Call::Transaction(Step {
+            target,
+            writes: Writes(writes),
+            action: Action::Write,
+            is_extended: true,
+        }));
+        self.answer(Action::Write).map(|(tx, _)| tx)
+    }
+
+    pub fn take(&mut self, policy: Policy, wait_ms: u64) -> Option<TakenJob> {
         job_of(self.work(&take(policy, wait_ms)))
     }
 
-    fn report(&mut self, job: &TakenJob, report: Report<'_>) -> WorkerAnswer {
+    pub fn report(&mut self, job: &TakenJob, report: Report<'_>) -> WorkerAnswer {
         self.work(&WorkerCall { queue: QUEUE, action: WorkerAction::Report(&job.receipt, report) }).unwrap()
     }
 
     /// Does an action in a transaction of its own.
-    fn act(&mut self, action: JobAction<'_>) -> Answer {
-        let step = Extension::Job(JobStep { queue: QUEUE, action });
-        let (tx, answer) = self.extended(new(), Action::Write, step).unwrap();
+    pub fn act(&mut self, action: JobAction<'_>) -> Found {
+        let step = Action::Job(JobStep { queue: QUEUE, action });
+        let (tx, answer) = self.ask(step).unwrap();
         self.commit(tx, &[]).unwrap();
         answer
     }
 
-    fn failed_jobs(&mut self) -> Vec<GivenUpJob> {
-        let Answer::FailedJobs(page) = self.act(JobAction::Failed { cursor: b"", limit: NonZeroU64::MAX }) else {
+    pub fn failed_jobs(&mut self) -> Vec<GivenUpJob> {
+        let Found::FailedJobs(page) = self.act(JobAction::Failed { cursor: b"", limit: NonZeroU64::MAX }) else {
             panic!("no page")
         };
         page.jobs
@@ -118,14 +137,14 @@ fn job_keeps_its_id_through_failure_retry_and_release() {
     let failed = peer.failed_jobs().pop().unwrap();
     assert_eq!((failed.id, failed.attempts, &*failed.error), (id(0), 2, "last"));
 
-    assert_eq!([0; 2].map(|_| peer.act(JobAction::Retry(&id(0)))), [true, false].map(Answer::JobFound));
+    assert_eq!([0; 2].map(|_| peer.act(JobAction::Retry(&id(0)))), [true, false].map(Found::JobFound));
     let retried = peer.take(policy, 0).unwrap();
     assert_eq!(peer.report(&retried, Report::Release), WorkerAnswer::Found(true));
     let released = peer.take(policy, 0).unwrap();
     assert_eq!((&released.id, released.attempt), (&id(0), 1));
-    assert_eq!(peer.act(JobAction::Cancel(&id(0))), Answer::JobFound(true));
+    assert_eq!(peer.act(JobAction::Cancel(&id(0))), Found::JobFound(true));
     assert_eq!(peer.report(&released, Report::Renew(policy.lease_ms)), WorkerAnswer::Found(false));
-    assert_eq!(peer.act(JobAction::Finish(&released.receipt)), Answer::JobFound(false));
+    assert_eq!(peer.act(JobAction::Finish(&released.receipt)), Found::JobFound(false));
 }
 
 #[test]
@@ -134,8 +153,8 @@ fn renewal_does_not_conflict_with_the_save() {
     let (mut peer, policy) = (served.connect(), policy(HOUR_MS, 0));
     peer.enqueue(0..1, 0);
     let job = peer.take(policy, 0).unwrap();
-    let finish = Extension::Job(JobStep { queue: QUEUE, action: JobAction::Finish(&job.receipt) });
-    let (tx, _) = peer.extended(new(), Action::Write, finish).unwrap();
+    let finish = Action::Job(JobStep { queue: QUEUE, action: JobAction::Finish(&job.receipt) });
+    let (tx, _) = peer.ask(finish).unwrap();
     assert_eq!(peer.report(&job, Report::Renew(policy.lease_ms)), WorkerAnswer::Found(true));
     peer.commit(tx, &[Write::Put("effects", b"", b"")]).unwrap();
     assert_eq!(peer.report(&job, Report::Complete), WorkerAnswer::Found(false));
@@ -167,51 +186,6 @@ fn backlog_beyond_the_head_comes_in_order_then_costs_nothing() {
 }
 
 #[test]
-fn worker_of_an_ordinary_table_does_not_read_its_rows() {
-    let (meter, db) = metered(false);
-    let served = Served::of(db);
-    let (mut peer, request) = (served.connect(), take(policy(HOUR_MS, 0), 0));
-    let names = Vec::from_iter((0..20_000).map(|number| format!("user {number}")));
-    served.db.run(|tx| names.iter().try_for_each(|name| tx.put(&Table::new(QUEUE), name.as_bytes(), b""))).unwrap();
-    let (job, [_, scans]) = meter.during(|| job_of(peer.work(&request)));
-    assert!(job.is_none() && scans < 10, "{scans} scans");
-}
-
-#[test]
-fn earlier_worker_shares_a_queue_and_its_ids() {
-    let served = Served::start();
-    let mut peer = served.connect();
-    peer.enqueue(0..2, 0);
-    let lease = Lease { queue: QUEUE, lease_ms: NonZeroU64::new(HOUR_MS).unwrap(), attempts_max: 1 };
-    let (tx, Answer::Leased(Leased::Job(job))) = peer.extended(new(), Action::Write, Extension::Lease(lease)).unwrap()
-    else {
-        panic!("no job")
-    };
-    peer.commit(tx, &[]).unwrap();
-    assert_eq!([job.id, peer.take(policy(HOUR_MS, 0), 0).unwrap().id], [id(0), id(1)]);
-    peer.write(&[Write::Delete(QUEUE, &job.key)]).unwrap();
-    assert_eq!(peer.act(JobAction::Cancel(&id(0))), Answer::JobFound(false));
-}
-
-#[test]
-fn jobs_without_records_can_be_retried_and_cancelled() {
-    let served = Served::start();
-    let mut peer = served.connect();
-    let (pointer, never_ms) = (1_790_000_000_000_000_000_u64, 9_000_000_000_000_u64);
-    let [failed, delayed] = [0_u32, 1].map(|index| tuple::pack((never_ms, pointer, index, 3)));
-    peer.write(&[Write::Put("tasks.failed", &failed, b"of d8ee047b"), Write::Put(QUEUE, &delayed, b"")]).unwrap();
-    let imported = tuple::pack((never_ms, 1_u64 << 62, 0, 0));
-    served.db.run(|tx| transfer::put(tx, &Table::new(QUEUE), &imported, b"", None)).unwrap();
-
-    let listed = peer.failed_jobs().pop().unwrap();
-    assert_eq!(peer.act(JobAction::Retry(&listed.id)), Answer::JobFound(true));
-    assert_eq!(peer.take(policy(HOUR_MS, 0), 0).unwrap().id, format!("{pointer}-0"));
-    for id in [format!("{pointer}-1"), id(0)] {
-        assert_eq!(peer.act(JobAction::Cancel(&id)), Answer::JobFound(true), "{id}");
-    }
-}
-
-#[test]
 fn delay_counts_from_the_enqueue_in_an_old_transaction() {
     const AGE_MS: u64 = 50;
     let served = Served::start();
@@ -224,19 +198,6 @@ fn delay_counts_from_the_enqueue_in_an_old_transaction() {
     let keys = served.db.run(|tx| tx.scan(&Table::new(QUEUE), ..)?.collect::<Result<Vec<_>, _>>()).unwrap();
     let (due_ms, ..): (u64, u64, u32, u64) = tuple::unpack(&keys[0].key).unwrap();
     assert!(due_ms >= tx.ms_since_epoch() + AGE_MS + HOUR_MS, "{due_ms} for {tx}");
-}
-
-#[test]
-fn queue_gets_no_time_to_live_while_it_has_jobs() {
-    let served = Served::start();
-    let mut peer = served.connect();
-    peer.enqueue(0..1, HOUR_MS);
-    let expiring = Table::new(QUEUE).with_time_to_live(Duration::from_millis(1));
-    let refusal = served.db.alter_table(&expiring).unwrap_err().to_string();
-    assert!(refusal.contains("empty the table"), "{refusal}");
-    served.db.empty_table(QUEUE).unwrap();
-    served.db.alter_table(&expiring).unwrap();
-    assert_eq!(peer.work(&take(policy(1, 0), 0)).unwrap_err().kind, FailureKind::Invalid);
 }
 
 #[test]
@@ -256,73 +217,15 @@ fn job_that_commits_during_a_change_of_kind_does_not_expire() {
 }
 
 #[test]
-fn key_of_a_job_gets_no_time_to_live() {
-    let served = Served::start();
-    let mut peer = served.connect();
-    peer.enqueue(0..2, 0);
-    let [running, given_up] = [(); 2].map(|()| peer.take(policy(HOUR_MS, 1), 0).unwrap());
-    peer.report(&given_up, Report::Fail(policy(HOUR_MS, 1), "no such user"));
-    let mut put = |table: &str, key: &[u8], timing| {
-        let mut bytes = Vec::new();
-        Write::put_timed(table, key, b"payload", timing, &mut bytes);
-        let call = Call::Transaction(Step { target: new(), writes: Writes(&bytes), action: Action::Write });
-        peer.send_extended(&ExtendedCall { call, extension: Extension::None });
-        peer.answer(Action::Write).map(drop)
-    };
-    let hour = Timing::ExpiresAfter(NonZeroU64::new(HOUR_MS).unwrap());
-    let refusal = put(QUEUE, &running.receipt, hour).unwrap_err();
-    assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("cancel the job"), "{refusal:?}");
-    let embedded = served.db.run(|tx| tx.put_expiring(&Table::new(QUEUE), &running.receipt, b"", Duration::MAX));
-    assert!(embedded.unwrap_err().to_string().contains(&running.id));
-    // An application's own keys may look like those of jobs.
-    put("events", &running.receipt, hour).unwrap();
-    put("tasks.failed", &given_up.receipt, hour).unwrap();
-    served.db.run(|tx| tx.delete(&Table::new(QUEUE), &running.receipt)).unwrap();
-    put(QUEUE, &running.receipt, hour).unwrap();
-    assert_eq!(peer.act(JobAction::Cancel(&given_up.id)), Answer::JobFound(true));
-}
-
-#[test]
-fn import_gives_only_a_known_job_no_time_to_live() {
-    let served = Served::start();
-    let mut peer = served.connect();
-    peer.enqueue(0..1, 0);
-    let key = peer.take(policy(HOUR_MS, 0), 0).unwrap().receipt;
-    let import = |table: &Table, expires_ms| served.db.run(|tx| transfer::put(tx, table, &key, b"", expires_ms));
-    assert!(import(&Table::new(QUEUE), Some(u64::MAX)).unwrap_err().to_string().contains("without a time to live"));
-    import(&Table::new(QUEUE), None).unwrap();
-    import(&Table::new("sessions").with_time_to_live(Duration::from_secs(60)), None).unwrap();
-    for _ in 0..2 {
-        import(&Table::new("events"), Some(u64::MAX)).unwrap();
-    }
-}
-
-#[test]
-fn queue_with_a_mark_imports_no_job_that_would_expire() {
-    let served = Served::start();
-    let mut peer = served.connect();
-    peer.enqueue(0..1, 0);
-    peer.take(policy(HOUR_MS, 0), 0).unwrap();
-    let unknown = tuple::pack((1_790_000_000_000_u64, (1_u64 << 62) + 1, 0, 0));
-    let import = |table: &Table, expires_ms| served.db.run(|tx| transfer::put(tx, table, &unknown, b"", expires_ms));
-    let (plain, expiring) = (Table::new(QUEUE), Table::new(QUEUE).with_time_to_live(Duration::from_secs(60)));
-    assert!(import(&plain, Some(u64::MAX)).unwrap_err().to_string().contains("without a time to live"));
-    served.db.empty_table(QUEUE).unwrap();
-    served.db.alter_table(&expiring).unwrap();
-    assert!(import(&expiring, None).unwrap_err().to_string().contains("into a table without one"));
-    served.db.alter_table(&plain).unwrap();
-    import(&plain, None).unwrap();
-}
-
-#[test]
-fn job_that_an_earlier_server_has_moved_can_be_cancelled() {
+fn job_whose_record_names_another_key_can_be_cancelled() {
     let served = Served::start();
     let mut peer = served.connect();
     peer.enqueue(0..1, 0);
     let key = peer.take(policy(HOUR_MS, 0), 0).unwrap().receipt;
     let moved = tuple::pack((9_000_000_000_000_u64, 1_u64 << 62, 0, 2));
-    peer.write(&[Write::Delete(QUEUE, &key), Write::Put(QUEUE, &moved, b"payload")]).unwrap();
-    assert_eq!(peer.act(JobAction::Cancel(&id(0))), Answer::JobFound(true));
+    let table = Table::new(QUEUE);
+    served.db.run(|tx| tx.delete(&table, &key).and_then(|()| tx.put(&table, &moved, b"payload"))).unwrap();
+    assert_eq!(peer.act(JobAction::Cancel(&id(0))), Found::JobFound(true));
     assert_eq!(served.db.run(|tx| tx.get(&Table::new(QUEUE), &moved)).unwrap(), None);
 }
 
@@ -344,17 +247,23 @@ fn queue_with_the_name_of_a_failed_table_keeps_its_jobs() {
     const OWN: &str = "tasks.failed";
     let served = Served::start();
     let (mut peer, own) = (served.connect(), Table::new(OWN));
-    let waiting = tuple::pack((1_700_000_000_000_u64, 1_u64 << 62, 0, 0));
-    served.db.run(|tx| transfer::put(tx, &own, &waiting, b"", None)).unwrap();
-    for is_leased in [false, true] {
-        if is_leased {
-            job_of(peer.work(&WorkerCall { queue: OWN, ..take(policy(HOUR_MS, 0), 0) })).unwrap();
-            let known = served.db.run(|tx| transfer::known_jobs(tx, &own, &[&waiting])).unwrap();
-            assert!(known[0].as_ref().unwrap().has_moved());
-        }
-        assert!(peer.failed_jobs().is_empty());
-        assert!(served.db.alter_table(&Table::new(OWN).with_time_to_live(Duration::from_secs(1))).is_err());
-    }
+    let waiting = tuple::pack((1_790_000_000_000_u64, 1_790_000_000_000_u64 << 22, 0, 0));
+    served.db.run(|tx| tx.put(&own, &waiting, b"")).unwrap();
+    assert!(peer.failed_jobs().is_empty());
+    job_of(peer.work(&WorkerCall { queue: OWN, ..take(policy(HOUR_MS, 0), 0) })).unwrap();
+    peer.enqueue(0..1, 0);
+    assert!(peer.failed_jobs().is_empty());
+    let has_moved = served.db.run(|tx| {
+        let jobs = transfer::JobTable::of(tx, &own)?.unwrap().jobs(tx, &[&waiting])?;
+        Ok(jobs[0].as_ref().unwrap().has_moved())
+    });
+    assert!(has_moved.unwrap());
+    assert!(served.db.alter_table(&Table::new(OWN).with_time_to_live(Duration::from_secs(1))).is_err());
+}
+
+fn watch(seen: Option<&[u8]>) -> Call<'_> {
+    let action = FollowAction::Watch(Watch { table: "t", key: b"k", seen, wait_ms: HOUR_MS });
+    Call::Follow(Follow { holder: "", cursor: b"", filter: Some(Filter::default()), action })
 }
 
 #[test]
@@ -364,8 +273,7 @@ fn waiting_watches_and_takes_leave_room_for_a_write() {
     let mut peer = served.connect();
     let mut out = Vec::new();
     for _ in 0..EACH {
-        let call = Call::Follow(Follow { holder: "", cursor: b"", action: FollowAction::Poll(HOUR_MS) });
-        let watch = ExtendedCall { call, extension: Extension::Watch(Watch { table: "t", key: b"k", seen: None }) };
+        let watch = watch(None);
         let mut frame = watch.op().request(&mut out, 3);
         watch.put(frame.body());
         frame.finish();
@@ -381,9 +289,8 @@ fn watches_beyond_their_share_are_told_the_way_out() {
     let mut peer = served.connect();
     let value = vec![7; 300 << 10];
     peer.write(&[Write::Put("t", b"k", &value)]).unwrap();
-    let call = Call::Follow(Follow { holder: "", cursor: b"", action: FollowAction::Poll(HOUR_MS) });
-    let watch = ExtendedCall { call, extension: Extension::Watch(Watch { table: "t", key: b"k", seen: Some(&value) }) };
-    (0..2).for_each(|_| peer.send_extended(&watch));
+    let watch = watch(Some(&value));
+    (0..2).for_each(|_| peer.send(&watch));
     assert!(String::from_utf8_lossy(&peer.receive().unwrap()).contains("buffer-mb"));
     peer.enqueue(0..1, 0);
     assert!(peer.take(policy(HOUR_MS, 0), 0).is_some());

@@ -16,9 +16,8 @@ use seriatim_tables::TableLimits;
 use seriatim_wal::{MemoryStorage, Stall, Stallable};
 use seriatim_wire::tables::Action::{self, Get, Scan};
 use seriatim_wire::tables::Write::{Delete, Put};
-use seriatim_wire::tables::extended::{ExtendedCall, Extension, Lease, Part};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Begin, FailureKind, ITEMS_MAX, PAGE_BYTES, Target};
+use seriatim_wire::tables::{Begin, FailureKind, ITEMS_MAX, PAGE_BYTES, Part, Target};
 use seriatim_wire::{ErrorCode, Hello, SequencerId};
 
 use crate::support::{Peer, Served, ascending, bare, keys, logged, new, options, sequencer, values, whole};
@@ -129,25 +128,6 @@ fn job_that_is_larger_than_the_buffer_is_delivered() {
 }
 
 #[test]
-fn large_lease_waits_for_the_commit_of_another() {
-    let served = Served::limited(|limits| limits.buffer_bytes_max = 2 << 20);
-    let tables = Tables::open(served.address, ClientOptions::default()).unwrap();
-    for _ in 0..2 {
-        tables.enqueue("queue", vec![7; 1 << 20]).unwrap();
-    }
-    let lease = Lease { queue: "queue", lease_ms: NonZeroU64::new(60_000).unwrap(), attempts_max: 1 };
-    let [mut first, mut second] = [(); 2].map(|()| served.connect());
-    let (tx, _) = first.extended(new(), Action::Write, Extension::Lease(lease)).unwrap();
-    second.send_extended(&ExtendedCall { call: bare(new(), Action::Write), extension: Extension::Lease(lease) });
-    let ticks = served.counts.ticks.get();
-    wait_until("the second lease has waited", || {
-        served.counts.ticks.get() > ticks + 20 && served.counts.pending.get() == 1
-    });
-    first.commit(tx, &[]).unwrap();
-    assert!(second.receive().unwrap().len() > 1 << 20);
-}
-
-#[test]
 fn scans_of_large_values_take_few_threads() {
     const SCANS: usize = 64;
     let directory = tempfile::tempdir().unwrap();
@@ -163,8 +143,8 @@ fn scans_of_large_values_take_few_threads() {
     let open = Vec::from_iter(peers.iter_mut().map(|peer| Target::Open(peer.begin(&[]))));
     let threads_before = served.counts.threads.get();
     for (peer, tx) in peers.iter_mut().zip(open) {
-        let count = Extension::Query(vec![Part::Size(ascending(whole("t"))); 3]);
-        peer.send_extended(&ExtendedCall { call: bare(tx, Action::Write), extension: count });
+        let count = Action::Query(vec![Part::Size(ascending(whole("t"))); 3]);
+        peer.send(&bare(tx, count));
     }
     for peer in &mut peers {
         peer.receive().unwrap();

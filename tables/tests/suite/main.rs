@@ -8,6 +8,7 @@ mod full_log;
 mod idempotency;
 mod jobs;
 mod limits;
+mod queue_kind;
 mod reads;
 mod rights;
 mod rust_workers;

@@ -12,9 +12,8 @@ use seriatim_kv::{Db, MemoryStore, StoreError, StoreName, Table};
 use seriatim_net::Server;
 use seriatim_wire::tables::Action::{Abort, Commit, Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Put};
-use seriatim_wire::tables::extended::{Part, PartResult, Selection};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Begin, FailureKind, Range, Target};
+use seriatim_wire::tables::{Begin, FailureKind, Part, PartResult, Range, Selection, Target};
 
 use crate::support::{Running, Served, ascending, bare, keys, logged, new, once, options, sequencer, values, whole};
 

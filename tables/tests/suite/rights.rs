@@ -13,9 +13,7 @@ use seriatim_tables::RightsCheck::{
     Reservation, Scan, Set, StoreMessage, TableList,
 };
 use seriatim_wire::tables::FollowAction::{Acknowledge, FirstCopy, Open, Poll, Remove};
-use seriatim_wire::tables::extended::Part;
-use seriatim_wire::tables::extended::Selector;
-use seriatim_wire::tables::{Action, FailureKind, Target, Write};
+use seriatim_wire::tables::{Action, FailureKind, Part, Selector, Target, Write};
 
 use self::probes::*;
 use self::site::{Caller, Consumer, Site, TOKENS, tokens};
@@ -71,8 +69,6 @@ const TABLE: &[Row] = &[
     row("range delete of a readable", "ac...", Some(RightsCheck::DeleteRange), |c| deletes_range(c, "prices")),
     row("drop", "ac.s.", Some(RightsCheck::Manage), |c| drops(c, "shop.carts")),
     row("drop of a readable", "ac...", Some(RightsCheck::Manage), |c| drops(c, "prices")),
-    row("lease", "ac.s.", Some(RightsCheck::Lease), |c| leases(c, "shop.jobs", 3)),
-    row("lease of another", "ac...", Some(RightsCheck::Lease), |c| leases(c, "jobs", 0)),
     row("take", "ac.s.", Some(RightsCheck::Lease), |c| takes(c, "shop.jobs")),
     row("take of another", "ac...", Some(RightsCheck::Lease), |c| takes(c, "jobs")),
     row("cancel", "ac.s.", Some(RightsCheck::Lease), |c| cancels(c, "shop.jobs")),

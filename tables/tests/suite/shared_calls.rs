@@ -10,9 +10,8 @@ use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{Db, Error, MemoryStore, StoreError, Table};
 use seriatim_wire::tables::Action::{Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Put, Set};
-use seriatim_wire::tables::extended::{Part, PartResult, Selection};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Begin, Keys, Range, Target};
+use seriatim_wire::tables::{Begin, Keys, Part, PartResult, Range, Selection, Target};
 
 use crate::support::{Served, ascending, keys, new, once, sequencer, whole};
 

@@ -9,10 +9,11 @@ use seriatim_core::WritePointer;
 use seriatim_kv::{AnyStore, Coordinator, Db, MemoryStore};
 use seriatim_net::{Embedded, ServerOptions, Stop, StorageKind};
 use seriatim_tables::{TableCounts, TableLimits, TableServer};
-use seriatim_wire::tables::extended::{self, ExtendedCall, ExtendedReply, Extension, Part, PartResult, Selection};
 use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::{Found, Reply};
-use seriatim_wire::tables::{Action, Begin, Call, Failure, Keys, Range, Step, TableOp, Target, Write, Writes};
+use seriatim_wire::tables::{
+    Action, Begin, Call, Failure, Keys, Part, PartResult, Range, Selection, Step, TableOp, Target, Write, Writes,
+};
 use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, Frame, FrameBuffer, Hello};
 
 pub fn options() -> ServerOptions {
@@ -110,7 +111,7 @@ pub fn once() -> Target<'static> {
 
 /// A request without writes.
 pub fn bare<'a>(target: Target<'a>, action: Action<'a>) -> Call<'a> {
-    Call::Transaction(Step { target, writes: Writes::default(), action })
+    Call::Transaction(Step::new(target, Writes::default(), action))
 }
 
 pub fn keys<'a>(table: &'a str, keys: &[&'a str]) -> Keys<'a> {
@@ -159,11 +160,11 @@ impl Peer {
     pub fn send_step(&mut self, target: Target<'_>, writes: &[Write<'_>], action: Action<'_>) {
         let mut bytes = Vec::new();
         writes.iter().for_each(|write| write.put(&mut bytes));
-        self.send(&Call::Transaction(Step { target, writes: Writes(&bytes), action }));
+        self.send(&Call::Transaction(Step::new(target, Writes(&bytes), action)));
     }
 
     pub fn answer(&mut self, action: Action<'_>) -> Answer {
-        let call = Call::Transaction(Step { target: new(), writes: Writes::default(), action });
+        let call = Call::Transaction(Step::new(new(), Writes::default(), action));
         let Ok(Reply::Transaction(answer)) = Reply::decode(&call, &self.receive().unwrap()) else {
             panic!("no reply to {call:?}")
         };
@@ -175,27 +176,9 @@ impl Peer {
         self.answer(action)
     }
 
-    pub fn send_extended(&mut self, request: &ExtendedCall<'_>) {
-        let mut out = Vec::new();
-        let mut frame = request.op().request(&mut out, 2);
-        request.put(frame.body());
-        frame.finish();
-        self.stream.write_all(&out).unwrap();
-    }
-
-    /// An extended step without writes.
-    pub fn extended(
-        &mut self,
-        target: Target<'_>,
-        action: Action<'_>,
-        extension: Extension<'_>,
-    ) -> Result<(WritePointer, extended::Answer), Failure> {
-        let request = ExtendedCall { call: bare(target, action), extension };
-        self.send_extended(&request);
-        let Ok(ExtendedReply::Transaction(answer)) = ExtendedReply::decode(&request, &self.receive().unwrap()) else {
-            panic!("no reply to {request:?}")
-        };
-        answer
+    /// An action that begins a transaction, without writes.
+    pub fn ask(&mut self, action: Action<'_>) -> Answer {
+        self.step(new(), &[], action)
     }
 
     pub fn send_work(&mut self, request: &WorkerCall<'_>) {
@@ -221,8 +204,8 @@ impl Peer {
         target: Target<'_>,
         parts: &[Part<'_>],
     ) -> Result<(WritePointer, Vec<PartResult>), Failure> {
-        match self.extended(target, Action::Write, Extension::Query(parts.to_vec()))? {
-            (tx, extended::Answer::Parts(results)) => Ok((tx, results)),
+        match self.step(target, &[], Action::Query(parts.to_vec()))? {
+            (tx, Found::Parts(results)) => Ok((tx, results)),
             other => panic!("{other:?}"),
         }
     }

@@ -140,11 +140,11 @@ fn waiting_polls_get_a_commit_through_any_server() {
     let first = Served::start();
     let second = Served::of(first.db.clone());
     let (mut peer, mut polling) = (first.connect(), second.connect());
-    let open = Call::Follow(Follow { holder: "mail", cursor: b"", action: FollowAction::Open("") });
+    let open = Call::Follow(Follow::new("mail", b"", FollowAction::Open("")));
     peer.send(&open);
     let opened = peer.receive().unwrap();
     let Ok(Reply::Follow(cursor, Ok(_))) = Reply::decode(&open, &opened) else { panic!() };
-    let poll = Call::Follow(Follow { holder: "mail", cursor, action: FollowAction::Poll(u64::MAX) });
+    let poll = Call::Follow(Follow::new("mail", cursor, FollowAction::Poll(u64::MAX)));
     (0..300).for_each(|_| polling.send(&poll));
     wait_until("all wait", || second.counts.pending.get() == 300);
     let writes = [Put("t", b"a", b"1"), Emit("sent", b"a")];

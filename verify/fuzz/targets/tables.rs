@@ -8,30 +8,19 @@ use std::num::NonZeroU64;
 use libfuzzer_sys::fuzz_target;
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_fuzz::{begin_with, check_written, within};
-use seriatim_wire::tables::extended::{
-    Answer, Claim, Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, Fingerprint, FollowAnswer, Lease,
-    Leased, Manage, ManageAction, Part, PartResult, QueuedJob, Selection, Selector, Timing, Watch,
-};
 use seriatim_wire::tables::jobs::{
     FailedPage, Fate, GivenUpJob, JobAction, JobStep, Policy, Report, Take, TakenJob, WorkerAction, WorkerAnswer,
     WorkerCall,
 };
-use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
+use seriatim_wire::tables::replies::{Commit, Effect, Followed, Found, Reply};
 use seriatim_wire::tables::{
-    Action, Begin, Call, Failure, FailureKind, Follow, FollowAction, Keys, Range, Step, TableOp, Target, Write, Writes,
+    Action, Begin, Call, Claim, Consume, Failure, FailureKind, Filter, Fingerprint, Follow, FollowAction, Keys, Manage,
+    ManageAction, Part, PartResult, Range, Selection, Selector, Step, TableOp, Target, Timing, Watch, Write, Writes,
 };
 use seriatim_wire::{Frame, Frames};
 
-fn encode(call: &Call<'_>, id: u64) -> Vec<u8> {
-    let mut out = Vec::new();
-    let mut frame = call.op().request(&mut out, id);
-    call.put(frame.body());
-    frame.finish();
-    out
-}
-
 /// A step may arrive with either of two operations, so `op` need not be the request's own.
-fn encode_extended(op: TableOp, request: &ExtendedCall<'_>, id: u64) -> Vec<u8> {
+fn encode(op: TableOp, request: &Call<'_>, id: u64) -> Vec<u8> {
     let mut out = Vec::new();
     let mut frame = op.request(&mut out, id);
     request.put(frame.body());
@@ -43,17 +32,13 @@ fn extended_seeds() -> Vec<Vec<u8>> {
     let tx = WritePointer(7);
     let mut bytes = Vec::new();
     Write::put_timed("t", b"k", b"v", Timing::ExpiresAfter(NonZeroU64::MIN), &mut bytes);
-    Write::put_timed("q", b"", b"job", Timing::DueAfter(9), &mut bytes);
-    let step = |action, extension| {
-        let call = Call::Transaction(Step { target: Target::Open(tx), action, writes: Writes(&bytes) });
-        ExtendedCall { call, extension }
+    Write::put_timed("q", b"1000000000-0", b"job", Timing::DueAfter(9), &mut bytes);
+    let step = |action| {
+        Call::Transaction(Step { target: Target::Open(tx), action, writes: Writes(&bytes), is_extended: true })
     };
-    let poll = |extension| {
-        let call = Call::Follow(Follow { holder: "h", cursor: b"", action: FollowAction::Poll(5) });
-        ExtendedCall { call, extension }
-    };
-    let answer = |answer| ExtendedReply::Transaction(Ok((tx, answer)));
-    let followed = |answer| ExtendedReply::Follow(b"c", Ok(("p", answer)));
+    let follow = |filter, action| Call::Follow(Follow { holder: "h", cursor: b"", filter: Some(filter), action });
+    let answer = |answer| Reply::Transaction(Ok((tx, answer)));
+    let followed = |answer| Reply::Follow(b"c", Ok(("p", answer)));
     let range = Range { table: "t", prefix: b"a", start: b"", excludes_start: false, end: None, limit: 0 };
     let selection = Selection { range, is_reverse: true, cursor: "AAAA" };
     let parts =
@@ -65,65 +50,53 @@ fn extended_seeds() -> Vec<Vec<u8>> {
     ];
     let selectors = vec![Selector::Prefix("t", b"a"), Selector::Tuple("t", b"\x14"), Selector::Topic("m")];
     let filter = Filter { accepts_drops: true, skips_copy: false, accepts_pieces: true, selectors };
-    let commit = Commit { position: "p".into(), tx, at_ms: 1, label: "l", writes: Vec::new() };
+    let commit = Commit { position: "p".into(), tx, at_ms: 1, label: "l", writes: Vec::new(), effect: None };
     let create = ManageAction::Create { is_counters: false, time_to_live_ms: Some(9) };
-    let lease = Lease { queue: "q", lease_ms: NonZeroU64::MIN, attempts_max: 3 };
-    let job = QueuedJob { key: vec![1], id: "7-0".into(), attempts: 1, payload: vec![2] };
-    let on_queue = |action| step(Action::Write, Extension::Job(JobStep { queue: "q", action }));
+    let on_queue = |action| step(Action::Job(JobStep { queue: "q", action }));
     let given_up = GivenUpJob { id: "7-0".into(), attempts: 1, failed_at_ms: 2, error: "why".into(), payload: vec![3] };
     let repeated = Failure::new(FailureKind::Repeated(vec![1]), "why");
     let all = [
-        (step(Action::Write, Extension::Query(parts)), answer(Answer::Parts(results))),
+        (step(Action::Query(parts)), answer(Found::Parts(results))),
         (
-            step(
-                Action::Write,
-                Extension::Claim(Claim { key: b"k", fingerprint: Some(Fingerprint::Run(7)), result: b"r" }),
-            ),
-            ExtendedReply::Transaction(Err(repeated)),
+            step(Action::Claim(Claim { key: b"k", fingerprint: Some(Fingerprint::Run(7)), result: b"r" })),
+            Reply::Transaction(Err(repeated)),
         ),
-        (step(Action::Write, Extension::Manage(Manage { table: "t", action: create })), answer(Answer::Managed(true))),
-        (step(Action::Write, Extension::Lease(lease)), answer(Answer::Leased(Leased::Job(job)))),
-        (on_queue(JobAction::Cancel("7-0")), answer(Answer::JobFound(true))),
+        (step(Action::Manage(Manage { table: "t", action: create })), answer(Found::Managed(true))),
+        (on_queue(JobAction::Cancel("7-0")), answer(Found::JobFound(true))),
         (
             on_queue(JobAction::Failed { cursor: b"c", limit: NonZeroU64::MIN }),
-            answer(Answer::FailedJobs(FailedPage { cursor: vec![1], jobs: vec![given_up] })),
+            answer(Found::FailedJobs(FailedPage { cursor: vec![1], jobs: vec![given_up] })),
         ),
-        (step(Action::Commit, Extension::None), answer(Answer::Committed(CommitNumber(3), "p".into()))),
+        (step(Action::Commit), answer(Found::CommittedAt(CommitNumber(3), "p".into()))),
         (
-            poll(Extension::Filter(filter.clone())),
-            followed(FollowAnswer::Commits(vec![(commit.clone(), Effect::Dropped("t"))])),
-        ),
-        (
-            poll(Extension::Consume(filter, Consume { begin: Begin::default(), batch: 2, rebuilt: vec!["rebuilt"] })),
-            followed(FollowAnswer::Work(Some(tx), vec![(commit, Effect::Copy)])),
+            follow(filter.clone(), FollowAction::Poll(5)),
+            followed(Followed::Commits(vec![Commit { effect: Some(Effect::Dropped("t")), ..commit.clone() }])),
         ),
         (
-            poll(Extension::Watch(Watch { table: "t", key: b"k", seen: None })),
-            followed(FollowAnswer::Value(Some(b"v"))),
+            follow(
+                filter,
+                FollowAction::Consume(Consume {
+                    begin: Begin::default(),
+                    wait_ms: 5,
+                    batch: 2,
+                    rebuilt: vec!["rebuilt"],
+                }),
+            ),
+            followed(Followed::Work(Some(tx), vec![Commit { effect: Some(Effect::Copy), ..commit }])),
+        ),
+        (
+            follow(Filter::default(), FollowAction::Watch(Watch { table: "t", key: b"k", seen: None, wait_ms: 5 })),
+            followed(Followed::Value(Some(b"v"))),
         ),
     ];
     let pairs = all.iter().map(|(request, reply)| {
-        let mut out = encode_extended(request.op(), request, 1);
+        let mut out = encode(request.op(), request, 1);
         let mut frame = request.op().reply(&mut out, 1);
         reply.put(frame.body());
         frame.finish();
         out
     });
     pairs.collect()
-}
-
-/// Checks an extended request, and the reply in the next frame.
-fn check_extended(frame: &Frame<'_>, frames: &mut Frames<'_>) {
-    let Ok(request) = within(128 * frame.body.len(), || ExtendedCall::decode(frame)) else { return };
-    let op = TableOp::from_u8(frame.op).expect("it was read");
-    check_written(frame, |frame| encode_extended(op, &ExtendedCall::decode(frame).expect("it was read"), frame.id));
-    if let Ok(Some(next)) = frames.next()
-        && let Ok(reply) = within(128 * next.body.len(), || ExtendedReply::decode(&request, next.body))
-    {
-        let mut body = Vec::new();
-        reply.put(&mut body);
-        assert_eq!(ExtendedReply::decode(&request, &body), Ok(reply));
-    }
 }
 
 fn encode_worker(request: &WorkerCall<'_>, id: u64) -> Vec<u8> {
@@ -168,9 +141,9 @@ fn seeds() -> Vec<Vec<u8>> {
     let writes = vec![Write::Put("t", b"k", b"v"), Write::Add("c", b"k", -1), Write::Emit("topic", b"p")];
     let (tx, new, mut bytes) = (WritePointer(7), Target::New(Begin::default()), Vec::new());
     writes.iter().for_each(|write| write.put(&mut bytes));
-    let step = |target, action| Call::Transaction(Step { target, action, writes: Writes(&bytes) });
+    let step = |target, action| Call::Transaction(Step::new(target, Writes(&bytes), action));
     let range = Range { table: "t", prefix: b"a", start: b"", excludes_start: true, end: Some(b"z"), limit: 9 };
-    let commit = Commit { position: "p".into(), tx, at_ms: 1, label: "l", writes };
+    let commit = Commit { position: "p".into(), tx, at_ms: 1, label: "l", writes, effect: None };
     let found = |found| Reply::Transaction(Ok((tx, found)));
     let all = [
         (
@@ -180,13 +153,13 @@ fn seeds() -> Vec<Vec<u8>> {
         (step(new, Action::Scan(range)), found(Found::Page(vec![(vec![1], vec![2])], true))),
         (step(Target::Open(tx), Action::Commit), Reply::Transaction(Err(Failure::new(FailureKind::Lost, "why")))),
         (
-            Call::Follow(Follow { holder: "h", cursor: b"c", action: FollowAction::Poll(5) }),
+            Call::Follow(Follow::new("h", b"c", FollowAction::Poll(5))),
             Reply::Follow(b"c", Ok(("p", Followed::Commits(vec![commit])))),
         ),
         (Call::Tables, Reply::Tables(Ok(Vec::new()))),
     ];
     let pairs = all.iter().map(|(call, reply)| {
-        let mut out = encode(call, 1);
+        let mut out = encode(call.op(), call, 1);
         let mut frame = call.op().reply(&mut out, 1);
         reply.put(frame.body());
         frame.finish();
@@ -203,9 +176,9 @@ fuzz_target!(
             if frame.op == TableOp::Worker as u8 {
                 check_worker(&frame, &mut frames);
             }
-            check_extended(&frame, &mut frames);
-            let Ok(call) = within(64 * frame.body.len(), || Call::decode(&frame)) else { continue };
-            check_written(&frame, |frame| encode(&Call::decode(frame).expect("it was read"), frame.id));
+            let Ok(call) = within(128 * frame.body.len(), || Call::decode(&frame)) else { continue };
+            let op = TableOp::from_u8(frame.op).expect("it was read");
+            check_written(&frame, |frame| encode(op, &Call::decode(frame).expect("it was read"), frame.id));
             if let Ok(Some(next)) = frames.next()
                 && let Ok(reply) = within(128 * next.body.len(), || Reply::decode(&call, next.body))
             {

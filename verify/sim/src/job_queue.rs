@@ -137,8 +137,8 @@ impl<'b> QueueRun<'b> {
         for server in 0..self.servers.len() {
             self.start_server(server);
         }
-        for index in 0..self.knobs.processes + self.knobs.old_processes {
-            self.start_process(index >= self.knobs.processes);
+        for _ in 0..self.knobs.processes {
+            self.start_process();
         }
         self.repeat((TICK_MS, TICK_MS), Self::tick);
         self.repeat(self.knobs.enqueue_every_ms, Self::enqueue);

@@ -242,8 +242,6 @@ probes_of_kind! {
     CancelledUnrecorded: "a job without a record was cancelled",
     Retried: "a job that was given up was retried",
     EmptiedRunning: "a queue was emptied while a job ran",
-    SavedByOldWorker: "a worker of release d8ee047b saved a job",
-    GivenUpByOldWorker: "a worker of release d8ee047b gave a job up",
     RecordSwept: "the sweep removed a record",
     SweepLost: "the sweep lost a conflict",
 }

@@ -119,7 +119,7 @@ impl Bank {
     fn commit(&mut self, begun: &[Answer], writes: &[Vec<u8>]) {
         let mut commits = Vec::new();
         for (answer, writes) in begun.iter().zip(writes) {
-            let step = Step { target: Target::Open(answer.tx), writes: Writes(writes), action: Action::Commit };
+            let step = Step::new(Target::Open(answer.tx), Writes(writes), Action::Commit);
             commits.push(Call::Transaction(step));
             self.last_transaction = self.last_transaction.max(answer.tx);
         }
@@ -138,7 +138,7 @@ fn get<'a>(keys: &'a [String], accounts: &[usize]) -> Action<'a> {
 }
 
 fn without_writes<'a>(target: Target<'a>, action: Action<'a>) -> Call<'a> {
-    Call::Transaction(Step { target, writes: Writes::default(), action })
+    Call::Transaction(Step::new(target, Writes::default(), action))
 }
 
 /// The reply to a request that has succeeded.

@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use seriatim_console::output::{chain, escape};
 use seriatim_database::progress::Progress;
 use seriatim_kv::jobs::JobId;
-use seriatim_kv::transfer::{self, Keys, KnownJob, Life};
+use seriatim_kv::transfer::{self, JobTable, Keys, Life, LoadedJob};
 use seriatim_kv::{BoxError, Db, Isolation, RetryPolicy, RunOptions, Table, Tx};
 
 use super::report::{Found, Named};
@@ -214,19 +214,21 @@ impl Load<'_> {
             for (mut start, end) in selected.ranges() {
                 loop {
                     // A snapshot for each page, so that none gets too old.
-                    let (page, is_job) = self.db.run(|tx| {
-                        let page = transfer::keys(tx, table, (start.clone(), end.clone()), BATCH_ROWS)?;
-                        let jobs = transfer::known_jobs(tx, table, &Vec::from_iter(page.iter().map(Vec::as_slice)))?;
-                        Ok((page, Vec::from_iter(jobs.iter().map(Option::is_some))))
+                    let (page, jobs) = self.db.run(|tx| {
+                        Ok((
+                            transfer::keys(tx, table, (start.clone(), end.clone()), BATCH_ROWS)?,
+                            JobTable::of(tx, table)?,
+                        ))
                     })?;
                     let last_of_full_page = page.get(BATCH_ROWS - 1).cloned();
                     let mut others = Vec::new();
-                    for (key, is_job) in page.into_iter().zip(is_job) {
+                    for key in page {
                         while head.as_ref().is_some_and(|row| (row.table, &row.key) < (at, &key)) {
                             (head, done) = (sorted.take()?, done + 1);
                         }
                         let is_row = head.as_ref().is_some_and(|row| (row.table, &row.key) == (at, &key));
-                        let is_among_rows = is_row || (is_job && self.has_job(&key, &mut job_ids)?);
+                        let is_among_rows =
+                            is_row || self.has_job(jobs.and_then(|jobs| jobs.id_of(&key)), &mut job_ids)?;
                         if !is_among_rows {
                             others.push(key);
                         }
@@ -243,20 +245,23 @@ impl Load<'_> {
         Ok(())
     }
 
-    /// Whether the rows have the job with this key. The first call collects the sorted IDs of all their jobs in `ids`.
-    fn has_job(&self, key: &[u8], ids: &mut Option<Vec<JobId>>) -> Result<bool, String> {
+    /// Whether the rows have the job with this ID. The first such search collects the sorted IDs of all their jobs in `ids`.
+    fn has_job(&self, id: Option<JobId>, ids: &mut Option<Vec<JobId>>) -> Result<bool, Box<dyn Error>> {
+        let Some(id) = id else { return Ok(false) };
         let ids = match ids {
             Some(ids) => ids,
             None => {
+                let tables: Vec<_> =
+                    self.db.run(|tx| self.tables.iter().map(|table| JobTable::of(tx, table)).collect())?;
                 let (mut sorted, ids) = (self.rows.sorted(), ids.insert(Vec::new()));
                 while let Some(row) = sorted.take()? {
-                    ids.extend(transfer::job_id(&row.key));
+                    ids.extend(tables[row.table].and_then(|jobs| jobs.id_of(&row.key)));
                 }
                 ids.sort_unstable();
                 ids
             }
         };
-        Ok(transfer::job_id(key).is_some_and(|id| ids.binary_search(&id).is_ok()))
+        Ok(ids.binary_search(&id).is_ok())
     }
 
     fn next_batch(&self, pass: &mut Pass<'_>) -> Result<Vec<Item>, String> {
@@ -338,10 +343,13 @@ impl Load<'_> {
             let table = &self.tables[rows[0].table];
             let keys = Vec::from_iter(rows.iter().map(|row| &row.key[..]));
             let values = transfer::get_many(tx, table, &keys)?;
-            let known_jobs = transfer::known_jobs(tx, table, &keys)?;
+            let job_table = JobTable::of(tx, table)?;
+            let is_queue = job_table.is_some_and(JobTable::is_queue);
+            let mut jobs = job_table.map(|it| it.jobs(tx, &keys)).transpose()?.unwrap_or_default().into_iter();
             let is_over = |time| matches!(step, Step::Compare(since) if since.elapsed() >= time);
             let may_have_expired = table.time_to_live().is_some_and(is_over);
-            for ((row, value), known_job) in rows.iter().zip(values).zip(known_jobs) {
+            for (row, value) in rows.iter().zip(values) {
+                let job = jobs.next().flatten();
                 let has_expired = row.expires_ms.is_some_and(|ms| transfer::is_past(ms, tx.write_pointer()));
                 let can_expire = table.time_to_live().is_some() || row.expires_ms.is_some();
                 let expires_ms = row.expires_ms.filter(|_| keeps_deadlines);
@@ -354,11 +362,11 @@ impl Load<'_> {
                         false
                     }
                     // A worker takes a job as soon as it is written. A repetition of the command would run the job again.
-                    None if matches!(step, Step::Compare(_)) && transfer::is_for_workers(tx, table, &row.key)? => {
+                    None if matches!(step, Step::Compare(_)) && is_queue => {
                         found.equal += 1;
                         false
                     }
-                    None if known_job.as_ref().is_some_and(KnownJob::has_moved) => {
+                    None if job.as_ref().is_some_and(LoadedJob::has_moved) => {
                         found.different.add(|| name(table, &row.key));
                         self.existing == Existing::Overwrite
                     }
@@ -382,11 +390,12 @@ impl Load<'_> {
                         self.existing == Existing::Overwrite
                     }
                 };
+                if is_to_write && is_queue {
+                    transfer::check_job(table.name(), &row.key, can_expire)?;
+                }
                 if is_to_write && step == Step::Write {
-                    match known_job {
-                        Some(job) => job.put(tx, table, &row.key, &row.value, expires_ms)?,
-                        None => transfer::put(tx, table, &row.key, &row.value, expires_ms)?,
-                    }
+                    transfer::put(tx, table, &row.key, &row.value, expires_ms)?;
+                    job.iter().try_for_each(|job| job.record(tx))?;
                 }
             }
         }

@@ -17,7 +17,7 @@ pub struct TableArgs {
     /// Table to write to [default: the one that each row of an export names]
     #[arg(long, value_name = "NAME", value_parser = table_name)]
     table: Option<String>,
-    /// Kind of the table, if there is only one: plain, counters, or a time to live such as ttl=30m [default: as in the export, or plain]
+    /// Kind of the table, if there is only one: plain, counters, queue, or a time to live such as ttl=30m [default: as in the export, or plain]
     #[arg(long)]
     kind: Option<Kind>,
     /// Decimal mark of counters, for numbers such as 1.000 that can be read in two ways [default: refuse those]
@@ -37,6 +37,8 @@ pub struct Targets<'a> {
     /// The kind of each table of the database; `None` if only an earlier release has written to it.
     existing: HashMap<String, Option<Kind>>,
     tables: Vec<Table>,
+    /// The kind of each of those.
+    kinds: Vec<Kind>,
     /// The indices of those that the source gives as empty.
     empty: Vec<usize>,
     /// By the name in the source: the index of the table, and the text of a kind that fits it.
@@ -52,13 +54,17 @@ pub fn name(table: &Table, key: &[u8]) -> String {
 impl<'a> Targets<'a> {
     pub fn new(db: &'a Db, args: &'a TableArgs) -> Result<Targets<'a>, Error> {
         let (all, stored) = (transfer::all_tables(db)?, db.tables()?);
-        let kind = |table: &Table| Some(Kind::of(table)).filter(|it| *it == Kind::Counters || stored.contains(table));
-        let existing = all.iter().map(|table| (table.name().to_owned(), kind(table))).collect();
+        let (view, mut existing) = (db.snapshot()?, HashMap::new());
+        for table in &all {
+            let kind = Some(Kind::at(&view, table)?).filter(|it| *it == Kind::Counters || stored.contains(table));
+            existing.insert(table.name().to_owned(), kind);
+        }
         Ok(Targets {
             db,
             args,
             existing,
             tables: Vec::new(),
+            kinds: Vec::new(),
             empty: Vec::new(),
             places: HashMap::new(),
             takes_expiring_keys: false,
@@ -67,6 +73,10 @@ impl<'a> Targets<'a> {
 
     pub fn tables(&self) -> &[Table] {
         &self.tables
+    }
+
+    pub fn with_kinds(&self) -> impl Iterator<Item = (&Table, Kind)> {
+        self.tables.iter().zip(self.kinds.iter().copied())
     }
 
     /// Whether the database had this table before the import.
@@ -88,6 +98,10 @@ impl<'a> Targets<'a> {
             self.check_expiry(at).map_err(|why| (Part::Expiry, why))?;
         }
         let (table, len) = (&self.tables[at], row.value.len());
+        if self.kinds[at] == Kind::Queue {
+            transfer::check_job(table.name(), &row.key, row.expires_ms.is_some())
+                .map_err(|error| (Part::None, error.to_string()))?;
+        }
         transfer::check_key(self.db, table, &row.key).map_err(|error| match error {
             seriatim_kv::Error::KeyTooLong { .. } => (Part::Key, format!("{error}: use a shorter key")),
             _ => (Part::Key, format!("the key could not be checked: {error}: run the import again")),
@@ -165,7 +179,7 @@ impl<'a> Targets<'a> {
         if known.is_none() {
             transfer::check_unowned(self.db, &name).map_err(|error| (Part::None, error.to_string()))?;
         }
-        let present = known.map(|at| Some(Kind::of(&self.tables[at]))).or(self.existing.get(&name).copied());
+        let present = known.map(|at| Some(self.kinds[at])).or(self.existing.get(&name).copied());
         let wanted = match self.args.kind {
             None if !row.kind.is_empty() => {
                 Some(String::from_utf8_lossy(&row.kind).parse().map_err(|why| (Part::Kind, why))?)
@@ -175,6 +189,9 @@ impl<'a> Targets<'a> {
             kind => kind,
         };
         let kind = match (present, wanted) {
+            // Jobs may come without a kind, and may be stored in a table that is not declared yet. Each row is checked.
+            (Some(Some(Kind::Queue)), Some(Kind::Plain)) => Kind::Queue,
+            (Some(Some(Kind::Plain)), Some(Kind::Queue)) if known.is_none() => Kind::Queue,
             (Some(Some(present)), Some(wanted)) if present != wanted => {
                 let why = format!(
                     "table {} is of kind {present}, not {wanted}: choose another --table, or use --kind {present}",
@@ -191,6 +208,7 @@ impl<'a> Targets<'a> {
         };
         let at = known.unwrap_or_else(|| {
             self.tables.push(kind.table(&name));
+            self.kinds.push(kind);
             self.tables.len() - 1
         });
         self.places.insert(source_name.to_vec(), (at, row.kind.to_vec()));

@@ -8,16 +8,27 @@ use jiff::fmt::friendly::{SpanParser, SpanPrinter};
 use jiff::{Span, SpanRelativeTo};
 use serde::Serialize;
 use seriatim_core::text::quote;
-use seriatim_kv::{TABLE_BYTES_MAX, Table};
+use seriatim_kv::{Error, TABLE_BYTES_MAX, Table, View, transfer};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     Plain,
     Counters,
     Expiring(Duration),
+    /// A plain table that has the mark of a queue.
+    Queue,
 }
 
 impl Kind {
+    /// The kind that a table has in this view.
+    pub fn at(view: &View, table: &Table) -> Result<Kind, Error> {
+        Ok(match Kind::of(table) {
+            Kind::Plain if transfer::is_queue(view, table)? => Kind::Queue,
+            kind => kind,
+        })
+    }
+
+    /// The kind of a table's values, which for a queue is plain.
     pub fn of(table: &Table) -> Kind {
         match table.time_to_live() {
             Some(time) => Kind::Expiring(time),
@@ -29,7 +40,7 @@ impl Kind {
     /// `name` must have passed [`table_name`].
     pub fn table(self, name: &str) -> Table {
         match self {
-            Kind::Plain => Table::new(name),
+            Kind::Plain | Kind::Queue => Table::new(name),
             Kind::Counters => Table::new(name).with_adds(),
             Kind::Expiring(time) => Table::new(name).with_time_to_live(time),
         }
@@ -40,6 +51,7 @@ impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Kind::Plain => f.write_str("plain"),
+            Kind::Queue => f.write_str("queue"),
             Kind::Counters => f.write_str("counters"),
             Kind::Expiring(time) => {
                 write!(f, "ttl={}", SpanPrinter::new().unsigned_duration_to_string(time).replace(' ', ""))
@@ -59,10 +71,11 @@ impl FromStr for Kind {
         let duration = |time: &str| SpanParser::new().parse_unsigned_duration(time).ok().or_else(|| with_days(time));
         match text {
             "plain" => Ok(Kind::Plain),
+            "queue" => Ok(Kind::Queue),
             "counters" => Ok(Kind::Counters),
             _ if let Some(time) = text.strip_prefix("ttl=").and_then(duration) => Ok(Kind::Expiring(time)),
             _ => Err(format!(
-                "{} is no kind of table: write plain, counters, or a time to live such as ttl=30m",
+                "{} is no kind of table: write plain, counters, queue, or a time to live such as ttl=30m",
                 quote(text)
             )),
         }
@@ -78,8 +91,8 @@ pub struct TableRows {
 }
 
 impl TableRows {
-    pub fn of(table: &Table, rows: u64) -> TableRows {
-        TableRows { name: table.name().to_owned(), kind: Kind::of(table).to_string(), rows }
+    pub fn of(table: &Table, kind: Kind, rows: u64) -> TableRows {
+        TableRows { name: table.name().to_owned(), kind: kind.to_string(), rows }
     }
 }
 

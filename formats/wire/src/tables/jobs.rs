@@ -33,7 +33,7 @@ pub struct JobId {
 }
 
 impl JobId {
-    /// A smaller number in a key shows that the key is an application's own, and no job's.
+    /// The lowest serial number.
     pub const SERIAL_MIN: u64 = 1_000_000_000;
 }
 
@@ -82,7 +82,6 @@ pub struct JobStep<'a> {
 
 /// The action of a [`JobStep`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum JobAction<'a> {
     /// Removes the job of this receipt, which a worker has performed.
     Finish(&'a [u8]),

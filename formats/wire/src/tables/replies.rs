@@ -3,7 +3,10 @@
 use seriatim_types::{CommitNumber, WritePointer};
 
 use super::failure::Failure;
-use super::requests::{Action, Call, FollowAction};
+use super::follow::{Follow, FollowAction};
+use super::jobs::FailedPage;
+use super::query::{Part, PartResult};
+use super::requests::{Action, Call, Step};
 use super::writes::{Timings, Write};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
@@ -24,7 +27,7 @@ pub enum Reply<'a> {
 /// The result of a step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
-    /// That of a Write or an Abort.
+    /// That of a Write, an Abort or a Claim.
     Nothing,
     /// The values of the first keys.
     Values(Vec<Option<Vec<u8>>>),
@@ -34,6 +37,16 @@ pub enum Found {
     Page(Vec<(Vec<u8>, Vec<u8>)>, bool),
     /// The commit number; 0 if nothing was written.
     Committed(CommitNumber),
+    /// The same for an extended step, with the commit's position in the feed, which is empty if nothing was written.
+    CommittedAt(CommitNumber, String),
+    /// The results of the first parts of a query.
+    Parts(Vec<PartResult>),
+    /// Whether a create has made its table, or an empty or a drop has found its table.
+    Managed(bool),
+    /// Whether a finish, a cancel or a retry has found its job.
+    JobFound(bool),
+    /// A page of the jobs that are given up.
+    FailedJobs(FailedPage),
 }
 
 /// Writes the result of a step piece by piece, so that a server need not copy the values into a [`Found`] first.
@@ -95,6 +108,34 @@ pub enum Followed<'a> {
     Commits(Vec<Commit<'a>>),
     /// The transaction of a first copy.
     Copy(WritePointer),
+    /// A consumer's transaction, and the commits whose effects belong into it. `None` if there is no work.
+    Work(Option<WritePointer>, Vec<Commit<'a>>),
+    /// The value of a watched key.
+    Value(Option<&'a [u8]>),
+}
+
+/// What a commit in the feed has done.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Effect<'a> {
+    /// It has made its writes.
+    Writes,
+    /// It has emptied this table.
+    Emptied(&'a str),
+    /// It has dropped this table.
+    Dropped(&'a str),
+    /// It is no real commit, and its puts are rows of a consumer's first copy.
+    Copy,
+    /// It has made these writes and others, which come in the consumer's other transactions.
+    Piece(Piece),
+}
+
+/// The place of a piece in a commit that was too much for one transaction of a consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Piece {
+    /// The first piece of a commit has the number 1.
+    pub number: u64,
+    /// Whether the piece completes its commit.
+    pub is_last: bool,
 }
 
 /// A commit in the feed.
@@ -111,6 +152,8 @@ pub struct Commit<'a> {
     pub label: &'a str,
     /// Its changes, and then its messages.
     pub writes: Vec<Write<'a>>,
+    /// What it has done. Only the reply to a follow with a filter says that.
+    pub effect: Option<Effect<'a>>,
 }
 
 /// A table and its kind.
@@ -136,11 +179,7 @@ impl<'a> Reply<'a> {
                 put_blob(body, cursor);
                 put_result(body, result, |body, (position, followed)| {
                     put_text(body, position);
-                    match followed {
-                        Followed::Nothing => {}
-                        Followed::Commits(commits) => commits.iter().for_each(|commit| commit.put(body)),
-                        Followed::Copy(tx) => put_u64(body, tx.0),
-                    }
+                    followed.put(body);
                 });
             }
             Reply::Tables(result) => put_result(body, result, |body, tables| {
@@ -161,19 +200,13 @@ impl<'a> Reply<'a> {
         let mut reader = Reader(body);
         match call {
             Call::Transaction(step) => {
-                take_result(reader, |reader| Ok((reader.pointer()?, Found::take(&step.action, reader)?)))
+                take_result(reader, |reader| Ok((reader.pointer()?, Found::take(step, reader)?)))
                     .map(Reply::Transaction)
             }
             Call::Follow(follow) => {
                 let cursor = reader.blob()?;
-                let result = take_result(reader, |reader| {
-                    let position = reader.text("position")?;
-                    Ok(match follow.action {
-                        FollowAction::Poll(_) => (position, Followed::Commits(take_all(reader, Commit::take)?)),
-                        FollowAction::FirstCopy(_) => (position, Followed::Copy(reader.pointer()?)),
-                        _ => (position, Followed::Nothing),
-                    })
-                });
+                let result =
+                    take_result(reader, |reader| Ok((reader.text("position")?, Followed::take(follow, reader)?)));
                 Ok(Reply::Follow(cursor, result?))
             }
             Call::Tables => {
@@ -188,7 +221,7 @@ impl<'a> Reply<'a> {
 }
 
 impl Found {
-    pub(super) fn put(&self, mut result: ResultWriter<'_>) {
+    fn put(&self, mut result: ResultWriter<'_>) {
         match self {
             Found::Nothing => {}
             Found::Values(values) => values.iter().for_each(|value| result.value(value.as_deref())),
@@ -200,13 +233,20 @@ impl Found {
                 result.end_page(*has_more);
             }
             Found::Committed(csn) => put_varint(result.body, csn.0),
+            Found::CommittedAt(csn, position) => {
+                put_varint(result.body, csn.0);
+                put_text(result.body, position);
+            }
+            Found::Parts(parts) => parts.iter().for_each(|part| part.put(result.body)),
+            Found::Managed(answer) | Found::JobFound(answer) => result.body.push((*answer).into()),
+            Found::FailedJobs(page) => page.put(result.body),
         }
     }
 
-    pub(super) fn take(action: &Action<'_>, reader: &mut Reader<'_>) -> Result<Found, DecodeError> {
+    fn take(step: &Step<'_>, reader: &mut Reader<'_>) -> Result<Found, DecodeError> {
         let bytes = |reader: &mut Reader<'_>| reader.blob().map(<[u8]>::to_vec);
-        Ok(match action {
-            Action::Write | Action::Abort => Found::Nothing,
+        Ok(match &step.action {
+            Action::Write | Action::Abort | Action::Claim(_) => Found::Nothing,
             Action::Get(asked) => {
                 Found::Values(take_some(reader, true, asked.keys.len() as u64, |reader| take_option(reader, bytes))?)
             }
@@ -220,7 +260,89 @@ impl Found {
                     has_more,
                 )
             }
+            Action::Commit | Action::Settle if step.is_extended => {
+                Found::CommittedAt(CommitNumber(reader.varint()?), reader.text("position")?.to_owned())
+            }
             Action::Commit | Action::Settle => Found::Committed(CommitNumber(reader.varint()?)),
+            Action::Query(parts) => Found::Parts(take_results(parts, reader)?),
+            Action::Manage(_) => Found::Managed(take_bool(reader)?),
+            Action::Job(step) if step.writes() => Found::JobFound(take_bool(reader)?),
+            Action::Job(_) => Found::FailedJobs(FailedPage::take(reader)?),
+        })
+    }
+}
+
+/// Takes the results of a query. A reply that makes no progress is refused, because a client would ask for ever.
+fn take_results(parts: &[Part<'_>], reader: &mut Reader<'_>) -> Result<Vec<PartResult>, DecodeError> {
+    let mut results = Vec::new();
+    let mut has_progress = false;
+    for part in parts {
+        if reader.is_empty() {
+            break;
+        }
+        let result = PartResult::take(part, reader)?;
+        let is_limit_mark = results.is_empty() && parts.len() > 1 && part.is_limit_mark();
+        has_progress |= !is_limit_mark && (result.count() > 0 || part.is_finished_by(&result));
+        results.push(result);
+    }
+    if has_progress { Ok(results) } else { Err(DecodeError::TooShort) }
+}
+
+impl<'a> Followed<'a> {
+    fn put(&self, body: &mut Vec<u8>) {
+        match self {
+            Followed::Nothing => {}
+            Followed::Commits(commits) => commits.iter().for_each(|commit| commit.put(body)),
+            Followed::Copy(tx) => put_u64(body, tx.0),
+            Followed::Work(tx, commits) => {
+                put_u64(body, tx.map_or(0, |tx| tx.0));
+                commits.iter().for_each(|commit| commit.put(body));
+            }
+            Followed::Value(value) => put_option(body, *value, put_blob),
+        }
+    }
+
+    fn take(follow: &Follow<'_>, reader: &mut Reader<'a>) -> Result<Followed<'a>, DecodeError> {
+        let commit = |reader: &mut Reader<'a>| Commit::take(reader, follow.filter.is_some());
+        Ok(match follow.action {
+            FollowAction::Open(_) | FollowAction::Acknowledge(_) | FollowAction::Remove => Followed::Nothing,
+            FollowAction::Poll(_) => Followed::Commits(take_all(reader, commit)?),
+            FollowAction::FirstCopy(_) => Followed::Copy(reader.pointer()?),
+            FollowAction::Consume(_) => {
+                let tx = Some(reader.pointer()?).filter(|tx| tx.0 != 0);
+                Followed::Work(tx, take_all(reader, commit)?)
+            }
+            FollowAction::Watch(_) => Followed::Value(take_option(reader, Reader::blob)?),
+        })
+    }
+}
+
+impl<'a> Effect<'a> {
+    fn put(self, body: &mut Vec<u8>) {
+        body.push(match self {
+            Effect::Writes => 0,
+            Effect::Emptied(_) => 1,
+            Effect::Dropped(_) => 2,
+            Effect::Copy => 3,
+            Effect::Piece(_) => 4,
+        });
+        if let Effect::Emptied(table) | Effect::Dropped(table) = self {
+            put_text(body, table);
+        }
+        if let Effect::Piece(piece) = self {
+            put_varint(body, piece.number);
+            body.push(piece.is_last.into());
+        }
+    }
+
+    fn take(reader: &mut Reader<'a>) -> Result<Effect<'a>, DecodeError> {
+        Ok(match reader.u8()? {
+            0 => Effect::Writes,
+            1 => Effect::Emptied(reader.text("table")?),
+            2 => Effect::Dropped(reader.text("table")?),
+            3 => Effect::Copy,
+            4 => Effect::Piece(Piece { number: reader.varint()?, is_last: take_bool(reader)? }),
+            code => return Err(DecodeError::UnknownNumber { what: "effect of a commit", code: code.into() }),
         })
     }
 }
@@ -237,16 +359,19 @@ impl<'a> Commit<'a> {
         self.position.split_once(' ').unwrap_or((&self.position, ""))
     }
 
-    pub(super) fn put(&self, body: &mut Vec<u8>) {
+    fn put(&self, body: &mut Vec<u8>) {
         put_text(body, &self.position);
         put_u64(body, self.tx.0);
         put_varint(body, self.at_ms);
         put_text(body, self.label);
         put_varint(body, self.writes.len() as u64);
         self.writes.iter().for_each(|write| write.put(body));
+        if let Some(effect) = self.effect {
+            effect.put(body);
+        }
     }
 
-    pub(super) fn take(reader: &mut Reader<'a>) -> Result<Commit<'a>, DecodeError> {
+    fn take(reader: &mut Reader<'a>, has_effect: bool) -> Result<Commit<'a>, DecodeError> {
         let (position, tx) = (reader.text("position")?.to_owned(), reader.pointer()?);
         let (at_ms, label) = (reader.varint()?, reader.text("label")?);
         let mut writes = Vec::new();
@@ -254,7 +379,8 @@ impl<'a> Commit<'a> {
             let (write, _) = Write::take(reader, Timings::Refused)?;
             writes.push(write);
         }
-        Ok(Commit { position, tx, at_ms, label, writes })
+        let effect = has_effect.then(|| Effect::take(reader)).transpose()?;
+        Ok(Commit { position, tx, at_ms, label, writes, effect })
     }
 }
 

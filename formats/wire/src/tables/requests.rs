@@ -2,6 +2,11 @@
 
 use seriatim_types::WritePointer;
 
+use super::claim::{CLAIM, CLAIM_WITH_FINGERPRINT, Claim};
+use super::follow::Follow;
+use super::jobs::JobStep;
+use super::manage::Manage;
+use super::query::Part;
 use super::writes::{Timings, Writes};
 use super::{ITEMS_MAX, TableOp};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
@@ -13,14 +18,18 @@ use crate::stores::take_bool;
 const SERIALIZABLE: u8 = 1;
 const ONCE: u8 = 2;
 
+/// The codes of actions. The code 10 is retired, and must never get another meaning.
+const QUERY: u8 = 7;
+const MANAGE: u8 = 9;
+
 /// A request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Call<'a> {
-    /// See [`TableOp::Transaction`].
+    /// A step of a transaction.
     Transaction(Step<'a>),
-    /// See [`TableOp::Follow`].
+    /// A request of a feed's reader.
     Follow(Follow<'a>),
-    /// See [`TableOp::Tables`].
+    /// Lists the tables.
     Tables,
 }
 
@@ -33,6 +42,9 @@ pub struct Step<'a> {
     pub writes: Writes<'a>,
     /// The work after them.
     pub action: Action<'a>,
+    /// Whether the step has an [extended](TableOp::is_extended) operation. Only then may its writes have timings, and the
+    /// result of its commit has a position.
+    pub is_extended: bool,
 }
 
 /// The transaction of a step.
@@ -78,6 +90,14 @@ pub enum Action<'a> {
     Abort,
     /// Resolves a commit in doubt.
     Settle,
+    /// Reads or deletes these parts. There are 1 to [`PARTS_MAX`](super::PARTS_MAX).
+    Query(Vec<Part<'a>>),
+    /// Claims an idempotency key.
+    Claim(Claim<'a>),
+    /// Makes the transaction create, empty or drop a table.
+    Manage(Manage<'a>),
+    /// Acts on a job queue.
+    Job(JobStep<'a>),
 }
 
 /// Keys of one table.
@@ -121,37 +141,11 @@ pub struct Range<'a> {
     pub limit: u64,
 }
 
-/// A request of a feed's consumer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Follow<'a> {
-    /// Its holder, or empty.
-    pub holder: &'a str,
-    /// Its state, from the last reply.
-    pub cursor: &'a [u8],
-    /// The work.
-    pub action: FollowAction<'a>,
-}
-
-/// The work of a [`Follow`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FollowAction<'a> {
-    /// Starts after this position, unless it is empty.
-    Open(&'a str),
-    /// Reads the next commits, and waits for them for so many ms.
-    Poll(u64),
-    /// Releases the entries up to this position.
-    Acknowledge(&'a str),
-    /// Begins a transaction with this timeout in ms, and moves to its snapshot.
-    FirstCopy(u64),
-    /// Removes the holder.
-    Remove,
-}
-
 impl<'a> Call<'a> {
     /// Decodes and validates a whole request.
     ///
     /// # Errors
-    /// If the operation is not a [`TableOp`], or the body is invalid.
+    /// If the operation is not that of a call, or the body is invalid.
     pub fn decode(frame: &Frame<'a>) -> Result<Call<'a>, DecodeError> {
         Call::decode_reusing(frame, &mut SpareKeys::default())
     }
@@ -161,14 +155,17 @@ impl<'a> Call<'a> {
     /// # Errors
     /// As for [`Call::decode`].
     pub fn decode_reusing(frame: &Frame<'a>, spare: &mut SpareKeys) -> Result<Call<'a>, DecodeError> {
-        let (op, mut reader) =
-            (TableOp::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?, Reader(frame.body));
+        let op = TableOp::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
+        let mut reader = Reader(frame.body);
         check_flags(frame)?;
         let call = match op {
             TableOp::Transaction => Call::Transaction(Step::take(&mut reader, spare)?),
-            TableOp::Follow => Call::Follow(Follow::take(&mut reader)?),
+            TableOp::ExtendedTransaction | TableOp::JobTransaction => {
+                Call::Transaction(Step::take_extended(&mut reader, spare)?)
+            }
+            TableOp::Follow | TableOp::ExtendedFollow => Call::Follow(Follow::take(op, &mut reader)?),
             TableOp::Tables => Call::Tables,
-            _ => return Err(DecodeError::UnknownOp(frame.op)),
+            TableOp::Store | TableOp::Overview | TableOp::Worker => return Err(DecodeError::UnknownOp(frame.op)),
         };
         reader.finish().map(|()| call)
     }
@@ -176,8 +173,8 @@ impl<'a> Call<'a> {
     /// Its operation.
     pub fn op(&self) -> TableOp {
         match self {
-            Call::Transaction(_) => TableOp::Transaction,
-            Call::Follow(_) => TableOp::Follow,
+            Call::Transaction(step) => step.op(),
+            Call::Follow(follow) => follow.op(),
             Call::Tables => TableOp::Tables,
         }
     }
@@ -201,12 +198,49 @@ pub(super) fn check_flags(frame: &Frame<'_>) -> Result<(), DecodeError> {
 }
 
 impl<'a> Step<'a> {
+    /// A step that is extended only if its action needs that.
+    #[inline]
+    pub fn new(target: Target<'a>, writes: Writes<'a>, action: Action<'a>) -> Step<'a> {
+        let is_extended = matches!(action, Action::Query(_) | Action::Claim(_) | Action::Manage(_) | Action::Job(_));
+        Step { target, writes, action, is_extended }
+    }
+
+    #[inline]
+    fn op(&self) -> TableOp {
+        if !self.is_extended {
+            TableOp::Transaction
+        } else if matches!(self.action, Action::Job(_)) || self.writes.has_job() {
+            TableOp::JobTransaction
+        } else {
+            TableOp::ExtendedTransaction
+        }
+    }
+
     fn take(reader: &mut Reader<'a>, spare: &mut SpareKeys) -> Result<Step<'a>, DecodeError> {
         let target = Target::take(reader)?;
         let action = Action::take(reader.u8()?, target, reader, spare)?;
         let writes =
             if action.takes_writes(target) { Writes::take(reader, Timings::Refused)? } else { Writes::default() };
-        Ok(Step { target, writes, action })
+        Ok(Step { target, writes, action, is_extended: false })
+    }
+
+    /// Stays out of line, so that the steps of an ordinary transaction do not pay for the further actions.
+    #[inline(never)]
+    fn take_extended(reader: &mut Reader<'a>, spare: &mut SpareKeys) -> Result<Step<'a>, DecodeError> {
+        let target = Target::take(reader)?;
+        let action = match reader.u8()? {
+            QUERY => Action::Query(Part::take_all(reader)?),
+            code @ (CLAIM | CLAIM_WITH_FINGERPRINT) => Action::Claim(Claim::take(code, reader)?),
+            MANAGE => Action::Manage(Manage::take(reader)?),
+            code if JobStep::has_code(code) => Action::Job(JobStep::take(code, reader)?),
+            code => Action::take(code, target, reader, spare)?,
+        };
+        if target.is_once() && action.writes() {
+            return Err(DecodeError::UnknownFlags { what: "begin of a request that writes", flags: 2 });
+        }
+        let writes =
+            if action.takes_writes(target) { Writes::take(reader, Timings::Allowed)? } else { Writes::default() };
+        Ok(Step { target, writes, action, is_extended: true })
     }
 
     fn put(&self, body: &mut Vec<u8>) {
@@ -243,6 +277,16 @@ impl<'a> Target<'a> {
 }
 
 impl<'a> Action<'a> {
+    /// Whether the action itself adds writes to its transaction, which then needs a commit.
+    pub fn writes(&self) -> bool {
+        match self {
+            Action::Query(parts) => parts.iter().any(|part| matches!(part, Part::Delete(_))),
+            Action::Claim(_) | Action::Manage(_) => true,
+            Action::Job(step) => step.writes(),
+            _ => false,
+        }
+    }
+
     #[inline(always)]
     pub(super) fn take(
         code: u8,
@@ -277,6 +321,17 @@ impl<'a> Action<'a> {
             Action::Commit => body.push(4),
             Action::Abort => body.push(5),
             Action::Settle => body.push(6),
+            Action::Query(parts) => {
+                body.push(QUERY);
+                put_varint(body, parts.len() as u64);
+                parts.iter().for_each(|part| part.put(body));
+            }
+            Action::Claim(claim) => claim.put(body),
+            Action::Manage(manage) => {
+                body.push(MANAGE);
+                manage.put(body);
+            }
+            Action::Job(step) => step.put(body),
         }
     }
 }
@@ -343,50 +398,5 @@ impl<'a> Range<'a> {
         body.push(self.excludes_start.into());
         put_option(body, self.end, put_blob);
         put_varint(body, self.limit);
-    }
-}
-
-impl<'a> Follow<'a> {
-    fn take(reader: &mut Reader<'a>) -> Result<Follow<'a>, DecodeError> {
-        let (code, holder, cursor) = (reader.u8()?, reader.text("holder")?, reader.blob()?);
-        Ok(Follow { holder, cursor, action: FollowAction::take(code, reader)? })
-    }
-
-    fn put(&self, body: &mut Vec<u8>) {
-        body.push(self.action.code());
-        put_text(body, self.holder);
-        put_blob(body, self.cursor);
-        self.action.put_fields(body);
-    }
-}
-
-impl<'a> FollowAction<'a> {
-    pub(super) fn take(code: u8, reader: &mut Reader<'a>) -> Result<FollowAction<'a>, DecodeError> {
-        Ok(match code {
-            0 => FollowAction::Open(reader.text("position")?),
-            1 => FollowAction::Poll(reader.varint()?),
-            2 => FollowAction::Acknowledge(reader.text("position")?),
-            3 => FollowAction::FirstCopy(reader.varint()?),
-            4 => FollowAction::Remove,
-            _ => return Err(DecodeError::UnknownNumber { what: "action", code: code.into() }),
-        })
-    }
-
-    pub(super) fn code(self) -> u8 {
-        match self {
-            FollowAction::Open(_) => 0,
-            FollowAction::Poll(_) => 1,
-            FollowAction::Acknowledge(_) => 2,
-            FollowAction::FirstCopy(_) => 3,
-            FollowAction::Remove => 4,
-        }
-    }
-
-    pub(super) fn put_fields(self, body: &mut Vec<u8>) {
-        match self {
-            FollowAction::Open(position) | FollowAction::Acknowledge(position) => put_text(body, position),
-            FollowAction::Poll(ms) | FollowAction::FirstCopy(ms) => put_varint(body, ms),
-            FollowAction::Remove => {}
-        }
     }
 }

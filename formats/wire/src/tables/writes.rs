@@ -8,10 +8,11 @@ use crate::error::DecodeError;
 
 /// The tag of a put with a time to live, which only an extended request may have.
 const EXPIRING_PUT: u8 = 5;
+/// The tag of a new job without its ID. Only a fingerprint has it: in requests the code is retired, and must never get
+/// another meaning.
+const ENQUEUE_WITHOUT_ID: u8 = 6;
 /// The tag of a new job, which only an extended request may have.
-const ENQUEUE: u8 = 6;
-/// The tag of a new job whose ID the client has chosen.
-const ENQUEUE_WITH_ID: u8 = 7;
+const ENQUEUE: u8 = 7;
 
 /// Whether a message may have puts with a [`Timing`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,7 +27,7 @@ pub enum Timing {
     /// The key expires after this many ms.
     ExpiresAfter(NonZeroU64),
     /// The value is a job, which is due after this many ms. The put's key is the text of the job's
-    /// [ID](super::jobs::JobId), or empty if the server is to choose the ID.
+    /// [ID](super::jobs::JobId).
     DueAfter(u64),
 }
 
@@ -77,18 +78,24 @@ impl<'a> Write<'a> {
 
     /// Appends a put with a timing. Only an extended request may have such a write.
     pub fn put_timed(table: &str, key: &[u8], value: &[u8], timing: Timing, body: &mut Vec<u8>) {
-        let (tag, key, time_ms) = match timing {
-            Timing::ExpiresAfter(ms) => (EXPIRING_PUT, Some(key), ms.get()),
-            Timing::DueAfter(ms) if key.is_empty() => (ENQUEUE, None, ms),
-            Timing::DueAfter(ms) => (ENQUEUE_WITH_ID, Some(key), ms),
+        let (tag, time_ms) = match timing {
+            Timing::ExpiresAfter(ms) => (EXPIRING_PUT, ms.get()),
+            Timing::DueAfter(ms) => (ENQUEUE, ms),
         };
         body.push(tag);
         put_text(body, table);
-        if let Some(key) = key {
-            put_blob(body, key);
-        }
+        put_blob(body, key);
         put_blob(body, value);
         put_varint(body, time_ms);
+    }
+
+    /// Appends the bytes from which the [fingerprint](super::Fingerprint::of_write) of an enqueue is made. They lack the
+    /// job's ID, because a repetition has another one.
+    pub fn put_enqueue_for_fingerprint(queue: &str, payload: &[u8], delay_ms: u64, bytes: &mut Vec<u8>) {
+        bytes.push(ENQUEUE_WITHOUT_ID);
+        put_text(bytes, queue);
+        put_blob(bytes, payload);
+        put_varint(bytes, delay_ms);
     }
 
     /// Takes a write, and its timing.
@@ -109,9 +116,6 @@ impl<'a> Write<'a> {
                 };
             }
             ENQUEUE if timings == Timings::Allowed => {
-                return Ok((Write::Put(name, b"", bytes), Some(Timing::DueAfter(reader.varint()?))));
-            }
-            ENQUEUE_WITH_ID if timings == Timings::Allowed => {
                 let put = Write::Put(name, bytes, reader.blob()?);
                 return Ok((put, Some(Timing::DueAfter(reader.varint()?))));
             }
@@ -138,9 +142,9 @@ impl<'a> Writes<'a> {
         if reader.is_empty() { Ok(writes) } else { Err(DecodeError::TooMany { what: "writes", max: ITEMS_MAX as u64 }) }
     }
 
-    /// Whether one of the writes is a job whose ID the client has chosen.
-    pub(super) fn has_job_id(self) -> bool {
-        self.with_timings().any(|write| matches!(write, (Write::Put(_, [_, ..], _), Some(Timing::DueAfter(_)))))
+    /// Whether one of the writes is a job.
+    pub(super) fn has_job(self) -> bool {
+        self.with_timings().any(|(_, timing)| matches!(timing, Some(Timing::DueAfter(_))))
     }
 
     /// Each write, in order. A put with a timing looks like any other put.

@@ -5,8 +5,7 @@
 
 use std::ops::Bound;
 
-use seriatim_wire::tables::PAGE_BYTES;
-use seriatim_wire::tables::extended::{Filter, Selector};
+use seriatim_wire::tables::{Filter, PAGE_BYTES, Selector};
 
 use super::record::Record;
 use crate::error::Error;

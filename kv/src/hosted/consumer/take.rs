@@ -8,7 +8,7 @@ use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedError, FeedPosition};
 use seriatim_core::text::quote;
 use seriatim_wire::tables::PAGE_BYTES;
-use seriatim_wire::tables::extended::Piece;
+use seriatim_wire::tables::replies::Piece;
 
 pub(super) use self::split::SplitCommits;
 use self::split::take_piece;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use seriatim_wire::tables::extended::Answer;
 use seriatim_wire::tables::jobs::{GivenUpJob, JobAction, JobStep, failed_table};
+use seriatim_wire::tables::replies::Found;
 
 use super::{check_lasting, parse_id};
 use crate::error::Error;
@@ -72,6 +72,9 @@ impl Host {
     /// caller knows the number after an error too.
     pub fn retry_failed_jobs(&self, queue: &str, count: &mut u64) -> Result<(), Error> {
         let mut walk = Walk::start(self, queue)?;
+        if !walk.is_over() {
+            self.adopt(queue)?;
+        }
         // A job that is given up again may get a key that the walk has yet to reach, since keys are the ends of leases.
         let mut retried = BTreeSet::new();
         while !walk.is_over() {
@@ -96,7 +99,7 @@ impl Host {
     /// Cancels or retries one job, and commits that. Returns whether the action has found its job.
     pub fn change_job(&self, queue: &str, action: JobAction<'_>) -> Result<bool, Error> {
         self.run_for_operator(|held| match (held.act_on_queue(&JobStep { queue, action })?, action) {
-            (Answer::JobFound(true), _) => Ok(true),
+            (Found::JobFound(true), _) => Ok(true),
             // An operator must be able to cancel every job, also one whose record was swept.
             (_, JobAction::Cancel(id)) => held.with_queue(queue, |jobs| jobs.cancel_by_search(parse_id(id)?)),
             _ => Ok(false),

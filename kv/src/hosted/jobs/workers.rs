@@ -60,22 +60,25 @@ impl Host {
             if !self.may_have_due_job(queue) {
                 // A transaction would wake a resting sequencer, and a snapshot does not.
                 let snapshot = self.single_read()?;
-                let stored = |name: &str| Some(snapshot.as_ref()?.memory.catalog.get(name)?.table.clone());
-                check_tables(queue, may_give_up, |name| Ok(stored(name)))?;
+                let stored = |name: &str| snapshot.as_ref()?.memory.catalog.get(name);
+                check_tables(queue, may_give_up, |name| Ok(stored(name).map(|known| known.table.clone())))?;
+                if !stored(queue).is_some_and(|known| known.is_queue) {
+                    self.declare_queue(queue)?;
+                }
                 return Ok(Vec::from_iter(takers.iter().map(|_| None)));
             }
             let mut held = self.begin_for_workers()?;
             check_tables(queue, may_give_up, |name| Ok(Some(held.table(name)?.table.clone())))?;
+            if !held.is_queue(queue)? {
+                self.declare_queue(queue)?;
+                held = self.begin_for_workers()?;
+            }
             let mut pass = Pass::new(&self.queues.board, held.csn(), self.queues.jobs_to_skip(queue, takers.len()));
             let taken =
                 held.with_queue(queue, |jobs| Ok((pass.take(jobs, takers)?, std::mem::take(&mut jobs.failures))));
-            let taken = taken.and_then(|taken| Ok((taken, held.tx.has_writes() && held.lacks_mark(queue)?)));
             match taken.and_then(|taken| self.commit_for_workers(held, token).map(|()| taken)) {
-                Ok(((taken, failures), lacks_mark)) => {
+                Ok((taken, failures)) => {
                     self.queues.note_failures(queue, failures);
-                    if lacks_mark {
-                        self.try_to_mark(queue, token);
-                    }
                     Ok(taken)
                 }
                 Err(error) => {
@@ -85,16 +88,6 @@ impl Host {
                 }
             }
         })
-    }
-
-    /// Marks a queue in a transaction of its own. Otherwise the first concurrent leases would lose conflicts over the mark,
-    /// and then pass over the first jobs. A failure must not keep leased jobs from their workers, so the next lease tries again.
-    fn try_to_mark(&self, queue: &str, token: Option<&str>) {
-        drop(self.until_committed(|| {
-            let mut held = self.begin_for_workers()?;
-            held.mark_queue(queue)?;
-            self.commit_for_workers(held, token)
-        }));
     }
 
     /// Carries out the first of these reports, at least one, and commits that. Returns their answers.
@@ -165,7 +158,8 @@ impl Host {
     pub(super) fn until_committed<T>(&self, mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
         let mut result = attempt();
         for _ in 1..ATTEMPTS_MAX {
-            if !matches!(result, Err(Error::Conflict { .. } | Error::DropConflict { .. })) {
+            if !matches!(result, Err(Error::Conflict { .. } | Error::RangeConflict { .. } | Error::DropConflict { .. }))
+            {
                 break;
             }
             result = attempt();
@@ -176,7 +170,7 @@ impl Host {
         result
     }
 
-    fn begin_for_workers(&self) -> Result<Held<'_>, Error> {
+    pub(super) fn begin_for_workers(&self) -> Result<Held<'_>, Error> {
         let held = self.begin_unqueued(&Start { label: Some(Arc::from(LABEL)), ..Start::default() })?;
         self.queues.note_time(held.tx.time());
         Ok(held)

@@ -5,8 +5,7 @@
 
 use std::sync::Arc;
 
-use seriatim_wire::tables::PAGE_BYTES;
-use seriatim_wire::tables::extended::Part;
+use seriatim_wire::tables::{PAGE_BYTES, Part};
 
 use super::{Budget, key_of_cursor, limit_within, narrow};
 use crate::error::Error;

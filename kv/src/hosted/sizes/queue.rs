@@ -13,20 +13,16 @@ use super::estimate::{self, RowPage};
 use super::{TableSize, page_of_values};
 use crate::error::Error;
 use crate::hosted::Host;
-use crate::jobs::plain_rows::record_key;
+use crate::jobs::mark::{RECORDS, queue_of_table};
 use crate::jobs::{self, JobKey, Place, Queue, Rows};
 use crate::logged::blocking::Driver;
-use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
 use crate::read::{NO_WRITES, Reader, Source, ready, values};
 
-/// The number of first rows by which a table is recognised. A stray key among the jobs must not hide a queue.
-const RECOGNISING_ROWS: usize = 16;
-
-/// What a table is used for, judging by its first keys.
+/// What a table is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TableContent {
-    /// The table has no row, not even a deleted one.
+    /// The table belongs to no queue, and has no row, not even a deleted one. So it may still become a queue.
     Nothing,
     /// The table is a queue.
     Jobs,
@@ -63,7 +59,7 @@ impl TableContent {
 }
 
 impl Host {
-    /// Finds out whether a table has jobs, with at most two short reads.
+    /// Finds out whether a table has jobs, with at most three short reads.
     ///
     /// # Errors
     /// As [`Host::tables_to_measure`].
@@ -76,19 +72,13 @@ impl Host {
         let rows = table.prefix()..&estimate::after(table.prefix())[..];
         self.at_new_snapshot(driver, |snapshot| {
             let reader = Reader { source: driver.view(snapshot), snapshot };
-            let page = page_of_values(reader, table, rows.clone(), RECOGNISING_ROWS)?;
-            let keys = Vec::from_iter(page.rows.iter().filter_map(|found| job_key(table, &found.row)));
-            if keys.is_empty() {
-                return Ok(if page.rows.is_empty() { TableContent::Nothing } else { TableContent::Other });
-            }
-            // A program may give a queue a name like `payment.failed`. A job that is given up has had an attempt, and has no
-            // record under its table's name.
-            if !table.name().ends_with(&failed_table("")) || keys.iter().any(|key| key.attempts == 0) {
-                return Ok(TableContent::Jobs);
-            }
-            let record_keys = Vec::from_iter(keys.iter().map(|key| record_key(table.name(), key.id)));
-            let records = ready(reader.get_many(&Table::new(JOB_RECORDS), &record_keys, &NO_WRITES))?;
-            Ok(if records.iter().any(Option::is_some) { TableContent::Jobs } else { TableContent::FailedJobs })
+            let exists = |mark: &[u8]| Ok(ready(reader.get_many(&RECORDS, &[mark], &NO_WRITES))?[0].is_some());
+            Ok(match queue_of_table(table.name(), exists)? {
+                Some((_, Place::Queue)) => TableContent::Jobs,
+                Some(_) => TableContent::FailedJobs,
+                None if page_of_values(reader, table, rows.clone(), 1)?.rows.is_empty() => TableContent::Nothing,
+                None => TableContent::Other,
+            })
         })
     }
 
@@ -162,8 +152,7 @@ impl<S: Source> Rows for SnapshotRows<'_, S> {
         found: &mut dyn FnMut(usize, Vec<u8>),
     ) -> Result<(), Error> {
         debug_assert_ne!(place, Place::Failed, "a measurement reads only its own table and the records");
-        let records = Table::new(JOB_RECORDS);
-        let table = if place == Place::Records { &records } else { self.table };
+        let table = if place == Place::Records { &*RECORDS } else { self.table };
         for (index, value) in values(ready(self.reader.get_many(table, keys, &NO_WRITES))?).into_iter().enumerate() {
             if let Some(value) = value {
                 found(index, value);

@@ -267,6 +267,9 @@ impl Mirror {
         self.make_room(entry.bytes());
         self.bytes += entry.bytes();
         self.note_reserved_rows(&entry);
+        if let Some(catalog) = &self.catalog {
+            catalog.note_marks(&entry);
+        }
         self.cache.update(&entry);
         self.holdback.add(&entry);
         self.recent.push_back(entry);
@@ -506,6 +509,7 @@ impl Mirror {
         let mut reserved = later.filter(|write| write.partition.is_none());
         let enter = |write: Write<'_>| !Generation::is_row(write.row) && catalog.note(write).is_ok();
         if self.has_all_after(snapshot) && reserved.all(enter) {
+            self.recent.after(snapshot.csn).for_each(|entry| catalog.note_marks(entry));
             self.catalog = Some(Arc::new(catalog));
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A remote client names a table without its kind, so every request needs the stored kind. The server reads all kinds
 //! once, and the mirror of the feed then enters each kind that a later commit stores. So no request has to ask a store
-//! for a kind, and a table that the catalog lacks has no stored kind.
+//! for a kind, and a table that the catalog lacks has no stored kind. The same holds for the marks of queues.
 //!
 //! The catalog is as recent as the mirror. If the mirror skips entries it lets go of the catalog, and the server reads
 //! a new one. A transaction may go on with the old catalog, which still has every kind that its snapshot includes.
@@ -11,14 +11,17 @@
 //! drops a table, the mirror goes on with a copy, and leaves the old catalog to the transactions that have older snapshots.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::CommitNumber;
 
 use crate::identity::records;
 use crate::identity::shards::kinds;
-use crate::logged::feed::entry::Write;
+use crate::jobs::mark::queue_of_mark;
+use crate::lock;
+use crate::logged::feed::entry::{Decoded, Write};
+use crate::read::internal::JOB_RECORDS;
 use crate::read::row::Table;
 use crate::store::StoreError;
 
@@ -28,6 +31,8 @@ pub(crate) struct Known {
     /// Whether the database has stored this table kind. If false, the table has no stored kind yet, and the kind in
     /// `table` is an assumption.
     pub is_stored: bool,
+    /// Whether the table is known to be a queue. Outside a catalog, false only says that nobody has looked.
+    pub is_queue: bool,
     /// The length in bytes of the longest value that this process has lately seen in the table, or 0 before the first
     /// read or write. Accesses are relaxed, because the length only decides how many keys are read at once.
     longest: AtomicUsize,
@@ -38,12 +43,21 @@ pub(crate) struct Known {
 impl Known {
     /// A table whose kind the database has stored.
     pub fn stored(table: Table) -> Arc<Known> {
-        Arc::new(Known { table, is_stored: true, longest: AtomicUsize::new(0), is_used: AtomicBool::new(false) })
+        Known::new(table, true, false)
     }
 
     /// A table that has no stored kind yet, with the table kind that a transaction assumes for it.
     pub fn assumed(table: Table) -> Arc<Known> {
-        Arc::new(Known { table, is_stored: false, longest: AtomicUsize::new(0), is_used: AtomicBool::new(false) })
+        Known::new(table, false, false)
+    }
+
+    /// The same table, with or without the mark of a queue.
+    pub fn as_queue(&self, is_queue: bool) -> Arc<Known> {
+        Known::new(self.table.clone(), self.is_stored, is_queue)
+    }
+
+    fn new(table: Table, is_stored: bool, is_queue: bool) -> Arc<Known> {
+        Arc::new(Known { table, is_stored, is_queue, longest: AtomicUsize::new(0), is_used: AtomicBool::new(false) })
     }
 
     /// The length of the longest value that was lately seen, and at least 1. `None` before the first read or write.
@@ -72,25 +86,34 @@ impl Known {
     }
 }
 
-/// All tables that have a stored kind. Only the mirror changes the map, under the mirror's own lock, and no other lock
-/// is taken while the map is locked.
+/// All tables that have a stored kind. Only the mirror changes them, under the mirror's own lock. While `by_name` is locked, only
+/// `queues` is locked too.
 pub(crate) struct Catalog {
     by_name: RwLock<FxHashMap<Box<str>, Arc<Known>>>,
+    /// The names of the tables that have a mark. An emptied table is entered anew, and keeps its mark.
+    queues: Mutex<FxHashSet<String>>,
+    /// Whether the table of marks exists. Without it, no entry of the feed is searched for marks.
+    may_have_marks: AtomicBool,
     /// The generations are right for the snapshots that include this commit.
     pub since: CommitNumber,
 }
 
 impl Catalog {
     /// The catalog of the tables that a snapshot with the commit number `since` sees.
-    pub fn of(tables: Vec<Table>, since: CommitNumber) -> Catalog {
-        let by_name = tables.into_iter().map(|table| (table.name().into(), Known::stored(table.pinned()))).collect();
-        Catalog { by_name: RwLock::new(by_name), since }
+    pub fn of(tables: Vec<Table>, queues: FxHashSet<String>, since: CommitNumber) -> Catalog {
+        let known = |table: &Table| Known::new(table.clone().pinned(), true, queues.contains(table.name()));
+        Catalog::new(tables.iter().map(|table| (table.name().into(), known(table))).collect(), queues, since)
+    }
+
+    fn new(by_name: FxHashMap<Box<str>, Arc<Known>>, queues: FxHashSet<String>, since: CommitNumber) -> Catalog {
+        let may_have_marks = AtomicBool::new(by_name.contains_key(JOB_RECORDS));
+        Catalog { by_name: RwLock::new(by_name), queues: Mutex::new(queues), may_have_marks, since }
     }
 
     /// A copy that takes the writes of the commit `since`, which changes a generation, and of later commits.
     pub fn copy_from(&self, since: CommitNumber) -> Catalog {
         let by_name = self.by_name.read().unwrap_or_else(PoisonError::into_inner).clone();
-        Catalog { by_name: RwLock::new(by_name), since }
+        Catalog::new(by_name, lock(&self.queues).clone(), since)
     }
 
     /// The table of this name, or `None` if it has no stored kind.
@@ -128,7 +151,33 @@ impl Catalog {
         if by_name.get(table.name()).is_some_and(|known| known.table.identity() == table.identity()) {
             return Ok(!expires);
         }
-        let was_new = by_name.insert(table.name().into(), Known::stored(table)).is_none();
+        self.may_have_marks.fetch_or(table.name() == JOB_RECORDS, Ordering::Relaxed);
+        let is_queue = lock(&self.queues).contains(table.name());
+        let was_new = by_name.insert(table.name().into(), Known::new(table, true, is_queue)).is_none();
         Ok(was_new && !expires)
+    }
+
+    /// Enters the marks of queues that an entry of the feed writes or deletes. Its reserved rows must have been entered.
+    #[inline]
+    pub fn note_marks(&self, entry: &Decoded) {
+        // Relaxed: it changes only under the mirror's lock, which the caller has.
+        if self.may_have_marks.load(Ordering::Relaxed) {
+            self.search_for_marks(entry);
+        }
+    }
+
+    #[inline(never)]
+    fn search_for_marks(&self, entry: &Decoded) {
+        for write in entry.writes().filter(|write| write.value.is_none_or(<[u8]>::is_empty)) {
+            let Some(queue) = queue_of_mark(write.row) else { continue };
+            let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+            if let Some(known) = by_name.get_mut(&*queue) {
+                *known = known.as_queue(write.value.is_some());
+            }
+            match write.value {
+                Some(_) => lock(&self.queues).insert(queue),
+                None => lock(&self.queues).remove(&queue),
+            };
+        }
     }
 }

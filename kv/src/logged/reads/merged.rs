@@ -14,6 +14,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::{mem, slice};
 
+use rustc_hash::FxHashSet;
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
@@ -29,12 +30,14 @@ use crate::counter::rows::{all_of, key_row};
 use crate::error::Error;
 use crate::identity::records;
 use crate::identity::shards::kinds;
+use crate::jobs::mark::{RECORDS, mark_key};
 use crate::lock;
 use crate::logged::feed::entry::VersionRef;
 use crate::logged::feed::follow::Extension;
 use crate::logged::feed::mirror::Mirror;
 use crate::logged::io::{Io, advance_expiry_time};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::read::NO_WRITES;
 use crate::read::expiry::Envelopes;
 use crate::read::row::Table;
 use crate::read::{Choice, Had, Reader, Source};
@@ -146,7 +149,14 @@ impl Logged {
             return Ok(());
         }
         let snapshot = io.snapshot().await?;
-        let catalog = Catalog::of(stored_tables(self.reader(io, &snapshot)).await?, snapshot.csn);
+        let tables = stored_tables(self.reader(io, &snapshot)).await?;
+        let mut queues = FxHashSet::default();
+        if tables.iter().any(|table| table.name() == RECORDS.name()) {
+            let keys = Vec::from_iter(tables.iter().map(|table| mark_key(table.name())));
+            let marks = self.reader(io, &snapshot).get_many(&RECORDS, &keys, &NO_WRITES).await?;
+            queues.extend(tables.iter().zip(marks).filter_map(|(table, mark)| mark.map(|_| table.name().to_owned())));
+        }
+        let catalog = Catalog::of(tables, queues, snapshot.csn);
         self.mirror().keep_catalog(catalog, &snapshot);
         Ok(())
     }

@@ -6,15 +6,13 @@ use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
-use seriatim_wire::tables::extended::Selector;
-use seriatim_wire::tables::extended::{
-    Claim, Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Lease, Manage, ManageAction, Part,
-    Watch,
-};
 use seriatim_wire::tables::jobs::{JobAction, JobStep, Policy, Take, WorkerAction, WorkerCall};
 use seriatim_wire::tables::replies::{Followed, Reply};
 use seriatim_wire::tables::store_calls::{StorePiece, decode_answer};
-use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, Follow, FollowAction, TableOp, Target, Write};
+use seriatim_wire::tables::{
+    Action, Begin, Call, Claim, Consume, Failure, FailureKind, Filter, Follow, FollowAction, Manage, ManageAction,
+    Part, Selector, TableOp, Target, Watch, Write,
+};
 
 use super::site::{Caller, Consumer, DAMAGED_KEY, SECRET, Shown};
 use crate::support::{Served, ascending, keys, new, once, whole};
@@ -59,13 +57,8 @@ pub fn deletes_range(caller: &mut Caller<'_>, table: &str) -> bool {
 
 /// The transaction is never committed.
 pub fn drops(caller: &mut Caller<'_>, table: &str) -> bool {
-    let manage = Extension::Manage(Manage { table, action: ManageAction::Drop });
-    granted(caller.peer.extended(new(), Action::Write, manage)).is_some()
-}
-
-pub fn leases(caller: &mut Caller<'_>, queue: &str, attempts_max: u64) -> bool {
-    let lease = Extension::Lease(Lease { queue, lease_ms: NonZeroU64::MIN, attempts_max });
-    granted(caller.peer.extended(new(), Action::Write, lease)).is_some()
+    let manage = Action::Manage(Manage { table, action: ManageAction::Drop });
+    granted(caller.peer.ask(manage)).is_some()
 }
 
 pub fn takes(caller: &mut Caller<'_>, queue: &str) -> bool {
@@ -75,7 +68,7 @@ pub fn takes(caller: &mut Caller<'_>, queue: &str) -> bool {
 }
 
 fn acts_on_queue(caller: &mut Caller<'_>, queue: &str, action: JobAction<'_>) -> bool {
-    granted(caller.peer.extended(new(), Action::Write, Extension::Job(JobStep { queue, action }))).is_some()
+    granted(caller.peer.ask(Action::Job(JobStep { queue, action }))).is_some()
 }
 
 pub fn cancels(caller: &mut Caller<'_>, queue: &str) -> bool {
@@ -88,59 +81,53 @@ pub fn lists_failed_jobs(caller: &mut Caller<'_>, queue: &str) -> bool {
 
 pub fn meets_anothers_idempotency_key(caller: &mut Caller<'_>) -> bool {
     let claim =
-        || Extension::Claim(Claim { key: caller.own_key.as_bytes(), fingerprint: None, result: SECRET.as_bytes() });
+        || Action::Claim(Claim { key: caller.own_key.as_bytes(), fingerprint: None, result: SECRET.as_bytes() });
     let without_tokens = Served::of(caller.site.served.db.clone());
     let mut owner = without_tokens.connect();
-    let (tx, _) = owner.extended(new(), Action::Write, claim()).unwrap();
+    let (tx, _) = owner.ask(claim()).unwrap();
     owner.commit(tx, &[]).unwrap();
     let claim = claim();
-    caller
-        .peer
-        .extended(new(), Action::Write, claim)
-        .is_err_and(|failure| matches!(failure.kind, FailureKind::Repeated(_)))
+    caller.peer.ask(claim).is_err_and(|failure| matches!(failure.kind, FailureKind::Repeated(_)))
 }
 
 pub fn claims(caller: &mut Caller<'_>) -> bool {
-    let claim = Extension::Claim(Claim { key: b"never committed", fingerprint: None, result: b"" });
-    granted(caller.peer.extended(new(), Action::Write, claim)).is_some()
+    let claim = Action::Claim(Claim { key: b"never committed", fingerprint: None, result: b"" });
+    granted(caller.peer.ask(claim)).is_some()
 }
 
 pub fn rebuilds(caller: &mut Caller<'_>, table: &str) -> bool {
-    let consume = Consume { begin: Begin::default(), batch: 1, rebuilt: vec![table] };
+    let consume = Consume { begin: Begin::default(), wait_ms: 0, batch: 1, rebuilt: vec![table] };
     let filter = Filter { selectors: vec![Selector::Prefix("prices", b"")], ..Filter::default() };
-    asks_feed(caller, "shop-3", Extension::Consume(filter, consume), |_| ()).is_some()
+    asks_feed(caller, "shop-3", (filter, FollowAction::Consume(consume)), |_| ()).is_some()
 }
 
-/// Sends an extended poll that does not wait, and passes its result to `look`.
+/// Sends a follow with a filter, and passes its result to `look`.
 fn asks_feed<T>(
     caller: &mut Caller<'_>,
     holder: &str,
-    extension: Extension<'_>,
-    look: impl FnOnce(FollowAnswer<'_>) -> T,
+    (filter, action): (Filter<'_>, FollowAction<'_>),
+    look: impl FnOnce(Followed<'_>) -> T,
 ) -> Option<T> {
-    let call = Call::Follow(Follow { holder, cursor: b"", action: FollowAction::Poll(0) });
-    asks_extended(caller, ExtendedCall { call, extension }, look)
-}
-
-fn asks_extended<T>(
-    caller: &mut Caller<'_>,
-    request: ExtendedCall<'_>,
-    look: impl FnOnce(FollowAnswer<'_>) -> T,
-) -> Option<T> {
-    caller.peer.send_extended(&request);
+    let request = Call::Follow(Follow { holder, cursor: b"", filter: Some(filter), action });
+    caller.peer.send(&request);
     let body = caller.peer.receive().unwrap();
-    let Ok(ExtendedReply::Follow(_, result)) = ExtendedReply::decode(&request, &body) else { panic!("no reply") };
+    let Ok(Reply::Follow(_, result)) = Reply::decode(&request, &body) else { panic!("no reply") };
     granted(result).map(|(_, answer)| look(answer))
 }
 
 pub fn filters(caller: &mut Caller<'_>, selector: Selector<'_>) -> bool {
-    let call = Call::Follow(Follow { holder: "", cursor: b"", action: FollowAction::Open("") });
-    let extension = Extension::Filter(Filter { selectors: vec![selector], ..Filter::default() });
-    asks_extended(caller, ExtendedCall { call, extension }, |_| ()).is_some()
+    let filter = Filter { selectors: vec![selector], ..Filter::default() };
+    asks_feed(caller, "", (filter, FollowAction::Open("")), |_| ()).is_some()
 }
 
 pub fn watches(caller: &mut Caller<'_>, table: &str) -> bool {
-    asks_feed(caller, "", Extension::Watch(Watch { table, key: b"k", seen: None }), |_| ()).is_some()
+    asks_feed(
+        caller,
+        "",
+        (Filter::default(), FollowAction::Watch(Watch { table, key: b"k", seen: None, wait_ms: 0 })),
+        |_| (),
+    )
+    .is_some()
 }
 
 /// Whether the first copy of a new consumer has a row of this table.
@@ -148,12 +135,12 @@ pub fn consumer_copies(caller: &mut Caller<'_>, table: &str) -> bool {
     let mut admin = caller.site.caller("admin");
     admin.peer.write(&[Write::Put(table, b"copied", b"v")]).unwrap();
     admins_consumer(caller, "shop-2").ask(&mut admin.peer, FollowAction::Remove).unwrap();
-    let consume = Consume { begin: Begin::default(), batch: 100, rebuilt: Vec::new() };
-    let request = Extension::Consume(Filter::default(), consume);
+    let consume = Consume { begin: Begin::default(), wait_ms: 0, batch: 100, rebuilt: Vec::new() };
+    let request = (Filter::default(), FollowAction::Consume(consume));
     let mut has_row = false;
     while let Some(Some(tx)) = asks_feed(caller, "shop-2", request.clone(), |answer| {
-        let FollowAnswer::Work(tx, commits) = answer else { panic!("{answer:?}") };
-        has_row |= commits.iter().flat_map(|(commit, _)| &commit.writes).any(|write| write.table() == Some(table));
+        let Followed::Work(tx, commits) = answer else { panic!("{answer:?}") };
+        has_row |= commits.iter().flat_map(|commit| &commit.writes).any(|write| write.table() == Some(table));
         tx
     }) {
         caller.peer.commit(tx, &[]).unwrap();

@@ -173,7 +173,7 @@ impl Consumer {
     }
 
     pub fn call<'a>(&'a self, action: FollowAction<'a>) -> Call<'a> {
-        Call::Follow(Follow { holder: &self.holder, cursor: &self.cursor, action })
+        Call::Follow(Follow::new(&self.holder, &self.cursor, action))
     }
 
     pub fn ask(&mut self, peer: &mut Peer, action: FollowAction<'_>) -> Result<Vec<Shown>, Failure> {

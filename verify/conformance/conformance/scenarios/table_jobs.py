@@ -464,12 +464,14 @@ async def table_jobs_of_a_killed_worker_stay_apart(stage: Stage) -> None:
 @scenario()
 async def table_worker_refuses_what_is_no_queue(stage: Stage) -> None:
     db = await stage.tables()
-    await db.call("enqueue", payload="job")
     for key in (["alice"], [integer(1)] * 4):
         await db.call("put", keys=[key], value="no job")
-        error = await fails(_jobs_done(db), "invalid-argument")
-        expect("delete that key" in error["message"], f"the way out in {error['message']!r}")
+        for refused in (_jobs_done(db), db.call("enqueue", payload="job")):
+            error = await fails(refused, "invalid-argument")
+            expect("delete that key" in error["message"], f"the way out in {error['message']!r}")
         await db.call("delete", key=key)
+    await db.call("enqueue", payload="job")
+    await fails(db.call("put", keys=[["alice"]], value="no job"), "invalid-argument")
     equal(len(await _jobs_done(db, attempts=0)), 1, "the jobs after that delete")
     for option in ("lease_ms", "time_limit_ms", "concurrency"):
         await fails(_jobs_done(db, **{option: 0}), "invalid-argument")

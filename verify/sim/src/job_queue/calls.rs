@@ -23,9 +23,6 @@ pub(super) enum Request {
     Complete(Attempt),
     /// The worker's own transaction, which finishes the job and saves its result.
     Save(Attempt),
-    /// The two transactions of a worker of release `d8ee047b`.
-    OldLease,
-    OldSave(Attempt),
 }
 
 #[derive(Clone, Copy)]

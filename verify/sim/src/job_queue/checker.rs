@@ -18,7 +18,7 @@ use crate::violation::{CheckResult, Violation, ensure, violation};
 
 /// Parts of the errors that the server writes for a worker.
 const LAPSED: &str = "ended without a report";
-const UNREPORTED: &str = "reports no errors";
+const UNRECORDED: &str = "without its error";
 
 /// What a transaction claims to have done.
 pub(super) enum Fact {
@@ -51,7 +51,7 @@ pub(super) struct Holder {
 pub(super) enum State {
     /// The enqueue has not committed.
     Unborn,
-    /// The job is due at this time. It may have a worker of release `d8ee047b` until then.
+    /// The job is due at this time.
     Waiting(u64),
     Running(Holder),
     GivenUp,
@@ -115,7 +115,7 @@ impl Job {
             attempts: 0,
             lapses: 0,
             runs_as_suspect: false,
-            error: UNREPORTED.to_owned(),
+            error: UNRECORDED.to_owned(),
             renewals: Vec::new(),
             renewed_until_ms: 0,
             deaths: BTreeMap::new(),
@@ -319,10 +319,6 @@ impl QueueRun<'_> {
         job.attempts += 1;
         job.has_record = true;
         job.renewals.clear();
-        if process.is_old {
-            (job.lapses, job.error) = (0, UNREPORTED.to_owned());
-            return State::Waiting(holder.receipt.due_ms);
-        }
         if job.lapses > 0 {
             process.suspect_until_ms = process.suspect_until_ms.max(holder.receipt.due_ms);
         }
@@ -442,13 +438,9 @@ impl QueueRun<'_> {
         if takes.is_empty() || self.outage_until_ms >= since_ms || is_busy {
             return Ok(());
         }
-        // A suspect pauses by the policy of the worker that finds it, and a worker of release d8ee047b has the default pause.
-        let mut policies = self.knobs.policies.clone();
-        if self.knobs.old_processes > 0 {
-            policies.extend(self.knobs.policies.iter().map(|policy| Policy { first_pause_ms: 0, ..*policy }));
-        }
         for job in self.jobs.iter().filter(|job| job.is_queued() && job.changed_ms < since_ms) {
-            let policies = policies.iter().filter(|policy| job.is_suspect(policy));
+            // A suspect pauses by the policy of the worker that finds it.
+            let policies = self.knobs.policies.iter().filter(|policy| job.is_suspect(policy));
             let suspect_pause_ms = policies.map(|policy| full_pause_ms(policy, job.attempts)).max();
             for take in &takes {
                 let mut ready_ms = match job.state {

@@ -40,8 +40,6 @@ pub(super) struct QueueKnobs {
     /// The longest time until a board gets a commit.
     pub feed_lag_ms: u64,
     pub processes: usize,
-    /// The further processes, which are of release `d8ee047b`.
-    pub old_processes: usize,
     /// The most workers in a process.
     pub concurrency: usize,
     /// Each process has one of these. There are two while a deployment changes the settings.
@@ -88,8 +86,7 @@ impl QueueKnobs {
             page_rows: pick(rng, &[3, usize::MAX]),
             latency_ms: pick(rng, if is_calm { &[1, 5] } else { &[1, 5, 25] }),
             feed_lag_ms: pick(rng, &[1, 20, 200]),
-            processes: rng.usize(1..=4),
-            old_processes: pick(rng, &[0, 0, 0, 1, 2]),
+            processes: rng.usize(1..=4) + pick(rng, &[0, 0, 0, 1, 2]),
             concurrency: pick(rng, &[1, 3, 6]),
             policies,
             kinds,
@@ -116,7 +113,7 @@ impl QueueKnobs {
         };
         match bug {
             JobBug::SuspectsTogether | JobBug::LastAttemptShared => {
-                (self.is_calm, self.latency_ms, self.old_processes) = (true, 5, 0);
+                (self.is_calm, self.latency_ms) = (true, 5);
                 self.policies = vec![policy(1_500, self.policies[0].attempts_max.max(3))];
                 self.kinds.extend([Kind::Slow, Kind::Fatal]);
             }
@@ -132,7 +129,7 @@ impl QueueKnobs {
                 self.disturb_every_ms = (0, 300);
             }
             JobBug::FailureKeepsKey => {
-                (self.is_calm, self.latency_ms, self.old_processes) = (false, 25, 0);
+                (self.is_calm, self.latency_ms) = (false, 25);
                 self.policies = vec![policy(60, 3)];
                 self.kinds = vec![Kind::Failing];
                 (self.processes, self.concurrency, self.batches_max, self.feed_lag_ms) = (4, 6, 2, 1);
@@ -147,13 +144,11 @@ impl QueueKnobs {
     /// The longest time for which a due job and an idle worker may both wait. It covers the lost conflicts of a take, and
     /// the scans of many gaps.
     pub fn promptness_ms(&self) -> u64 {
-        // A server does not learn that the lease of an old worker has failed, and offers the job again after a second.
-        let offer_ms = if self.old_processes > 0 { 1_000 } else { 0 };
-        300 + 40 * self.latency_ms + 2 * self.feed_lag_ms + offer_ms
+        300 + 40 * self.latency_ms + 2 * self.feed_lag_ms
     }
 
     /// Whether the servers know every suspect, and agree on which jobs are suspects.
     pub fn isolates_suspects(&self) -> bool {
-        self.is_calm && self.old_processes == 0 && self.policies.len() == 1
+        self.is_calm && self.policies.len() == 1
     }
 }

@@ -11,7 +11,7 @@ use crate::violation::CheckResult;
 const BACKLOG_MAX: usize = 48;
 
 impl QueueRun<'_> {
-    /// Enqueues some jobs in one transaction. A few are as release `d8ee047b` has left them, without a record.
+    /// Enqueues some jobs in one transaction. A few have no record, which the stored format allows.
     pub(super) fn enqueue(&mut self) -> CheckResult {
         if !self.is_disturbed || self.jobs.iter().filter(|job| job.is_queued()).count() >= BACKLOG_MAX {
             return Ok(());

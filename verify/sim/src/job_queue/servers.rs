@@ -7,7 +7,6 @@ use std::sync::Mutex;
 
 use seriatim_core::CommitNumber;
 use seriatim_kv::jobs::{Board, JobKey, Pass, Place, Policy, Report, Taker, WorkerAnswer};
-use seriatim_wire::tables::extended::{Lease, Leased};
 
 use super::calls::{Attempt, Call, Reply, Request, TAKE_WAIT_MS};
 use super::checker::{Change, Fact, Holder, job_of_payload};
@@ -177,9 +176,7 @@ impl<'b> QueueRun<'b> {
                 None => {}
                 Some(_) if !run.servers[server].is_up() => run.reply(call, Reply::Error),
                 Some(Request::Take) => run.servers[server].takes.calls.push(call),
-                Some(Request::OldLease) => run.lease_to_old_worker(server, call),
-                Some(Request::Save(attempt)) => run.save(server, call, attempt, false),
-                Some(Request::OldSave(attempt)) => run.save(server, call, attempt, true),
+                Some(Request::Save(attempt)) => run.save(server, call, attempt),
                 Some(_) => run.servers[server].reports.calls.push(call),
             }
             run.dispatch(server)
@@ -391,55 +388,15 @@ impl<'b> QueueRun<'b> {
         );
     }
 
-    /// A worker of release `d8ee047b` deletes its job's key as a plain row, if the key still exists.
-    fn save(&mut self, server: usize, call: u64, Attempt { job, receipt }: Attempt, is_old: bool) {
+    fn save(&mut self, server: usize, call: u64, Attempt { job, receipt }: Attempt) {
         self.transact(
             Some(server),
             move |run, tx| {
-                if !is_old {
-                    let found = run.tables.with_queue(tx, |queue| queue.finish(receipt));
-                    return Ok((vec![Fact::Job(job, Change::Finished { receipt, found })], ()));
-                }
-                if run.tables.view(tx).get(Place::Queue, &receipt.pack()).is_none() {
-                    return Ok((Vec::new(), ()));
-                }
-                tx.writes.insert((Place::Queue, receipt.pack()), None);
-                run.hit(JobProbe::SavedByOldWorker, true);
-                Ok((vec![Fact::Job(job, Change::Finished { receipt, found: true })], ()))
+                let found = run.tables.with_queue(tx, |queue| queue.finish(receipt));
+                Ok((vec![Fact::Job(job, Change::Finished { receipt, found })], ()))
             },
             move |run, has_committed, ()| {
                 run.reply(call, if has_committed { Reply::Done } else { Reply::Error });
-                Ok(())
-            },
-        );
-    }
-
-    /// The transaction is the worker's own, so it begins before the head is prepared, and the board never learns its outcome.
-    fn lease_to_old_worker(&mut self, server: usize, call: u64) {
-        self.transact(
-            Some(server),
-            move |run, tx| {
-                run.prepare_head(server, 1, true)?;
-                let policy = run.taker(call).policy;
-                let lease = Lease { queue: QUEUE, lease_ms: policy.lease_ms, attempts_max: policy.attempts_max };
-                let mut pass = run.begin_pass(server, tx);
-                let leased = run.tables.with_queue(tx, |queue| pass.lease(queue, &lease));
-                run.check_reads_of_take(server, tx)?;
-                Ok(match leased {
-                    Leased::Job(job) => {
-                        let (fact, reply) = run.leased(call, &job.key, &job.payload, &[policy]);
-                        (vec![fact], reply)
-                    }
-                    Leased::GivenUp(job) => {
-                        run.hit(JobProbe::GivenUpByOldWorker, true);
-                        let key = JobKey::unpack(&job.key).expect("it is a job's key");
-                        (vec![run.given_up(server, key, &[policy])], Reply::Done)
-                    }
-                    _ => (Vec::new(), Reply::Nothing),
-                })
-            },
-            move |run, has_committed, reply| {
-                run.reply(call, if has_committed { reply } else { Reply::Error });
                 Ok(())
             },
         );

@@ -117,7 +117,7 @@ impl Tables {
 }
 
 impl View<'_> {
-    pub fn get(&mut self, place: Place, key: &[u8]) -> Value {
+    fn get(&mut self, place: Place, key: &[u8]) -> Value {
         if let Some(written) = self.tx.writes.get(&(place, key.to_vec())) {
             return written.clone();
         }

@@ -10,7 +10,7 @@ use crate::violation::CheckResult;
 
 /// The longest time for a job. A slow job takes less.
 const TIME_LIMIT_MS: u64 = 4_500;
-/// A worker's pause after an error, and that of a worker of release `d8ee047b` which has found no job.
+/// A worker's pause after an error.
 const PAUSE_MS: (u64, u64) = (50, 500);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,8 +23,6 @@ enum Life {
 
 pub(super) struct Process {
     pub policy: Policy,
-    /// Whether it is of release `d8ee047b`.
-    pub is_old: bool,
     pub server: usize,
     life: Life,
     paused_until_ms: u64,
@@ -51,23 +49,22 @@ impl<'b> QueueRun<'b> {
         &self.processes[self.workers[worker].process]
     }
 
-    pub(super) fn start_process(&mut self, is_old: bool) {
+    pub(super) fn start_process(&mut self) {
         let process = self.processes.len();
         let policy = self.knobs.policies[self.rng.usize(..self.knobs.policies.len())];
         let server = self.rng.usize(..self.servers.len());
         let values = [("process", process as u64), ("server", server as u64), ("lease", policy.lease_ms.get())];
-        self.note(if is_old { "old process starts" } else { "process starts" }, &values);
+        self.note("process starts", &values);
         let life = Life::Running;
         self.processes.push(Process {
             policy,
-            is_old,
             server,
             life,
             paused_until_ms: 0,
             suspect_until_ms: 0,
             reserved_until_ms: 0,
         });
-        for _ in 0..if is_old { 1 } else { self.rng.usize(1..=self.knobs.concurrency) } {
+        for _ in 0..self.rng.usize(1..=self.knobs.concurrency) {
             self.workers.push(Worker { process, attempt: None });
             self.ask_for_job(self.workers.len() - 1);
         }
@@ -80,14 +77,14 @@ impl<'b> QueueRun<'b> {
     /// Stops or kills a process. Another one takes its place.
     fn end_process(&mut self, index: usize, life: Life) {
         self.note(if life == Life::Dead { "process dies" } else { "process stops" }, &[("process", index as u64)]);
-        let Process { is_old, life: before, .. } = self.processes[index];
+        let before = self.processes[index].life;
         self.processes[index].life = life;
         for worker in self.workers.iter_mut().filter(|worker| worker.process == index) {
             worker.attempt = worker.attempt.filter(|_| life != Life::Dead);
         }
         if before == Life::Running {
             self.after(PAUSE_MS, move |run| {
-                run.start_process(is_old);
+                run.start_process();
                 Ok(())
             });
         }
@@ -142,12 +139,10 @@ impl<'b> QueueRun<'b> {
 
     fn ask_for_job(&mut self, worker: usize) {
         self.workers[worker].attempt = None;
-        let process = self.process_of(worker);
-        if !process.wants_jobs() {
+        if !self.process_of(worker).wants_jobs() {
             return;
         }
-        let is_old = process.is_old;
-        self.call(worker, if is_old { Request::OldLease } else { Request::Take }, move |run, reply| {
+        self.call(worker, Request::Take, move |run, reply| {
             let pause_ms = match reply {
                 Reply::Taken(attempt) => {
                     run.perform(worker, attempt);
@@ -157,7 +152,6 @@ impl<'b> QueueRun<'b> {
                     run.reconnect(worker);
                     PAUSE_MS
                 }
-                Reply::Nothing if is_old => PAUSE_MS,
                 _ => (0, 0),
             };
             run.in_worker(worker, pause_ms, move |run| {
@@ -170,12 +164,10 @@ impl<'b> QueueRun<'b> {
 
     fn perform(&mut self, worker: usize, attempt: Attempt) {
         self.workers[worker].attempt = Some(attempt);
-        let Process { is_old, policy, life, .. } = *self.process_of(worker);
-        if !is_old {
-            self.renew_after(worker, attempt, policy.lease_ms.get() / 3);
-            if life == Life::Stopping {
-                return self.end_attempt(worker, Request::Release(attempt));
-            }
+        let Process { policy, life, .. } = *self.process_of(worker);
+        self.renew_after(worker, attempt, policy.lease_ms.get() / 3);
+        if life == Life::Stopping {
+            return self.end_attempt(worker, Request::Release(attempt));
         }
         let kind = self.jobs[attempt.job].kind;
         let time_ms = match kind {
@@ -192,16 +184,14 @@ impl<'b> QueueRun<'b> {
             let has_failed = matches!(kind, Kind::Failing | Kind::Hanging) || (kind == Kind::Flaky && run.rng.bool());
             let is_interrupted = run.process_of(worker).life == Life::Stopping && run.rng.bool();
             run.hit(JobProbe::TimedOut, kind == Kind::Hanging);
-            let request = match (is_old, has_failed) {
-                (true, true) => {
-                    run.ask_for_job(worker);
-                    return Ok(());
-                }
-                (true, false) => Request::OldSave(attempt),
-                _ if is_interrupted => Request::Release(attempt),
-                (false, true) => Request::Fail(attempt, format!("error {}", run.events)),
-                _ if run.rng.bool() => Request::Complete(attempt),
-                _ => Request::Save(attempt),
+            let request = if is_interrupted {
+                Request::Release(attempt)
+            } else if has_failed {
+                Request::Fail(attempt, format!("error {}", run.events))
+            } else if run.rng.bool() {
+                Request::Complete(attempt)
+            } else {
+                Request::Save(attempt)
             };
             run.end_attempt(worker, request);
             Ok(())

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_wire::tables::PAGE_BYTES;
-use seriatim_wire::tables::extended::Piece;
+use seriatim_wire::tables::replies::Piece;
 
 use super::{Taken, before};
 use crate::hosted::Audience;

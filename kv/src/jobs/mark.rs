@@ -1,0 +1,74 @@
+//! The *mark*, which alone says that a table is a queue. `hosted/jobs/declare.rs` has how a table gets it.
+
+use std::sync::LazyLock;
+
+use seriatim_core::text::quote;
+use seriatim_core::tuple;
+use seriatim_wire::tables::jobs::failed_table;
+
+use super::Place;
+use super::record::KEY_START;
+use crate::error::Error;
+use crate::read::internal::JOB_RECORDS;
+use crate::read::row::{self, Table};
+
+/// The table that has the marks, records and renewals of all queues.
+pub(crate) static RECORDS: LazyLock<Table> = LazyLock::new(|| Table::new(JOB_RECORDS));
+
+/// The key of a queue's mark in [`RECORDS`]. Its value is empty, and the sweep keeps it.
+pub(crate) fn mark_key(queue: &str) -> Vec<u8> {
+    [&[KEY_START], &tuple::pack((queue,))[..]].concat()
+}
+
+/// The queue whose mark has this row, which may be a row of any table.
+pub(crate) fn queue_of_mark(row: &[u8]) -> Option<String> {
+    // Only in a mark does the key end with a text, which spares the decoding of each job's record.
+    static END: LazyLock<[u8; 3]> = LazyLock::new(|| {
+        *RECORDS.row(&mark_key("")).expect("the key is short").last_chunk().expect("a row has a name and a key")
+    });
+    if !row.starts_with(RECORDS.prefix()) || row.last_chunk() != Some(&*END) {
+        return None;
+    }
+    let (_, key) = row::split(row).ok()?;
+    tuple::unpack(key.strip_prefix(&[KEY_START])?).ok().map(|(queue,)| queue)
+}
+
+/// The queue whose jobs a table holds, and which of them. A program may give a queue a name like `payment.failed`, so the
+/// table's own mark comes first. `exists` looks a key up in [`RECORDS`].
+pub(crate) fn queue_of_table(
+    table: &str,
+    exists: impl Fn(&[u8]) -> Result<bool, Error>,
+) -> Result<Option<(&str, Place)>, Error> {
+    if exists(&mark_key(table))? {
+        return Ok(Some((table, Place::Queue)));
+    }
+    let Some(queue) = table.strip_suffix(&failed_table("")) else { return Ok(None) };
+    Ok(exists(&mark_key(queue))?.then_some((queue, Place::Failed)))
+}
+
+/// The error for a row that is no job, and was to be written to a queue.
+#[cold]
+pub(crate) fn takes_only_jobs(queue: &str) -> Error {
+    Error::argument(format!(
+        "table {} is a queue, which holds only jobs: add a job with enqueue, write other rows to another table, or drop \
+         the queue",
+        quote(queue)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::JobId;
+    use crate::jobs::record::Side;
+
+    #[test]
+    fn only_the_row_of_a_mark_names_a_queue() {
+        for queue in ["", "mails", "a\0b"] {
+            let id = JobId { serial: JobId::SERIAL_MIN, index: 0 };
+            assert_eq!(queue_of_mark(&RECORDS.row(&mark_key(queue)).unwrap()).as_deref(), Some(queue));
+            assert_eq!(queue_of_mark(&RECORDS.row(&Side::Record.key(queue, id)).unwrap()), None);
+            assert_eq!(queue_of_mark(&Table::new("other").row(&mark_key(queue)).unwrap()), None);
+        }
+    }
+}
