@@ -1,6 +1,5 @@
 //! A table server whose sequencer has no space for its log.
 
-use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use seriatim_client::tables::{RunOptions, Selection, TableKind, Tables};

@@ -1,7 +1,6 @@
 //! Clients that send too much, read nothing or go away.
 
 use std::io::Write as _;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -66,7 +66,7 @@ fn queue_takes_no_put_at_any_server_until_it_is_dropped() {
 
 #[test]
 fn server_that_starts_later_knows_the_queue() {
-    let (store, sequencer) = (seriatim_kv::MemoryStore::new(), crate::support::sequencer());
+    let (store, sequencer) = (std::sync::Arc::new(seriatim_kv::MemoryStore::new()), crate::support::sequencer());
     let start = || Served::of(crate::support::logged(store.clone(), sequencer.clone()));
     let (first, earlier) = (start(), start());
     first.db.create_table(&Table::new(QUEUE)).unwrap();

@@ -176,8 +176,9 @@ fuzz_target!(
             if frame.op == TableOp::Worker as u8 {
                 check_worker(&frame, &mut frames);
             }
-            let Ok(call) = within(128 * frame.body.len(), || Call::decode(&frame)) else { continue };
-            let op = TableOp::from_u8(frame.op).expect("it was read");
+            let Some(op) = TableOp::from_u8(frame.op) else { continue };
+            let factor = if op.is_extended() { 128 } else { 64 };
+            let Ok(call) = within(factor * frame.body.len(), || Call::decode(&frame)) else { continue };
             check_written(&frame, |frame| encode(op, &Call::decode(frame).expect("it was read"), frame.id));
             if let Ok(Some(next)) = frames.next()
                 && let Ok(reply) = within(128 * next.body.len(), || Reply::decode(&call, next.body))
