@@ -16,7 +16,6 @@ use std::time::Instant;
 use seriatim_core::{BeginError, CommitError, Full, WritePointer};
 
 use super::{Held, Host, ISSUED_POINTER_MIN, Start};
-use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::logged::blocking::holds::HeldSnapshot;
 use crate::read::expiry::machine_time;
@@ -47,7 +46,7 @@ pub(super) fn is_read_only(tx: WritePointer) -> bool {
 impl Host {
     /// Whether the sequencer has refused a begin because its log has no space, and this server can still read.
     pub fn can_read_despite(&self, refusal: &Error) -> bool {
-        let lacks_space = match refusal {
+        match refusal {
             Error::Begin(BeginError::Overloaded(Full::Disk)) => true,
             #[cfg(feature = "client")]
             Error::Transport(transport) => match transport.source.downcast_ref() {
@@ -59,8 +58,7 @@ impl Host {
                 _ => false,
             },
             _ => false,
-        };
-        lacks_space && self.is_logged()
+        }
     }
 
     /// Begins a read-only transaction in place of a begin that has failed with `refusal`. Returns that refusal unless the
@@ -72,17 +70,16 @@ impl Host {
         }
         self.note_error(&refusal);
         let driver = self.db.backend().logged("read on a full disk")?;
-        let mode = Mode::Logged(driver);
         let taken = Instant::now();
         let now = machine_time();
         let HeldSnapshot { snapshot, hold } = driver.held_snapshot()?;
         let begun = Begun { tx: self.read_only_ids.next(), snapshot };
         let is_queued = false;
-        let (mut started, mut open) = self.beginning(mode, start).start(begun, taken, is_queued)?;
+        let (mut started, mut open) = self.beginning(start).start(begun, taken, is_queued)?;
         // The sequencer has nothing to abort.
         open.set_ended();
         started.holder.time = now.max(started.snapshot.read_pointer);
-        let mut held = Held::new(self, mode, (started, open), start.isolation);
+        let mut held = Held::new(self, (started, open), start.isolation);
         held.hold = hold;
         Held::prepare_reads([&mut held].into_iter());
         Ok(held)

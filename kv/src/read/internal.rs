@@ -8,7 +8,7 @@ pub(crate) const IDEMPOTENCY: &str = "seriatim.idempotency";
 pub(crate) const CONSUMERS: &str = "seriatim.consumers";
 /// What a consumer has itself added to the counters that its first copy has not reached.
 pub(crate) const CONSUMER_SUMS: &str = "seriatim.consumer_sums";
-/// The marks of queues, and the records and renewals of their jobs. They share the table above.
+/// The marks of queues, and the records and renewals of their jobs. They share the table above, in which their keys start with `ff`.
 pub(crate) const JOB_RECORDS: &str = CONSUMER_SUMS;
 /// The keys that have a time to live, by the time of their expiry.
 pub(crate) const EXPIRY: &str = "seriatim.expiry";

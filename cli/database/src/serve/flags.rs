@@ -8,7 +8,7 @@ use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit}
 use seriatim_console::output::OutputArgs;
 use seriatim_console::target::{TABLE_SERVER_ADDRESS, TargetArgs};
 use seriatim_core::Limits;
-use seriatim_kv::store::fjall::{CACHE_BYTES_DEFAULT, beside_log};
+use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_net::Options;
 use seriatim_net::machine::{OPEN_TRANSACTION_BYTES, Part};
 use seriatim_server::serve::listen_address::ListenAddress;
@@ -184,10 +184,8 @@ impl TableServerArgs {
     }
 
     pub(super) fn sizes(&self) -> Sizes<'_> {
-        let store = self.data.join("store");
-        let is_logged = self.mode() == Mode::Embedded && (!store.exists() || beside_log::is_logged(&store));
-        let index =
-            if is_logged && self.built_in.has_history() { Part::IndexBesideHistory } else { Part::IndexBesideTables };
+        let has_history = self.mode() == Mode::Embedded && self.built_in.has_history();
+        let index = if has_history { Part::IndexBesideHistory } else { Part::IndexBesideTables };
         Sizes::new(&self.given, self.directory(), index)
     }
 
