@@ -104,6 +104,8 @@ fn waiting_worker_gets_the_job_of_another_server() {
     let first = Served::start();
     let second = Served::of(first.db.clone());
     let (mut worker, request) = (second.connect(), take(policy(HOUR_MS, 0), HOUR_MS));
+    // This declares the queue, to which the enqueue could otherwise lose a conflict.
+    assert_eq!(worker.take(policy(HOUR_MS, 0), 0), None);
     worker.send_work(&request);
     wait_for_pending(&second, 1);
     first.connect().enqueue(0..1, 0);
