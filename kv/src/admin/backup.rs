@@ -19,6 +19,7 @@ use crate::admin::selection::Selection;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::{Identity, served_id};
+use crate::jobs::mark::queue_of_mark;
 use crate::logged::blocking::bookmarks;
 use crate::logged::blocking::io::Blocking;
 use crate::logged::follower::find_feed;
@@ -134,8 +135,8 @@ impl LoggedRestore {
         Ok(LoggedRestore { restore, io })
     }
 
-    /// Writes the selected rows of a backup to the stores, as of the source's moment. The kinds of all tables are
-    /// written too. `progress` is called after each batch, and can end the loading with an error.
+    /// Writes the selected rows of a backup to the stores, as of the source's moment. The kinds of all tables and the
+    /// marks of queues are written too. `progress` is called after each batch, and can end the loading with an error.
     ///
     /// # Errors
     /// If a store fails, or has lost an earlier batch. The errors of `source` and of `progress` are returned unchanged.
@@ -145,7 +146,12 @@ impl LoggedRestore {
         selection: &Selection,
         progress: &mut dyn FnMut(&Loaded) -> Result<(), BoxError>,
     ) -> Result<Loaded, BoxError> {
-        self.restore.loader.load_source(&self.io, source, &|row| selection.has_row(row), progress)
+        self.restore.loader.load_source(
+            &self.io,
+            source,
+            &|row| selection.has_row(row) || queue_of_mark(row).is_some(),
+            progress,
+        )
     }
 
     /// Makes the loaded rows durable, and enters the database in the sequencer's list of databases, so that programs

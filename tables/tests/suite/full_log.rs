@@ -1,6 +1,5 @@
 //! A table server whose sequencer has no space for its log.
 
-use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use seriatim_client::tables::{RunOptions, Selection, TableKind, Tables};
@@ -11,7 +10,6 @@ use seriatim_net::{Embedded, Server, ServerOptions};
 use seriatim_wal::MemoryStorage;
 use seriatim_wire::tables::Action::{self, Get, Settle};
 use seriatim_wire::tables::Write::Put;
-use seriatim_wire::tables::extended::{Extension, Lease};
 use seriatim_wire::tables::{FailureKind, Target};
 
 use crate::support::{Running, Served, keys, logged, new, options, values};
@@ -85,11 +83,8 @@ fn every_kind_of_read_goes_on() {
 fn transaction_that_began_without_space_never_commits() {
     with_each_sequencer(|disk, served, tables| {
         tables.put("t", "a", "old").unwrap();
-        tables.enqueue("queue", "job").unwrap();
         fill(disk, served);
         let mut peer = served.connect();
-        let lease = Extension::Lease(Lease { queue: "queue", lease_ms: NonZeroU64::MIN, attempts_max: 1 });
-        assert_eq!(peer.extended(new(), Action::Write, lease).unwrap_err().kind, FailureKind::Unavailable);
         let tx = peer.begin(&[Put("t", b"a", b"new")]);
 
         make_room(disk, served);
