@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
 /// folder, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 30] = [
+const CRATES: [(&str, &str); 32] = [
     ("core/types", ""),
     ("core", "types"),
     ("formats/files", ""),
@@ -22,22 +22,27 @@ const CRATES: [(&str, &str); 30] = [
     ("client", "types core files finding wire kit"),
     ("kv/stores", "core files wire kit"),
     ("kv", "stores core files wal engine net client wire kit"),
+    ("kv/migrate", "core files wal engine client wire kv"),
     ("tables", "core net client kv wal wire kit"),
     ("perf/load", "core wire net client"),
-    ("perf", "load core wire wal net client kv kit"),
+    ("perf", "load core wire wal net client kit"),
     ("benches", "core engine wal wire net kv tables"),
     ("verify/conformance/rust", "core wire client kv"),
     ("verify/history", "files"),
     ("verify/sim", "core wal quorum wire net client kv history kit"),
-    ("verify/compat", "core net client kv"),
     ("cli/console", "core files client"),
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery kit"),
     ("cli/generator", "net load console server"),
     ("cli/values", "core"),
     ("cli/database", "core files wal quorum wire net client kv tables console server values kit"),
-    ("verify/check", "core files wal wire net client kv perf history console kit"),
-    ("cli", "console server generator values database check core files wal quorum wire tephra net client kv perf kit"),
+    ("examples/redis-store", "client"),
+    ("verify/check", "core files wal wire net client kv perf history console kit redis-store"),
+    ("perf/workloads", "core net client kv perf console kit check"),
+    (
+        "cli",
+        "workloads console server generator values database check core files wal quorum wire tephra net client kv migrate perf kit",
+    ),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.

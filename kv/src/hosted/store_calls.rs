@@ -37,9 +37,8 @@ impl Host {
             Operation::Restore | Operation::RemoveUnrestored | Operation::EndLoss
                 if self.db.shards().losses.is_healing_expected() =>
             {
-                let source =
-                    "the table server is repairing them itself: try again once its log tells the result".into();
-                fail(StoreError::Refused { action: "repair its rows", source }, out);
+                let source = "the table server is repairing them itself: try again once its log tells the result";
+                fail(StoreError::refused("repair its rows", source), out);
             }
             _ => {
                 let name: StoreName = input.take()?;

@@ -39,6 +39,7 @@
 //! | `fjall/fence.rs` | the file `version` |
 //! | `fjall/creation.rs` | the files of a new store |
 //! | `fjall/old_format.rs` | refusing a directory that has to be migrated |
+//! | `fjall/raw.rs` | the records of a journal, for a migration |
 //! | `fjall/recovery.rs` | verifying and repairing a directory before the engine opens it |
 //! | `fjall/keyspace.rs` | verifying a keyspace, and choosing its manifest |
 //! | `fjall/journal.rs`, `fjall/manifest.rs`, `fjall/table_file.rs` | parsers of journals, manifests and tables |
@@ -71,6 +72,8 @@ mod new_table;
 mod newest;
 mod old_format;
 mod partitions;
+#[doc(hidden)]
+pub mod raw;
 mod reclaim;
 mod records;
 mod recovery;
@@ -147,7 +150,7 @@ impl FjallStore {
     pub fn open(directory: impl AsRef<Path>, _durability: Durability) -> Result<FjallStore, StoreError> {
         let directory = directory.as_ref();
         let open = || FjallStore::open_verified(directory, Verified::new(directory)?, Sizes::default());
-        open().map_err(|source| StoreError::Refused { action: "open", source })
+        open().map_err(|source| StoreError::refused("open", source))
     }
 
     /// Opens a directory in which no synced data is damaged or missing.
@@ -187,7 +190,7 @@ impl Drop for FjallStore {
 
 /// Returns a function that turns a cause into the error for a request that may have taken effect.
 fn doubtful<E: Into<BoxError>>(action: &'static str) -> impl FnOnce(E) -> StoreError {
-    move |source| StoreError::Doubtful { action, source: source.into() }
+    move |source| StoreError::doubtful(action, source)
 }
 
 /// The key of one version of a row. The pointer is inverted, so that newer versions sort first.

@@ -335,7 +335,8 @@ pub struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// Whether the step is a *mark*, which puts versions, but neither applies an entry of the feed nor removes anything.
+    /// Whether the step is a *mark*, which puts versions, but neither applies an entry of the feed nor removes
+    /// anything.
     pub fn is_mark(&self) -> bool {
         self.from == self.to && !self.puts.is_empty() && self.removals.is_empty()
     }
@@ -436,8 +437,8 @@ pub trait Partitions: Send + Sync + 'static {
     /// Applies steps, each of which is an atomic change of one partition. Returns the partition's header after each
     /// step, or `None` if the partition is missing. The call as a whole is not atomic.
     ///
-    /// A request with a [mark](Step::is_mark) is not sent again once it may have taken effect, so even during a failover
-    /// the mark reaches at most one primary.
+    /// A request with a [mark](Step::is_mark) is not sent again once it may have taken effect, so even during a
+    /// failover the mark reaches at most one primary.
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -530,7 +531,7 @@ pub struct OldFormat;
 
 impl OldFormat {
     pub fn refusal(action: &'static str) -> StoreError {
-        StoreError::Refused { action, source: OldFormat.into() }
+        StoreError::refused(action, OldFormat)
     }
 }
 
@@ -577,5 +578,5 @@ pub(super) fn require_replicas(counts: replicas::Counts) -> Result<(), StoreErro
     let replicas::Counts { replicas, confirmed, why } = counts;
     let why = why.unwrap_or_else(|| "check that they follow and sync".into());
     let why = format!("only {confirmed} of its {replicas} replicas confirmed it: {why}; then repeat");
-    Err(StoreError::Doubtful { action: CREATE, source: why.into() })
+    Err(StoreError::doubtful(CREATE, why))
 }

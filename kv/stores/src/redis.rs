@@ -22,6 +22,7 @@
 //! | `remains.rs` | replacing a lost manifest, or a partition that has lost some of its keys |
 //! | `confirm.rs`, `rounds.rs`, `replication.rs` | proving that a write is durable on the primary and its replicas |
 //! | `source.rs` | reading other programs' keys, for `seriatim tables import` |
+//! | `raw.rs` | commands that read any key of a store, for a migration |
 //! | `plain.rs` | bare connections on which benchmarks send any commands |
 //!
 //! A change belongs here if it is specific to Redis. Pooling, the rules for repeating a request, socket options and the
@@ -37,6 +38,8 @@ mod manifest;
 mod partitions;
 #[doc(hidden)]
 pub mod plain;
+#[doc(hidden)]
+pub mod raw;
 mod remains;
 mod replication;
 mod reply;
@@ -98,14 +101,14 @@ impl RedisStore {
     /// through `redis+sentinel://HOST:PORT,HOST:PORT/NAME`. The handbook's page on stores lists all forms and options.
     ///
     /// [`Durability::Sync`] requires that the server syncs its writes (`appendonly yes`, `appendfsync always`,
-    /// `no-appendfsync-on-rewrite no`) and evicts no rows (`maxmemory-policy noeviction` or `volatile-*`). From Redis 7.2
-    /// on, `appendfsync everysec` and a server without `CONFIG` are accepted too. Connecting and confirming fail if the
-    /// settings differ.
+    /// `no-appendfsync-on-rewrite no`) and evicts no rows (`maxmemory-policy noeviction` or `volatile-*`). From Redis
+    /// 7.2 on, `appendfsync everysec` and a server without `CONFIG` are accepted too. Connecting and confirming fail if
+    /// the settings differ.
     ///
     /// # Errors
     /// If the address is invalid, or the server is unreachable, a replica, or less durable than requested.
     pub fn connect(address: &str, durability: Durability) -> Result<RedisStore, StoreError> {
-        let refused = |source| StoreError::Refused { action: "connect", source };
+        let refused = |source| StoreError::refused("connect", source);
         let address = Address::parse(address).map_err(|why| refused(why.into()))?;
         let servers = Servers::connect(address, durability).map_err(refused)?;
         let Address { hosts, database, service, .. } = &*servers.terms.dialer.address;
