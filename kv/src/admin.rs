@@ -23,15 +23,12 @@
 //! formats of backup and export files belong to `cli/`. Filling the partitions of a logged database belongs to
 //! `logged/setup/`, and moving partitions between stores to `logged/moves/`.
 
+pub mod rebuild;
 pub mod backup;
 pub(crate) mod change_stores;
 pub mod history;
-#[cfg(feature = "_servers")]
-pub(crate) mod moved_stores;
 #[cfg(feature = "client")]
 pub mod running;
 pub mod salvage;
 mod selection;
-#[cfg(feature = "_servers")]
-pub mod stores_file;
 pub mod transfer;

@@ -19,8 +19,11 @@
 //! | `manage.rs` | creating, emptying and dropping tables |
 //! | `nested.rs` | refuses a call inside the closure of a transaction |
 
-pub(crate) mod backend;
-pub(crate) mod cleaned;
+#[cfg(feature = "_servers")]
+pub(crate) mod moved_stores;
+pub(crate) mod restore_journal;
+#[cfg(feature = "_servers")]
+pub mod stores_file;
 pub mod cleaner;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 pub(crate) mod halves;
@@ -43,20 +46,22 @@ use seriatim_core::{BeginOptions, CommitNumber, StoreName, WritePointer, nesting
 #[cfg(feature = "embedded")]
 use seriatim_engine::machine::{Machine, Part};
 
-use crate::db::backend::Backend;
-use crate::db::cleaned::Cleaned;
+use crate::driver::backend::Backend;
+use crate::replication::garbage::cleaned::Cleaned;
 use crate::db::cleaner::Cleaner;
 use crate::error::Error;
-use crate::identity::guard::Guarded;
-use crate::identity::shards::Shards;
+use crate::driver::named_store::Guarded;
+use crate::driver::store_set::Shards;
 use crate::identity::{Identity, StoreIdentity};
-use crate::logged::blocking::checked_runs::despite_new_run;
-use crate::logged::blocking::holds::HeldSnapshot;
-use crate::logged::blocking::report::{self, FeedReport};
-use crate::logged::{Manifest, Map, PARTITIONS_DEFAULT, TokenName};
-use crate::read::Lifetime;
-use crate::read::internal::is_internal_table;
-use crate::read::row::Table;
+use crate::driver::checked_runs::despite_new_run;
+use crate::driver::holds::HeldSnapshot;
+use crate::driver::report;
+use crate::driver::report::FeedReport;
+use crate::replication::{Manifest, Map, PARTITIONS_DEFAULT};
+use crate::commit::touched::TokenName;
+use crate::rows::Lifetime;
+use crate::rows::internal::is_internal_table;
+use crate::rows::row::Table;
 use crate::sequencer::{Coordinator, DEFERRED};
 use crate::store::AnyStore;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
@@ -67,8 +72,8 @@ use crate::store::partitions::LocalFiles;
 use crate::tx::Tx;
 use crate::tx::attempt::{Beginning, Origin};
 use crate::tx::contest::{Contest, Loss};
-use crate::tx::finish::End;
-use crate::tx::hot_keys::CallSite;
+use crate::driver::finish::End;
+use crate::driver::hot_keys::CallSite;
 use crate::tx::options::RunOptions;
 use crate::tx::view::View;
 
@@ -183,7 +188,7 @@ impl Db {
 
     /// As [`Db::open_with`], with the size of the store's cache unless that is to follow the machine.
     /// With `outlasts_losses`, a logged database also opens if its store has lost
-    /// partitions or is gone, as [`outlast_losses`](crate::logged::rebuild::outlast_losses) describes. Not a stable API.
+    /// partitions or is gone, as [`outlast_losses`](crate::admin::rebuild::outlast_losses) describes. Not a stable API.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     #[doc(hidden)]
     pub fn open_embedded(
@@ -194,7 +199,7 @@ impl Db {
     ) -> Result<Db, Error> {
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
         #[cfg(feature = "_servers")]
-        crate::admin::moved_stores::refuse_copy(directory).map_err(failed)?;
+        crate::db::moved_stores::refuse_copy(directory).map_err(failed)?;
         let (machine, usual) = (Machine::with_directory(Some(directory)), Sizes::default());
         let sizes = Sizes {
             cache_bytes: cache_bytes.unwrap_or_else(|| machine.fit(Part::Cache, usual.cache_bytes)),
@@ -202,7 +207,7 @@ impl Db {
             machine_bytes: machine.memory_bytes,
         };
         let halves = halves::open_database(directory, options, sizes, outlasts_losses).map_err(failed)?;
-        crate::admin::backup::remove_restore_journal(directory).map_err(|error| failed(error.into()))?;
+        restore_journal::remove_restore_journal(directory).map_err(|error| failed(error.into()))?;
         let (store, sequencer, is_store_lost) = (halves.store, halves.sequencer, halves.is_store_lost);
         sequencer.abort_own_survivors().map_err(|error| failed(error.into()))?;
         sequencer.fit_tails(machine).map_err(|error| failed(error.into()))?;
@@ -247,7 +252,7 @@ impl Db {
     #[cfg(feature = "embedded")]
     #[doc(hidden)]
     pub fn fit_to(&self, machine: Machine) {
-        let usual = crate::logged::Settings::default();
+        let usual = crate::replication::Settings::default();
         self.backend.set_cache_bytes(machine.fit(Part::Cache, usual.cache_bytes as u64) as usize);
         self.backend.set_mirror_bytes(machine.fit(Part::Mirror, usual.mirror_bytes as u64) as usize);
     }

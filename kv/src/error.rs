@@ -10,6 +10,8 @@
 //! their types: [`StoreError`] in `seriatim-stores`, [`Mismatch`] in `identity/`, [`TransportError`] in `sequencer.rs`,
 //! and [`MoveError`] in `logged/moves/`.
 
+pub(crate) mod mismatch;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +22,9 @@ use seriatim_core::tuple::TupleError;
 use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRefusal, WritePointer};
 pub use seriatim_stores::BoxError;
 
-use crate::identity::mismatch::Mismatch;
-use crate::logged::moves::change::MoveError;
-use crate::read::lost::LostKeys;
+pub use self::mismatch::Mismatch;
+use crate::replication::moves::change::MoveError;
+use crate::rows::lost::LostKeys;
 use crate::sequencer::{BeginFailure, FeedFailure, StoreFailure, TransportError};
 use crate::store::StoreError;
 

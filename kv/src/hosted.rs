@@ -91,20 +91,21 @@ pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::admin::transfer;
 use crate::db::Db;
 use crate::error::Error;
-use crate::identity::Mismatch;
+use crate::error::Mismatch;
 use crate::identity::served_id;
-use crate::logged::blocking::Driver;
-pub use crate::logged::blocking::Postponed;
-use crate::logged::blocking::{Setback, ToCommit};
-use crate::logged::follower::{self, Follower};
-pub use crate::read::internal::is_internal_table;
-use crate::read::row::Table;
+use crate::driver::Driver;
+pub use crate::driver::Postponed;
+use crate::driver::{Setback, ToCommit};
+use crate::follower;
+use crate::follower::Follower;
+pub use crate::rows::internal::is_internal_table;
+use crate::rows::row::Table;
 use crate::sequencer::{BeginFailure, TransportError};
 use crate::sequencer::{ChainedBegin, Coordinator, DEFERRED};
 pub use crate::store::calls::encoding::Unreadable;
 use crate::tx::attempt::Beginning;
-use crate::tx::finish::End;
-use crate::tx::retry::RetryPolicy;
+use crate::driver::finish::End;
+use crate::commit::retry::RetryPolicy;
 
 /// A smaller pointer would be from the first second of 1970, so no sequencer issues such a pointer.
 const ISSUED_POINTER_MIN: u64 = 1_000_000_000;
@@ -269,7 +270,7 @@ impl Host {
 
     /// Makes the next [`Host::probe`] check for disk space, if a full disk at the sequencer may have caused this error.
     /// Transport errors count too, because a sequencer server reports a full disk as a failed request.
-    /// A lost partition is remembered too, for [`rebuild::take_suspicion`](crate::logged::rebuild::take_suspicion).
+    /// A lost partition is remembered too, for [`rebuild::take_suspicion`](crate::admin::rebuild::take_suspicion).
     pub fn note_error(&self, error: &Error) {
         self.db.shards().losses.note(error);
         if let Error::Transport(_)

@@ -16,16 +16,11 @@
 //! | `identity/shards/losses.rs` | whether a process goes on while the database has lost partitions |
 //! | `identity/shards/kinds.rs` | checks table kinds (plain, with adds, with a time to live) |
 
-pub(crate) mod guard;
-pub(crate) mod mismatch;
-pub(crate) mod records;
-pub(crate) mod shards;
 
 use seriatim_core::feed::FeedId;
 use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName};
 use seriatim_wire::{SequencerId, Writes, put_write};
 
-pub use self::mismatch::Mismatch;
 use crate::error::Error;
 use crate::store::{Location, StoreError};
 

@@ -8,9 +8,9 @@ pub mod relay;
 use std::ops::Deref;
 
 pub use self::coordinator::{CoordinatorInterceptor, InterceptedCoordinator};
-pub use crate::identity::mismatch::OVERLOOKED;
-pub use crate::logged::INJECTED_BUG;
-pub use crate::logged::applier::ON_APPLIED;
+pub use crate::error::mismatch::OVERLOOKED;
+pub use crate::replication::INJECTED_BUG;
+pub use crate::replication::applier::ON_APPLIED;
 use crate::store::partitions::{
     AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Partitions, Read, Scanned, Step, StoreScan,
     Wait,

@@ -40,17 +40,10 @@ pub(crate) mod attempt;
 pub(crate) mod contest;
 mod deletes;
 mod expiring;
-pub(crate) mod expiry_marks;
-pub(crate) mod finish;
-pub(crate) mod hot_keys;
 pub(crate) mod manage;
 pub(crate) mod options;
-pub(crate) mod predicate;
 mod ranges;
-pub(crate) mod retry;
 pub(crate) mod scan;
-pub(crate) mod scanned;
-pub(crate) mod touched;
 pub(crate) mod view;
 
 use std::cell::{Cell, RefCell};
@@ -60,23 +53,25 @@ use std::sync::Arc;
 
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
-use crate::counter;
-use crate::counter::range;
-use crate::counter::rows::{self, Kind};
+use crate::rows::counter;
+use crate::rows::counter::range;
+use crate::rows::counter::rows;
+use crate::rows::counter::rows::Kind;
 use crate::error::Error;
-use crate::logged::blocking::Driver;
-use crate::logged::expiry::has_indexed_time_to_live;
-use crate::read::envelope;
-use crate::read::expiry::expiry_time;
-use crate::read::key_range::KeyRange;
-use crate::read::row::{self, Table};
-use crate::read::source::Stores;
-use crate::read::{Buffer, Entry, Reader, ready};
+use crate::driver::Driver;
+use crate::replication::expiry::has_indexed_time_to_live;
+use crate::rows::envelope;
+use crate::rows::expiry::expiry_time;
+use crate::rows::key_range::KeyRange;
+use crate::rows::row;
+use crate::rows::row::Table;
+use crate::driver::source::Stores;
+use crate::rows::{Buffer, Entry, Reader, ready};
 use crate::tx::attempt::{Origin, Started};
-use crate::tx::expiry_marks::ExpiryMarks;
+use crate::commit::expiry_marks::ExpiryMarks;
 use crate::tx::scan::Scan;
-use crate::tx::scanned::{ScanNote, Scans};
-use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
+use crate::commit::scanned::{ScanNote, Scans};
+use crate::commit::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
 
 pub use seriatim_stores::VALUE_BYTES_MAX;
 

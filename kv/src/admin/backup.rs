@@ -1,12 +1,12 @@
 //! The database's part of `seriatim tables backup` and `restore`: reading its rows and its feed, and loading a backup into
 //! new stores.
 
+pub(crate) mod loader;
+pub(crate) mod oversized;
+pub(crate) mod restore;
 pub(crate) mod copier;
 mod tap;
 
-use std::fs::{self, File};
-use std::io;
-use std::path::Path;
 
 use seriatim_core::event::Event;
 use seriatim_core::feed::FeedId;
@@ -17,44 +17,20 @@ pub use self::copier::{CopiedRow, Copier, CopyEnd};
 pub use self::tap::{Tap, database_id};
 use crate::admin::selection::Selection;
 use crate::db::Db;
+pub use crate::db::restore_journal::{RESTORE_JOURNAL, remove_restore_journal};
 use crate::error::Error;
 use crate::identity::{Identity, served_id};
 use crate::jobs::mark::queue_of_mark;
-use crate::logged::blocking::bookmarks;
-use crate::logged::blocking::io::Blocking;
-use crate::logged::follower::find_feed;
-pub use crate::logged::setup::loader::Loaded;
-pub use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX, timeline_in_copy};
-use crate::logged::{Manifest, Restore};
-use crate::read::ready;
+use crate::driver::bookmarks;
+use crate::driver::io::Blocking;
+use crate::follower::find_feed;
+pub use crate::admin::backup::loader::Loaded;
+pub use crate::replication::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX, timeline_in_copy};
+use crate::replication::Manifest;
+use crate::admin::backup::restore::Restore;
+use crate::rows::ready;
 use crate::sequencer::registry::Entries;
 use crate::store::BoxError;
-/// The file in which an unfinished restore notes what it has begun, such as the identity of each new database.
-pub const RESTORE_JOURNAL: &str = "restoring";
-
-/// Durably removes the journal from a directory whose restore is complete, if the journal is still there.
-///
-/// A restore that is killed just before its end leaves the journal, so each opening of an embedded database calls this
-/// too. If the log were lost later, the journal would let another restore delete the store.
-pub fn remove_restore_journal(directory: &Path) -> io::Result<()> {
-    let journal = directory.join(RESTORE_JOURNAL);
-    if !journal.exists() {
-        return Ok(());
-    }
-    match fs::remove_file(journal) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => File::open(directory)?.sync_all(),
-    }
-}
-
-/// The number of partitions of the database; `None` if the stores are empty.
-///
-/// # Errors
-/// If the stores belong to different databases, or do not match the sequencer.
-pub fn partitions(db: &Db) -> Result<Option<usize>, Error> {
-    Ok(db.backend().find()?.map(|driver| driver.partitions()))
-}
-
 /// Makes the identity for a database that is to be restored into the stores of `db`. The identity is new, because the
 /// original database went on differently after the backup. No copy of the original stores or sequencer may pass for a
 /// part of the restored database.
@@ -101,7 +77,7 @@ pub fn create_feed(state: &mut Published, restored: &Identity) {
 
 /// The name under which the sequencer knows the store of an embedded database.
 pub fn embedded_store_name() -> StoreName {
-    StoreName::new(crate::identity::guard::UNNAMED).expect("a name")
+    StoreName::new(crate::driver::named_store::UNNAMED).expect("a name")
 }
 
 /// Lists the sequencer's registry: each store that has promised to remove the writes of failed transactions, with the

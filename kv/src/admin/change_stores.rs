@@ -7,10 +7,10 @@ use seriatim_core::StoreName;
 
 use crate::db::Db;
 use crate::error::Error;
-use crate::logged::blocking::io::Blocking;
-use crate::logged::moves::change::{Moved, PartitionMove, StoreChange};
-use crate::logged::{CheckedChange, Settings};
-use crate::read::ready;
+use crate::driver::io::Blocking;
+use crate::replication::moves::change::{Moved, PartitionMove, StoreChange};
+use crate::replication::{CheckedChange, Settings};
+use crate::rows::ready;
 use crate::store::{AnyStore, StoreError};
 
 impl Db {

@@ -24,18 +24,19 @@ use seriatim_core::feed::{FeedPiece, FeedPosition, Follow};
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::selection::Selection;
-use crate::counter::rows::{is_beside, key_row};
+use crate::rows::counter::rows::{is_beside, key_row};
 use crate::db::Db;
 use crate::error::Error;
-use crate::logged::blocking::bookmarks;
-use crate::logged::feed::entry::{Decoded, Kind, Write};
-use crate::logged::feed::loss;
-use crate::logged::follower::page;
-use crate::logged::generations::{Generation, table_of_kind};
-use crate::logged::setup::source::EachEntry;
-use crate::logged::{Manifest, Pieces, kind_write};
-use crate::read::internal::EXPIRY;
-use crate::read::row::{self, TABLE_BYTES_MAX, Table};
+use crate::driver::bookmarks;
+use crate::replication::feed::entry::{Decoded, Kind, Write};
+use crate::replication::feed::loss;
+use crate::follower::page;
+use crate::replication::generations::{Generation, table_of_kind};
+use crate::replication::setup::source::EachEntry;
+use crate::replication::{Manifest, Pieces, kind_write};
+use crate::rows::internal::EXPIRY;
+use crate::rows::row;
+use crate::rows::row::{TABLE_BYTES_MAX, Table};
 use crate::store::{BoxError, Version};
 
 /// The size of a page of entries: 1 MiB.
@@ -413,8 +414,8 @@ mod tests {
     use seriatim_core::feed::FeedId;
 
     use super::*;
-    use crate::logged::feed::entry::{add_row, encode, encode_folds};
-    use crate::read::Buffer;
+    use crate::replication::feed::entry::{add_row, encode, encode_folds};
+    use crate::rows::Buffer;
 
     fn evidence_about(table: &Table) -> Evidence {
         let manifest = Manifest::new(FeedId(1), None, vec![StoreName::new("a").unwrap()], 1).unwrap();

@@ -18,19 +18,20 @@ use seriatim_core::{CommitNumber, Snapshot, StoreName, WritePointer};
 
 use crate::admin::backup::EachRow;
 #[cfg(feature = "_servers")]
-pub use crate::admin::moved_stores::FILE as MOVED_STORES_FILE;
-use crate::counter::horizon::Horizon;
+pub use crate::db::moved_stores::FILE as MOVED_STORES_FILE;
+use crate::rows::counter::horizon::Horizon;
 use crate::error::Error;
-use crate::identity::shards::kinds;
-use crate::identity::{Mismatch, records};
-use crate::logged::Manifest;
-use crate::logged::garbage::dependency;
-use crate::logged::generations::{Generation, former_expiry};
-use crate::logged::{expiry, owners};
-use crate::read::catalog::{all_tables, is_current};
-use crate::read::internal::is_internal_table;
-use crate::read::row::Table;
-use crate::read::{Entry, NO_WRITES, Reader, Source, ready};
+use crate::rows::kinds;
+use crate::error::Mismatch;
+use crate::rows::reserved;
+use crate::replication::Manifest;
+use crate::replication::garbage::dependency;
+use crate::replication::generations::{Generation, former_expiry};
+use crate::replication::{expiry, owners};
+use crate::rows::catalog::{all_tables, is_current};
+use crate::rows::internal::is_internal_table;
+use crate::rows::row::Table;
+use crate::rows::{Entry, NO_WRITES, Reader, Source, ready};
 use crate::store::partitions::{Header, Order, Partition, Partitions, Position, Query, Read, StoreScan};
 use crate::store::{AnyStore, BoxError, PAGE_BYTES_MAX, Page, PageLimits, StoreError, Version, Versions, is_reserved};
 
@@ -236,7 +237,7 @@ impl<'a> Remains<'a> {
             }
             // A dropped table that had a time to live has no rows. It keeps its generation, which the note of the drop names.
             for (row, noted) in newest.reserved_rows(former_expiry::TAG).map_err(|error| newest.explain(error))? {
-                let table = Table::of_prefix(&row[records::row(former_expiry::TAG, &[]).len()..])?;
+                let table = Table::of_prefix(&row[reserved::row(former_expiry::TAG, &[]).len()..])?;
                 let Ok(generation) = noted.as_slice().try_into().map(u64::from_be_bytes) else { continue };
                 if !newest_tables.contains_key(table.name())
                     && newest.has_generation_of(&table.in_generation(generation))?
@@ -306,7 +307,7 @@ impl Group<'_> {
 
     /// The tables that have a stored kind.
     fn tables(&self) -> Result<Vec<Table>, Error> {
-        let prefix_start = records::row(kinds::TAG, &[]).len();
+        let prefix_start = reserved::row(kinds::TAG, &[]).len();
         let table_of =
             |(row, kind): (Vec<u8>, Vec<u8>)| Ok(Table::of_prefix(&row[prefix_start..])?.with_stored_kind(&kind)?);
         self.reserved_rows(kinds::TAG)?.into_iter().map(table_of).collect()
@@ -314,10 +315,10 @@ impl Group<'_> {
 
     /// The reserved rows with this tag, each with its newest value.
     fn reserved_rows(&self, tag: u8) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
-        let end = records::row(tag + 1, &[]);
+        let end = reserved::row(tag + 1, &[]);
         let limits = PageLimits { versions: 1, ..PageLimits::default() };
         let mut values = BTreeMap::new();
-        let mut next = Some(records::row(tag, &[]));
+        let mut next = Some(reserved::row(tag, &[]));
         while let Some(start) = next {
             let query = Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
             let page = self.ask(self.partitions[0], query)?;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 
-use crate::counter::rows::key_row;
-use crate::read::key_range::end_of_prefix;
-use crate::read::row;
+use crate::rows::counter::rows::key_row;
+use crate::rows::key_range::end_of_prefix;
+use crate::rows::row;
 
 /// The start and the end of a range of keys.
 pub type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);

@@ -3,17 +3,17 @@
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 pub use crate::admin::selection::{Bounds, Keys, Selection};
-use crate::counter::range;
+use crate::rows::counter::range;
 use crate::db::Db;
 use crate::error::Error;
 pub use crate::jobs::loading::{JobTable, LoadedJob, check_job};
-use crate::jobs::mark::{RECORDS, mark_key};
-use crate::logged::expiry::INDEX;
-use crate::logged::owners;
-pub use crate::read::expiry::expiry_time;
-use crate::read::internal::is_internal_table;
-use crate::read::row::{GENERATION_BYTES_MAX, Table};
-use crate::read::{Entry, envelope};
+use crate::rows::internal::{RECORDS, mark_key};
+use crate::replication::expiry::INDEX;
+use crate::replication::owners;
+pub use crate::rows::expiry::expiry_time;
+use crate::rows::internal::is_internal_table;
+use crate::rows::row::{GENERATION_BYTES_MAX, Table};
+use crate::rows::{Entry, envelope};
 use crate::tx::Tx;
 use crate::tx::view::View;
 

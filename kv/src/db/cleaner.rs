@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::text::escape;
 
-use crate::db::cleaned::Cleaned;
+use crate::replication::garbage::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
 

@@ -4,11 +4,11 @@ use seriatim_core::text::quote;
 
 use super::Db;
 use crate::error::Error;
-use crate::identity::Mismatch;
-use crate::jobs::mark::{RECORDS, mark_key};
+use crate::error::Mismatch;
+use crate::rows::internal::{RECORDS, mark_key};
 use crate::jobs::{key_in_queue, side_rows_of};
-use crate::logged::Clearing;
-use crate::read::row::Table;
+use crate::replication::Clearing;
+use crate::rows::row::Table;
 use crate::tx::manage::exists;
 
 impl Db {

@@ -7,7 +7,7 @@ use seriatim_core::nesting;
 
 use crate::db::Db;
 use crate::error::Error;
-use crate::logged::blocking::Driver;
+use crate::driver::Driver;
 
 /// The number by which [`nesting`] knows a database. It is the same for each `Db` of the database.
 #[inline]

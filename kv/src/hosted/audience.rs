@@ -3,7 +3,7 @@
 use seriatim_wire::tables::Filter;
 
 use crate::error::Error;
-use crate::logged::follower::{Change, Committed, Message};
+use crate::follower::{Change, Committed, Message};
 
 /// The rights of a limited token, as far as they concern the feed.
 pub trait FeedRights {

@@ -57,9 +57,9 @@ use super::rebuilt::RebuiltTables;
 use super::{Held, Host, Run, Start};
 use crate::db::Db;
 use crate::error::Error;
-use crate::logged::follower::{Change, Committed, Follower};
-use crate::read::internal::CONSUMERS;
-use crate::read::row::Table;
+use crate::follower::{Change, Committed, Follower};
+use crate::rows::internal::CONSUMERS;
+use crate::rows::row::Table;
 use crate::tx::Tx;
 use crate::tx::options::RunOptions;
 

@@ -21,8 +21,8 @@ use seriatim_wire::tables::{Claim, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, RESUL
 
 use super::Held;
 use crate::error::Error;
-use crate::read::internal::IDEMPOTENCY;
-use crate::read::row::Table;
+use crate::rows::internal::IDEMPOTENCY;
+use crate::rows::row::Table;
 use crate::store::StoreError;
 
 /// How long a claimed key is remembered.

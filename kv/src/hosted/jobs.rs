@@ -21,8 +21,8 @@ use super::held::{KEYS_IN_FIRST_READ, Patience};
 use super::memory::{Misses, ReadContext, Recalled};
 use crate::error::Error;
 use crate::jobs::{JobId, JobKey, Place, Queue, RowPage, Rows};
-use crate::read::internal::JOB_RECORDS;
-use crate::read::row::Table;
+use crate::rows::internal::JOB_RECORDS;
+use crate::rows::row::Table;
 
 /// The most keys in one read of a table whose values are known to be short.
 const KEYS_IN_READ_MAX: usize = 256;

@@ -11,11 +11,11 @@ use std::sync::{Arc, Mutex};
 use seriatim_core::Snapshot;
 
 use crate::error::Error;
-use crate::identity::Mismatch;
+use crate::error::Mismatch;
 use crate::lock;
-use crate::logged::blocking::Driver;
-use crate::logged::reads::catalog::Known;
-use crate::read::row::Table;
+use crate::driver::Driver;
+use crate::replication::reads::catalog::Known;
+use crate::rows::row::Table;
 
 /// The most tables in the cache. A full cache is emptied before another table is added.
 const TABLES_MAX: usize = 4096;

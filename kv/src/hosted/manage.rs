@@ -6,7 +6,7 @@ use seriatim_wire::tables::{Manage, ManageAction};
 
 use super::Held;
 use crate::error::Error;
-use crate::logged::Clearing;
+use crate::replication::Clearing;
 use crate::tx::manage::manageable;
 
 impl Held<'_> {

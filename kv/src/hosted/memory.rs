@@ -12,17 +12,17 @@ use seriatim_core::{Snapshot, WritePointer};
 use seriatim_wire::tables::replies::ResultWriter;
 
 use crate::error::Error;
-use crate::logged::blocking::Driver;
-use crate::logged::feed::mirror::Mirror;
-use crate::logged::reads::catalog::{Catalog, Known};
-use crate::logged::reads::spans::Reached;
-use crate::logged::{Gathered, Wanted};
-use crate::read::envelope;
-use crate::read::row::Table;
+use crate::driver::Driver;
+use crate::replication::feed::mirror::Mirror;
+use crate::replication::reads::catalog::{Catalog, Known};
+use crate::replication::reads::spans::Reached;
+use crate::replication::{Gathered, Wanted};
+use crate::rows::envelope;
+use crate::rows::row::Table;
 use crate::store::partitions::Order;
 use crate::store::{StoreError, Version};
 use crate::tx::Tx;
-use crate::tx::scanned::ScanNote;
+use crate::commit::scanned::ScanNote;
 
 /// The most keys of a read that is answered from memory.
 pub(super) const KEYS_MAX: usize = 64;

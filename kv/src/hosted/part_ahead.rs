@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::logged::reads::catalog::Known;
-use crate::read::ahead::{Ahead, Planned};
+use crate::replication::reads::catalog::Known;
+use crate::rows::ahead::{Ahead, Planned};
 use crate::store::{Page, Version};
 
 /// The result that was read ahead for one part, if any. The parts with single keys of one table share a result.

@@ -17,8 +17,8 @@ use super::memory::{PageSink, ValueSink};
 use super::part_ahead::PartAhead;
 use super::{Held, Misses, ReadContext, Recalled, cursor};
 use crate::error::Error;
-use crate::read::Entry;
-use crate::read::key_range::end_of_prefix;
+use crate::rows::Entry;
+use crate::rows::key_range::end_of_prefix;
 use crate::store::partitions::Order;
 use crate::tx::Tx;
 

@@ -17,8 +17,8 @@ use seriatim_core::{BeginError, CommitError, Full, WritePointer};
 
 use super::{Held, Host, ISSUED_POINTER_MIN, Start};
 use crate::error::Error;
-use crate::logged::blocking::holds::HeldSnapshot;
-use crate::read::expiry::machine_time;
+use crate::driver::holds::HeldSnapshot;
+use crate::rows::expiry::machine_time;
 use crate::sequencer::Begun;
 
 /// In the protocol, the pointer 0 asks for a begin, and the pointer 1 marks a single read.

@@ -9,11 +9,11 @@ use seriatim_wire::tables::Keys;
 use super::consumer::Assignment;
 use super::{Held, Host};
 use crate::error::Error;
-use crate::logged::blocking::ToCommit;
-use crate::read::row::{TABLE_BYTES_MAX, Table};
+use crate::driver::ToCommit;
+use crate::rows::row::{TABLE_BYTES_MAX, Table};
 use crate::tx::contest::{Contest, Loss};
-use crate::tx::hot_keys::CallSite;
-use crate::tx::touched::Touched;
+use crate::driver::hot_keys::CallSite;
+use crate::commit::touched::Touched;
 
 /// The state of a run. After a conflict over a key, the next attempt waits its turn in the sequencer's queue for that key.
 pub struct Run {

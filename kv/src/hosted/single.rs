@@ -14,10 +14,10 @@ use seriatim_wire::tables::Keys;
 use seriatim_wire::tables::replies::{Found, ResultWriter};
 
 use super::memory::{KEYS_MAX, Memory, Misses, ReadContext, Recalled};
-use crate::counter;
+use crate::rows::counter;
 use crate::error::Error;
-use crate::read::source::Stores;
-use crate::read::{Lifetime, NO_WRITES, Reader, ready, values};
+use crate::driver::source::Stores;
+use crate::rows::{Lifetime, NO_WRITES, Reader, ready, values};
 
 /// A snapshot for reads that have no transaction.
 #[derive(Clone)]

@@ -21,11 +21,12 @@ pub use self::estimate::{Accuracy, TableSize};
 use self::estimate::{Halt, MeasuredRow, RowPage};
 pub use self::queue::{QueueSize, TableContent};
 use super::Host;
-use crate::counter::rows as adds;
+use crate::rows::counter::rows as adds;
 use crate::error::Error;
-use crate::logged::blocking::Driver;
-use crate::read::row::{self, Table};
-use crate::read::{Had, Reader, Source, envelope, ready};
+use crate::driver::Driver;
+use crate::rows::row;
+use crate::rows::row::Table;
+use crate::rows::{Had, Reader, Source, envelope, ready};
 use crate::store::{Page, Row};
 
 /// The start of the names of the database's own tables.

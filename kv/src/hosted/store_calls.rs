@@ -6,7 +6,7 @@ use seriatim_core::text::with_causes;
 
 use super::Host;
 use crate::error::Error;
-use crate::identity::Mismatch;
+use crate::error::Mismatch;
 use crate::store::StoreError;
 use crate::store::calls::answer::{StoreCall, fail, succeed};
 use crate::store::calls::encoding::{Encode, Input, Unreadable};
@@ -56,7 +56,7 @@ impl Host {
 
     #[cfg(feature = "_servers")]
     fn keep_addresses(&self, offer: &Offer) -> Result<Accepted, String> {
-        crate::admin::moved_stores::keep(&self.db, offer).map_err(|error| with_causes(error.as_ref()))
+        crate::db::moved_stores::keep(&self.db, offer).map_err(|error| with_causes(error.as_ref()))
     }
 
     #[cfg(not(feature = "_servers"))]

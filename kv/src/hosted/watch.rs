@@ -19,7 +19,7 @@ use seriatim_core::{CommitNumber, StoreName};
 
 use super::Host;
 use crate::error::Error;
-use crate::logged::blocking::probe::{Depth, Probed};
+use crate::driver::probe::{Depth, Probed};
 
 /// If the sequencer shows this many advances of a store that this server cannot read, another process must be writing
 /// to that store. One advance proves nothing, because this process may have had a release (a report of the store's

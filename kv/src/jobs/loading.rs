@@ -6,11 +6,12 @@ use seriatim_core::text::quote;
 use seriatim_wire::tables::jobs::failed_table;
 
 use super::key::no_job;
-use super::mark::{RECORDS, queue_of_table};
+use crate::rows::internal::RECORDS;
+use super::mark::queue_of_table;
 use super::record::{Record, Side};
 use super::{JobId, JobKey, Place};
 use crate::error::Error;
-use crate::read::row::Table;
+use crate::rows::row::Table;
 use crate::tx::Tx;
 
 /// The table of a queue, or that of the jobs which the queue has given up.

@@ -7,18 +7,11 @@ use seriatim_core::tuple;
 use seriatim_wire::tables::jobs::failed_table;
 
 use super::Place;
-use super::record::KEY_START;
 use crate::error::Error;
-use crate::read::internal::JOB_RECORDS;
-use crate::read::row::{self, Table};
-
-/// The table that has the marks, records and renewals of all queues.
-pub(crate) static RECORDS: LazyLock<Table> = LazyLock::new(|| Table::new(JOB_RECORDS));
-
-/// The key of a queue's mark in [`RECORDS`]. Its value is empty, and the sweep keeps it.
-pub(crate) fn mark_key(queue: &str) -> Vec<u8> {
-    [&[KEY_START], &tuple::pack((queue,))[..]].concat()
-}
+use crate::rows::internal::JOB_RECORDS;
+use crate::rows::internal::{KEY_START, RECORDS, mark_key};
+use crate::rows::row;
+use crate::rows::row::Table;
 
 /// The queue whose mark has this row, which may be a row of any table.
 pub(crate) fn queue_of_mark(row: &[u8]) -> Option<String> {

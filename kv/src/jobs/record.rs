@@ -7,10 +7,10 @@ use seriatim_wire::tables::jobs::JobId;
 
 use super::{JobKey, Place};
 use crate::error::Error;
+use crate::rows::internal::KEY_START;
 use crate::store::StoreError;
 
-/// The first byte of all these keys. They share their table with the rows of consumers, whose keys start with UTF-8.
-pub(super) const KEY_START: u8 = 0xff;
+
 
 /// A stored state may have this added to it, which means nothing.
 const IGNORED_STATE_BIT: u32 = 4;

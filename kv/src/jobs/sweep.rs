@@ -9,7 +9,8 @@ use std::ops::Bound;
 use seriatim_wire::tables::PAGE_BYTES;
 
 use super::injected_bugs::Hooks;
-use super::record::{KEY_START, Record, Side, decode_renewal};
+use crate::rows::internal::KEY_START;
+use super::record::{Record, Side, decode_renewal};
 use super::{Place, Rows};
 use crate::error::Error;
 

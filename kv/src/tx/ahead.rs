@@ -1,10 +1,10 @@
 //! Reads of a transaction that are made ahead of their turn (`read/ahead.rs`).
 
-use crate::counter::range;
+use crate::rows::counter::range;
 use crate::error::Error;
-use crate::read::ahead::{Ahead, Planned};
-use crate::read::row::Table;
-use crate::read::source::Stores;
+use crate::rows::ahead::{Ahead, Planned};
+use crate::rows::row::Table;
+use crate::driver::source::Stores;
 use crate::store::Version;
 use crate::tx::Tx;
 

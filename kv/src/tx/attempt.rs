@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, ChangeId, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
 
-use crate::db::backend::Backend;
+use crate::driver::backend::Backend;
 use crate::error::Error;
 use crate::lock;
-use crate::logged::blocking::Driver;
-use crate::read::{Holder, Lifetime};
+use crate::driver::Driver;
+use crate::rows::{Holder, Lifetime};
 use crate::sequencer::Begun;
 use crate::tx::contest::Contest;
-use crate::tx::finish::Open;
-use crate::tx::hot_keys::{CallSite, Guess};
+use crate::driver::finish::Open;
+use crate::driver::hot_keys::{CallSite, Guess};
 
 /// A transaction that has begun: its ID (write pointer), which is `holder.tx`, and the snapshot that it reads.
 pub(crate) struct Started<'a> {

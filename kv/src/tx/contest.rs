@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{ChangeId, ChangeSet, CommitError, Contender};
 
-use super::finish::changes_of;
-use super::hot_keys::{CallSite, Guess};
-use super::touched::Touched;
-use crate::db::backend::Backend;
+use crate::commit::change_set::changes_of;
+use crate::driver::hot_keys::{CallSite, Guess};
+use crate::commit::touched::Touched;
+use crate::driver::backend::Backend;
 use crate::error::Error;
-use crate::read::row::Table;
+use crate::rows::row::Table;
 
 /// The most bytes of the ranges that a begin reserves. A range with the longest keys takes 66 KiB.
 const RESERVED_BYTES_MAX: usize = 96 << 10;

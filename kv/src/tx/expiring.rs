@@ -6,9 +6,9 @@ use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 use super::{Tx, VALUE_BYTES_MAX};
 use crate::error::Error;
-use crate::logged::expiry::{INDEX, has_indexed_time_to_live, is_index};
-use crate::read::row::{Table, pointers_in};
-use crate::read::{Entry, envelope, ready};
+use crate::replication::expiry::{INDEX, has_indexed_time_to_live, is_index};
+use crate::rows::row::{Table, pointers_in};
+use crate::rows::{Entry, envelope, ready};
 
 impl Tx<'_> {
     /// Sets the value of a key, which expires `time_to_live` after this call. No transaction or view that begins later

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use super::Tx;
 use crate::error::Error;
-use crate::jobs::mark::{RECORDS, mark_key};
-use crate::logged::generations::{Generations, all_clearing_ids};
-use crate::logged::{Clearing, kind_write, owners};
-use crate::read::catalog;
-use crate::read::row::{TABLE_BYTES_MAX, Table};
-use crate::read::source::Stores;
-use crate::read::{Reader, ready};
+use crate::rows::internal::{RECORDS, mark_key};
+use crate::replication::generations::{Generations, all_clearing_ids};
+use crate::replication::{Clearing, kind_write, owners};
+use crate::rows::catalog;
+use crate::rows::row::{TABLE_BYTES_MAX, Table};
+use crate::driver::source::Stores;
+use crate::rows::{Reader, ready};
 
 /// The table of this name, if a program may create, empty and drop that table.
 pub(crate) fn manageable(name: &str) -> Result<Table, Error> {

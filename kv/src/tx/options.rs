@@ -2,7 +2,7 @@
 
 use seriatim_core::Isolation;
 
-use crate::tx::retry::RetryPolicy;
+use crate::commit::retry::RetryPolicy;
 
 /// The options of one transaction, for [`Db::run_with`](crate::Db::run_with).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

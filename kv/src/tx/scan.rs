@@ -3,15 +3,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::counter::range;
+use crate::rows::counter::range;
 use crate::error::Error;
-use crate::read::range::Entries;
-use crate::read::row::Table;
-use crate::read::source::Stores;
-use crate::read::{Buffer, Entry, Reader, ready};
+use crate::rows::range::Entries;
+use crate::rows::row::Table;
+use crate::driver::source::Stores;
+use crate::rows::{Buffer, Entry, Reader, ready};
 use crate::store::Page;
 use crate::store::partitions::Order;
-use crate::tx::scanned::ScanNote;
+use crate::commit::scanned::ScanNote;
 
 /// An iterator over the entries of a range of keys, in ascending order or in reverse. It reads from the stores a page
 /// at a time, and ends after the first error.
@@ -21,7 +21,7 @@ pub struct Scan<'a> {
     /// Set if the commit checks the part of the range that the scan has covered.
     note: Option<Arc<ScanNote>>,
     order: Order,
-    /// The table, if it has counters and the scan fails at a [wide sum](crate::counter::range).
+    /// The table, if it has counters and the scan fails at a [wide sum](crate::rows::counter::range).
     checked_counters: Option<Table>,
 }
 

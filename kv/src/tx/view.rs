@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use seriatim_core::Snapshot;
 
-use crate::counter::{self, range};
-use crate::db::backend::Backend;
+use crate::rows::counter;
+use crate::rows::counter::range;
+use crate::driver::backend::Backend;
 use crate::error::Error;
-use crate::logged::blocking::Driver;
-use crate::logged::blocking::holds::{HeldSnapshot, Hold};
-use crate::read::expiry::ViewClock;
-use crate::read::key_range::KeyRange;
-use crate::read::row::Table;
-use crate::read::source::Stores;
-use crate::read::{Entry, Lifetime, NO_WRITES, Reader, ready};
+use crate::driver::Driver;
+use crate::driver::holds::{HeldSnapshot, Hold};
+use crate::rows::expiry::ViewClock;
+use crate::rows::key_range::KeyRange;
+use crate::rows::row::Table;
+use crate::driver::source::Stores;
+use crate::rows::{Entry, Lifetime, NO_WRITES, Reader, ready};
 use crate::tx::scan::Scan;
 
 /// A read-only view of the database. It sees exactly the transactions that committed before the view was taken. A view

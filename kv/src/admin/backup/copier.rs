@@ -35,19 +35,21 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_core::{BeginOptions, CommitNumber, Snapshot, Status, WritePointer};
 
 use super::tap::Tap;
-use crate::counter::horizon::{self, Horizon};
-use crate::counter::rows::{self, Kind, beside, key_row};
+use crate::rows::counter::horizon;
+use crate::rows::counter::horizon::Horizon;
+use crate::rows::counter::rows;
+use crate::rows::counter::rows::{Kind, beside, key_row};
 use crate::db::Db;
 use crate::error::Error;
-use crate::identity::records;
-use crate::identity::shards::kinds;
-use crate::logged::{generations, owners};
-use crate::read::catalog::{Found, all_tables};
-use crate::read::row::Table;
-use crate::read::{Reader, Source, ready};
+use crate::rows::reserved;
+use crate::rows::kinds;
+use crate::replication::{generations, owners};
+use crate::rows::catalog::{Found, all_tables};
+use crate::rows::row::Table;
+use crate::rows::{Reader, Source, ready};
 use crate::sequencer::TransportError;
 use crate::store::{PageLimits, Row, Version};
-use crate::tx::finish::Open;
+use crate::driver::finish::Open;
 
 const ACTION: &str = "keep a backup up to date";
 const PAGE: PageLimits = PageLimits { rows: 1024, versions: 2 };
@@ -203,9 +205,9 @@ fn read_page(reader: Reader<'_, impl Source>, start: &[u8], end: &[u8]) -> Resul
 
 /// Reads all reserved rows with this tag, in their order.
 pub(super) fn read_reserved(reader: Reader<'_, impl Source>, tag: u8) -> Result<Vec<CopiedRow>, Error> {
-    let end = records::row(tag + 1, &[]);
+    let end = reserved::row(tag + 1, &[]);
     let mut rows = Vec::new();
-    let mut next = Some(records::row(tag, &[]));
+    let mut next = Some(reserved::row(tag, &[]));
     while let Some(start) = next {
         let page = read_page(reader, &start, &end)?;
         rows.extend(page.rows);

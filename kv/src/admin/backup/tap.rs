@@ -18,8 +18,8 @@ use seriatim_wire::SequencerId;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::served_id;
-use crate::logged::follower::{find_feed, page};
-use crate::logged::setup::source::HOLDER_PREFIX;
+use crate::follower::{find_feed, page};
+use crate::replication::setup::source::HOLDER_PREFIX;
 use crate::sequencer::{Coordinator, StoreFailure, TransportError};
 
 /// The most holders of backups that a feed keeps. Nobody removes the holder of a backup that was thrown away, and a

@@ -18,8 +18,8 @@ use super::{WorkRequest, hash_of_selectors, own_sums, read_record};
 use crate::db::Db;
 use crate::error::Error;
 use crate::hosted::{Held, Host, Start};
-use crate::read::internal::CONSUMERS;
-use crate::read::row::Table;
+use crate::rows::internal::CONSUMERS;
+use crate::rows::row::Table;
 use crate::tx::Tx;
 
 /// The reason why a new consumer may not own one of these tables at the transaction's snapshot, if there is any.

@@ -10,8 +10,8 @@ use seriatim_wire::tables::{Filter, PAGE_BYTES, Selector};
 use super::record::Record;
 use crate::error::Error;
 use crate::hosted::Held;
-use crate::logged::follower::{Change, ChangeKind};
-use crate::read::key_range::end_of_prefix;
+use crate::follower::{Change, ChangeKind};
+use crate::rows::key_range::end_of_prefix;
 
 /// One transaction passes over at most this many rows that the feed has already delivered.
 const SKIPPED_MAX: usize = 4096;

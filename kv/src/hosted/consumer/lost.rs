@@ -15,9 +15,9 @@ use super::{ConsumerWork, HOLDER_SUFFIX, WorkRequest};
 use crate::db::Db;
 use crate::error::Error;
 use crate::hosted::Host;
-use crate::logged::follower::Follower;
-use crate::read::internal::CONSUMERS;
-use crate::read::row::Table;
+use crate::follower::Follower;
+use crate::rows::internal::CONSUMERS;
+use crate::rows::row::Table;
 
 impl Host {
     /// Starts a consumer that has no record, and rebuilds no table. If the consumer has a holder already, as after an

@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 use seriatim_core::{ChangeId, WritePointer};
 
 use super::record::Record;
-use crate::counter::range;
+use crate::rows::counter::range;
 use crate::error::Error;
 use crate::hosted::Held;
-use crate::logged::follower::{Change, ChangeKind};
-use crate::read::internal::CONSUMER_SUMS;
-use crate::read::row::Table;
+use crate::follower::{Change, ChangeKind};
+use crate::rows::internal::CONSUMER_SUMS;
+use crate::rows::row::Table;
 use crate::store::StoreError;
 use crate::tx::Tx;
 

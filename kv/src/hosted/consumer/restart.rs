@@ -23,10 +23,11 @@ use super::record::Record;
 use super::{START_LABEL, WorkRequest, has_lost_position, hash_of_selectors};
 use crate::error::Error;
 use crate::hosted::Host;
-use crate::logged::Clearing;
-use crate::logged::follower::{self, Committed, Follower};
-use crate::read::internal::CONSUMERS;
-use crate::read::row::Table;
+use crate::replication::Clearing;
+use crate::follower;
+use crate::follower::{Committed, Follower};
+use crate::rows::internal::CONSUMERS;
+use crate::rows::row::Table;
 use crate::tx::Tx;
 use crate::tx::manage::manageable;
 

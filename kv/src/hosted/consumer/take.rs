@@ -18,7 +18,7 @@ use super::pace::Allowance;
 use super::record::Record;
 use crate::error::Error;
 use crate::hosted::Held;
-use crate::logged::follower::{Committed, Follower};
+use crate::follower::{Committed, Follower};
 
 /// The longest time for which one request passes over commits that hold nothing for its consumer.
 const SKIPPING_MAX: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::hosted::{Host, Start};
 use crate::jobs::{Board, Failure, Queue};
 use crate::lock;
-use crate::logged::follower::{ChangeKind, Committed, Follower};
+use crate::follower::{ChangeKind, Committed, Follower};
 
 /// The server stops following the feed for a queue that no worker has asked for in this time.
 const UNUSED_AFTER: Duration = Duration::from_secs(600);

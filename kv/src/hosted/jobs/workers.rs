@@ -11,8 +11,8 @@ use crate::error::Error;
 use crate::hosted::{Held, Host, Run, Start};
 use crate::jobs::{JobKey, Pass, Report, TakenJob, Taker, WorkerAnswer, sweep};
 use crate::lock;
-use crate::read::internal::JOB_RECORDS;
-use crate::read::row::TABLE_BYTES_MAX;
+use crate::rows::internal::JOB_RECORDS;
+use crate::rows::row::TABLE_BYTES_MAX;
 
 /// The label of these transactions.
 const LABEL: &str = "seriatim.jobs";

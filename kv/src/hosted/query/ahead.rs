@@ -12,9 +12,9 @@ use crate::error::Error;
 use crate::hosted::Held;
 use crate::hosted::held::{COUNTERS_MAX, KEYS_IN_FIRST_READ, KEYS_IN_LATER_READ, bounds_of};
 use crate::hosted::part_ahead::PartAhead;
-use crate::logged::reads::catalog::Known;
-use crate::read::ahead::{Beginning, Planned};
-use crate::read::key_range::end_of_prefix;
+use crate::replication::reads::catalog::Known;
+use crate::rows::ahead::{Beginning, Planned};
+use crate::rows::key_range::end_of_prefix;
 use crate::store::StoreError;
 use crate::store::partitions::Order;
 

@@ -13,11 +13,12 @@ use super::estimate::{self, RowPage};
 use super::{TableSize, page_of_values};
 use crate::error::Error;
 use crate::hosted::Host;
-use crate::jobs::mark::{RECORDS, queue_of_table};
+use crate::rows::internal::RECORDS;
+use crate::jobs::mark::queue_of_table;
 use crate::jobs::{self, JobKey, Place, Queue, Rows};
-use crate::logged::blocking::Driver;
-use crate::read::row::Table;
-use crate::read::{NO_WRITES, Reader, Source, ready, values};
+use crate::driver::Driver;
+use crate::rows::row::Table;
+use crate::rows::{NO_WRITES, Reader, Source, ready, values};
 
 /// What a table is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

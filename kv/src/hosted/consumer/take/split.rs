@@ -17,7 +17,7 @@ use seriatim_wire::tables::replies::Piece;
 use super::{Taken, before};
 use crate::hosted::Audience;
 use crate::hosted::consumer::record::{Record, Unfinished};
-use crate::logged::follower::Committed;
+use crate::follower::Committed;
 
 /// The most commits in memory. Each may have 64 MiB.
 const KEPT_MAX: usize = 2;

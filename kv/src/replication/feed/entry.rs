@@ -1,0 +1,637 @@
+//! The format of a feed entry, which holds the writes and messages of one committed transaction.
+//!
+//! An entry is a format byte, followed by writes as [`put_write`] encodes them. A *row* is the key under which a store
+//! keeps a value: the table's name and the application's key, both escaped. The key of each write is a row or a topic,
+//! and its first byte tells the write kind:
+//!
+//! ```text
+//! row                     a put, a delete, an add to a counter, or a reserved row (the database's own data)
+//! FB row                  a put of a counter; an empty value deletes the counter
+//! FC row                  a put into a table with a time to live
+//! FD version u64 · row    a fold: a counter's value that replaces its adds, under another transaction's pointer
+//! FE topic                a message
+//! ```
+//!
+//! No row starts with one of these tag bytes, because the names of tables are UTF-8.
+//!
+//! A table server with tokens ends each entry with the *name of the token* that has committed it. The name has the
+//! form of a fold without a value, whose version is below every transaction, and whose key has the name. That fold comes last,
+//! and is written to no store.
+
+use std::sync::Arc;
+
+use seriatim_core::feed::FeedPiece;
+use seriatim_core::feed::rows::{
+    ChangedRow, ENTRY_FORMAT as FORMAT, TAG_COUNTER as COUNTER, TAG_EXPIRING as EXPIRING, TAG_FOLD as FOLD,
+    TAG_MESSAGE as MESSAGE,
+};
+use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_wire::{Writes, put_write};
+use smallvec::SmallVec;
+
+use crate::rows::counter::amount;
+use crate::rows::counter::rows;
+use crate::rows::counter::rows::key_row;
+use crate::error::Error;
+use crate::commit::touched::TokenName;
+use crate::rows::kinds;
+use crate::rows::generation_record::Generation;
+use crate::replication::setup::manifest::Manifest;
+use crate::rows::row::{Table, split};
+use crate::rows::{Buffer, envelope};
+use crate::store::partitions::{Partition, Put};
+use crate::store::{StoreError, Version, is_reserved};
+
+/// The start of the key that has a token's name.
+const TOKEN_KEY: &[u8] = b"\xfftoken\xff";
+/// The version of the fold that has a token's name. It is below every transaction, so it raises no bound in a store.
+const TOKEN_VERSION: WritePointer = WritePointer(1);
+
+/// An estimate of the memory that an entry takes in the mirror besides its own bytes: its place in the queue, and the
+/// bookkeeping of its allocation.
+const ENTRY_OVERHEAD_BYTES: usize = 72;
+/// An estimate of the memory that each write takes in the mirror's index.
+const WRITE_OVERHEAD_BYTES: usize = 88;
+
+/// One effect of a committed transaction, as a consumer of the feed sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// A key got a value.
+    Put {
+        /// Name of the table.
+        table: String,
+        /// The key.
+        key: Vec<u8>,
+        /// The value.
+        value: Vec<u8>,
+    },
+    /// A key was deleted.
+    Delete {
+        /// Name of the table.
+        table: String,
+        /// The key.
+        key: Vec<u8>,
+    },
+    /// A counter was added to.
+    Add {
+        /// Name of the table.
+        table: String,
+        /// The key.
+        key: Vec<u8>,
+        /// The amount that was added to the counter.
+        amount: i64,
+    },
+    /// All keys of a table were removed.
+    Cleared {
+        /// Name of the table.
+        table: String,
+        /// Whether the table was dropped. Otherwise it was emptied, and keeps its kind.
+        is_dropped: bool,
+    },
+    /// A message was emitted.
+    Message {
+        /// The topic of the message.
+        topic: String,
+        /// The payload of the message.
+        bytes: Vec<u8>,
+    },
+}
+
+/// The row under which the stores keep a table's key.
+pub fn row(table: &Table, key: &[u8]) -> Result<Vec<u8>, Error> {
+    table.row(key)
+}
+
+/// The row that holds what the transaction `tx` adds to a counter. Each transaction's add has a row of its own.
+pub fn add_row(table: &Table, key: &[u8], tx: WritePointer) -> Result<Vec<u8>, Error> {
+    Ok(rows::of(&table.row(key)?, tx, rows::Kind::Add))
+}
+
+/// The row and value that store a table's kind: whether the table has counters, and its time to live.
+pub fn kind_write(table: &Table) -> (Vec<u8>, Option<Vec<u8>>) {
+    (kinds::row_of(table), Some(table.encode_kind()))
+}
+
+/// Encodes the writes and messages of a transaction as an entry of the feed. Each message is a topic and a payload.
+/// `tables` must include every written table that has counters or a time to live, because puts into these tables get a
+/// tag.
+pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)]) -> Vec<u8> {
+    // The two lengths and the tag of a write take at most 8 bytes.
+    let mut out = Vec::with_capacity(1 + writes.bytes() + 8 * writes.len());
+    out.push(FORMAT);
+    let mut tags = Vec::from_iter(tables.iter().filter_map(|table| Some((table.prefix(), tag_of(table)?))));
+    tags.sort_unstable();
+    for (row, value) in writes.iter() {
+        // If the transaction has added to a counter and then put it, both writes have the same version, and the put
+        // hides the add. So the add is left out.
+        if key_row(row).is_some_and(|counter| writes.contains(&counter)) {
+            continue;
+        }
+        // No table's prefix starts with another table's prefix, so only the nearest prefix below the row can match.
+        let below = tags[..tags.partition_point(|(prefix, _)| *prefix <= row)].last();
+        let tag = below.filter(|(prefix, _)| value.is_some() && row.starts_with(prefix)).map(|(_, tag)| *tag);
+        match tag {
+            Some(tag) => put_write(&mut out, &[&[tag], row].concat(), value),
+            None => put_write(&mut out, row, value),
+        }
+    }
+    for (topic, bytes) in messages {
+        put_write(&mut out, &[&[MESSAGE], topic.as_bytes()].concat(), Some(bytes));
+    }
+    out
+}
+
+/// The tag byte that precedes the row of each put into this table, or `None` if the table's puts have no tag.
+fn tag_of(table: &Table) -> Option<u8> {
+    if table.expires() {
+        Some(EXPIRING)
+    } else if matches!(table.has_adds(), Ok(true)) {
+        Some(COUNTER)
+    } else {
+        None
+    }
+}
+
+/// Encodes the entry of a transaction that folds counters, that is, replaces their accumulated adds with one value.
+/// Each element of `folds` is a counter's row and the version that holds this value.
+pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
+    let mut out = vec![FORMAT];
+    for (row, Version { pointer, value }) in folds {
+        put_write(&mut out, &[&[FOLD][..], &pointer.0.to_be_bytes(), *row].concat(), value.as_deref());
+    }
+    out
+}
+
+impl TokenName {
+    /// `table` is one of the tables that the commit writes.
+    /// `None` means that the caller knows no such table.
+    ///
+    /// # Panics
+    /// If the name is longer than a key may be. That of a token has at most 64 bytes.
+    pub fn new(name: &str, table: Option<&Table>) -> TokenName {
+        let key = [TOKEN_KEY, name.as_bytes()].concat();
+        let row = match table {
+            Some(table) => table.row(&key),
+            None => Table::new("seriatim.token").row(&key),
+        };
+        let row = row.expect("a token's name is short");
+        TokenName([&[FOLD][..], &TOKEN_VERSION.0.to_be_bytes(), &row].concat())
+    }
+
+    pub fn append_to(&self, entry: &mut Vec<u8>) {
+        put_write(entry, &self.0, None);
+    }
+
+    /// The name of the token that has committed an entry, if a table server has recorded one.
+    pub fn of_entry(bytes: &[u8]) -> Result<Option<String>, Error> {
+        let Some(Item { kind: Kind::Fold(TOKEN_VERSION), row, .. }) = items(bytes)?.last().transpose()? else {
+            return Ok(None);
+        };
+        let (_, key) = split(row)?;
+        Ok(key.strip_prefix(TOKEN_KEY).map(|name| String::from_utf8_lossy(name).into_owned()))
+    }
+}
+
+/// Encodes the entry of a transaction that puts one reserved row.
+pub(crate) fn encode_put(row: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut out = vec![FORMAT];
+    put_write(&mut out, row, Some(value));
+    out
+}
+
+/// The kind of a write in an entry, as given by the tag byte before its row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// A write without a tag: an ordinary put, a delete, an add to a counter, or a write of the database's own data.
+    Plain,
+    /// A put that sets a counter. An empty value deletes the counter.
+    Counter,
+    /// A put into a table with a time to live.
+    Expiring,
+    /// A counter's value with all adds up to this pointer summed in. The value is stored with this pointer as its
+    /// version. It stays right only as long as no restore changes the outcome of a transaction up to the pointer.
+    Fold(WritePointer),
+    /// A message for the feed's consumers. It has a topic in place of a row, and reaches no store.
+    Message,
+}
+
+/// One write or message of an encoded entry, borrowed from the entry's bytes.
+struct Item<'a> {
+    kind: Kind,
+    /// The row without its tag, or the topic if the item is a message.
+    row: &'a [u8],
+    value: Option<&'a [u8]>,
+}
+
+fn corrupt(bytes: &[u8]) -> Error {
+    StoreError::Corrupt { what: "entry of the feed", bytes: bytes[..bytes.len().min(256)].to_vec() }.into()
+}
+
+#[inline]
+fn writes_of(bytes: &[u8]) -> Result<Writes<'_>, Error> {
+    let [FORMAT, writes @ ..] = bytes else { return Err(corrupt(bytes)) };
+    Writes::new(writes).map_err(|_| corrupt(bytes))
+}
+
+/// The rows that an entry changes, by the sequencer's rule, each with its value.
+pub(crate) fn changed_rows(bytes: &[u8]) -> Result<impl Iterator<Item = (ChangedRow<'_>, Option<&[u8]>)>, Error> {
+    Ok(writes_of(bytes)?.filter_map(|(key, value)| Some((ChangedRow::of_write(key, value.map(<[u8]>::len))?, value))))
+}
+
+/// Whether an entry has no write and no message, as the marker of a move.
+pub(crate) fn is_empty(bytes: &[u8]) -> bool {
+    bytes == [FORMAT]
+}
+
+fn items(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Item<'_>, Error>>, Error> {
+    Ok(writes_of(bytes)?.map(|(key, value)| match untag(key) {
+        Some((kind, row)) => Ok(Item { kind, row, value }),
+        None => Err(corrupt(key)),
+    }))
+}
+
+/// Splits the key of an encoded write into its write kind and its row or topic. Returns `None` if the key is malformed
+/// or has an unknown tag.
+fn untag(key: &[u8]) -> Option<(Kind, &[u8])> {
+    let (kind, row) = match key.split_first()? {
+        (&MESSAGE, topic) => return Some((Kind::Message, topic)),
+        (&COUNTER, row) => (Kind::Counter, row),
+        (&EXPIRING, row) => (Kind::Expiring, row),
+        (&FOLD, rest) => {
+            let (version, row) = rest.split_first_chunk()?;
+            (Kind::Fold(WritePointer(u64::from_be_bytes(*version))), row)
+        }
+        (0xf8..COUNTER, _) => return None,
+        _ => return Some((Kind::Plain, key)),
+    };
+    split(row).is_ok().then_some((kind, row))
+}
+
+/// Decodes an entry into the changes that a consumer of the feed sees. Folds of counters and writes of reserved rows
+/// are the database's own bookkeeping, and are left out, except for the start of a table's new generation.
+pub fn changes(bytes: &[u8]) -> Result<Vec<Change>, Error> {
+    let mut changes = Vec::new();
+    for item in items(bytes)? {
+        let Item { kind, row, value } = item?;
+        let change = match (kind, key_row(row)) {
+            (Kind::Message, _) => {
+                let topic = String::from_utf8(row.to_vec()).map_err(|_| corrupt(row))?;
+                Change::Message { topic, bytes: value.unwrap_or_default().to_vec() }
+            }
+            (Kind::Fold(_), _) => continue,
+            _ if is_reserved(row) => {
+                let Some(table) = Generation::table_of(row)? else { continue };
+                let Generation { is_dropped, .. } = Generation::decode(WritePointer(0), value)?;
+                Change::Cleared { table: table.name().to_owned(), is_dropped }
+            }
+            (_, Some(counter)) => {
+                let (table, key) = split(&counter)?;
+                Change::Add { table, key, amount: amount(value)? }
+            }
+            (_, None) => {
+                let (table, key) = split(row)?;
+                match value {
+                    None => Change::Delete { table, key },
+                    Some([]) if kind == Kind::Counter => Change::Delete { table, key },
+                    Some(value) => Change::Put { table, key, value: envelope::open(value).value.to_vec() },
+                }
+            }
+        };
+        changes.push(change);
+    }
+    Ok(changes)
+}
+
+/// The bytes of a row, stored inline if there are at most 32. A short row thus needs no allocation, and comparing it
+/// causes no further CPU cache miss.
+pub(crate) type ShortRow = SmallVec<u8, 32>;
+
+/// One write of an entry, which gives a row a new version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Write<'a> {
+    pub kind: Kind,
+    pub row: &'a [u8],
+    pub version: WritePointer,
+    pub value: Option<&'a [u8]>,
+    /// The partition that stores the row. `None` for a reserved row (the database's own data), because every partition
+    /// has a copy of such a row.
+    pub partition: Option<Partition>,
+}
+
+/// A [`Version`] that borrows its value.
+#[derive(Clone, Copy)]
+pub(crate) struct VersionRef<'a> {
+    pub pointer: WritePointer,
+    pub value: Option<&'a [u8]>,
+}
+
+impl VersionRef<'_> {
+    pub fn of(version: &Version) -> VersionRef<'_> {
+        VersionRef { pointer: version.pointer, value: version.value.as_deref() }
+    }
+
+    pub fn to_version(self) -> Version {
+        Version { pointer: self.pointer, value: self.value.map(<[u8]>::to_vec) }
+    }
+}
+
+impl<'a> Write<'a> {
+    pub fn version(self) -> VersionRef<'a> {
+        VersionRef { pointer: self.version, value: self.value }
+    }
+
+    pub fn to_version(self) -> Version {
+        self.version().to_version()
+    }
+
+    pub fn to_put(self) -> Put<'a> {
+        Put { row: self.row, version: self.version, value: self.value }
+    }
+
+    pub fn bytes(self) -> usize {
+        self.row.len() + self.value.map_or(0, <[u8]>::len)
+    }
+
+    /// Whether this is a put or a delete of a key, as opposed to the writes of counters, the puts of values with a time
+    /// to live, and the database's own data. Such writes of one row conflict with each other, so they commit in the
+    /// order of their versions.
+    pub fn is_ordinary(self) -> bool {
+        self.kind == Kind::Plain && self.partition.is_some() && !rows::is_beside(self.row)
+    }
+
+    /// The bytes that the write takes in a [`Decoded`], besides its slot.
+    fn packed_bytes(self) -> usize {
+        let own_version = if matches!(self.kind, Kind::Fold(_)) { size_of::<u64>() } else { 0 };
+        own_version + self.bytes()
+    }
+}
+
+/// The size of a write's *slot* in a [`Decoded`]. The numbers are in the processor's byte order.
+///
+/// ```text
+/// start of the row u32 · end of the row u32 · end of the value u32 · partition u16 · tag u8 · flags u8
+/// ```
+const SLOT_BYTES: usize = 16;
+const HAS_VALUE: u8 = 1;
+const HAS_PARTITION: u8 = 2;
+
+/// Allocates shared bytes. Collecting them from an iterator would take seconds for megabytes in a debug build.
+fn zeroed(size: usize) -> Arc<[u8]> {
+    static ZEROS: [u8; 4 << 10] = [0; _];
+    ZEROS.get(..size).map_or_else(|| vec![0; size].into(), Arc::from)
+}
+
+/// A decoded entry of the feed, without its messages. Clones share their bytes. A partition that has applied only a
+/// part of a large entry records its progress as a count of the entry's [writes](Decoded::writes).
+///
+/// The mirror holds seconds of entries, so an entry takes only one allocation.
+#[derive(Clone)]
+pub(crate) struct Decoded {
+    pub csn: CommitNumber,
+    pub tx: WritePointer,
+    write_count: usize,
+    /// A slot for each write, and then each write's row and value. The row of a fold is preceded by its version.
+    packed: Arc<[u8]>,
+}
+
+impl Decoded {
+    pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Decoded, Error> {
+        let mut writes = SmallVec::<Write<'_>, 8>::new();
+        for item in items(bytes)? {
+            let Item { kind, row, value } = item?;
+            let version = match kind {
+                Kind::Message => continue,
+                Kind::Fold(TOKEN_VERSION) if value.is_none() => continue,
+                Kind::Fold(version) => version,
+                _ => tx,
+            };
+            let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
+            writes.push(Write { kind, row, version, value, partition });
+        }
+        Decoded::of(csn, tx, &writes).ok_or_else(|| corrupt(bytes))
+    }
+
+    /// Packs the writes of the transaction `tx`. Returns `None` if they take 4 GiB, which no transaction may write.
+    pub fn of(csn: CommitNumber, tx: WritePointer, writes: &[Write<'_>]) -> Option<Decoded> {
+        let slots_end = SLOT_BYTES * writes.len();
+        let size = slots_end + writes.iter().map(|write| write.packed_bytes()).sum::<usize>();
+        u32::try_from(size).ok()?;
+        let mut packed = zeroed(size);
+        let out = Arc::get_mut(&mut packed).expect("it has no clone yet");
+        let mut end = slots_end;
+        for (place, write) in writes.iter().enumerate() {
+            let mut append = |bytes: &[u8]| {
+                out[end..end + bytes.len()].copy_from_slice(bytes);
+                end += bytes.len();
+                end as u32
+            };
+            let tag = match write.kind {
+                Kind::Plain | Kind::Message => 0,
+                Kind::Counter => COUNTER,
+                Kind::Expiring => EXPIRING,
+                Kind::Fold(version) => {
+                    append(&version.0.to_ne_bytes());
+                    FOLD
+                }
+            };
+            let row_end = append(write.row);
+            let value_end = append(write.value.unwrap_or_default());
+            let slot = &mut out[SLOT_BYTES * place..][..SLOT_BYTES];
+            slot[..4].copy_from_slice(&(row_end - write.row.len() as u32).to_ne_bytes());
+            slot[4..8].copy_from_slice(&row_end.to_ne_bytes());
+            slot[8..12].copy_from_slice(&value_end.to_ne_bytes());
+            slot[12..14].copy_from_slice(&write.partition.unwrap_or(0).to_ne_bytes());
+            slot[14] = tag;
+            slot[15] = write.value.map_or(0, |_| HAS_VALUE) | write.partition.map_or(0, |_| HAS_PARTITION);
+        }
+        Some(Decoded { csn, tx, write_count: writes.len(), packed })
+    }
+
+    pub fn write_count(&self) -> usize {
+        self.write_count
+    }
+
+    /// The write at this place among the entry's writes.
+    #[inline(always)]
+    pub fn write(&self, place: usize) -> Write<'_> {
+        let packed = &*self.packed;
+        let slot: &[u8; SLOT_BYTES] = packed[SLOT_BYTES * place..].first_chunk().expect("each write has a slot");
+        let offset = |at: usize| u32::from_ne_bytes([slot[at], slot[at + 1], slot[at + 2], slot[at + 3]]) as usize;
+        let [row_start, row_end, value_end] = [offset(0), offset(4), offset(8)];
+        let (kind, version) = match slot[14] {
+            COUNTER => (Kind::Counter, self.tx),
+            EXPIRING => (Kind::Expiring, self.tx),
+            FOLD => {
+                let bytes = packed[..row_start].last_chunk().expect("a fold has its version");
+                let version = WritePointer(u64::from_ne_bytes(*bytes));
+                (Kind::Fold(version), version)
+            }
+            _ => (Kind::Plain, self.tx),
+        };
+        let flags = slot[15];
+        Write {
+            kind,
+            row: &packed[row_start..row_end],
+            version,
+            value: (flags & HAS_VALUE != 0).then(|| &packed[row_end..value_end]),
+            partition: (flags & HAS_PARTITION != 0).then_some(u16::from_ne_bytes([slot[12], slot[13]])),
+        }
+    }
+
+    pub fn writes(&self) -> impl Iterator<Item = Write<'_>> + Clone {
+        (0..self.write_count).map(move |place| self.write(place))
+    }
+
+    /// The bytes of all rows and values, and of the version of each fold.
+    pub fn written_bytes(&self) -> usize {
+        self.packed.len() - SLOT_BYTES * self.write_count
+    }
+
+    /// An estimate of the memory that this entry takes in the mirror, the in-memory copy of the feed.
+    pub fn bytes(&self) -> usize {
+        Decoded::bytes_of(self.packed.len(), self.write_count)
+    }
+
+    /// The same estimate for an entry of this length, with this many writes.
+    pub fn bytes_of(entry_bytes: usize, write_count: usize) -> usize {
+        ENTRY_OVERHEAD_BYTES + entry_bytes + WRITE_OVERHEAD_BYTES * write_count
+    }
+}
+
+/// Reassembles entries from their pieces. The sequencer sends a large entry in several pieces, which may arrive in
+/// different pages of the feed.
+#[derive(Debug, Default)]
+pub struct Pieces {
+    /// The latest piece of an entry that is still incomplete, with the bytes of all that entry's pieces so far.
+    partial: Option<FeedPiece>,
+}
+
+impl Pieces {
+    /// Takes the next piece. If the piece completes an entry, returns the piece with the bytes of the whole entry.
+    /// Fails if the piece does not follow the previous piece.
+    pub fn push(&mut self, mut piece: FeedPiece) -> Result<Option<FeedPiece>, Error> {
+        let expected_index = self.skip();
+        let before = self.partial.take();
+        if piece.index != expected_index || before.as_ref().is_some_and(|before| before.tx != piece.tx) {
+            return Err(corrupt(&piece.bytes));
+        }
+        if let Some(mut before) = before {
+            before.bytes.append(&mut piece.bytes);
+            piece.bytes = before.bytes;
+        }
+        self.partial = Some(piece);
+        Ok(self.partial.take_if(|piece| piece.index + 1 >= piece.count))
+    }
+
+    /// The number of pieces received so far of an incomplete entry. The next request for entries tells the sequencer to
+    /// skip that many pieces.
+    pub fn skip(&self) -> u32 {
+        self.partial.as_ref().map_or(0, |piece| piece.index + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const TX: WritePointer = WritePointer(9);
+
+    #[test]
+    fn consumer_sees_changes_but_no_folds_or_reserved_rows() {
+        let tables = [Table::new("c").with_adds(), Table::new("e").with_time_to_live(Duration::from_secs(1))];
+        let plain = Table::new("p");
+        let five = Some(5_i64.to_be_bytes().to_vec());
+        let writes = Buffer::from_iter([
+            (row(&tables[0], b"gone").unwrap(), Some(Vec::new())),
+            (add_row(&tables[0], b"gone", TX).unwrap(), five.clone()),
+            (add_row(&tables[0], b"n", TX).unwrap(), five.clone()),
+            (row(&tables[1], b"k").unwrap(), Some(Vec::new())),
+            (row(&plain, b"k").unwrap(), None),
+            kind_write(&plain),
+        ]);
+        let bytes = encode(&writes, &tables, &[(String::new(), b"hi".to_vec())]);
+        let expected = [
+            Change::Delete { table: "c".into(), key: b"gone".into() },
+            Change::Add { table: "c".into(), key: b"n".into(), amount: 5 },
+            Change::Put { table: "e".into(), key: b"k".into(), value: Vec::new() },
+            Change::Delete { table: "p".into(), key: b"k".into() },
+            Change::Message { topic: String::new(), bytes: b"hi".into() },
+        ];
+        assert_eq!(changes(&bytes).unwrap(), expected);
+        let counter = row(&tables[0], b"n").unwrap();
+        let fold = encode_folds(&[(&counter, Version { pointer: TX, value: five })]);
+        assert_eq!(changes(&fold).unwrap(), []);
+        assert_eq!(items(&fold).unwrap().next().unwrap().unwrap().kind, Kind::Fold(TX));
+    }
+
+    #[test]
+    fn entry_has_fixed_bytes_and_refuses_unknown_ones() {
+        let writes = Buffer::from_iter([(row(&Table::new("t"), b"k").unwrap(), Some(b"v".to_vec()))]);
+        assert_eq!(encode(&writes, &[], &[("m".into(), b"x".into())]), b"\x01\x06t\0\x01k\0\x01\x02v\x02\xfem\x02x");
+        for bytes in
+            [&b""[..], b"\x02", b"\x01\x06t", b"\x01\0\0", b"\x01\x01\xfa\0", b"\x01\x02\xfdx\0", b"\x01\x02\xfcx\0"]
+        {
+            assert!(changes(bytes).is_err(), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn token_name_is_a_last_fold_that_no_store_gets() {
+        let writes = Buffer::from_iter([(row(&Table::new("t"), b"k").unwrap(), None)]);
+        let plain = encode(&writes, &[], &[("m".into(), b"x".into())]);
+        let mut named = plain.clone();
+        TokenName::new("shop", Some(&Table::new("t"))).append_to(&mut named);
+        assert_eq!(&named[plain.len()..], b"\x19\xfd\0\0\0\0\0\0\0\x01t\0\x01\xfftoken\xffshop\0\x01\0");
+        assert_eq!([&plain, &named].map(|entry| TokenName::of_entry(entry).unwrap()), [None, Some("shop".to_owned())]);
+        assert_eq!(changes(&named).unwrap(), changes(&plain).unwrap());
+        let stores = vec![seriatim_core::StoreName::new("a").unwrap()];
+        let manifest = Manifest::new(seriatim_core::feed::FeedId(1), None, stores, 1).unwrap();
+        assert_eq!(Decoded::new(&manifest, CommitNumber(1), TX, &named).unwrap().write_count(), 1);
+    }
+
+    #[test]
+    fn decoded_entry_returns_the_writes_that_it_was_given() {
+        let write = |kind, value, partition| Write { kind, row: b"row", version: TX, value, partition };
+        let folded = WritePointer(3);
+        let writes = [
+            write(Kind::Plain, None, Some(0)),
+            write(Kind::Plain, Some(&b""[..]), None),
+            Write { version: folded, ..write(Kind::Fold(folded), Some(&b"sum"[..]), Some(300)) },
+            write(Kind::Counter, Some(&b"counter"[..]), Some(1)),
+            write(Kind::Expiring, Some(&b"expiring"[..]), Some(2)),
+        ];
+        let entry = Decoded::of(CommitNumber(1), TX, &writes).unwrap();
+        assert_eq!(Vec::from_iter(entry.writes()), writes);
+    }
+
+    #[test]
+    fn mirror_holds_two_seconds_of_a_fast_load() {
+        let bytes_of = |writes, value: &[u8]| {
+            let write = Write { kind: Kind::Plain, row: &[1; 32], version: TX, value: Some(value), partition: Some(0) };
+            Decoded::of(CommitNumber(1), TX, &vec![write; writes]).unwrap().bytes()
+        };
+        let mirror_bytes = crate::replication::Settings::default().mirror_bytes;
+        assert!(2 * 100_000 * bytes_of(2, &[0; 8]) <= mirror_bytes);
+        assert!(2 * 40_000 * bytes_of(1, &[0; 400]) <= mirror_bytes);
+    }
+
+    #[test]
+    fn pieces_join_only_in_order() {
+        let piece = |index: u32| FeedPiece {
+            csn: CommitNumber(1),
+            tx: TX,
+            at_ms: 0,
+            label: None,
+            index,
+            count: 3,
+            bytes: vec![index as u8],
+        };
+        let mut pieces = Pieces::default();
+        assert_eq!([0, 1].map(|index| pieces.push(piece(index)).unwrap()), [None, None]);
+        assert_eq!((pieces.skip(), pieces.push(piece(2)).unwrap().unwrap().bytes), (2, vec![0, 1, 2]));
+        assert!(pieces.push(piece(1)).is_err());
+    }
+}

@@ -1,0 +1,212 @@
+//! The cache, which keeps the newest version of rows that were read, so that further reads of them need no store.
+//!
+//! The cache is a part of the mirror, the process's copy of the recent entries of the feed. A cached row is right for
+//! every snapshot from some commit number up to the mirror's end, because each entry that the mirror receives updates
+//! the cached rows that it writes. When the result of a read enters the cache, the entries since the read's snapshot
+//! are taken into account. If the mirror has dropped some of these entries, the result is not cached. So the cache
+//! never serves an outdated value, and processes need not send each other invalidations.
+//!
+//! Single rows are found by their hash. The rows that scans have read are kept in order, as *spans* (`spans.rs`). Each
+//! of the two parts may take half of the memory, and whatever the other part leaves unused.
+
+use std::ops::Range;
+
+use foldhash::fast::RandomState;
+use quick_cache::Weighter;
+use quick_cache::unsync::{self, DefaultLifecycle};
+use seriatim_core::CommitNumber;
+
+use super::spans::{Item, Spans};
+use crate::replication::feed::entry::{Decoded, Kind, ShortRow, VersionRef, Write};
+use crate::replication::injected_bugs::Hooks;
+use crate::store::partitions::Order;
+use crate::store::{Row, Version};
+
+/// An estimate of the memory that a row takes in the cache, in addition to the bytes of its key and value.
+const OVERHEAD_BYTES: usize = 160;
+/// A row is cached only if it takes at most `1 / SHARE_MAX` of the cache's memory.
+const SHARE_MAX: usize = 16;
+/// The places in a span have 32 bits, so even a huge cache puts no larger row into a span.
+const SPAN_ROW_BYTES_MAX: usize = 1 << 20;
+/// The memory limit of the single rows changes in steps of `1 / LIMIT_STEPS` of the cache's memory, as the spans grow
+/// and shrink.
+const LIMIT_STEPS: usize = 16;
+
+/// The cached state of one row.
+pub(crate) struct Cached {
+    /// `version` is right for the snapshots with this commit number or a later one.
+    pub since: CommitNumber,
+    /// The row's newest version, or `None` if the row has no version.
+    pub version: Option<Version>,
+}
+
+#[derive(Clone)]
+struct WeightInBytes;
+
+impl Weighter<ShortRow, Cached> for WeightInBytes {
+    fn weight(&self, row: &ShortRow, cached: &Cached) -> u64 {
+        size(row, cached.version.as_ref().and_then(|version| version.value.as_deref())) as u64
+    }
+}
+
+fn size(row: &[u8], value: Option<&[u8]>) -> usize {
+    OVERHEAD_BYTES + row.len() + value.map_or(0, <[u8]>::len)
+}
+
+pub(crate) struct Cache {
+    rows: unsync::Cache<ShortRow, Cached, WeightInBytes, RandomState>,
+    pub spans: Spans,
+    bytes_max: usize,
+    /// The cache refuses rows that were read at a snapshot before this commit number. The cache was cleared at this
+    /// number, and an older read could bring an outdated row back.
+    floor: CommitNumber,
+    hooks: Hooks,
+}
+
+impl Default for Cache {
+    fn default() -> Cache {
+        Cache::new(0, Hooks::default())
+    }
+}
+
+impl Cache {
+    pub fn new(bytes_max: usize, hooks: Hooks) -> Cache {
+        let hasher = RandomState::default();
+        let rows = unsync::Cache::with(bytes_max as u64, WeightInBytes, hasher, DefaultLifecycle::default());
+        Cache { rows, spans: Spans::default(), bytes_max, floor: CommitNumber(0), hooks }
+    }
+
+    pub fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    /// Drops all cached rows, and sets the cache's memory limit.
+    pub fn resize(&mut self, bytes_max: usize) {
+        *self = Cache { floor: self.floor, ..Cache::new(bytes_max, self.hooks) };
+    }
+
+    /// Drops all cached rows. From now on, the cache refuses rows that were read at a snapshot before `floor`.
+    pub fn clear(&mut self, floor: CommitNumber) {
+        self.rows.clear();
+        self.spans = Spans::default();
+        self.share_memory();
+        self.floor = self.floor.max(floor);
+    }
+
+    pub fn get(&self, row: &[u8]) -> Option<&Cached> {
+        self.rows.get(row)
+    }
+
+    /// Caches `version` as the state of `row` from the commit number `since` on, unless the row is too large or the
+    /// cache was cleared at a commit after `since`. The caller must have checked that the mirror (the in-memory copy of
+    /// the feed) has no later version of the row, and has not dropped an entry that could have a later version.
+    pub fn insert(&mut self, row: &[u8], since: CommitNumber, version: Option<&Version>) {
+        if since >= self.floor && self.fits(row, version.and_then(|version| version.value.as_deref())) {
+            self.rows.insert(row.into(), Cached { since, version: version.cloned() });
+            self.share_memory();
+        }
+    }
+
+    /// Caches a range of rows that a scan has read at the snapshot `since`. `found` has each row of the range that has
+    /// a version in the snapshot, with that version alone, in this order. `later` must be all entries that the mirror
+    /// has after the snapshot. The cached range ends early at the first row that is too large to be cached.
+    pub fn insert_range<'e>(
+        &mut self,
+        rows: Range<&[u8]>,
+        order: Order,
+        since: CommitNumber,
+        found: &'e [Row],
+        later: impl Iterator<Item = &'e Decoded>,
+    ) {
+        debug_assert!(
+            found.iter().all(|row| row.versions.newest.len() <= 1),
+            "a row has more than its visible version"
+        );
+        let items = found.iter().filter_map(|Row { row, versions }| {
+            let version = versions.newest.first().map(VersionRef::of).filter(|version| version.value.is_some())?;
+            Some(Item { row, since: CommitNumber(0), version })
+        });
+        let large = items.clone().find(|item| !self.fits_span(item.row, item.version.value));
+        let before_large = large.map(|large| order.bound_before(large.row.to_vec()));
+        let rows = order.covered(rows, before_large.as_deref());
+        if since < self.floor || self.bytes_max == 0 {
+            return;
+        }
+        let Some(added) = self.spans.fill(rows, since, order.arrange(items)) else { return };
+        for entry in later {
+            for write in entry.writes().filter(|write| *added.start <= *write.row && *write.row < *added.end) {
+                self.update_spans(entry.csn, write);
+            }
+        }
+        self.spans.join_at(&added.start);
+        self.spans.join_at(&added.end);
+        self.share_memory();
+    }
+
+    fn update_spans(&mut self, csn: CommitNumber, write: Write<'_>) {
+        if write.value.is_none() && !self.hooks.ranges_take_deletes() {
+            return;
+        }
+        if write.kind == Kind::Plain && self.fits_span(write.row, write.value) {
+            self.spans.write(Item { row: write.row, since: csn, version: write.version() });
+        } else {
+            self.spans.forget(write.row);
+        }
+    }
+
+    /// Evicts spans and single rows until both together fit into the cache's memory.
+    fn share_memory(&mut self) {
+        let half = self.bytes_max / 2;
+        self.spans.shrink_to(half.max(self.bytes_max.saturating_sub(self.rows.weight() as usize)));
+        let step = (self.bytes_max / LIMIT_STEPS).max(1);
+        let rows_max = (self.bytes_max - self.spans.memory().next_multiple_of(step).min(half)) as u64;
+        if rows_max != self.rows.capacity() {
+            self.rows.set_capacity(rows_max);
+        }
+    }
+
+    /// Applies the writes of the feed's next entry to the rows that are cached. A row is evicted if its new state
+    /// cannot be cached. A write does not count as a use of the row, so writes alone do not keep a row in the cache.
+    pub fn update(&mut self, entry: &Decoded) {
+        self.update_rows(entry);
+        if self.spans.memory() > 0 {
+            for write in entry.writes() {
+                self.update_spans(entry.csn, write);
+            }
+            self.share_memory();
+        }
+    }
+
+    fn update_rows(&mut self, entry: &Decoded) {
+        for write @ Write { row, value, .. } in entry.writes() {
+            let Some(mut cached) = self.rows.peek_mut(row) else { continue };
+            let is_newest =
+                write.kind == Kind::Plain && cached.version.as_ref().is_none_or(|old| old.pointer < write.version);
+            // A new value of the same length overwrites the old value in place, which needs no allocation.
+            if let Cached { since, version: Some(Version { pointer, value: Some(old) }) } = &mut *cached
+                && let Some(new) = value.filter(|new| is_newest && new.len() == old.len())
+            {
+                old.copy_from_slice(new);
+                *since = entry.csn;
+                *pointer = write.version;
+                continue;
+            }
+            drop(cached);
+            if is_newest && self.fits(row, value) {
+                let updated = Cached { since: entry.csn, version: Some(write.to_version()) };
+                let keeps_eviction_order = true;
+                let _ = self.rows.replace(row.into(), updated, keeps_eviction_order);
+            } else {
+                self.rows.remove(row);
+            }
+        }
+    }
+
+    fn fits(&self, row: &[u8], value: Option<&[u8]>) -> bool {
+        size(row, value) <= self.bytes_max / SHARE_MAX
+    }
+
+    fn fits_span(&self, row: &[u8], value: Option<&[u8]>) -> bool {
+        self.fits(row, value) && size(row, value) <= SPAN_ROW_BYTES_MAX
+    }
+}

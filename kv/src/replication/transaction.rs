@@ -1,0 +1,129 @@
+//! The writes of a transaction, for a driver that cannot block and so cannot use [`Tx`](crate::Tx).
+//!
+//! The simulator builds its commits here. Every decision about a commit's rows and conflicts is made by the code that
+//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs` and `tx/scanned.rs`. This file has none of the limits and
+//! savepoints of `Tx`, and does not compare a table with its stored kind.
+
+use seriatim_core::{Snapshot, WritePointer};
+
+use super::expiry::{INDEX, has_indexed_time_to_live};
+use super::prepared::Prepared;
+use super::{Clearing, Io, Logged, Reader, add_row};
+use crate::error::Error;
+use crate::rows::envelope;
+use crate::rows::key_range::KeyRange;
+use crate::rows::row::Table;
+use crate::store::partitions::Order;
+use crate::commit::touched::Touched;
+
+/// Collects the writes and the scanned ranges of one transaction. Each table must have the generation that
+/// [`Logged::resolve`] returns for the transaction's snapshot, and each key may be written once.
+pub struct Transaction<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    tx: WritePointer,
+    snapshot: &'a Snapshot,
+    has_deadlines: bool,
+    touched: Touched,
+}
+
+impl<'a, I: Io> Transaction<'a, I> {
+    /// Starts collecting for the open transaction `tx`.
+    pub fn new(db: &'a Logged, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot) -> Self {
+        Transaction { db, io, tx, snapshot, has_deadlines: false, touched: Touched::default() }
+    }
+
+    /// Makes the commit conflict with concurrent writes into a scanned range of a table without counters. If the scan has
+    /// stopped early, `last` is the last key that it has returned.
+    pub fn note_scan(
+        &mut self,
+        table: &Table,
+        range: &impl KeyRange,
+        last: Option<(&[u8], Order)>,
+    ) -> Result<(), Error> {
+        if !self.db.hooks().notes_scans() {
+            return Ok(());
+        }
+        let note = self.touched.reads.scans.add(table, range)?;
+        self.db.hooks().start_scan(&note);
+        match last {
+            Some((key, order)) if self.db.hooks().notes_stopped_scans() => note.reach(key, order),
+            Some(_) => {}
+            None => note.end(),
+        }
+        Ok(())
+    }
+
+    /// Sets the value of a key. `deadline` is the last time at which the value is alive.
+    pub fn put(
+        &mut self,
+        table: &Table,
+        key: &[u8],
+        value: &[u8],
+        deadline: Option<WritePointer>,
+    ) -> Result<(), Error> {
+        self.has_deadlines |= deadline.is_some();
+        self.write(table, key, Some(&envelope::seal(value, deadline)))
+    }
+
+    /// Deletes a key.
+    pub fn delete(&mut self, table: &Table, key: &[u8]) -> Result<(), Error> {
+        self.write(table, key, table.is_counters().then_some(&[]))
+    }
+
+    /// Adds to a counter.
+    pub fn add(&mut self, table: &Table, key: &[u8], amount: i64) -> Result<(), Error> {
+        self.buffer(table, &add_row(table, key, self.tx)?, Some(&amount.to_be_bytes()));
+        Ok(())
+    }
+
+    /// Adds a message for the feed's consumers.
+    pub fn emit(&mut self, topic: &str, payload: &[u8]) {
+        self.touched.messages.push((topic.to_owned(), payload.to_vec()));
+    }
+
+    /// Makes the commit empty or drop a table, and returns true. Returns false if there is no such table. The
+    /// transaction must do nothing else.
+    pub async fn clear(&mut self, table: &Table, clearing: Clearing) -> Result<bool, Error> {
+        debug_assert!(self.touched.writes.is_empty(), "the clearing of a table would drop other writes");
+        let source = self.db.view(self.io, self.snapshot).held_by(Some(self.tx)).opening_envelopes();
+        let reader = Reader { source, snapshot: self.snapshot };
+        let planned = self.db.plan_clearing(self.io, reader, &table.without_kind(), clearing).await?;
+        let Some(commit) = planned else { return Ok(false) };
+        self.touched.writes = commit.writes;
+        self.touched.marks = commit.marks;
+        Ok(true)
+    }
+
+    /// Returns the contents of the commit.
+    pub async fn prepare(self) -> Result<Prepared, Error> {
+        let Transaction { db, io, tx, snapshot, has_deadlines, mut touched, .. } = self;
+        let may_expire = has_deadlines || touched.tables.iter().any(has_indexed_time_to_live);
+        if may_expire {
+            touched.tables.push(INDEX.clone());
+        }
+        let mut new_kinds = Vec::new();
+        for table in &touched.tables {
+            if db.kind(io, snapshot, table).await?.is_none() {
+                new_kinds.push(table.clone());
+            }
+        }
+        Prepared::new(tx, &mut touched, &new_kinds)
+    }
+
+    fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
+        let row = table.row(key)?;
+        if table.is_counters() {
+            self.touched.reads.check_adds(&row)?;
+        }
+        self.buffer(table, &row, value);
+        Ok(())
+    }
+
+    fn buffer(&mut self, table: &Table, row: &[u8], value: Option<&[u8]>) {
+        if !self.touched.tables.contains(table) {
+            self.touched.tables.push(table.clone());
+        }
+        self.touched.writes.insert(row, value);
+    }
+}

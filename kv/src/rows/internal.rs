@@ -1,0 +1,36 @@
+//! The tables in which the database keeps its own records for applications. They are ordinary tables, so that
+//! transactions, backups and moves treat them like any other. No consumer gets their changes, no remote client finds
+//! them in the list of tables, and no limited token may read them.
+
+use std::sync::LazyLock;
+
+use seriatim_core::tuple;
+
+use super::row::Table;
+
+/// The idempotency keys that transactions have claimed, with their results.
+pub(crate) const IDEMPOTENCY: &str = "seriatim.idempotency";
+/// The stored position of each consumer that takes its work in transactions.
+pub(crate) const CONSUMERS: &str = "seriatim.consumers";
+/// What a consumer has itself added to the counters that its first copy has not reached.
+pub(crate) const CONSUMER_SUMS: &str = "seriatim.consumer_sums";
+/// The marks of queues, and the records and renewals of their jobs. They share the table above, in which their keys start with `ff`.
+pub(crate) const JOB_RECORDS: &str = CONSUMER_SUMS;
+/// The keys that have a time to live, by the time of their expiry.
+pub const EXPIRY: &str = "seriatim.expiry";
+
+/// Whether the feed and a remote client's list of tables leave this table out.
+pub fn is_internal_table(name: &str) -> bool {
+    matches!(name, IDEMPOTENCY | CONSUMERS | CONSUMER_SUMS | EXPIRY)
+}
+
+/// The first byte of the keys in [`RECORDS`]. They share their table with the rows of consumers, whose keys start with UTF-8.
+pub(crate) const KEY_START: u8 = 0xff;
+
+/// The table that has the marks, records and renewals of all queues.
+pub(crate) static RECORDS: LazyLock<Table> = LazyLock::new(|| Table::new(JOB_RECORDS));
+
+/// The key of a queue's mark in [`RECORDS`]. Its value is empty, and the sweep keeps it.
+pub(crate) fn mark_key(queue: &str) -> Vec<u8> {
+    [&[KEY_START], &tuple::pack((queue,))[..]].concat()
+}
