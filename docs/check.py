@@ -53,7 +53,7 @@ MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transpor
     net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
     core/types/src/transaction.rs core/types/src/store.rs core/src/limits.rs
-    kv/src/error.rs kv/src/identity/mismatch.rs
+    kv/src/error.rs kv/src/error/mismatch.rs
     kv/stores/src/lib.rs kv/stores/src/fjall/error.rs formats/wire/src/members.rs engine/quorum/src/raft/bootstrap.rs engine/quorum/src/raft/persistent_state.rs
     engine/quorum/src/two_phase.rs kv/src/sequencer.rs wal/src/archive.rs cli/values/src/time_arg.rs
     formats/tephra/src/snapshot.rs cli/discovery/src/error.rs tables/src/server.rs""".split()

@@ -50,7 +50,7 @@ impl EntryRows {
         }
     }
 
-    /// Whether the pieces so far are a whole entry of a logged database. Other users of feeds log any bytes.
+    /// Whether the pieces so far are a whole entry of a database. Other users of feeds log any bytes.
     pub fn is_whole(&self) -> bool {
         self.has_begun && !self.is_malformed && self.unfinished.is_empty() && self.value_left == 0
     }

@@ -10,7 +10,7 @@
 //! The maintenance thread sleeps while callers commit. Waking it for each commit would move the log's state to another
 //! core, which costs a third of the throughput.
 //!
-//! A logged database aborts the transactions of its previous process, because they would stop the short bound until
+//! A database aborts the transactions of its previous process, because they would stop the short bound until
 //! their deadlines. The log does not say whose a transaction is. So all transactions up to the pointer window of an
 //! operator's last begin stay open.
 

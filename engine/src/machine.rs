@@ -17,7 +17,7 @@ pub enum Part {
     IndexAlone,
     /// The conflict index of a sequencer beside tables.
     IndexBesideTables,
-    /// The same, if all transactions belong to a logged database with a history. A transaction that outlasts the index is
+    /// The same, if all transactions belong to a database with a history. A transaction that outlasts the index is
     /// then validated against the feed, so a large index would only spare long transactions some time.
     IndexBesideHistory,
     /// The table of open transactions of a sequencer that has its process to itself.

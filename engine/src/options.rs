@@ -25,7 +25,7 @@ pub struct Options {
     /// Transactions that may be invalid before LONG begins are refused. Default 10 million.
     pub invalid_max: u64,
     /// Maximum age of a snapshot that is read without a transaction, in ms. Default 60 s. Versions that such a reader
-    /// may need are kept one second longer. With the default, the stores of logged databases may overwrite them sooner:
+    /// may need are kept one second longer. With the default, the stores of databases may overwrite them sooner:
     /// see [`FeedSettings::short_age_ms`].
     pub snapshot_age_ms: u32,
     /// How long after its deadline a write of an invalid transaction may still reach a store, in ms. Default 300 s. Before

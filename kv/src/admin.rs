@@ -8,20 +8,20 @@
 //! | file | job |
 //! |---|---|
 //! | `admin/backup.rs` | loads a backup into stores, and gives the restored database its identity |
-//! | `admin/backup/copier.rs` | reads the rows of a logged database as they are stored, for a backup |
+//! | `admin/backup/copier.rs` | reads the rows of a database as they are stored, for a backup |
 //! | `admin/backup/tap.rs` | a backup's calls to the sequencer: entries, its holder, and how recent it is |
 //! | `admin/change_stores.rs` | the methods of `Db` that add and remove stores |
-//! | `admin/salvage.rs` | reads the rows of a logged database whose sequencer is lost |
+//! | `admin/salvage.rs` | reads the rows of a database whose sequencer is lost |
 //! | `admin/running.rs` | opens the database of a running table server, and moves an embedded one to other stores |
-//! | `admin/moved_stores.rs` | the file in which an embedded database keeps the addresses of those stores |
+//! | `db/moved_stores.rs` | the file in which an embedded database keeps the addresses of those stores |
 //! | `admin/transfer.rs` | what import and export need beyond transactions |
 //! | `admin/history.rs` | what the sequencer's history alone proves about earlier rows, for a put-back |
 //! | `admin/selection.rs` | the tables and keys to which an export or a restore is limited |
-//! | `admin/stores_file.rs` | reads the TOML file with the stores' names and addresses |
+//! | `db/stores_file.rs` | reads the TOML file with the stores' names and addresses |
 //!
 //! Change this folder to alter what such a command checks, copies or does in which order. Flags, printed output and the
-//! formats of backup and export files belong to `cli/`. Filling the partitions of a logged database belongs to
-//! `logged/setup/`, and moving partitions between stores to `logged/moves/`.
+//! formats of backup and export files belong to `cli/`. Filling the partitions of a database belongs to
+//! `replication/setup/`, and moving partitions between stores to `replication/moves/`.
 
 pub mod rebuild;
 pub mod backup;

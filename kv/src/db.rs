@@ -6,8 +6,8 @@
 //!
 //! Change this folder to add a method or a way of opening to [`Db`], and for the retry loop, the finding and creating of
 //! the database, and the schedule of the background cleaner. The methods of a transaction are in `tx/`. What a
-//! commit or a cleaning pass does to the stores is in `logged/`. Further methods of [`Db`] are in
-//! `logged/follower.rs` for following the feed, and in `admin/` for adding and removing stores and for opening from a
+//! commit or a cleaning pass does to the stores is in `replication/`. Further methods of [`Db`] are in
+//! `follower.rs` for following the feed, and in `admin/` for adding and removing stores and for opening from a
 //! stores file.
 //!
 //! | file | job |
@@ -50,8 +50,8 @@ use crate::driver::backend::Backend;
 use crate::replication::garbage::cleaned::Cleaned;
 use crate::db::cleaner::Cleaner;
 use crate::error::Error;
-use crate::driver::named_store::Guarded;
-use crate::driver::store_set::Shards;
+use crate::driver::named_store::NamedStore;
+use crate::driver::store_set::StoreSet;
 use crate::identity::{Identity, StoreIdentity};
 use crate::driver::checked_runs::despite_new_run;
 use crate::driver::holds::HeldSnapshot;
@@ -113,7 +113,7 @@ pub struct Done<T> {
 /// What a view is to read.
 #[derive(Clone, Copy)]
 enum Purpose {
-    /// The rows of tables, which a logged database overwrites unless a transaction needs them.
+    /// The rows of tables, which a database overwrites unless a transaction needs them.
     Rows,
     /// At most the kinds of the tables, which are never overwritten.
     Settings,
@@ -122,7 +122,7 @@ enum Purpose {
 impl Db {
     /// Opens the database in one store and a sequencer. No store is called yet: [`Db::verify`] finds a wrong address at once.
     pub fn new<C: Coordinator>(store: impl Into<AnyStore>, coordinator: C) -> Db {
-        Db::over(coordinator, |sequencer| Shards::one(store.into(), sequencer))
+        Db::over(coordinator, |sequencer| StoreSet::one(store.into(), sequencer))
     }
 
     /// Opens a database that is spread over several named stores. To mix kinds of stores, convert each store to an
@@ -135,10 +135,10 @@ impl Db {
         coordinator: C,
     ) -> Db {
         let shards = shards.into_iter().map(|(name, store)| (name, store.into()));
-        Db::over(coordinator, |sequencer| Shards::new(shards.collect(), sequencer))
+        Db::over(coordinator, |sequencer| StoreSet::new(shards.collect(), sequencer))
     }
 
-    fn over(coordinator: impl Coordinator, shards: impl FnOnce(Arc<dyn Coordinator>) -> Shards) -> Db {
+    fn over(coordinator: impl Coordinator, shards: impl FnOnce(Arc<dyn Coordinator>) -> StoreSet) -> Db {
         let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
         let store = shards(Arc::clone(&coordinator));
         Db {
@@ -187,7 +187,7 @@ impl Db {
     }
 
     /// As [`Db::open_with`], with the size of the store's cache unless that is to follow the machine.
-    /// With `outlasts_losses`, a logged database also opens if its store has lost
+    /// With `outlasts_losses`, a database also opens if its store has lost
     /// partitions or is gone, as [`outlast_losses`](crate::admin::rebuild::outlast_losses) describes. Not a stable API.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     #[doc(hidden)]
@@ -212,7 +212,7 @@ impl Db {
         sequencer.abort_own_survivors().map_err(|error| failed(error.into()))?;
         sequencer.fit_tails(machine).map_err(|error| failed(error.into()))?;
         let db = Db::over(sequencer, |sequencer| {
-            let mut shards = Shards::one(store.into(), sequencer);
+            let mut shards = StoreSet::one(store.into(), sequencer);
             shards.owns_sequencer = true;
             #[cfg(feature = "_servers")]
             shards.directory.replace(directory.to_owned());
@@ -223,13 +223,13 @@ impl Db {
         db.backend.own_runs.set(db.ask_for_runs().map_err(|error| failed(error.into()))?).expect("a new database");
         db.fit_to(machine);
         if outlasts_losses {
-            db.shards().losses.outlast();
+            db.stores().losses.outlast();
         }
         let found = if options.read_only_history { db.backend.find() } else { db.backend.find_completing() };
         found.and_then(|_| db.check_snapshot()).map_err(|error| failed(error.into()))?;
         // An empty store must not pass for a new database if the log cannot tell the number of partitions.
         if is_store_lost && db.backend.opened().is_none() {
-            let wiped = crate::Mismatch::Wiped { store: db.shards().all()[0].name.clone() };
+            let wiped = crate::Mismatch::Wiped { store: db.stores().all()[0].name.clone() };
             return Err(failed(Error::from(wiped).into()));
         }
         Ok(db)
@@ -260,7 +260,7 @@ impl Db {
     /// The files of the embedded store, if this process has such a store open. Not a stable API.
     #[doc(hidden)]
     pub fn local_files(&self) -> Option<&dyn LocalFiles> {
-        self.shards().all().iter().find_map(|store| store.local_files())
+        self.stores().all().iter().find_map(|store| store.local_files())
     }
 
     /// The database's sequencer, if that runs in this process. It is meant for the table server, and is not a stable
@@ -268,7 +268,7 @@ impl Db {
     #[cfg(feature = "embedded")]
     #[doc(hidden)]
     pub fn embedded_sequencer(&self) -> Option<seriatim_engine::Embedded> {
-        self.shards().sequencer().embedded().cloned()
+        self.stores().sequencer().embedded().cloned()
     }
 
     /// Sets all limits of the feed, for a database whose sequencer runs in this process. The limits in
@@ -281,7 +281,7 @@ impl Db {
     #[cfg(feature = "embedded")]
     pub fn set_feed_settings(&self, settings: crate::FeedSettings) -> Result<(), Error> {
         let refused = |why: crate::BoxError| Error::Transport(crate::sequencer::TransportError::new(why, false));
-        match self.shards().sequencer().embedded() {
+        match self.stores().sequencer().embedded() {
             Some(sequencer) => sequencer.set_feed_settings(settings).map_err(|error| refused(error.into())),
             None => Err(refused("a server has the feed's settings as flags: pass them to `seriatim serve`".into())),
         }
@@ -333,7 +333,7 @@ impl Db {
         Db { is_independent: true, ..self.clone() }
     }
 
-    /// Sets the size of the cache in which a logged database keeps rows that it has read, for this `Db` and its clones.
+    /// Sets the size of the cache in which a database keeps rows that it has read, for this `Db` and its clones.
     /// The default is 64 MiB, or less on a small machine, and 0 turns the cache off. The call empties the cache.
     ///
     /// The feed keeps cached rows up to date, so a read returns the same result with and without the cache. Scans,
@@ -342,11 +342,11 @@ impl Db {
         self.backend.set_cache_bytes(bytes);
     }
 
-    /// Sets the most memory in which this process keeps a logged database's recent commits. It is meant for tests, and
+    /// Sets the most memory in which this process keeps a database's recent commits. It is meant for tests, and
     /// is not a stable API.
     #[doc(hidden)]
     pub fn set_mirror_bytes(&self, bytes: usize) -> Result<(), Error> {
-        self.backend.logged("limit the mirror")?;
+        self.backend.existing("limit the mirror")?;
         self.backend.set_mirror_bytes(bytes);
         Ok(())
     }
@@ -355,7 +355,7 @@ impl Db {
     /// and is not a stable API.
     #[doc(hidden)]
     pub fn set_mirror_idle(&self) -> Result<(), Error> {
-        self.backend.logged("make the mirror idle")?.set_mirror_idle();
+        self.backend.existing("make the mirror idle")?.set_mirror_idle();
         Ok(())
     }
 
@@ -489,7 +489,7 @@ impl Db {
         Ok(View::new(Some(Arc::clone(backend)), held, lifetime()))
     }
 
-    /// Writes everything committed so far to the stores of a logged database, and tells the sequencer, once those
+    /// Writes everything committed so far to the stores of a database, and tells the sequencer, once those
     /// commits are durable in the stores, that it need not keep them for the stores any longer. A program need not call
     /// this method, because background threads do the same work.
     ///
@@ -507,18 +507,18 @@ impl Db {
     /// is not a stable API.
     #[doc(hidden)]
     pub fn warn_of_risks(&self) {
-        for store in self.shards().all() {
+        for store in self.stores().all() {
             if let Some(risk) = store.driver().risk() {
                 tracing::warn!("store {} may lose writes: {risk}", seriatim_core::text::quote(store.name.as_str()));
             }
         }
     }
 
-    /// Runs one round of the garbage collection that a logged database otherwise does in the background. It is meant
+    /// Runs one round of the garbage collection that a database otherwise does in the background. It is meant
     /// for benchmarks, and is not a stable API.
     #[doc(hidden)]
     pub fn collect_due(&self) -> Result<Cleaned, Error> {
-        self.backend.logged("collect garbage")?.collect()
+        self.backend.existing("collect garbage")?.collect()
     }
 
     /// The sequencer's short bound, up to which commits may overwrite rows in the stores. It is meant for benchmarks, and is not a stable API.
@@ -527,7 +527,7 @@ impl Db {
         Ok(self.backend.coordinator.short_bound()?)
     }
 
-    /// Compares each store of a logged database with the database's identity and with the feed. The call changes
+    /// Compares each store of a database with the database's identity and with the feed. The call changes
     /// nothing. A store that is down, or that belongs to another database, is listed in the report and is no error.
     ///
     /// # Errors
@@ -619,13 +619,13 @@ impl Db {
     /// # Errors
     /// If a store does not answer, or its record cannot be read.
     pub fn identities(&self) -> Result<Vec<(StoreName, Option<StoreIdentity>)>, Error> {
-        // Stores may have been added to a logged database or removed from it since its creation. Only the sequencer has
+        // Stores may have been added to a database or removed from it since its creation. Only the sequencer has
         // the current map of partitions to stores.
         let current_map = |feed| match self.backend.coordinator.feed(FeedRequest::List(Some(feed))) {
             Ok(FeedReply::Feeds(mut feeds)) => feeds.pop().map(|info| info.map),
             _ => None,
         };
-        let record = |shard: &Guarded| match shard.manifest()? {
+        let record = |shard: &NamedStore| match shard.manifest()? {
             Some(bytes) => {
                 let (manifest, own_name) = Manifest::decode(&shard.name, &bytes)?;
                 let encoded_map = current_map(manifest.feed()).unwrap_or_default();
@@ -659,13 +659,13 @@ impl Db {
         &self.backend
     }
 
-    pub(crate) fn shards(&self) -> &Shards {
+    pub(crate) fn stores(&self) -> &StoreSet {
         &self.backend.store
     }
 
     /// Returns the ID of the database's feed. If the stores are empty, it fails with an error that names
     /// `action`.
     pub(crate) fn feed(&self, action: &'static str) -> Result<FeedId, Error> {
-        Ok(self.backend.logged(action)?.feed())
+        Ok(self.backend.existing(action)?.feed())
     }
 }

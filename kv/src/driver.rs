@@ -1,7 +1,7 @@
-//! Connects a [`Db`](crate::Db) to a logged database, with blocking calls and real threads.
+//! Connects a [`Db`](crate::Db) to a database, with blocking calls and real threads.
 //!
-//! In a logged database, a commit carries its writes to the sequencer, which keeps them in a *feed*. The writes reach
-//! the stores afterwards. The *core* ([`Logged`]) has all the rules for that, but does no I/O itself: it is `async`
+//! In a database, a commit carries its writes to the sequencer, which keeps them in a *feed*. The writes reach
+//! the stores afterwards. The *core* ([`Replicator`]) has all the rules for that, but does no I/O itself: it is `async`
 //! over the trait [`Io`](replication::Io), so that the simulator can run the same code. This folder is what the core needs
 //! in a real program.
 //!
@@ -88,11 +88,11 @@ use self::throttle::Throttle;
 use crate::replication::garbage::cleaned::{Cleaned, register_alias};
 use crate::error::Error;
 use crate::identity::Identity;
-use crate::driver::store_set::Shards;
+use crate::driver::store_set::StoreSet;
 use crate::rows::kinds::Kinds;
 use crate::replication::expiry::reaper::Reaper;
 use crate::replication;
-use crate::replication::{ATTEMPTS_MAX, Hooks, INJECTED_BUG, Logged, Manifest, Merged, Settings, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Hooks, INJECTED_BUG, Replicator, Manifest, Merged, Settings, unsteady};
 use crate::rows::ready;
 use crate::rows::row::Table;
 use crate::sequencer::Coordinator;
@@ -130,7 +130,7 @@ pub(crate) struct Driver {
 /// The state of the database that belongs to one operating system process. A forked child creates its own.
 struct Process {
     pid: u32,
-    core: Arc<Logged>,
+    core: Arc<Replicator>,
     io: Blocking,
     threads: BackgroundThreads,
     holds: Holds,
@@ -142,7 +142,7 @@ struct Process {
 }
 
 impl Process {
-    fn new(core: Logged, io: Blocking) -> Box<Process> {
+    fn new(core: Replicator, io: Blocking) -> Box<Process> {
         Box::new(Process {
             pid: process_id(),
             core: Arc::new(core),
@@ -157,8 +157,8 @@ impl Process {
 }
 
 impl Driver {
-    /// Creates a logged database in these stores, or completes a creation that was interrupted.
-    pub fn create(shards: &Shards, sequencer: &Arc<dyn Coordinator>, partitions: usize) -> Result<(), Error> {
+    /// Creates a database in these stores, or completes a creation that was interrupted.
+    pub fn create(shards: &StoreSet, sequencer: &Arc<dyn Coordinator>, partitions: usize) -> Result<(), Error> {
         let proposal = Manifest::of(shards.new_identity(), partitions)?;
         let io = Blocking::of(shards, sequencer);
         let created = ready(replication::create(&io, &proposal)).map_err(|error| io.explain(error));
@@ -188,15 +188,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Opens the logged database in these stores. Returns `None` if no store belongs to a logged database.
+    /// Opens the database in these stores. Returns `None` if no store belongs to a database.
     pub fn open(
-        shards: &Shards,
+        shards: &StoreSet,
         sequencer: &Arc<dyn Coordinator>,
         settings: Settings,
     ) -> Result<Option<Driver>, Error> {
         let io = Blocking::of(shards, sequencer);
         let settings = Settings { bug: INJECTED_BUG.get().copied(), ..settings };
-        let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), settings))?;
+        let core = ready(Replicator::open(&io, &io.names(), io.sequencer_id(), settings))?;
         Ok(core.map(|core| Driver {
             first: Some(Process::new(core, io)),
             kinds: Kinds::default(),

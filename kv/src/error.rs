@@ -8,7 +8,7 @@
 //! Change this file to add a variant, to reword its message, or to change which errors are retried. A message must name
 //! the next step, or have a row in the handbook's pages about errors. The messages of wrapped errors are kept with
 //! their types: [`StoreError`] in `seriatim-stores`, [`Mismatch`] in `identity/`, [`TransportError`] in `sequencer.rs`,
-//! and [`MoveError`] in `logged/moves/`.
+//! and [`MoveError`] in `replication/moves/`.
 
 pub(crate) mod mismatch;
 
@@ -283,23 +283,23 @@ pub enum Error {
     /// Versions that the pass has removed stay removed; run the pass again.
     #[error("the sequencer refused the store's request: {0}")]
     StoreRefused(#[from] StoreRefusal),
-    /// The sequencer refused a request about the feed of a logged database.
+    /// The sequencer refused a request about the feed of a database.
     #[error("{0}")]
     Feed(#[source] FeedError),
-    /// The snapshot of a logged database is from before a restore of the sequencer, or from another copy of the
+    /// The snapshot of a database is from before a restore of the sequencer, or from another copy of the
     /// sequencer's data. Or it is from just after a restore, when the database's clock still stood at the restore
     /// point, and would see values that a store may already have removed as expired. Take a new snapshot.
     #[error("the snapshot is from before a restore of the sequencer, or from another copy of its data: take a new one")]
     SnapshotUndone,
-    /// A logged database was to be created with no partitions, or with too many.
-    #[error("a logged database has 1 to {max} partitions, not {count}")]
+    /// A database was to be created with no partitions, or with too many.
+    #[error("a database has 1 to {max} partitions, not {count}")]
     Partitions {
         /// The number of partitions that was requested.
         count: usize,
         /// The maximum number of partitions.
         max: usize,
     },
-    /// A store could not be added to a logged database, or removed from it.
+    /// A store could not be added to a database, or removed from it.
     #[error(transparent)]
     Move(Box<MoveError>),
     /// A key is too long.

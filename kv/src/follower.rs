@@ -1,4 +1,4 @@
-//! [`Follower`], the public API with which an application consumes the committed transactions of a logged database.
+//! [`Follower`], the public API with which an application consumes the committed transactions of a database.
 //!
 //! A follower asks the sequencer for the feed's entries and decodes them. It does not use the in-memory copy of the
 //! feed in `feed/`, which serves this process's reads. A consumer may create a *holder*: a name under which the
@@ -173,7 +173,7 @@ pub struct Message {
     pub payload: Vec<u8>,
 }
 
-/// A reader of the committed transactions of a logged database, in commit order. The database stays open as long as a
+/// A reader of the committed transactions of a database, in commit order. The database stays open as long as a
 /// follower of it exists.
 pub struct Follower {
     db: Db,
@@ -221,7 +221,7 @@ enum Origin {
 }
 
 impl Db {
-    /// Follows the committed transactions of a logged database in commit order, with their changes and
+    /// Follows the committed transactions of a database in commit order, with their changes and
     /// [messages](crate::Tx::emit).
     ///
     /// # Errors
@@ -243,14 +243,14 @@ impl Db {
     /// database and not to a consumer.
     pub fn remove_holder(&self, name: &StoreName) -> Result<(), Error> {
         let feed = self.feed("remove a holder")?;
-        self.shards().sequencer().feed(FeedRequest::RemoveHolder { feed, holder: name.clone() })?;
+        self.stores().sequencer().feed(FeedRequest::RemoveHolder { feed, holder: name.clone() })?;
         Ok(())
     }
 }
 
 impl Follower {
     fn new(db: Db, feed: FeedId, options: FollowOptions) -> Result<Follower, Error> {
-        let (sequencer, marks) = (db.shards().sequencer(), Marks::of(&db)?);
+        let (sequencer, marks) = (db.stores().sequencer(), Marks::of(&db)?);
         if let Some(after) = options.after {
             // The first `poll` reports an undone position, and until then no holder may be created there.
             match marks.check(&db, feed, after) {
@@ -327,7 +327,7 @@ impl Follower {
     /// Fails with [`FeedError::Restored`] if a restore may have set that position back, and the consumer has not
     /// acknowledged a position since.
     fn ask_holder(&self) -> Result<(), Error> {
-        hold(self.db.shards().sequencer(), self.feed, &self.options, None)?;
+        hold(self.db.stores().sequencer(), self.feed, &self.options, None)?;
         Ok(())
     }
 
@@ -369,7 +369,7 @@ impl Follower {
                 wait_ms: left.as_nanos().div_ceil(1_000_000) as u32,
                 bytes_max: self.page_bytes,
             };
-            let next = page(self.db.shards().sequencer(), follow).map_err(|error| undone_by_copy(error, self.position));
+            let next = page(self.db.stores().sequencer(), follow).map_err(|error| undone_by_copy(error, self.position));
             if !matches!(next, Err(Error::Transport(_))) && self.marks.renew(&self.db)? {
                 self.pieces = Pieces::default();
                 continue;
@@ -447,7 +447,7 @@ impl Follower {
         let Some(name) = self.options.holder.clone() else {
             return Err(FeedError::Forked { at: notice, settled: WritePointer(0) }.into());
         };
-        let FeedReply::Feeds(feeds) = self.db.shards().sequencer().feed(FeedRequest::List(Some(self.feed)))? else {
+        let FeedReply::Feeds(feeds) = self.db.stores().sequencer().feed(FeedRequest::List(Some(self.feed)))? else {
             return Err(unexpected_reply());
         };
         let mut holders = feeds.iter().flat_map(|feed| &feed.holders);
@@ -470,7 +470,7 @@ impl Follower {
         if lag_ms(&holder) <= limits.age_ms / 2 {
             return Ok(());
         }
-        let sequencer = self.db.shards().sequencer();
+        let sequencer = self.db.stores().sequencer();
         let held = FeedPosition { csn: holder.released, ..self.position };
         let follow =
             Follow { feed: self.feed, after: Some(held), skip: 0, needs: None, wait_ms: 0, bytes_max: PAGE_BYTES };
@@ -509,7 +509,7 @@ impl Follower {
         if self.origin == Origin::RestoreReported {
             return Ok(None);
         }
-        find_holder(self.db.shards().sequencer(), self.feed, name)
+        find_holder(self.db.stores().sequencer(), self.feed, name)
     }
 
     /// Whether the last [`Follower::poll`] has reached the end of the feed. Not a stable API.
@@ -543,7 +543,7 @@ impl Follower {
     fn release(&self, to: FeedPosition) -> Result<(), Error> {
         let Some(holder) = self.options.holder.clone() else { return Ok(()) };
         let release = Release { feed: self.feed, holder: holder.clone(), to, replicas: 0, confirmed: 0, map: NO_MAP };
-        match self.db.shards().sequencer().feed(FeedRequest::Release(release)).map_err(Error::from) {
+        match self.db.stores().sequencer().feed(FeedRequest::Release(release)).map_err(Error::from) {
             Ok(_) => Ok(()),
             Err(Error::Feed(FeedError::MapChanged)) => Err(FeedError::WrongKind(holder).into()),
             Err(error) => Err(undone_by_copy(error, to)),
@@ -571,7 +571,7 @@ impl Follower {
         &mut self,
         take: impl FnOnce(&Db) -> Result<(CommitNumber, T), Error>,
     ) -> Result<T, Error> {
-        let sequencer = self.db.shards().sequencer();
+        let sequencer = self.db.stores().sequencer();
         // The end of the feed is read and the sequencer is given the consumer's name (its holder) before the snapshot
         // is taken. The sequencer thus keeps every entry after the snapshot for the consumer. And if the sequencer is
         // restored in between, the position names the old timeline, so the restore is noticed.
@@ -678,7 +678,7 @@ fn decode(position: FeedPosition, entry: FeedPiece) -> Result<Committed, Error> 
             changes.push(Change { table, key, kind });
         }
     }
-    let token_name = replication::TokenName::of_entry(&entry.bytes)?;
+    let token_name = crate::commit::touched::TokenName::of_entry(&entry.bytes)?;
     let empty = Committed::empty(position, entry.tx, entry.at_ms);
     Ok(Committed { label: entry.label, token_name, changes, messages, cleared, consumer, ..empty })
 }

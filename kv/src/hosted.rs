@@ -10,12 +10,12 @@
 //! [`Host::commit_all`] ends the transactions. The client does the retries, and a [`Run`] carries the history of
 //! conflicts from one attempt to the next. A read outside a transaction needs only a snapshot, a [`SingleRead`].
 //!
-//! In a logged database, each read is first tried from memory, which never waits. [`Host::fetch`] then reads the rows
+//! In a database, each read is first tried from memory, which never waits. [`Host::fetch`] then reads the rows
 //! that many requests have missed from a store together. Only what is large or rare needs a thread of its own.
 //!
 //! Changes to what a remote request does to its transaction, to the size of its result, and to how the server finds out
 //! whether it still reaches the sequencer and the stores belong here. Connections, threads, batching and the server's
-//! limits are in the crate `seriatim-tables`. Rules that hold for local transactions too are in `tx/` and `read/`.
+//! limits are in the crate `seriatim-tables`. Rules that hold for local transactions too are in `tx/` and `rows/`.
 //!
 //! | file | job |
 //! |---|---|
@@ -217,7 +217,7 @@ impl Host {
     /// Whether the sequencer and the store run inside this process. They then do not recover from a failure until the
     /// process is restarted.
     pub fn is_embedded(&self) -> bool {
-        self.db.shards().owns_sequencer
+        self.db.stores().owns_sequencer
     }
 
     /// Whether the database has a store outside this process. An embedded database may have moved to such stores.
@@ -272,7 +272,7 @@ impl Host {
     /// Transport errors count too, because a sequencer server reports a full disk as a failed request.
     /// A lost partition is remembered too, for [`rebuild::take_suspicion`](crate::admin::rebuild::take_suspicion).
     pub fn note_error(&self, error: &Error) {
-        self.db.shards().losses.note(error);
+        self.db.stores().losses.note(error);
         if let Error::Transport(_)
         | Error::Begin(BeginError::Overloaded(Full::Disk))
         | Error::Refused(CommitError::Overloaded(Full::Disk))
@@ -304,7 +304,7 @@ impl Host {
     /// a search of all partitions finds those.
     pub fn tables(&self) -> Result<Vec<Table>, Error> {
         match transfer::all_tables(&self.db) {
-            Err(loss) if self.db.shards().losses.excuse(&loss) => {
+            Err(loss) if self.db.stores().losses.excuse(&loss) => {
                 self.note_error(&loss);
                 self.db.tables()
             }
@@ -315,7 +315,7 @@ impl Host {
     /// Whether the error reports a missing partition or damaged rows that this server is about to rebuild by itself, so that the client
     /// should ask again shortly.
     pub fn may_heal(&self, error: &Error) -> bool {
-        self.db.shards().losses.may_heal(error)
+        self.db.stores().losses.may_heal(error)
     }
 
     /// Translates a remote client's options into the form with which a local transaction begins.
@@ -425,7 +425,7 @@ impl Host {
     /// Reads the rows that any of these requests has missed in the cache and needs from `store`, in one call to that
     /// store. An error concerns all the requests.
     pub fn fetch(&self, store: usize, all: &mut [&mut Misses]) -> Result<(), Error> {
-        Misses::fetch_all(self.db.backend().logged("read from memory")?, store, all)
+        Misses::fetch_all(self.db.backend().existing("read from memory")?, store, all)
     }
 
     /// Commits transactions.
@@ -500,7 +500,7 @@ impl Host {
     /// Finishes a commit that [`Host::commit_all`] has postponed. It may read all of the feed since the transaction's snapshot.
     pub fn commit_postponed(&self, commit: Box<Postponed<'_>>, run: &mut Run) -> Result<CommitNumber, Error> {
         let (end, touched) =
-            self.db.backend().logged("validate a commit")?.commit_postponed(*commit, &never_settling());
+            self.db.backend().existing("validate a commit")?.commit_postponed(*commit, &never_settling());
         run.failed_commit = end.is_err().then_some(touched);
         Ok(end?.csn.unwrap_or_default())
     }
@@ -544,13 +544,13 @@ impl Host {
     /// The position in the feed of a commit whose outcome the sequencer has just reported. This server may have had no
     /// snapshot since a restore of the sequencer, so the call asks for the feed's timeline.
     pub fn position_of_settled(&self, csn: CommitNumber) -> Result<FeedPosition, Error> {
-        let end = follower::end(self.db.shards().sequencer(), self.db.feed("find a commit's position")?)?;
+        let end = follower::end(self.db.stores().sequencer(), self.db.feed("find a commit's position")?)?;
         Ok(self.marked(FeedPosition { csn, ..end }))
     }
 
     /// The committed value of a key, and the position in the feed as of which the key has that value.
     pub fn value_and_position(&self, table: &str, key: &[u8]) -> Result<(Option<Vec<u8>>, FeedPosition), Error> {
-        let driver = self.db.backend().logged("wait for a change")?;
+        let driver = self.db.backend().existing("wait for a change")?;
         let held = self.begin(&Start::default(), &mut Run::default())?;
         let value = held.read(table, |tx, known| tx.get(&known.table, key))?;
         Ok((value, driver.position_of(held.csn())))
@@ -573,7 +573,7 @@ impl Host {
         let Ok(feed) = self.db.feed("follow the feed") else { return true };
         let wait_ms = wait.as_millis() as u32;
         let follow = Follow { feed, after: Some(after), skip: 0, needs: None, wait_ms, bytes_max: 1 };
-        match follower::page(self.db.shards().sequencer(), follow) {
+        match follower::page(self.db.stores().sequencer(), follow) {
             Ok(page) => !seriatim_core::is_same_timeline(page.timeline, after.timeline) || page.last > after.csn,
             Err(_) => true,
         }

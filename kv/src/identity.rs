@@ -3,25 +3,26 @@
 //! A version in a store means something only to the sequencer that issued its write pointer. So a wrong address, a wiped
 //! store, or an old copy of a store or of the sequencer would silently give wrong values. To prevent that, each store has
 //! an *identity record* in its manifest, which names the database, the sequencer and the stores. The sequencer has the
-//! database in its registry, with a hash of the stores' addresses. `logged/setup/` compares them, and every refusal is a
+//! database in its registry, with a hash of the stores' addresses. `replication/setup/` compares them, and every refusal is a
 //! [`Mismatch`].
 //!
 //! | file | job |
 //! |---|---|
 //! | `identity.rs` | the identity record and its encoding |
-//! | `identity/mismatch.rs` | the reasons for a refusal, with their messages |
-//! | `identity/records.rs` | the keys of reserved rows |
+//! | `error/mismatch.rs` | the reasons for a refusal, with their messages |
+//! | `rows/reserved.rs` | the keys of reserved rows |
 //! | `identity/guard.rs` | one store with its name |
 //! | `identity/shards.rs` | all stores of a `Db`, and the checks before a database is created in them |
-//! | `identity/shards/losses.rs` | whether a process goes on while the database has lost partitions |
-//! | `identity/shards/kinds.rs` | checks table kinds (plain, with adds, with a time to live) |
+//! | `driver/losses.rs` | whether a process goes on while the database has lost partitions |
+//! | `rows/kinds.rs` | checks table kinds (plain, with adds, with a time to live) |
 
 
 use seriatim_core::feed::FeedId;
 use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName};
 use seriatim_wire::{SequencerId, Writes, put_write};
 
-use crate::error::Error;
+use crate::error::{Error, Mismatch};
+use crate::rows::reserved;
 use crate::store::{Location, StoreError};
 
 /// The newest format of the identity record that this release reads. Readers ignore unknown fields. So a new field
@@ -63,7 +64,7 @@ impl Identity {
     /// The identity of a new database, with a random number. `location` is the location of the first store, and is
     /// hashed into the database's name in the sequencer's registry.
     pub(crate) fn new(sequencer: Option<SequencerId>, shards: Vec<StoreName>, location: &Location) -> Identity {
-        let database = records::random();
+        let database = reserved::random();
         let first_store = shards[0].as_str();
         let short_name = &first_store[..first_store.floor_char_boundary(23)];
         let suffix = match location {

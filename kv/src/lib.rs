@@ -50,9 +50,9 @@
 //! |---|---|
 //! | `db/` | [`Db`]: opening or creating the database, and the retry loop of a transaction |
 //! | `tx/` | [`Tx`] and [`View`]: the begin, the write buffer, what a commit declares, and the commit's outcome |
-//! | `read/` | the encoding of tables and keys as rows, and the choice of the version that a snapshot sees |
-//! | `counter/` | counters that transactions add to without conflicts, and [`Stock`] |
-//! | `logged/` | the feed, the cache, applying commits to stores, garbage, moving partitions |
+//! | `rows/` | the encoding of tables and keys as rows, and the choice of the version that a snapshot sees |
+//! | `rows/counter/` | counters that transactions add to without conflicts, and [`Stock`] |
+//! | `replication/` | the feed, the cache, applying commits to stores, garbage, moving partitions |
 //! | `identity/` | the checks that stores, sequencer and table kinds belong together |
 //! | `store/` | the drivers of the stores, from `seriatim-stores`; the stores of a running table server |
 //! | `sequencer/` | the [`Coordinator`] trait, for a server and for an embedded sequencer |

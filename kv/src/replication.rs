@@ -1,4 +1,4 @@
-//! A logged database, whose commits carry their writes to the sequencer. Not a stable API.
+//! A database, whose commits carry their writes to the sequencer. Not a stable API.
 //!
 //! A transaction does not write to the stores. It sends its writes with its commit, and the sequencer logs them as one
 //! *entry* of the database's *feed*, numbered by its commit number (`csn`). So a commit takes one sync, and the stores
@@ -19,7 +19,7 @@
 //! A restore of the sequencer from a backup undoes the last entries, and begins a new *timeline* that uses their commit
 //! numbers again. So a position in the feed is a timeline and a commit number.
 //!
-//! [`Logged`] holds one process's state, and its methods hand each call to one of the parts below. Except for
+//! [`Replicator`] holds one process's state, and its methods hand each call to one of the parts below. Except for
 //! `blocking/` and `follower.rs`, this code is `async` and reaches the outside only through [`Io`], so that
 //! `Db` and the simulator run the same code.
 //!
@@ -48,7 +48,7 @@
 //! | `injected_bugs.rs` | deliberate bugs, with which the simulator and `seriatim check` test their own checks |
 //!
 //! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Each
-//! part of the state in [`Logged`] has its own mutex, which is never held across an `await` or together with another.
+//! part of the state in [`Replicator`] has its own mutex, which is never held across an `await` or together with another.
 //! Only the catalog's lock is taken under the mirror's. The atomics are hints, and relaxed, except for the count of changes to the map that `moves/routes.rs` explains.
 //!
 //! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. Entries are
@@ -64,12 +64,12 @@ pub(crate) mod garbage;
 pub(crate) mod generations;
 mod injected_bugs;
 mod intact;
-mod io;
+pub(crate) mod io;
 pub(crate) mod kind_conflicts;
-mod maintenance;
+pub(crate) mod maintenance;
 pub(crate) mod moves;
 pub(crate) mod owners;
-mod prepared;
+pub(crate) mod prepared;
 pub(crate) mod reads;
 pub(crate) mod setup;
 mod transaction;
@@ -124,7 +124,7 @@ pub(crate) const ATTEMPTS_MAX: usize = 16;
 /// takes so long that another thread would fetch it meanwhile, and the entry would then be in memory four times.
 const NOTED_BYTES_MAX: usize = 8 << 20;
 
-/// The limits and periods with which one process works on a logged database.
+/// The limits and periods with which one process works on a database.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The most memory for the process's mirror of recent entries of the feed, not counting the newest entry. Default
@@ -139,7 +139,7 @@ pub struct Settings {
     pub step_rows: usize,
     /// The most bytes of entries that one request fetches from the sequencer. Default 1 MiB.
     pub page_bytes: usize,
-    /// The size of the pieces in which [`Logged::stage`] sends a large entry to the sequencer. Default 1 MiB.
+    /// The size of the pieces in which [`Replicator::stage`] sends a large entry to the sequencer. Default 1 MiB.
     pub piece_bytes: usize,
     /// Once the process has committed more than this many bytes without applying them to the stores, a committing
     /// thread applies them itself, unless commits are pausing for a slow embedded store. At 16 times as many bytes
@@ -190,21 +190,21 @@ impl Default for Settings {
     }
 }
 
-/// One process's state of a logged database. All of it can be rebuilt from the sequencer and the stores, so a crash of
+/// One process's state of a database. All of it can be rebuilt from the sequencer and the stores, so a crash of
 /// the process loses no data.
-pub struct Logged {
-    manifest: Manifest,
-    settings: Settings,
+pub struct Replicator {
+    pub(crate) manifest: Manifest,
+    pub(crate) settings: Settings,
     /// Which store has which partition, as far as this process knows.
     routes: Routes,
     /// The recent entries of the feed, which the stores may still lack, and the cache of rows.
-    mirror: Mutex<Mirror>,
+    pub(crate) mirror: Mutex<Mirror>,
     /// Sums of counters that earlier reads have computed, so that later reads need not add up everything again.
     totals: Mutex<Totals>,
     /// Which rows each page of the feed may contain. Only reads from a store that refuses new entries need this.
     summaries: Mutex<Summaries>,
     /// For each store, when next to write new entries to it, sync it, and remove its old versions.
-    maintenance: Maintenance,
+    pub(crate) maintenance: Maintenance,
     /// How far each store should be, and which stores have lost data and are catching up.
     repairs: Repairs,
     /// The progress of garbage collection that is remembered from one call to the next.
@@ -214,25 +214,25 @@ pub struct Logged {
     answering: AtomicUsize,
 }
 
-impl Logged {
+impl Replicator {
     /// Creates the state for a database whose partitions are still in the stores that the manifest names. It asks
-    /// neither the sequencer nor the stores; [`Logged::open`] does, and fails if a store holds another database or the
+    /// neither the sequencer nor the stores; [`Replicator::open`] does, and fails if a store holds another database or the
     /// sequencer does not know this one.
-    pub fn new(manifest: Manifest, settings: Settings) -> Logged {
+    pub fn new(manifest: Manifest, settings: Settings) -> Replicator {
         let routes = Routes::new(manifest.stores().to_vec(), Arc::new(Map::first(&manifest)), |_| unreachable!());
-        Logged::routed(manifest, settings, routes)
+        Replicator::routed(manifest, settings, routes)
     }
 
     /// Creates a fresh state of the same database for a forked child process. It takes none of the locks in `self`,
     /// because a thread of the parent may have held them at the fork.
-    pub fn for_child(&self, io: &impl Io, settings: Settings) -> Logged {
+    pub fn for_child(&self, io: &impl Io, settings: Settings) -> Replicator {
         let (listed, map) = self.routes.first.clone();
-        Logged::routed(self.manifest.clone(), settings, Routes::new(listed, map, |store| io.unlisted(store)))
+        Replicator::routed(self.manifest.clone(), settings, Routes::new(listed, map, |store| io.unlisted(store)))
     }
 
-    fn routed(manifest: Manifest, settings: Settings, routes: Routes) -> Logged {
+    fn routed(manifest: Manifest, settings: Settings, routes: Routes) -> Replicator {
         let mirror = Mutex::new(Mirror::new(manifest.places.len(), &settings));
-        Logged {
+        Replicator {
             manifest,
             settings,
             routes,
@@ -293,11 +293,11 @@ impl Logged {
         }
     }
 
-    fn mirror(&self) -> MutexGuard<'_, Mirror> {
+    pub(crate) fn mirror(&self) -> MutexGuard<'_, Mirror> {
         lock(&self.mirror)
     }
 
-    fn hooks(&self) -> Hooks {
+    pub(crate) fn hooks(&self) -> Hooks {
         Hooks(self.settings.bug)
     }
 }
@@ -305,7 +305,7 @@ impl Logged {
 /// Writing entries to the stores (applying), letting the sequencer drop them (releasing), and removing old versions
 /// (collecting). Each of these is tried for every store even if one store fails. The call returns the first error, and
 /// [`Io::note_failure`] receives the errors of all stores.
-impl Logged {
+impl Replicator {
     /// Writes all entries that were committed before this call to the stores.
     pub async fn apply(&self, io: &impl Io) -> Result<(), Error> {
         Turn::new(self, io, Cause::Request).apply().await?;
@@ -355,7 +355,7 @@ impl Logged {
         Turn::new(self, io, Cause::Clock).do_all().await
     }
 
-    /// The part of [`Logged::maintain`] that only applies entries, and so waits for no sync. Returns whether the feed
+    /// The part of [`Replicator::maintain`] that only applies entries, and so waits for no sync. Returns whether the feed
     /// had new entries or some are held back.
     pub async fn keep_applied(&self, io: &impl Io) -> Result<bool, Error> {
         Turn::new(self, io, Cause::Clock).apply().await
@@ -376,7 +376,7 @@ impl Logged {
 }
 
 /// Cleaning on request.
-impl Logged {
+impl Replicator {
     /// Reads all rows, removes every version that no snapshot needs, and tells the sequencer how far the database is
     /// clean. `progress` is called after each page of rows, and can stop the sweep. The first failure ends the sweep.
     pub async fn sweep(
@@ -389,7 +389,7 @@ impl Logged {
 }
 
 /// Finding the store of a partition. A store is identified by the number under which [`Io`] knows it.
-impl Logged {
+impl Replicator {
     /// The number of the store that has a partition. Partitions can move, so the next call may return another store.
     #[inline]
     pub fn store_of(&self, partition: Partition) -> usize {
@@ -423,21 +423,21 @@ impl Logged {
     }
 
     /// How often this process has changed its map of partitions. Read the count before looking up a store, and pass it
-    /// to [`Logged::reroute`] if the call to that store fails.
+    /// to [`Replicator::reroute`] if the call to that store fails.
     #[inline]
     pub(crate) fn routing(&self) -> u64 {
         self.routes.changes()
     }
 
     /// Handles the failure of a call to a store. Returns `Ok` if the call may have used an outdated map of partitions,
-    /// so that the caller should try again, and otherwise an error. `routing` comes from [`Logged::routing`].
+    /// so that the caller should try again, and otherwise an error. `routing` comes from [`Replicator::routing`].
     pub(crate) async fn reroute(&self, io: &impl Io, routing: u64, error: Error) -> Result<(), Error> {
         self.routes.reroute(io, &self.manifest, routing, error).await
     }
 }
 
 /// The calls that `reads/` and `setup/` make to `applier/`.
-impl Logged {
+impl Replicator {
     /// Writes the feed's entries up to the position `end` to all partitions of a store that lack them. See
     /// [`Applier::apply_store`].
     pub(crate) async fn apply_store(
@@ -479,7 +479,7 @@ impl Logged {
         self.repairs.released_by(store)
     }
 
-    /// Asks the sequencer up to which entry each store has the feed durably, for [`Logged::released_by`]. Does nothing
+    /// Asks the sequencer up to which entry each store has the feed durably, for [`Replicator::released_by`]. Does nothing
     /// if that was asked recently for this store, and ignores a failure.
     pub(crate) async fn refresh_releases(&self, io: &impl Io, store: usize) {
         self.repairs.refresh_releases(self, io, store).await;

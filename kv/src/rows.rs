@@ -18,8 +18,8 @@
 //! [`ready`].
 //!
 //! Change this folder for the encoding and length limits of keys, the properties of a [`Table`], the rules of
-//! visibility and expiry, and the merging of a scan with a transaction's own writes. Counters are summed in `counter/`.
-//! The cache and the merged view are in `logged/reads/`, and the read set for conflict checks is in `tx/`.
+//! visibility and expiry, and the merging of a scan with a transaction's own writes. Counters are summed in `rows/counter/`.
+//! The cache and the merged view are in `replication/reads/`, and the read set for conflict checks is in `tx/`.
 //!
 //! | file | job |
 //! |---|---|

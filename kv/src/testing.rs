@@ -12,7 +12,7 @@ pub use crate::error::mismatch::OVERLOOKED;
 pub use crate::replication::INJECTED_BUG;
 pub use crate::replication::applier::ON_APPLIED;
 use crate::store::partitions::{
-    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Store, Read, Scanned, Step, StoreScan,
     Wait,
 };
 use crate::store::{Location, StoreError};
@@ -77,7 +77,7 @@ impl<S, I> Deref for Intercepted<S, I> {
     }
 }
 
-impl<S: Partitions, I: Interceptor> Partitions for Intercepted<S, I> {
+impl<S: Store, I: Interceptor> Store for Intercepted<S, I> {
     fn location(&self) -> Location {
         self.store.location()
     }

@@ -8,12 +8,12 @@
 //!
 //! 1. `attempt.rs` begins a transaction at the sequencer, which returns a write pointer and a snapshot.
 //! 2. The program's closure calls the methods of [`Tx`], in this file.
-//! 3. [`Tx::into_touched`] hands over the buffer and the read set. `logged/blocking/commit.rs` sends the commit.
+//! 3. [`Tx::into_touched`] hands over the buffer and the read set. `driver/commit.rs` sends the commit.
 //! 4. `finish.rs` turns the sequencer's answer into a result, and ends a transaction that did not commit.
 //!
 //! Change this folder for the methods and size limits of a transaction or a view, for savepoints, isolation levels and
 //! what counts as a conflict, and for the handling of hot keys and of commits in doubt. The retry loop is in `db.rs`,
-//! the choice of the visible version is in `read/`, and `hosted/` has the table server, which keeps a [`Tx`] for each
+//! the choice of the visible version is in `rows/`, and `hosted/` has the table server, which keeps a [`Tx`] for each
 //! transaction of a remote client.
 //!
 //! | file | job |

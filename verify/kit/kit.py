@@ -180,7 +180,7 @@ def recent_redis() -> str:
 
 
 class Store(Process, Listener):
-    """A Redis with an append-only file, recent enough for a logged database. A restart keeps its data and its address."""
+    """A Redis with an append-only file, recent enough for a database. A restart keeps its data and its address."""
 
     def __init__(self, directory: Path, sync: str = "everysec") -> None:
         directory.mkdir()

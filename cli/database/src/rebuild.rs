@@ -6,7 +6,7 @@ use std::error::Error;
 
 use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
-use seriatim_kv::logged::rebuild::{self, Namesakes, Outcome, RebuildError, Rebuilt};
+use seriatim_kv::rebuild::{self, Namesakes, Outcome, RebuildError, Rebuilt};
 
 use crate::backup::{Backup, Location, Moment, Source};
 

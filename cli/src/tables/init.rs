@@ -5,7 +5,7 @@ use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
 use seriatim_database::running::advise_if_locked;
 use seriatim_database::stores::{DatabaseArgs, History, Place, fail_on_mismatch, open_or_create};
-use seriatim_kv::logged::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
+use seriatim_kv::replication::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
 
 /// No table server could serve a second database on the sequencer that is built into an embedded one.
 const SEQUENCER_IS_TAKEN: &str = "this table server's sequencer belongs to its embedded database: give the address of \

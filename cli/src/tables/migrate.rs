@@ -24,7 +24,7 @@ use seriatim_database::progress::Progress;
 use seriatim_database::rebuild::inner_error;
 use seriatim_database::stores::{DatabaseArgs, DurabilityArgs, History, Place, Stores, open_halves};
 use seriatim_kv::backup::BackupSource;
-use seriatim_kv::logged::rebuild::{self, Request};
+use seriatim_kv::rebuild::{self, Request};
 use seriatim_kv::salvage::MOVED_STORES_FILE;
 use seriatim_migrate::{Directory, Format, OldDatabase};
 use tracing::debug;

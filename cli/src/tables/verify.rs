@@ -10,7 +10,7 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, quoted};
 use seriatim_database::stores::{DatabaseArgs, History, Place};
-use seriatim_kv::logged::rebuild;
+use seriatim_kv::rebuild;
 use seriatim_kv::{AnyStore, Db, MemoryStore, PartitionReport, PartitionState, StoreName, StoreReport};
 
 use crate::feed::list::Feed;

@@ -49,7 +49,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("tables/", "", These(&["tables serve"])),
     // An alarm speaks of the flags of the server that has raised it.
     ("formats/wire/src/alarm.rs", "", SERVERS),
-    ("kv/src/logged/rebuild", "", These(&["tables rebuild"])),
+    ("kv/src/admin/rebuild", "", These(&["tables rebuild"])),
     // These commands only read, and so demand no durability.
     ("kv/stores/", "", WithFlag("stores", &["tables backup", "tables salvage"])),
     ("cli/console/src/target.rs", "start a server with", SERVERS),

@@ -9,7 +9,7 @@ use seriatim_database::rebuild::{open_backup, refuse_if_outrun};
 use seriatim_kit::wait_until;
 use seriatim_kv::Db;
 use seriatim_kv::backup::HOLDER_PREFIX;
-use seriatim_kv::logged::rebuild::{self, Outcome, Request};
+use seriatim_kv::rebuild::{self, Outcome, Request};
 
 use crate::common::observed::Observed;
 use crate::common::{Ended, command};

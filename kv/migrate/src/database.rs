@@ -15,7 +15,7 @@ use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_kv::encodings::{EXPIRY, is_internal_table, key_row, seal, search, split};
-use seriatim_kv::logged::kind_write;
+use seriatim_kv::replication::kind_write;
 use seriatim_kv::{BoxError, Table, Version};
 use seriatim_wire::SequencerId;
 

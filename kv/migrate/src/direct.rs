@@ -17,7 +17,7 @@ use std::sync::Arc;
 use seriatim_core::{ChangeId, Snapshot, WritePointer};
 use seriatim_kv::Version;
 use seriatim_kv::encodings::key_row;
-use seriatim_kv::logged::PARTITIONS_DEFAULT;
+use seriatim_kv::replication::PARTITIONS_DEFAULT;
 
 use self::batches::Batches;
 use crate::database::{

@@ -12,7 +12,7 @@ use seriatim_core::feed::{
 };
 use seriatim_core::{StoreName, WritePointer};
 use seriatim_kv::Version;
-use seriatim_kv::logged::{Manifest, Map, Pieces};
+use seriatim_kv::replication::{Manifest, Map, Pieces};
 use seriatim_kv::store::partitions::{Header, Partition};
 use seriatim_wire::Writes;
 

@@ -8,7 +8,7 @@ use crc32c::Crc32cReader;
 use serde::Deserialize;
 use seriatim_core::{StoreName, WritePointer};
 use seriatim_engine::SavedState;
-use seriatim_kv::logged::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
+use seriatim_kv::replication::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
 use seriatim_kv::{TX_BYTES_MAX, Version};
 
 use crate::database::{

@@ -35,7 +35,7 @@ use crate::store::BoxError;
 /// original database went on differently after the backup. No copy of the original stores or sequencer may pass for a
 /// part of the restored database.
 pub fn new_identity(db: &Db, sequencer: SequencerId) -> Identity {
-    let shards = db.shards();
+    let shards = db.stores();
     Identity::new(Some(sequencer), shards.names(), &shards.all()[0].driver().location())
 }
 
@@ -87,28 +87,28 @@ pub fn embedded_store_name() -> StoreName {
 /// # Errors
 /// If the sequencer does not answer.
 pub fn registry(db: &Db) -> Result<Vec<(StoreName, WritePointer)>, Error> {
-    let entries = Entries::of(db.shards().sequencer())?;
+    let entries = Entries::of(db.stores().sequencer())?;
     Ok(entries.names().filter_map(|name| Some((name.clone(), entries.get(name)?))).collect())
 }
 
 /// A restore that is in progress.
-pub struct LoggedRestore {
+pub struct Restoration {
     restore: Restore,
     io: Blocking,
 }
 
-impl LoggedRestore {
-    /// Sets up the stores as a logged database with `identity`, which is not entered in the sequencer's list of
-    /// databases until [`LoggedRestore::finish`]. If an earlier attempt has already set them up, the call **removes all
+impl Restoration {
+    /// Sets up the stores as a database with `identity`, which is not entered in the sequencer's list of
+    /// databases until [`Restoration::finish`]. If an earlier attempt has already set them up, the call **removes all
     /// their rows**.
     ///
     /// # Errors
     /// If a store fails, or belongs to another database.
-    pub fn start(db: &Db, identity: Identity, partitions: usize) -> Result<LoggedRestore, Error> {
-        db.shards().check_creation()?;
-        let io = Blocking::new(db.shards().all(), &db.backend().coordinator);
+    pub fn start(db: &Db, identity: Identity, partitions: usize) -> Result<Restoration, Error> {
+        db.stores().check_creation()?;
+        let io = Blocking::new(db.stores().all(), &db.backend().coordinator);
         let restore = ready(Restore::start(&io, Manifest::of(identity, partitions)?))?;
-        Ok(LoggedRestore { restore, io })
+        Ok(Restoration { restore, io })
     }
 
     /// Writes the selected rows of a backup to the stores, as of the source's moment. The kinds of all tables and the

@@ -1,5 +1,5 @@
-//! The methods of a [`Db`] that add stores to a logged database or remove them, and that let a running program reach a
-//! store which was added. The partitions are moved by `logged/moves/`.
+//! The methods of a [`Db`] that add stores to a database or remove them, and that let a running program reach a
+//! store which was added. The partitions are moved by `replication/moves/`.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +14,7 @@ use crate::rows::ready;
 use crate::store::{AnyStore, StoreError};
 
 impl Db {
-    /// Lets a logged database reach stores that are [added](Db::add_store) while the program runs. `connect` is called
+    /// Lets a database reach stores that are [added](Db::add_store) while the program runs. `connect` is called
     /// with the name of a store that has partitions but was not passed when this `Db` was opened, and returns `None` if
     /// it has no address for that name. It is called again at each use of that store until it succeeds. All clones
     /// share the first connector that any of them is given.
@@ -23,11 +23,11 @@ impl Db {
         self,
         connect: impl Fn(&StoreName) -> Result<Option<AnyStore>, StoreError> + Send + Sync + 'static,
     ) -> Db {
-        self.shards().connector.get_or_init(|| Box::new(connect));
+        self.stores().connector.get_or_init(|| Box::new(connect));
         self
     }
 
-    /// Adds an empty store to a logged database, and moves a fair share of the partitions to that store. See
+    /// Adds an empty store to a database, and moves a fair share of the partitions to that store. See
     /// [`Db::change_stores`].
     ///
     /// # Errors
@@ -37,7 +37,7 @@ impl Db {
         self.change_stores(&StoreChange::Add(name.clone()), &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Moves all partitions of a store to the other stores, and then removes the store from the logged database. See
+    /// Moves all partitions of a store to the other stores, and then removes the store from the database. See
     /// [`Db::change_stores`].
     ///
     /// # Errors
@@ -108,7 +108,7 @@ impl Db {
     /// database. The database is opened afresh, without this `Db`'s state, because a change must also work on a
     /// database that this `Db` refuses to use.
     fn check_change(&self, change: &StoreChange) -> Result<(CheckedChange, Blocking), Error> {
-        let io = Blocking::of(self.shards(), &self.backend().coordinator);
+        let io = Blocking::of(self.stores(), &self.backend().coordinator);
         let Some(checked) =
             ready(CheckedChange::new(&io, &io.names(), io.sequencer_id(), Settings::default(), change))?
         else {

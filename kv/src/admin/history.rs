@@ -44,7 +44,7 @@ const PAGE_BYTES: u32 = 1 << 20;
 /// The version of the kinds and generations from before the history. Any version from an entry hides it.
 const FIRST_VERSION: WritePointer = WritePointer(1);
 
-/// The entries that the sequencer of a logged database has at one time.
+/// The entries that the sequencer of a database has at one time.
 pub struct History {
     db: Db,
     manifest: Manifest,
@@ -60,9 +60,9 @@ impl History {
     /// # Errors
     /// [`Error::NoDatabase`], or if the sequencer or a store fails.
     pub fn open(db: &Db, selection: &Selection) -> Result<(History, Evidence), Error> {
-        let driver = db.backend().logged("read rows from the history")?;
+        let driver = db.backend().existing("read rows from the history")?;
         let manifest = Manifest::of(driver.identity()?, driver.partitions())?;
-        let sequencer = db.shards().sequencer();
+        let sequencer = db.stores().sequencer();
         let end = || page(sequencer, follow(&manifest, None, 0, 0));
         // The present kinds are read between the two ends, so the history has every change that they lack or include.
         let before = end()?;
@@ -99,7 +99,7 @@ impl History {
     /// # Errors
     /// [`Error::Feed`] if it does not, or if the sequencer does not answer.
     pub fn check(&self, position: FeedPosition) -> Result<(), Error> {
-        page(self.db.shards().sequencer(), follow(&self.manifest, Some(position), 0, 1)).map(drop)
+        page(self.db.stores().sequencer(), follow(&self.manifest, Some(position), 0, 1)).map(drop)
     }
 
     /// Reads all entries in commit order, a page at a time.
@@ -112,7 +112,7 @@ impl History {
         let mut pieces = Pieces::default();
         while after.csn < self.last {
             let request = follow(&self.manifest, Some(after), pieces.skip(), PAGE_BYTES);
-            let page = page(self.db.shards().sequencer(), request)?;
+            let page = page(self.db.stores().sequencer(), request)?;
             if page.timeline != after.timeline {
                 return Err(Error::SnapshotUndone.into());
             }

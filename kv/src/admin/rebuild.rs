@@ -76,20 +76,20 @@ use crate::rows::lost::LostKeys;
 /// Lets `db` open and commit although stores or partitions are lost, as it does while a store is down. Reads of the
 /// lost rows fail. Call it before the first use of `db`.
 pub fn outlast_losses(db: &Db) {
-    db.shards().losses.outlast();
+    db.stores().losses.outlast();
 }
 
 /// Says that the sequencer of `db` is meant for this database alone. If that sequencer has a database already, a `db`
 /// that [outlasts losses](outlast_losses) takes empty stores for wiped ones at any address, and never for a new
 /// database. Call it before the first use of `db`.
 pub fn claim_sequencer(db: &Db) {
-    db.shards().losses.claim_sequencer();
+    db.stores().losses.claim_sequencer();
 }
 
 /// Whether a request or the background work of a `db` that [outlasts losses](outlast_losses) has met a lost partition
 /// since the last call.
 pub fn take_suspicion(db: &Db) -> bool {
-    db.shards().losses.take_suspicion()
+    db.stores().losses.take_suspicion()
 }
 
 /// Returns the ranges that damage to the embedded store has cost. If this process has the store open, all files are read.
@@ -111,7 +111,7 @@ pub fn losses_in_files(db: &Db) -> Vec<u64> {
 /// Says whether this process is likely to rebuild a missing partition by itself. While it is, a table server asks its
 /// clients to repeat the requests that meet such a partition.
 pub fn expect_healing(db: &Db, is_likely: bool) {
-    db.shards().losses.expect_healing(is_likely);
+    db.stores().losses.expect_healing(is_likely);
 }
 
 /// Finds the lost partitions, and what they can be rebuilt from. It changes nothing.
@@ -151,8 +151,8 @@ fn examine(
 /// # Errors
 /// If the sequencer fails, or `db` is not logged.
 pub fn namesakes(db: &Db) -> Result<Namesakes, Error> {
-    let own = db.backend().logged("rebuild partitions")?.feed();
-    let io = Blocking::of(db.shards(), &db.backend().coordinator);
+    let own = db.backend().existing("rebuild partitions")?.feed();
+    let io = Blocking::of(db.stores(), &db.backend().coordinator);
     let mut databases = Recorded::all(&*io.sequencer, &[])?;
     databases.retain(|database| database.feed != own && database.fits(&io.names()));
     Ok(Namesakes { own, others: databases.iter().map(|database| database.feed).collect() })

@@ -1,6 +1,6 @@
 //! Opens the database of a running table server in an operator's command. Not a stable API.
 //!
-//! The result is an ordinary [`Db`], and so one more process of a logged database: it follows the feed, applies its own
+//! The result is an ordinary [`Db`], and so one more process of a database: it follows the feed, applies its own
 //! commits, and relies on no other process. Its stores are those of `store/remote.rs`. The table server takes over
 //! whatever a killed command leaves undone, as it does for any other process.
 
@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::driver::io::Blocking;
 use crate::replication::moves::change::{PartitionMove, StoreChange};
 use crate::replication::moves::handover::Handover;
-use crate::replication::{Logged, Settings};
+use crate::replication::{Replicator, Settings};
 use crate::rows::ready;
 use crate::store::calls::{Accepted, NamedAddress, Offer, Operation};
 use crate::store::remote::{RemoteStore, call_server};
@@ -109,7 +109,7 @@ impl MoveToStores {
     /// # Errors
     /// As for [`Db::plan_stores`].
     pub fn plan(&self, db: &Db) -> Result<Vec<PartitionMove>, Error> {
-        let io = Blocking::of(db.shards(), &db.backend().coordinator);
+        let io = Blocking::of(db.stores(), &db.backend().coordinator);
         ready(self.handover().plan(&open(&io)?, &io))
     }
 
@@ -129,7 +129,7 @@ impl MoveToStores {
     /// # Errors
     /// As for [`Db::change_stores`].
     pub fn begin(&self, db: &Db) -> Result<StoreChange, Error> {
-        let io = Blocking::of(db.shards(), &db.backend().coordinator);
+        let io = Blocking::of(db.stores(), &db.backend().coordinator);
         ready(self.handover().begin(&open(&io)?, &io)).map_err(|error| io.explain(error))?;
         Ok(StoreChange::Remove(self.embedded.clone()))
     }
@@ -139,8 +139,8 @@ impl MoveToStores {
     }
 }
 
-fn open(io: &Blocking) -> Result<Logged, Error> {
-    let opened = ready(Logged::open(io, &io.names(), io.sequencer_id(), Settings::default()))?;
+fn open(io: &Blocking) -> Result<Replicator, Error> {
+    let opened = ready(Replicator::open(io, &io.names(), io.sequencer_id(), Settings::default()))?;
     opened.ok_or(Error::NoDatabase { action: "move to other stores" })
 }
 

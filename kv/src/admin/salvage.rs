@@ -1,4 +1,4 @@
-//! Reads the rows of a logged database from its stores alone, because its sequencer is lost.
+//! Reads the rows of a database from its stores alone, because its sequencer is lost.
 //!
 //! A store holds only committed versions, so the newest version of each row is right without a snapshot. And each
 //! partition's header says which commits the partition has. What the stores cannot tell is whether later commits
@@ -32,7 +32,7 @@ use crate::rows::catalog::{all_tables, is_current};
 use crate::rows::internal::is_internal_table;
 use crate::rows::row::Table;
 use crate::rows::{Entry, NO_WRITES, Reader, Source, ready};
-use crate::store::partitions::{Header, Order, Partition, Partitions, Position, Query, Read, StoreScan};
+use crate::store::partitions::{Header, Order, Partition, Store, Position, Query, Read, StoreScan};
 use crate::store::{AnyStore, BoxError, PAGE_BYTES_MAX, Page, PageLimits, StoreError, Version, Versions, is_reserved};
 
 /// Why the stores cannot be salvaged as they are.
@@ -64,7 +64,7 @@ pub enum SalvageError {
 }
 
 /// A store with the database's manifest, under the name that the operator has given it.
-type LoggedStore<'a> = (StoreName, &'a dyn Partitions);
+type LoggedStore<'a> = (StoreName, &'a dyn Store);
 
 /// A whole copy of a partition.
 #[derive(Clone, Copy)]
@@ -76,7 +76,7 @@ struct Found {
     reached: CommitNumber,
 }
 
-/// What the stores have of a logged database.
+/// What the stores have of a database.
 pub struct Remains<'a> {
     stores: Vec<LoggedStore<'a>>,
     manifest: Manifest,
@@ -268,7 +268,7 @@ impl<'a> Remains<'a> {
 struct Group<'a> {
     name: StoreName,
     manifest: &'a Manifest,
-    store: &'a dyn Partitions,
+    store: &'a dyn Store,
     partitions: Vec<Partition>,
     /// The header of the first partition at the survey.
     header: Header,

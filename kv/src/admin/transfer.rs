@@ -197,7 +197,7 @@ pub fn all_tables(db: &Db) -> Result<Vec<Table>, Error> {
 /// # Errors
 /// [`Error::KeyTooLong`], or if the sequencer or a store does not answer.
 pub fn check_key(db: &Db, table: &Table, key: &[u8]) -> Result<(), Error> {
-    let row_bytes_max = db.shards().row_bytes_max();
+    let row_bytes_max = db.stores().row_bytes_max();
     let mut row = table.row(key)?;
     // The rows of a table that was emptied or dropped are longer, which matters only this close to the limit.
     if row.len() + GENERATION_BYTES_MAX > row_bytes_max

@@ -1,9 +1,9 @@
-//! The ranges that a transaction of a logged database has scanned.
+//! The ranges that a transaction of a database has scanned.
 //!
 //! A scan has read only the part of its range that it has *covered*: from its first key to the last entry that it has
 //! returned, or all of the range once it has found the end. The scan notes each step, because nothing tells the transaction
 //! when the program stops taking entries. A serializable commit sends the covered parts as ranges of rows, which the
-//! sequencer compares with the rows of all commits since the snapshot (`logged/validation.rs`).
+//! sequencer compares with the rows of all commits since the snapshot (`replication/validation.rs`).
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};

@@ -112,7 +112,7 @@ pub(crate) struct Touched {
     pub messages: Vec<(String, Vec<u8>)>,
     /// The number of puts that only give a deleted value another key, as the lease of a job does.
     pub moved_rows: u32,
-    /// The name of the token with which a table server's client commits, which a logged database records in the feed.
+    /// The name of the token with which a table server's client commits, which a database records in the feed.
     pub token_name: Option<TokenName>,
 }
 

@@ -6,7 +6,7 @@
 //! verified before either is changed. No data is written until both halves exist, so a lone half without data is the
 //! remainder of an interrupted creation.
 //!
-//! The store of a logged database is synced only before the sequencer is told that it may drop entries of its feed of
+//! The store of a database is synced only before the sequencer is told that it may drop entries of its feed of
 //! commits. What such a store loses beyond its bookmark is therefore applied again from the feed. The feed's history on
 //! disk can also repair an older copy of such a store. The copy gets a new ID, because it will reuse positions that the
 //! bookmark of the old ID has already passed.
@@ -43,7 +43,7 @@ pub(crate) struct Halves {
 
 /// Opens or creates the store and the sequencer below `directory`.
 ///
-/// With `accepts_lost_store`, a logged database also opens if its store is missing or empty. The log then keeps no
+/// With `accepts_lost_store`, a database also opens if its store is missing or empty. The log then keeps no
 /// bookmark for the empty store, so that every other opening goes on refusing the database until it is rebuilt.
 pub(crate) fn open_database(
     directory: &Path,

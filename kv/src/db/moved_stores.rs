@@ -29,7 +29,7 @@ use super::stores_file;
 use crate::db::Db;
 use crate::error::Error;
 use crate::error::Mismatch;
-use crate::driver::named_store::Guarded;
+use crate::driver::named_store::NamedStore;
 use crate::lock;
 use crate::replication::Manifest;
 use crate::store::calls::{Accepted, NamedAddress, Offer};
@@ -124,13 +124,13 @@ pub fn refuse_copied_log(log: &Path) -> Result<(), BoxError> {
 /// unless the offer is a dry run.
 pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<Accepted, BoxError> {
     static CHANGING: Mutex<()> = Mutex::new(());
-    let Some(directory) = &db.shards().directory else {
+    let Some(directory) = &db.stores().directory else {
         return Err("the table server keeps no database in a directory: change external stores with `seriatim tables \
                     add-store` and `seriatim tables remove-store`, or copy tables in memory with `seriatim tables \
                     export`"
             .into());
     };
-    let embedded = db.backend().logged("move to other stores")?.first_store_name();
+    let embedded = db.backend().existing("move to other stores")?.first_store_name();
     let _changing = lock(&CHANGING);
     let before = Kept::read(&directory.join(FILE))?;
     let mut after = Kept { is_volatile: before.is_volatile || offer.is_volatile, ..before.clone() };
@@ -143,7 +143,7 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<Accepted, BoxError> {
         }
         let store = AnyStore::connect(address, durability(after.is_volatile));
         let store = store.map_err(|error| error.in_store(name))?;
-        let store = Guarded::new(name.clone(), store);
+        let store = NamedStore::new(name.clone(), store);
         if !has_joined(db, &store)? {
             if before.addresses.get(name).is_some_and(|known| known != address) {
                 let why = "correct the address, or give the new store another name";
@@ -170,7 +170,7 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<Accepted, BoxError> {
 }
 
 /// Whether a store has joined the database under its name. Fails unless it has, or is empty.
-fn has_joined(db: &Db, store: &Guarded) -> Result<bool, BoxError> {
+fn has_joined(db: &Db, store: &NamedStore) -> Result<bool, BoxError> {
     let Some(bytes) = store.manifest().map_err(Error::from)? else { return Ok(false) };
     let (manifest, own_name) = Manifest::decode(&store.name, &bytes)?;
     let quoted = quote(store.name.as_str());

@@ -9,7 +9,7 @@ use seriatim_core::text::escape;
 use crate::db::Db;
 use crate::error::Error;
 use crate::sequencer::Coordinator;
-use crate::store::partitions::Partitions;
+use crate::store::partitions::Store;
 use crate::store::{AnyStore, Durability, StoreError};
 
 /// Parses the text of a stores file into the name and the address of each store. `file` is used only in error messages.
@@ -52,7 +52,7 @@ fn address_of(file: &Path, name: &StoreName) -> Result<Option<String>, StoreErro
 
 /// Makes a store look up its address in the stores file for each new connection, so that it uses the current user and
 /// password.
-fn follow_login(store: &dyn Partitions, file: &Path, name: &StoreName) {
+fn follow_login(store: &dyn Store, file: &Path, name: &StoreName) {
     let file = file.to_owned();
     let name = name.clone();
     store.follow_login(Box::new(move || address_of(&file, &name).ok()?));
@@ -101,7 +101,7 @@ impl Db {
         // The path is made absolute, because the program may change its working directory before the file is read
         // again.
         let file = std::path::absolute(&file).unwrap_or_else(|_| PathBuf::from(file.as_ref()));
-        for store in self.shards().all() {
+        for store in self.stores().all() {
             follow_login(store.driver(), &file, &store.name);
         }
         self.with_connector(move |name| connect(&file, name, durability))

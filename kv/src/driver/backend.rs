@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::driver::store_set::Shards;
+use crate::driver::store_set::StoreSet;
 use crate::identity::Identity;
 use crate::error::Mismatch;
 use crate::driver::Driver;
@@ -30,7 +30,7 @@ const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Backend {
     /// The driver through which the database is read and written. It is set once the database was found or created.
     driver: OnceLock<Driver>,
-    pub store: Shards,
+    pub store: StoreSet,
     pub coordinator: Arc<dyn Coordinator>,
     pub hot_keys: Arc<HotKeys>,
     /// The runs of a sequencer that was opened with this database. They cannot change while it is open.
@@ -46,7 +46,7 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    pub fn new(store: Shards, coordinator: Arc<dyn Coordinator>) -> Backend {
+    pub fn new(store: StoreSet, coordinator: Arc<dyn Coordinator>) -> Backend {
         Backend {
             driver: OnceLock::new(),
             store,
@@ -113,7 +113,7 @@ impl Backend {
     }
 
     /// Finds the database for an `action` that makes no sense without one, and fails if the stores are empty.
-    pub fn logged(&self, action: &'static str) -> Result<&Driver, Error> {
+    pub fn existing(&self, action: &'static str) -> Result<&Driver, Error> {
         self.find()?.ok_or(Error::NoDatabase { action })
     }
 

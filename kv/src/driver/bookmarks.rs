@@ -1,4 +1,4 @@
-//! What the sequencer remembers of a logged database, so that the database can be rebuilt after all its stores were
+//! What the sequencer remembers of a database, so that the database can be rebuilt after all its stores were
 //! wiped. The facts are the names of *bookmarks*, entries of the sequencer's registry:
 //!
 //! ```text
@@ -19,7 +19,7 @@ use seriatim_core::feed::{FeedId, FeedInfo, FeedReply, FeedRequest, HolderKind};
 use seriatim_wire::SequencerId;
 
 use crate::error::Error;
-use crate::driver::named_store::Guarded;
+use crate::driver::named_store::NamedStore;
 use crate::identity::{Identity, location_suffix};
 use crate::replication::moves::map::Map;
 use crate::replication::setup::manifest::Manifest;
@@ -58,7 +58,7 @@ pub(crate) fn is_set(sequencer: &dyn Coordinator, bookmark: &StoreName) -> Resul
     Ok(entries.get(bookmark).is_some())
 }
 
-/// A logged database, as its sequencer knows it.
+/// A database, as its sequencer knows it.
 pub(crate) struct Recorded {
     pub feed: FeedId,
     registration: StoreName,
@@ -71,8 +71,8 @@ pub(crate) struct Recorded {
 }
 
 impl Recorded {
-    /// All logged databases of a sequencer. `listed` are the stores that the program passed to its `Db`.
-    pub fn all(sequencer: &dyn Coordinator, listed: &[Arc<Guarded>]) -> Result<Vec<Recorded>, Error> {
+    /// All databases of a sequencer. `listed` are the stores that the program passed to its `Db`.
+    pub fn all(sequencer: &dyn Coordinator, listed: &[Arc<NamedStore>]) -> Result<Vec<Recorded>, Error> {
         let entries = Entries::of(sequencer)?;
         let feeds = match sequencer.feed(FeedRequest::List(None)).map_err(Error::from) {
             Ok(FeedReply::Feeds(feeds)) => feeds,

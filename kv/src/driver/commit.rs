@@ -513,7 +513,7 @@ impl Driver {
         ready(core.kind(io, snapshot, table))
     }
 
-    /// See [`Logged::plan_clearing`](crate::replication::Logged::plan_clearing).
+    /// See [`Replicator::plan_clearing`](crate::replication::Replicator::plan_clearing).
     pub fn plan_clearing(
         &self,
         reader: Reader<'_, impl Source>,

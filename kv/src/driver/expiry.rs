@@ -1,4 +1,4 @@
-//! Decides which commits write reminders of expiries (`logged/expiry.rs`), and asks for the searches that set reminders
+//! Decides which commits write reminders of expiries (`replication/expiry.rs`), and asks for the searches that set reminders
 //! for older values.
 
 use super::Driver;

@@ -8,14 +8,13 @@
 //! write before its commit.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::rows::RANGES_BYTES_MAX;
 use seriatim_core::{
-    BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
+    BeginOptions, ChangeId, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
 };
 
 use crate::rows::counter::rows::key_row;

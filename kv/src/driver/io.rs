@@ -1,4 +1,4 @@
-//! The I/O for the logic of a logged database (the *core*), as blocking calls to the sequencer and the stores. Every
+//! The I/O for the logic of a database (the *core*), as blocking calls to the sequencer and the stores. Every
 //! future is ready at its first poll.
 //!
 //! The core names a store by a number. The *listed* stores, which the program has passed to its `Db`, come first. The
@@ -22,10 +22,10 @@ use super::own_commits::OwnCommits;
 use super::shared_reads::{QueuedScan, SharedReads};
 use super::unlisted::Unlisted;
 use crate::error::Error;
-use crate::driver::named_store::Guarded;
+use crate::driver::named_store::NamedStore;
 use crate::rows::reserved;
 use crate::driver::losses::Losses;
-use crate::driver::store_set::{Connector, Shards};
+use crate::driver::store_set::{Connector, StoreSet};
 use crate::lock;
 use crate::replication::Io;
 use crate::replication::moves::marker_id;
@@ -34,7 +34,7 @@ use crate::sequencer::registry::{BRIEFLY, Entries};
 use crate::sequencer::{Begun, CommitFailure, Coordinator, DEFERRED, TransportError, WritesFailure};
 use crate::store::StoreError;
 use crate::store::partitions::{
-    Answer, CONFIRM, Confirmation, Crowding, Header, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    Answer, CONFIRM, Confirmation, Crowding, Header, Partition, Store, Read, Scanned, Step, StoreScan,
     Unconfirmable,
 };
 
@@ -51,7 +51,7 @@ const CLOSING_WAIT_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct Blocking {
     pub sequencer: Arc<dyn Coordinator>,
     /// The stores that the program passed when it opened the `Db`. The index of a store is its number.
-    stores: Arc<[Arc<Guarded>]>,
+    stores: Arc<[Arc<NamedStore>]>,
     unlisted: Arc<Unlisted>,
     /// The program's function that connects to a store which the program did not pass when it opened the `Db`.
     connector: Connector,
@@ -82,7 +82,7 @@ pub(crate) struct Blocking {
 impl Blocking {
     /// The I/O for these stores only. It cannot connect to any other store of the database, so calls to such a store
     /// fail.
-    pub fn new(stores: &[Arc<Guarded>], sequencer: &Arc<dyn Coordinator>) -> Blocking {
+    pub fn new(stores: &[Arc<NamedStore>], sequencer: &Arc<dyn Coordinator>) -> Blocking {
         Blocking {
             sequencer: Arc::clone(sequencer),
             stores: stores.into(),
@@ -105,7 +105,7 @@ impl Blocking {
 
     /// The I/O for the stores that the program passed when it opened the `Db`, with the program's function for
     /// connecting to any other store of the database.
-    pub fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Blocking {
+    pub fn of(shards: &StoreSet, sequencer: &Arc<dyn Coordinator>) -> Blocking {
         Blocking {
             connector: Arc::clone(&shards.connector),
             losses: Arc::clone(&shards.losses),
@@ -122,7 +122,7 @@ impl Blocking {
 
     /// The store with this number. A store that the program did not pass to its `Db` is connected at its first use.
     #[inline]
-    pub fn store(&self, number: usize) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
+    pub fn store(&self, number: usize) -> Result<Cow<'_, Arc<NamedStore>>, StoreError> {
         match self.stores.get(number) {
             Some(listed) => Ok(Cow::Borrowed(listed)),
             None => self.unlisted.get(number - self.stores.len()).store(&self.connector),
@@ -130,7 +130,7 @@ impl Blocking {
     }
 
     /// The store with this name. A store that the program did not pass to its `Db` is connected at its first use.
-    pub fn named(&self, name: &StoreName) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
+    pub fn named(&self, name: &StoreName) -> Result<Cow<'_, Arc<NamedStore>>, StoreError> {
         let listed = self.stores.iter().position(|store| store.name == *name);
         self.store(listed.unwrap_or_else(|| self.unlisted(name)))
     }
@@ -143,7 +143,7 @@ impl Blocking {
     }
 
     /// The stores that the program passed when it opened the `Db`, in the order of their numbers.
-    pub fn stores(&self) -> &[Arc<Guarded>] {
+    pub fn stores(&self) -> &[Arc<NamedStore>] {
         &self.stores
     }
 
@@ -205,7 +205,7 @@ impl Blocking {
     }
 
     /// Makes the next call to this store open a new connection, in case the store's address has led to the wrong
-    /// server. See [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
+    /// server. See [`Store::reconnect`](crate::store::partitions::Store::reconnect).
     pub fn reconnect(&self, store: usize) {
         if let Ok(store) = self.store(store) {
             store.driver().reconnect();
@@ -467,7 +467,7 @@ impl Io for Blocking {
     }
 
     fn reclaim_space(&self, store: usize, is_stopping: &mut dyn FnMut() -> bool) {
-        let reclaim = |partitions: &dyn Partitions| {
+        let reclaim = |partitions: &dyn Store| {
             partitions.reclaim_space(is_stopping);
             Ok(())
         };

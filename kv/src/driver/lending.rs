@@ -9,7 +9,7 @@ use seriatim_core::StoreName;
 
 use super::{Driver, Process};
 use crate::error::Error;
-use crate::driver::named_store::Guarded;
+use crate::driver::named_store::NamedStore;
 use crate::rows::ready;
 use crate::store::StoreError;
 
@@ -36,7 +36,7 @@ impl Driver {
     }
 
     /// The store that the database knows under this name, or would know if the store was added.
-    pub fn store_named(&self, name: &StoreName) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
+    pub fn store_named(&self, name: &StoreName) -> Result<Cow<'_, Arc<NamedStore>>, StoreError> {
         let Process { core, io, .. } = self.process();
         io.store(core.number_of(io, name))
     }

@@ -1,4 +1,4 @@
-//! Lists all tables of a logged database, without a round trip to the stores for each table.
+//! Lists all tables of a database, without a round trip to the stores for each table.
 //!
 //! A commit stores the kind of each table that it writes, so the stored kinds are nearly always the whole list. Tables
 //! without a kind have two sources:

@@ -2,7 +2,7 @@
 //!
 //! A program refuses to open such a database, and stops committing once it notices the loss. A table server instead
 //! *outlasts* the loss: it treats the lost partitions like a store that is down, until a rebuild has brought them back
-//! (`logged/rebuild.rs`).
+//! (`admin/rebuild.rs`).
 //!
 //! **Concurrency.** The flags are hints that guard no other memory, so all accesses are relaxed.
 

@@ -85,7 +85,7 @@ impl Driver {
         Ok(())
     }
 
-    /// See [`Logged::gather`](crate::replication::Logged::gather). Waits for the stores of these rows.
+    /// See [`Replicator::gather`](crate::replication::Replicator::gather). Waits for the stores of these rows.
     pub fn gather(&self, wanted: &[Wanted<'_>]) -> Result<Vec<Gathered>, Error> {
         let Process { core, io, .. } = self.process();
         ready(core.gather(io, wanted))

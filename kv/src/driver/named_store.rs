@@ -4,31 +4,31 @@ use std::sync::Arc;
 
 use seriatim_core::StoreName;
 
-use crate::store::partitions::{LocalFiles, Partitions};
+use crate::store::partitions::{LocalFiles, Store};
 use crate::store::{AnyStore, StoreError};
 
 /// The placeholder name of an unnamed store.
 pub(crate) const UNNAMED: &str = "store";
 
-pub(crate) struct Guarded {
+pub(crate) struct NamedStore {
     pub name: StoreName,
     store: AnyStore,
 }
 
-impl Guarded {
-    pub fn new(name: StoreName, store: AnyStore) -> Arc<Guarded> {
-        Arc::new(Guarded { name, store })
+impl NamedStore {
+    pub fn new(name: StoreName, store: AnyStore) -> Arc<NamedStore> {
+        Arc::new(NamedStore { name, store })
     }
 
     /// The store's driver. Its errors lack the store's name.
     #[inline]
-    pub fn driver(&self) -> &dyn Partitions {
+    pub fn driver(&self) -> &dyn Store {
         &*self.store.0
     }
 
     /// Calls the store, and adds the store's name to any error.
     #[inline]
-    pub fn call<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
+    pub fn call<T>(&self, call: impl FnOnce(&dyn Store) -> Result<T, StoreError>) -> Result<T, StoreError> {
         call(self.driver()).map_err(|error| self.named(error))
     }
 

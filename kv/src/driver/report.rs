@@ -1,4 +1,4 @@
-//! Compares the stores of a logged database with its *feed*, the sequencer's ordered list of committed writes.
+//! Compares the stores of a database with its *feed*, the sequencer's ordered list of committed writes.
 //!
 //! Each partition in a store records the position up to which it has applied the feed. The database is sound if the
 //! sequencer still has all entries after each of these positions.
@@ -12,10 +12,10 @@ use seriatim_core::{CommitNumber, StoreName};
 use super::io::Blocking;
 use crate::error::Error;
 use crate::error::Mismatch;
-use crate::driver::store_set::Shards;
+use crate::driver::store_set::StoreSet;
 use crate::replication::moves::change::StoreChange;
 use crate::replication;
-use crate::replication::{Io, Logged, Report};
+use crate::replication::{Io, Replicator, Report};
 use crate::rows::ready;
 use crate::sequencer::Coordinator;
 use crate::store::partitions::{Answer, Query, Read};
@@ -36,7 +36,7 @@ pub struct FeedReport {
     pub change: Option<StoreChange>,
 }
 
-/// The state of one store of a logged database.
+/// The state of one store of a database.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct StoreReport {
@@ -104,7 +104,7 @@ impl FeedReport {
 }
 
 /// Reports for every store whether it holds this database, and whether the feed can continue from its partitions.
-/// Returns `None` if no store belongs to a logged database, and fails if the sequencer's registry of stores lacks the
+/// Returns `None` if no store belongs to a database, and fails if the sequencer's registry of stores lacks the
 /// database.
 fn compare(io: &Blocking) -> Result<Option<Report>, Error> {
     match ready(replication::verify(io, &io.names(), io.sequencer_id()))? {
@@ -115,8 +115,8 @@ fn compare(io: &Blocking) -> Result<Option<Report>, Error> {
     }
 }
 
-/// Builds the report for these stores. Returns `None` if no store belongs to a logged database.
-pub(crate) fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Result<Option<FeedReport>, Error> {
+/// Builds the report for these stores. Returns `None` if no store belongs to a database.
+pub(crate) fn of(shards: &StoreSet, sequencer: &Arc<dyn Coordinator>) -> Result<Option<FeedReport>, Error> {
     let io = Blocking::of(shards, sequencer);
     let Some(Report { map, feed, stores, .. }) = compare(&io)? else { return Ok(None) };
     let history = ready(replication::history_info(&io, feed.feed))?;
@@ -173,7 +173,7 @@ fn of_store(found: replication::StoreReport, feed: &FeedInfo) -> StoreReport {
 
 /// Lists the problems of the individual stores of an open database, such as a store that is down or has lost a
 /// partition. Fails instead if the sequencer fails, or if the stores no longer hold this database at all.
-pub(super) fn problems(io: &Blocking, core: &Logged) -> Result<Vec<Error>, Error> {
+pub(super) fn problems(io: &Blocking, core: &Replicator) -> Result<Vec<Error>, Error> {
     let manifest = core.manifest();
     let store = io.stores()[0].name.clone();
     let identity = &manifest.identity;
@@ -211,7 +211,7 @@ pub(super) struct Glance {
 
 /// Finds out whether each partition's position lies between the feed's start and end, with one call to each store. A
 /// store that does not answer is skipped. Returns `None` if the sequencer does not know the database's feed.
-pub(super) fn glance(io: &Blocking, core: &Logged) -> Result<Option<Glance>, Error> {
+pub(super) fn glance(io: &Blocking, core: &Replicator) -> Result<Option<Glance>, Error> {
     let feed_info = || match ready(core.learn_map(io)) {
         Ok((info, _)) => Ok(Some(info)),
         Err(Error::Feed(FeedError::UnknownFeed(_))) => Ok(None),

@@ -25,7 +25,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 
 use crate::lock;
-use crate::store::partitions::{Answer, Order, Partition, Partitions, Query, Read, Scanned, StoreScan};
+use crate::store::partitions::{Answer, Order, Partition, Store, Query, Read, Scanned, StoreScan};
 use crate::store::{PageLimits, StoreError};
 
 /// The most shared calls for single rows that run against one store at a time.
@@ -184,7 +184,7 @@ impl SharedReads<QueuedScan> {
     pub fn scan(
         self: &Arc<Self>,
         store: usize,
-        partitions: &dyn Partitions,
+        partitions: &dyn Store,
         scan: &StoreScan<'_>,
     ) -> Result<Scanned, StoreError> {
         let is_short = scan.limits.rows <= SCAN_ROWS_MAX && scan.bytes <= SCAN_BYTES_MAX;
@@ -208,7 +208,7 @@ impl SharedReads<QueuedScan> {
     pub fn scan_many(
         self: &Arc<Self>,
         store: usize,
-        partitions: &dyn Partitions,
+        partitions: &dyn Store,
         scans: &[StoreScan<'_>],
     ) -> Result<Vec<Scanned>, StoreError> {
         if let [only] = scans {
@@ -379,7 +379,7 @@ mod tests {
         }
     }
 
-    impl Partitions for ScanStore {
+    impl Store for ScanStore {
         fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
             Ok(self.call(&[*scan])?.remove(0))
         }

@@ -9,7 +9,7 @@ use seriatim_core::{ChangeId, StoreName};
 use crate::driver::losses::Losses;
 use crate::rows::counter::rows::key_row;
 use crate::error::Error;
-use crate::driver::named_store::{Guarded, UNNAMED};
+use crate::driver::named_store::{NamedStore, UNNAMED};
 use crate::identity::{Identity, location_suffix};
 use crate::error::Mismatch;
 use crate::sequencer::Coordinator;
@@ -22,8 +22,8 @@ pub(crate) type Connector = Arc<OnceLock<Box<Connect>>>;
 type Connect = dyn Fn(&StoreName) -> Result<Option<AnyStore>, StoreError> + Send + Sync;
 
 /// The stores of a database, with the sequencer that their manifests must name.
-pub(crate) struct Shards {
-    all: Vec<Arc<Guarded>>,
+pub(crate) struct StoreSet {
+    all: Vec<Arc<NamedStore>>,
     sequencer: Arc<dyn Coordinator>,
     /// Whether no other database uses the sequencer.
     pub owns_sequencer: bool,
@@ -40,23 +40,23 @@ pub(crate) fn placement(row: &[u8]) -> u64 {
     ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0
 }
 
-impl Shards {
-    pub fn one(store: AnyStore, sequencer: Arc<dyn Coordinator>) -> Shards {
-        Shards::new(vec![(StoreName::new(UNNAMED).expect("a name"), store)], sequencer)
+impl StoreSet {
+    pub fn one(store: AnyStore, sequencer: Arc<dyn Coordinator>) -> StoreSet {
+        StoreSet::new(vec![(StoreName::new(UNNAMED).expect("a name"), store)], sequencer)
     }
 
     /// No store is called yet.
     ///
     /// # Panics
     /// If `shards` is empty, or two stores have the same name.
-    pub fn new(mut shards: Vec<(StoreName, AnyStore)>, sequencer: Arc<dyn Coordinator>) -> Shards {
+    pub fn new(mut shards: Vec<(StoreName, AnyStore)>, sequencer: Arc<dyn Coordinator>) -> StoreSet {
         assert!(!shards.is_empty(), "a database needs a store");
         // A store's position decides which rows it gets. Sorting by name lets clients pass the stores in any order.
         shards.sort_by(|(left, _), (right, _)| left.cmp(right));
         let has_distinct_names = shards.is_sorted_by(|(left, _), (right, _)| left < right);
         assert!(has_distinct_names, "two stores of a database have the same name");
-        let all = shards.into_iter().map(|(name, store)| Guarded::new(name, store)).collect();
-        Shards {
+        let all = shards.into_iter().map(|(name, store)| NamedStore::new(name, store)).collect();
+        StoreSet {
             all,
             sequencer,
             owns_sequencer: false,
@@ -68,7 +68,7 @@ impl Shards {
     }
 
     /// The stores, in the order of their names.
-    pub fn all(&self) -> &[Arc<Guarded>] {
+    pub fn all(&self) -> &[Arc<NamedStore>] {
         &self.all
     }
 

@@ -1,8 +1,8 @@
-//! The background threads that keep a logged database's stores up to date. The first commit starts them.
+//! The background threads that keep a database's stores up to date. The first commit starts them.
 //!
 //! Each thread works in *rounds*, with pauses between them. One thread only applies committed writes to the stores. The
 //! second also releases (tells the sequencer what the stores have durably) and collects garbage, and so may wait for a
-//! store's replicas for seconds. The third, the reaper, deletes expired values (`logged/expiry.rs`).
+//! store's replicas for seconds. The third, the reaper, deletes expired values (`replication/expiry.rs`).
 //!
 //! Correctness does not depend on the threads. Reads take the writes that the stores lack from the sequencer's feed,
 //! and committers do the threads' work themselves when too many writes are unapplied. While an embedded store is slow,
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use super::io::Blocking;
 use crate::error::Error;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::expiry::reaper::Reaper;
 use crate::rows::ready;
 
@@ -82,7 +82,7 @@ struct Worker {
 
 impl BackgroundThreads {
     /// Tells all threads about a commit, so that each begins a round soon. The first call starts the threads.
-    pub fn note_commit(&self, core: &Arc<Logged>, io: &Blocking) {
+    pub fn note_commit(&self, core: &Arc<Replicator>, io: &Blocking) {
         for (job, worker) in
             [(Job::Apply, &self.applying), (Job::Maintain, &self.maintaining), (Job::Reap, &self.reaping)]
         {
@@ -115,7 +115,7 @@ impl BackgroundThreads {
 }
 
 /// Starts a background thread. If the system refuses, logs a warning and returns `None`.
-fn spawn(job: Job, core: Arc<Logged>, io: Blocking, has_commit: Arc<AtomicBool>) -> Option<JoinHandle<()>> {
+fn spawn(job: Job, core: Arc<Replicator>, io: Blocking, has_commit: Arc<AtomicBool>) -> Option<JoinHandle<()>> {
     let builder = thread::Builder::new().name("seriatim-apply".into());
     let work = move || match job {
         Job::Apply | Job::Maintain => run(job, &core, &io, &has_commit),
@@ -131,7 +131,7 @@ fn spawn(job: Job, core: Arc<Logged>, io: Blocking, has_commit: Arc<AtomicBool>)
 }
 
 /// The loop of a thread that writes to the stores, which alternates pauses and rounds until the database closes.
-fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
+fn run(job: Job, core: &Replicator, io: &Blocking, has_commit: &AtomicBool) {
     let _running = core.maintenance.enter_background();
     let mut pause = job.pause_min();
     let mut failing_until = Instant::now();
@@ -166,7 +166,7 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
 }
 
 /// The loop of the reaper's thread. The thread wakes when a reminder is due, and after commits that may have brought one.
-fn reap(core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
+fn reap(core: &Replicator, io: &Blocking, has_commit: &AtomicBool) {
     let mut reaper = Reaper::default();
     let mut idle_pause = Job::Reap.pause_min();
     let mut pause = idle_pause;
@@ -191,7 +191,7 @@ fn reap(core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
 
 /// Sleeps until the next round is due, or the database closes. A commit shortens `pause` to this thread's minimum.
 /// Under a light load, the applying thread sleeps for at least [`LIGHT_PAUSE`].
-fn wait_for_round(job: Job, pause: Duration, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
+fn wait_for_round(job: Job, pause: Duration, core: &Replicator, io: &Blocking, has_commit: &AtomicBool) {
     let since = Instant::now();
     while !io.is_stopping() {
         let due = if has_commit.load(Ordering::SeqCst) { job.pause_min().min(pause) } else { pause };
@@ -208,7 +208,7 @@ fn wait_for_round(job: Job, pause: Duration, core: &Logged, io: &Blocking, has_c
 /// Applies the remaining writes when the database closes, and tells the sequencer what the stores have durably. If the
 /// sequencer has answered, one more round of maintenance follows. Errors are ignored, because the sequencer still has
 /// the writes.
-fn last_round(core: &Logged, io: &Blocking) {
+fn last_round(core: &Replicator, io: &Blocking) {
     let is_sequencer_down = matches!(ready(core.shorten_tail(io)), Err(Error::Transport(_)));
     if !is_sequencer_down {
         drop(ready(core.maintain(io)));

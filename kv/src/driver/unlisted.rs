@@ -12,7 +12,7 @@ use seriatim_core::StoreName;
 
 use crate::error::Error;
 use crate::error::Mismatch;
-use crate::driver::named_store::Guarded;
+use crate::driver::named_store::NamedStore;
 use crate::driver::store_set::Connector;
 use crate::lock;
 use crate::store::StoreError;
@@ -27,7 +27,7 @@ pub(super) struct Unlisted {
 /// One store in the list, which may not be connected yet.
 pub(super) struct Entry {
     pub name: StoreName,
-    store: OnceLock<Arc<Guarded>>,
+    store: OnceLock<Arc<NamedStore>>,
     /// Held while a thread connects to the store, so that many concurrent readers make only one connection.
     connecting: Mutex<()>,
     rest: Unlisted,
@@ -54,7 +54,7 @@ impl Unlisted {
     }
 
     /// The store with this name, if it is in the list and has been connected.
-    pub fn connected(&self, name: &StoreName) -> Option<&Arc<Guarded>> {
+    pub fn connected(&self, name: &StoreName) -> Option<&Arc<NamedStore>> {
         self.entries().find(|entry| entry.name == *name)?.store.get()
     }
 
@@ -71,7 +71,7 @@ impl Unlisted {
 impl Entry {
     /// Returns the store, and connects to it if necessary. The connection is kept only if the store has a manifest (the
     /// record of its database). Otherwise the next call connects again, so that a wrong address can be corrected.
-    pub fn store(&self, connector: &Connector) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
+    pub fn store(&self, connector: &Connector) -> Result<Cow<'_, Arc<NamedStore>>, StoreError> {
         if let Some(store) = self.store.get() {
             return Ok(Cow::Borrowed(store));
         }
@@ -81,7 +81,7 @@ impl Entry {
         }
         match connector.get().map_or(Ok(None), |connect| connect(&self.name)) {
             Ok(Some(store)) => {
-                let store = Guarded::new(self.name.clone(), store);
+                let store = NamedStore::new(self.name.clone(), store);
                 // The read of the manifest from a remote store may hang until its timeout. It runs without the lock, so
                 // that readers do not wait for each other's timeouts.
                 if store.driver().is_remote() {

@@ -9,7 +9,7 @@ use seriatim_wire::SequencerId;
 
 use crate::rows::row::Table;
 
-/// The way out if the sequencer that a logged database needs is gone.
+/// The way out if the sequencer that a database needs is gone.
 const SALVAGE: &str = "If the right sequencer is lost, `seriatim tables salvage` gets the rows out";
 
 /// An injected bug for testing the checkers. Once this function is set, every database of the process ignores the
@@ -138,7 +138,7 @@ pub enum Mismatch {
         /// The newest format that this release reads.
         supported: u64,
     },
-    /// The stores belong to a logged database, but the sequencer does not have the feed with that database's writes.
+    /// The stores belong to a database, but the sequencer does not have the feed with that database's writes.
     #[error(
         "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` \
          if it was interrupted, or else use the right sequencer. {SALVAGE}, also after the feed was removed. \
@@ -148,7 +148,7 @@ pub enum Mismatch {
         /// The feed.
         feed: FeedId,
     },
-    /// A logged database has partitions in a store that the program did not pass when it opened the `Db`, and cannot
+    /// A database has partitions in a store that the program did not pass when it opened the `Db`, and cannot
     /// [connect](crate::Db::with_connector) to.
     #[error(
         "the database has partitions in store {}, which is not listed: add it to the stores file, or to the program's \
@@ -159,7 +159,7 @@ pub enum Mismatch {
         /// The store, as the database names it.
         store: StoreName,
     },
-    /// A store of a logged database lacks a partition.
+    /// A store of a database lacks a partition.
     #[error(
         "store {} lacks partition {partition}: correct its address, or use `seriatim tables rebuild` if it was wiped. \
          If the sequencer was restored, repeat the last `seriatim tables add-store` or `remove-store`",
@@ -250,7 +250,7 @@ pub enum Mismatch {
 }
 
 impl Mismatch {
-    /// Whether a store of a logged database lacks data that a rebuild can bring back. A wrong address looks the same.
+    /// Whether a store of a database lacks data that a rebuild can bring back. A wrong address looks the same.
     pub(crate) fn is_loss(&self) -> bool {
         matches!(self, Mismatch::Missing { .. } | Mismatch::PartitionMissing { .. } | Mismatch::PartitionBehind { .. })
     }

@@ -23,7 +23,7 @@ pub(crate) struct Marks {
 impl Db {
     /// Asks the sequencer for the runs that it remembers.
     pub(crate) fn ask_for_runs(&self) -> Result<Arc<Runs>, Error> {
-        let entries = Entries::of(self.shards().sequencer()).map_err(Error::Transport)?;
+        let entries = Entries::of(self.stores().sequencer()).map_err(Error::Transport)?;
         Ok(Arc::new(Runs::of(entries.names())))
     }
 
@@ -80,7 +80,7 @@ impl Marks {
     pub fn check(&self, db: &Db, feed: FeedId, position: FeedPosition) -> Result<(), Error> {
         match &self.runs {
             Some(runs) if runs.marked(position) != position => {
-                Ok(runs.check(position, end(db.shards().sequencer(), feed)?.timeline)?)
+                Ok(runs.check(position, end(db.stores().sequencer(), feed)?.timeline)?)
             }
             _ => Ok(()),
         }

@@ -26,7 +26,7 @@ impl Follower {
         trusts_holder: bool,
     ) -> Result<Follower, Error> {
         let feed = db.feed("consume the feed")?;
-        let sequencer = db.shards().sequencer();
+        let sequencer = db.stores().sequencer();
         let info = find_feed(sequencer, feed)?;
         let timeline = info.as_ref().map_or(stored.timeline, |info| info.timeline);
         let listed = info.and_then(|info| info.holders.into_iter().find(|listed| listed.name == holder));
@@ -57,7 +57,7 @@ impl Follower {
 
     /// Creates a holder at the end of the feed, unless a holder of this name exists that was not dropped.
     pub(crate) fn ensure_holder(db: &Db, holder: StoreName) -> Result<(), Error> {
-        let (sequencer, feed) = (db.shards().sequencer(), db.feed("follow the feed")?);
+        let (sequencer, feed) = (db.stores().sequencer(), db.feed("follow the feed")?);
         // Without a position, the sequencer would refuse a dropped holder, and every new holder of a restored feed.
         let from = Some(end(sequencer, feed)?);
         hold(sequencer, feed, &FollowOptions { holder: Some(holder), ..FollowOptions::default() }, from).map(drop)
@@ -65,7 +65,7 @@ impl Follower {
 
     /// The commit after which a holder keeps entries, or `None` if there is no such holder.
     pub(crate) fn held_from(db: &Db, holder: &StoreName) -> Result<Option<CommitNumber>, Error> {
-        Ok(find_holder(db.shards().sequencer(), db.feed("find a holder")?, holder)?.map(|listed| listed.released))
+        Ok(find_holder(db.stores().sequencer(), db.feed("find a holder")?, holder)?.map(|listed| listed.released))
     }
 
     /// A follower without a holder that goes on after `position`.

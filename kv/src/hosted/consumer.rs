@@ -345,7 +345,7 @@ impl Db {
     pub fn remove_consumer(&self, name: &StoreName) -> Result<(), Error> {
         let Ok(holder) = holder_of(name.as_str()) else { return Ok(()) };
         let Err(error) = self.forget_consumer(name.as_str()) else { return self.remove_holder(&holder) };
-        let is_owner = self.backend().logged("remove a consumer")?.is_known_owner(name.as_str());
+        let is_owner = self.backend().existing("remove a consumer")?.is_known_owner(name.as_str());
         // A client removes a plain follower's holder with the same request, which must work while a store is down.
         if is_owner || Follower::held_from(self, &holder)?.is_some() { Err(error) } else { Ok(()) }
     }

@@ -69,7 +69,7 @@ impl Host {
             return Err(refusal);
         }
         self.note_error(&refusal);
-        let driver = self.db.backend().logged("read on a full disk")?;
+        let driver = self.db.backend().existing("read on a full disk")?;
         let taken = Instant::now();
         let now = machine_time();
         let HeldSnapshot { snapshot, hold } = driver.held_snapshot()?;

@@ -49,7 +49,7 @@ impl Host {
     /// # Errors
     /// [`Error::NoDatabase`], or if the sequencer or a store fails.
     pub fn tables_to_measure(&self) -> Result<Vec<Table>, Error> {
-        let driver = self.db.backend().logged("measure tables")?;
+        let driver = self.db.backend().existing("measure tables")?;
         let mut tables = self.at_new_snapshot(driver, |snapshot| driver.all_tables(snapshot))?;
         tables.retain(|table| !table.name().starts_with(INTERNAL_PREFIX));
         Ok(tables)
@@ -73,7 +73,7 @@ impl Host {
         pause: &mut dyn FnMut() -> ControlFlow<()>,
         visit: &mut VisitPage<'_>,
     ) -> Result<Option<TableSize>, Error> {
-        let driver = self.db.backend().logged("measure tables")?;
+        let driver = self.db.backend().existing("measure tables")?;
         let table = &self.db.in_current_generation(table)?;
         let mut read = |range: Range<&[u8]>, rows_max: usize| -> Result<RowPage, Halt> {
             if pause().is_break() {

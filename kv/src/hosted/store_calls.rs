@@ -35,7 +35,7 @@ impl Host {
             Operation::KeepAddresses => self.keep_addresses(&input.take_last()?).encode_to(out),
             // A command that accepts a loss would give up the rows that this server is about to bring back.
             Operation::Restore | Operation::RemoveUnrestored | Operation::EndLoss
-                if self.db.shards().losses.is_healing_expected() =>
+                if self.db.stores().losses.is_healing_expected() =>
             {
                 let source = "the table server is repairing them itself: try again once its log tells the result";
                 fail(StoreError::refused("repair its rows", source), out);

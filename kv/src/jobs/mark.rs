@@ -8,10 +8,8 @@ use seriatim_wire::tables::jobs::failed_table;
 
 use super::Place;
 use crate::error::Error;
-use crate::rows::internal::JOB_RECORDS;
 use crate::rows::internal::{KEY_START, RECORDS, mark_key};
 use crate::rows::row;
-use crate::rows::row::Table;
 
 /// The queue whose mark has this row, which may be a row of any table.
 pub(crate) fn queue_of_mark(row: &[u8]) -> Option<String> {

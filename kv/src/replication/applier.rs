@@ -1,6 +1,6 @@
 //! Copies committed writes from the feed to the stores, and tells the sequencer which entries it may drop.
 //!
-//! A commit of a logged database is durable once the sequencer has added its writes to the feed, as one *entry*. The
+//! A commit of a database is durable once the sequencer has added its writes to the feed, as one *entry*. The
 //! stores do not have these writes yet. The sequencer keeps the entries that a store still needs in memory, in the
 //! feed's *tail*, and refuses commits when the tail is full. So the entries must reach the stores and leave the tail:
 //!
@@ -47,7 +47,7 @@ use self::steps::{NextStep, Terms, next_steps};
 use super::feed::entry::Decoded;
 use super::garbage::Encoded;
 use super::io::Io;
-use super::{ATTEMPTS_MAX, Logged, unsteady};
+use super::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::error::Error;
 use crate::store::partitions::{Header, Partition, Query, Read, Step};
 
@@ -73,7 +73,7 @@ pub(crate) struct Applied {
 /// Writes the entries of the feed to the partitions in the stores. An applier is made for one call, and costs nothing
 /// to make.
 pub(crate) struct Applier<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     /// The state that outlives the call: up to which entry each store was reported as durable, and which stores are
     /// being repaired.
@@ -114,7 +114,7 @@ impl CatchUp<'_> {
 }
 
 impl<'a, I: Io> Applier<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I) -> Applier<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I) -> Applier<'a, I> {
         Applier { db, io, repairs: &db.repairs, short_bound: None, stop: None }
     }
 

@@ -1,6 +1,6 @@
 //! Deletes expired values with ordinary commits, so that the feed's consumers learn of them and their space comes back.
 //!
-//! Readers do not depend on this folder: they hide an expired value by themselves (`read/expiry.rs`).
+//! Readers do not depend on this folder: they hide an expired value by themselves (`rows/expiry.rs`).
 //!
 //! A commit that writes a value which can expire also writes a *reminder* into the internal table `seriatim.expiry`, the
 //! *index*. Reminders sort by the time at which they are due. The *reaper*, a background thread of every process that

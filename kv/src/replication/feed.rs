@@ -1,11 +1,11 @@
 //! The feed as one process sees it: the format of its entries, and the *mirror* that keeps the recent entries in
 //! memory.
 //!
-//! A commit to a logged database sends its writes to the sequencer, which appends them to the database's *feed* as one
+//! A commit to a database sends its writes to the sequencer, which appends them to the database's *feed* as one
 //! *entry*. The stores receive these writes only later. A reader must see every commit in its snapshot at once, so each
 //! process keeps its own copy of the recent entries, called the mirror.
 //!
-//! Before a read, [`Logged::cover`](super::Logged::cover) checks that the mirror has every entry of the read's
+//! Before a read, [`Replicator::cover`](super::Replicator::cover) checks that the mirror has every entry of the read's
 //! snapshot. If entries are missing, it asks the sequencer for them with a *follow* request, decodes them, and appends
 //! them to the mirror. The process's own commits enter the mirror without a request. The read then searches the mirror
 //! for the versions of its rows. The mirror drops an entry soon after all stores have applied it, or earlier if the

@@ -1,6 +1,6 @@
 //! Generations, by which a table of any size is emptied or dropped in one small commit.
 //!
-//! Each generation of a table has rows, a kind and a horizon of its own (`read/row/generation.rs`). So the stores, the
+//! Each generation of a table has rows, a kind and a horizon of its own (`rows/row/generation.rs`). So the stores, the
 //! cache and garbage collection treat two generations as two tables. A commit that *clears* a table, that is, empties
 //! or drops it, writes only reserved rows:
 //!
@@ -38,7 +38,7 @@ use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{ChangeId, CommitNumber, Snapshot, WritePointer};
 
 pub(crate) use crate::rows::generation_record::{Generation, TAG};
-use super::Logged;
+use super::Replicator;
 use super::feed::entry::{Decoded, Write};
 use super::io::Io;
 use super::owners::{self, Owners};
@@ -179,7 +179,7 @@ impl KnownGenerations {
     }
 }
 
-impl Logged {
+impl Replicator {
     /// Returns `table` in the generation that `snapshot` sees. A read at that snapshot must encode its rows with the
     /// result.
     pub async fn resolve(&self, io: &impl Io, snapshot: &Snapshot, table: &Table) -> Result<Table, Error> {

@@ -1,4 +1,4 @@
-//! Deliberate bugs of a logged database. The simulator and `seriatim check` inject them to show that their checks
+//! Deliberate bugs of a database. The simulator and `seriatim check` inject them to show that their checks
 //! would detect such a bug.
 //!
 //! The rest of the code names no bug, and only calls the hooks in this file. Unless `Settings::bug` is set, every hook
@@ -14,10 +14,10 @@ use super::garbage::{Item, Listed};
 use crate::store::partitions::{Confirmation, Header, Order, Partition, Position, Reach};
 use crate::commit::scanned::ScanNote;
 
-/// For checks: the bug of every logged database that this process opens afterwards.
+/// For checks: the bug of every database that this process opens afterwards.
 pub static INJECTED_BUG: OnceLock<LoggedBug> = OnceLock::new();
 
-/// A deliberate bug that a test can inject into a logged database.
+/// A deliberate bug that a test can inject into a database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoggedBug {
     /// A store lets the sequencer drop entries of the feed once the store's connected replicas have them, and ignores

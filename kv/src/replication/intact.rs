@@ -4,12 +4,12 @@
 //! down, but a store may also lose single partitions. A process that [outlasts](Io::outlasts) such a loss then goes on
 //! with the partitions that this file finds.
 
-use super::Logged;
+use super::Replicator;
 use super::io::Io;
 use crate::error::Error;
 use crate::store::partitions::{Header, Partition, Query, Read};
 
-impl Logged {
+impl Replicator {
     /// The partitions of a store from whose positions the feed continues. It takes one call to the store, whereas
     /// examining each partition would pause for each lost one.
     pub(crate) async fn intact_partitions(&self, io: &impl Io, store: usize) -> Result<Vec<Partition>, Error> {

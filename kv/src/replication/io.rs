@@ -1,4 +1,4 @@
-//! The interface through which the logic of a logged database reaches everything outside its own memory.
+//! The interface through which the logic of a database reaches everything outside its own memory.
 //!
 //! That logic, called the *core*, does no I/O and reads no clock by itself. A *driver* implements [`Io`] for it. The
 //! driver in `blocking/` calls real stores and a real sequencer, and the simulator's driver calls simulated ones, so
@@ -18,10 +18,10 @@ use crate::sequencer::{Begun, TransportError};
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Scanned, Step, StoreScan};
 
-/// Access to the sequencer, the stores, the clock and randomness, for the logic of a logged database.
+/// Access to the sequencer, the stores, the clock and randomness, for the logic of a database.
 ///
 /// The calls to the sequencer correspond to methods of [`Coordinator`](crate::Coordinator), and the calls to a store to
-/// methods of [`Partitions`](crate::store::partitions::Partitions). An argument `store` is an index into the sorted
+/// methods of [`Store`](crate::store::partitions::Store). An argument `store` is an index into the sorted
 /// names of the stores that the program passed to its `Db`, or a number that [`Io::unlisted`] has returned.
 #[expect(async_fn_in_trait, reason = "each driver knows its own type, and whether its futures are `Send`")]
 pub trait Io {
@@ -91,7 +91,7 @@ pub trait Io {
     }
 
     /// The manifest to assume for stores of which none has a manifest, because they were all wiped. With `None` they
-    /// count as no logged database.
+    /// count as no database.
     async fn lost_manifest(&self) -> Result<Option<Manifest>, Error> {
         Ok(None)
     }
@@ -113,7 +113,7 @@ pub trait Io {
     /// Reads a store's encoded manifest, the record of its database. Returns `None` if the store is not part of a
     /// logged database.
     async fn manifest(&self, store: usize) -> Result<Option<Vec<u8>>, StoreError>;
-    /// Makes an empty store part of a logged database, by giving it a manifest and empty partitions with this header.
+    /// Makes an empty store part of a database, by giving it a manifest and empty partitions with this header.
     /// Returns the manifest that the store has afterwards, which may be from an earlier call.
     async fn create(
         &self,

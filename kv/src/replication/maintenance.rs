@@ -1,6 +1,6 @@
 //! Decides when a process applies, releases and collects for each store.
 //!
-//! A logged database has three recurring *duties* for each store: to *apply* new entries of the feed to the store, to
+//! A database has three recurring *duties* for each store: to *apply* new entries of the feed to the store, to
 //! *release* the entries that the store has durably so that the sequencer can drop them (both in `applier/`), and to
 //! *collect* old versions (`garbage/`). This file has only their schedule: periods, pauses after failures, and the
 //! backlog at which a committing thread helps. `maintenance/turn.rs` follows that schedule, and the threads themselves

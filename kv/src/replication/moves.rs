@@ -79,7 +79,7 @@ use super::moves::map::Map;
 use super::moves::mover::{Halt, Mover};
 use super::setup::manifest::Manifest;
 use super::setup::{Survey, join, survey};
-use super::{ATTEMPTS_MAX, Logged, Settings, unsteady};
+use super::{ATTEMPTS_MAX, Replicator, Settings, unsteady};
 use crate::error::Error;
 use crate::error::Mismatch;
 use crate::replication::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
@@ -94,7 +94,7 @@ pub(crate) fn marker_id() -> ChangeId {
 
 /// A request to add or remove a store, which `CheckedChange::new` has found to be possible, with its planned moves.
 pub struct CheckedChange {
-    db: Logged,
+    db: Replicator,
     /// The change, naming its store as the map does. The program may have passed the store to its `Db` under another
     /// name.
     change: StoreChange,
@@ -107,7 +107,7 @@ pub struct CheckedChange {
 
 impl CheckedChange {
     /// Plans the moves of a change, without writing anything. Returns `None` if none of the `listed` stores, which the
-    /// program passed to its `Db`, holds a logged database. Fails if a store holds another database, if the store to
+    /// program passed to its `Db`, holds a database. Fails if a store holds another database, if the store to
     /// remove is the last one or not in the database, if the store to add would get no partition, or if a partition has
     /// no usable copy.
     pub async fn new(
@@ -205,7 +205,7 @@ impl CheckedChange {
 
     /// Reads the map of partitions, and takes the next stage of the change, or several. The module's header lists the
     /// stages, such as copying a partition and switching to the copy. Sets `routing` to the value of
-    /// [`Logged::routing`] for the map that these stages rely on.
+    /// [`Replicator::routing`] for the map that these stages rely on.
     async fn advance<I: Io>(&self, mover: &mut Mover<'_, I>, routing: &mut u64) -> Result<(), Halt> {
         let change = &self.change;
         let (info, map) = self.db.learn_map(mover.io).await?;

@@ -21,7 +21,7 @@ use rustc_hash::FxHashMap;
 use seriatim_core::text::quote;
 use seriatim_core::{Snapshot, WritePointer};
 
-use super::Logged;
+use super::Replicator;
 use super::io::Io;
 use crate::rows::counter::rows::is_in;
 use crate::error::Error;
@@ -107,7 +107,7 @@ impl Owners {
     }
 }
 
-impl Logged {
+impl Replicator {
     /// Whether the mirror shows that none of these tables has an owner, at `snapshot` and at all later snapshots that the
     /// mirror covers.
     #[inline]

@@ -1,4 +1,4 @@
-//! Reads of a logged database, which combine the rows in the stores with the commits that the stores still lack.
+//! Reads of a database, which combine the rows in the stores with the commits that the stores still lack.
 //!
 //! A commit reaches the stores only some time after it is acknowledged, so a store alone cannot answer a read. Each
 //! process therefore keeps the recent entries of the feed in memory, in its *mirror* (see `feed/`). A read at a
@@ -15,7 +15,7 @@
 //!
 //! Change this folder to alter how a get or a scan finds its versions, the size of a scan's pages, or what a process
 //! caches. The choice of the visible version among a row's versions is in
-//! `kv/src/read/`. Fetching and keeping entries belongs to `feed/`, and checking a partition that looks wrong to
+//! `kv/src/rows/`. Fetching and keeping entries belongs to `feed/`, and checking a partition that looks wrong to
 //! `applier/`.
 //!
 //! | file | contents |

@@ -1,6 +1,6 @@
-//! Creating, opening and verifying a logged database, and filling a new one from a backup.
+//! Creating, opening and verifying a database, and filling a new one from a backup.
 //!
-//! A logged database consists of several stores and a feed in the sequencer, which cannot be changed in one atomic
+//! A database consists of several stores and a feed in the sequencer, which cannot be changed in one atomic
 //! step. Any process may die at any point, and a program may be given the wrong stores. So each store records a
 //! *manifest*, which names the database and the store's place in it, and a program refuses to use a store whose
 //! manifest names another database or another place.
@@ -13,7 +13,7 @@
 //! 4. The sequencer records the number of each store's replicas, and adds the database to its registry. Only then
 //!    can it be opened.
 //!
-//! [`Logged::open`] and [`verify`] both begin with a [`survey`], which compares the *listed* stores, which the program
+//! [`Replicator::open`] and [`verify`] both begin with a [`survey`], which compares the *listed* stores, which the program
 //! passed to its `Db`, with their manifests and with the *map*, the sequencer's record of which store has which
 //! partition. A program may list stores that are not members of the database, so that it can be deployed before a store
 //! is added and after a store is removed. Each store with partitions must have the manifest under its own name. Each
@@ -27,7 +27,7 @@
 //! |---|---|
 //! | `setup.rs` | creating, opening and verifying |
 //! | `manifest.rs` | the manifest and its encoding, and which partition a row belongs to |
-//! | `source.rs` | a logged database as of one moment, as a backup hands it to a restore or a rebuild |
+//! | `source.rs` | a database as of one moment, as a backup hands it to a restore or a rebuild |
 //! | `loader.rs` | writing the rows and entries of a backup into partitions that are not in service |
 //! | `oversized.rs` | the keys of a backup that are too long for the new stores |
 //! | `restore.rs` | the steps before and after that loading, for a database that is not open yet |
@@ -46,7 +46,7 @@ use super::io::{Io, feed_info};
 use super::moves::map::Map;
 use super::moves::routes::Routes;
 use super::setup::manifest::Manifest;
-use super::{ATTEMPTS_MAX, Logged, Settings, unsteady};
+use super::{ATTEMPTS_MAX, Replicator, Settings, unsteady};
 use crate::error::Error;
 use crate::error::Mismatch;
 use crate::store::partitions::{Confirmation, Header, Partition};
@@ -54,7 +54,7 @@ use crate::store::partitions::{Confirmation, Header, Partition};
 /// The greatest bound that marks the attempt of a restore. As a write pointer it lies in the year 1970, and so refuses no snapshot.
 pub(crate) const MARK_MAX: u64 = 1 << 40;
 
-/// The state of a logged database, as [`verify`] has found it.
+/// The state of a database, as [`verify`] has found it.
 #[derive(Debug)]
 pub struct Report {
     /// The manifest, which identifies the database.
@@ -70,7 +70,7 @@ pub struct Report {
     pub stores: Vec<StoreReport>,
 }
 
-/// The state of one store of a logged database, as [`verify`] has found it.
+/// The state of one store of a database, as [`verify`] has found it.
 #[derive(Debug)]
 pub struct StoreReport {
     /// The name under which the program passed the store to its `Db`, or else the store's name in the map.
@@ -98,7 +98,7 @@ impl StoredManifest {
     }
 }
 
-/// The result of asking a store for its manifest. `Ok(None)` means that the store is not part of a logged database.
+/// The result of asking a store for its manifest. `Ok(None)` means that the store is not part of a database.
 type Stored = Result<Option<StoredManifest>, Error>;
 
 async fn read_manifest(io: &impl Io, store: usize, name: &StoreName) -> Stored {
@@ -204,7 +204,7 @@ pub(crate) async fn create_store(
     check_store(manifest, listed, store, Some(&StoredManifest::decode(&listed[store], &bytes)?))
 }
 
-/// Creates the logged database that `proposal` describes, or completes an interrupted creation. Returns the database's
+/// Creates the database that `proposal` describes, or completes an interrupted creation. Returns the database's
 /// manifest. If an earlier or concurrent call has come first, that is the other call's manifest.
 pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error> {
     let listed = proposal.stores();
@@ -289,7 +289,7 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
 ///
 /// If the sequencer's map of partitions already assigns some to the store, nothing is written, and the call fails
 /// unless the store has the manifest. A missing manifest then means that the store has lost these partitions.
-pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName) -> Result<(), Error> {
+pub(crate) async fn join(io: &impl Io, db: &Replicator, map: &Map, name: &StoreName) -> Result<(), Error> {
     let store = db.number_of(io, name);
     let members = Vec::from_iter(map.stores.iter().cloned());
     let stored = if map.partitions_in(name).is_empty() {
@@ -308,7 +308,7 @@ pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName)
 /// The result of [`survey`]: a database, and for each store whether it has this database's manifest under the right
 /// name.
 pub(crate) struct Survey {
-    pub logged: Logged,
+    pub logged: Replicator,
     pub info: FeedInfo,
     pub map: Arc<Map>,
     /// The number of each store, with an error if its manifest is wrong, or is needed but missing or unreadable. This
@@ -357,7 +357,7 @@ fn names_in_map(manifest: &Manifest, map: &Map, listed: &[StoreName], all: &[Sto
 
 /// Reads the manifests (records of the database) in the `listed` stores, which the program passed to its `Db`, and the
 /// sequencer's map of partitions. The result has an error for each store with a wrong manifest, or with partitions but
-/// no manifest. Returns `None` if none of these stores is part of a logged database.
+/// no manifest. Returns `None` if none of these stores is part of a database.
 pub(crate) async fn survey(
     io: &impl Io,
     listed: &[StoreName],
@@ -376,7 +376,7 @@ pub(crate) async fn survey(
         let names = names_in_map(&manifest, &map, listed, &all);
         let members = Vec::from_iter(map.stores.iter().cloned());
         let routes = Routes::new(names, Arc::clone(&map), |store| io.unlisted(store));
-        let logged = Logged::routed(manifest, settings, routes);
+        let logged = Replicator::routed(manifest, settings, routes);
         let expected = Expected { manifest: &logged.manifest, members: &members, listed };
         let mut stores = Vec::new();
         let already_read = all.into_iter().map(Some).enumerate();
@@ -410,7 +410,7 @@ pub(crate) async fn survey(
     Err(unsteady())
 }
 
-impl Logged {
+impl Replicator {
     /// Whether a store has this database's manifest. Returns false if the store has no manifest, and fails if it has
     /// the manifest of another database or of another store.
     pub(crate) async fn manifest_in(&self, io: &impl Io, store: usize) -> Result<bool, Error> {
@@ -423,8 +423,8 @@ impl Logged {
         Ok(true)
     }
 
-    /// Opens the logged database in `stores`, whose names must be sorted. Returns `None` if none of these stores is
-    /// part of a logged database. Fails if a store's manifest is wrong or lost, or if the sequencer does not know the
+    /// Opens the database in `stores`, whose names must be sorted. Returns `None` if none of these stores is
+    /// part of a database. Fails if a store's manifest is wrong or lost, or if the sequencer does not know the
     /// database.
     ///
     /// A store that is down does not keep the database from opening, although its manifest cannot be read. That is safe
@@ -436,7 +436,7 @@ impl Logged {
         stores: &[StoreName],
         sequencer: Option<SequencerId>,
         settings: Settings,
-    ) -> Result<Option<Logged>, Error> {
+    ) -> Result<Option<Replicator>, Error> {
         let Some(Survey { logged, info, stores, .. }) = survey(io, stores, sequencer, settings).await? else {
             return Ok(None);
         };
@@ -464,7 +464,7 @@ impl Logged {
 
 /// Reports for each store whether it has this database's manifest, and whether the feed can continue from each of its
 /// partitions. A store that fails either test gets a problem in the report. The call changes nothing. Returns `None` if
-/// none of the stores is part of a logged database.
+/// none of the stores is part of a database.
 pub async fn verify(
     io: &impl Io,
     stores: &[StoreName],

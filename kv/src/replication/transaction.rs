@@ -1,14 +1,14 @@
 //! The writes of a transaction, for a driver that cannot block and so cannot use [`Tx`](crate::Tx).
 //!
 //! The simulator builds its commits here. Every decision about a commit's rows and conflicts is made by the code that
-//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs` and `tx/scanned.rs`. This file has none of the limits and
+//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs` and `commit/scanned.rs`. This file has none of the limits and
 //! savepoints of `Tx`, and does not compare a table with its stored kind.
 
 use seriatim_core::{Snapshot, WritePointer};
 
 use super::expiry::{INDEX, has_indexed_time_to_live};
 use super::prepared::Prepared;
-use super::{Clearing, Io, Logged, Reader, add_row};
+use super::{Clearing, Io, Replicator, Reader, add_row};
 use crate::error::Error;
 use crate::rows::envelope;
 use crate::rows::key_range::KeyRange;
@@ -17,9 +17,9 @@ use crate::store::partitions::Order;
 use crate::commit::touched::Touched;
 
 /// Collects the writes and the scanned ranges of one transaction. Each table must have the generation that
-/// [`Logged::resolve`] returns for the transaction's snapshot, and each key may be written once.
+/// [`Replicator::resolve`] returns for the transaction's snapshot, and each key may be written once.
 pub struct Transaction<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     tx: WritePointer,
     snapshot: &'a Snapshot,
@@ -29,7 +29,7 @@ pub struct Transaction<'a, I> {
 
 impl<'a, I: Io> Transaction<'a, I> {
     /// Starts collecting for the open transaction `tx`.
-    pub fn new(db: &'a Logged, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot) -> Self {
+    pub fn new(db: &'a Replicator, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot) -> Self {
         Transaction { db, io, tx, snapshot, has_deadlines: false, touched: Touched::default() }
     }
 

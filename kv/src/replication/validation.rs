@@ -27,7 +27,7 @@ use super::generations::{self, Generation, all_clearing_ids};
 use super::io::{self, Io};
 use super::moves::marker_id;
 use super::prepared::Prepared;
-use super::{Hooks, Logged, kind_conflicts, owners};
+use super::{Hooks, Replicator, kind_conflicts, owners};
 use crate::rows::counter::rows::key_row;
 use crate::error::Error;
 use crate::jobs::mark::queue_of_mark;
@@ -145,7 +145,7 @@ fn declared_among(
     Ok(marks.into_iter().find(|mark| ids.contains(mark)))
 }
 
-impl Logged {
+impl Replicator {
     /// Validates the commit of `tx` against the entries that are published now, after the sequencer has answered `NeedsValidation`.
     /// Returns the refusal if the transaction has lost, or if an entry is gone. Otherwise `prepared` has to be sent again.
     pub async fn validate(

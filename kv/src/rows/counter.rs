@@ -14,16 +14,16 @@
 //!   ended, writes the sum up to that add as a plain version under the add's pointer, flushes, and only then removes
 //!   the adds. A fold changes no reader's value.
 //! - **Reads** fetch the adds first and the plain version last. An add that a concurrent fold has removed is then part
-//!   of that plain version. A failover of a logged database can take back a recent fold, so a read uses the highest
+//!   of that plain version. A failover of a database can take back a recent fold, so a read uses the highest
 //!   plain version that it has seen.
 //! - **Totals.** Folds lag behind by the maximum snapshot age, and wait for old transactions. To keep reads short
 //!   meanwhile, readers leave running totals between the adds, and later readers start from such a total.
 //! - **Deletion** writes an empty value instead of a tombstone. Any cleaner may remove a tombstone, and the adds below
-//!   the tombstone would then count again. A logged database can remove the empty value once the table's *horizon*
-//!   tells readers to ignore those adds (`logged/garbage/deleted.rs`).
+//!   the tombstone would then count again. A database can remove the empty value once the table's *horizon*
+//!   tells readers to ignore those adds (`replication/garbage/deleted.rs`).
 //!
 //! Change this folder for how counters are stored, summed, scanned and folded, and for [`Stock`](crate::Stock). Which
-//! reads and adds conflict is decided in `tx/`. When a fold happens is decided in `logged/garbage/`.
+//! reads and adds conflict is decided in `tx/`. When a fold happens is decided in `replication/garbage/`.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The *envelope*, in which a value of a logged database carries its own deadline, its delay, or both.
+//! The *envelope*, in which a value of a database carries its own deadline, its delay, or both.
 //!
 //! ```text
 //! envelope = marker, 16 fixed bytes · deadline u64, big-endian · the application's value

@@ -2,7 +2,7 @@
 //!
 //! A value ends at its own deadline (`envelope.rs`), or when its table's time to live has passed since its
 //! put, whichever is earlier. Times are write pointers, which follow the sequencer's clock and never go back. Each
-//! reader of a logged database has one fixed time, that of its begin. So its reads are repeatable, and it sees all or
+//! reader of a database has one fixed time, that of its begin. So its reads are repeatable, and it sees all or
 //! none of the values that one commit has written with one time to live.
 //!
 //! - A transaction's time is its write pointer. On a full disk, a table server's transaction has the [`machine_time`].

@@ -2,8 +2,8 @@
 //! bytes of the calls.
 //!
 //! The server is only another hop on the way to the store, and keeps nothing between two calls. So the rules of
-//! [`Partitions`] hold as for Redis or PostgreSQL: a call without an answer may still take effect, and every call but
-//! [`Partitions::replace_header`] is sent again after a lost connection.
+//! [`Store`] hold as for Redis or PostgreSQL: a call without an answer may still take effect, and every call but
+//! [`Store::replace_header`] is sent again after a lost connection.
 
 mod files;
 
@@ -20,7 +20,7 @@ use self::files::RemoteFiles;
 use super::calls::encoding::{Decode, Encode, Input, Unreadable};
 use super::calls::{Confirmed, Description, FORMAT, Operation};
 use super::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Partitions, READ, REPLACE, Read,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Store, READ, REPLACE, Read,
     Scanned, Step, StoreScan, Wait,
 };
 use super::{AnyStore, Location, StoreError};
@@ -144,7 +144,7 @@ fn bytes_of(step: &Step<'_>) -> usize {
     puts.chain(removals).map(|bytes| bytes + OTHER_FIELDS_BYTES).sum()
 }
 
-impl Partitions for RemoteStore {
+impl Store for RemoteStore {
     fn location(&self) -> Location {
         self.description.location.clone()
     }

@@ -1,4 +1,4 @@
-//! Lets the processes of a check share one store of a logged database, without Redis or PostgreSQL.
+//! Lets the processes of a check share one store of a database, without Redis or PostgreSQL.
 //!
 //! The calls are those that an operator's command sends to a table server. The check carries their bytes.
 
@@ -11,7 +11,7 @@ use crate::BoxError;
 use crate::store::calls::FORMAT;
 use crate::store::calls::answer::StoreCall;
 use crate::store::calls::encoding::{Input, Unreadable};
-use crate::store::partitions::Partitions;
+use crate::store::partitions::Store;
 use crate::store::remote::{Carrier, RemoteStore};
 use crate::store::{AnyStore, StoreError};
 
@@ -39,7 +39,7 @@ pub fn connect(
 ///
 /// # Errors
 /// If `call` does not come from [`connect`].
-pub fn answer(store: &impl Partitions, call: &[u8]) -> Result<Vec<u8>, BoxError> {
+pub fn answer(store: &impl Store, call: &[u8]) -> Result<Vec<u8>, BoxError> {
     let mut input = Input(call.strip_prefix(&[FORMAT]).ok_or(Unreadable)?);
     let operation = input.take()?;
     let _only_store: StoreName = input.take()?;

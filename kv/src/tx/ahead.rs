@@ -1,4 +1,4 @@
-//! Reads of a transaction that are made ahead of their turn (`read/ahead.rs`).
+//! Reads of a transaction that are made ahead of their turn (`rows/ahead.rs`).
 
 use crate::rows::counter::range;
 use crate::error::Error;

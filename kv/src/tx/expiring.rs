@@ -106,7 +106,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// As [`Tx::get_many`], but the values of a logged database stay in their envelopes.
+    /// As [`Tx::get_many`], but the values of a database stay in their envelopes.
     pub(crate) fn get_many_in_envelopes(&self, table: &Table, keys: &[&[u8]]) -> Result<Vec<Option<Entry>>, Error> {
         let table = &*self.resolve(table)?;
         for key in keys {

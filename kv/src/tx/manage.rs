@@ -1,5 +1,5 @@
 //! Creates, empties and drops a table within a transaction, changes its owner, and finds the generation in which a
-//! transaction uses a table. `logged/generations.rs` and `logged/owners.rs` explain the rows and the conflicts.
+//! transaction uses a table. `replication/generations.rs` and `replication/owners.rs` explain the rows and the conflicts.
 
 use std::borrow::Cow;
 use std::time::Duration;

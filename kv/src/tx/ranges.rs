@@ -1,4 +1,4 @@
-//! The calls on a whole range of keys that only a logged database has: scanning in reverse, counting and deleting.
+//! The calls on a whole range of keys that only a database has: scanning in reverse, counting and deleting.
 //!
 //! Each call is a scan for the conflict check. A deleted range is not stored as a range: the transaction buffers one
 //! deletion for each key that it sees. So the commit, the stores and the feed's consumers handle nothing new. In

@@ -21,7 +21,7 @@ use crate::tx::scan::Scan;
 /// A read-only view of the database. It sees exactly the transactions that committed before the view was taken. A view
 /// never conflicts, and needs no commit or abort.
 ///
-/// The stores of a logged database keep old versions until the last clone of a view is dropped or the view is too old.
+/// The stores of a database keep old versions until the last clone of a view is dropped or the view is too old.
 /// That slows writing down, so drop a view that you no longer need. If the process forks while it has a view, the
 /// stores keep these versions until the view is too old, because the child may still read it.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ pub struct View {
     lifetime: Lifetime<'static>,
     /// Clones share the clock, so that they agree on which values have expired.
     clock: Arc<ViewClock>,
-    /// Whether reads leave the values of a logged database in their envelopes, which have the deadlines.
+    /// Whether reads leave the values of a database in their envelopes, which have the deadlines.
     keeps_envelopes: bool,
 }
 

@@ -1,12 +1,12 @@
 //! A type-erased store, so that one database can mix stores of different drivers.
 
-use super::partitions::Partitions;
+use super::partitions::Store;
 use super::{Durability, StoreError, unquoted};
 
 /// A type-erased store. Every store converts into it.
-pub struct AnyStore(#[doc(hidden)] pub Box<dyn Partitions>);
+pub struct AnyStore(#[doc(hidden)] pub Box<dyn Store>);
 
-impl<S: Partitions> From<S> for AnyStore {
+impl<S: Store> From<S> for AnyStore {
     fn from(store: S) -> AnyStore {
         AnyStore(Box::new(store))
     }

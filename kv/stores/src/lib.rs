@@ -5,7 +5,7 @@
 //! with a key. A version is numbered with the *write pointer* (the ID) of the transaction that wrote it. The code above
 //! this crate decides which version a reader may see, so it works in the same way with every driver.
 //!
-//! Each driver implements the trait `Partitions`. A commit goes to the sequencer's feed first, and its writes reach
+//! Each driver implements the trait `Store`. A commit goes to the sequencer's feed first, and its writes reach
 //! the store afterwards, in commit order. The driver translates each call into its own keys. The embedded store and
 //! memory answer within the process. Redis and PostgreSQL take a connection from a pool, and send the request again
 //! only where that is safe. After a failure, the [`StoreError`] tells the caller whether the request certainly had no

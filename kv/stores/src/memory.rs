@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::partitions::{
-    Answer, Confirmation, Header, MemoryPartition, Partition, Partitions, Read, Step, Wait, check_steps,
+    Answer, Confirmation, Header, MemoryPartition, Partition, Store, Read, Step, Wait, check_steps,
 };
 use super::{Location, StoreError};
 
@@ -41,7 +41,7 @@ impl MemoryStore {
     }
 }
 
-impl Partitions for MemoryStore {
+impl Store for MemoryStore {
     fn location(&self) -> Location {
         Location::Memory { is_shared: false }
     }

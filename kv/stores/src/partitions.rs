@@ -9,10 +9,10 @@
 //! or late step does no harm. A crash or a failover may take a partition back, but only to its state after an earlier
 //! step.
 //!
-//! A writer calls [`Partitions::apply`] with steps. A reader calls [`Partitions::read`], and gets the rows together
+//! A writer calls [`Store::apply`] with steps. A reader calls [`Store::read`], and gets the rows together
 //! with the header, from which it learns which entries to add from the feed. Before the sequencer may drop entries,
-//! [`Partitions::confirm`] proves which positions are durable. No call waits for a sync, except [`Partitions::confirm`]
-//! and [`Partitions::create`].
+//! [`Store::confirm`] proves which positions are durable. No call waits for a sync, except [`Store::confirm`]
+//! and [`Store::create`].
 //!
 //! Rows are not empty, no row is a prefix of another, and all rows sort before nine bytes `0xff`, behind which a store
 //! may keep its own data. Versions are at most [`WritePointer::MAX`].
@@ -123,8 +123,8 @@ impl Header {
         self.is_draft() && self.position == KNOWN_EMPTY
     }
 
-    /// The header of a draft that takes the place of a lost partition. With this header, [`Partitions::create`] and
-    /// [`Partitions::add`] are not stopped by what a store has left of its manifest or of the partition. Nobody writes
+    /// The header of a draft that takes the place of a lost partition. With this header, [`Store::create`] and
+    /// [`Store::add`] are not stopped by what a store has left of its manifest or of the partition. Nobody writes
     /// under this header, and the draft may have old rows.
     pub fn replacement(number: Timeline) -> Header {
         Header { position: REPLACING, ..Header::draft(number) }
@@ -342,7 +342,7 @@ impl Step<'_> {
     }
 }
 
-/// The result of [`Partitions::confirm`]: headers that are durable on the store's primary, and the number of replicas
+/// The result of [`Store::confirm`]: headers that are durable on the store's primary, and the number of replicas
 /// that have them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confirmation {
@@ -356,7 +356,7 @@ pub struct Confirmation {
     pub confirmed: u32,
 }
 
-/// Returns the total time that [`Partitions::confirm`] may wait for replicas. The store calls the function again every
+/// Returns the total time that [`Store::confirm`] may wait for replicas. The store calls the function again every
 /// 100 ms, so the caller can end the wait early by returning a shorter time.
 pub type Wait<'a> = &'a dyn Fn() -> Duration;
 
@@ -368,7 +368,7 @@ pub type AddressSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 ///
 /// Results come in the order of the requests, and a call takes one round trip where it can. If a call fails, any of its
 /// requests may have taken effect, or may still take effect later.
-pub trait Partitions: Send + Sync + 'static {
+pub trait Store: Send + Sync + 'static {
     /// The place where this store keeps its rows. If a database finds an empty store at a location that had rows
     /// before, it knows that the store was wiped.
     fn location(&self) -> Location;
@@ -376,7 +376,7 @@ pub trait Partitions: Send + Sync + 'static {
     /// The length of the longest row that the store can hold.
     fn row_bytes_max(&self) -> usize;
 
-    /// Returns the manifest, which is the description of the database that [`Partitions::create`] stored. Returns
+    /// Returns the manifest, which is the description of the database that [`Store::create`] stored. Returns
     /// `None` if the store is new, or has lost its manifest.
     ///
     /// # Errors
@@ -388,7 +388,7 @@ pub trait Partitions: Send + Sync + 'static {
     /// can so detect a store that it was given twice, under different addresses.
     ///
     /// # Errors
-    /// If the store's settings, its [`OldFormat`] or the user's rights would make [`Partitions::create`] fail.
+    /// If the store's settings, its [`OldFormat`] or the user's rights would make [`Store::create`] fail.
     fn check_creation(&self) -> Result<String, StoreError>;
 
     /// Gives an empty store a manifest and empty partitions, atomically and durably. Returns the manifest that the
@@ -420,12 +420,12 @@ pub trait Partitions: Send + Sync + 'static {
         scan_each_partition(scan, |reads| self.read(reads))
     }
 
-    /// Whether [`Partitions::scan_together`] can answer scans, so that concurrent callers gain by combining theirs.
+    /// Whether [`Store::scan_together`] can answer scans, so that concurrent callers gain by combining theirs.
     fn shares_scans(&self) -> bool {
         false
     }
 
-    /// Answers several scans in shared round trips, each as [`Partitions::scan_partitions`] would. The answer is `None`
+    /// Answers several scans in shared round trips, each as [`Store::scan_partitions`] would. The answer is `None`
     /// for a scan that needs more work than the others should wait for. The caller then has to make that scan alone.
     ///
     /// # Errors
@@ -458,18 +458,18 @@ pub trait Partitions: Send + Sync + 'static {
     ///
     /// A replica never makes the call fail. If a replica is absent, lags, or cannot be seen or proved to have the
     /// write, then [`Confirmation::confirmed`] is lower than the store's number of replicas, or lower than `replicas`.
-    /// A store that [syncs slowly](Partitions::syncs_slowly) takes a second, whatever `wait` returns.
+    /// A store that [syncs slowly](Store::syncs_slowly) takes a second, whatever `wait` returns.
     ///
     /// # Errors
     /// If the store cannot answer, or cannot tell whether the write is durable on the primary.
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError>;
 
-    /// Like [`Partitions::confirm`], for a caller that repeats the call about once a second. A store that syncs only
+    /// Like [`Store::confirm`], for a caller that repeats the call about once a second. A store that syncs only
     /// periodically may return the headers that the previous call has read. Those have been synced in the meantime, so
     /// the call need not wait for the next sync. The embedded store returns the headers of its last flush.
     ///
     /// # Errors
-    /// As for [`Partitions::confirm`], and if `is_closing` returns true while the call waits for a periodic sync.
+    /// As for [`Store::confirm`], and if `is_closing` returns true while the call waits for a periodic sync.
     fn confirm_routinely(
         &self,
         partitions: &[Partition],
@@ -480,7 +480,7 @@ pub trait Partitions: Send + Sync + 'static {
         self.confirm(partitions, replicas, wait)
     }
 
-    /// A message for the operator that says why the last [`Partitions::confirm`] could not prove its write durable on
+    /// A message for the operator that says why the last [`Store::confirm`] could not prove its write durable on
     /// some replica, and what to do. `None` if it could for all replicas that the primary knows of.
     fn why_unconfirmed(&self) -> Option<String> {
         None
@@ -507,7 +507,7 @@ pub trait Partitions: Send + Sync + 'static {
     /// for a while, and connections to that server would stay open, because they cause no error.
     fn reconnect(&self) {}
 
-    /// Whether the store syncs only periodically, as Redis does with `appendfsync everysec`. [`Partitions::confirm`]
+    /// Whether the store syncs only periodically, as Redis does with `appendfsync everysec`. [`Store::confirm`]
     /// then has to wait for the next sync.
     fn syncs_slowly(&self) -> bool {
         false
@@ -563,7 +563,7 @@ pub(super) fn without_prefix(mut page: Page, len: usize) -> Page {
 /// Waits until newly created partitions are on every replica. After a failover the feed can bring back lost rows, but
 /// it cannot bring back a lost partition.
 #[cfg(any(feature = "redis", feature = "postgres"))]
-pub(super) fn confirm_creation(store: &impl Partitions, partitions: &[Partition]) -> Result<(), StoreError> {
+pub(super) fn confirm_creation(store: &impl Store, partitions: &[Partition]) -> Result<(), StoreError> {
     let Confirmation { replicas, confirmed, .. } = store.confirm(partitions, 0, &|| super::socket::TIMEOUT)?;
     require_replicas(replicas::Counts { replicas, confirmed, why: store.why_unconfirmed() })
 }

@@ -88,7 +88,7 @@ pub struct PostgresStore {
     connections: Connections<Session>,
     logins: Arc<Logins<Address>>,
     location: Location,
-    /// The reason why some standby was not seen to sync the write of the last call of `Partitions::confirm`, as
+    /// The reason why some standby was not seen to sync the write of the last call of `Store::confirm`, as
     /// advice for the operator.
     why_unconfirmed: ArcSwapOption<String>,
 }

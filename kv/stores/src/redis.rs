@@ -80,11 +80,11 @@ const END: [u8; 9] = [0xff; 9];
 pub struct RedisStore {
     servers: Servers,
     location: Location,
-    /// The write that the last call of `Partitions::confirm_routinely` made, on a server that syncs only once a
+    /// The write that the last call of `Store::confirm_routinely` made, on a server that syncs only once a
     /// second. The next call proves that this write has been synced, and returns the headers as they were at this
     /// write.
     unproved: ArcSwapOption<UnprovedWrite>,
-    /// The message for `Partitions::why_unconfirmed`. Each wait for the replicas to have a write replaces it.
+    /// The message for `Store::why_unconfirmed`. Each wait for the replicas to have a write replaces it.
     why_unconfirmed: ArcSwapOption<String>,
     /// What this process knows of the partitions.
     chunks: Chunks,

@@ -7,7 +7,7 @@ use std::fs;
 use seriatim_stores::Durability;
 use seriatim_stores::fjall::FjallStore;
 use seriatim_stores::fjall::beside_log::{Verified, headers, previewed_headers};
-use seriatim_stores::partitions::Partitions;
+use seriatim_stores::partitions::Store;
 
 #[test]
 fn embedded_store_opens_or_is_refused_unchanged() {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use seriatim_kit::wait_until;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::store::partitions::Step;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{Durability, RedisStore, StoreError};
@@ -18,7 +18,7 @@ use crate::support::{Case, SHORTEN_BY};
 /// Each case meets a fault before its store calls with these numbers.
 const FAULT_BEFORE: [usize; 8] = [1, 2, 3, 5, 8, 16, 32, 64];
 
-fn cases<S: Partitions>() -> Vec<Case<S>> {
+fn cases<S: Store>() -> Vec<Case<S>> {
     [cleaning::cases(), counters::cases(), endings::cases(), isolation::cases(), model::cases(), stress::cases()]
         .concat()
 }
@@ -58,7 +58,7 @@ fn with_hook<S>(store: S, hook: impl FnMut(bool) + Send + 'static) -> Intercepte
 }
 
 /// Runs all cases so that they share each fault: each runs up to its next call in [`FAULT_BEFORE`] and waits there.
-fn run_with_faults<S: Partitions>(store: impl Fn(usize) -> S, mut fault: impl FnMut(usize)) {
+fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(usize)) {
     // `Some` carries the sender that resumes a waiting case; `None` is the end of a case.
     let (events, received) = mpsc::channel::<Option<mpsc::Sender<()>>>();
     let (mut waiting, mut threads) = (Vec::new(), Vec::new());

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::ops::ControlFlow;
 
 use seriatim_core::text::with_causes;
-use seriatim_kv::logged::rebuild::{self, Request};
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::rebuild::{self, Request};
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{AnyStore, Db};
 
 use crate::shared::bank::{Bank, Node};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Partition, Partitions, Position, Put, Query, Read, Scanned, Step, StoreScan, Wait,
+    Answer, Confirmation, Header, Partition, Store, Position, Put, Query, Read, Scanned, Step, StoreScan, Wait,
 };
 use seriatim_kv::{Db, Location, MemoryStore, Page, PageLimits, StoreError};
 use seriatim_net::{Embedded, FeedSettings};
@@ -87,11 +87,11 @@ impl Node {
         }
     }
 
-    pub fn call<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
+    pub fn call<T>(&self, call: impl FnOnce(&dyn Store) -> Result<T, StoreError>) -> Result<T, StoreError> {
         call(&*self.rows()?)
     }
 
-    pub fn write<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
+    pub fn write<T>(&self, call: impl FnOnce(&dyn Store) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let rival = self.0.rival.lock().unwrap().clone();
         call(&*rival.unwrap_or(self.rows()?))
     }
@@ -163,7 +163,7 @@ impl Node {
     }
 }
 
-impl Partitions for Node {
+impl Store for Node {
     fn location(&self) -> Location {
         Location::At(format!("{:p}", self.0))
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use seriatim_kv::core::CleanBound;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Coordinator, Error, StoreName, Table};
 
 use crate::support::{Harness, Op, steps};
@@ -27,11 +27,11 @@ fn name() -> StoreName {
     StoreName::new("purses").unwrap()
 }
 
-fn delete<S: Partitions>(harness: &Harness<S>, key: &[u8]) {
+fn delete<S: Store>(harness: &Harness<S>, key: &[u8]) {
     harness.db.run(|tx| tx.delete(&table(), key)).unwrap();
 }
 
-fn only_the_newest_old_version_is_kept(store: impl Partitions) {
+fn only_the_newest_old_version_is_kept(store: impl Store) {
     let harness = Harness::new(store);
     for value in 1..=5_u8 {
         harness.set(&table(), b"a", &[value]);
@@ -45,7 +45,7 @@ fn only_the_newest_old_version_is_kept(store: impl Partitions) {
     assert_eq!(harness.now(&Table::new("other"), b""), Some(vec![5]));
 }
 
-fn a_deleted_key_leaves_nothing_behind(store: impl Partitions) {
+fn a_deleted_key_leaves_nothing_behind(store: impl Store) {
     let harness = Harness::new(store);
     harness.set(&table(), b"a", b"1");
     harness.set(&table(), b"b", b"1");
@@ -55,7 +55,7 @@ fn a_deleted_key_leaves_nothing_behind(store: impl Partitions) {
     assert_eq!((harness.versions(), harness.now(&table(), b"a")), (1, None));
 }
 
-fn an_older_reader_keeps_what_it_needs(store: impl Partitions) {
+fn an_older_reader_keeps_what_it_needs(store: impl Store) {
     let harness = Harness::new(store);
     harness.set(&table(), b"a", b"1");
     harness.set(&table(), b"gone", b"1");
@@ -75,7 +75,7 @@ fn an_older_reader_keeps_what_it_needs(store: impl Partitions) {
     assert_eq!(harness.versions(), 1);
 }
 
-fn an_open_transaction_holds_back_what_it_may_need(store: impl Partitions) {
+fn an_open_transaction_holds_back_what_it_may_need(store: impl Store) {
     let harness = Harness::new(store);
     harness.set(&table(), b"a", b"1");
     harness
@@ -95,7 +95,7 @@ fn an_open_transaction_holds_back_what_it_may_need(store: impl Partitions) {
     assert_eq!((cleaned.outdated, harness.sequencer.invalid()), (1, vec![]), "{cleaned:?}");
 }
 
-fn interrupted_cleaning_can_be_repeated(store: impl Partitions) {
+fn interrupted_cleaning_can_be_repeated(store: impl Store) {
     let harness = Harness::new(store);
     let expected = |harness: &Harness<_>| {
         assert_eq!(harness.now(&table(), b"a").as_deref(), Some(&b"2"[..]));
@@ -124,7 +124,7 @@ fn interrupted_cleaning_can_be_repeated(store: impl Partitions) {
     }
 }
 
-fn uncleaned_store_keeps_transactions_invalid(store: impl Partitions) {
+fn uncleaned_store_keeps_transactions_invalid(store: impl Store) {
     let harness = Harness::new(store);
     let other = StoreName::new("other").unwrap();
     assert!(harness.sequencer.register_store(&other).unwrap());
@@ -136,7 +136,7 @@ fn uncleaned_store_keeps_transactions_invalid(store: impl Partitions) {
     assert_eq!(harness.sequencer.invalid(), []);
 }
 
-fn a_row_with_very_many_versions_is_cleaned_to_its_end(store: impl Partitions) {
+fn a_row_with_very_many_versions_is_cleaned_to_its_end(store: impl Store) {
     let harness = Harness::new(store);
     let (values, keys) = (steps(200), steps(300));
     for value in 0..values {
@@ -151,7 +151,7 @@ fn a_row_with_very_many_versions_is_cleaned_to_its_end(store: impl Partitions) {
     assert_eq!(harness.now(&table(), b"a"), Some((values - 1).to_le_bytes().to_vec()));
 }
 
-fn expired_values_are_removed(store: impl Partitions) {
+fn expired_values_are_removed(store: impl Store) {
     let harness = Harness::new(store);
     let passing = Table::new("passing").with_time_to_live(Duration::from_secs(3_600));
     harness.set(&passing, b"a", b"1");

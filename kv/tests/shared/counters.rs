@@ -1,6 +1,6 @@
 //! Counters on every store: conflicts, folds and totals. `counter_model.rs` interleaves them at random.
 
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Error, Isolation, RunOptions, StoreName, Table, Tx};
 
 use crate::support::{CommitFault, Harness, Op, once};
@@ -35,7 +35,7 @@ pub fn clean(db: &Db) -> Result<seriatim_kv::Cleaned, Error> {
     db.clean(&StoreName::new("store").unwrap())
 }
 
-fn only_adds_pass_each_other(store: impl Partitions) {
+fn only_adds_pass_each_other(store: impl Store) {
     type Work = fn(&mut Tx<'_>) -> Result<(), Error>;
     let blind: Work = |tx| tx.add(&table(), b"n", 1);
     let read: Work = |tx| tx.counter(&table(), b"n").and_then(|_| tx.add(&table(), b"other", 1));
@@ -67,7 +67,7 @@ fn only_adds_pass_each_other(store: impl Partitions) {
     assert!(!loses(Isolation::Serializable, blind, blind));
 }
 
-fn own_adds_writes_and_savepoints_combine(store: impl Partitions) {
+fn own_adds_writes_and_savepoints_combine(store: impl Store) {
     let Harness { db, .. } = Harness::new(store);
     add(&db, b"n", 10);
     let seen = db.run(|tx| {
@@ -87,7 +87,7 @@ fn own_adds_writes_and_savepoints_combine(store: impl Partitions) {
     assert_eq!(now(&db), i64::MAX);
 }
 
-fn sum_beyond_64_bits_fails_reads_until_it_is_back(store: impl Partitions) {
+fn sum_beyond_64_bits_fails_reads_until_it_is_back(store: impl Store) {
     let harness = Harness::new(store);
     let db = &harness.db;
     let is_refused = |read: Result<(), Error>| matches!(read, Err(Error::CounterOutOfRange { key, .. }) if key == b"n");
@@ -119,7 +119,7 @@ fn sum_beyond_64_bits_fails_reads_until_it_is_back(store: impl Partitions) {
     assert_eq!(now(db), 7);
 }
 
-fn scan_finds_keys_with_adds_versions_or_both(store: impl Partitions) {
+fn scan_finds_keys_with_adds_versions_or_both(store: impl Store) {
     let Harness { db, .. } = Harness::new(store);
     let key = |number: u16| number.to_be_bytes();
     db.run(|tx| (0..600).step_by(2).try_for_each(|number| tx.put(&table(), &key(number), &2_i64.to_be_bytes())))
@@ -144,7 +144,7 @@ fn scan_finds_keys_with_adds_versions_or_both(store: impl Partitions) {
     assert_eq!(found, expected.collect::<Vec<_>>());
 }
 
-fn cleaning_folds_adds_and_keeps_the_value(store: impl Partitions) {
+fn cleaning_folds_adds_and_keeps_the_value(store: impl Store) {
     let harness = Harness::new(store);
     let db = &harness.db;
     (0..40).for_each(|_| add(db, b"n", 1));
@@ -162,7 +162,7 @@ fn cleaning_folds_adds_and_keeps_the_value(store: impl Partitions) {
     assert_eq!((now(db), harness.versions()), (42, 1));
 }
 
-fn failed_fold_keeps_the_value(store: impl Partitions) {
+fn failed_fold_keeps_the_value(store: impl Store) {
     let harness = Harness::new(store);
     harness.db.run(|tx| put(tx, 5)).unwrap();
     (0..3).for_each(|_| add(&harness.db, b"n", 1));
@@ -180,7 +180,7 @@ fn failed_fold_keeps_the_value(store: impl Partitions) {
     assert_eq!((now(&harness.db), harness.versions()), (8, 1));
 }
 
-fn deleted_counter_stays_deleted_after_cleaning(store: impl Partitions) {
+fn deleted_counter_stays_deleted_after_cleaning(store: impl Store) {
     let harness = Harness::new(store);
     add(&harness.db, b"n", 7);
     harness.db.run(|tx| tx.delete(&table(), b"n")).unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::{CommitFault, Harness, last_error, once};
 use seriatim_kv::core::Status;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Error, KEY_BYTES_MAX, Outcome, RetryPolicy, RunOptions, Table, Tx, VALUE_BYTES_MAX};
 
 crate::on_every_store!(
@@ -30,7 +30,7 @@ fn put_two(tx: &mut Tx<'_>) -> Result<(), Error> {
     tx.put(&table(), b"b", b"new")
 }
 
-fn an_error_in_the_closure_aborts_and_writes_nothing(store: impl Partitions) {
+fn an_error_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
     let harness = Harness::new(store);
     let failed: Result<(), Error> = harness.db.run(|tx| {
         put_two(tx)?;
@@ -43,7 +43,7 @@ fn an_error_in_the_closure_aborts_and_writes_nothing(store: impl Partitions) {
     assert_eq!(harness.store.take_ops(), []);
 }
 
-fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Partitions) {
+fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
     let harness = Harness::new(store);
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         harness.db.run(|tx| -> Result<(), Error> {
@@ -58,7 +58,7 @@ fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Partitions) {
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
-fn a_commit_that_was_not_sent_is_run_again(store: impl Partitions) {
+fn a_commit_that_was_not_sent_is_run_again(store: impl Store) {
     let harness = Harness::new(store);
     harness.sequencer.script().faults.push_back(CommitFault::NotSent);
     let done = harness.db.run_with(RunOptions::default(), put_two).unwrap();
@@ -66,7 +66,7 @@ fn a_commit_that_was_not_sent_is_run_again(store: impl Partitions) {
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
-fn a_lost_reply_is_settled_as_committed(store: impl Partitions) {
+fn a_lost_reply_is_settled_as_committed(store: impl Store) {
     let harness = Harness::new(store);
     harness.sequencer.script().faults.push_back(CommitFault::ReplyLost);
     let retry = RetryPolicy { settle_for: Duration::MAX, ..RetryPolicy::once() };
@@ -76,7 +76,7 @@ fn a_lost_reply_is_settled_as_committed(store: impl Partitions) {
     assert_eq!(harness.now(&table(), b"b").as_deref(), Some(&b"new"[..]));
 }
 
-fn a_lost_request_is_settled_as_invalid_and_run_again(store: impl Partitions) {
+fn a_lost_request_is_settled_as_invalid_and_run_again(store: impl Store) {
     let harness = Harness::new(store);
     harness.sequencer.script().faults.push_back(CommitFault::RequestLost);
     let done = harness.db.run_with(RunOptions::default(), put_two).unwrap();
@@ -84,7 +84,7 @@ fn a_lost_request_is_settled_as_invalid_and_run_again(store: impl Partitions) {
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0), "the invalid attempt was cleaned up");
 }
 
-fn a_lost_refusal_is_run_again(store: impl Partitions) {
+fn a_lost_refusal_is_run_again(store: impl Store) {
     let harness = Harness::new(store);
     harness.sequencer.script().faults.push_back(CommitFault::ReplyLost);
     let mut first = true;
@@ -99,7 +99,7 @@ fn a_lost_refusal_is_run_again(store: impl Partitions) {
     assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
-fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Partitions) {
+fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Store) {
     let harness = Harness::new(store);
     let db = &harness.db;
     harness.sequencer.script().disconnects_after_commit = true;
@@ -115,7 +115,7 @@ fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Partitions) {
     }
 }
 
-fn abort_by_another_client_writes_nothing(store: impl Partitions) {
+fn abort_by_another_client_writes_nothing(store: impl Store) {
     let harness = Harness::new(store);
     let sequencer = harness.sequencer.clone();
     harness.sequencer.script().before_commit =
@@ -124,14 +124,14 @@ fn abort_by_another_client_writes_nothing(store: impl Partitions) {
     assert_eq!(harness.versions(), 0);
 }
 
-fn a_deadline_that_passed_stops_the_writes(store: impl Partitions) {
+fn a_deadline_that_passed_stops_the_writes(store: impl Store) {
     let harness = Harness::new(store);
     let options = RunOptions { timeout_ms: Some(0), ..once() };
     assert!(matches!(last_error(harness.db.run_with(options, put_two)), Error::Refused(_)));
     assert_eq!((harness.store.take_ops(), harness.sequencer.last_status()), (vec![], Status::Aborted));
 }
 
-fn retries_are_bounded(store: impl Partitions) {
+fn retries_are_bounded(store: impl Store) {
     let harness = Harness::new(store);
     let retry = RetryPolicy { attempts_max: 5, pause_first: Duration::ZERO, ..RetryPolicy::default() };
     let mut runs = 0;
@@ -145,7 +145,7 @@ fn retries_are_bounded(store: impl Partitions) {
     assert_eq!((runs, harness.versions(), harness.sequencer.unended().len()), (5, 0, 0));
 }
 
-fn oversized_write_fails_and_transaction_continues(store: impl Partitions) {
+fn oversized_write_fails_and_transaction_continues(store: impl Store) {
     let row_bytes_max = store.row_bytes_max();
     let harness = Harness::new(store);
     let table = table();

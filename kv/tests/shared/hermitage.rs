@@ -3,7 +3,7 @@
 //! Each case starts with the rows `1` = 10 and `2` = 20. A transaction that runs inside the closure of another overlaps it,
 //! and commits first.
 
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Error, Table, Tx};
 
 use crate::support::{Harness, once};
@@ -50,7 +50,7 @@ impl Case<'_> {
 /// Runs an anomaly's transactions, and asserts what they read and which of them commit.
 type Interleaving = fn(&Case<'_>);
 
-fn default_options_prevent_the_anomalies_of_hermitage(store: impl Partitions) {
+fn default_options_prevent_the_anomalies_of_hermitage(store: impl Store) {
     let harness = Harness::new(store);
     let cases: [(&str, Interleaving, &[u8]); 10] = [
         ("G0", write_cycle, &[12, 22]),

@@ -7,7 +7,7 @@ use super::skew;
 use crate::support::open::OpenTx;
 use crate::support::{CommitFault, Harness, last_error, number, once};
 use seriatim_kv::core::{Status, WritePointer};
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Error, Isolation, RunOptions, Table};
 
 crate::on_every_store!(
@@ -28,7 +28,7 @@ crate::on_every_store!(
     a_deletion_that_does_not_commit_leaves_the_value,
 );
 
-fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Partitions) {
+fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("counters");
     let add = |db: &Db, amount: u64| {
@@ -51,7 +51,7 @@ fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Partitions) {
     assert_eq!(harness.sequencer.unended().len(), 0);
 }
 
-fn a_conflict_names_table_key_and_winner(store: impl Partitions) {
+fn a_conflict_names_table_key_and_winner(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     let winner = Cell::new(WritePointer(0));
@@ -69,15 +69,15 @@ fn a_conflict_names_table_key_and_winner(store: impl Partitions) {
     assert_eq!((table.as_str(), key.as_slice(), named), ("t", &b"k\0"[..], Some(winner.get())));
 }
 
-fn write_skew_is_possible_under_snapshot_isolation(store: impl Partitions) {
+fn write_skew_is_possible_under_snapshot_isolation(store: impl Store) {
     skew::key_write_skew_commits_under_snapshot(&Harness::new(store).db);
 }
 
-fn write_skew_is_refused_where_both_are_serializable(store: impl Partitions) {
+fn write_skew_is_refused_where_both_are_serializable(store: impl Store) {
     skew::key_write_skew_is_refused_if_serializable(&Harness::new(store).db);
 }
 
-fn scan_conflicts_with_the_insert_of_any_writer(store: impl Partitions) {
+fn scan_conflicts_with_the_insert_of_any_writer(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     let (options, of_writer) = (once(), skew::options(Isolation::Snapshot));
@@ -97,7 +97,7 @@ fn scan_conflicts_with_the_insert_of_any_writer(store: impl Partitions) {
     assert_eq!(harness.now(&table, b"own"), Some(vec![1]));
 }
 
-fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Partitions) {
+fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"theirs", b"1");
@@ -117,7 +117,7 @@ fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Partitions) {
     assert_eq!(harness.now(&table, b"mine"), None);
 }
 
-fn a_scan_merges_own_writes_and_the_snapshot(store: impl Partitions) {
+fn a_scan_merges_own_writes_and_the_snapshot(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     for key in ["b", "d", "f", "h"] {
@@ -152,7 +152,7 @@ fn a_scan_merges_own_writes_and_the_snapshot(store: impl Partitions) {
     );
 }
 
-fn view_is_stable_during_commits(store: impl Partitions) {
+fn view_is_stable_during_commits(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     for n in 0..600_u32 {
@@ -175,7 +175,7 @@ fn view_is_stable_during_commits(store: impl Partitions) {
     assert_eq!(seen + scan.count(), 600);
 }
 
-fn a_newest_version_is_found_below_many_excluded_ones(store: impl Partitions) {
+fn a_newest_version_is_found_below_many_excluded_ones(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"a", b"good");
@@ -193,7 +193,7 @@ fn a_newest_version_is_found_below_many_excluded_ones(store: impl Partitions) {
     assert_eq!(scanned, [b"good", b"good", b"good"]);
 }
 
-fn reads_skip_invalid_and_open_versions(store: impl Partitions) {
+fn reads_skip_invalid_and_open_versions(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"k", b"first");
@@ -210,7 +210,7 @@ fn reads_skip_invalid_and_open_versions(store: impl Partitions) {
     assert_eq!(view.scan(&table, ..).unwrap().next().unwrap().unwrap().value, b"first");
 }
 
-fn a_deletion_that_does_not_commit_leaves_the_value(store: impl Partitions) {
+fn a_deletion_that_does_not_commit_leaves_the_value(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"k", b"kept");
@@ -224,7 +224,7 @@ fn a_deletion_that_does_not_commit_leaves_the_value(store: impl Partitions) {
     assert_eq!(harness.now(&table, b"k").as_deref(), Some(&b"kept"[..]));
 }
 
-fn a_transaction_that_wrote_nothing_commits_nothing(store: impl Partitions) {
+fn a_transaction_that_wrote_nothing_commits_nothing(store: impl Store) {
     let harness = Harness::new(store);
     let done = harness.db.run_with(RunOptions::default(), |tx| tx.get(&Table::new("t"), b"k")).unwrap();
     assert_eq!((done.value, done.csn), (None, None));
@@ -232,7 +232,7 @@ fn a_transaction_that_wrote_nothing_commits_nothing(store: impl Partitions) {
     assert_eq!(harness.store.take_ops(), []);
 }
 
-fn two_tables_commit_together(store: impl Partitions) {
+fn two_tables_commit_together(store: impl Store) {
     let harness = Harness::new(store);
     let (first, second) = (harness.db.table("first"), harness.db.table("second"));
     let done = harness.db.run_with(once(), |tx| {
@@ -247,7 +247,7 @@ fn two_tables_commit_together(store: impl Partitions) {
     assert_eq!(view.entry(&first, b"k").unwrap().unwrap().version, view.entry(&second, b"k").unwrap().unwrap().version);
 }
 
-fn rollback_to_checkpoint_restores_writes(store: impl Partitions) {
+fn rollback_to_checkpoint_restores_writes(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"kept", b"1");
@@ -276,7 +276,7 @@ fn rollback_to_checkpoint_restores_writes(store: impl Partitions) {
     assert_eq!(values, [Some(b"1+".to_vec()), None, None, Some(b"5".to_vec())]);
 }
 
-fn value_expires_after_time_to_live(store: impl Partitions) {
+fn value_expires_after_time_to_live(store: impl Store) {
     let harness = Harness::new(store);
     let passing = Table::new("t").with_time_to_live(Duration::from_millis(2_500));
     harness.set(&passing, b"k", b"old");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
-use seriatim_kv::store::partitions::{Partition, Partitions, Put, Query, Read, Step};
+use seriatim_kv::store::partitions::{Partition, Store, Put, Query, Read, Step};
 use seriatim_kv::{PageLimits, Row, Table};
 
 use super::observer::{HOUR, Observer, tag_of};
@@ -12,7 +12,7 @@ use super::observer::{HOUR, Observer, tag_of};
 crate::tests_of_cases!(search_removes_only_the_rows_of_ended_generations);
 
 /// The rows of all generations in both partitions, with their records of expiring versions and their horizons.
-fn rows_of_generations(store: &dyn Partitions) -> Vec<(Partition, Row)> {
+fn rows_of_generations(store: &dyn Store) -> Vec<(Partition, Row)> {
     let mut rows = Vec::new();
     for partition in 0..2 {
         let mut next = Some(Vec::new());
@@ -28,7 +28,7 @@ fn rows_of_generations(store: &dyn Partitions) -> Vec<(Partition, Row)> {
     rows
 }
 
-fn put_back(store: &dyn Partitions, partition: Partition, Row { row, versions }: &Row) {
+fn put_back(store: &dyn Store, partition: Partition, Row { row, versions }: &Row) {
     let header = store.read(&[Read { partition, query: Query::Header }]).unwrap()[0].header.unwrap();
     let newest = &versions.newest[0];
     let step = Step {
@@ -44,7 +44,7 @@ fn put_back(store: &dyn Partitions, partition: Partition, Row { row, versions }:
     store.apply(&[step]).unwrap();
 }
 
-fn search_removes_only_the_rows_of_ended_generations(store: impl Partitions) {
+fn search_removes_only_the_rows_of_ended_generations(store: impl Store) {
     let (observer, db) = Observer::start_on(Arc::new(store));
     let visits = Table::new("visits").with_adds();
     let sessions = Table::new("sessions").with_time_to_live(Duration::from_secs(HOUR));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Error, Scan, StoreName, Table, View};
 
 use crate::support::{CommitFault, Harness, Op, once, steps};
@@ -38,16 +38,16 @@ fn collect(scan: Scan<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     scan.map(|entry| entry.unwrap()).map(|entry| (entry.key, entry.value)).collect()
 }
 
-fn every_view_agrees_with_the_model(store: impl Partitions) {
+fn every_view_agrees_with_the_model(store: impl Store) {
     views_agree(store, false);
 }
 
-fn every_view_agrees_with_the_model_while_the_store_is_cleaned(store: impl Partitions) {
+fn every_view_agrees_with_the_model_while_the_store_is_cleaned(store: impl Store) {
     views_agree(store, true);
 }
 
 /// Runs a cleaning pass, with a fault in half of the calls.
-fn clean(harness: &Harness<impl Partitions>, random: &mut fastrand::Rng) {
+fn clean(harness: &Harness<impl Store>, random: &mut fastrand::Rng) {
     let name = StoreName::new("model").unwrap();
     match random.u8(0..6) {
         0 => harness.store.fail_from(Op::Write, random.usize(1..4), random.bool()),
@@ -63,7 +63,7 @@ fn clean(harness: &Harness<impl Partitions>, random: &mut fastrand::Rng) {
     }
 }
 
-fn views_agree(store: impl Partitions, cleans: bool) {
+fn views_agree(store: impl Store, cleans: bool) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let mut random = fastrand::Rng::with_seed(seed);

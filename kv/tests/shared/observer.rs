@@ -9,9 +9,9 @@ use seriatim_core::{
     BeginOptions, ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, Snapshot, Status,
     StoreName, WritePointer,
 };
-use seriatim_kv::logged::{Io, Logged, Settings, ready};
+use seriatim_kv::replication::{Io, Replicator, Settings, ready};
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    Answer, Confirmation, Header, Partition, Store, Read, Scanned, Step, StoreScan,
 };
 use seriatim_kv::{Begun, Coordinator, Db, Error, StoreError, Table, TransportError};
 
@@ -54,15 +54,15 @@ pub struct Observer<S = Node> {
 }
 
 impl Observer {
-    pub fn start() -> (Observer, Logged) {
+    pub fn start() -> (Observer, Replicator) {
         let node = Node::default();
         node.stop_appliers();
         Observer::start_on(node)
     }
 }
 
-impl<S: Partitions + Clone> Observer<S> {
-    pub fn start_on(node: S) -> (Observer<S>, Logged) {
+impl<S: Store + Clone> Observer<S> {
+    pub fn start_on(node: S) -> (Observer<S>, Replicator) {
         let observer = Observer {
             sequencer: Arc::default(),
             node,
@@ -79,11 +79,11 @@ impl<S: Partitions + Clone> Observer<S> {
             before_record_goes: Hook::default(),
         };
         observer.other_process().init_logged_with(2).unwrap();
-        let opened = ready(Logged::open(&observer, &[name("a")], None, Settings::default()));
+        let opened = ready(Replicator::open(&observer, &[name("a")], None, Settings::default()));
         (observer, opened.unwrap().unwrap())
     }
 
-    pub fn store(&self) -> &dyn Partitions {
+    pub fn store(&self) -> &dyn Store {
         &self.node
     }
 
@@ -93,7 +93,7 @@ impl<S: Partitions + Clone> Observer<S> {
     }
 
     /// Takes a turn every 10 s for this long, and returns the calls that read from the store.
-    pub fn maintain_for(&self, db: &Logged, seconds: u64) -> Vec<Vec<Read>> {
+    pub fn maintain_for(&self, db: &Replicator, seconds: u64) -> Vec<Vec<Read>> {
         self.calls.take();
         for _ in 0..seconds / 10 {
             self.now.set(self.now.get() + Duration::from_secs(10));
@@ -109,7 +109,7 @@ impl<S: Partitions + Clone> Observer<S> {
     }
 }
 
-impl<S: Partitions + Clone> Io for Observer<S> {
+impl<S: Store + Clone> Io for Observer<S> {
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
         let reply = Coordinator::feed(&*self.sequencer, request)?;
         if let FeedReply::Page(page) = &reply {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::{Db, PageLimits, StoreName, Table, Versions};
 
@@ -21,7 +21,7 @@ fn bytes(row: &[u8], versions: &Versions) -> usize {
     versions.newest.iter().map(|version| row.len() + version.value.as_ref().map_or(0, Vec::len)).sum()
 }
 
-fn scan_of_all_partitions_fetches_large_values_one_by_one(store: impl Partitions) {
+fn scan_of_all_partitions_fetches_large_values_one_by_one(store: impl Store) {
     let (store, table, length) = (Arc::new(store), Table::new("t"), |key: u8| [MIB + 1, MIB / 3, 9][key as usize % 3]);
     let sequencer = crate::support::serving::embedded();
     let open = || Db::new(Arc::clone(&store), sequencer.clone());
@@ -51,7 +51,7 @@ fn scan_of_all_partitions_fetches_large_values_one_by_one(store: impl Partitions
     assert!(found.eq((0..9).map(|key| (key, length(key)))));
 }
 
-fn large_values_are_read_copied_and_cleaned(store: impl Partitions) {
+fn large_values_are_read_copied_and_cleaned(store: impl Store) {
     let (harness, table) = (Harness::new(store), Table::new("t"));
     let (db, value) = (&harness.db, |fill: u8| vec![fill; 600_000]);
     db.run(|tx| (0..3).try_for_each(|key| tx.put(&table, &[key], &value(9)))).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use seriatim_kv::core::feed::Timeline;
 use seriatim_kv::core::{CommitNumber, WritePointer};
 use seriatim_kv::store::partitions::{
-    Header, Order, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Scanned, Step, StoreScan,
+    Header, Order, Partition, Store, Position, Put, Query, Reach, Read, Removal, Scanned, Step, StoreScan,
     scan_each_partition,
 };
 use seriatim_kv::{MemoryStore, Page, PageLimits, VALUE_BYTES_MAX};
@@ -45,7 +45,7 @@ pub fn header(csn: u64) -> Header {
 }
 
 /// Creates the [`PARTITIONS`].
-pub fn create(store: &impl Partitions) -> &dyn Partitions {
+pub fn create(store: &impl Store) -> &dyn Store {
     assert_eq!(store.create(b"manifest", &PARTITIONS, header(0)).unwrap(), b"manifest");
     store
 }
@@ -78,12 +78,12 @@ pub fn entry(csn: u64) -> [Step<'static>; 1] {
     [step(csn - 1, csn, &[put(b"row", csn, Some(b"value"))], &[])]
 }
 
-pub fn header_of(partitions: &dyn Partitions, partition: Partition) -> Option<Header> {
+pub fn header_of(partitions: &dyn Store, partition: Partition) -> Option<Header> {
     partitions.read(&[Read { partition, query: Query::Header }]).unwrap()[0].header
 }
 
 /// The versions in partition 0.
-pub fn pointers(partitions: &dyn Partitions) -> Vec<u64> {
+pub fn pointers(partitions: &dyn Store) -> Vec<u64> {
     walk(partitions, 0, WritePointer::MAX, PageLimits::default()).iter().map(|stored| stored.1).collect()
 }
 
@@ -109,7 +109,7 @@ pub fn whole_scan(partitions: &[Partition]) -> StoreScan<'_> {
 
 /// The newest version of each row in all pages of an ascending scan. Checks that a descending scan finds the same,
 /// also if the scan is made of reads of single partitions.
-pub fn newest_versions(partitions: &dyn Partitions, scan: StoreScan<'_>) -> Vec<Stored> {
+pub fn newest_versions(partitions: &dyn Store, scan: StoreScan<'_>) -> Vec<Stored> {
     let whole = |scan: &StoreScan<'_>| partitions.scan_partitions(scan).unwrap();
     let by_partition = |scan: &StoreScan<'_>| scan_each_partition(scan, |reads| partitions.read(reads)).unwrap();
     let ascending = all_pages(partitions, scan, whole);
@@ -124,7 +124,7 @@ pub fn newest_versions(partitions: &dyn Partitions, scan: StoreScan<'_>) -> Vec<
 /// The newest version of each row in all pages that `page_of` returns for a scan. Checks the limits, the bounds and the
 /// headers of each page on the way.
 fn all_pages(
-    partitions: &dyn Partitions,
+    partitions: &dyn Store,
     scan: StoreScan<'_>,
     page_of: impl Fn(&StoreScan<'_>) -> Scanned,
 ) -> Vec<Stored> {
@@ -149,7 +149,7 @@ fn all_pages(
 }
 
 /// Every version up to a pointer. Checks the limits of each page on the way.
-fn walk(partitions: &dyn Partitions, partition: Partition, at_most: WritePointer, limits: PageLimits) -> Vec<Stored> {
+fn walk(partitions: &dyn Store, partition: Partition, at_most: WritePointer, limits: PageLimits) -> Vec<Stored> {
     let read = |query| {
         let page = partitions.read(&[Read { partition, query }]).unwrap().remove(0).page;
         let sizes = sizes_in(&page, limits);
@@ -173,7 +173,7 @@ fn walk(partitions: &dyn Partitions, partition: Partition, at_most: WritePointer
     all
 }
 
-fn steps_follow_their_rules(store: impl Partitions) {
+fn steps_follow_their_rules(store: impl Store) {
     let partitions = create(&store);
     let check = |step: Step<'_>, after: Header, versions: &[u64]| {
         assert_eq!(partitions.apply(std::slice::from_ref(&step)).unwrap(), [Some(after)], "{step:?}");
@@ -207,7 +207,7 @@ fn steps_follow_their_rules(store: impl Partitions) {
     assert!(partitions.apply(&[]).unwrap().is_empty() && partitions.read(&[]).unwrap().is_empty());
 }
 
-pub fn random_steps_match_the_model(store: impl Partitions) {
+pub fn random_steps_match_the_model(store: impl Store) {
     const ROWS: [&[u8]; 5] = [b"\0\0", b"a\0\x01", b"a\0\xff", b"\xff\xff\xff\xff\xff\xff\xff\xffg", b"[z"];
     const NUMBERS: [Partition; 4] = [0, 1, Partition::MAX, 7];
     const RESERVED_ROW: usize = 3;
@@ -311,7 +311,7 @@ pub fn random_steps_match_the_model(store: impl Partitions) {
     assert_eq!((found.headers, found.confirmed), (expected.headers, found.replicas));
 }
 
-fn creation_is_once(store: impl Partitions) {
+fn creation_is_once(store: impl Store) {
     let (partitions, start) = (&store, Barrier::new(3));
     assert_eq!((partitions.manifest().unwrap(), header_of(partitions, 0)), (None, None));
     assert_eq!(partitions.apply(&entry(1)).unwrap(), [None]);
@@ -327,7 +327,7 @@ fn creation_is_once(store: impl Partitions) {
     }
 }
 
-fn long_rows_count_towards_a_page(store: impl Partitions) {
+fn long_rows_count_towards_a_page(store: impl Store) {
     let rows: Vec<_> = (0..500_u16).map(|number| [&[b'k'; 2_500][..], &number.to_be_bytes()].concat()).collect();
     let puts = Vec::from_iter(rows.iter().map(|row| put(row, 1, Some(b""))));
     create(&store).apply(&[step(0, 1, &puts, &[])]).unwrap();
@@ -335,7 +335,7 @@ fn long_rows_count_towards_a_page(store: impl Partitions) {
     assert!(found.into_iter().map(|stored| stored.0).eq(rows));
 }
 
-fn pages_are_bounded_and_miss_no_version(store: impl Partitions) {
+fn pages_are_bounded_and_miss_no_version(store: impl Store) {
     let (partitions, bytes) = (create(&store), vec![7; VALUE_BYTES_MAX]);
     // The lengths of each row's values, oldest first.
     let lengths: [&[usize]; 5] = [&[300_000; 6], &[5, 1 << 20, 0, 5], &[9; 20], &[600_000], &[VALUE_BYTES_MAX, 1]];
@@ -359,7 +359,7 @@ fn pages_are_bounded_and_miss_no_version(store: impl Partitions) {
 /// The longest row that every store takes.
 const LONG_ROW_BYTES: usize = 2_600;
 
-fn hot_row_is_read_and_cleared_at_any_version(store: impl Partitions) {
+fn hot_row_is_read_and_cleared_at_any_version(store: impl Store) {
     let partitions = create(&store);
     let puts: Vec<_> = (1..=3_000).map(|version| put(b"row", version, Some(b"value"))).collect();
     partitions.apply(&[step(0, 1, &puts, &[])]).unwrap();
@@ -375,7 +375,7 @@ fn hot_row_is_read_and_cleared_at_any_version(store: impl Partitions) {
 }
 
 /// Each step replaces the only version of two rows. The appliers name the partitions in opposite orders.
-pub fn concurrent_appliers_keep_reads_atomic(store: impl Partitions) {
+pub fn concurrent_appliers_keep_reads_atomic(store: impl Store) {
     const LAST: u64 = 100;
     const ROWS: [[&[u8]; 2]; 2] = [[b"a", b"b"], [b"c", b"d"]];
     let partitions = create(&store);
@@ -440,11 +440,11 @@ pub fn overwrite<'a>(from: u64, to: u64, overwrites: &[Put<'a>]) -> Step<'a> {
     Step { overwrites: overwrites.into(), ..step(from, to, &[], &[]) }
 }
 
-fn all_versions(partitions: &dyn Partitions, partition: Partition) -> Vec<Stored> {
+fn all_versions(partitions: &dyn Store, partition: Partition) -> Vec<Stored> {
     walk(partitions, partition, WritePointer::MAX, PageLimits::default())
 }
 
-fn overwrites_follow_their_rules(store: impl Partitions) {
+fn overwrites_follow_their_rules(store: impl Store) {
     let partitions = create(&store);
     let check = |step: Step<'_>, csn: u64, versions: &[u64]| {
         assert_eq!(partitions.apply(std::slice::from_ref(&step)).unwrap(), [Some(header(csn))], "{step:?}");
@@ -481,7 +481,7 @@ fn overwrites_follow_their_rules(store: impl Partitions) {
     assert_eq!((header_of(partitions, 0), pointers(partitions)), (Some(header(11)), vec![11]));
 }
 
-fn row_read_honours_its_limit_beyond_the_newest(store: impl Partitions) {
+fn row_read_honours_its_limit_beyond_the_newest(store: impl Store) {
     let partitions = create(&store);
     let puts = Vec::from_iter((1..=9).map(|version| put(b"row", version, Some(b"value"))));
     partitions.apply(&[step(0, 1, &puts, &[])]).unwrap();
@@ -496,7 +496,7 @@ fn row_read_honours_its_limit_beyond_the_newest(store: impl Partitions) {
     assert_eq!(read(8, 3), [8, 7, 6]);
 }
 
-fn reads_pass_over_many_rows_of_other_partitions(store: impl Partitions) {
+fn reads_pass_over_many_rows_of_other_partitions(store: impl Store) {
     let partitions = create(&store);
     let others = Vec::from_iter((0..5_000_u16).map(|number| [&b"m"[..], &number.to_be_bytes()].concat()));
     let others = Vec::from_iter(others.iter().map(|row| put(row, 1, Some(b""))));

@@ -5,7 +5,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Error, Scan, Table, Tx, View};
 
 use crate::support::{Sequencer, once};
@@ -25,7 +25,7 @@ pub struct Site<S> {
     pub sequencer: Arc<Sequencer>,
 }
 
-impl<S: Partitions> Site<S> {
+impl<S: Store> Site<S> {
     pub fn new(store: S) -> Site<S> {
         let site = Site { store: Arc::new(store), sequencer: Arc::default() };
         site.open().init_logged_with(3).unwrap();
@@ -100,7 +100,7 @@ fn write(tx: &mut Tx<'_>, table: &Table, model: &mut Model, random: &mut fastran
 }
 
 /// One reader keeps its cache of ranges, which scans in both directions fill, and the other has no cache.
-fn ranges_agree_with_a_model(store: impl Partitions) {
+fn ranges_agree_with_a_model(store: impl Store) {
     let site = Site::new(store);
     // `Site::view` keeps the versions of each view. The age of a view would only measure the speed of the machine.
     site.sequencer.script().snapshot_age = Some(DAY);
@@ -145,7 +145,7 @@ fn ranges_agree_with_a_model(store: impl Partitions) {
 }
 
 /// The values exceed a partition's share of a page, a whole page, and what the cache takes.
-fn large_values_come_in_reverse(store: impl Partitions) {
+fn large_values_come_in_reverse(store: impl Store) {
     let site = Site::new(store);
     let lengths = [3 << 20, 1, 400_000, 400_000, 0, 1_200_000, 9, 9, 200_000, 2 << 20, 5];
     let (db, table) = (site.open(), Table::new("t"));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use seriatim_kv::logged::rebuild::{self, Rebuilt, Request};
+use seriatim_kv::rebuild::{self, Rebuilt, Request};
 use seriatim_kv::{Db, Error, Table};
 
 pub fn tables() -> [Table; 3] {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Error, RetryPolicy, RunOptions, Table};
 
 use crate::support::{Harness, number, steps};
@@ -33,7 +33,7 @@ fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, moves: u64,
     }
 }
 
-fn coins_are_neither_made_nor_lost(store: impl Partitions) {
+fn coins_are_neither_made_nor_lost(store: impl Store) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let (harness, moves) = (Harness::new(store), steps(MOVES));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Error, Table, Tx, transfer};
 
 use crate::support::{Harness, once, version_count};
@@ -41,7 +41,7 @@ pub fn collect(db: &Db) {
     }
 }
 
-fn cleared_tables_lose_their_rows_and_their_space(store: impl Partitions) {
+fn cleared_tables_lose_their_rows_and_their_space(store: impl Store) {
     let h = Harness::new(store);
     let neighbour = Table::new("t\0");
     h.set(&neighbour, b"k", b"stays");
@@ -72,7 +72,7 @@ fn cleared_tables_lose_their_rows_and_their_space(store: impl Partitions) {
     assert_eq!(h.now(&neighbour, b"k").unwrap(), b"stays");
 }
 
-fn delete_leaves_the_kind_open(store: impl Partitions) {
+fn delete_leaves_the_kind_open(store: impl Store) {
     let h = Harness::new(store);
     let kinds = |name: &str| {
         let table = Table::new(name);
@@ -92,7 +92,7 @@ fn delete_leaves_the_kind_open(store: impl Partitions) {
     }
 }
 
-fn delete_conflicts_with_a_first_write_of_its_key(store: impl Partitions) {
+fn delete_conflicts_with_a_first_write_of_its_key(store: impl Store) {
     let h = Harness::new(store);
     for (number, is_delete_first) in [(0, false), (1, false), (2, true), (3, true)] {
         let deleted = Table::new(&number.to_string());

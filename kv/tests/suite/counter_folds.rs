@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
-use seriatim_kv::logged::ready;
-use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
-use seriatim_kv::{Db, MemoryStore, Table, logged};
+use seriatim_kv::replication::ready;
+use seriatim_kv::store::partitions::{Store, Put, Query, Read, Step};
+use seriatim_kv::{Db, MemoryStore, Table, replication};
 
 use crate::shared::bank::Node;
 use crate::shared::observer::Observer;
@@ -151,7 +151,7 @@ fn add_that_outlives_its_deletion_does_not_count() {
     counters.delete(b"n");
     assert_eq!(counters.collect(), 0);
     // A failover has lost the removal of the add, and the removal of the deletion has reached the new primary.
-    let row = logged::add_row(&table(), b"n", old_add).unwrap();
+    let row = replication::add_row(&table(), b"n", old_add).unwrap();
     counters.put_unlisted(&row, old_add, &5_i64.to_be_bytes());
     assert_eq!(counters.read_from_store(b"n"), 0);
 
@@ -168,7 +168,7 @@ fn cleaning_finds_deletions_without_a_garbage_record() {
     let counters = Counters::new();
     let committed = counters.add(b"kept", 1);
     counters.db.run(|tx| tx.put(&Table::new("plain"), b"empty", b"")).unwrap();
-    counters.put_unlisted(&logged::row(&table(), b"deleted").unwrap(), committed, b"");
+    counters.put_unlisted(&replication::row(&table(), b"deleted").unwrap(), committed, b"");
     assert_eq!(counters.collect(), 3);
     counters.db.clean(&name("store")).unwrap();
     assert_eq!(counters.collect(), 2, "the counter and the empty value of the plain table stay");

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use seriatim_kv::core::feed::FeedRequest;
-use seriatim_kv::logged::rebuild::{self, Outcome, Request};
+use seriatim_kv::rebuild::{self, Outcome, Request};
 use seriatim_kv::store::fjall::OpenError;
 use seriatim_kv::{Coordinator, Db, Durability, Error, FjallStore};
 use tempfile::TempDir;

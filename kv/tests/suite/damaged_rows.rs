@@ -7,7 +7,7 @@ use std::path::Path;
 use seriatim_kv::Db;
 use seriatim_kv::core::feed::{FeedReply, FeedRequest};
 use seriatim_kv::hosted::Host;
-use seriatim_kv::logged::rebuild::{self, Outcome, Request, Stage};
+use seriatim_kv::rebuild::{self, Outcome, Request, Stage};
 use seriatim_stores::calls::encoding::Encode;
 use seriatim_stores::calls::{FORMAT, Operation};
 

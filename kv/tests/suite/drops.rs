@@ -8,8 +8,8 @@ use seriatim_core::WritePointer;
 use seriatim_kit::wait_until;
 use seriatim_kv::salvage::Remains;
 use seriatim_kv::store::AnyStore;
-use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
-use seriatim_kv::{Coordinator, Db, Error, FollowOptions, Table, logged};
+use seriatim_kv::store::partitions::{Store, Put, Query, Read, Step};
+use seriatim_kv::{Coordinator, Db, Error, FollowOptions, Table, replication};
 
 use super::failures::image_of;
 use super::restores::{bank_keeping_versions, restore};
@@ -142,7 +142,7 @@ fn sweep_removes_old_rows_that_no_record_lists() {
     collect_until_empty(&db, &site.node, 0);
 
     let header = site.node.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap();
-    let row = logged::row(&accounts(), b"stray").unwrap();
+    let row = replication::row(&accounts(), b"stray").unwrap();
     let step = Step {
         partition: 0,
         timeline: header.timeline,

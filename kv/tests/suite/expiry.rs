@@ -10,7 +10,7 @@ use seriatim_core::Isolation;
 use seriatim_kit::wait_until;
 use seriatim_kv::{
     ChangeKind, Coordinator, Db, Error, FollowOptions, Follower, RetryPolicy, RunOptions, Table, Tx, VALUE_BYTES_MAX,
-    View, logged, transfer,
+    View, replication, transfer,
 };
 use seriatim_net::Embedded;
 
@@ -343,7 +343,7 @@ fn later_write_replaces_the_time_and_the_earlier_end_counts() {
 fn no_reader_or_consumer_sees_an_envelope() {
     let it = Clocked::new();
     it.put(&plain(), "a", Some(Duration::ZERO));
-    let row = logged::row(&plain(), b"a").unwrap();
+    let row = replication::row(&plain(), b"a").unwrap();
     let envelope = copy_rows(&it.db).into_iter().find(|(copied, _)| *copied == row).unwrap().1.value.unwrap();
     assert!(envelope.len() > b"value".len() && envelope.ends_with(b"value"), "a backup keeps the deadline");
 

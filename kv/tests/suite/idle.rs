@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{CommitNumber, WritePointer};
-use seriatim_kv::logged::{Io, Logged, Settings, ready};
+use seriatim_kv::replication::{Io, Replicator, Settings, ready};
 use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::{Coordinator, Table};
 
@@ -35,7 +35,7 @@ fn committer_without_threads_collects_only_briefly() {
     let (observer, _) = Observer::start();
     (0..4).for_each(|coins| set(&observer.other_process(), coins).unwrap());
     let settings = Settings { step_rows: 2, backlog_bytes: 1, ..Settings::default() };
-    let db = ready(Logged::open(&observer, &[name("a")], None, settings)).unwrap().unwrap();
+    let db = ready(Replicator::open(&observer, &[name("a")], None, settings)).unwrap().unwrap();
     // The process counts these bytes as its backlog, although they are no entry.
     db.note_commit(&ready(observer.snapshot()).unwrap(), WritePointer(0), CommitNumber(0), &[0xff; 100]);
     observer.removal_time.set(Duration::from_secs(1));

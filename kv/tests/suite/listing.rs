@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use seriatim_core::WritePointer;
-use seriatim_kv::logged::row;
-use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
+use seriatim_kv::replication::row;
+use seriatim_kv::store::partitions::{Store, Put, Query, Read, Step};
 use seriatim_kv::{Db, Table, transfer};
 
 use crate::shared::bank::Node;

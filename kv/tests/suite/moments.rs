@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow};
 use seriatim_core::{CommitNumber, WritePointer};
-use seriatim_kv::backup::{self, BackupSource, Copier, EachEntry, EachRow, Extent, LoggedRestore};
+use seriatim_kv::backup::{self, BackupSource, Copier, EachEntry, EachRow, Extent, Restoration};
 use seriatim_kv::transfer::{self, Keys, Selection};
 use seriatim_kv::{BoxError, Coordinator, Db, FollowOptions, MemoryStore, Table, Version};
 use seriatim_wire::SequencerId;
@@ -250,7 +250,7 @@ impl Restored {
         let sequencer = Sequencer::starting_at(WritePointer(source.extent.newest.0 + 1));
         let db = Db::sharded([name("left"), name("right")].into_iter().zip(stores.clone()), sequencer);
         let identity = backup::new_identity(&db, SequencerId(1));
-        let mut restore = LoggedRestore::start(&db, identity, source.extent.partitions).unwrap();
+        let mut restore = Restoration::start(&db, identity, source.extent.partitions).unwrap();
         let loaded = restore.load_source(source, selection, &mut |_| Ok(())).unwrap();
         assert!(loaded.newest <= source.extent.newest);
         restore.finish().unwrap();

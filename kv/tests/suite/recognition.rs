@@ -54,7 +54,7 @@ fn store_that_is_listed_twice_stays_empty() {
     assert_mismatch!(db.init_logged(), Mismatch::ListedTwice { .. });
     assert_eq!(db.identities().unwrap(), [(name("a"), None), (name("b"), None)]);
     let identity = Bank::new().open().verify().unwrap();
-    assert_mismatch!(backup::LoggedRestore::start(&db, identity, 16), Mismatch::ListedTwice { .. });
+    assert_mismatch!(backup::Restoration::start(&db, identity, 16), Mismatch::ListedTwice { .. });
     assert_eq!(db.identities().unwrap(), [(name("a"), None), (name("b"), None)]);
 }
 

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 
 use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
 use seriatim_kit::wait_until;
-use seriatim_kv::backup::{self, LoggedRestore};
+use seriatim_kv::backup::{self, Restoration};
 use seriatim_kv::store::fjall::OpenError;
-use seriatim_kv::store::partitions::{Header, Partitions, Position, Query, Read, Removal, Step};
+use seriatim_kv::store::partitions::{Header, Store, Position, Query, Read, Removal, Step};
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::transfer::Selection;
 use seriatim_kv::{Db, Error, MemoryStore, Mismatch, StoreError, Table};
@@ -82,7 +82,7 @@ fn halves(backup: &Backup) -> [Backup; 2] {
     [first, second]
 }
 
-fn load(restore: &mut LoggedRestore, backup: &Backup) -> Result<(), Error> {
+fn load(restore: &mut Restoration, backup: &Backup) -> Result<(), Error> {
     let loaded = restore.load_source(&mut backup.clone(), &Selection::default(), &mut |_| Ok(()));
     loaded.map(drop).map_err(|error| *error.downcast().expect("an error of the database"))
 }
@@ -94,7 +94,7 @@ fn replica_that_left_during_a_restore_is_refused() {
     let node = Node::default();
     let open = || Db::new(node.clone(), bank.sequencer.clone());
     let identity = backup::new_identity(&open(), bank.open().verify().unwrap().sequencer.unwrap());
-    let mut restore = LoggedRestore::start(&open(), identity, 1).unwrap();
+    let mut restore = Restoration::start(&open(), identity, 1).unwrap();
     let mut replicas = Vec::new();
     for half in halves(&source) {
         replicas.push(node.replica());
@@ -115,7 +115,7 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
     let db = Db::new(node.clone(), sequencer.clone());
     let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
     let loaded = || {
-        let mut restore = LoggedRestore::start(&db, identity.clone(), 1).unwrap();
+        let mut restore = Restoration::start(&db, identity.clone(), 1).unwrap();
         load(&mut restore, &source).map(|()| restore).unwrap()
     };
 
@@ -137,7 +137,7 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
             .restore(DiskStorage::new(directory.path(), DiskOptions::default()), WritePointer(0), state.written_ms)
             .unwrap();
         let db = Db::new(node.clone(), Embedded::open(directory.path(), &Options::default()).unwrap());
-        let mut restore = LoggedRestore::start(&db, identity.clone(), 1).unwrap();
+        let mut restore = Restoration::start(&db, identity.clone(), 1).unwrap();
         load(&mut restore, &source).and_then(|()| restore.finish()).and_then(|()| db.catch_up()).unwrap();
         assert_eq!(sum(&db).unwrap(), 60);
     }
@@ -174,10 +174,10 @@ fn repeated_restore_keeps_its_rows_after_a_late_removal() {
     let late = LateRemovals::default();
     let db = Db::new(Intercepted::<_, LateRemovals>::new(node.clone(), late.clone()), bank.sequencer.clone());
     let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
-    let mut killed = LoggedRestore::start(&db, identity.clone(), 4).unwrap();
+    let mut killed = Restoration::start(&db, identity.clone(), 4).unwrap();
     load(&mut killed, &source).unwrap();
 
-    let mut repeated = LoggedRestore::start(&db, identity, 4).unwrap();
+    let mut repeated = Restoration::start(&db, identity, 4).unwrap();
     load(&mut repeated, &source).unwrap();
     let removals = late.0.lock().unwrap().clone();
     assert!(!removals.is_empty(), "the second restore has removed nothing");
@@ -215,13 +215,13 @@ fn repeated_restore_keeps_its_partition_after_a_late_seizure() {
     let db = Db::new(node.clone(), bank.sequencer.clone());
     let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
     let failing = Intercepted::<_, DownWhenPublished>::new(node.clone(), DownWhenPublished(node.clone()));
-    let mut cut_off = LoggedRestore::start(&Db::new(failing, bank.sequencer.clone()), identity.clone(), 1).unwrap();
+    let mut cut_off = Restoration::start(&Db::new(failing, bank.sequencer.clone()), identity.clone(), 1).unwrap();
     load(&mut cut_off, &source).unwrap();
     cut_off.finish().unwrap_err();
     node.set_down(false);
     let found = header_of(&node);
 
-    let mut repeated = LoggedRestore::start(&db, identity, 1).unwrap();
+    let mut repeated = Restoration::start(&db, identity, 1).unwrap();
     let seized = header_of(&node);
     load(&mut repeated, &source).unwrap();
     repeated.finish().unwrap();
@@ -236,7 +236,7 @@ fn restore_cannot_go_on_after_a_failed_step() {
     let node = Node::default();
     let db = Db::new(node.clone(), bank.sequencer.clone());
     let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
-    let mut restore = LoggedRestore::start(&db, identity, 1).unwrap();
+    let mut restore = Restoration::start(&db, identity, 1).unwrap();
     let [first_half, second_half] = halves(&source);
     node.set_down(true);
     load(&mut restore, &first_half).unwrap_err();

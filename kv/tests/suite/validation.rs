@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seriatim_core::{ChangeSet, CommitError};
 use seriatim_kit::wait_until;
-use seriatim_kv::logged::{Io, Prepared, ready};
+use seriatim_kv::replication::{Io, Prepared, ready};
 use seriatim_kv::{Db, Error, MemoryStore, Table, Tx};
 use seriatim_net::{Embedded, Options};
 

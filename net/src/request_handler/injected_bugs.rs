@@ -47,7 +47,7 @@ impl<S: Storage> RequestHandler<S> {
         self.reply_early(connection, held_before, leaves_early);
     }
 
-    /// Wraps the decision of a logged database's commits.
+    /// Wraps the decision of a database's commits.
     pub fn commit_writes_with_bugs(
         &mut self,
         connection: &mut Connection,

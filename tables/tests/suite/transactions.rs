@@ -6,7 +6,7 @@ use seriatim_client::{Client, ClientOptions};
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{ChangeSet, CommitNumber, WritePointer};
 use seriatim_kit::wait_until;
-use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent, LoggedRestore, new_identity};
+use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent, Restoration, new_identity};
 use seriatim_kv::store::Version;
 use seriatim_kv::{BoxError, Db, MemoryStore, Table};
 use seriatim_net::Server;
@@ -191,7 +191,7 @@ impl BackupSource for RowWithoutKind {
     }
 
     fn read_rows(&mut self, each: EachRow<'_>) -> Result<(), BoxError> {
-        let row = seriatim_kv::logged::row(&Table::new("old"), b"a")?;
+        let row = seriatim_kv::replication::row(&Table::new("old"), b"a")?;
         each(&row, &Version { pointer: self.version, value: Some(b"12345678".to_vec()) })
     }
 
@@ -206,7 +206,7 @@ fn row_without_a_kind_never_passes_for_a_counter() {
     let version = sequencer.begin(&Default::default()).unwrap().first;
     sequencer.commit(version, &ChangeSet::of_writes([&b"a"[..]])).unwrap();
     let db = Db::new(MemoryStore::new(), sequencer.clone());
-    let mut restore = LoggedRestore::start(&db, new_identity(&db, sequencer.sequencer_id()), 1).unwrap();
+    let mut restore = Restoration::start(&db, new_identity(&db, sequencer.sequencer_id()), 1).unwrap();
     restore.load_source(&mut RowWithoutKind { version }, &Default::default(), &mut |_| Ok(())).unwrap();
     restore.finish().unwrap();
 

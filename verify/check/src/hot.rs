@@ -17,7 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::Serialize;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Durability, FjallStore, MemoryStore, StoreError};
 
 use crate::error::{CheckError, running};
@@ -93,7 +93,7 @@ pub fn run(args: &HotArgs) -> Outcome {
     })
 }
 
-fn check<S: Partitions>(
+fn check<S: Store>(
     args: &HotArgs,
     harness: &Harness,
     store: Result<S, StoreError>,

@@ -14,7 +14,7 @@ use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedError, FeedPage, FeedPiece, FeedPosition};
 use seriatim_kv::Db;
 use seriatim_kv::backup::{Tap, database_id};
-use seriatim_kv::logged::Pieces;
+use seriatim_kv::replication::Pieces;
 
 use super::catalog::{Blocks, Cause, Stretch};
 use super::head::Head;

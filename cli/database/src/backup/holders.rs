@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use seriatim_core::feed::{FeedInfo, HolderKind, HolderLimits};
 use seriatim_core::{CommitNumber, StoreName};
 use seriatim_kv::backup::HOLDER_PREFIX;
-use seriatim_kv::logged::MOVE_HOLDER;
+use seriatim_kv::replication::MOVE_HOLDER;
 
 /// The holders of all consumers and followers, at one moment.
 ///

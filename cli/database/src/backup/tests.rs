@@ -12,7 +12,7 @@ use std::time::Duration;
 use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedId, FeedPiece, FeedRequest, HolderKind};
 use seriatim_kv::backup::{BackupSource, HOLDER_PREFIX, database_id};
-use seriatim_kv::logged::{Change, changes};
+use seriatim_kv::replication::{Change, changes};
 use seriatim_kv::{Db, MemoryStore, RunOptions, Table};
 use seriatim_net::{Embedded, Options};
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 use seriatim_console::output::{chain, escape, quoted};
 use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
-use seriatim_kv::logged::rebuild::{self, Outcome, Progress, Rebuilt, Request, Stage};
+use seriatim_kv::rebuild::{self, Outcome, Progress, Rebuilt, Request, Stage};
 
 use super::{inner_error, list, open_backup, refuse_if_outrun};
 use crate::backup::{Backup, Location};

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use seriatim_client::Client;
-use seriatim_kv::logged::rebuild;
+use seriatim_kv::rebuild;
 use seriatim_kv::{AnyStore, Db, MemoryStore};
 use seriatim_net::Embedded;
 use seriatim_server::serve::sequencer::Adjustable;

@@ -7,7 +7,7 @@ use seriatim_console::output::{escape, quoted};
 use seriatim_database::progress::bar;
 use seriatim_database::rebuild::list;
 use seriatim_kv::Table;
-use seriatim_kv::logged::rebuild::{Base, Damage, Gap, Outcome, Plan, Progress, Rebuilt, Stage};
+use seriatim_kv::rebuild::{Base, Damage, Gap, Outcome, Plan, Progress, Rebuilt, Stage};
 use seriatim_values::format::utc;
 
 /// The progress, which is printed once a second.

@@ -21,7 +21,7 @@ use seriatim_database::backup::{SavedFeed, Source};
 use seriatim_database::directory::storage_in;
 use seriatim_database::lead::Lead;
 use seriatim_database::progress::Progress;
-use seriatim_kv::backup::{BackupSource, Loaded, LoggedRestore, create_feed};
+use seriatim_kv::backup::{BackupSource, Loaded, Restoration, create_feed};
 use seriatim_kv::transfer::Selection;
 use seriatim_kv::{BoxError, Identity};
 use seriatim_net::{Clock, SavedState, SystemClock};
@@ -177,7 +177,7 @@ impl Contents for SourceContents<'_> {
         .map_err(|error| error as Box<dyn Error>)
     }
 
-    fn load(&mut self, restore: &mut LoggedRestore) -> Result<(), Box<dyn Error>> {
+    fn load(&mut self, restore: &mut Restoration) -> Result<(), Box<dyn Error>> {
         let everything = Selection::default();
         let (step, selection) = match self.purpose {
             Purpose::Serving { .. } | Purpose::Migrating { .. } => ("restoring", &everything),

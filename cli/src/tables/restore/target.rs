@@ -20,7 +20,7 @@ use std::{fs, io};
 use seriatim_core::{CommitNumber, Published, WritePointer};
 use seriatim_database::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
 use seriatim_database::stores::{Stores, is_mismatch};
-use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL};
+use seriatim_kv::backup::{self, Restoration, RESTORE_JOURNAL};
 use seriatim_kv::{Db, Durability, FjallStore, Identity};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::{FileName, HISTORY_DIRECTORY};
@@ -47,7 +47,7 @@ pub trait Contents {
     fn write_sequencer(&mut self, directory: &Path, identity: &Identity) -> Result<(), Box<dyn Error>>;
 
     /// Loads the rows.
-    fn load(&mut self, restore: &mut LoggedRestore) -> Result<(), Box<dyn Error>>;
+    fn load(&mut self, restore: &mut Restoration) -> Result<(), Box<dyn Error>>;
 }
 
 /// The sequencer and the database that a restore is to create.
@@ -144,7 +144,7 @@ impl Target<'_> {
             None => self.open_embedded(&sequencer)?,
         };
         let Intended { partitions, original, .. } = contents.intended();
-        let mut restore = LoggedRestore::start(&db, identity.clone(), partitions)?;
+        let mut restore = Restoration::start(&db, identity.clone(), partitions)?;
         refuse_repeated_store(&db, identity)?;
         contents.load(&mut restore)?;
         if let Some(replaced) = original.filter(|original| original.is_replaced) {

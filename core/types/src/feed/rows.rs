@@ -1,4 +1,4 @@
-//! The rows that an entry of a logged database changes, and the ranges of rows that a transaction has read. Not a stable API.
+//! The rows that an entry of a database changes, and the ranges of rows that a transaction has read. Not a stable API.
 //!
 //! A hash cannot show whether a row lies in a range. So a sequencer compares a commit's ranges with the rows in the latest entries
 //! of its feed, and this file is all that it knows of an entry's bytes. `formats/wire/PROTOCOL.md` has the rule.

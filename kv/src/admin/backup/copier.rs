@@ -1,4 +1,4 @@
-//! Reads the *copy* that `source.rs` describes out of a logged database, a page at a time, while transactions go on.
+//! Reads the *copy* that `source.rs` describes out of a database, a page at a time, while transactions go on.
 //!
 //! The copier reads at one snapshot, the *start*, but does not protect that snapshot. A transaction that stayed open for
 //! a whole copy would turn every overwrite into a version, which costs a busy database half its speed. So a store may
@@ -19,7 +19,7 @@
 //! that covers it is stored. So if the copy misses an add, the copy or its entries have the cover.
 //!
 //! **Tombstones.** A copy has no tombstones. In a table that has stopped having counters, a tombstone may be all that
-//! hides an old add (`logged/garbage/retired.rs`). Such an add is left out together with its tombstone. If the
+//! hides an old add (`replication/garbage/retired.rs`). Such an add is left out together with its tombstone. If the
 //! tombstone is gone before the copier looks for it, a horizon or a later write of the key hides the add at the end.
 //!
 //! **Counters.** A copy keeps the adds of a counter unsummed. A later fold may cover only some of these adds, and would
@@ -108,12 +108,12 @@ impl Copier {
     /// # Errors
     /// [`Error::NoDatabase`], or if the sequencer or a store fails.
     pub fn begin(db: &Db) -> Result<Copier, Error> {
-        let driver = db.backend().logged(ACTION)?;
+        let driver = db.backend().existing(ACTION)?;
         let tap = Tap::new(db, driver.feed().0);
         let timeline = tap.end()?.timeline;
         let taken = Instant::now();
         let options = BeginOptions { deferred: true, ..BeginOptions::default() };
-        let (transaction, snapshot) = Open::begin_with(db.shards().sequencer(), options)?;
+        let (transaction, snapshot) = Open::begin_with(db.stores().sequencer(), options)?;
         if tap.end()?.timeline != timeline {
             return Err(Error::SnapshotUndone);
         }
@@ -154,7 +154,7 @@ impl Copier {
         }
         let Some(part) = self.parts.front_mut() else { return Ok(None) };
         let snapshot = &*self.snapshot;
-        let source = self.db.backend().logged(ACTION)?.view(snapshot).accepting_overwrites();
+        let source = self.db.backend().existing(ACTION)?.view(snapshot).accepting_overwrites();
         let reader = Reader { source, snapshot };
         let CopiedPage { mut rows, next } = read_page(reader, &part.rows.start, &part.rows.end)?;
         if let Some(table) = &part.adds_of {
@@ -176,7 +176,7 @@ impl Copier {
     /// If a page is still unread.
     pub fn end(&self) -> Result<CopyEnd, Error> {
         assert!(self.parts.is_empty(), "the end of a copy must follow its last page");
-        let snapshot = self.db.shards().sequencer().snapshot().map_err(Error::Transport)?;
+        let snapshot = self.db.stores().sequencer().snapshot().map_err(Error::Transport)?;
         Ok(CopyEnd { commit: snapshot.csn, newest: snapshot.read_pointer })
     }
 }

@@ -55,7 +55,7 @@ impl Db {
     }
 }
 
-/// The ID of a logged database.
+/// The ID of a database.
 ///
 /// # Errors
 /// [`Error::NoDatabase`], or if the stores do not tell which database they hold.
@@ -66,14 +66,14 @@ pub fn database_id(db: &Db) -> Result<u64, Error> {
 impl Tap {
     /// Uses the sequencer of `db` to reach the feed of the database with this ID.
     pub fn new(db: &Db, database: u64) -> Tap {
-        let limited = db.shards().sequencer().limited_to(CALL_LIMIT);
+        let limited = db.stores().sequencer().limited_to(CALL_LIMIT);
         Tap { db: db.clone(), feed: FeedId(database), limited }
     }
 
     fn sequencer(&self) -> &dyn Coordinator {
         match &self.limited {
             Some(limited) => &**limited,
-            None => self.db.shards().sequencer(),
+            None => self.db.stores().sequencer(),
         }
     }
 

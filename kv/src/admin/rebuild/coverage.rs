@@ -151,7 +151,7 @@ pub(super) fn first_writer_after(found: &Found, csn: CommitNumber) -> Result<Opt
 fn tables_in(found: &Found, copy: PartitionCopy) -> Result<Vec<Table>, Error> {
     let first = reserved::row(kinds::TAG, &[]);
     let mut tables = Vec::new();
-    for stored in found.rows_in(copy, first.clone()..records::row(kinds::TAG + 1, &[]))? {
+    for stored in found.rows_in(copy, first.clone()..reserved::row(kinds::TAG + 1, &[]))? {
         if let Some(kind) = stored.versions.newest.first().and_then(|newest| newest.value.as_deref()) {
             tables.push(Table::of_prefix(&stored.row[first.len()..])?.with_stored_kind(kind)?);
         }

@@ -63,7 +63,7 @@ pub(super) fn reserved_rows(
     }
     for &copy in intact.unwrap_or(bases) {
         for tag in [kinds::TAG, horizon::TAG, generations::TAG, generations::former_expiry::TAG, owners::TAG] {
-            for stored in found.rows_in(copy, reserved::row(tag, &[])..records::row(tag + 1, &[]))? {
+            for stored in found.rows_in(copy, reserved::row(tag, &[])..reserved::row(tag + 1, &[]))? {
                 for Version { pointer, value } in stored.versions.newest {
                     versions.insert((stored.row.clone(), pointer), value);
                 }

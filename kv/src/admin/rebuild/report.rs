@@ -194,7 +194,7 @@ pub enum RebuildError {
     Backup(BoxError),
     /// All stores are empty, and the sequencer has no database with these stores.
     #[error(
-        "the stores are empty, and the sequencer has no logged database with stores of these names: correct the stores \
+        "the stores are empty, and the sequencer has no database with stores of these names: correct the stores \
          file and --addr. `seriatim feed ls` lists the stores of each database"
     )]
     NoDatabase,

@@ -16,7 +16,7 @@ use crate::driver::io::Blocking;
 use crate::replication::io::Io;
 use crate::replication::setup::manifest::{Manifest, PARTITIONS_MAX};
 use crate::replication::setup::{Survey, survey};
-use crate::replication::{ATTEMPTS_MAX, Logged, Settings, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, Settings, unsteady};
 use crate::rows::catalog;
 use crate::rows::ready;
 use crate::store::partitions::{Header, LocalFiles, LostRange, Partition, Query, Read};
@@ -36,7 +36,7 @@ pub(super) struct Lost {
 /// The state of a database's stores at one time. The database is opened afresh for it, because a rebuild must also work
 /// on a database that the caller's `Db` refuses to use.
 pub(super) struct Found {
-    pub db: Logged,
+    pub db: Replicator,
     pub io: Blocking,
     /// The ID of the map, which was the same before and after the partitions were read.
     pub map_id: u64,
@@ -59,7 +59,7 @@ impl Found {
     /// Fails if a store has any other problem than a loss, or than not answering.
     pub fn search(db: &Db, request: &Request<'_>) -> Result<Found, RebuildError> {
         for _ in 0..ATTEMPTS_MAX {
-            let mut io = Blocking::of(db.shards(), &db.backend().coordinator);
+            let mut io = Blocking::of(db.stores(), &db.backend().coordinator);
             let look = |io: &Blocking| ready(survey(io, &io.names(), io.sequencer_id(), Settings::default()));
             let Survey { logged, map, stores, .. } = match look(&io)? {
                 Some(surveyed) => surveyed,

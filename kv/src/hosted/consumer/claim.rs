@@ -1,4 +1,4 @@
-//! Makes a new consumer the owner of the tables that it rebuilds (`logged/owners.rs`), and ends that ownership.
+//! Makes a new consumer the owner of the tables that it rebuilds (`replication/owners.rs`), and ends that ownership.
 //!
 //! A rebuild may only remove the consumer's own rows. So a table must be empty at a time when no other program can write to it:
 //!
@@ -78,7 +78,7 @@ impl Host {
             check_ownership(tx, request.name, table)?;
         }
         if request.rebuilt.is_empty()
-            && self.db.backend().logged("consume the feed")?.is_known_owner(request.name)
+            && self.db.backend().existing("consume the feed")?.is_known_owner(request.name)
             && let Some(table) = tx.tables_of(request.name)?.first()
         {
             return Err(Error::argument(format!(

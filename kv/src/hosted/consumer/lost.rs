@@ -1,4 +1,4 @@
-//! Tells a consumer whose record went with an accepted loss (`logged/rebuild/gap.rs`) from a new consumer. Another first
+//! Tells a consumer whose record went with an accepted loss (`admin/rebuild/gap.rs`) from a new consumer. Another first
 //! copy would repeat the effects that the loss has spared.
 //!
 //! At first, only the consumer's holder shows the loss: the holder lies before the notice of the loss in the feed. But a
@@ -45,7 +45,7 @@ impl Db {
     /// Gives a lost record to each consumer that has a holder but no record. `notice` is the position of the loss.
     pub(crate) fn record_lost_consumers(&self, notice: FeedPosition) -> Result<(), Error> {
         let list = FeedRequest::List(Some(self.feed("list the consumers")?));
-        let FeedReply::Feeds(feeds) = self.shards().sequencer().feed(list)? else { return Ok(()) };
+        let FeedReply::Feeds(feeds) = self.stores().sequencer().feed(list)? else { return Ok(()) };
         let consumers = Table::new(CONSUMERS);
         let lost = Record::of_loss(notice).encode();
         for holder in feeds.iter().flat_map(|feed| &feed.holders).filter(|holder| holder.released < notice.csn) {

@@ -124,6 +124,6 @@ impl Host {
     }
 
     pub(in crate::hosted) fn end_of_feed(&self) -> Result<FeedPosition, Error> {
-        follower::end(self.db.shards().sequencer(), self.db.feed("follow the feed")?)
+        follower::end(self.db.stores().sequencer(), self.db.feed("follow the feed")?)
     }
 }

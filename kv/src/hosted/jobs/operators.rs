@@ -109,7 +109,7 @@ impl Host {
     /// Runs and commits a transaction with the label and the token of the command's own database. While the disk is
     /// full, the transaction can still read.
     fn run_for_operator<T>(&self, mut act: impl FnMut(&mut Held<'_>) -> Result<T, Error>) -> Result<T, Error> {
-        self.db.backend().logged("manage jobs")?;
+        self.db.backend().existing("manage jobs")?;
         let start = Start { label: self.db.label.clone(), ..Start::default() };
         self.until_committed(|| {
             let mut held = self.begin(&start, &mut Run::default())?;

@@ -1,4 +1,4 @@
-//! Reads the next parts of a query ahead of their turn, with shared calls to the stores (`read/ahead.rs`).
+//! Reads the next parts of a query ahead of their turn, with shared calls to the stores (`rows/ahead.rs`).
 //!
 //! The parts are still answered one after the other, under the query's budget. The budget may leave out parts that were
 //! read ahead. So only a *window* of parts is read at a time, whose work is about that of one full reply.

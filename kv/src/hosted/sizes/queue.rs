@@ -68,7 +68,7 @@ impl Host {
         if table.is_counters() {
             return Ok(TableContent::Other);
         }
-        let driver = self.db.backend().logged("measure queues")?;
+        let driver = self.db.backend().existing("measure queues")?;
         let table = &self.db.in_current_generation(table)?;
         let rows = table.prefix()..&estimate::after(table.prefix())[..];
         self.at_new_snapshot(driver, |snapshot| {

@@ -13,7 +13,7 @@ use seriatim_core::{CommitNumber, StoreName};
 use super::Applier;
 use crate::error::Error;
 use crate::replication::io::{Io, history_info};
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::store::partitions::{Confirmation, Partition};
 
 /// How long the sync of a store waits for the store's replicas when a commit or the end of the process waits for that
@@ -58,12 +58,12 @@ impl RecordedStore {
 
 /// Makes the progress of stores durable, and reports it to the sequencer. A releaser is made for one call.
 pub(crate) struct Releaser<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
 }
 
 impl<'a, I: Io> Releaser<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I) -> Releaser<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I) -> Releaser<'a, I> {
         Releaser { db, io }
     }
 

@@ -15,7 +15,7 @@ use seriatim_core::feed::{FeedInfo, FeedPosition, FeedReply, FeedRequest, Holder
 use seriatim_core::text::escape;
 
 use crate::lock;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::io::Io;
 
 /// The shortest time between two reports, to the sequencer and to the log, about the repair of one store.
@@ -48,7 +48,7 @@ struct Repair {
 
 impl Repairs {
     /// Remembers, from the sequencer's description of the feed, up to which entry each store was reported as durable.
-    pub fn note_releases(&self, db: &Logged, info: &FeedInfo) {
+    pub fn note_releases(&self, db: &Replicator, info: &FeedInfo) {
         for store in db.members() {
             let name = db.name_of(store);
             let is_this_store =
@@ -74,7 +74,7 @@ impl Repairs {
 
     /// Asks the sequencer up to which entry each store was reported as durable, unless that was asked recently on
     /// behalf of `store`. A process that only reads has no other occasion to learn these positions.
-    pub async fn refresh_releases(&self, db: &Logged, io: &impl Io, store: usize) {
+    pub async fn refresh_releases(&self, db: &Replicator, io: &impl Io, store: usize) {
         if self.claim_refresh(store, io.now())
             && let Ok((info, _)) = db.learn_map(io).await
         {
@@ -87,7 +87,7 @@ impl Repairs {
     /// reports the progress of the repair every few seconds. It also reports once that the store has caught up.
     pub async fn watch(
         &self,
-        db: &Logged,
+        db: &Replicator,
         io: &impl Io,
         store: usize,
         released: Option<FeedPosition>,

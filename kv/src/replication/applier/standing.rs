@@ -34,7 +34,7 @@ use crate::replication::garbage;
 use crate::replication::garbage::{Encoded, Listed, Record, RecordPage};
 use crate::replication::io;
 use crate::replication::io::Io;
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::store::PageLimits;
 use crate::store::partitions::{Answer, Header, Position, Query, Reach, Read, Removal, Step};
 
@@ -71,13 +71,13 @@ impl Fork {
 /// Checks that the feed can continue from the position of one store's copy of a partition, and returns a mismatch error
 /// if not. After a restore of the sequencer, it also removes the undone writes from the copy.
 pub(crate) struct Examiner<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     copy: PartitionCopy,
 }
 
 impl<'a, I: Io> Examiner<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I, copy: PartitionCopy) -> Examiner<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I, copy: PartitionCopy) -> Examiner<'a, I> {
         Examiner { db, io, copy }
     }
 

@@ -41,7 +41,7 @@ use crate::replication::feed::entry::{Decoded, Kind, Write};
 use crate::replication::garbage::{Encoded, Garbage};
 use crate::replication::injected_bugs::Hooks;
 use crate::replication::io::Io;
-use crate::replication::{Logged, Settings};
+use crate::replication::{Replicator, Settings};
 use crate::rows::row::{Table, table_end};
 use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Read, Step};
 
@@ -172,7 +172,7 @@ impl Size {
 }
 
 /// Whether each partition's share of an entry is so small that one step can take it whole.
-fn fits_one_step(entry: &Decoded, db: &Logged) -> bool {
+fn fits_one_step(entry: &Decoded, db: &Replicator) -> bool {
     let fits = |size: Size| size.rows <= db.settings.step_rows && size.bytes <= db.settings.step_bytes;
     let whole = Size { rows: entry.write_count(), bytes: entry.written_bytes() };
     if fits(whole) {
@@ -337,7 +337,7 @@ impl<'e> Builder<'e> {
 /// partition's position. A step ends early if it reaches its limit of rows or bytes, and a partition that has all the
 /// entries gets a step whose `to` equals its `from`.
 pub(crate) fn next_steps<'e>(
-    db: &Logged,
+    db: &Replicator,
     terms: &Terms,
     partitions: &[Partition],
     headers: &[Header],
@@ -413,7 +413,7 @@ mod tests {
 
     fn next_step(entries: &[Decoded], from: Position, bound: u64, step_rows: usize) -> NextStep<'_> {
         let manifest = Manifest::new(FeedId(1), None, vec![StoreName::new("a").unwrap()], 1).unwrap();
-        let db = Logged::new(manifest, Settings { step_rows, ..Settings::default() });
+        let db = Replicator::new(manifest, Settings { step_rows, ..Settings::default() });
         let plain_tables = vec![table_prefix(A).to_vec()];
         let terms = Terms { bound: Some(WritePointer(bound)), plain_tables };
         let header = Header { timeline: Timeline(1), position: from, bound: WritePointer(0), undoing: None };

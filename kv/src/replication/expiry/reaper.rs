@@ -24,7 +24,7 @@ use seriatim_core::{ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer
 use super::{INDEX, Reminder, deadline_of, due_after, has_indexed_time_to_live, index_row};
 use crate::error::Error;
 use crate::replication;
-use crate::replication::{Io, Logged, Merged, kind_conflicts};
+use crate::replication::{Io, Replicator, Merged, kind_conflicts};
 use crate::rows::expiry::expiry_time;
 use crate::rows::internal::EXPIRY;
 use crate::rows::range::Entries;
@@ -80,7 +80,7 @@ impl Default for Reaper {
 impl Reaper {
     /// Commits one batch if reminders are due. Returns the time until there is work again, or `None` if the index is
     /// empty. Later commits may bring earlier work.
-    pub async fn take_turn(&mut self, db: &Logged, io: &impl Io) -> Result<Option<Duration>, Error> {
+    pub async fn take_turn(&mut self, db: &Replicator, io: &impl Io) -> Result<Option<Duration>, Error> {
         let snapshot = io.snapshot().await?;
         self.note_run(&snapshot);
         let state = (snapshot.id.boot, snapshot.csn);
@@ -126,7 +126,7 @@ impl Reaper {
     }
 
     /// Works through all reminders that are due now.
-    pub(crate) async fn catch_up(db: &Logged, io: &impl Io) -> Result<(), Error> {
+    pub(crate) async fn catch_up(db: &Replicator, io: &impl Io) -> Result<(), Error> {
         let mut reaper = Reaper::default();
         let mut began = None;
         while let Some(wait) = reaper.take_turn(db, io).await? {
@@ -153,7 +153,7 @@ fn time_of(begun: &Begun) -> WritePointer {
     expiry_time(&begun.snapshot, begun.tx)
 }
 
-async fn read_first_due(db: &Logged, io: &impl Io, snapshot: &Snapshot) -> Result<Option<WritePointer>, Error> {
+async fn read_first_due(db: &Replicator, io: &impl Io, snapshot: &Snapshot) -> Result<Option<WritePointer>, Error> {
     // The cache has the kind, so a database without an index makes no call to a store here.
     if db.kind(io, snapshot, &INDEX).await?.is_none() {
         return Ok(None);
@@ -181,7 +181,7 @@ type RemindedByTable = BTreeMap<Vec<u8>, (Table, Vec<Reminded>)>;
 
 /// One transaction of the reaper.
 struct Batch<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     begun: &'a Begun,
     /// The run in which the transaction has begun.
@@ -195,7 +195,7 @@ struct Batch<'a, I> {
 }
 
 impl<'a, I: Io> Batch<'a, I> {
-    fn new(db: &'a Logged, io: &'a I, begun: &'a Begun, run: SeenRun) -> Self {
+    fn new(db: &'a Replicator, io: &'a I, begun: &'a Begun, run: SeenRun) -> Self {
         let snapshot = &*begun.snapshot;
         let reader = Reader { source: db.view(io, snapshot).held_by(Some(begun.tx)), snapshot };
         Batch {

@@ -20,13 +20,13 @@ use super::mirror::Lack;
 use crate::error::Error;
 use crate::replication::io;
 use crate::replication::io::Io;
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 
 /// How long the sequencer may delay a follow request until the commits of a reader's snapshot are published, which
 /// means durable and visible. These commits are nearly always published already.
 const WAIT_MS: u32 = 500;
 
-/// The result of [`Logged::fetch`]: the decoded entries, and the sequencer's last page. The entries' bytes have been
+/// The result of [`Replicator::fetch`]: the decoded entries, and the sequencer's last page. The entries' bytes have been
 /// taken out of the page, so it only tells how far the feed and these entries reach.
 type Fetched = (Vec<Decoded>, FeedPage);
 
@@ -40,7 +40,7 @@ pub(crate) enum Extension {
     Refused,
 }
 
-impl Logged {
+impl Replicator {
     /// A request to the sequencer that asks only where the feed ends. Callers override its fields to ask for entries.
     pub(crate) fn follow_request(&self) -> Follow {
         let bytes_max = self.settings.page_bytes.try_into().unwrap_or(u32::MAX);

@@ -6,7 +6,7 @@ use seriatim_core::{CleanBound, WritePointer};
 use crate::error::Error;
 use crate::replication::io::Io;
 use crate::replication::reads::merged::{StoredKind, stored_kinds};
-use crate::replication::{Logged, Settings};
+use crate::replication::{Replicator, Settings};
 use crate::rows::expiry::expiry_time;
 use crate::store::partitions::{Header, Partition, Position, Removal, Step};
 
@@ -34,7 +34,7 @@ pub(crate) struct Basis {
 }
 
 impl Basis {
-    pub async fn read(db: &Logged, io: &impl Io) -> Result<Basis, Error> {
+    pub async fn read(db: &Replicator, io: &impl Io) -> Result<Basis, Error> {
         let mut bounds = io.clean_bound().await?;
         let snapshot = io.snapshot().await?;
         // The later snapshot sees all commits up to `settled()`. `bounds.visible` is above that only if the sequencer

@@ -1,4 +1,4 @@
-//! Removes the rows of a table's ended generation, after the table was emptied or dropped (`logged/generations.rs`).
+//! Removes the rows of a table's ended generation, after the table was emptied or dropped (`replication/generations.rs`).
 //!
 //! The clearing commit deletes the generation's kind, and each partition lists that tombstone in an ordinary garbage
 //! record. Once the record is due, no snapshot reads the generation, and no later entry writes to it. The collector
@@ -27,7 +27,7 @@ use super::deleted::DeletedCounters;
 use super::dependency;
 use crate::rows::counter::horizon::Horizon;
 use crate::error::Error;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::generations::{Generation, tables_of};
 use crate::replication::io::Io;
 use crate::rows::catalog::rows_of;
@@ -52,7 +52,7 @@ pub(super) type Targets = BTreeMap<Partition, Position>;
 
 /// One turn at removing ended generations from one store.
 pub(super) struct Purge<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     basis: &'a Basis,
     store: usize,
@@ -65,7 +65,7 @@ pub(super) struct Purge<'a, I> {
 }
 
 impl<'a, I: Io> Purge<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I, basis: &'a Basis, store: usize) -> Purge<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I, basis: &'a Basis, store: usize) -> Purge<'a, I> {
         Purge { db, io, basis, store, time_max: Some(TURN_MAX), first_removal_at: None, removed: 0 }
     }
 
@@ -198,7 +198,7 @@ impl<'a, I: Io> Purge<'a, I> {
 }
 
 /// The generations with rows in this page of a sweep whose end every snapshot sees.
-pub(super) async fn ended_in(db: &Logged, io: &impl Io, basis: &Basis, rows: &[Row]) -> Result<Vec<Ended>, Error> {
+pub(super) async fn ended_in(db: &Replicator, io: &impl Io, basis: &Basis, rows: &[Row]) -> Result<Vec<Ended>, Error> {
     let mut ended = Vec::new();
     for table in tables_of(rows.iter().map(|found| &found.row[..])) {
         if basis.kinds.iter().any(|kind| kind.table.prefix() == table.prefix()) {

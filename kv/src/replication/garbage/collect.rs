@@ -28,7 +28,7 @@ use crate::error::Error;
 use crate::rows::kinds;
 use crate::replication::generations::ended_by;
 use crate::replication::io::Io;
-use crate::replication::{Logged, unsteady};
+use crate::replication::{Replicator, unsteady};
 use crate::rows::row::Table;
 use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal, Step};
 use crate::store::{PAGE_BYTES_MAX, PageLimits, is_reserved};
@@ -223,14 +223,14 @@ pub(super) struct Collected {
 
 /// One collection of garbage in one store.
 pub(crate) struct Collection<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     basis: &'a Basis,
     store: usize,
 }
 
 impl<'a, I: Io> Collection<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I, basis: &'a Basis, store: usize) -> Collection<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I, basis: &'a Basis, store: usize) -> Collection<'a, I> {
         Collection { db, io, basis, store }
     }
 

@@ -16,7 +16,7 @@ use super::sweep::CounterSweep;
 use crate::replication::garbage::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::applier::Applied;
 use crate::replication::io::Io;
 use crate::replication::reads::overflow::Summaries;
@@ -68,7 +68,7 @@ struct Foresight {
     outlook: Outlook,
     /// The end of the feed at the last turn. A busy store has not reached the current end, but usually this one.
     mark: Option<Mark>,
-    /// The result of [`Logged::routing`] before the outlook was begun. A partition that moves in brings its records.
+    /// The result of [`Replicator::routing`] before the outlook was begun. A partition that moves in brings its records.
     routing: u64,
     valid_until: Duration,
 }
@@ -92,7 +92,7 @@ impl Collector {
 
     /// One turn for a store: makes room if the store refuses new entries, and then removes a limited number of old
     /// versions.
-    pub async fn collect(&self, db: &Logged, io: &impl Io, store: usize, extent: Extent) -> Result<Cleaned, Error> {
+    pub async fn collect(&self, db: &Replicator, io: &impl Io, store: usize, extent: Extent) -> Result<Cleaned, Error> {
         let basis = Basis::read(db, io).await?;
         let pass = self.with_state_of(store, |state| state.pass.take());
         if self.with_state_of(store, |state| state.is_stuck) {
@@ -107,7 +107,7 @@ impl Collector {
     /// turns. If there are none, the call asks only the sequencer.
     pub async fn collect_if_due(
         &self,
-        db: &Logged,
+        db: &Replicator,
         io: &impl Io,
         store: usize,
         extent: Extent,
@@ -144,7 +144,7 @@ impl Collector {
     }
 
     /// Removes old versions early (`early.rs`), if the store has little room for them.
-    pub async fn collect_early(&self, db: &Logged, io: &impl Io, store: usize) -> Result<(), Error> {
+    pub async fn collect_early(&self, db: &Replicator, io: &impl Io, store: usize) -> Result<(), Error> {
         if !io.is_short_of_room_for_versions(store) {
             return Ok(());
         }
@@ -162,7 +162,7 @@ impl Collector {
     }
 
     /// Advances the search for obsolete rows that no garbage record lists (`leftovers.rs`), if that search is due.
-    pub async fn search_if_due(&self, db: &Logged, io: &impl Io, store: usize) -> Result<(), Error> {
+    pub async fn search_if_due(&self, db: &Replicator, io: &impl Io, store: usize) -> Result<(), Error> {
         let now = io.now();
         let earlier = self.with_state_of(store, |state| state.leftover_search.take());
         let mut search = earlier.unwrap_or_else(|| LeftoverSearch::new(now, &db.settings));
@@ -179,7 +179,7 @@ impl Collector {
     /// call also advances that sweep, and deletes the request once the sweep is complete.
     async fn collect_routinely(
         &self,
-        db: &Logged,
+        db: &Replicator,
         io: &impl Io,
         basis: &Basis,
         store: usize,
@@ -206,7 +206,7 @@ impl Collector {
     }
 
     /// Frees the summaries of the feed's pages unless a store refuses entries. Only reads from such a store use them.
-    fn free_summaries(&self, db: &Logged) {
+    fn free_summaries(&self, db: &Replicator) {
         let is_any_stuck = lock(&self.state).stores.values().any(|state| state.is_stuck);
         if !is_any_stuck {
             *lock(&db.summaries) = Summaries::default();
@@ -220,7 +220,7 @@ impl Collector {
     /// The report is skipped if the bound is unchanged, because an idle database would otherwise keep writing to the
     /// sequencer's log. Without invalid transactions, a report only keeps the sequencer from raising the alarm
     /// `store_not_cleaned`, so it is made rarely, unless `is_requested` by the program.
-    pub async fn report_clean_bound(&self, db: &Logged, io: &impl Io, is_requested: bool) -> Result<(), Error> {
+    pub async fn report_clean_bound(&self, db: &Replicator, io: &impl Io, is_requested: bool) -> Result<(), Error> {
         let now = io.now();
         let (reported, reported_at) = {
             let state = lock(&self.state);

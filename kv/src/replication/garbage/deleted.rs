@@ -56,7 +56,7 @@ use crate::error::Error;
 use crate::rows::kinds;
 use crate::replication::feed::entry::encode_put;
 use crate::replication::io::Io;
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::rows::row::Table;
 use crate::sequencer::Begun;
 use crate::store::partitions::{Answer, Partition, Position, Query, Read, Scanned};
@@ -104,13 +104,13 @@ struct Waiting {
 
 /// The work on deleted counters during one collection of garbage.
 pub(super) struct DeletedCounters<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     basis: &'a Basis,
 }
 
 impl<'a, I: Io> DeletedCounters<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I, basis: &'a Basis) -> DeletedCounters<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I, basis: &'a Basis) -> DeletedCounters<'a, I> {
         DeletedCounters { db, io, basis }
     }
 
@@ -278,7 +278,7 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
 /// unless that argument is `None`. Returns false, and leaves the transaction open, if another commit of the horizon has
 /// come first.
 pub(super) async fn commit_horizon(
-    db: &Logged,
+    db: &Replicator,
     io: &impl Io,
     begun: &Begun,
     table: &Table,

@@ -14,7 +14,7 @@ use seriatim_core::WritePointer;
 use super::basis::{Basis, removals_max};
 use super::{Item, Listed, Record, RecordPage};
 use crate::error::Error;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::io::Io;
 use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal, Step};
 use crate::store::{PageLimits, is_reserved};
@@ -26,7 +26,7 @@ pub(super) const TURN_MAX: Duration = Duration::from_secs(1);
 pub(super) type Places = BTreeMap<Partition, Vec<u8>>;
 
 /// Works through the records that are due, and advances `places` past them.
-pub(super) async fn take_turn(db: &Logged, io: &impl Io, store: usize, places: &mut Places) -> Result<(), Error> {
+pub(super) async fn take_turn(db: &Replicator, io: &impl Io, store: usize, places: &mut Places) -> Result<(), Error> {
     let (began, earlier_timeline) = (io.now(), db.end(io).await?.timeline);
     let short_bound = io.short_bound().await?;
     let basis = Basis::read(db, io).await?;

@@ -28,7 +28,7 @@ use crate::error::Error;
 use crate::replication::feed::entry::encode_folds;
 use crate::replication::generations::Generation;
 use crate::replication::io::Io;
-use crate::replication::{ATTEMPTS_MAX, Logged, kind_conflicts, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, kind_conflicts, unsteady};
 use crate::rows::row::{Table, change_id};
 use crate::rows::{Reader, Source};
 use crate::sequencer::{Begun, TransportError};
@@ -43,7 +43,7 @@ const ENDING_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Commits, for each counter whose row is in `counters`, the sum of its adds up to the pointer `visible`.
 pub(crate) async fn fold_counters(
-    db: &Logged,
+    db: &Replicator,
     io: &impl Io,
     counters: &BTreeSet<Vec<u8>>,
     visible: WritePointer,
@@ -147,7 +147,7 @@ impl<'a> Folds<'a> {
 
     /// Commits the folds in the open transaction `begun`. Returns false, and leaves the transaction open, if there is
     /// no fold.
-    pub async fn commit(self, db: &Logged, io: &impl Io, begun: &Begun) -> Result<bool, Error> {
+    pub async fn commit(self, db: &Replicator, io: &impl Io, begun: &Begun) -> Result<bool, Error> {
         if self.versions.is_empty() {
             return Ok(false);
         }
@@ -201,7 +201,7 @@ fn has_timed_out(error: &Error) -> bool {
 
 /// Commits folds in transactions that end before their timeout.
 struct Folder<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     /// The time after which a transaction stops reading. The sequencer's timeout is not known here, so this time is
     /// shortened whenever a transaction has timed out.

@@ -28,7 +28,7 @@ use crate::error::Error;
 use crate::rows::reserved;
 use crate::replication::generations::Generation;
 use crate::replication::io::Io;
-use crate::replication::{Logged, Settings};
+use crate::replication::{Replicator, Settings};
 use crate::rows::catalog::rows_of;
 use crate::rows::row::{Table, after};
 use crate::store::partitions::{Answer, Order, Partition, Query, Read, StoreScan};
@@ -73,7 +73,7 @@ impl LeftoverSearch {
     }
 
     /// Does a limited part of the search, and sets the time of the next turn.
-    pub async fn take_turn(&mut self, db: &Logged, io: &impl Io, store: usize) -> Result<(), Error> {
+    pub async fn take_turn(&mut self, db: &Replicator, io: &impl Io, store: usize) -> Result<(), Error> {
         match self.advance(db, io, store).await {
             Ok(true) => *self = LeftoverSearch::due_at(io.now() + super::recheck_pause(&db.settings)),
             Ok(false) => {}
@@ -87,7 +87,7 @@ impl LeftoverSearch {
     }
 
     /// Returns true once the search is complete.
-    async fn advance(&mut self, db: &Logged, io: &impl Io, store: usize) -> Result<bool, Error> {
+    async fn advance(&mut self, db: &Replicator, io: &impl Io, store: usize) -> Result<bool, Error> {
         let partitions = db.partitions_in(store);
         if partitions.is_empty() {
             return Ok(true);
@@ -122,7 +122,7 @@ enum Lookup {
 
 /// One turn at going from table to table: first through the rows of tables, then through their reserved rows.
 struct Walk<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     basis: &'a Basis,
     store: usize,

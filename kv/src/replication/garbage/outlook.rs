@@ -15,7 +15,7 @@ use seriatim_core::feed::FeedPosition;
 
 use super::basis::may_expire_at;
 use crate::error::Error;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::io::Io;
 use crate::replication::reads::merged::StoredKind;
 use crate::rows::row::Table;
@@ -32,7 +32,7 @@ pub(super) struct Mark {
 impl Mark {
     /// Marks the current end of the feed. The snapshot comes first, so the transactions that it shows as ended have
     /// their entries before that end.
-    pub async fn take(db: &Logged, io: &impl Io) -> Result<Mark, Error> {
+    pub async fn take(db: &Replicator, io: &impl Io) -> Result<Mark, Error> {
         let settled = io.snapshot().await?.settled();
         let page = db.end(io).await?;
         Ok(Mark { end: FeedPosition { timeline: page.timeline, csn: page.last }, settled })
@@ -116,7 +116,7 @@ impl Outlook {
     /// `marks` were taken before the kinds were read, and the newest comes first.
     pub async fn renew(
         &mut self,
-        db: &Logged,
+        db: &Replicator,
         io: &impl Io,
         store: usize,
         collected: &[StoredKind],

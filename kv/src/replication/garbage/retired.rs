@@ -41,7 +41,7 @@ use crate::rows::counter::horizon::Horizon;
 use crate::rows::counter::rows::{beside, key_row};
 use crate::error::Error;
 use crate::replication::io::Io;
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::rows::Source;
 use crate::rows::row::{Table, table_end};
 use crate::store::partitions::{Answer, Partition, Position, Query, Read};
@@ -53,7 +53,7 @@ const HORIZON_VERSIONS_MAX: usize = 8;
 /// Raises a table's horizon to the settled pointer of `earlier`. Since that snapshot was taken, the caller must have
 /// found every add of the table covered. `is_unfinished` says whether transactions may still add to the table.
 pub(crate) async fn retire_adds(
-    db: &Logged,
+    db: &Replicator,
     io: &impl Io,
     table: &Table,
     earlier: &Snapshot,
@@ -108,7 +108,7 @@ pub(super) struct Release {
 
 /// Decides during one collection of garbage which covers may go, and raises the horizons that the others wait for.
 pub(super) struct Covers<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     basis: &'a Basis,
     /// For the prefix of each table with an unfinished change, the newest cover that was kept.
@@ -116,7 +116,7 @@ pub(super) struct Covers<'a, I> {
 }
 
 impl<'a, I: Io> Covers<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I, basis: &'a Basis) -> Covers<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I, basis: &'a Basis) -> Covers<'a, I> {
         Covers { db, io, basis, waiting: BTreeMap::new() }
     }
 

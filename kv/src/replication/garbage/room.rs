@@ -21,7 +21,7 @@ use super::cleared::{Ended, Purge, Targets};
 use super::collect::{Collection, Extent};
 use super::dependency;
 use crate::error::Error;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::applier::{Applied, Applier};
 use crate::replication::feed::entry::Decoded;
 use crate::replication::generations::ended_by;
@@ -74,14 +74,14 @@ struct Delete<'a> {
 
 /// Frees space in one store that refuses new entries, by removing the rows that these entries delete.
 pub(crate) struct RoomMaker<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     basis: &'a Basis,
     store: usize,
 }
 
 impl<'a, I: Io> RoomMaker<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I, basis: &'a Basis, store: usize) -> RoomMaker<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I, basis: &'a Basis, store: usize) -> RoomMaker<'a, I> {
         RoomMaker { db, io, basis, store }
     }
 

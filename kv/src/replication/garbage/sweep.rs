@@ -26,7 +26,7 @@ use crate::error::Error;
 use crate::replication::applier::Applier;
 use crate::replication::io::Io;
 use crate::replication::reads::merged::StoredKind;
-use crate::replication::{Logged, unsteady};
+use crate::replication::{Replicator, unsteady};
 use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, Removal, Scanned, Step};
 use crate::store::{Page, PageLimits, Row, Versions};
 
@@ -46,7 +46,7 @@ pub(super) const END_OF_TABLES: &[u8] = &[0xff];
 /// write pointers up to which the database is clean, are 0. At the end the stores give the freed space back, and
 /// `progress` is also called while that takes long.
 pub(crate) async fn run(
-    db: &Logged,
+    db: &Replicator,
     io: &impl Io,
     progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>,
 ) -> Result<Cleaned, Error> {
@@ -132,7 +132,7 @@ impl CounterSweep {
 
     /// Sweeps up to [`PAGES_PER_TURN`] further pages. If the call fails, the pages before the failure stay done. A
     /// process that is ending leaves the sweep to other processes.
-    pub async fn take_turn(&mut self, db: &Logged, io: &impl Io) -> Result<(), Error> {
+    pub async fn take_turn(&mut self, db: &Replicator, io: &impl Io) -> Result<(), Error> {
         let Some(resume_at) = self.next.clone().filter(|_| !io.is_ending()) else { return Ok(()) };
         // The basis of a routine collection will not do, because it may leave out tables with a time to live.
         let basis = &Basis::read(db, io).await?;
@@ -210,7 +210,7 @@ type Removals<'p> = BTreeMap<Partition, Step<'p>>;
 
 /// The part of a sweep that goes through the rows, once for all partitions.
 struct Sweep<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     basis: &'a Basis,
     /// The position to which the sweep has brought all partitions. The sweep fails if a read finds a partition below.

@@ -7,7 +7,7 @@ use seriatim_core::ChangeId;
 use super::{Generation, all_clearing_ids, former_expiry};
 use crate::error::Error;
 use crate::rows::kinds;
-use crate::replication::{Io, Logged, kind_conflicts, kind_write};
+use crate::replication::{Io, Replicator, kind_conflicts, kind_write};
 use crate::rows::catalog;
 use crate::rows::row::Table;
 use crate::rows::{Buffer, Reader, Source};
@@ -27,7 +27,7 @@ pub(crate) struct ClearingCommit {
     pub marks: BTreeSet<ChangeId>,
 }
 
-impl Logged {
+impl Replicator {
     /// The commit that ends the generation of `old`, which must be the generation that the reader's snapshot sees.
     /// Returns `None` if there is no such table.
     pub(crate) async fn plan_clearing(

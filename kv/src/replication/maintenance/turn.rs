@@ -7,7 +7,7 @@ use super::{Advice, Cause, Duty, Goal, IdleCheck, Maintenance, Times};
 use crate::replication::garbage::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::applier::Applier;
 use crate::replication::applier::release::Releaser;
 use crate::replication::feed::holdback::Limits;
@@ -32,7 +32,7 @@ fn take_if_over(backlog: &AtomicU64, limit: u64) -> Option<u64> {
 /// A failure of one store does not stop the turn. Each method returns the first error, and passes all errors of stores
 /// to [`Io::note_failure`].
 pub(crate) struct Turn<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     maintenance: &'a Maintenance,
     cause: Cause,
@@ -41,7 +41,7 @@ pub(crate) struct Turn<'a, I> {
 }
 
 impl<'a, I: Io> Turn<'a, I> {
-    pub fn new(db: &'a Logged, io: &'a I, cause: Cause) -> Turn<'a, I> {
+    pub fn new(db: &'a Replicator, io: &'a I, cause: Cause) -> Turn<'a, I> {
         Turn { db, io, maintenance: &db.maintenance, cause, found_bytes: 0 }
     }
 

@@ -1,4 +1,4 @@
-//! The public types for adding a store to a logged database or removing one: the request, its progress and its errors.
+//! The public types for adding a store to a database or removing one: the request, its progress and its errors.
 
 use std::fmt;
 

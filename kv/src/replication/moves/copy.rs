@@ -1,5 +1,5 @@
 //! Copies a partition from one store to another, and finds the copies that can be dropped. While a copy is filled or
-//! emptied, it is a *draft* (`logged/draft.rs`). Only the last change of its header makes the copy *whole*, or usable.
+//! emptied, it is a *draft* (`replication/draft.rs`). Only the last change of its header makes the copy *whole*, or usable.
 //!
 //! The source is read page by page while it changes. The draft therefore also gets every entry of the feed, from a
 //! position that all pages have reached up to a position that no page has passed. So the draft has each version, unless
@@ -24,7 +24,7 @@ use crate::replication::applier::{Applier, PartitionCopy};
 use crate::replication::draft::{Draft, END, MOVE_CALLS_MAX, Purpose, Takeover, Target, range};
 use crate::replication::garbage::Encoded;
 use crate::replication::io::Io;
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Read};
 use crate::store::{Page, PageLimits, StoreError};
 
@@ -42,7 +42,7 @@ async fn read(io: &impl Io, copy: PartitionCopy, query: Query) -> Result<Answer,
 /// A mover's access to a complete copy of a partition, whether or not that copy is in service. Before a read, the copy
 /// is given the entries of the feed that the read needs.
 pub(crate) struct WholeCopy<'a, I> {
-    db: &'a Logged,
+    db: &'a Replicator,
     io: &'a I,
     copy: PartitionCopy,
 }

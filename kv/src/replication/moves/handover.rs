@@ -14,7 +14,7 @@ use super::mover::{Halt, Mover};
 use crate::error::Error;
 use crate::replication::io::Io;
 use crate::replication::setup::join;
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 
 /// The replacement of the store `leaving` by the stores `joining`.
 #[derive(Clone, Copy)]
@@ -39,14 +39,14 @@ impl Handover<'_> {
     }
 
     /// The moves of partitions that are left. Changes nothing.
-    pub async fn plan(&self, db: &Logged, io: &impl Io) -> Result<Vec<PartitionMove>, Error> {
+    pub async fn plan(&self, db: &Replicator, io: &impl Io) -> Result<Vec<PartitionMove>, Error> {
         let (_, map) = db.learn_map(io).await?;
         let begun = self.first_map(&map)?;
         Ok(begun.as_ref().unwrap_or(&*map).plan(&StoreChange::Remove(self.leaving.clone())))
     }
 
     /// Makes the new stores members of the database, unless they are. The removal of the old store has to follow.
-    pub async fn begin(&self, db: &Logged, io: &impl Io) -> Result<(), Error> {
+    pub async fn begin(&self, db: &Replicator, io: &impl Io) -> Result<(), Error> {
         let mut go_on = |_: &Moved| ControlFlow::Continue(());
         let mover = Mover::new(db, io, Moved::default(), &mut go_on);
         for _ in 0..ATTEMPTS_MAX {

@@ -10,7 +10,7 @@ use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedError, FeedPosition, FeedRequest, Release};
 
 use crate::error::Error;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::draft::DraftError;
 use crate::replication::io::Io;
 use crate::replication::moves::change::{MoveError, Moved};
@@ -79,7 +79,7 @@ impl From<MoveError> for Halt {
 ///
 /// `transfer.rs`, `copy.rs` and `compare.rs` have the methods for the stages of a move.
 pub(crate) struct Mover<'a, I> {
-    pub db: &'a Logged,
+    pub db: &'a Replicator,
     pub io: &'a I,
     /// The progress so far, which is passed to the caller's progress function and becomes the result.
     pub moved: Moved,
@@ -102,7 +102,7 @@ fn holder() -> StoreName {
 
 impl<'a, I: Io> Mover<'a, I> {
     pub fn new(
-        db: &'a Logged,
+        db: &'a Replicator,
         io: &'a I,
         moved: Moved,
         progress: &'a mut dyn FnMut(&Moved) -> ControlFlow<()>,

@@ -9,7 +9,7 @@ use seriatim_core::Snapshot;
 
 use crate::error::Error;
 use crate::replication::io::Io;
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::rows::row::Table;
 use crate::store::Version;
 
@@ -33,7 +33,7 @@ pub enum Gathered {
     Unsettled,
 }
 
-impl Logged {
+impl Replicator {
     /// Reads rows with one call to each of their stores, and caches them. The results are in the order of `wanted`.
     pub async fn gather(&self, io: &impl Io, wanted: &[Wanted<'_>]) -> Result<Vec<Gathered>, Error> {
         debug_assert!(wanted.iter().all(|one| !one.table.is_counters()), "a counter is read without its adds");

@@ -36,7 +36,7 @@ use crate::replication::feed::entry::VersionRef;
 use crate::replication::feed::follow::Extension;
 use crate::replication::feed::mirror::Mirror;
 use crate::replication::io::{Io, advance_expiry_time};
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::rows::NO_WRITES;
 use crate::rows::expiry::Envelopes;
 use crate::rows::row::Table;
@@ -53,11 +53,11 @@ const ROWS_PER_CALL: usize = 512;
 /// not push out what other readers need.
 const SCAN_SHARE_MAX: usize = 8;
 
-/// The source of versions for reads at one snapshot of a logged database. It merges the stores' answers with the recent
+/// The source of versions for reads at one snapshot of a database. It merges the stores' answers with the recent
 /// commits in this process's memory. It does not notice if the snapshot has outlived its lifetime and its versions may
 /// be gone, so the caller has to fail such a read.
 pub struct Merged<'a, I> {
-    logged: &'a Logged,
+    logged: &'a Replicator,
     io: &'a I,
     snapshot: &'a Snapshot,
     /// Whether reads merge the recent commits in memory into the stores' answers. It is false only if a test injects a
@@ -101,7 +101,7 @@ enum Obstacle {
     Overwritten(WritePointer),
 }
 
-impl Logged {
+impl Replicator {
     /// The source of versions for reads at `snapshot`.
     pub fn view<'a, I: Io>(&'a self, io: &'a I, snapshot: &'a Snapshot) -> Merged<'a, I> {
         Merged {
@@ -626,7 +626,7 @@ impl<I: Io> Merged<'_, I> {
     /// Reads reserved rows, which hold the database's own data. Every partition has a copy of them, so this function
     /// starts with the partition that answered last time, and tries each other store in turn if that fails.
     async fn fetch_reserved(&self, query: Query) -> Result<Vec<Page>, Error> {
-        let Logged { manifest, answering, .. } = self.logged;
+        let Replicator { manifest, answering, .. } = self.logged;
         let first = answering.load(Ordering::Relaxed);
         let count = manifest.places.len();
         let mut first_error = None;

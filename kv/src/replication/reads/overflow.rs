@@ -12,7 +12,7 @@ use seriatim_core::{ChangeId, CommitNumber, Snapshot, WritePointer};
 
 use crate::error::Error;
 use crate::lock;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::feed::entry::{Decoded, Write};
 use crate::replication::io::Io;
 use crate::store::partitions::{Order, Query, Read};
@@ -201,7 +201,7 @@ impl<'a> Found<'a> {
     }
 }
 
-impl Logged {
+impl Replicator {
     /// Passes the writes of all entries from the position `after` up to the snapshot of `found` to that search. Pages
     /// whose summary shows no wanted row are skipped. Returns false if the sequencer cannot supply these entries.
     pub(crate) async fn search_feed(

@@ -19,7 +19,7 @@ use super::SCAN_BYTES_MAX;
 use crate::error::Error;
 use crate::lock;
 use crate::replication::io::Io;
-use crate::replication::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::store::PAGE_BYTES_MAX;
 use crate::store::partitions::{Answer, Partition, Query, Read, StoreScan};
 
@@ -118,7 +118,7 @@ impl Rounds {
     /// read gets its answer, and fails if the snapshot has outlived its lifetime.
     pub async fn run<T>(
         &self,
-        logged: &Logged,
+        logged: &Replicator,
         io: &impl Io,
         check: impl Fn() -> Result<(), Error>,
         work: impl Future<Output = Result<T, Error>>,
@@ -153,7 +153,7 @@ impl Rounds {
         requests.drain(..count).collect()
     }
 
-    async fn make_round(&self, logged: &Logged, io: &impl Io) -> Result<(), Error> {
+    async fn make_round(&self, logged: &Replicator, io: &impl Io) -> Result<(), Error> {
         let requests = self.next_requests();
         for _ in 0..ATTEMPTS_MAX {
             let routing = logged.routing();
@@ -174,7 +174,7 @@ impl Rounds {
 
 /// Returns the answers to each request. Each store gets one call for the scans, and one for the other reads. All ranges
 /// together accept no more bytes than one page of a single scan.
-async fn send(logged: &Logged, io: &impl Io, requests: &[Request]) -> Result<Vec<Vec<Answer>>, Error> {
+async fn send(logged: &Replicator, io: &impl Io, requests: &[Request]) -> Result<Vec<Vec<Answer>>, Error> {
     let ranges = requests.iter().filter(|request| !matches!(request.reads[0].query, Query::Row { .. }));
     let bytes_max = SCAN_BYTES_MAX / ranges.count().max(1);
     let partitions = Vec::from_iter(0..logged.manifest.places.len() as Partition);

@@ -7,12 +7,12 @@ use seriatim_core::WritePointer;
 use super::SCAN_BYTES_MAX;
 use super::pages::merge;
 use crate::error::Error;
-use crate::replication::Logged;
+use crate::replication::Replicator;
 use crate::replication::io::Io;
 use crate::store::PageLimits;
 use crate::store::partitions::{Answer, Order, Partition, Read, Scanned, StoreScan};
 
-impl Logged {
+impl Replicator {
     /// Sends the reads to the stores of their partitions, with one call to each store. The answers have the order of
     /// `reads`.
     pub(crate) async fn read_all(&self, io: &impl Io, reads: &[Read]) -> Result<Vec<Answer>, Error> {
@@ -47,7 +47,7 @@ impl Logged {
         Ok(answers)
     }
 
-    /// Does the work of [`Logged::scan_all`] for several scans, which each store gets together.
+    /// Does the work of [`Replicator::scan_all`] for several scans, which each store gets together.
     pub(super) async fn scan_all_together(
         &self,
         io: &impl Io,

@@ -1,7 +1,7 @@
 //! An in-memory cache of the running totals of counters.
 //!
 //! A running total is the sum of a counter's adds up to some write pointer, and saves later reads from summing these
-//! adds again (see `counter/total.rs`). Totals stay in memory, because
+//! adds again (see `rows/counter/total.rs`). Totals stay in memory, because
 //! partitions take writes only from the feed.
 
 use std::collections::BTreeMap;

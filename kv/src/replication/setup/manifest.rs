@@ -1,4 +1,4 @@
-//! The manifest, in which each store records the logged database that it belongs to.
+//! The manifest, in which each store records the database that it belongs to.
 //!
 //! A manifest never changes, so a failover to a replica cannot bring back a stale manifest. It is encoded as named
 //! fields:
@@ -28,7 +28,7 @@ pub const PARTITIONS_MAX: usize = 1024;
 const PARTITION: &[u8] = b"partition";
 const ADDED: &[u8] = b"added";
 
-/// The unchanging description of a logged database, which each of its stores records.
+/// The unchanging description of a database, which each of its stores records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The identity of the database. Its field `database` is also the ID of the database's feed.

@@ -1,4 +1,4 @@
-//! A logged database as of one moment, in the form in which a backup hands it to a restore or a rebuild.
+//! A database as of one moment, in the form in which a backup hands it to a restore or a rebuild.
 //!
 //! The moment is described by a *copy* of the rows, and by the feed's entries from the start of that copy up to the
 //! moment. Commits go on while a copy is read, so the copy may lack the rows that they write (`admin/backup/copier.rs`).
@@ -41,7 +41,7 @@ pub type EachRow<'a> = &'a mut dyn FnMut(&[u8], &Version) -> Result<(), BoxError
 /// Receives one whole entry of the feed, as a single piece.
 pub type EachEntry<'a> = &'a mut dyn FnMut(&FeedPiece) -> Result<(), BoxError>;
 
-/// A logged database as of one moment. Both reads can be repeated, and pass on only bytes whose checksum is right.
+/// A database as of one moment. Both reads can be repeated, and pass on only bytes whose checksum is right.
 pub trait BackupSource {
     /// The database and the moment.
     fn extent(&self) -> Extent;

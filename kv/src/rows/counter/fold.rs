@@ -1,11 +1,11 @@
 //! Folds a counter: sums its old adds into one plain version in the key's own row, so that the adds can be removed.
 //!
-//! This file only computes the version. `logged/garbage/` commits it and removes the adds.
+//! This file only computes the version. `replication/garbage/` commits it and removes the adds.
 //!
 //! Several cleaners may run at once. Two cleaners that fold up to the same add write the same value. A cleaner that is
 //! overtaken by another with a higher bound may compute a wrong value, but it writes that value below the other
 //! cleaner's version, which hides it from every reader. The hiding version stays, because a counter never has a
-//! tombstone. A logged database folds in a transaction, which cannot be overtaken.
+//! tombstone. A database folds in a transaction, which cannot be overtaken.
 
 use seriatim_core::WritePointer;
 

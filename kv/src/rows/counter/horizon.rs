@@ -1,6 +1,6 @@
-//! The *horizon* of a table of counters in a logged database: the write pointer up to which the table's adds are
+//! The *horizon* of a table of counters in a database: the write pointer up to which the table's adds are
 //! removed or no longer needed. An add or a running total at or below the horizon is a leftover, and readers ignore it.
-//! `deleted.rs` and `retired.rs` in `logged/garbage/` move the horizon, and explain why readers need it.
+//! `deleted.rs` and `retired.rs` in `replication/garbage/` move the horizon, and explain why readers need it.
 //!
 //! ```text
 //! FF×8 'f' escaped(table) 00 01   the horizon u64, big-endian · [01, only while a change of the kind is unfinished]

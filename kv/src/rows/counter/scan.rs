@@ -3,7 +3,7 @@
 //!
 //! A counter may have only adds, only plain versions in the key's own row, or both. For each segment the scan first
 //! finds the keys with adds, and only then reads the plain versions. So it never misses a key whose adds a cleaner
-//! folds into a plain version meanwhile. In a logged database, adds are removed only when every snapshot includes their
+//! folds into a plain version meanwhile. In a database, adds are removed only when every snapshot includes their
 //! fold, so a failover between the two reads cannot hide both the adds and the fold.
 
 use std::collections::{BTreeSet, VecDeque};

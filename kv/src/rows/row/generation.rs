@@ -1,5 +1,5 @@
 //! The generation of a table in its rows. Emptying or dropping a table begins a new generation, whose rows have another
-//! prefix than the old rows (`logged/generations.rs`).
+//! prefix than the old rows (`replication/generations.rs`).
 //!
 //! ```text
 //! generation 0     escaped(table) 00 01 …

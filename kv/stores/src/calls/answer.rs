@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::encoding::{Encode, Input, Unreadable};
 use super::{Confirmed, Description, Operation, Space};
 use crate::StoreError;
-use crate::partitions::{Answer, LocalFiles, Partition, Partitions, Put, Read, Step, StoreScan};
+use crate::partitions::{Answer, LocalFiles, Partition, Store, Put, Read, Step, StoreScan};
 
 /// A call's reads go on until their answers have this many bytes. The command asks again for the others.
 const ANSWER_BYTES: usize = 4 << 20;
@@ -24,7 +24,7 @@ pub struct StoreCall<'a> {
 
 impl StoreCall<'_> {
     /// Makes the call, and appends its result or its error to `out`.
-    pub fn answer(mut self, store: &dyn Partitions, out: &mut Vec<u8>) -> Result<(), Unreadable> {
+    pub fn answer(mut self, store: &dyn Store, out: &mut Vec<u8>) -> Result<(), Unreadable> {
         match self.operation {
             Operation::Describe => {
                 let description = Description {
@@ -48,7 +48,7 @@ impl StoreCall<'_> {
         Ok(())
     }
 
-    fn use_partitions(&mut self, store: &dyn Partitions, out: &mut Vec<u8>) -> Result<(), Unreadable> {
+    fn use_partitions(&mut self, store: &dyn Store, out: &mut Vec<u8>) -> Result<(), Unreadable> {
         let is_stopping = self.is_stopping;
         let input = &mut self.arguments;
         match self.operation {
@@ -129,7 +129,7 @@ pub fn fail(error: StoreError, out: &mut Vec<u8>) {
 
 /// Answers the first of `reads`, until the answers have [`ANSWER_BYTES`]. A command asks for hundreds of rows at a
 /// time, which would take gigabytes of the server's memory if their values are large.
-fn read_first(store: &dyn Partitions, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+fn read_first(store: &dyn Store, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
     let mut answers: Vec<Answer> = Vec::new();
     let mut bytes = 0;
     let mut count = READS_FIRST;

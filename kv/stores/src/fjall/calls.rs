@@ -9,7 +9,7 @@ use super::engine::Engine;
 use super::keys::ROW_BYTES_MAX;
 use crate::fork::process_id;
 use crate::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Partitions, READ, REPLACE, Read,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Store, READ, REPLACE, Read,
     Scanned, Step, StoreScan, Wait, check_steps,
 };
 use crate::{Location, StoreError};
@@ -45,7 +45,7 @@ impl FjallStore {
     }
 }
 
-impl Partitions for FjallStore {
+impl Store for FjallStore {
     fn location(&self) -> Location {
         self.location.clone()
     }

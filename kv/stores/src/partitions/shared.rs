@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::{
-    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Store, Read, Scanned, Step, StoreScan,
     Wait,
 };
 use crate::{Location, StoreError};
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would bypass the store's own")]
-impl<S: Partitions> Partitions for Arc<S> {
+impl<S: Store> Store for Arc<S> {
     fn location(&self) -> Location {
         match (**self).location() {
             Location::Memory { is_shared } => Location::Memory { is_shared: is_shared || Arc::strong_count(self) > 1 },

@@ -35,7 +35,7 @@ use super::session::Session;
 use super::{PostgresStore, has_code};
 use crate::connections::{Failure, Request};
 use crate::partitions::{
-    ADD, AddressSource, Answer, CREATE, Confirmation, Header, Partition, Partitions, READ, Read, Scanned, Step,
+    ADD, AddressSource, Answer, CREATE, Confirmation, Header, Partition, Store, READ, Read, Scanned, Step,
     StoreScan, Wait, check_steps, confirm_creation,
 };
 use crate::{Location, StoreError};
@@ -65,7 +65,7 @@ impl PostgresStore {
     }
 }
 
-impl Partitions for PostgresStore {
+impl Store for PostgresStore {
     fn location(&self) -> Location {
         self.location.clone()
     }

@@ -18,7 +18,7 @@ use super::rounds::{Plan, Proof};
 use super::session::Call;
 use crate::StoreError;
 use crate::connections::Request;
-use crate::partitions::{ADD, CREATE, Header, OldFormat, Partition, Partitions, confirm_creation, require_replicas};
+use crate::partitions::{ADD, CREATE, Header, OldFormat, Partition, Store, confirm_creation, require_replicas};
 use crate::socket::TIMEOUT;
 
 /// The start of the scripts that create partitions. Its function `fill` creates an empty partition, whose keys begin at

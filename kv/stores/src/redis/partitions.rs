@@ -10,7 +10,7 @@ use super::rounds::{Plan, Proof, Round};
 use super::{RedisStore, UnprovedWrite, chunks, create, remains};
 use crate::connections::Request;
 use crate::partitions::{
-    ADD, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE,
+    ADD, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Store, Query, READ, REPLACE,
     Read, Scanned, Step, StoreScan, Wait, check_steps,
 };
 use crate::{Location, StoreError};
@@ -51,7 +51,7 @@ fn headers(replies: &[Vec<Value>]) -> Result<Vec<Option<Header>>, StoreError> {
     replies.iter().map(header).collect()
 }
 
-impl Partitions for RedisStore {
+impl Store for RedisStore {
     fn location(&self) -> Location {
         self.location.clone()
     }

@@ -93,7 +93,7 @@ impl Servers {
     }
 
     /// Runs calls that always write, and waits until the writes are durable, as
-    /// [`Partitions::confirm`](crate::partitions::Partitions::confirm) describes. The calls may run more than
+    /// [`Store::confirm`](crate::partitions::Store::confirm) describes. The calls may run more than
     /// once.
     pub fn confirm<T: FromRedisValue>(
         &self,
@@ -143,7 +143,7 @@ impl Servers {
     }
 
     /// Returns a warning if the server may lose writes that were reported as durable. This implements
-    /// [`Partitions::risk`](crate::partitions::Partitions::risk).
+    /// [`Store::risk`](crate::partitions::Store::risk).
     pub fn risk(&self) -> Option<String> {
         match &self.route {
             Route::Primary { connections, .. } => {
@@ -162,7 +162,7 @@ impl Servers {
     }
 
     /// Closes the idle connections, and finds the servers again from the address. This implements
-    /// [`Partitions::reconnect`](crate::partitions::Partitions::reconnect).
+    /// [`Store::reconnect`](crate::partitions::Store::reconnect).
     pub fn reconnect(&self) {
         match &self.route {
             Route::Primary { connections, .. } => connections.clear(),

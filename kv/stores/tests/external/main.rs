@@ -9,10 +9,10 @@ use std::process::Command;
 
 use seriatim_core::feed::Timeline;
 use seriatim_kit::{GroupPlan, Redis, RedisGroup, Supervised, postgres, wait_until};
-use seriatim_stores::partitions::{Header, Partitions, Query, Read};
+use seriatim_stores::partitions::{Header, Store, Query, Read};
 use seriatim_stores::{AnyStore, Durability};
 
-fn connect(address: &str) -> Box<dyn Partitions> {
+fn connect(address: &str) -> Box<dyn Store> {
     AnyStore::connect(address, Durability::Process).unwrap().0
 }
 
@@ -20,7 +20,7 @@ fn header() -> Header {
     Header::draft(Timeline(1))
 }
 
-fn assert_creation_refused(store: &dyn Partitions, case: &str) {
+fn assert_creation_refused(store: &dyn Store, case: &str) {
     for header in [header(), Header::replacement(Timeline(1))] {
         assert!(store.create(b"new", &[0, 1], header).unwrap_err().is_old_format(), "{case}");
     }
@@ -44,7 +44,7 @@ fn assert_has_partitions(address: &str, case: &str) {
     assert!(store.read(&reads).unwrap().iter().any(|answer| answer.header.is_some()), "{case}");
 }
 
-fn assert_takes_a_database(store: &dyn Partitions) {
+fn assert_takes_a_database(store: &dyn Store) {
     let header_of = |partition| store.read(&[Read { partition, query: Query::Header }]).unwrap()[0].header;
     assert_eq!((store.manifest().unwrap(), header_of(0)), (None, None));
     for manifest in [&b"first"[..], b"second"] {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_kit::{Link, Proxy, Redis, Unit, Way, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Durability, RedisStore};
 
 use super::partitions::{BRIEFLY, PATIENTLY, counts, replicated_redis};

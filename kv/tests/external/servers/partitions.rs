@@ -5,7 +5,7 @@ use std::time::Duration;
 use seriatim_kit::{Redis, Replicated, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Header, Partitions, Query, Reach, Read, Step};
+use seriatim_kv::store::partitions::{Header, Store, Query, Reach, Read, Step};
 use seriatim_kv::{PostgresStore, RedisStore};
 
 use super::{assert_doubtful, assert_refused, connect};
@@ -25,14 +25,14 @@ pub(super) const PATIENTLY: Duration = Duration::from_secs(30);
 const HEADER: [Read; 1] = [Read { partition: 0, query: Query::Header }];
 
 /// The replicas of the primary, and those that confirm.
-pub(super) fn counts(partitions: &dyn Partitions, replicas: u32, wait: Duration) -> (u32, u32) {
+pub(super) fn counts(partitions: &dyn Store, replicas: u32, wait: Duration) -> (u32, u32) {
     let confirmation = partitions.confirm(&[0], replicas, &|| wait).unwrap();
     assert_eq!(confirmation.headers, [header_of(partitions, 0)]);
     (confirmation.replicas, confirmation.confirmed)
 }
 
 /// A replica lags, its primary is deposed, and a client of the new one repeats the lost step.
-fn fail_over<S: Partitions>(mut nodes: Replicated, connect: impl Fn(&str) -> S) {
+fn fail_over<S: Store>(mut nodes: Replicated, connect: impl Fn(&str) -> S) {
     let old = connect(&nodes.address());
     let deposed = create(&old);
     deposed.apply(&entry(1)).unwrap();
@@ -69,7 +69,7 @@ fn postgres_confirms_only_what_a_failover_keeps() {
 }
 
 /// The primary cannot tell these two replicas from one that has reconnected, and whose old connection has not timed out.
-fn confirm_with_twins(nodes: &Replicated, store: &impl Partitions) {
+fn confirm_with_twins(nodes: &Replicated, store: &impl Store) {
     let partitions = create(store);
     nodes.lag(2, true);
     assert_eq!(counts(partitions, 0, 10 * BRIEFLY), (1, 0));
@@ -396,7 +396,7 @@ fn postgres_confirms_nothing_across_a_change_of_server() {
 }
 
 /// The creation must fail with this text, and leave both stores empty.
-fn assert_not_created<S: Partitions>(stores: [S; 2], why: &str) {
+fn assert_not_created<S: Store>(stores: [S; 2], why: &str) {
     let sequencer = seriatim_engine::Embedded::in_memory(&Default::default()).unwrap();
     let db = seriatim_kv::Db::sharded(["a", "b"].map(crate::support::name).into_iter().zip(stores), sequencer);
     let refusal = db.init_logged().unwrap_err().to_string();

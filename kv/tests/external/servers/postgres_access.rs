@@ -5,7 +5,7 @@ use std::thread;
 
 use seriatim_kit::wait_until;
 use seriatim_kv::Durability::Process;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::store::postgres::query_rows;
 use seriatim_kv::{AnyStore, PostgresStore, StoreError};
 

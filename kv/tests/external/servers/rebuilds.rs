@@ -1,6 +1,6 @@
 //! Rebuilds in real servers, which keep parts of a store that has lost data.
 
-use seriatim_kv::logged::rebuild::{self, Outcome, Request};
+use seriatim_kv::rebuild::{self, Outcome, Request};
 use seriatim_kv::{Db, Durability, RedisStore, StoreName};
 use seriatim_net::Embedded;
 

@@ -9,7 +9,7 @@ use std::{fs, thread};
 
 use seriatim_kit::{Certificates, Fault, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, wait_until};
 use seriatim_kv::Durability::Process;
-use seriatim_kv::store::partitions::{Partitions, Query, Read};
+use seriatim_kv::store::partitions::{Store, Query, Read};
 use seriatim_kv::{Db, PostgresStore, RedisStore, StoreError};
 
 use crate::shared::partitions::{create, header, pointers, put, step};
@@ -93,7 +93,7 @@ fn behind_balancers(cluster: &RedisGroup) -> [Balancer; 2] {
     balancers
 }
 
-fn filled<S: Partitions>(store: S) -> S {
+fn filled<S: Store>(store: S) -> S {
     store.create(b"manifest", &Vec::from_iter(0..PARTITIONS), header(1)).unwrap();
     store
 }
@@ -103,7 +103,7 @@ fn redis(address: &str) -> RedisStore {
 }
 
 /// The partitions that a store has.
-fn count(store: &impl Partitions) -> Result<u16, StoreError> {
+fn count(store: &impl Store) -> Result<u16, StoreError> {
     let reads = Vec::from_iter((0..PARTITIONS).map(|partition| Read { partition, query: Query::Header }));
     Ok(store.read(&reads)?.iter().map(|answer| u16::from(answer.header.is_some())).sum())
 }
@@ -111,7 +111,7 @@ fn count(store: &impl Partitions) -> Result<u16, StoreError> {
 /// One test for all stores, so that their timeouts run at the same time.
 #[test]
 fn reads_outlast_connections_that_are_dropped_silently() {
-    fn check(store: impl Partitions, balancers: &[Balancer]) {
+    fn check(store: impl Store, balancers: &[Balancer]) {
         assert_eq!(count(&store).unwrap(), PARTITIONS);
         balancers.iter().for_each(Balancer::forget_connections);
         assert_eq!(count(&store).unwrap(), PARTITIONS);
@@ -138,7 +138,7 @@ fn reads_outlast_connections_that_are_dropped_silently() {
 /// A repetition could reach another primary. A mover would then take two nodes with different steps for the same node.
 #[test]
 fn mark_is_not_sent_again_after_its_connection_is_lost() {
-    fn check(store: impl Partitions, balancers: &[Balancer]) {
+    fn check(store: impl Store, balancers: &[Balancer]) {
         let partitions = create(&store);
         let apply_with_cut = |to| {
             balancers.iter().for_each(|balancer| *balancer.trigger.lock().unwrap() = Some(b"witness"));
@@ -256,7 +256,7 @@ fn groups_take_new_passwords_and_a_limit_of_clients() {
 
 /// Gives a store each address in turn, as its stores file would.
 /// After each change the store has to read on a new connection.
-fn reads_after_each_change(store: &impl Partitions, addresses: &[String]) {
+fn reads_after_each_change(store: &impl Store, addresses: &[String]) {
     let listed = Arc::new(Mutex::new(None::<String>));
     let source = Arc::clone(&listed);
     store.follow_login(Box::new(move || source.lock().unwrap().clone()));

@@ -6,7 +6,7 @@ use std::thread;
 use seriatim_kit::wait_until;
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::RedisStore;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::store::redis::{Content, plain_keys};
 
 use super::{assert_doubtful, assert_refused, confirm, connect, created, put, read, remove};

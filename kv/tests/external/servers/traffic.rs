@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use seriatim_kit::{Proxy, Way};
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Durability, PostgresStore, RedisStore, Table};
 
 use crate::support::Sequencer;
@@ -24,7 +24,7 @@ fn forward(from: PathBuf, to: &Path) -> Arc<AtomicUsize> {
     result
 }
 
-fn sends_one_page(store: impl Partitions, sent: &AtomicUsize) {
+fn sends_one_page(store: impl Store, sent: &AtomicUsize) {
     let (db, table) = (Db::new(store, Arc::new(Sequencer::default())), Table::new("t"));
     let value = vec![7; 400_000];
     for _ in 0..4 {

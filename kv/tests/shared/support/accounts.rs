@@ -1,12 +1,12 @@
 //! Sixty accounts, for tests of which stores and sequencers belong together.
 
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Error, Table};
 use seriatim_net::Embedded;
 
 use super::name;
 
-pub fn sharded(sequencer: &Embedded, stores: &[(&str, &(impl Partitions + Clone))]) -> Db {
+pub fn sharded(sequencer: &Embedded, stores: &[(&str, &(impl Store + Clone))]) -> Db {
     Db::sharded(stores.iter().map(|&(listed, store)| (name(listed), store.clone())), sequencer.clone()).independent()
 }
 

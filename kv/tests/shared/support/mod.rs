@@ -12,7 +12,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::{Db, Error, PageLimits, RetryPolicy, RunOptions, StoreName, Table};
 
@@ -21,13 +21,13 @@ pub use store::{HookedStore, Op, hooked};
 
 /// A database, with handles to its store and sequencer. It is independent, so that a test can make one transaction overlap
 /// another by running it inside the closure of the other.
-pub struct Harness<S: Partitions> {
+pub struct Harness<S: Store> {
     pub db: Db,
     pub store: Arc<HookedStore<S>>,
     pub sequencer: Arc<Sequencer>,
 }
 
-impl<S: Partitions> Harness<S> {
+impl<S: Store> Harness<S> {
     pub fn new(store: S) -> Harness<S> {
         let store = Arc::new(hooked(store));
         let sequencer = Arc::new(Sequencer::default());
@@ -59,7 +59,7 @@ impl<S: Partitions> Harness<S> {
 }
 
 /// The number of versions in a store, without those of reserved rows.
-pub fn version_count(store: &impl Partitions) -> usize {
+pub fn version_count(store: &impl Store) -> usize {
     let index = expiry_index();
     version_count_where(store, |row| index.key_of(row).is_none())
 }
@@ -70,7 +70,7 @@ pub fn expiry_index() -> Table {
 }
 
 /// The number of versions in those rows of tables for which `is_counted` is true.
-pub fn version_count_where(store: &impl Partitions, is_counted: impl Fn(&[u8]) -> bool) -> usize {
+pub fn version_count_where(store: &impl Store, is_counted: impl Fn(&[u8]) -> bool) -> usize {
     let (limits, at_most) = (PageLimits { rows: 1 << 30, versions: 1 << 30 }, WritePointer::MAX);
     let from = |partition, start| Read {
         partition,
@@ -92,7 +92,7 @@ pub fn version_count_where(store: &impl Partitions, is_counted: impl Fn(&[u8]) -
 }
 
 /// The same, once a store has all commits.
-pub fn versions_after_catch_up(db: &Db, store: &impl Partitions) -> usize {
+pub fn versions_after_catch_up(db: &Db, store: &impl Store) -> usize {
     db.catch_up().unwrap();
     version_count(store)
 }
@@ -160,7 +160,7 @@ pub type Case<S> = (&'static str, fn(S));
 #[macro_export]
 macro_rules! on_every_store {
     ($($case:ident),* $(,)?) => {
-        pub fn cases<S: seriatim_kv::store::partitions::Partitions>() -> Vec<$crate::support::Case<S>> {
+        pub fn cases<S: seriatim_kv::store::partitions::Store>() -> Vec<$crate::support::Case<S>> {
             vec![$((stringify!($case), $case)),*]
         }
         $crate::tests_of_cases!($($case)*);

@@ -2,7 +2,7 @@
 
 use seriatim_console::output::{OutputArgs, parse_id};
 use seriatim_kv::Mismatch;
-use seriatim_kv::logged::LoggedBug;
+use seriatim_kv::replication::LoggedBug;
 use seriatim_kv::testing::{INJECTED_BUG, OVERLOOKED};
 
 /// Flags of every check that can run against a server with an injected bug.

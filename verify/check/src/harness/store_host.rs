@@ -17,7 +17,7 @@ use std::thread;
 
 use seriatim_console::output::Outcome;
 use seriatim_kit::Process;
-use seriatim_kv::logged::rebuild::outlast_losses;
+use seriatim_kv::rebuild::outlast_losses;
 use seriatim_kv::testing::relay;
 use seriatim_kv::{BoxError, Coordinator, Db, Durability, FjallStore};
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_core::Status;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Entry, Error, Outcome, RetryPolicy, RunOptions, StoreError, StoreName, Table, View};
 
 use super::commits::Commits;
@@ -73,7 +73,7 @@ struct Run {
     is_over: AtomicBool,
 }
 
-pub fn check<S: Partitions>(
+pub fn check<S: Store>(
     args: &HotArgs,
     harness: &Harness,
     store: &Arc<S>,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kit::{Certificates, Fault, GroupPlan, Redis, RedisGroup, Replicated};
-use seriatim_kv::store::partitions::{Answer, Partitions, Query, Read};
+use seriatim_kv::store::partitions::{Answer, Store, Query, Read};
 use seriatim_kv::store::{PageLimits, StoreError};
 use seriatim_kv::{Durability, Error, PostgresStore, RedisStore};
 
@@ -245,7 +245,7 @@ impl fmt::Display for Stores {
 /// Works on the primary itself, and not through the address that the clients have.
 fn with_primary<T>(
     store: &Replicated,
-    work: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>,
+    work: impl FnOnce(&dyn Store) -> Result<T, StoreError>,
 ) -> Result<T, CheckError> {
     let address = store.address_of(store.primary()).map_err(doing("find a primary"))?;
     let done = match address.starts_with("redis") {
@@ -256,7 +256,7 @@ fn with_primary<T>(
 }
 
 /// For each partition, its header and its first page of accounts.
-fn accounts(store: &dyn Partitions) -> Result<Vec<Answer>, StoreError> {
+fn accounts(store: &dyn Store) -> Result<Vec<Answer>, StoreError> {
     let (start, end) = (b"accounts".to_vec(), b"accounts\xff".to_vec());
     let (at_most, limits) = (WritePointer::MAX, PageLimits { versions: 1, ..PageLimits::default() });
     let query = Query::Range { start, end, at_most, limits, share: None };
@@ -269,7 +269,7 @@ fn newest_versions(answers: Vec<Answer>) -> HashMap<Vec<u8>, WritePointer> {
 }
 
 /// Gives each partition of a promoted replica the header that it had in the killed primary.
-fn claim_positions(promoted: &dyn Partitions, in_killed: &[Answer], in_promoted: &[Answer]) -> Result<(), StoreError> {
+fn claim_positions(promoted: &dyn Store, in_killed: &[Answer], in_promoted: &[Answer]) -> Result<(), StoreError> {
     for ((partition, killed), own) in (0..PARTITIONS).zip(in_killed).zip(in_promoted) {
         if let Some((own, claimed)) = own.header.zip(killed.header) {
             promoted.replace_header(partition, own, claimed)?;

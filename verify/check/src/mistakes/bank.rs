@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_kit::Redis;
-use seriatim_kv::logged::rebuild::outlast_losses;
+use seriatim_kv::rebuild::outlast_losses;
 use seriatim_kv::{Db, Durability, Error, RedisStore, RunOptions, StoreName, Table, TransportError, Tx};
 
 use crate::error::{CheckError, running};

@@ -18,9 +18,9 @@ macro_rules! logged_bugs {
 
         impl LoggedBug {
             /// The switch in `seriatim-kv`. The other bugs are in the simulated stores.
-            pub(crate) fn in_core(self) -> Option<seriatim_kv::logged::LoggedBug> {
+            pub(crate) fn in_core(self) -> Option<seriatim_kv::replication::LoggedBug> {
                 match self {
-                    $($(LoggedBug::$bug => Some(seriatim_kv::logged::LoggedBug::$core),)?)*
+                    $($(LoggedBug::$bug => Some(seriatim_kv::replication::LoggedBug::$core),)?)*
                     _ => None,
                 }
             }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use seriatim_core::feed::HolderLimits;
-use seriatim_kv::logged::Settings;
+use seriatim_kv::replication::Settings;
 use seriatim_net::FeedSettings;
 
 use super::bugs::{self, LoggedBug};

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use rustc_hash::FxHashMap;
 use seriatim_core::WritePointer;
-use seriatim_kv::logged::Clearing;
+use seriatim_kv::replication::Clearing;
 use seriatim_kv::store::partitions::Order;
 
 use super::{Committed, Reference};

@@ -23,7 +23,7 @@ use std::rc::Rc;
 use rustc_hash::FxHashMap;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{StoreName, WritePointer};
-use seriatim_kv::logged::{self, Change, Io, Logged, Manifest, Map};
+use seriatim_kv::replication::{self, Change, Io, Replicator, Manifest, Map};
 
 use self::io::SimIo;
 use crate::invariants;
@@ -46,7 +46,7 @@ pub(crate) struct LoggedWorld {
     /// By client and store, the node that the client takes for the primary.
     routes: BTreeMap<(usize, usize), usize>,
     /// By client, the state of its process, once it has opened the database.
-    dbs: BTreeMap<usize, Option<Rc<Logged>>>,
+    dbs: BTreeMap<usize, Option<Rc<Replicator>>>,
     is_created: bool,
     /// What consumers must get of each transaction.
     changes: FxHashMap<WritePointer, Vec<Change>>,
@@ -150,7 +150,7 @@ impl World {
         });
     }
 
-    fn run_db(&mut self, client: usize, db: Rc<Logged>) {
+    fn run_db(&mut self, client: usize, db: Rc<Replicator>) {
         let logged = self.logged();
         logged.dbs.insert(client, Some(db.clone()));
         let place = logged.dbs.range(..client).count();
@@ -182,7 +182,7 @@ impl World {
         }
     }
 
-    fn opened_dbs(&self) -> Vec<(usize, Rc<Logged>)> {
+    fn opened_dbs(&self) -> Vec<(usize, Rc<Replicator>)> {
         let dbs = self.logged.iter().flat_map(|logged| &logged.dbs);
         dbs.filter_map(|(client, db)| Some((*client, db.clone()?))).collect()
     }
@@ -218,7 +218,7 @@ impl World {
 }
 
 /// Creates the database unless that is done, possibly together with other `Db`s, and opens it.
-async fn open(io: &SimIo) -> Result<Logged, Violation> {
+async fn open(io: &SimIo) -> Result<Replicator, Violation> {
     let plan = |world: &mut World| {
         // A program may have been deployed with a store that is yet to be added, or else connects when it needs it.
         let (lists_all, logged) = (world.logged().knobs.movers > 0 && world.rng.bool(), world.logged());
@@ -233,9 +233,9 @@ async fn open(io: &SimIo) -> Result<Logged, Violation> {
                 for (name, _) in STORES {
                     io.register(&StoreName::new(name).expect("a valid name")).await?;
                 }
-                logged::create(io, &manifest).await?;
+                replication::create(io, &manifest).await?;
             }
-            let db = Logged::open(io, &names, None, settings).await?.expect("the database was created");
+            let db = Replicator::open(io, &names, None, settings).await?.expect("the database was created");
             // The product's commit stores the kind of a table with its first write.
             if !is_created && !io.world.with(|world| world.logged().knobs.has_extended_calls).await {
                 callers::declare_tables(io, &db).await?;
@@ -251,7 +251,7 @@ async fn open(io: &SimIo) -> Result<Logged, Violation> {
 }
 
 /// The background work of a `Db`: as its thread does it, or one part at a time as committers and operators do.
-async fn maintain(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
+async fn maintain(world: Handle, client: usize, db: Rc<Replicator>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     loop {
         let work = async {

@@ -8,7 +8,7 @@ use seriatim_core::feed::{
     Timeline,
 };
 use seriatim_core::{CommitError, CommitNumber, Snapshot, StoreName, StoreRefusal, WritePointer};
-use seriatim_kv::logged::MOVE_HOLDER;
+use seriatim_kv::replication::MOVE_HOLDER;
 use seriatim_kv::store::partitions::{Header, Partition};
 use seriatim_kv::transfer::expiry_time;
 use seriatim_kv::{Entry, Error, Mismatch, MoveError, StoreError, Table};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use seriatim_core::feed::FeedRequest;
 use seriatim_core::{ChangeId, ChangeSet, POINTERS_PER_MS, Snapshot, StoreName, WritePointer};
-use seriatim_kv::logged::{self, Buffer, Clearing, Gathered, Io, Logged, Merged, Reader, Reaper, Wanted};
+use seriatim_kv::replication::{self, Buffer, Clearing, Gathered, Io, Replicator, Merged, Reader, Reaper, Wanted};
 use seriatim_kv::store::partitions::Order;
 use seriatim_kv::{Begun, Entry, Error, Table, transfer};
 
@@ -32,7 +32,7 @@ use crate::world::{LIVENESS_US, Phase, World};
 /// The reads of one snapshot.
 struct View<'a> {
     io: &'a SimIo,
-    db: &'a Logged,
+    db: &'a Replicator,
     snapshot: Arc<Snapshot>,
     expected: Rc<Expected>,
     observed: Observed,
@@ -42,7 +42,7 @@ struct View<'a> {
 
 impl<'a> View<'a> {
     /// Takes a snapshot, with a transaction if there is a label.
-    async fn take(io: &'a SimIo, db: &'a Logged, label: Option<&'static str>) -> Result<Option<View<'a>>, Violation> {
+    async fn take(io: &'a SimIo, db: &'a Replicator, label: Option<&'static str>) -> Result<Option<View<'a>>, Violation> {
         let asked_us = io.now().as_micros() as u64;
         let taken = match label {
             Some(_) => io.begin_as(label).await.map(|Begun { tx, snapshot }| (Some(tx), snapshot)),
@@ -117,7 +117,7 @@ impl<'a> View<'a> {
         if table.is_counters() || has_envelopes || self.snapshot.csn.0.is_multiple_of(2) {
             return Ok(None);
         }
-        let rows = keys.iter().map(|key| logged::row(table, key.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        let rows = keys.iter().map(|key| replication::row(table, key.as_ref())).collect::<Result<Vec<_>, _>>()?;
         let wanted = Vec::from_iter(rows.iter().map(|row| Wanted { snapshot: &self.snapshot, table, row }));
         let mut entries = Vec::new();
         for (key, gathered) in keys.iter().zip(self.db.gather(self.io, &wanted).await?) {
@@ -178,7 +178,7 @@ impl<'a> View<'a> {
 }
 
 /// Runs random work, or `only` one kind, until the faults end.
-pub(super) async fn call(world: Handle, client: usize, db: Rc<Logged>, only: Option<Work>) -> CheckResult {
+pub(super) async fn call(world: Handle, client: usize, db: Rc<Replicator>, only: Option<Work>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     let draw = |world: &mut World| {
         let mut rng = world.rng.fork();
@@ -195,7 +195,7 @@ pub(super) async fn call(world: Handle, client: usize, db: Rc<Logged>, only: Opt
     Ok(())
 }
 
-async fn view(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult {
+async fn view(io: &SimIo, db: &Replicator, rng: &mut fastrand::Rng) -> CheckResult {
     let may_be_overwritten = io.world.with(|world| world.logged().knobs.mostly_overwrites).await;
     let has_transaction = may_be_overwritten && rng.u8(..8) == 0;
     let Some(mut view) = View::take(io, db, has_transaction.then_some("logged")).await? else { return Ok(()) };
@@ -232,7 +232,7 @@ fn some_counter(rng: &mut fastrand::Rng) -> Key {
     COUNTERS.start + 2 * rng.usize(..COUNTERS.len() / 2)
 }
 
-async fn watch(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult {
+async fn watch(io: &SimIo, db: &Replicator, rng: &mut fastrand::Rng) -> CheckResult {
     let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(()) };
     for _ in 0..rng.usize(10..60) {
         view.get(vec![some_counter(rng)], false).await?;
@@ -242,7 +242,7 @@ async fn watch(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult 
 }
 
 /// Returns true if the transaction has committed.
-async fn transact(io: &SimIo, db: &Logged, work: Work, rng: &mut fastrand::Rng) -> Result<bool, Violation> {
+async fn transact(io: &SimIo, db: &Replicator, work: Work, rng: &mut fastrand::Rng) -> Result<bool, Violation> {
     let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(false) };
     let tx = view.expected.tx.expect("it has a label");
     let mut intent = Intent::default();
@@ -356,10 +356,10 @@ fn draw_time_to_live(rng: &mut fastrand::Rng) -> Option<Duration> {
 }
 
 /// Stores the kinds of the tables.
-pub(super) async fn declare_tables(io: &SimIo, db: &Logged) -> Result<(), Error> {
-    let buffer: Buffer = FIRST_TABLES.iter().map(|keys| logged::kind_write(&table_of(keys.start))).collect();
+pub(super) async fn declare_tables(io: &SimIo, db: &Replicator) -> Result<(), Error> {
+    let buffer: Buffer = FIRST_TABLES.iter().map(|keys| replication::kind_write(&table_of(keys.start))).collect();
     let changes = ChangeSet { writes: buffer.rows().map(ChangeId::of).collect(), ..ChangeSet::default() };
-    let (Begun { tx, .. }, bytes) = (io.begin().await?, logged::encode(&buffer, &[], &[]));
+    let (Begun { tx, .. }, bytes) = (io.begin().await?, replication::encode(&buffer, &[], &[]));
     let committed = async { io.commit_as(tx, &changes, Vec::new(), db.stage(io, tx, &bytes).await?).await }.await;
     if committed.is_err() {
         io.abort(tx).await?;
@@ -368,7 +368,7 @@ pub(super) async fn declare_tables(io: &SimIo, db: &Logged) -> Result<(), Error>
 }
 
 /// Returns false if a read failed.
-async fn read_all(io: &SimIo, db: &Logged) -> Result<bool, Violation> {
+async fn read_all(io: &SimIo, db: &Replicator) -> Result<bool, Violation> {
     // A transaction keeps its snapshot beyond the snapshot age.
     let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(false) };
     let mut is_read = true;
@@ -384,7 +384,7 @@ async fn is_refused(io: &SimIo) -> bool {
 }
 
 /// Commits once and reads everything, unless a restore has made that impossible.
-pub(super) async fn commit_and_read(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
+pub(super) async fn commit_and_read(world: Handle, client: usize, db: Rc<Replicator>) -> CheckResult {
     let (mut rng, io) = (world.with(|world| world.rng.fork()).await, SimIo::new(world, client).await);
     while !is_refused(&io).await {
         if transact(&io, &db, Work::Put, &mut rng).await? && read_all(&io, &db).await? {
@@ -396,7 +396,7 @@ pub(super) async fn commit_and_read(world: Handle, client: usize, db: Rc<Logged>
 }
 
 /// Does the background work until the tail is empty and the stores have only the model's values.
-pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
+pub(super) async fn drain(world: Handle, client: usize, db: Rc<Replicator>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     let (until, mut newest) = (io.now().as_micros() as u64 + LIVENESS_US * 3 / 4, None);
     let mut reaper = io.world.with(|world| world.logged().knobs.has_extended_calls.then(Reaper::default)).await;
@@ -417,7 +417,7 @@ pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> Check
         if let Some(reaper) = &mut reaper {
             reaper::take_turn(&io, &db, reaper).await?;
         }
-        let holders = [holder_name(0), holder_name(1), StoreName::new(logged::MOVE_HOLDER).expect("a valid name")];
+        let holders = [holder_name(0), holder_name(1), StoreName::new(replication::MOVE_HOLDER).expect("a valid name")];
         for holder in holders.into_iter().filter(|_| round % 8 == 0) {
             io.judge(io.feed(FeedRequest::RemoveHolder { feed: FEED, holder }).await).await?;
         }

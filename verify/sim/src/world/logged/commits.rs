@@ -3,7 +3,7 @@
 use seriatim_core::feed::FeedError;
 use seriatim_core::{ChangeSet, CommitError, Snapshot, WritePointer};
 use seriatim_kv::Error;
-use seriatim_kv::logged::{self, Buffer, Change, Clearing, Logged, Prepared, Transaction};
+use seriatim_kv::replication::{self, Buffer, Change, Clearing, Replicator, Prepared, Transaction};
 
 use super::io::SimIo;
 use crate::logged::bugs::LoggedBug;
@@ -16,7 +16,7 @@ use crate::store::{Key, Version, Write, change_id};
 /// A transaction that has chosen its writes.
 pub(super) struct Commit<'a> {
     pub io: &'a SimIo,
-    pub db: &'a Logged,
+    pub db: &'a Replicator,
     pub snapshot: &'a Snapshot,
     pub tx: WritePointer,
     pub work: Work,
@@ -122,7 +122,7 @@ impl Commit<'_> {
         for &(number, amount) in self.writes {
             let key = key_bytes(number);
             let row =
-                if is_adds(number) { logged::add_row(&table, &key, self.tx)? } else { logged::row(&table, &key)? };
+                if is_adds(number) { replication::add_row(&table, &key, self.tx)? } else { replication::row(&table, &key)? };
             // A deleted counter gets an empty value in place of a tombstone.
             let stored = value_bytes(number, amount).or_else(|| table.is_counters().then(Vec::new));
             buffer.insert(&row, stored.as_deref());
@@ -134,7 +134,7 @@ impl Commit<'_> {
                 changes.check_adds(change_id(number));
             }
         }
-        Ok(Prepared::of(changes, logged::encode(&buffer, &[table], self.message().as_slice())))
+        Ok(Prepared::of(changes, replication::encode(&buffer, &[table], self.message().as_slice())))
     }
 
     fn changes_for_consumers(&self) -> Vec<Change> {

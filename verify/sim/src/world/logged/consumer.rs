@@ -4,7 +4,7 @@
 use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedError, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, Release};
 use seriatim_kv::Error;
-use seriatim_kv::logged::{self, Change, Io, Pieces};
+use seriatim_kv::replication::{self, Change, Io, Pieces};
 
 use super::io::SimIo;
 use crate::invariants;
@@ -21,7 +21,7 @@ pub(super) fn holder_name(consumer: usize) -> StoreName {
 
 /// The changes in an entry that an application's consumer gets.
 pub(super) fn changes_of_tables(entry: &[u8]) -> Result<Vec<Change>, Error> {
-    let mut changes = logged::changes(entry)?;
+    let mut changes = replication::changes(entry)?;
     changes.retain(|change| {
         !matches!(change, Change::Put { table, .. } | Change::Delete { table, .. } if table == INDEX_OF_EXPIRIES)
     });

@@ -3,7 +3,7 @@
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedError, FeedPosition, FeedReply, FeedRequest, Follow};
 use seriatim_kv::Error;
-use seriatim_kv::logged::{Io, Pieces};
+use seriatim_kv::replication::{Io, Pieces};
 use seriatim_wal::HistoryFiles;
 
 use super::io::SimIo;

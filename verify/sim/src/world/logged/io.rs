@@ -8,7 +8,7 @@ use seriatim_core::feed::{FeedError, FeedPosition, FeedReply, FeedRequest, FeedW
 use seriatim_core::{
     BeginOptions, ChangeIds, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
 };
-use seriatim_kv::logged::Io;
+use seriatim_kv::replication::Io;
 use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 use seriatim_kv::{Begun, Error, StoreError, TransportError};
 use seriatim_wire::{CleanBound, StoreReply, StoreRequest};

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use seriatim_kv::StoreChange;
-use seriatim_kv::logged::{CheckedChange, Io};
+use seriatim_kv::replication::{CheckedChange, Io};
 
 use super::io::SimIo;
 use crate::probes::LoggedProbe;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::Error;
-use seriatim_kv::logged::{Change, Io, Logged, Reaper};
+use seriatim_kv::replication::{Change, Io, Replicator, Reaper};
 
 use super::consumer::changes_of_tables;
 use super::io::SimIo;
@@ -20,7 +20,7 @@ use crate::world::tasks::Handle;
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// The reaper of a `Db`.
-pub(super) async fn reap(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
+pub(super) async fn reap(world: Handle, client: usize, db: Rc<Replicator>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     let mut reaper = Reaper::default();
     loop {
@@ -31,7 +31,7 @@ pub(super) async fn reap(world: Handle, client: usize, db: Rc<Logged>) -> CheckR
 }
 
 /// Returns the time until the reaper has work again. `None` if the turn has failed, or if there is no reminder.
-pub(super) async fn take_turn(io: &SimIo, db: &Logged, reaper: &mut Reaper) -> Result<Option<Duration>, Violation> {
+pub(super) async fn take_turn(io: &SimIo, db: &Replicator, reaper: &mut Reaper) -> Result<Option<Duration>, Violation> {
     let forks = io.world.with(|world| world.reference.feed.forks.len()).await;
     let turn = reaper.take_turn(db, io).await;
     // After a restore, a `Db` may refuse to read values that can expire until the sequencer's time has caught up.
