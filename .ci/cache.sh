@@ -3,7 +3,7 @@
 #
 #   tools/      linters and servers that are not on the PATH, by version
 #   crates/     the compiled third-party crates of the newest lock file and toolchain
-#   releases/   the binaries of earlier releases, by commit (verify/compat/build.sh)
+#   releases/   the binaries of earlier releases, by commit (verify/upgrades/build.sh)
 export SERIATIM_CI_CACHE=${SERIATIM_CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/seriatim-ci}
 
 cached_crates() {

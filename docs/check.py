@@ -38,9 +38,9 @@ DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "CHANGELOG.md", "examples/shop/README.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
-          "verify/TESTS.md", "formats/wire/TABLES.md", "formats/wire/JOBS.md", "verify/README.md", "verify/compat/README.md",
+          "verify/TESTS.md", "formats/wire/TABLES.md", "formats/wire/JOBS.md", "verify/README.md", "verify/upgrades/README.md",
           "kv/FORMAT.md", "perf/RESULTS.md", "client/SEQUENCER.md", "clients/python/SEQUENCER.md", "clients/java/SEQUENCER.md",
-          "clients/go/SEQUENCER.md", "clients/node/SEQUENCER.md", "verify/compat/tephra/METHODS.md")  # fmt: skip
+          "clients/go/SEQUENCER.md", "clients/node/SEQUENCER.md", "verify/tephra/METHODS.md")  # fmt: skip
 TROUBLESHOOTING = DOCS / "failures.md"
 # A message states its own next step if a clause starts with one of these verbs, or if it says what is expected.
 REMEDIES = """add begin call change check choose commit connect convert correct delete empty end fix free give join keep let list lower
@@ -56,7 +56,7 @@ MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transpor
     kv/src/error.rs kv/src/error/mismatch.rs
     kv/stores/src/lib.rs kv/stores/src/fjall/error.rs formats/wire/src/members.rs engine/quorum/src/raft/bootstrap.rs engine/quorum/src/raft/persistent_state.rs
     engine/quorum/src/two_phase.rs kv/src/sequencer.rs wal/src/archive.rs cli/values/src/time_arg.rs
-    formats/tephra/src/snapshot.rs cli/discovery/src/error.rs tables/src/server.rs""".split()
+    formats/tephra/src/snapshot.rs cli/discovery/src/error.rs kv/server/src/server.rs""".split()
 SETTINGS = {"packaging/seriatim.toml": ["config"], "packaging/tables.toml": ["config", "tables"]}
 LOGGING = (
     "cli/src",
@@ -69,7 +69,7 @@ LOGGING = (
     "wal/src",
     "engine/quorum/src",
     "cli/discovery/src",
-    "tables/src",
+    "kv/server/src",
     "kv/src/hosted",
 )
 PRODUCT = ("cli", "client", "core", "engine", "formats", "kv", "net", "perf", "tables", "wal")

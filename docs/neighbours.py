@@ -22,7 +22,7 @@ NEIGHBOURS = {
     "formats/wire/TABLES.md": "Table protocol",
     "formats/wire/JOBS.md": "Protocol of job queues",
     "formats/tephra/PROTOCOL.md": "Tephra's protocol",
-    "verify/compat/tephra/METHODS.md": "Tephra's methods",
+    "verify/tephra/METHODS.md": "Tephra's methods",
     "packaging/README.md": "Packaging",
     "packaging/BUILDING.md": "Building the packages",
     "packaging/kubernetes/README.md": "Kubernetes",

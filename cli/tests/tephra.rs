@@ -1,4 +1,4 @@
-//! `seriatim tephra`, and the settings of `serve --tephra`. `verify/compat/tephra` tests both against Tephra's own code.
+//! `seriatim tephra`, and the settings of `serve --tephra`. `verify/tephra` tests both against Tephra's own code.
 
 use std::fs;
 use std::path::Path;

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
-/// folder, and may depend only on earlier ones.
+/// folder, except the table server, and may depend only on earlier ones.
 const CRATES: [(&str, &str); 32] = [
     ("core/types", ""),
     ("core", "types"),
@@ -23,7 +23,7 @@ const CRATES: [(&str, &str); 32] = [
     ("kv/stores", "core files wire kit"),
     ("kv", "stores core files wal engine net client wire kit"),
     ("kv/migrate", "core files wal engine client wire kv"),
-    ("tables", "core net client kv wal wire kit"),
+    ("kv/server", "core net client kv wal wire kit"),
     ("perf/load", "core wire net client"),
     ("perf", "load core wire wal net client kit"),
     ("benches", "core engine wal wire net kv tables"),
@@ -68,7 +68,7 @@ const UNSAFE: [&str; 16] = [
     // Requests to the kernel name memory by its address.
     "perf/src/baseline/sync_write/ring.rs",
     // An allocator that counts.
-    "tables/tests/allocations.rs",
+    "kv/server/tests/allocations.rs",
     // A real fork, for the conformance suite.
     "verify/conformance/rust/src/fork.rs",
     // Sealed segments are mapped, and a mapping is only as constant as its file.
@@ -86,7 +86,7 @@ fn root() -> &'static Path {
 }
 
 fn short_name(folder: &str) -> &str {
-    folder.rsplit('/').next().unwrap_or(folder)
+    if folder == "kv/server" { "tables" } else { folder.rsplit('/').next().unwrap_or(folder) }
 }
 
 /// The folder of the crate with this short name.
@@ -335,9 +335,7 @@ fn files_named_in_pages_exist() {
         let is_folder = |first: &str| CRATES.iter().any(|(krate, _)| krate.split('/').any(|part| part == first));
         let in_a_crate =
             |word: &&str| !is_test(word) && word.split_once('/').is_some_and(|(first, _)| is_folder(first));
-        // The names under which databases register start like the paths of the table server.
-        let is_path = |word: &&str| !word.starts_with("tables/ID") && !word.starts_with("tables/...");
-        for name in text.split('`').skip(1).step_by(2).filter(in_a_crate).filter(is_path) {
+        for name in text.split('`').skip(1).step_by(2).filter(in_a_crate) {
             named += 1;
             assert!(root().join(name).exists(), "{page} names {name}, which is not there");
         }
@@ -485,4 +483,42 @@ fn no_crate_has_import_cycles() {
     };
     let cyclic: Vec<_> = modules.iter().filter(is_in_cycle).collect();
     assert!(cyclic.is_empty(), "{} modules are in import cycles: {cyclic:?}", cyclic.len());
+}
+
+/// The folders of `kv/src`, from the lowest layer to the highest. `error` gathers the errors of all, and is no layer.
+const KV_LAYERS: [&str; 15] = [
+    "store", "sequencer", "rows", "identity", "commit", "replication", "driver", "tx", "stock", "jobs", "db", "follower", "admin",
+    "hosted", "testing",
+];
+
+#[test]
+fn folders_of_kv_import_only_from_lower_layers() {
+    let layer_of = |path: &str| KV_LAYERS.iter().position(|layer| path.split(['/', '.', ':']).next() == Some(layer));
+    let mut imports = 0;
+    for (name, text) in sources() {
+        let Some(path) = name.strip_prefix("kv/src/").filter(|path| *path != "lib.rs" && !path.starts_with("error")) else {
+            continue;
+        };
+        let own = layer_of(path).unwrap_or_else(|| panic!("{name}: give its folder a place in KV_LAYERS"));
+        let product = text.split("\nmod tests {").next().unwrap_or_default();
+        for imported in product.lines().flat_map(|line| code(line).split("crate::").skip(1)) {
+            imports += 1;
+            assert!(layer_of(imported) <= Some(own), "{name}: crate::{imported} is in a higher layer");
+        }
+    }
+    assert!(imports > 500, "only {imports} imports were found");
+}
+
+/// Code that names a release exists for the programs of that release. Only the migration may know one.
+#[test]
+fn product_sources_name_no_release() {
+    let releases = fs::read_to_string(root().join("verify/upgrades/releases.txt")).unwrap();
+    let marks = Vec::from_iter(releases.lines().map(|commit| &commit[..7]).chain(["earlier release", "older release"]));
+    let is_exempt = |name: &str| ["kv/migrate/", "verify/", "perf/"].iter().any(|folder| name.starts_with(folder));
+    for (name, text) in sources() {
+        if split_at_part(&name, "src").is_some() && !is_exempt(&name) && !name.contains("/tests") {
+            let product = text.split("\nmod tests {").next().unwrap_or_default();
+            assert_eq!(marks.iter().find(|mark| product.contains(**mark)), None, "{name}: describe the format instead");
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! The gateway for Tephra's clients, turn by turn. `verify/compat/tephra` judges it with the real client.
+//! The gateway for Tephra's clients, turn by turn. `verify/tephra` judges it with the real client.
 
 mod client;
 mod failures;

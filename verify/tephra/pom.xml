@@ -13,7 +13,7 @@
     <strict>false</strict>
     <tephra.version>0.16.1</tephra.version>
     <hadoop.version>3.5.0</hadoop.version>
-    <output>${project.basedir}/../../../target/tephra/${tephra.version}</output>
+    <output>${project.basedir}/../../target/tephra/${tephra.version}</output>
   </properties>
 
   <dependencies>

@@ -3,11 +3,11 @@
 # For a release that is listed already, it only adds the parts that its fixture lacks.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-# shellcheck source=verify/compat/releases.sh
-source verify/compat/releases.sh
+# shellcheck source=verify/upgrades/releases.sh
+source verify/upgrades/releases.sh
 
 release=$(git rev-parse --verify "${1:?usage: add-release.sh COMMIT}^{commit}")
-verify/compat/build.sh "$release"
+verify/upgrades/build.sh "$release"
 extract_clients "$release"
-python_of "$release" verify/compat/write_stored.py
-grep -qxF "$release" verify/compat/releases.txt || echo "$release" >>verify/compat/releases.txt
+python_of "$release" verify/upgrades/write_stored.py
+grep -qxF "$release" verify/upgrades/releases.txt || echo "$release" >>verify/upgrades/releases.txt

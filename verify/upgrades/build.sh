@@ -3,8 +3,8 @@
 # `build.sh COMMIT` builds another commit, given by its full hash.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-# shellcheck source=verify/compat/releases.sh
-source verify/compat/releases.sh
+# shellcheck source=verify/upgrades/releases.sh
+source verify/upgrades/releases.sh
 
 release=${1:-$newest}
 if [ -x "$built/$release/seriatim" ]; then exit 0; fi

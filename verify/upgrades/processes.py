@@ -290,6 +290,6 @@ class Case(unittest.TestCase):
     """A test with a sandbox of its own."""
 
     def setUp(self) -> None:
-        self.assertIn(RELEASE, seriatim.__file__, "run verify/compat/run.sh")
+        self.assertIn(RELEASE, seriatim.__file__, "run verify/upgrades/run.sh")
         self.box = Sandbox()
         self.addCleanup(self.box.close)

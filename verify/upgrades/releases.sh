@@ -1,7 +1,7 @@
 # Sourced by the scripts in this folder, from the root of the tree.
 
 # The commits of the earlier releases, from the oldest to the newest.
-mapfile -t releases <verify/compat/releases.txt
+mapfile -t releases <verify/upgrades/releases.txt
 # Of the other releases, only the stored data has to open.
 newest=${releases[-1]}
 # The folder with the finished binary of each release. It lies outside the clone, because a release never changes.
@@ -29,7 +29,7 @@ prepare_build() { # prepare_build COMMIT DIRECTORY
 # Runs Python with the release's client as the module `seriatim`. `processes.py` reads the two variables.
 python_of() { # python_of COMMIT ARGUMENTS...
     local client=target/compat/clients/$1
-    COMPAT_RELEASE=$1 COMPAT_OLD_BIN=$built/$1/seriatim PYTHONPATH=verify/compat:verify/kit:$client/clients/python \
+    COMPAT_RELEASE=$1 COMPAT_OLD_BIN=$built/$1/seriatim PYTHONPATH=verify/upgrades:verify/kit:$client/clients/python \
         python3 -B "${@:2}"
 }
 

@@ -6,8 +6,8 @@
 #   run.sh [--binaries] RELEASE [TESTS...]    one release, and only the named tests: run.sh fbb9ef8 test_stored.DirectTables
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-# shellcheck source=verify/compat/releases.sh
-source verify/compat/releases.sh
+# shellcheck source=verify/upgrades/releases.sh
+source verify/upgrades/releases.sh
 
 with_binary=false
 if [[ ${1:-} == --binaries ]]; then with_binary=true && shift; fi
@@ -29,7 +29,7 @@ wait_for_tests() {
     running=()
 }
 
-if $with_binary; then verify/compat/build.sh; fi
+if $with_binary; then verify/upgrades/build.sh; fi
 for release in "${releases[@]}"; do
     [[ $release == "$only"* ]] || continue
     extract_clients "$release"
@@ -42,7 +42,7 @@ for release in "${releases[@]}"; do
     fi
 done
 if ((${#running[@]} == 0)); then
-    echo "no release starts with $only: verify/compat/releases.txt lists them" >&2
+    echo "no release starts with $only: verify/upgrades/releases.txt lists them" >&2
     exit 2
 fi
 wait_for_tests

@@ -1,7 +1,7 @@
 """Lets f4a505e4 write migration.tar.xz: the old data that the fixtures lack, and its exports of all old data.
 
-    source verify/compat/releases.sh
-    python_of "$(git rev-parse f4a505e4)" verify/compat/write_migration.py
+    source verify/upgrades/releases.sh
+    python_of "$(git rev-parse f4a505e4)" verify/upgrades/write_migration.py
 
 That is the last release that reads every old format by itself. A part that the archive has already is kept as it is.
 """

@@ -7,7 +7,7 @@ const SKIPPED: [&str; 13] = [
     "/tests",
     "/injected_bugs.rs",
     "benches/",
-    "verify/compat/",
+    "verify/upgrades/",
     "verify/conformance/",
     "verify/history/",
     "verify/kit/",

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests this tree's binary (SERIATIM_BIN, or target/debug/seriatim) as the transaction manager of HBase 2.4 with Phoenix 5.1.
 #
-#     JAVA_HOME=/path/to/jdk8 verify/compat/phoenix/run.sh [--control] [SCENARIO...]
+#     JAVA_HOME=/path/to/jdk8 verify/tephra/phoenix/run.sh [--control] [SCENARIO...]
 #
 # Prints one line for each scenario, and exits with 0 if all pass. --control runs them against Tephra's own service.
 # Needs Java 8 in JAVA_HOME, Maven with JDK 25 on the PATH, unshare, ip and 3 GB of memory.
@@ -10,7 +10,7 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/../../.." && pwd)
 out=$root/target/phoenix
 binary=$(realpath -m "${SERIATIM_BIN:-$root/target/debug/seriatim}")
-cd "$root/verify/compat/phoenix"
+cd "$root/verify/tephra/phoenix"
 
 fail() {
     echo "$1" >&2
