@@ -169,7 +169,6 @@ fn trouble_of(probed: &Probed) -> Option<(StoreName, StoreTrouble)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::StoreError;
 
     #[test]
     fn reads_follow_the_use_of_the_server() {
