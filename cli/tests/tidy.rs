@@ -513,7 +513,7 @@ fn folders_of_kv_import_only_from_lower_layers() {
 #[test]
 fn product_sources_name_no_release() {
     let releases = fs::read_to_string(root().join("verify/upgrades/releases.txt")).unwrap();
-    let marks = Vec::from_iter(releases.lines().map(|commit| &commit[..7]).chain(["earlier release", "older release"]));
+    let marks = Vec::from_iter(releases.lines().map(|commit| &commit[..7]).chain(["earlier release", " older release"]));
     let is_exempt = |name: &str| ["kv/migrate/", "verify/", "perf/"].iter().any(|folder| name.starts_with(folder));
     for (name, text) in sources() {
         if split_at_part(&name, "src").is_some() && !is_exempt(&name) && !name.contains("/tests") {

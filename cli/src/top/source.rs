@@ -150,7 +150,6 @@ fn is_loopback(address: &str) -> bool {
 }
 
 fn sample_of_tables(status: &Value, details: Result<Details, String>) -> Result<Sample, Box<dyn Error>> {
-    // An earlier release reports nothing of the database.
     let database = Option::<Database>::deserialize(&status["database"])?.unwrap_or_default();
     let tables = Some(Box::new(TableReport { database, details }));
     Ok((Status { tables, ..Status::deserialize(as_sequencers_status(status))? }, Vec::new()))

@@ -42,7 +42,6 @@ pub struct Details {
     ended_slow_transactions: Vec<Transaction>,
     contended_keys: Vec<ContendedKey>,
     consumers: Vec<Consumer>,
-    /// A server of an earlier release reports no queues.
     #[serde(default)]
     queues: Vec<Queue>,
     #[serde(default)]

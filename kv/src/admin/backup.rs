@@ -20,7 +20,7 @@ use crate::db::Db;
 pub use crate::db::restore_journal::{RESTORE_JOURNAL, remove_restore_journal};
 use crate::error::Error;
 use crate::identity::{Identity, served_id};
-use crate::jobs::mark::queue_of_mark;
+use crate::rows::internal::queue_of_mark;
 use crate::driver::bookmarks;
 use crate::driver::io::Blocking;
 use crate::follower::find_feed;

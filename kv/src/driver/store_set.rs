@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use seriatim_core::{ChangeId, StoreName};
+use seriatim_core::StoreName;
 
 use crate::driver::losses::Losses;
-use crate::rows::counter::rows::key_row;
 use crate::error::Error;
 use crate::driver::named_store::{NamedStore, UNNAMED};
 use crate::identity::{Identity, location_suffix};
@@ -32,12 +31,6 @@ pub(crate) struct StoreSet {
     pub directory: Option<std::path::PathBuf>,
     pub connector: Connector,
     pub losses: Arc<Losses>,
-}
-
-/// The hash that decides where a row is stored. The row's partition is this hash modulo the number of partitions. The
-/// row of an add has the hash of its counter's row, so that a fold stays within one partition.
-pub(crate) fn placement(row: &[u8]) -> u64 {
-    ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0
 }
 
 impl StoreSet {

@@ -169,6 +169,7 @@ fn trouble_of(probed: &Probed) -> Option<(StoreName, StoreTrouble)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Mismatch;
 
     #[test]
     fn reads_follow_the_use_of_the_server() {

@@ -1,31 +1,14 @@
 //! The *mark*, which alone says that a table is a queue. `hosted/jobs/declare.rs` has how a table gets it.
 
-use std::sync::LazyLock;
-
 use seriatim_core::text::quote;
-use seriatim_core::tuple;
 use seriatim_wire::tables::jobs::failed_table;
 
 use super::Place;
 use crate::error::Error;
-use crate::rows::internal::{KEY_START, RECORDS, mark_key};
-use crate::rows::row;
-
-/// The queue whose mark has this row, which may be a row of any table.
-pub(crate) fn queue_of_mark(row: &[u8]) -> Option<String> {
-    // Only in a mark does the key end with a text, which spares the decoding of each job's record.
-    static END: LazyLock<[u8; 3]> = LazyLock::new(|| {
-        *RECORDS.row(&mark_key("")).expect("the key is short").last_chunk().expect("a row has a name and a key")
-    });
-    if !row.starts_with(RECORDS.prefix()) || row.last_chunk() != Some(&*END) {
-        return None;
-    }
-    let (_, key) = row::split(row).ok()?;
-    tuple::unpack(key.strip_prefix(&[KEY_START])?).ok().map(|(queue,)| queue)
-}
+use crate::rows::internal::mark_key;
 
 /// The queue whose jobs a table holds, and which of them. A program may give a queue a name like `payment.failed`, so the
-/// table's own mark comes first. `exists` looks a key up in [`RECORDS`].
+/// table's own mark comes first. `exists` looks a key up in the table of records.
 pub(crate) fn queue_of_table(
     table: &str,
     exists: impl Fn(&[u8]) -> Result<bool, Error>,
@@ -52,6 +35,8 @@ mod tests {
     use super::*;
     use crate::jobs::JobId;
     use crate::jobs::record::Side;
+    use crate::rows::internal::{RECORDS, queue_of_mark};
+    use crate::rows::row::Table;
 
     #[test]
     fn only_the_row_of_a_mark_names_a_queue() {

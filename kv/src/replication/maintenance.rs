@@ -594,7 +594,7 @@ mod tests {
             let _running = maintenance.enter_background();
             let may = |duty, now| maintenance.claim(0, duty, Cause::Clock, now);
             assert!(may(Duty::Apply(GOAL), ms(0)));
-            let refused = Times::after(&Err(Error::Unnamed), ms(0), ms(0), took);
+            let refused = Times::after(&Err(Error::NoCheckpoint), ms(0), ms(0), took);
             maintenance.reschedule(0, Duty::Apply(GOAL), refused);
             assert!(!may(Duty::Release, took), "the store may hang");
             assert!(may(Duty::Collect, took));

@@ -30,7 +30,7 @@ use super::prepared::Prepared;
 use super::{Hooks, Replicator, kind_conflicts, owners};
 use crate::rows::counter::rows::key_row;
 use crate::error::Error;
-use crate::jobs::mark::queue_of_mark;
+use crate::rows::internal::queue_of_mark;
 use crate::rows::row::{KeysPrefix, Table, change_id};
 use crate::store::is_reserved;
 use crate::commit::touched::FirstExpiry;

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use crate::rows::counter::rows::{beside, key_row};
 use crate::error::Error;
-use crate::replication::generations::Generation;
+use crate::rows::generation_record::Generation;
 use crate::rows::row;
 use crate::rows::row::Table;
 use crate::rows::{NO_WRITES, Reader, Source};

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use seriatim_core::tuple;
 
-use super::row::Table;
+use super::row::{self, Table};
 
 /// The idempotency keys that transactions have claimed, with their results.
 pub(crate) const IDEMPOTENCY: &str = "seriatim.idempotency";
@@ -33,4 +33,17 @@ pub(crate) static RECORDS: LazyLock<Table> = LazyLock::new(|| Table::new(JOB_REC
 /// The key of a queue's mark in [`RECORDS`]. Its value is empty, and the sweep keeps it.
 pub(crate) fn mark_key(queue: &str) -> Vec<u8> {
     [&[KEY_START], &tuple::pack((queue,))[..]].concat()
+}
+
+/// The queue whose mark has this row, which may be a row of any table.
+pub(crate) fn queue_of_mark(row: &[u8]) -> Option<String> {
+    // Only in a mark does the key end with a text, which spares the decoding of each job's record.
+    static END: LazyLock<[u8; 3]> = LazyLock::new(|| {
+        *RECORDS.row(&mark_key("")).expect("the key is short").last_chunk().expect("a row has a name and a key")
+    });
+    if !row.starts_with(RECORDS.prefix()) || row.last_chunk() != Some(&*END) {
+        return None;
+    }
+    let (_, key) = row::split(row).ok()?;
+    tuple::unpack(key.strip_prefix(&[KEY_START])?).ok().map(|(queue,)| queue)
 }

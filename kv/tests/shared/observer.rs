@@ -126,6 +126,15 @@ impl<S: Store + Clone> Io for Observer<S> {
         Coordinator::clean_bound(&*self.sequencer).map_err(Error::Transport)
     }
 
+    /// No commit has passed this bound, so every write becomes a version.
+    async fn short_bound(&self) -> Result<WritePointer, Error> {
+        Ok(WritePointer(0))
+    }
+
+    async fn is_open(&self, _: WritePointer) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     async fn is_registered(&self, _: &StoreName) -> Result<bool, Error> {
         Ok(true)
     }

@@ -8,8 +8,7 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_kv::testing::{CoordinatorInterceptor, Intercepted, InterceptedCoordinator, Interceptor, PartitionCall};
 use seriatim_kv::{
-    Coordinator, Db, Error, FeedFailure, FollowOptions, Mismatch, StoreError, Table, TransportError, Tx, backup,
-};
+    Coordinator, Db, Error, FeedFailure, FollowOptions, Mismatch, StoreError, Table, TransportError, Tx, };
 
 use crate::recognition::feeds;
 use crate::shared::bank::{Bank, Node};
@@ -20,6 +19,10 @@ use crate::support::{last_error, name, once};
 fn assert_untouched(bank: &Bank) {
     assert_eq!(bank.open().identities().unwrap(), [(name("a"), None), (name("b"), None)]);
     assert_eq!((feeds(&bank.sequencer), bank.sequencer.registry().unwrap()), (0, vec![]));
+}
+
+fn partitions(db: &Db) -> usize {
+    db.feed_report().unwrap().stores.iter().map(|store| store.partitions.len()).sum()
 }
 
 #[test]
@@ -40,7 +43,7 @@ fn program_without_init_refuses_phantoms_and_has_a_feed() {
     db.run(|tx| tx.put(&accounts(), b"cleo", b"")).unwrap();
     let changes = follower.poll(Duration::ZERO).unwrap().into_iter().flat_map(|commit| commit.changes);
     assert_eq!(Vec::from_iter(changes.map(|change| change.key)), [b"cleo"]);
-    assert_eq!(backup::partitions(&db).unwrap(), Some(16));
+    assert_eq!(partitions(&db), 16);
 }
 
 #[test]
@@ -98,7 +101,7 @@ fn number_of_partitions_can_be_chosen_after_a_view() {
     let db = Bank::empty().open();
     assert_eq!(sum(&db).unwrap(), 0);
     db.init_logged_with(5).and_then(|_| set(&db, 1)).unwrap();
-    assert_eq!((backup::partitions(&db).unwrap(), sum(&db).unwrap()), (Some(5), 60));
+    assert_eq!((partitions(&db), sum(&db).unwrap()), (5, 60));
 }
 
 /// Lets a number of calls to the stores and to the feed pass, and fails all others, as if the program had died.
@@ -161,7 +164,7 @@ fn creation_that_ends_at_any_call_is_completed() {
             }
             set(&db, 1).unwrap();
             assert_eq!((sum(&bank.open()).unwrap(), feeds(&bank.sequencer)), (60, 1), "{states:?}");
-            assert_eq!(backup::partitions(&db).unwrap(), Some(if manifests == 0 { 16 } else { 3 }));
+            assert_eq!(partitions(&db), if manifests == 0 { 16 } else { 3 });
         }
         states.dedup();
         assert_eq!(states, [(0, 0, 0), (1, 0, 0), (2, 0, 0), (2, 1, 0), (2, 1, 1)]);

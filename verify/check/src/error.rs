@@ -26,7 +26,7 @@ pub enum CheckError {
     ClientProtocol { number: u32, line: String },
     /// A transaction or an audit of the run itself failed.
     #[error("cannot {doing}")]
-    Database { doing: &'static str, source: seriatim_kv::Error },
+    Database { doing: &'static str, source: Box<seriatim_kv::Error> },
     /// A request of the run itself to a store failed.
     #[error("cannot {doing}")]
     Store { doing: &'static str, source: seriatim_kv::BoxError },
@@ -90,7 +90,7 @@ pub fn doing(doing: &'static str) -> impl FnOnce(io::Error) -> CheckError {
 
 /// Adds what was being done to an error of the database.
 pub fn running(doing: &'static str) -> impl FnOnce(seriatim_kv::Error) -> CheckError {
-    move |source| CheckError::Database { doing, source }
+    move |source| CheckError::Database { doing, source: Box::new(source) }
 }
 
 /// Adds what was being done to an error of a store's client.

@@ -100,7 +100,7 @@ fn check<S: Store>(
     restart_store: Option<Restart<'_>>,
 ) -> Result<Results, CheckError> {
     let store =
-        Arc::new(store.map_err(|error| CheckError::Database { doing: "open the store", source: error.into() })?);
+        Arc::new(store.map_err(|error| CheckError::Database { doing: "open the store", source: Box::new(error.into()) })?);
     if let Some(bug) = harness.bug {
         bug.inject_into_databases();
     }

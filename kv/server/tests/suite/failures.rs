@@ -179,7 +179,7 @@ struct Cable(Arc<AtomicBool>);
 impl Cable {
     fn check(&self) -> Result<(), StoreError> {
         match self.0.load(Ordering::SeqCst) {
-            true => Err(StoreError::Refused { action: "answer", source: "the cable is cut".into() }),
+            true => Err(StoreError::refused("answer", "the cable is cut")),
             false => Ok(()),
         }
     }

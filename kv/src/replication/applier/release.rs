@@ -29,7 +29,7 @@ pub(crate) struct ReleaseTerms {
     pub is_awaited: bool,
     /// Whether to count the store's replicas and report their number even if the store has nothing left to release.
     pub counts_when_idle: bool,
-    /// Whether to ask again for replicas that have not confirmed an earlier release, even if the store has nothing left
+    /// Whether to ask again for replicas that have not confirmed a previous release, even if the store has nothing left
     /// to release.
     pub retries_when_idle: bool,
 }

@@ -18,7 +18,7 @@ use seriatim_core::CommitNumber;
 
 use crate::rows::reserved;
 use crate::rows::kinds;
-use crate::jobs::mark::queue_of_mark;
+use crate::rows::internal::queue_of_mark;
 use crate::lock;
 use crate::replication::feed::entry::{Decoded, Write};
 use crate::rows::internal::JOB_RECORDS;

@@ -10,11 +10,11 @@
 //! - In a store that was added later, a field `added` with that store's name.
 
 use seriatim_core::feed::{FeedId, Timeline};
-use seriatim_core::{StoreName, WritePointer};
+use seriatim_core::{ChangeId, StoreName, WritePointer};
 use seriatim_wire::{SequencerId, Writes, put_write};
 
 use crate::error::Error;
-use crate::driver::store_set::placement;
+use crate::rows::counter::rows::key_row;
 use crate::identity::{Identity, StoreIdentity};
 use crate::store::StoreError;
 use crate::store::is_reserved;
@@ -36,6 +36,12 @@ pub struct Manifest {
     /// For each partition, the store in which the partition was created, as an index into the sorted names of the
     /// stores in `identity`. The partition may have moved since.
     pub places: Vec<usize>,
+}
+
+/// The hash that decides where a row is stored. The row's partition is this hash modulo the number of partitions. The
+/// row of an add has the hash of its counter's row, so that a fold stays within one partition.
+fn placement(row: &[u8]) -> u64 {
+    ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0
 }
 
 impl Manifest {

@@ -6,7 +6,6 @@ use std::sync::Mutex;
 use super::Route;
 use crate::lock;
 use crate::store::StoreError;
-use crate::store::calls::encoding::Unreadable;
 use crate::store::calls::{Operation, Space};
 use crate::store::partitions::{Crowding, FileDamage, Header, LocalFiles, LostRange, Partition, Put, READ, Volume};
 
@@ -20,14 +19,14 @@ pub(super) struct RemoteFiles {
 }
 
 impl RemoteFiles {
-    /// Returns `None` for an external store, and for a server of an earlier release, which does not know the call.
+    /// Returns `None` for an external store.
     pub fn find(route: &Route) -> Result<Option<RemoteFiles>, StoreError> {
         match route.call(Operation::Space, &[]) {
             Ok(Ok(Space { crowding, .. })) => {
                 Ok(Some(RemoteFiles { route: route.clone(), crowding: Mutex::new(crowding), lost: Mutex::default() }))
             }
-            Err(source) if !source.is::<Unreadable>() => Err(StoreError::refused("connect", source)),
-            Ok(Err(_)) | Err(_) => Ok(None),
+            Err(source) => Err(StoreError::refused("connect", source)),
+            Ok(Err(_)) => Ok(None),
         }
     }
 

@@ -269,8 +269,8 @@ impl Coordinator for Sequencer {
     }
 
     /// Has no such bound, so stores never overwrite a version, and tests can count them.
-    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
-        Ok(None)
+    fn short_bound(&self) -> Result<WritePointer, TransportError> {
+        Ok(WritePointer(0))
     }
 
     fn limited_to(&self, _: Duration) -> Option<Box<dyn Coordinator>> {

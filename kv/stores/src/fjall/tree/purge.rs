@@ -119,7 +119,7 @@ impl<'a> Group<'a> {
         Ok(true)
     }
 
-    /// Release `d59a2388` has compressed its tables. An uncompressed copy of such a table would take more space than it frees.
+    /// A stored table may be compressed. An uncompressed copy of such a table would take more space than it frees.
     pub fn compression(&self) -> CompressionType {
         let mut compressions = self.members.iter().map(|table| table.metadata.data_block_compression);
         compressions.find(|compression| *compression != CompressionType::None).unwrap_or(CompressionType::None)
