@@ -192,7 +192,25 @@ impl Session {
     pub fn place(&mut self) -> Result<String, Failure> {
         let found = self.look_around()?;
         let is_denied: bool = found.try_get(1)?;
-        if is_denied { Err(self.refusal(Need::Use)?) } else { Ok(found.try_get(0)?) }
+        if is_denied || self.is_table_hidden()? { Err(self.refusal(Need::Use)?) } else { Ok(found.try_get(0)?) }
+    }
+
+    /// Whether the table is in a schema that the role may not use. The server skips such a schema in the search path, so
+    /// the store would pass for empty.
+    fn is_table_hidden(&mut self) -> Result<bool, Failure> {
+        if self.has_table()? {
+            return Ok(false);
+        }
+        let (_, rights) = self.rights()?;
+        let (may_use_schema, has_table): (bool, bool) = (rights.try_get(2)?, rights.try_get(4)?);
+        Ok(has_table && !may_use_schema)
+    }
+
+    /// The results of [`table::WHO`] and [`table::RIGHTS`].
+    fn rights(&mut self) -> Result<(Row, Row), Failure> {
+        let who = first(&self.query(Request::Read, table::WHO, &[])?)?.clone();
+        let rights = self.query(Request::Read, table::RIGHTS, &[(&table::schema(&who)?, Type::TEXT)])?;
+        Ok((who, first(&rights)?.clone()))
     }
 
     /// Runs [`PLACE`], and returns the single line of its result.
@@ -204,9 +222,8 @@ impl Session {
     /// Asks the server which rights the role lacks, and returns a failure that tells how to grant them. `Err` means
     /// that asking has failed.
     fn refusal(&mut self, need: Need) -> Result<Failure, Failure> {
-        let who = self.query(Request::Read, table::WHO, &[])?;
-        let rights = self.query(Request::Read, table::RIGHTS, &[(&table::schema(first(&who)?)?, Type::TEXT)])?;
-        table::refusal(need, first(&who)?, first(&rights)?)
+        let (who, rights) = self.rights()?;
+        table::refusal(need, &who, &rights)
     }
 
     /// Sets the planner up so that statements use the table's index, even if the table is tiny when they are planned,
