@@ -493,7 +493,7 @@ impl Db {
     /// A store's replica that lacks commits is a failure only if the sequencer keeps no history of the feed on disk, or
     /// is set to keep each commit until all replicas have it (`strict_replicas`).
     pub fn catch_up(&self) -> Result<(), Error> {
-        let Some(driver) = self.backend.find()? else { return Ok(()) };
+        let Some(driver) = self.backend.find_completing()? else { return Ok(()) };
         self.check_snapshot()?;
         driver.catch_up()
     }
@@ -557,7 +557,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::clean`].
     pub fn clean_with(&self, name: &StoreName, expiring: &[Table]) -> Result<Cleaned, Error> {
-        let Some(driver) = self.backend.find()? else { return Ok(Cleaned::default()) };
+        let Some(driver) = self.backend.find_completing()? else { return Ok(Cleaned::default()) };
         driver.clean(Some(name), expiring, &mut |_| ControlFlow::Continue(()))
     }
 
@@ -569,7 +569,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::clean`].
     pub fn clean_pass(&self, progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>) -> Result<Cleaned, Error> {
-        let Some(driver) = self.backend.find()? else { return Ok(Cleaned::default()) };
+        let Some(driver) = self.backend.find_completing()? else { return Ok(Cleaned::default()) };
         let tables = self.tables()?;
         driver.clean(None, &tables, progress)
     }
