@@ -37,8 +37,7 @@ impl Host {
             Operation::Restore | Operation::RemoveUnrestored | Operation::EndLoss
                 if self.db.shards().losses.is_healing_expected() =>
             {
-                let source =
-                    "the table server is repairing them itself: try again once its log tells the result";
+                let source = "the table server is repairing them itself: try again once its log tells the result";
                 fail(StoreError::refused("repair its rows", source), out);
             }
             _ => {

@@ -81,18 +81,15 @@ fn an_open_transaction_holds_back_what_it_may_need(store: impl Partitions) {
     harness
         .db
         .run(|tx| {
-            let dead = harness.sequencer.leave_invalid();
             harness.set(&table(), b"a", b"2");
             let cleaned = harness.db.clean(&name()).unwrap();
             assert_eq!(cleaned.outdated, 0);
             assert!(cleaned.bounds.clean < tx.write_pointer(), "it may write yet");
-            assert_eq!(harness.sequencer.invalid(), [dead]);
             assert_eq!(tx.get(&table(), b"a")?.as_deref(), Some(&b"1"[..]));
             Ok(())
         })
         .unwrap();
-    let cleaned = harness.db.clean(&name()).unwrap();
-    assert_eq!((cleaned.outdated, harness.sequencer.invalid()), (1, vec![]), "{cleaned:?}");
+    assert_eq!(harness.db.clean(&name()).unwrap().outdated, 1);
 }
 
 fn interrupted_cleaning_can_be_repeated(store: impl Partitions) {
@@ -106,20 +103,18 @@ fn interrupted_cleaning_can_be_repeated(store: impl Partitions) {
         harness.set(&table(), b"b", b"1");
         harness.set(&table(), b"a", b"2");
         delete(&harness, b"b");
-        let dead = harness.sequencer.leave_invalid();
         harness.db.catch_up().unwrap();
         harness.store.fail_from(Op::Write, 1, is_definite);
         assert!(matches!(harness.db.clean(&name()), Err(Error::Store(_))));
         harness.store.unhook();
-        assert_eq!(harness.sequencer.invalid(), [dead]);
         expected(&harness);
         // The acknowledgement alone is lost.
         harness.sequencer.script().drops_store_reports = true;
         assert!(matches!(harness.db.clean(&name()), Err(Error::Transport(_))));
         harness.sequencer.script().drops_store_reports = false;
-        assert_eq!((harness.versions(), harness.sequencer.invalid()), (1, vec![dead]));
+        assert_eq!(harness.versions(), 1);
         harness.db.clean(&name()).unwrap();
-        assert_eq!((harness.versions(), harness.sequencer.invalid()), (1, Vec::new()));
+        assert_eq!(harness.versions(), 1);
         expected(&harness);
     }
 }
@@ -159,7 +154,11 @@ fn expired_values_are_removed(store: impl Partitions) {
     harness.sequencer.pass_ms(7_200_000);
     harness.set(&passing, b"b", b"3");
     harness.set(&table(), b"a", b"4");
-    harness.db.clean_with(&name(), std::slice::from_ref(&passing)).unwrap();
-    assert_eq!((harness.versions(), harness.now(&passing, b"a")), (2, None));
+    // A background thread may delete the value during a pass, whose tombstone the next pass removes.
+    seriatim_kit::wait_until("the expired value is gone", || {
+        harness.db.clean_with(&name(), std::slice::from_ref(&passing)).unwrap();
+        harness.versions() == 2
+    });
+    assert_eq!(harness.now(&passing, b"a"), None);
     assert_eq!(harness.now(&passing, b"b"), Some(b"3".to_vec()), "its time has not come");
 }

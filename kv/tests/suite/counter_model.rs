@@ -210,6 +210,7 @@ fn run(has_crowds: bool) {
             depth: AtomicUsize::new(0),
             reads: AtomicUsize::new(0),
         });
+        world.db.init_logged().unwrap();
         store.0.set(Arc::downgrade(&world)).unwrap();
         if has_crowds {
             // The first write of a table conflicts with the crowd, whose transactions would each give it a kind.

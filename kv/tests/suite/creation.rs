@@ -157,6 +157,10 @@ fn creation_that_ends_at_any_call_is_completed() {
             let manifests = db.identities().unwrap().iter().filter(|(_, record)| record.is_some()).count();
             states.push((manifests, feeds(&bank.sequencer), bank.sequencer.pruning().unwrap().stores.len()));
             if begins_with_view {
+                // A cleaner may meet the unfinished creation too.
+                if calls % 2 == 0 {
+                    db.clean(&name("bank")).unwrap();
+                }
                 assert_eq!(sum(&db).unwrap(), 0, "{states:?}");
             }
             set(&db, 1).unwrap();

@@ -201,7 +201,8 @@ fn damage_each_file(directory: &Directory) -> usize {
             continue;
         }
         let aside = tempfile::tempdir().unwrap();
-        if name != MARK {
+        // The store does without its mark, and without a journal that has no record.
+        if name != MARK && !name.ends_with(".jnl") {
             fs::rename(&path, aside.path().join("moved")).unwrap();
             let (file, _) = directory.refusal();
             assert!(file.starts_with(&path), "{name} is missing: {}", file.display());
@@ -294,7 +295,7 @@ fn older_copy_of_any_file_is_refused_or_harmless() {
             refused.push(old_path.clone());
         }
     }
-    assert!(refused.contains(&directory.path("store/keyspaces/1/current")), "{refused:?}");
+    assert!(refused.iter().any(|path| path.starts_with(directory.path("log"))), "{refused:?}");
 }
 
 #[test]

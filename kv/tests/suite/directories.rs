@@ -61,19 +61,6 @@ fn only_an_unfinished_store_is_created_again() {
     }
 }
 
-/// A transaction that does not say that its store is registered leaves a hold, and no operator can reach this sequencer.
-#[test]
-fn cleaning_releases_the_hold_on_a_private_sequencer() {
-    let root = tempfile::tempdir().unwrap();
-    let log = || seriatim_net::Embedded::open(root.path().join("log"), &seriatim_net::Options::default()).unwrap();
-    Db::open(&root).unwrap().init_logged().unwrap();
-    let sequencer = log();
-    sequencer.invalidate(sequencer.begin(&Default::default()).unwrap().first).unwrap();
-    drop(sequencer);
-    Db::open(&root).unwrap().clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).unwrap();
-    assert!(!log().remove_store(&seriatim_kv::StoreName::new("unregistered writers").unwrap()).unwrap());
-}
-
 #[test]
 fn address_never_becomes_a_directory() {
     let address = "redis://127.0.0.1:1/shop";

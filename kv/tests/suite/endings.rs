@@ -22,6 +22,6 @@ fn transaction_keeps_the_snapshot_age_of_its_begin() {
             sequencer.script().snapshot_age = Some(Duration::from_secs(3600));
             tx.get(&table(), b"a")
         });
-        assert!(if is_ended { matches!(last_error(read), Error::AbortedByOther { .. }) } else { read.is_ok() });
+        assert!(if is_ended { matches!(last_error(read), Error::SnapshotTooOld { .. }) } else { read.is_ok() });
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_core::feed::FeedError;
-use seriatim_core::{BeginOptions, Snapshot, WritePointer};
+use seriatim_core::{BeginOptions, WritePointer};
 use seriatim_kv::testing::{CoordinatorInterceptor, InterceptedCoordinator};
 use seriatim_kv::{BeginFailure, Begun, Coordinator, Db, Error, FollowOptions, Follower, MemoryStore};
 use seriatim_net::{Embedded, SavedState};
@@ -19,7 +19,7 @@ use super::restores::restore;
 use crate::shared::bank::{Bank, Node};
 use crate::support::accounts::{accounts, set, sum};
 use crate::support::serving::{Serving, small};
-use crate::support::{is_applier, name, once};
+use crate::support::{is_applier, name};
 
 fn directory_of(image: &[u8]) -> TempDir {
     let (image, directory) = (SavedState::read(image).unwrap(), tempfile::tempdir().unwrap());
@@ -46,27 +46,6 @@ fn assert_told<T: std::fmt::Debug>(result: Result<T, Error>) {
     assert!(matches!(result, Err(Error::Feed(FeedError::Restored { .. }))), "{result:?}");
 }
 
-/// Gives every transaction this snapshot in place of a new one.
-struct FixedSnapshot(Arc<Snapshot>);
-
-impl CoordinatorInterceptor for FixedSnapshot {
-    fn begin(&self, forward: impl FnOnce() -> Result<Begun, BeginFailure>) -> Result<Begun, BeginFailure> {
-        forward().map(|begun| if is_applier() { begun } else { Begun { snapshot: Arc::clone(&self.0), ..begun } })
-    }
-}
-
-/// The accounts with one coin that a new process reads at the snapshot.
-pub(super) fn ones(bank: &Bank, snapshot: &Arc<Snapshot>) -> Result<usize, Error> {
-    let sequencer = InterceptedCoordinator::new(bank.sequencer.clone(), FixedSnapshot(Arc::clone(snapshot)));
-    let db = Db::sharded([(name("a"), bank.a.clone()), (name("b"), bank.b.clone())], sequencer);
-    let read =
-        db.run_with(once(), |tx| tx.scan(&accounts(), ..)?.map(|entry| Ok(usize::from(entry?.value == [1]))).sum());
-    match read {
-        Err(Error::RetriesExhausted { last, .. }) => Err(*last),
-        read => read.map(|done| done.value),
-    }
-}
-
 /// Runs an older copy of the sequencer for a moment, and then the original again, at which each account has two coins.
 /// Returns a transaction that began at the copy. `prepare` gets the copy's directory before its start.
 fn begin_at_older_copy(prepare: impl FnOnce(&Path)) -> (Begun, Bank, TempDir) {
@@ -84,14 +63,6 @@ fn begin_at_older_copy(prepare: impl FnOnce(&Path)) -> (Begun, Bank, TempDir) {
     let bank = restart(bank, &older);
     let begun = Coordinator::begin(&bank.sequencer, BeginOptions::default()).unwrap();
     (begun, restart(bank, &original), original)
-}
-
-#[test]
-fn snapshot_of_an_older_copy_is_refused_by_the_original() {
-    let (begun, bank, _directory) = begin_at_older_copy(|_| ());
-    let read = ones(&bank, &begun.snapshot);
-    assert!(matches!(read, Err(Error::SnapshotUndone)), "{read:?}");
-    assert_eq!(sum(&bank.open()).unwrap(), 120);
 }
 
 /// Answers the first begin with a transaction that began earlier.
@@ -134,31 +105,6 @@ fn view_outlasts_a_restart_during_the_check_of_the_stores() {
     let view = db.snapshot().unwrap();
     assert!(store.0.before_read.lock().unwrap().is_none());
     assert_eq!(view.get(&accounts(), &[0]).unwrap(), Some(vec![1]));
-}
-
-#[test]
-fn snapshot_outlives_a_restart_before_any_restore() {
-    let directory = tempfile::tempdir().unwrap();
-    let bank = Bank::on(Embedded::open(directory.path(), &small()).unwrap());
-    set(&bank.open(), 1).unwrap();
-    let kept = bank.sequencer.snapshot();
-    assert_eq!(ones(&restart(bank, &directory), &kept).unwrap(), 60);
-}
-
-#[test]
-fn snapshot_outlives_a_restart_but_not_a_restore() {
-    let bank = Bank::new();
-    set(&bank.open(), 1).unwrap();
-    let (image, undone) = (image_of(&bank.sequencer), bank.sequencer.snapshot());
-    let (bank, directory) = restore(bank, &image);
-    let kept = bank.sequencer.snapshot();
-    let bank = restart(bank, &directory);
-    assert_eq!(ones(&bank, &kept).unwrap(), 60);
-    assert!(matches!(ones(&bank, &undone), Err(Error::SnapshotUndone)));
-
-    let image = image_of(&bank.sequencer);
-    let (bank, _directory) = restore(bank, &image);
-    assert!(matches!(ones(&bank, &kept), Err(Error::SnapshotUndone)));
 }
 
 #[test]

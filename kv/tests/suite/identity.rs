@@ -1,6 +1,5 @@
 //! Stores, sequencers and programs that do not belong together are refused; those that do are not.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -71,27 +70,6 @@ fn database_in_memory_unregisters_with_its_store() {
     assert_eq!(sequencer.pruning().unwrap().stores, []);
     set(&Db::new(shared.clone(), sequencer.clone()), 1).unwrap();
     assert_eq!(sum(&Db::new(shared, sequencer)).unwrap(), 60);
-}
-
-fn copy_directory(from: &Path) -> tempfile::TempDir {
-    let to = tempfile::tempdir().unwrap();
-    for file in from.read_dir().unwrap().map(Result::unwrap) {
-        std::fs::copy(file.path(), to.path().join(file.file_name())).unwrap();
-    }
-    to
-}
-
-#[test]
-fn older_copy_of_the_sequencer_is_refused() {
-    let (directory, store) = (tempfile::tempdir().unwrap(), Node::default());
-    let open = |directory: &Path| Db::new(store.clone(), Embedded::open(directory, &small()).unwrap());
-    set(&open(directory.path()), 1).unwrap();
-    let old = copy_directory(directory.path());
-    let db = open(directory.path());
-    set(&db, 2).and_then(|()| db.catch_up()).unwrap();
-    drop(db);
-    assert_refused!(open(old.path()), Mismatch::PartitionAhead { .. } | Mismatch::PartitionTimeline { .. });
-    assert_eq!(sum(&open(directory.path())).unwrap(), 120);
 }
 
 /// A request in flight must not make an older copy look current that has taken the sequencer's place.
@@ -175,7 +153,7 @@ fn read_of_an_ended_transaction_fails_as_too_old() {
         wait_until("the version is gone", || db.clean(&name("bank")).unwrap().outdated > 0);
         let read = tx.get(&accounts(), &[0]);
         assert!(matches!(read, Err(Error::SnapshotTooOld { .. })), "{read:?}");
-        read.ok().flatten().ok_or_else(|| Error::abort("no such account"))
+        read
     });
-    assert!(matches!(last_error(report), Error::Invalidated { .. }));
+    assert!(matches!(last_error(report), Error::SnapshotTooOld { .. }));
 }

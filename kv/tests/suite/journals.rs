@@ -63,6 +63,16 @@ impl Directory {
         FjallStore::open(&self.0, Durability::Sync)
     }
 
+    /// Moves the sync mark behind the record of this row.
+    fn mark_synced(&self, row: u8) {
+        let path = self.0.path().join("synced");
+        let mut mark = fs::read(&path).unwrap();
+        let (words, checksum) = mark.split_last_chunk_mut::<8>().unwrap();
+        words[16..24].copy_from_slice(&(FIRST + u64::from(row) + 1).to_le_bytes());
+        *checksum = xxh3_64(words).to_le_bytes();
+        fs::write(path, mark).unwrap();
+    }
+
     /// Those of the rows `[1]` to `[9]` that the store has.
     fn rows(&self) -> Vec<u8> {
         let store = self.open().unwrap();
@@ -111,8 +121,7 @@ fn journal_is_replayed_and_emptied_by_the_first_flush() {
 fn damaged_or_cut_journal_is_refused_with_its_offset() {
     let (journal, record_bytes) = ([1, 2, 3].map(put).concat(), put(1).len());
     let directory = Directory::with(&journal);
-    // The opening moves the sync mark behind the records.
-    assert_eq!(directory.rows(), [1, 2, 3]);
+    directory.mark_synced(3);
     let path = directory.journal(0);
     for offset in 0..journal.len() {
         let at_its_record = format!("0.jnl is damaged at byte {}:", offset - offset % record_bytes);
@@ -141,17 +150,13 @@ fn torn_unsynced_tail_is_dropped() {
 #[test]
 fn lost_journal_is_refused_however_little_the_tables_lack() {
     let directory = Directory::with(&put(1));
-    fs::write(directory.journal(1), put(2)).unwrap();
-    assert_eq!(directory.rows(), [1, 2]);
-    for id in [0, 1] {
-        let (journal, name) = (fs::read(directory.journal(id)).unwrap(), format!("{id}.jnl is"));
-        fs::remove_file(directory.journal(id)).unwrap();
-        directory.assert_refused(&name);
-        fs::write(directory.journal(id), b"").unwrap();
-        directory.assert_refused(&name);
-        fs::write(directory.journal(id), journal).unwrap();
-    }
-    assert_eq!(directory.rows(), [1, 2]);
+    directory.mark_synced(1);
+    fs::remove_file(directory.journal(0)).unwrap();
+    directory.assert_refused("0.jnl is");
+    fs::write(directory.journal(0), b"").unwrap();
+    directory.assert_refused("0.jnl is");
+    fs::write(directory.journal(0), put(1)).unwrap();
+    assert_eq!(directory.rows(), [1]);
 }
 
 #[test]

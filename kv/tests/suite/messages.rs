@@ -39,12 +39,12 @@ fn conflict_names_table_key_winner_and_label_after_retries() {
     ] {
         for (key, range, place) in [
             ("alice", "z".."a", r#"key "alice" of table "accounts""#),
-            ("sum", "a".."b", r#"a scan of table "accounts""#),
+            ("sum", "a".."c", r#"a scan of table "accounts""#),
             ("sum", "alic".."alid", r#"a scan of table "accounts" (key prefix "alic")"#),
         ] {
             let (table, mut expected) = (db.table("accounts"), String::new());
             let result = db.with_label("loser").run_with(options, |tx| {
-                tx.scan(&table, range.clone())?;
+                tx.scan(&table, range.clone())?.count();
                 let won = db.independent().run_with(options, |other| other.put(&table, b"alice", b"1"))?;
                 let winner = format!(r#"commit {} (transaction {}, label "orders")"#, won.csn.unwrap(), won.tx);
                 expected = format!("transaction {} conflicts on {place} with {winner}", tx.write_pointer());

@@ -12,7 +12,6 @@ use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_kv::backup::{self, BackupSource, Copier, EachEntry, EachRow, Extent, LoggedRestore};
 use seriatim_kv::transfer::{self, Keys, Selection};
 use seriatim_kv::{BoxError, Coordinator, Db, FollowOptions, MemoryStore, Table, Version};
-use seriatim_wire::SequencerId;
 
 use crate::support::{Sequencer, name, version_count};
 
@@ -248,8 +247,9 @@ impl Restored {
     fn new(source: &mut Source<'_>, selection: &Selection) -> Restored {
         let stores = [(); 2].map(|()| Arc::new(MemoryStore::new()));
         let sequencer = Sequencer::starting_at(WritePointer(source.extent.newest.0 + 1));
+        let sequencer_id = seriatim_kv::Coordinator::id(&sequencer);
         let db = Db::sharded([name("left"), name("right")].into_iter().zip(stores.clone()), sequencer);
-        let identity = backup::new_identity(&db, SequencerId(1));
+        let identity = backup::new_identity(&db, sequencer_id);
         let mut restore = LoggedRestore::start(&db, identity, source.extent.partitions).unwrap();
         let loaded = restore.load_source(source, selection, &mut |_| Ok(())).unwrap();
         assert!(loaded.newest <= source.extent.newest);

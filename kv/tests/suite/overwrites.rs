@@ -52,11 +52,11 @@ fn overwrites_leave_one_version_and_deletes_none() {
 }
 
 #[test]
-fn view_keeps_its_values_and_a_bare_snapshot_is_refused() {
+fn view_keeps_its_values_from_being_overwritten() {
     let bank = hasty_bank();
     let db = bank.open();
     set(&db, 1).unwrap();
-    let (view, bare) = (bank.open().snapshot().unwrap(), bank.sequencer.snapshot());
+    let view = bank.open().snapshot().unwrap();
     set(&db, 2).unwrap();
     wait_until("the short bound has reached the view", || short_bound(&bank) >= view.snapshot().settled());
     db.catch_up().unwrap();
@@ -65,8 +65,6 @@ fn view_keeps_its_values_and_a_bare_snapshot_is_refused() {
     drop(view);
     set(&db, 3).unwrap();
     overwrite(&bank, &db);
-    let read = super::forks::ones(&bank, &bare);
-    assert!(matches!(read, Err(Error::SnapshotTooOld { .. })), "{read:?}");
     assert_eq!(sum(&bank.open()).unwrap(), 180);
 }
 

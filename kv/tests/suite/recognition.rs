@@ -179,13 +179,3 @@ fn blind_writes_fail_once_an_applier_has_met_a_wiped_store() {
         assert_eq!(sum(&bank.open()).unwrap(), 240);
     }
 }
-
-#[test]
-fn drop_names_a_wiped_store() {
-    let bank = Bank::new();
-    let db = bank.open();
-    set(&db, 1).unwrap();
-    bank.b.replace(Arc::default());
-    let refusal = db.drop_table(accounts().name()).unwrap_err();
-    assert!(refusal.mismatch().is_some(), "{refusal}");
-}

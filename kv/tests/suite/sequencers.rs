@@ -26,6 +26,7 @@ fn forgetful() -> Options {
 fn count_together(db: &Db, store: &MemoryStore) {
     let table = Table::new("counters");
     let retry = RetryPolicy { attempts_max: 10_000, ..RetryPolicy::default() };
+    db.init_logged().unwrap();
     // On a busy machine, a database would otherwise begin to overwrite the versions that are counted.
     let _keeps_versions = db.snapshot().unwrap();
     thread::scope(|scope| {
@@ -193,6 +194,7 @@ fn view_expires_at_the_sequencers_snapshot_age() {
     let serving = Serving::with(options.clone());
     let embedded = Embedded::in_memory(&options).unwrap();
     for db in [Db::new(MemoryStore::new(), serving.client()), Db::new(MemoryStore::new(), embedded)] {
+        db.init_logged().unwrap();
         let view = db.snapshot().unwrap();
         // The default would be a minute.
         let taken = Instant::now();
