@@ -487,8 +487,21 @@ fn no_crate_has_import_cycles() {
 
 /// The folders of `kv/src`, from the lowest layer to the highest. `error` gathers the errors of all, and is no layer.
 const KV_LAYERS: [&str; 15] = [
-    "store", "sequencer", "rows", "identity", "commit", "replication", "driver", "tx", "stock", "jobs", "db", "follower", "admin",
-    "hosted", "testing",
+    "store",
+    "sequencer",
+    "rows",
+    "identity",
+    "commit",
+    "replication",
+    "driver",
+    "tx",
+    "stock",
+    "jobs",
+    "db",
+    "follower",
+    "admin",
+    "hosted",
+    "testing",
 ];
 
 #[test]
@@ -496,7 +509,8 @@ fn folders_of_kv_import_only_from_lower_layers() {
     let layer_of = |path: &str| KV_LAYERS.iter().position(|layer| path.split(['/', '.', ':']).next() == Some(layer));
     let mut imports = 0;
     for (name, text) in sources() {
-        let Some(path) = name.strip_prefix("kv/src/").filter(|path| *path != "lib.rs" && !path.starts_with("error")) else {
+        let Some(path) = name.strip_prefix("kv/src/").filter(|path| *path != "lib.rs" && !path.starts_with("error"))
+        else {
             continue;
         };
         let own = layer_of(path).unwrap_or_else(|| panic!("{name}: give its folder a place in KV_LAYERS"));
@@ -513,7 +527,8 @@ fn folders_of_kv_import_only_from_lower_layers() {
 #[test]
 fn product_sources_name_no_release() {
     let releases = fs::read_to_string(root().join("verify/upgrades/releases.txt")).unwrap();
-    let marks = Vec::from_iter(releases.lines().map(|commit| &commit[..7]).chain(["earlier release", " older release"]));
+    let marks =
+        Vec::from_iter(releases.lines().map(|commit| &commit[..7]).chain(["earlier release", " older release"]));
     let is_exempt = |name: &str| ["kv/migrate/", "verify/", "perf/"].iter().any(|folder| name.starts_with(folder));
     for (name, text) in sources() {
         if split_at_part(&name, "src").is_some() && !is_exempt(&name) && !name.contains("/tests") {

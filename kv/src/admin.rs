@@ -23,10 +23,10 @@
 //! formats of backup and export files belong to `cli/`. Filling the partitions of a database belongs to
 //! `replication/setup/`, and moving partitions between stores to `replication/moves/`.
 
-pub mod rebuild;
 pub mod backup;
 pub(crate) mod change_stores;
 pub mod history;
+pub mod rebuild;
 #[cfg(feature = "client")]
 pub mod running;
 pub mod salvage;

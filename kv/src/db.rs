@@ -19,16 +19,16 @@
 //! | `manage.rs` | creating, emptying and dropping tables |
 //! | `nested.rs` | refuses a call inside the closure of a transaction |
 
-#[cfg(feature = "_servers")]
-pub(crate) mod moved_stores;
-pub(crate) mod restore_journal;
-#[cfg(feature = "_servers")]
-pub mod stores_file;
 pub mod cleaner;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 pub(crate) mod halves;
 mod manage;
+#[cfg(feature = "_servers")]
+pub(crate) mod moved_stores;
 mod nested;
+pub(crate) mod restore_journal;
+#[cfg(feature = "_servers")]
+pub mod stores_file;
 
 use std::ops::ControlFlow;
 use std::panic::Location;
@@ -46,19 +46,21 @@ use seriatim_core::{BeginOptions, CommitNumber, StoreName, WritePointer, nesting
 #[cfg(feature = "embedded")]
 use seriatim_engine::machine::{Machine, Part};
 
-use crate::driver::backend::Backend;
-use crate::replication::garbage::cleaned::Cleaned;
+use crate::commit::touched::TokenName;
 use crate::db::cleaner::Cleaner;
-use crate::error::Error;
-use crate::driver::named_store::NamedStore;
-use crate::driver::store_set::StoreSet;
-use crate::identity::{Identity, StoreIdentity};
+use crate::driver::backend::Backend;
 use crate::driver::checked_runs::despite_new_run;
+use crate::driver::finish::End;
 use crate::driver::holds::HeldSnapshot;
+use crate::driver::hot_keys::CallSite;
+use crate::driver::named_store::NamedStore;
 use crate::driver::report;
 use crate::driver::report::FeedReport;
+use crate::driver::store_set::StoreSet;
+use crate::error::Error;
+use crate::identity::{Identity, StoreIdentity};
+use crate::replication::garbage::cleaned::Cleaned;
 use crate::replication::{Manifest, Map, PARTITIONS_DEFAULT};
-use crate::commit::touched::TokenName;
 use crate::rows::Lifetime;
 use crate::rows::internal::is_internal_table;
 use crate::rows::row::Table;
@@ -72,8 +74,6 @@ use crate::store::partitions::LocalFiles;
 use crate::tx::Tx;
 use crate::tx::attempt::{Beginning, Origin};
 use crate::tx::contest::{Contest, Loss};
-use crate::driver::finish::End;
-use crate::driver::hot_keys::CallSite;
 use crate::tx::options::RunOptions;
 use crate::tx::view::View;
 

@@ -89,23 +89,23 @@ pub use self::sizes::{Accuracy, QueueSize, TableContent, TableSize};
 use self::timeout_margin::TimeoutMargin;
 pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::admin::transfer;
+use crate::commit::retry::RetryPolicy;
 use crate::db::Db;
-use crate::error::Error;
-use crate::error::Mismatch;
-use crate::identity::served_id;
 use crate::driver::Driver;
 pub use crate::driver::Postponed;
+use crate::driver::finish::End;
 use crate::driver::{Setback, ToCommit};
+use crate::error::Error;
+use crate::error::Mismatch;
 use crate::follower;
 use crate::follower::Follower;
+use crate::identity::served_id;
 pub use crate::rows::internal::is_internal_table;
 use crate::rows::row::Table;
 use crate::sequencer::{BeginFailure, TransportError};
 use crate::sequencer::{ChainedBegin, Coordinator, DEFERRED};
 pub use crate::store::calls::encoding::Unreadable;
 use crate::tx::attempt::Beginning;
-use crate::driver::finish::End;
-use crate::commit::retry::RetryPolicy;
 
 /// A smaller pointer would be from the first second of 1970, so no sequencer issues such a pointer.
 const ISSUED_POINTER_MIN: u64 = 1_000_000_000;

@@ -16,7 +16,6 @@
 //! | `driver/losses.rs` | whether a process goes on while the database has lost partitions |
 //! | `rows/kinds.rs` | checks table kinds (plain, with adds, with a time to live) |
 
-
 use seriatim_core::feed::FeedId;
 use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName};
 use seriatim_wire::{SequencerId, Writes, put_write};

@@ -61,40 +61,42 @@
 //! | `error.rs` | [`Error`], its messages, and which errors are retried |
 #![forbid(unsafe_code)]
 
-mod commit;
-mod driver;
-mod follower;
-#[doc(hidden)]
-pub mod replication;
-mod rows;
-mod stock;
 mod admin;
+mod commit;
 mod db;
+mod driver;
 mod error;
+mod follower;
 #[doc(hidden)]
 pub mod hosted;
 mod identity;
 #[doc(hidden)]
 pub mod jobs;
+#[doc(hidden)]
+pub mod replication;
+mod rows;
 mod sequencer;
+mod stock;
 pub mod store;
 #[doc(hidden)]
 pub mod testing;
 mod tx;
 
-pub use crate::stock::Stock;
-pub use crate::replication::garbage::cleaned::Cleaned;
-pub use db::{Db, Done};
-pub use error::{BoxError, Error, Outcome};
-pub use identity::{Identity, StoreIdentity};
-pub use crate::error::Mismatch;
+pub use crate::commit::retry::RetryPolicy;
+pub use crate::commit::touched::TX_BYTES_MAX;
 pub use crate::driver::report::{FeedReport, PartitionReport, PartitionState, StoreReport};
+pub use crate::error::Mismatch;
 pub use crate::follower::{Change, ChangeKind, Cleared, Committed, FollowOptions, Follower, Message};
+pub use crate::replication::garbage::cleaned::Cleaned;
 pub use crate::replication::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
 pub use crate::rows::Entry;
 pub use crate::rows::key_range::KeyRange;
 pub use crate::rows::lost::LostKeys;
 pub use crate::rows::row::{KEY_BYTES_MAX, TABLE_BYTES_MAX, Table};
+pub use crate::stock::Stock;
+pub use db::{Db, Done};
+pub use error::{BoxError, Error, Outcome};
+pub use identity::{Identity, StoreIdentity};
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub use sequencer::embedded_service::EmbeddedService;
 pub use sequencer::{
@@ -110,9 +112,7 @@ pub use store::postgres::PostgresStore;
 pub use store::redis::RedisStore;
 pub use store::{AnyStore, Durability, Location, Page, PageLimits, Row, StoreError, Version, Versions, Write};
 pub use tx::options::RunOptions;
-pub use crate::commit::retry::RetryPolicy;
 pub use tx::scan::Scan;
-pub use crate::commit::touched::TX_BYTES_MAX;
 pub use tx::view::View;
 pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 
@@ -121,12 +121,12 @@ pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 #[cfg(all(feature = "_servers", feature = "fjall", feature = "embedded"))]
 #[doc(hidden)]
 pub use crate::db::moved_stores::{refuse_copied_log, refuse_copy};
-#[cfg(feature = "client")]
-#[doc(hidden)]
-pub use admin::running;
 #[cfg(feature = "_servers")]
 #[doc(hidden)]
 pub use crate::db::stores_file;
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub use admin::running;
 #[doc(hidden)]
 pub use admin::{backup, history, rebuild, salvage, transfer};
 #[doc(hidden)]
@@ -138,8 +138,8 @@ pub use db::halves::is_of_embedded_database;
 /// The encodings of rows and values that `seriatim-migrate` needs. Not a stable API.
 #[doc(hidden)]
 pub mod encodings {
-    pub use crate::rows::counter::rows::key_row;
     pub use crate::replication::expiry::search;
+    pub use crate::rows::counter::rows::key_row;
     pub use crate::rows::envelope::seal;
     pub use crate::rows::internal::{EXPIRY, is_internal_table};
     pub use crate::rows::row::split;

@@ -37,19 +37,19 @@
 //! | `row/generation.rs` | the rows of a table that was emptied or dropped |
 //! | `source.rs` | the [`Source`] that blocking reads use, for both kinds of database |
 
-pub(crate) mod counter;
-pub(crate) mod generation_record;
-pub(crate) mod kinds;
-pub(crate) mod reserved;
 pub(crate) mod ahead;
 mod buffer;
 pub(crate) mod catalog;
+pub(crate) mod counter;
 pub(crate) mod envelope;
 pub(crate) mod expiry;
+pub(crate) mod generation_record;
 pub(crate) mod internal;
 pub(crate) mod key_range;
+pub(crate) mod kinds;
 pub(crate) mod lost;
 pub(crate) mod range;
+pub(crate) mod reserved;
 pub(crate) mod row;
 
 use std::ops::Range;

@@ -5,9 +5,9 @@ use std::ops::Bound;
 
 use seriatim_core::ChangeId;
 
-use crate::rows::counter::{numbers, range};
 use crate::error::Error;
 use crate::error::Mismatch;
+use crate::rows::counter::{numbers, range};
 use crate::rows::row::Table;
 use crate::tx::Tx;
 use crate::tx::scan::Scan;

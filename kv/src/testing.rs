@@ -12,8 +12,7 @@ pub use crate::error::mismatch::OVERLOOKED;
 pub use crate::replication::INJECTED_BUG;
 pub use crate::replication::applier::ON_APPLIED;
 use crate::store::partitions::{
-    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Store, Read, Scanned, Step, StoreScan,
-    Wait,
+    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Read, Scanned, Step, Store, StoreScan, Wait,
 };
 use crate::store::{Location, StoreError};
 

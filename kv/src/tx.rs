@@ -53,25 +53,25 @@ use std::sync::Arc;
 
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
+use crate::commit::expiry_marks::ExpiryMarks;
+use crate::commit::scanned::{ScanNote, Scans};
+use crate::commit::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
+use crate::driver::Driver;
+use crate::driver::source::Stores;
+use crate::error::Error;
+use crate::replication::expiry::has_indexed_time_to_live;
 use crate::rows::counter;
 use crate::rows::counter::range;
 use crate::rows::counter::rows;
 use crate::rows::counter::rows::Kind;
-use crate::error::Error;
-use crate::driver::Driver;
-use crate::replication::expiry::has_indexed_time_to_live;
 use crate::rows::envelope;
 use crate::rows::expiry::expiry_time;
 use crate::rows::key_range::KeyRange;
 use crate::rows::row;
 use crate::rows::row::Table;
-use crate::driver::source::Stores;
 use crate::rows::{Buffer, Entry, Reader, ready};
 use crate::tx::attempt::{Origin, Started};
-use crate::commit::expiry_marks::ExpiryMarks;
 use crate::tx::scan::Scan;
-use crate::commit::scanned::{ScanNote, Scans};
-use crate::commit::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
 
 pub use seriatim_stores::VALUE_BYTES_MAX;
 

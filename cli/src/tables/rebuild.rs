@@ -25,8 +25,8 @@ use seriatim_database::stores::{
     DatabaseArgs, EXIT_INTERRUPTED, History, Place, check_embedded, is_mismatch, open_halves, stop_on_signals,
 };
 use seriatim_kv::backup::BackupSource;
-use seriatim_kv::replication::PARTITIONS_MAX;
 use seriatim_kv::rebuild::{self, RebuildError, Rebuilt, Request};
+use seriatim_kv::replication::PARTITIONS_MAX;
 use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::Embedded;
 

@@ -30,7 +30,7 @@ use std::time::Duration;
 use serde_json::Value;
 use seriatim_core::WritePointer;
 use seriatim_kit::{Proxy, Redis, Signal, Supervised, Way, postgres, until};
-use seriatim_kv::store::partitions::{Store, Query, Read};
+use seriatim_kv::store::partitions::{Query, Read, Store};
 use seriatim_kv::{AnyStore, Db, Durability, PageLimits, RedisStore, StoreName, Table};
 
 use crate::common::rows::{contents, tables, write};

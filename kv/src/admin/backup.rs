@@ -1,12 +1,11 @@
 //! The database's part of `seriatim tables backup` and `restore`: reading its rows and its feed, and loading a backup into
 //! new stores.
 
+pub(crate) mod copier;
 pub(crate) mod loader;
 pub(crate) mod oversized;
 pub(crate) mod restore;
-pub(crate) mod copier;
 mod tap;
-
 
 use seriatim_core::event::Event;
 use seriatim_core::feed::FeedId;
@@ -15,19 +14,21 @@ use seriatim_wire::SequencerId;
 
 pub use self::copier::{CopiedRow, Copier, CopyEnd};
 pub use self::tap::{Tap, database_id};
+pub use crate::admin::backup::loader::Loaded;
+use crate::admin::backup::restore::Restore;
 use crate::admin::selection::Selection;
 use crate::db::Db;
 pub use crate::db::restore_journal::{RESTORE_JOURNAL, remove_restore_journal};
-use crate::error::Error;
-use crate::identity::{Identity, served_id};
-use crate::rows::internal::queue_of_mark;
 use crate::driver::bookmarks;
 use crate::driver::io::Blocking;
+use crate::error::Error;
 use crate::follower::find_feed;
-pub use crate::admin::backup::loader::Loaded;
-pub use crate::replication::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX, timeline_in_copy};
+use crate::identity::{Identity, served_id};
 use crate::replication::Manifest;
-use crate::admin::backup::restore::Restore;
+pub use crate::replication::setup::source::{
+    BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX, timeline_in_copy,
+};
+use crate::rows::internal::queue_of_mark;
 use crate::rows::ready;
 use crate::sequencer::registry::Entries;
 use crate::store::BoxError;

@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 use seriatim_core::StoreName;
 
 use crate::db::Db;
-use crate::error::Error;
 use crate::driver::io::Blocking;
+use crate::error::Error;
 use crate::replication::moves::change::{Moved, PartitionMove, StoreChange};
 use crate::replication::{CheckedChange, Settings};
 use crate::rows::ready;

@@ -66,11 +66,11 @@ pub use self::report::{
 };
 use self::report::{Halt, Tracker};
 use self::search::Found;
+use crate::db::Db;
 use crate::driver::bookmarks::Recorded;
 use crate::driver::io::Blocking;
-use crate::replication::{ATTEMPTS_MAX, unsteady};
-use crate::db::Db;
 use crate::error::Error;
+use crate::replication::{ATTEMPTS_MAX, unsteady};
 use crate::rows::lost::LostKeys;
 
 /// Lets `db` open and commit although stores or partitions are lost, as it does while a store is down. Reads of the

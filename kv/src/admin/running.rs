@@ -13,8 +13,8 @@ use seriatim_core::text::quote_key;
 
 use super::transfer::{all_tables, keys};
 use crate::db::Db;
-use crate::error::Error;
 use crate::driver::io::Blocking;
+use crate::error::Error;
 use crate::replication::moves::change::{PartitionMove, StoreChange};
 use crate::replication::moves::handover::Handover;
 use crate::replication::{Replicator, Settings};

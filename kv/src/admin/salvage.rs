@@ -19,20 +19,20 @@ use seriatim_core::{CommitNumber, Snapshot, StoreName, WritePointer};
 use crate::admin::backup::EachRow;
 #[cfg(feature = "_servers")]
 pub use crate::db::moved_stores::FILE as MOVED_STORES_FILE;
-use crate::rows::counter::horizon::Horizon;
 use crate::error::Error;
-use crate::rows::kinds;
 use crate::error::Mismatch;
-use crate::rows::reserved;
 use crate::replication::Manifest;
 use crate::replication::garbage::dependency;
 use crate::replication::generations::{Generation, former_expiry};
 use crate::replication::{expiry, owners};
 use crate::rows::catalog::{all_tables, is_current};
+use crate::rows::counter::horizon::Horizon;
 use crate::rows::internal::is_internal_table;
+use crate::rows::kinds;
+use crate::rows::reserved;
 use crate::rows::row::Table;
 use crate::rows::{Entry, NO_WRITES, Reader, Source, ready};
-use crate::store::partitions::{Header, Order, Partition, Store, Position, Query, Read, StoreScan};
+use crate::store::partitions::{Header, Order, Partition, Position, Query, Read, Store, StoreScan};
 use crate::store::{AnyStore, BoxError, PAGE_BYTES_MAX, Page, PageLimits, StoreError, Version, Versions, is_reserved};
 
 /// Why the stores cannot be salvaged as they are.

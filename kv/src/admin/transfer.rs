@@ -3,15 +3,15 @@
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 pub use crate::admin::selection::{Bounds, Keys, Selection};
-use crate::rows::counter::range;
 use crate::db::Db;
 use crate::error::Error;
 pub use crate::jobs::loading::{JobTable, LoadedJob, check_job};
-use crate::rows::internal::{RECORDS, mark_key};
 use crate::replication::expiry::INDEX;
 use crate::replication::owners;
+use crate::rows::counter::range;
 pub use crate::rows::expiry::expiry_time;
 use crate::rows::internal::is_internal_table;
+use crate::rows::internal::{RECORDS, mark_key};
 use crate::rows::row::{GENERATION_BYTES_MAX, Table};
 use crate::rows::{Entry, envelope};
 use crate::tx::Tx;

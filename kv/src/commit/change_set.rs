@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError};
 
 use super::touched::Reads;
-use crate::rows::counter::rows::key_row;
 use crate::error::Error;
+use crate::rows::counter::rows::key_row;
 use crate::rows::{Buffer, row};
 
 /// Builds the change set of a transaction: the change IDs (hashes) of its writes, its reads and its `marks`, which the

@@ -7,9 +7,9 @@
 
 use super::touched::Touched;
 use crate::error::Error;
-use crate::rows::kinds;
 use crate::rows::Buffer;
 use crate::rows::catalog::rows_of;
+use crate::rows::kinds;
 use crate::rows::row::Table;
 
 /// The rows that a transaction has deleted in a table. `None` if it has also written anything else there.

@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex};
 use seriatim_core::feed::rows::{RANGES_BYTES_MAX, RowRange, RowRanges};
 
 use super::predicate::{Predicate, shared_prefix};
-use crate::rows::counter::rows::beside;
 use crate::error::Error;
 use crate::lock;
+use crate::rows::counter::rows::beside;
 use crate::rows::key_range::KeyRange;
 use crate::rows::row;
 use crate::rows::row::Table;

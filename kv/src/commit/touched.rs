@@ -7,12 +7,12 @@ use seriatim_core::feed::rows::{ChangedRow, RANGES_BYTES_MAX};
 use seriatim_core::{ChangeId, WritePointer};
 use smallvec::SmallVec;
 
-use crate::rows::counter::rows::key_row;
-use crate::error::Error;
-use crate::rows::Buffer;
-use crate::rows::row::{Table, split};
 use crate::commit::predicate::Predicate;
 use crate::commit::scanned::Scans;
+use crate::error::Error;
+use crate::rows::Buffer;
+use crate::rows::counter::rows::key_row;
+use crate::rows::row::{Table, split};
 
 /// The buffer limit of a transaction: 64 MiB of written keys, values and messages. A serializable transaction may also
 /// read 64 MiB of keys.

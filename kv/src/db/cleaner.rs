@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::text::escape;
 
-use crate::replication::garbage::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
+use crate::replication::garbage::cleaned::Cleaned;
 
 /// The pause after a pass is nine times as long as the pass, so that cleaning runs for a tenth of the time. The pause
 /// is kept between `PAUSE_MIN` and `PAUSE_MAX`.

@@ -5,9 +5,9 @@ use seriatim_core::text::quote;
 use super::Db;
 use crate::error::Error;
 use crate::error::Mismatch;
-use crate::rows::internal::{RECORDS, mark_key};
 use crate::jobs::{key_in_queue, side_rows_of};
 use crate::replication::Clearing;
+use crate::rows::internal::{RECORDS, mark_key};
 use crate::rows::row::Table;
 use crate::tx::manage::exists;
 

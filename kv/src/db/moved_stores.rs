@@ -27,9 +27,9 @@ use seriatim_core::text::quote;
 
 use super::stores_file;
 use crate::db::Db;
+use crate::driver::named_store::NamedStore;
 use crate::error::Error;
 use crate::error::Mismatch;
-use crate::driver::named_store::NamedStore;
 use crate::lock;
 use crate::replication::Manifest;
 use crate::store::calls::{Accepted, NamedAddress, Offer};

@@ -6,8 +6,8 @@
 use seriatim_core::nesting;
 
 use crate::db::Db;
-use crate::error::Error;
 use crate::driver::Driver;
+use crate::error::Error;
 
 /// The number by which [`nesting`] knows a database. It is the same for each `Db` of the database.
 #[inline]

@@ -7,18 +7,18 @@ use seriatim_core::WritePointer;
 
 use super::holds::HeldSnapshot;
 use super::{Driver, Process};
-use crate::rows::counter::horizon::Horizon;
-use crate::rows::counter::rows;
-use crate::rows::counter::rows::{Kind, beside, key_row};
+use crate::commit::retry::RetryPolicy;
+use crate::commit::touched::Touched;
+use crate::driver::finish::Open;
 use crate::error::Error;
 use crate::replication::garbage::retired::retire_adds;
 use crate::replication::generations::all_clearing_ids;
+use crate::rows::counter::horizon::Horizon;
+use crate::rows::counter::rows;
+use crate::rows::counter::rows::{Kind, beside, key_row};
 use crate::rows::row::Table;
 use crate::rows::{Reader, Source, ready};
 use crate::store::PageLimits;
-use crate::driver::finish::Open;
-use crate::commit::retry::RetryPolicy;
-use crate::commit::touched::Touched;
 
 /// The time after which every running client has noticed that a table's kind was changed. Clients cache a table kind
 /// for one second.

@@ -8,18 +8,18 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::error::Error;
-use crate::driver::store_set::StoreSet;
-use crate::identity::Identity;
-use crate::error::Mismatch;
 use crate::driver::Driver;
+use crate::driver::hot_keys::HotKeys;
 use crate::driver::io::Blocking;
+use crate::driver::store_set::StoreSet;
+use crate::error::Error;
+use crate::error::Mismatch;
+use crate::identity::Identity;
 use crate::replication;
 use crate::replication::{ATTEMPTS_MAX, PARTITIONS_DEFAULT, Settings, unsteady};
 use crate::rows::ready;
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::Entries;
-use crate::driver::hot_keys::HotKeys;
 
 /// The longest time that a thread waits while another thread opens or creates the database. After that it does the same
 /// work itself.

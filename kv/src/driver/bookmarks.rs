@@ -18,8 +18,8 @@ use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedId, FeedInfo, FeedReply, FeedRequest, HolderKind};
 use seriatim_wire::SequencerId;
 
-use crate::error::Error;
 use crate::driver::named_store::NamedStore;
+use crate::error::Error;
 use crate::identity::{Identity, location_suffix};
 use crate::replication::moves::map::Map;
 use crate::replication::setup::manifest::Manifest;

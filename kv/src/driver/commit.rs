@@ -17,21 +17,21 @@ use seriatim_core::{ChangeSet, CommitNumber, Snapshot, WritePointer};
 use super::expiry::plan_reminders;
 use super::throttle::{self, Committed};
 use super::{Driver, Process};
-use crate::rows::counter::rows::key_row;
+use crate::commit::retry::RetryPolicy;
+use crate::commit::touched::{Touched, WrittenTables};
+use crate::driver::finish::{End, Open, conclude, refused};
 use crate::error::Error;
 use crate::error::Mismatch;
-use crate::rows::kinds;
 use crate::replication::generations::clearing::{Clearing, ClearingCommit};
 use crate::replication::generations::former_expiry;
 use crate::replication::io::Io;
 use crate::replication::moves::marker_id;
 use crate::replication::prepared::Prepared;
+use crate::rows::counter::rows::key_row;
+use crate::rows::kinds;
 use crate::rows::row::{Table, split};
 use crate::rows::{Buffer, Reader, Source, ready};
 use crate::sequencer::{ChainedBegin, CommitFailure, WritesFailure};
-use crate::driver::finish::{End, Open, conclude, refused};
-use crate::commit::retry::RetryPolicy;
-use crate::commit::touched::{Touched, WrittenTables};
 
 /// Every type of store can hold a row whose encoded table name and key have at most this many bytes. Only longer rows
 /// are checked against the limits of the actual stores.

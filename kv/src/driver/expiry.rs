@@ -2,15 +2,15 @@
 //! for older values.
 
 use super::Driver;
+use crate::commit::retry::RetryPolicy;
+use crate::commit::touched::Touched;
+use crate::driver::finish::Open;
 use crate::error::Error;
 use crate::replication::expiry;
 use crate::replication::expiry::{INDEX, has_indexed_time_to_live, is_index};
 use crate::rows::catalog;
 use crate::rows::row::Table;
 use crate::rows::{Reader, ready};
-use crate::driver::finish::Open;
-use crate::commit::retry::RetryPolicy;
-use crate::commit::touched::Touched;
 
 /// Adds the index to the tables of a commit that needs reminders. [`Tx::put_expiring`](crate::Tx::put_expiring) has done that
 /// already.

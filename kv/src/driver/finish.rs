@@ -13,21 +13,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::rows::RANGES_BYTES_MAX;
-use seriatim_core::{
-    BeginOptions, ChangeId, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
-};
+use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry};
 
-use crate::rows::counter::rows::key_row;
+use crate::commit::predicate::Predicate;
+use crate::commit::retry::RetryPolicy;
+use crate::commit::touched::Reads;
 use crate::error::Error;
 use crate::replication::generations::{clearing_id, tables_of};
 use crate::rows::Buffer;
+use crate::rows::counter::rows::key_row;
 use crate::rows::row;
 use crate::rows::row::Table;
 use crate::sequencer::{CommitFailure, Coordinator, DEFERRED, TransportError};
 use crate::store::fork::process_id;
-use crate::commit::predicate::Predicate;
-use crate::commit::retry::RetryPolicy;
-use crate::commit::touched::Reads;
 
 /// The result of a successful commit.
 pub(crate) struct End {

@@ -21,21 +21,20 @@ use super::failures::Failures;
 use super::own_commits::OwnCommits;
 use super::shared_reads::{QueuedScan, SharedReads};
 use super::unlisted::Unlisted;
-use crate::error::Error;
-use crate::driver::named_store::NamedStore;
-use crate::rows::reserved;
 use crate::driver::losses::Losses;
+use crate::driver::named_store::NamedStore;
 use crate::driver::store_set::{Connector, StoreSet};
+use crate::error::Error;
 use crate::lock;
 use crate::replication::Io;
 use crate::replication::moves::marker_id;
 use crate::replication::setup::manifest::Manifest;
+use crate::rows::reserved;
 use crate::sequencer::registry::{BRIEFLY, Entries};
 use crate::sequencer::{Begun, CommitFailure, Coordinator, DEFERRED, TransportError, WritesFailure};
 use crate::store::StoreError;
 use crate::store::partitions::{
-    Answer, CONFIRM, Confirmation, Crowding, Header, Partition, Store, Read, Scanned, Step, StoreScan,
-    Unconfirmable,
+    Answer, CONFIRM, Confirmation, Crowding, Header, Partition, Read, Scanned, Step, Store, StoreScan, Unconfirmable,
 };
 
 /// Readers take turns to fetch new commits from the sequencer's feed. A reader that has waited this long for its turn

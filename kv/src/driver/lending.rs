@@ -8,8 +8,8 @@ use std::sync::Arc;
 use seriatim_core::StoreName;
 
 use super::{Driver, Process};
-use crate::error::Error;
 use crate::driver::named_store::NamedStore;
+use crate::error::Error;
 use crate::rows::ready;
 use crate::store::StoreError;
 

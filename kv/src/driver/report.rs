@@ -10,11 +10,11 @@ use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HistoryInfo, Timeli
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::io::Blocking;
+use crate::driver::store_set::StoreSet;
 use crate::error::Error;
 use crate::error::Mismatch;
-use crate::driver::store_set::StoreSet;
-use crate::replication::moves::change::StoreChange;
 use crate::replication;
+use crate::replication::moves::change::StoreChange;
 use crate::replication::{Io, Replicator, Report};
 use crate::rows::ready;
 use crate::sequencer::Coordinator;

@@ -25,7 +25,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 
 use crate::lock;
-use crate::store::partitions::{Answer, Order, Partition, Store, Query, Read, Scanned, StoreScan};
+use crate::store::partitions::{Answer, Order, Partition, Query, Read, Scanned, Store, StoreScan};
 use crate::store::{PageLimits, StoreError};
 
 /// The most shared calls for single rows that run against one store at a time.

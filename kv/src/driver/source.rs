@@ -2,16 +2,16 @@
 
 use seriatim_core::{Snapshot, WritePointer};
 
-use crate::error::Error;
-use crate::replication::Merged;
+use crate::commit::expiry_marks::ExpiryMarks;
 use crate::driver::Driver;
 use crate::driver::io::Blocking;
+use crate::error::Error;
+use crate::replication::Merged;
 use crate::rows::ahead::{Ahead, Planned};
 use crate::rows::expiry::{Envelopes, ViewClock};
 use crate::rows::row::Table;
 use crate::rows::{Had, Lifetime, Source, ready};
 use crate::store::{Page, PageLimits, Version, Versions};
-use crate::commit::expiry_marks::ExpiryMarks;
 
 /// The stored rows of a database, as a [`Source`] for the reads at one snapshot. Reads fail once the snapshot's
 /// lifetime is over.

@@ -1,16 +1,15 @@
 //! The stores that a program has passed to its `Db`, and the checks before a database is created in them.
 
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use seriatim_core::StoreName;
 
 use crate::driver::losses::Losses;
-use crate::error::Error;
 use crate::driver::named_store::{NamedStore, UNNAMED};
-use crate::identity::{Identity, location_suffix};
+use crate::error::Error;
 use crate::error::Mismatch;
+use crate::identity::{Identity, location_suffix};
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::Entries;
 use crate::store::{AnyStore, Location, StoreError};

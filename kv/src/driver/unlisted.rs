@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use seriatim_core::StoreName;
 
-use crate::error::Error;
-use crate::error::Mismatch;
 use crate::driver::named_store::NamedStore;
 use crate::driver::store_set::Connector;
+use crate::error::Error;
+use crate::error::Mismatch;
 use crate::lock;
 use crate::store::StoreError;
 

@@ -5,8 +5,8 @@ use seriatim_core::{CommitNumber, StoreName};
 
 use super::{FollowOptions, Follower, Origin, WITHHELD_MAX, end, find_feed, find_holder, hold, lag_ms, page};
 use crate::db::Db;
-use crate::error::Error;
 use crate::driver::bookmarks;
+use crate::error::Error;
 use crate::replication::setup::source::timeline_in_copy;
 use crate::sequencer::Coordinator;
 

@@ -21,22 +21,22 @@ use super::part_ahead::PartAhead;
 use super::read_only::is_read_only;
 use super::rebuilt::RebuiltTables;
 use super::single::SingleRead;
-use crate::rows::counter;
-use crate::error::Error;
-use crate::error::Mismatch;
-use crate::rows::internal::{RECORDS, mark_key};
-use crate::jobs::mark::takes_only_jobs;
 use crate::commit::touched::TokenName;
 use crate::driver::Driver;
 use crate::driver::ToCommit;
+use crate::driver::finish::Open;
 use crate::driver::holds::Hold;
+use crate::error::Error;
+use crate::error::Mismatch;
+use crate::jobs::mark::takes_only_jobs;
 use crate::replication::reads::catalog::Known;
+use crate::rows::counter;
 use crate::rows::internal::JOB_RECORDS;
+use crate::rows::internal::{RECORDS, mark_key};
 use crate::rows::key_range::end_of_prefix;
 use crate::rows::row::{TABLE_BYTES_MAX, Table};
 use crate::tx::Tx;
 use crate::tx::attempt::{Origin, Started};
-use crate::driver::finish::Open;
 
 /// The most keys in the first read that a request makes. It is small because the table may have longer values than this
 /// server has seen, and the first read shows their length.

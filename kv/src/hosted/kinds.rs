@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex};
 
 use seriatim_core::Snapshot;
 
+use crate::driver::Driver;
 use crate::error::Error;
 use crate::error::Mismatch;
 use crate::lock;
-use crate::driver::Driver;
 use crate::replication::reads::catalog::Known;
 use crate::rows::row::Table;
 

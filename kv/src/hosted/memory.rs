@@ -11,8 +11,9 @@ use std::sync::{Arc, MutexGuard};
 use seriatim_core::{Snapshot, WritePointer};
 use seriatim_wire::tables::replies::ResultWriter;
 
-use crate::error::Error;
+use crate::commit::scanned::ScanNote;
 use crate::driver::Driver;
+use crate::error::Error;
 use crate::replication::feed::mirror::Mirror;
 use crate::replication::reads::catalog::{Catalog, Known};
 use crate::replication::reads::spans::Reached;
@@ -22,7 +23,6 @@ use crate::rows::row::Table;
 use crate::store::partitions::Order;
 use crate::store::{StoreError, Version};
 use crate::tx::Tx;
-use crate::commit::scanned::ScanNote;
 
 /// The most keys of a read that is answered from memory.
 pub(super) const KEYS_MAX: usize = 64;

@@ -16,8 +16,8 @@ use std::time::Instant;
 use seriatim_core::{BeginError, CommitError, Full, WritePointer};
 
 use super::{Held, Host, ISSUED_POINTER_MIN, Start};
-use crate::error::Error;
 use crate::driver::holds::HeldSnapshot;
+use crate::error::Error;
 use crate::rows::expiry::machine_time;
 use crate::sequencer::Begun;
 

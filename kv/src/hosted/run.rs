@@ -8,12 +8,12 @@ use seriatim_wire::tables::Keys;
 
 use super::consumer::Assignment;
 use super::{Held, Host};
-use crate::error::Error;
+use crate::commit::touched::Touched;
 use crate::driver::ToCommit;
+use crate::driver::hot_keys::CallSite;
+use crate::error::Error;
 use crate::rows::row::{TABLE_BYTES_MAX, Table};
 use crate::tx::contest::{Contest, Loss};
-use crate::driver::hot_keys::CallSite;
-use crate::commit::touched::Touched;
 
 /// The state of a run. After a conflict over a key, the next attempt waits its turn in the sequencer's queue for that key.
 pub struct Run {

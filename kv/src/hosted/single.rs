@@ -14,9 +14,9 @@ use seriatim_wire::tables::Keys;
 use seriatim_wire::tables::replies::{Found, ResultWriter};
 
 use super::memory::{KEYS_MAX, Memory, Misses, ReadContext, Recalled};
-use crate::rows::counter;
-use crate::error::Error;
 use crate::driver::source::Stores;
+use crate::error::Error;
+use crate::rows::counter;
 use crate::rows::{Lifetime, NO_WRITES, Reader, ready, values};
 
 /// A snapshot for reads that have no transaction.

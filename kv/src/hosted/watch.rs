@@ -18,8 +18,8 @@ use seriatim_core::feed::FeedInfo;
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::Host;
-use crate::error::Error;
 use crate::driver::probe::{Depth, Probed};
+use crate::error::Error;
 
 /// If the sequencer shows this many advances of a store that this server cannot read, another process must be writing
 /// to that store. One advance proves nothing, because this process may have had a release (a report of the store's

@@ -6,11 +6,11 @@ use seriatim_core::text::quote;
 use seriatim_wire::tables::jobs::failed_table;
 
 use super::key::no_job;
-use crate::rows::internal::RECORDS;
 use super::mark::queue_of_table;
 use super::record::{Record, Side};
 use super::{JobId, JobKey, Place};
 use crate::error::Error;
+use crate::rows::internal::RECORDS;
 use crate::rows::row::Table;
 use crate::tx::Tx;
 

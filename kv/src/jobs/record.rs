@@ -10,8 +10,6 @@ use crate::error::Error;
 use crate::rows::internal::KEY_START;
 use crate::store::StoreError;
 
-
-
 /// A stored state may have this added to it, which means nothing.
 const IGNORED_STATE_BIT: u32 = 4;
 

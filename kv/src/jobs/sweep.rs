@@ -9,10 +9,10 @@ use std::ops::Bound;
 use seriatim_wire::tables::PAGE_BYTES;
 
 use super::injected_bugs::Hooks;
-use crate::rows::internal::KEY_START;
 use super::record::{Record, Side, decode_renewal};
 use super::{Place, Rows};
 use crate::error::Error;
+use crate::rows::internal::KEY_START;
 
 const PAGE_ROWS: usize = 256;
 

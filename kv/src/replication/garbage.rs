@@ -54,8 +54,8 @@
 //!            kind u8 · commit number u64 · version u64 · 00 · writer u64
 //! ```
 
-pub(crate) mod cleaned;
 pub(crate) mod basis;
+pub(crate) mod cleaned;
 mod cleared;
 pub(crate) mod collect;
 pub(crate) mod collector;
@@ -79,8 +79,8 @@ use seriatim_wire::{Writes, put_write};
 use super::Settings;
 use super::feed::entry::{Kind, Write};
 use crate::rows::counter::rows;
-use crate::rows::reserved;
 use crate::rows::envelope;
+use crate::rows::reserved;
 use crate::rows::row::table_end;
 use crate::store::partitions::{GARBAGE_TAGS, Header, Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};

@@ -37,15 +37,15 @@ use rustc_hash::FxHashMap;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{ChangeId, CommitNumber, Snapshot, WritePointer};
 
-pub(crate) use crate::rows::generation_record::{Generation, TAG};
 use super::Replicator;
 use super::feed::entry::{Decoded, Write};
 use super::io::Io;
 use super::owners::{self, Owners};
-use crate::rows::counter::rows;
 use crate::error::Error;
-use crate::rows::reserved;
+use crate::rows::counter::rows;
+pub(crate) use crate::rows::generation_record::{Generation, TAG};
 use crate::rows::kinds;
+use crate::rows::reserved;
 use crate::rows::row::Table;
 use crate::rows::{Reader, Source};
 use crate::store::{PageLimits, Row, StoreError, Version};

@@ -11,8 +11,8 @@ use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::feed::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
-use crate::store::partitions::{Confirmation, Header, Order, Partition, Position, Reach};
 use crate::commit::scanned::ScanNote;
+use crate::store::partitions::{Confirmation, Header, Order, Partition, Position, Reach};
 
 /// For checks: the bug of every database that this process opens afterwards.
 pub static INJECTED_BUG: OnceLock<LoggedBug> = OnceLock::new();

@@ -23,11 +23,11 @@ use seriatim_core::{Snapshot, WritePointer};
 
 use super::Replicator;
 use super::io::Io;
-use crate::rows::counter::rows::is_in;
 use crate::error::Error;
-use crate::rows::reserved;
 use crate::rows::Buffer;
+use crate::rows::counter::rows::is_in;
 use crate::rows::internal::CONSUMERS;
+use crate::rows::reserved;
 use crate::rows::row::Table;
 use crate::store::StoreError;
 

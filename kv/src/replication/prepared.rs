@@ -10,11 +10,11 @@ use seriatim_core::{ChangeSet, CommitNumber, WritePointer};
 
 use super::generations::{clearing_id, tables_of};
 use super::{encode, expiry, kind_conflicts, kind_write};
-use crate::rows::counter::rows::is_in;
-use crate::error::Error;
-use crate::rows::row::Table;
 use crate::commit::change_set::changes_of;
 use crate::commit::touched::{FirstExpiry, Reads, Touched};
+use crate::error::Error;
+use crate::rows::counter::rows::is_in;
+use crate::rows::row::Table;
 
 static PLAIN_VALIDATION: LazyLock<Validation> = LazyLock::new(Validation::default);
 

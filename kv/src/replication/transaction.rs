@@ -8,13 +8,13 @@ use seriatim_core::{Snapshot, WritePointer};
 
 use super::expiry::{INDEX, has_indexed_time_to_live};
 use super::prepared::Prepared;
-use super::{Clearing, Io, Replicator, Reader, add_row};
+use super::{Clearing, Io, Reader, Replicator, add_row};
+use crate::commit::touched::Touched;
 use crate::error::Error;
 use crate::rows::envelope;
 use crate::rows::key_range::KeyRange;
 use crate::rows::row::Table;
 use crate::store::partitions::Order;
-use crate::commit::touched::Touched;
 
 /// Collects the writes and the scanned ranges of one transaction. Each table must have the generation that
 /// [`Replicator::resolve`] returns for the transaction's snapshot, and each key may be written once.

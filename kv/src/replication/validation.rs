@@ -28,12 +28,12 @@ use super::io::{self, Io};
 use super::moves::marker_id;
 use super::prepared::Prepared;
 use super::{Hooks, Replicator, kind_conflicts, owners};
-use crate::rows::counter::rows::key_row;
+use crate::commit::touched::FirstExpiry;
 use crate::error::Error;
+use crate::rows::counter::rows::key_row;
 use crate::rows::internal::queue_of_mark;
 use crate::rows::row::{KeysPrefix, Table, change_id};
 use crate::store::is_reserved;
-use crate::commit::touched::FirstExpiry;
 
 /// A commit is too old if the sequencer forgets so quickly that this many validations do not catch up with it.
 const ROUNDS_MAX: u32 = 32;

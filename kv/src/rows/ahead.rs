@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use super::row::Table;
 use super::{Buffer, Entry, Had, Reader, RowScan, Source};
-use crate::rows::counter;
 use crate::error::Error;
+use crate::rows::counter;
 use crate::store::partitions::Order;
 use crate::store::{Page, Version};
 

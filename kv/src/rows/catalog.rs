@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::rows::counter::rows::{beside, key_row};
 use crate::error::Error;
+use crate::rows::counter::rows::{beside, key_row};
 use crate::rows::generation_record::Generation;
 use crate::rows::row;
 use crate::rows::row::Table;

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use crate::rows::counter::scan::CounterScan;
 use crate::error::Error;
+use crate::rows::counter::scan::CounterScan;
 use crate::rows::key_range::KeyRange;
 use crate::rows::row::Table;
 use crate::rows::{Buffer, Entry, Reader, RowScan, Source};

@@ -20,8 +20,8 @@ use self::files::RemoteFiles;
 use super::calls::encoding::{Decode, Encode, Input, Unreadable};
 use super::calls::{Confirmed, Description, FORMAT, Operation};
 use super::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Store, READ, REPLACE, Read,
-    Scanned, Step, StoreScan, Wait,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, READ, REPLACE, Read, Scanned,
+    Step, Store, StoreScan, Wait,
 };
 use super::{AnyStore, Location, StoreError};
 use crate::lock;

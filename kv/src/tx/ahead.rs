@@ -1,10 +1,10 @@
 //! Reads of a transaction that are made ahead of their turn (`rows/ahead.rs`).
 
-use crate::rows::counter::range;
+use crate::driver::source::Stores;
 use crate::error::Error;
 use crate::rows::ahead::{Ahead, Planned};
+use crate::rows::counter::range;
 use crate::rows::row::Table;
-use crate::driver::source::Stores;
 use crate::store::Version;
 use crate::tx::Tx;
 

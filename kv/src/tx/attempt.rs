@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, ChangeId, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
 
+use crate::driver::Driver;
 use crate::driver::backend::Backend;
+use crate::driver::finish::Open;
+use crate::driver::hot_keys::{CallSite, Guess};
 use crate::error::Error;
 use crate::lock;
-use crate::driver::Driver;
 use crate::rows::{Holder, Lifetime};
 use crate::sequencer::Begun;
 use crate::tx::contest::Contest;
-use crate::driver::finish::Open;
-use crate::driver::hot_keys::{CallSite, Guess};
 
 /// A transaction that has begun: its ID (write pointer), which is `holder.tx`, and the snapshot that it reads.
 pub(crate) struct Started<'a> {

@@ -8,9 +8,9 @@ use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{ChangeId, ChangeSet, CommitError, Contender};
 
 use crate::commit::change_set::changes_of;
-use crate::driver::hot_keys::{CallSite, Guess};
 use crate::commit::touched::Touched;
 use crate::driver::backend::Backend;
+use crate::driver::hot_keys::{CallSite, Guess};
 use crate::error::Error;
 use crate::rows::row::Table;
 

@@ -5,13 +5,13 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use super::Tx;
+use crate::driver::source::Stores;
 use crate::error::Error;
-use crate::rows::internal::{RECORDS, mark_key};
 use crate::replication::generations::{Generations, all_clearing_ids};
 use crate::replication::{Clearing, kind_write, owners};
 use crate::rows::catalog;
+use crate::rows::internal::{RECORDS, mark_key};
 use crate::rows::row::{TABLE_BYTES_MAX, Table};
-use crate::driver::source::Stores;
 use crate::rows::{Reader, ready};
 
 /// The table of this name, if a program may create, empty and drop that table.

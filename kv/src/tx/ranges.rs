@@ -9,11 +9,11 @@ use std::ops::Bound;
 use seriatim_core::CHANGE_IDS_MAX;
 use seriatim_core::text::quote;
 
+use crate::commit::touched::TX_BYTES_MAX;
 use crate::error::Error;
 use crate::rows::key_range::KeyRange;
 use crate::rows::row::Table;
 use crate::tx::scan::Scan;
-use crate::commit::touched::TX_BYTES_MAX;
 use crate::tx::{Tx, entry_bytes};
 
 /// Fails for the ranges that an empty text or tuple makes by accident, and that would take all keys of a table.

@@ -3,15 +3,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::rows::counter::range;
+use crate::commit::scanned::ScanNote;
+use crate::driver::source::Stores;
 use crate::error::Error;
+use crate::rows::counter::range;
 use crate::rows::range::Entries;
 use crate::rows::row::Table;
-use crate::driver::source::Stores;
 use crate::rows::{Buffer, Entry, Reader, ready};
 use crate::store::Page;
 use crate::store::partitions::Order;
-use crate::commit::scanned::ScanNote;
 
 /// An iterator over the entries of a range of keys, in ascending order or in reverse. It reads from the stores a page
 /// at a time, and ends after the first error.

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use seriatim_core::Snapshot;
 
+use crate::driver::Driver;
+use crate::driver::backend::Backend;
+use crate::driver::holds::{HeldSnapshot, Hold};
+use crate::driver::source::Stores;
+use crate::error::Error;
 use crate::rows::counter;
 use crate::rows::counter::range;
-use crate::driver::backend::Backend;
-use crate::error::Error;
-use crate::driver::Driver;
-use crate::driver::holds::{HeldSnapshot, Hold};
 use crate::rows::expiry::ViewClock;
 use crate::rows::key_range::KeyRange;
 use crate::rows::row::Table;
-use crate::driver::source::Stores;
 use crate::rows::{Entry, Lifetime, NO_WRITES, Reader, ready};
 use crate::tx::scan::Scan;
 

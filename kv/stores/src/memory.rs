@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::partitions::{
-    Answer, Confirmation, Header, MemoryPartition, Partition, Store, Read, Step, Wait, check_steps,
+    Answer, Confirmation, Header, MemoryPartition, Partition, Read, Step, Store, Wait, check_steps,
 };
 use super::{Location, StoreError};
 

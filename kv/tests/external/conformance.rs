@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use seriatim_kit::wait_until;
-use seriatim_kv::store::partitions::Store;
 use seriatim_kv::store::partitions::Step;
+use seriatim_kv::store::partitions::Store;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{Durability, RedisStore, StoreError};
 

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
-use seriatim_kv::store::partitions::{Store, Query, Read};
+use seriatim_kv::store::partitions::{Query, Read, Store};
 use seriatim_kv::{AnyStore, Db, Durability, Error, FjallStore, MemoryStore, Table};
 
 use crate::shared::bank::shares;

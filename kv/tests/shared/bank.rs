@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Partition, Store, Position, Put, Query, Read, Scanned, Step, StoreScan, Wait,
+    Answer, Confirmation, Header, Partition, Position, Put, Query, Read, Scanned, Step, Store, StoreScan, Wait,
 };
 use seriatim_kv::{Db, Location, MemoryStore, Page, PageLimits, StoreError};
 use seriatim_net::{Embedded, FeedSettings};

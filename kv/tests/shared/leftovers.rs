@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
-use seriatim_kv::store::partitions::{Partition, Store, Put, Query, Read, Step};
+use seriatim_kv::store::partitions::{Partition, Put, Query, Read, Step, Store};
 use seriatim_kv::{PageLimits, Row, Table};
 
 use super::observer::{HOUR, Observer, tag_of};

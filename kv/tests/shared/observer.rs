@@ -10,9 +10,7 @@ use seriatim_core::{
     StoreName, WritePointer,
 };
 use seriatim_kv::replication::{Io, Replicator, Settings, ready};
-use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Partition, Store, Read, Scanned, Step, StoreScan,
-};
+use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Read, Scanned, Step, Store, StoreScan};
 use seriatim_kv::{Begun, Coordinator, Db, Error, StoreError, Table, TransportError};
 
 use super::bank::{Hook, Node, run_hook};

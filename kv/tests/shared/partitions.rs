@@ -8,7 +8,7 @@ use std::time::Duration;
 use seriatim_kv::core::feed::Timeline;
 use seriatim_kv::core::{CommitNumber, WritePointer};
 use seriatim_kv::store::partitions::{
-    Header, Order, Partition, Store, Position, Put, Query, Reach, Read, Removal, Scanned, Step, StoreScan,
+    Header, Order, Partition, Position, Put, Query, Reach, Read, Removal, Scanned, Step, Store, StoreScan,
     scan_each_partition,
 };
 use seriatim_kv::{MemoryStore, Page, PageLimits, VALUE_BYTES_MAX};
@@ -123,11 +123,7 @@ pub fn newest_versions(partitions: &dyn Store, scan: StoreScan<'_>) -> Vec<Store
 
 /// The newest version of each row in all pages that `page_of` returns for a scan. Checks the limits, the bounds and the
 /// headers of each page on the way.
-fn all_pages(
-    partitions: &dyn Store,
-    scan: StoreScan<'_>,
-    page_of: impl Fn(&StoreScan<'_>) -> Scanned,
-) -> Vec<Stored> {
+fn all_pages(partitions: &dyn Store, scan: StoreScan<'_>, page_of: impl Fn(&StoreScan<'_>) -> Scanned) -> Vec<Stored> {
     let headers = Vec::from_iter(scan.partitions.iter().map(|partition| header_of(partitions, *partition)));
     let mut all = Vec::new();
     let mut unread = Some(scan.start.to_vec()..scan.end.to_vec());

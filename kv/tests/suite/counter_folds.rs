@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::replication::ready;
-use seriatim_kv::store::partitions::{Store, Put, Query, Read, Step};
+use seriatim_kv::store::partitions::{Put, Query, Read, Step, Store};
 use seriatim_kv::{Db, MemoryStore, Table, replication};
 
 use crate::shared::bank::Node;

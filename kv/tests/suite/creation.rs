@@ -8,7 +8,8 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_kv::testing::{CoordinatorInterceptor, Intercepted, InterceptedCoordinator, Interceptor, PartitionCall};
 use seriatim_kv::{
-    Coordinator, Db, Error, FeedFailure, FollowOptions, Mismatch, StoreError, Table, TransportError, Tx, };
+    Coordinator, Db, Error, FeedFailure, FollowOptions, Mismatch, StoreError, Table, TransportError, Tx,
+};
 
 use crate::recognition::feeds;
 use crate::shared::bank::{Bank, Node};

@@ -8,7 +8,7 @@ use seriatim_core::WritePointer;
 use seriatim_kit::wait_until;
 use seriatim_kv::salvage::Remains;
 use seriatim_kv::store::AnyStore;
-use seriatim_kv::store::partitions::{Store, Put, Query, Read, Step};
+use seriatim_kv::store::partitions::{Put, Query, Read, Step, Store};
 use seriatim_kv::{Coordinator, Db, Error, FollowOptions, Table, replication};
 
 use super::failures::image_of;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::{HistoryMode, HolderKind, HolderLimits};
 use seriatim_kit::wait_until;
-use seriatim_kv::store::partitions::{Store, Query, Read};
+use seriatim_kv::store::partitions::{Query, Read, Store};
 use seriatim_kv::{Db, FeedSettings, FollowOptions, Mismatch, PartitionState};
 use seriatim_net::Embedded;
 use tempfile::TempDir;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seriatim_core::text::with_causes;
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Store, Query, Read};
+use seriatim_kv::store::partitions::{Query, Read, Store};
 use seriatim_kv::{Db, Durability, FjallStore, StoreError};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;

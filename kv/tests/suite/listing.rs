@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::replication::row;
-use seriatim_kv::store::partitions::{Store, Put, Query, Read, Step};
+use seriatim_kv::store::partitions::{Put, Query, Read, Step, Store};
 use seriatim_kv::{Db, Table, transfer};
 
 use crate::shared::bank::Node;

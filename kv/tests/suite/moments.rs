@@ -250,7 +250,7 @@ impl Restored {
         let sequencer_id = seriatim_kv::Coordinator::id(&sequencer);
         let db = Db::sharded([name("left"), name("right")].into_iter().zip(stores.clone()), sequencer);
         let identity = backup::new_identity(&db, sequencer_id);
-        let mut restore = LoggedRestore::start(&db, identity, source.extent.partitions).unwrap();
+        let mut restore = Restoration::start(&db, identity, source.extent.partitions).unwrap();
         let loaded = restore.load_source(source, selection, &mut |_| Ok(())).unwrap();
         assert!(loaded.newest <= source.extent.newest);
         restore.finish().unwrap();

@@ -9,7 +9,7 @@ use seriatim_core::feed::FeedError;
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::Copier;
 use seriatim_kv::store::PageLimits;
-use seriatim_kv::store::partitions::{Header, Store, Put, Query, Reach, Read, Removal, Step};
+use seriatim_kv::store::partitions::{Header, Put, Query, Reach, Read, Removal, Step, Store};
 use seriatim_kv::{AnyStore, Db, Durability, Error, FjallStore, MemoryStore, Mismatch, MoveError, Moved, StoreChange};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::{DiskOptions, DiskStorage};

@@ -9,7 +9,7 @@ use seriatim_core::feed::{FeedError, FeedPiece, FeedReply, FeedRequest, Follow, 
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_kv::rebuild::{self, Base, Damage, Outcome, RebuildError, Request, Stage};
-use seriatim_kv::store::partitions::{Header, Store, Query, Read};
+use seriatim_kv::store::partitions::{Header, Query, Read, Store};
 use seriatim_kv::{BoxError, Coordinator, Db, Error, FeedPosition, FollowOptions, Mismatch, Version};
 use seriatim_net::Embedded;
 use tempfile::TempDir;

@@ -9,7 +9,7 @@ use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::{self, Restoration};
 use seriatim_kv::store::fjall::OpenError;
-use seriatim_kv::store::partitions::{Header, Store, Position, Query, Read, Removal, Step};
+use seriatim_kv::store::partitions::{Header, Position, Query, Read, Removal, Step, Store};
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::transfer::Selection;
 use seriatim_kv::{Db, Error, MemoryStore, Mismatch, StoreError, Table};

@@ -99,8 +99,9 @@ fn check<S: Store>(
     store: Result<S, StoreError>,
     restart_store: Option<Restart<'_>>,
 ) -> Result<Results, CheckError> {
-    let store =
-        Arc::new(store.map_err(|error| CheckError::Database { doing: "open the store", source: Box::new(error.into()) })?);
+    let store = Arc::new(
+        store.map_err(|error| CheckError::Database { doing: "open the store", source: Box::new(error.into()) })?,
+    );
     if let Some(bug) = harness.bug {
         bug.inject_into_databases();
     }

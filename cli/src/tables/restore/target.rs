@@ -20,7 +20,7 @@ use std::{fs, io};
 use seriatim_core::{CommitNumber, Published, WritePointer};
 use seriatim_database::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
 use seriatim_database::stores::{Stores, is_mismatch};
-use seriatim_kv::backup::{self, Restoration, RESTORE_JOURNAL};
+use seriatim_kv::backup::{self, RESTORE_JOURNAL, Restoration};
 use seriatim_kv::{Db, Durability, FjallStore, Identity};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::{FileName, HISTORY_DIRECTORY};

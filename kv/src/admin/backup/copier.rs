@@ -35,21 +35,21 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_core::{BeginOptions, CommitNumber, Snapshot, Status, WritePointer};
 
 use super::tap::Tap;
+use crate::db::Db;
+use crate::driver::finish::Open;
+use crate::error::Error;
+use crate::replication::{generations, owners};
+use crate::rows::catalog::{Found, all_tables};
 use crate::rows::counter::horizon;
 use crate::rows::counter::horizon::Horizon;
 use crate::rows::counter::rows;
 use crate::rows::counter::rows::{Kind, beside, key_row};
-use crate::db::Db;
-use crate::error::Error;
-use crate::rows::reserved;
 use crate::rows::kinds;
-use crate::replication::{generations, owners};
-use crate::rows::catalog::{Found, all_tables};
+use crate::rows::reserved;
 use crate::rows::row::Table;
 use crate::rows::{Reader, Source, ready};
 use crate::sequencer::TransportError;
 use crate::store::{PageLimits, Row, Version};
-use crate::driver::finish::Open;
 
 const ACTION: &str = "keep a backup up to date";
 const PAGE: PageLimits = PageLimits { rows: 1024, versions: 2 };

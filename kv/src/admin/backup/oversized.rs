@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use seriatim_core::text::{quote, quote_key};
 
-use crate::rows::counter::rows::{is_in, key_row};
 use crate::replication::feed::entry::{Kind, Write};
 use crate::replication::generations::ended_by;
+use crate::rows::counter::rows::{is_in, key_row};
 use crate::rows::row::split;
 use crate::store::BoxError;
 

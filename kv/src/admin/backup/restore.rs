@@ -23,16 +23,14 @@ use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedError;
 
 use super::loader::{Follows, Loader};
-use crate::replication::setup::manifest::Manifest;
-use crate::replication::setup::{MARK_MAX, create, create_store};
 use crate::error::Error;
 use crate::error::Mismatch;
 use crate::replication::Settings;
 use crate::replication::draft::{Draft, Purpose, Takeover, Target, new_header};
 use crate::replication::io::{Io, feed_info};
+use crate::replication::setup::manifest::Manifest;
+use crate::replication::setup::{MARK_MAX, create, create_store};
 use crate::store::partitions::{Confirmation, Header, Partition, Query, Read};
-
-
 
 /// An attempt to fill all partitions of a new database.
 pub(crate) struct Restore {

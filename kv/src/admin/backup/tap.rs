@@ -17,8 +17,8 @@ use seriatim_wire::SequencerId;
 
 use crate::db::Db;
 use crate::error::Error;
-use crate::identity::served_id;
 use crate::follower::{find_feed, page};
+use crate::identity::served_id;
 use crate::replication::setup::source::HOLDER_PREFIX;
 use crate::sequencer::{Coordinator, StoreFailure, TransportError};
 

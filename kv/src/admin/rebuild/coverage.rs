@@ -10,16 +10,16 @@ use seriatim_core::{CommitNumber, WritePointer};
 
 use super::report::{Base, Damage, Gap, LostPartition, Plan, RebuildError, Request};
 use super::search::{Found, Lost};
+use crate::driver::bookmarks;
 use crate::error::Error;
-use crate::rows::reserved;
-use crate::rows::kinds;
 use crate::replication::applier::PartitionCopy;
 use crate::replication::applier::standing::Examiner;
-use crate::driver::bookmarks;
 use crate::replication::io;
 use crate::replication::setup::source::{Extent, HOLDER_PREFIX};
+use crate::rows::kinds;
 use crate::rows::lost::LostKeys;
 use crate::rows::ready;
+use crate::rows::reserved;
 use crate::rows::row::Table;
 
 /// What the sources of a rebuild have.

@@ -8,11 +8,11 @@ use seriatim_core::{CommitNumber, WritePointer};
 
 use super::report::{Damage, Halt, RebuildError, Request, Stage, Tracker};
 use crate::db::Db;
+use crate::driver::bookmarks::Recorded;
+use crate::driver::io::Blocking;
 use crate::error::Error;
 use crate::error::Mismatch;
 use crate::replication::applier::PartitionCopy;
-use crate::driver::bookmarks::Recorded;
-use crate::driver::io::Blocking;
 use crate::replication::io::Io;
 use crate::replication::setup::manifest::{Manifest, PARTITIONS_MAX};
 use crate::replication::setup::{Survey, survey};

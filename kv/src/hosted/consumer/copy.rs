@@ -9,8 +9,8 @@ use seriatim_wire::tables::{Filter, PAGE_BYTES, Selector};
 
 use super::record::Record;
 use crate::error::Error;
-use crate::hosted::Held;
 use crate::follower::{Change, ChangeKind};
+use crate::hosted::Held;
 use crate::rows::key_range::end_of_prefix;
 
 /// One transaction passes over at most this many rows that the feed has already delivered.

@@ -14,8 +14,8 @@ use super::record::Record;
 use super::{ConsumerWork, HOLDER_SUFFIX, WorkRequest};
 use crate::db::Db;
 use crate::error::Error;
-use crate::hosted::Host;
 use crate::follower::Follower;
+use crate::hosted::Host;
 use crate::rows::internal::CONSUMERS;
 use crate::rows::row::Table;
 

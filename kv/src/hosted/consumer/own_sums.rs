@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use seriatim_core::{ChangeId, WritePointer};
 
 use super::record::Record;
-use crate::rows::counter::range;
 use crate::error::Error;
-use crate::hosted::Held;
 use crate::follower::{Change, ChangeKind};
+use crate::hosted::Held;
+use crate::rows::counter::range;
 use crate::rows::internal::CONSUMER_SUMS;
 use crate::rows::row::Table;
 use crate::store::StoreError;

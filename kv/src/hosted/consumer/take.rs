@@ -17,8 +17,8 @@ use super::own_sums::UncopiedChange;
 use super::pace::Allowance;
 use super::record::Record;
 use crate::error::Error;
-use crate::hosted::Held;
 use crate::follower::{Committed, Follower};
+use crate::hosted::Held;
 
 /// The longest time for which one request passes over commits that hold nothing for its consumer.
 const SKIPPING_MAX: Duration = Duration::from_secs(1);

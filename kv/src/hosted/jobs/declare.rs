@@ -23,11 +23,11 @@ use super::{JobRows, check_tables};
 use crate::error::Error;
 use crate::hosted::held::Patience;
 use crate::hosted::{Held, Host};
-use crate::rows::internal::{RECORDS, mark_key};
 use crate::jobs::mark::takes_only_jobs;
 use crate::jobs::{Place, Queue, Rows};
 use crate::replication::owners;
 use crate::rows::internal::JOB_RECORDS;
+use crate::rows::internal::{RECORDS, mark_key};
 
 impl Held<'_> {
     /// Whether the table has a mark at the transaction's snapshot. The commit does not check this read. May wait for a store.

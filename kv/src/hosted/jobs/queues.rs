@@ -12,10 +12,10 @@ use seriatim_core::text::{escape, quote};
 
 use super::JobRows;
 use crate::error::Error;
+use crate::follower::{ChangeKind, Committed, Follower};
 use crate::hosted::{Host, Start};
 use crate::jobs::{Board, Failure, Queue};
 use crate::lock;
-use crate::follower::{ChangeKind, Committed, Follower};
 
 /// The server stops following the feed for a queue that no worker has asked for in this time.
 const UNUSED_AFTER: Duration = Duration::from_secs(600);

@@ -11,12 +11,12 @@ use seriatim_wire::tables::jobs::failed_table;
 
 use super::estimate::{self, RowPage};
 use super::{TableSize, page_of_values};
+use crate::driver::Driver;
 use crate::error::Error;
 use crate::hosted::Host;
-use crate::rows::internal::RECORDS;
 use crate::jobs::mark::queue_of_table;
 use crate::jobs::{self, JobKey, Place, Queue, Rows};
-use crate::driver::Driver;
+use crate::rows::internal::RECORDS;
 use crate::rows::row::Table;
 use crate::rows::{NO_WRITES, Reader, Source, ready, values};
 

@@ -34,14 +34,14 @@ use foldhash::{HashMap, HashMapExt};
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
-use crate::rows::counter::horizon::Horizon;
 use crate::error::Error;
-use crate::rows::kinds;
 use crate::replication::feed::entry::{Decoded, Kind, Write};
 use crate::replication::garbage::{Encoded, Garbage};
 use crate::replication::injected_bugs::Hooks;
 use crate::replication::io::Io;
 use crate::replication::{Replicator, Settings};
+use crate::rows::counter::horizon::Horizon;
+use crate::rows::kinds;
 use crate::rows::row::{Table, table_end};
 use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Read, Step};
 

@@ -24,7 +24,7 @@ use seriatim_core::{ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer
 use super::{INDEX, Reminder, deadline_of, due_after, has_indexed_time_to_live, index_row};
 use crate::error::Error;
 use crate::replication;
-use crate::replication::{Io, Replicator, Merged, kind_conflicts};
+use crate::replication::{Io, Merged, Replicator, kind_conflicts};
 use crate::rows::expiry::expiry_time;
 use crate::rows::internal::EXPIRY;
 use crate::rows::range::Entries;

@@ -29,14 +29,14 @@ use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 use smallvec::SmallVec;
 
+use crate::commit::touched::TokenName;
+use crate::error::Error;
+use crate::replication::setup::manifest::Manifest;
 use crate::rows::counter::amount;
 use crate::rows::counter::rows;
 use crate::rows::counter::rows::key_row;
-use crate::error::Error;
-use crate::commit::touched::TokenName;
-use crate::rows::kinds;
 use crate::rows::generation_record::Generation;
-use crate::replication::setup::manifest::Manifest;
+use crate::rows::kinds;
 use crate::rows::row::{Table, split};
 use crate::rows::{Buffer, envelope};
 use crate::store::partitions::{Partition, Put};

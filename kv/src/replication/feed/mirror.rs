@@ -20,13 +20,13 @@ use super::entry::{Decoded, Kind, VersionRef, Write};
 use super::holdback::{Holdback, Limits};
 use super::loss;
 use super::recent::{Found, Recent};
-use crate::rows::counter::horizon::Horizon;
 use crate::replication::Settings;
 use crate::replication::generations::{Generation, Generations, KnownGenerations};
 use crate::replication::injected_bugs::Hooks;
 use crate::replication::owners;
 use crate::replication::reads::cache::Cache;
 use crate::replication::reads::catalog::Catalog;
+use crate::rows::counter::horizon::Horizon;
 use crate::store::partitions::{Header, Order, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 

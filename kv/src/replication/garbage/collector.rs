@@ -13,11 +13,11 @@ use super::leftovers::LeftoverSearch;
 use super::outlook::{Mark, Outlook};
 use super::room::{Pass, RoomMaker};
 use super::sweep::CounterSweep;
-use crate::replication::garbage::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
 use crate::replication::Replicator;
 use crate::replication::applier::Applied;
+use crate::replication::garbage::cleaned::Cleaned;
 use crate::replication::io::Io;
 use crate::replication::reads::overflow::Summaries;
 

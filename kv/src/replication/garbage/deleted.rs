@@ -49,14 +49,14 @@ use seriatim_core::{ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer
 use super::basis::Basis;
 use super::fold::{Attempts, Folds, abort_unless_committed, fold_counters, folds_per_commit};
 use super::{Item, Listed};
-use crate::rows::counter;
-use crate::rows::counter::horizon::Horizon;
-use crate::rows::counter::rows::{beside, key_row};
 use crate::error::Error;
-use crate::rows::kinds;
 use crate::replication::feed::entry::encode_put;
 use crate::replication::io::Io;
 use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
+use crate::rows::counter;
+use crate::rows::counter::horizon::Horizon;
+use crate::rows::counter::rows::{beside, key_row};
+use crate::rows::kinds;
 use crate::rows::row::Table;
 use crate::sequencer::Begun;
 use crate::store::partitions::{Answer, Partition, Position, Query, Read, Scanned};

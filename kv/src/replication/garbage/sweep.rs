@@ -20,13 +20,13 @@ use super::deleted::{DeletedCounters, Deletions};
 use super::fold::fold_counters;
 use super::retired::{Cover, Covers};
 use super::room::RoomMaker;
-use crate::rows::counter::rows::{beside, is_in, key_row};
-use crate::replication::garbage::cleaned::Cleaned;
 use crate::error::Error;
 use crate::replication::applier::Applier;
+use crate::replication::garbage::cleaned::Cleaned;
 use crate::replication::io::Io;
 use crate::replication::reads::merged::StoredKind;
 use crate::replication::{Replicator, unsteady};
+use crate::rows::counter::rows::{beside, is_in, key_row};
 use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, Removal, Scanned, Step};
 use crate::store::{Page, PageLimits, Row, Versions};
 

@@ -6,9 +6,9 @@ use seriatim_core::ChangeId;
 
 use super::{Generation, all_clearing_ids, former_expiry};
 use crate::error::Error;
-use crate::rows::kinds;
 use crate::replication::{Io, Replicator, kind_conflicts, kind_write};
 use crate::rows::catalog;
+use crate::rows::kinds;
 use crate::rows::row::Table;
 use crate::rows::{Buffer, Reader, Source};
 

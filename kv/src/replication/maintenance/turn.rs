@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::{Advice, Cause, Duty, Goal, IdleCheck, Maintenance, Times};
-use crate::replication::garbage::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
 use crate::replication::Replicator;
 use crate::replication::applier::Applier;
 use crate::replication::applier::release::Releaser;
 use crate::replication::feed::holdback::Limits;
+use crate::replication::garbage::cleaned::Cleaned;
 use crate::replication::garbage::collect::Extent;
 use crate::replication::io::Io;
 

@@ -25,10 +25,10 @@ use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
 
 use super::mover::Halt;
-use crate::rows::reserved;
 use crate::replication::applier::PartitionCopy;
 use crate::replication::draft::{END, Purpose};
 use crate::replication::io::Io;
+use crate::rows::reserved;
 use crate::store::partitions::{Answer, Header, Position, Put, Query, Read, Step};
 use crate::store::{Page, PageLimits, StoreError};
 

@@ -16,12 +16,12 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::CommitNumber;
 
-use crate::rows::reserved;
-use crate::rows::kinds;
-use crate::rows::internal::queue_of_mark;
 use crate::lock;
 use crate::replication::feed::entry::{Decoded, Write};
 use crate::rows::internal::JOB_RECORDS;
+use crate::rows::internal::queue_of_mark;
+use crate::rows::kinds;
+use crate::rows::reserved;
 use crate::rows::row::Table;
 use crate::store::StoreError;
 

@@ -14,8 +14,8 @@ use seriatim_core::{ChangeId, StoreName, WritePointer};
 use seriatim_wire::{SequencerId, Writes, put_write};
 
 use crate::error::Error;
-use crate::rows::counter::rows::key_row;
 use crate::identity::{Identity, StoreIdentity};
+use crate::rows::counter::rows::key_row;
 use crate::store::StoreError;
 use crate::store::is_reserved;
 use crate::store::partitions::{Header, Partition, Position};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::encoding::{Encode, Input, Unreadable};
 use super::{Confirmed, Description, Operation, Space};
 use crate::StoreError;
-use crate::partitions::{Answer, LocalFiles, Partition, Store, Put, Read, Step, StoreScan};
+use crate::partitions::{Answer, LocalFiles, Partition, Put, Read, Step, Store, StoreScan};
 
 /// A call's reads go on until their answers have this many bytes. The command asks again for the others.
 const ANSWER_BYTES: usize = 4 << 20;

@@ -9,8 +9,8 @@ use super::engine::Engine;
 use super::keys::ROW_BYTES_MAX;
 use crate::fork::process_id;
 use crate::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, Store, READ, REPLACE, Read,
-    Scanned, Step, StoreScan, Wait, check_steps,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, LocalFiles, Partition, READ, REPLACE, Read, Scanned,
+    Step, Store, StoreScan, Wait, check_steps,
 };
 use crate::{Location, StoreError};
 

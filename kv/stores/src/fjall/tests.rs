@@ -15,7 +15,7 @@ use super::manifest::{Manifest, manifest_path};
 use super::mark::Mark;
 use super::tree::KeyChange;
 use super::{FjallStore, OpenError, Verified, encode, key, memory};
-use crate::partitions::{Header, Store, Position, Put, Query, Read, Step};
+use crate::partitions::{Header, Position, Put, Query, Read, Step, Store};
 use crate::{Durability, StoreError};
 
 const VERSION: WritePointer = WritePointer(1);

@@ -61,7 +61,7 @@ mod tests {
     use super::super::tree::{KeyChange, Tree, value_of};
     use super::*;
     use crate::Durability;
-    use crate::partitions::{Header, Partition, Store, Position, Put, Query, Read, Step};
+    use crate::partitions::{Header, Partition, Position, Put, Query, Read, Step, Store};
 
     #[test]
     fn lookups_equal_those_of_the_tree_and_skip_memtables() {

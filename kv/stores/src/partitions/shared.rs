@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Store, Read, Scanned, Step, StoreScan,
-    Wait,
+    AddressSource, Answer, Confirmation, Header, LocalFiles, Partition, Read, Scanned, Step, Store, StoreScan, Wait,
 };
 use crate::{Location, StoreError};
 

@@ -35,8 +35,8 @@ use super::session::Session;
 use super::{PostgresStore, has_code};
 use crate::connections::{Failure, Request};
 use crate::partitions::{
-    ADD, AddressSource, Answer, CREATE, Confirmation, Header, Partition, Store, READ, Read, Scanned, Step,
-    StoreScan, Wait, check_steps, confirm_creation,
+    ADD, AddressSource, Answer, CREATE, Confirmation, Header, Partition, READ, Read, Scanned, Step, Store, StoreScan,
+    Wait, check_steps, confirm_creation,
 };
 use crate::{Location, StoreError};
 

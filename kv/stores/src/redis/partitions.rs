@@ -10,8 +10,8 @@ use super::rounds::{Plan, Proof, Round};
 use super::{RedisStore, UnprovedWrite, chunks, create, remains};
 use crate::connections::Request;
 use crate::partitions::{
-    ADD, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Store, Query, READ, REPLACE,
-    Read, Scanned, Step, StoreScan, Wait, check_steps,
+    ADD, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Query, READ, REPLACE, Read, Scanned,
+    Step, Store, StoreScan, Wait, check_steps,
 };
 use crate::{Location, StoreError};
 

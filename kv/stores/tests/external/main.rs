@@ -9,7 +9,7 @@ use std::process::Command;
 
 use seriatim_core::feed::Timeline;
 use seriatim_kit::{GroupPlan, Redis, RedisGroup, Supervised, postgres, wait_until};
-use seriatim_stores::partitions::{Header, Store, Query, Read};
+use seriatim_stores::partitions::{Header, Query, Read, Store};
 use seriatim_stores::{AnyStore, Durability};
 
 fn connect(address: &str) -> Box<dyn Store> {

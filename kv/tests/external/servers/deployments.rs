@@ -7,7 +7,7 @@ use std::{fs, thread};
 use seriatim_kit::{Certificates, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, Way, until, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Store, Query, Reach, Read};
+use seriatim_kv::store::partitions::{Query, Reach, Read, Store};
 use seriatim_kv::{RedisStore, StoreError};
 
 use super::{assert_refused, connect, created, put, read};

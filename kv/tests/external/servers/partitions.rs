@@ -5,7 +5,7 @@ use std::time::Duration;
 use seriatim_kit::{Redis, Replicated, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Header, Store, Query, Reach, Read, Step};
+use seriatim_kv::store::partitions::{Header, Query, Reach, Read, Step, Store};
 use seriatim_kv::{PostgresStore, RedisStore};
 
 use super::{assert_doubtful, assert_refused, connect};

@@ -23,8 +23,7 @@ fn databases_share_a_server_by_schema() {
         PostgresStore::connect(&format!("{}?{options}", server.address(&role)), Process).unwrap()
     };
     let (odd, behind) = (format!("schema={role}%20%22'A"), &pooler);
-    let (one, other, third) =
-        (store(behind, &odd), store(behind, ""), store(behind, &format!("search_path={role}_B")));
+    let (one, other, third) = (store(behind, &odd), store(behind, ""), store(behind, &format!("search_path={role}_B")));
     let (one, other) = (created(one), created(other));
     put(&one, 1).and(put(&other, 2)).unwrap();
     create(&third).apply(&entry(1)).unwrap();

@@ -9,7 +9,7 @@ use std::{fs, thread};
 
 use seriatim_kit::{Certificates, Fault, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, wait_until};
 use seriatim_kv::Durability::Process;
-use seriatim_kv::store::partitions::{Store, Query, Read};
+use seriatim_kv::store::partitions::{Query, Read, Store};
 use seriatim_kv::{Db, PostgresStore, RedisStore, StoreError};
 
 use crate::shared::partitions::{create, header, pointers, put, step};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use seriatim_kit::RedisGroup;
 use seriatim_kv::Durability::Process;
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Header, Order, Partition, Store, Put, Query, Reach, Read, Step, StoreScan};
+use seriatim_kv::store::partitions::{Header, Order, Partition, Put, Query, Reach, Read, Step, Store, StoreScan};
 use seriatim_kv::{PageLimits, RedisStore, StoreError};
 
 use super::assert_refused;

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Store, Query, Reach, Read};
+use seriatim_kv::store::partitions::{Query, Reach, Read, Store};
 use seriatim_kv::{AnyStore, Durability, StoreError};
 
 use crate::shared::partitions::{self, create, removal, step};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kit::{Certificates, Fault, GroupPlan, Redis, RedisGroup, Replicated};
-use seriatim_kv::store::partitions::{Answer, Store, Query, Read};
+use seriatim_kv::store::partitions::{Answer, Query, Read, Store};
 use seriatim_kv::store::{PageLimits, StoreError};
 use seriatim_kv::{Durability, Error, PostgresStore, RedisStore};
 

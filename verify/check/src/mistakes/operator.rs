@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kit::Redis;
-use seriatim_kv::store::partitions::{Store, Query, Read};
+use seriatim_kv::store::partitions::{Query, Read, Store};
 use seriatim_kv::{Db, Error, Mismatch, Table};
 
 use super::bank::{Bank, Site, transfers};

@@ -23,7 +23,7 @@ use std::rc::Rc;
 use rustc_hash::FxHashMap;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{StoreName, WritePointer};
-use seriatim_kv::replication::{self, Change, Io, Replicator, Manifest, Map};
+use seriatim_kv::replication::{self, Change, Io, Manifest, Map, Replicator};
 
 use self::io::SimIo;
 use crate::invariants;

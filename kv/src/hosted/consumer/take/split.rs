@@ -15,9 +15,9 @@ use seriatim_wire::tables::PAGE_BYTES;
 use seriatim_wire::tables::replies::Piece;
 
 use super::{Taken, before};
+use crate::follower::Committed;
 use crate::hosted::Audience;
 use crate::hosted::consumer::record::{Record, Unfinished};
-use crate::follower::Committed;
 
 /// The most commits in memory. Each may have 64 MiB.
 const KEPT_MAX: usize = 2;

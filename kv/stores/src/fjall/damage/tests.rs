@@ -9,7 +9,7 @@ use seriatim_core::feed::Timeline;
 
 use super::super::FjallStore;
 use super::super::tests::{files_in, open, put_back};
-use crate::partitions::{Header, LocalFiles, Order, Store, Position, Put, Query, Read, Step, StoreScan};
+use crate::partitions::{Header, LocalFiles, Order, Position, Put, Query, Read, Step, Store, StoreScan};
 use crate::{Durability, PageLimits, RESERVED, StoreError};
 
 const ROWS: u16 = 400;

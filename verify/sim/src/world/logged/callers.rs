@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use seriatim_core::feed::FeedRequest;
 use seriatim_core::{ChangeId, ChangeSet, POINTERS_PER_MS, Snapshot, StoreName, WritePointer};
-use seriatim_kv::replication::{self, Buffer, Clearing, Gathered, Io, Replicator, Merged, Reader, Reaper, Wanted};
+use seriatim_kv::replication::{self, Buffer, Clearing, Gathered, Io, Merged, Reader, Reaper, Replicator, Wanted};
 use seriatim_kv::store::partitions::Order;
 use seriatim_kv::{Begun, Entry, Error, Table, transfer};
 
@@ -42,7 +42,11 @@ struct View<'a> {
 
 impl<'a> View<'a> {
     /// Takes a snapshot, with a transaction if there is a label.
-    async fn take(io: &'a SimIo, db: &'a Replicator, label: Option<&'static str>) -> Result<Option<View<'a>>, Violation> {
+    async fn take(
+        io: &'a SimIo,
+        db: &'a Replicator,
+        label: Option<&'static str>,
+    ) -> Result<Option<View<'a>>, Violation> {
         let asked_us = io.now().as_micros() as u64;
         let taken = match label {
             Some(_) => io.begin_as(label).await.map(|Begun { tx, snapshot }| (Some(tx), snapshot)),

@@ -3,7 +3,7 @@
 use seriatim_core::feed::FeedError;
 use seriatim_core::{ChangeSet, CommitError, Snapshot, WritePointer};
 use seriatim_kv::Error;
-use seriatim_kv::replication::{self, Buffer, Change, Clearing, Replicator, Prepared, Transaction};
+use seriatim_kv::replication::{self, Buffer, Change, Clearing, Prepared, Replicator, Transaction};
 
 use super::io::SimIo;
 use crate::logged::bugs::LoggedBug;
@@ -121,8 +121,11 @@ impl Commit<'_> {
         let (mut buffer, mut changes) = (Buffer::new(), ChangeSet::default());
         for &(number, amount) in self.writes {
             let key = key_bytes(number);
-            let row =
-                if is_adds(number) { replication::add_row(&table, &key, self.tx)? } else { replication::row(&table, &key)? };
+            let row = if is_adds(number) {
+                replication::add_row(&table, &key, self.tx)?
+            } else {
+                replication::row(&table, &key)?
+            };
             // A deleted counter gets an empty value in place of a tombstone.
             let stored = value_bytes(number, amount).or_else(|| table.is_counters().then(Vec::new));
             buffer.insert(&row, stored.as_deref());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::Error;
-use seriatim_kv::replication::{Change, Io, Replicator, Reaper};
+use seriatim_kv::replication::{Change, Io, Reaper, Replicator};
 
 use super::consumer::changes_of_tables;
 use super::io::SimIo;
