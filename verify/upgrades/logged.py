@@ -1,4 +1,4 @@
-"""A program that uses a database through a table server, with the Python client of the earlier release."""
+"""A program that uses a logged database through a table server, with the Python client of the earlier release."""
 
 import kit
 from processes import wait_until

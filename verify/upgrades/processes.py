@@ -31,7 +31,7 @@ RELEASE = os.environ["COMPAT_RELEASE"]
 # The release's own binary. Only `run.sh --binaries` and `add-release.sh` build it.
 OLD = Path(os.environ["COMPAT_OLD_BIN"])
 NEW = Path(os.environ.get("SERIATIM_BIN", ROOT / "target/debug/seriatim")).resolve()
-# Databases came with the table server, in d59a2388.
+# Logged databases came with the table server, in d59a2388.
 HAS_TABLE_SERVER = hasattr(seriatim, "open_tables")
 # Layout 2 came in d8ee047b, together with jobs, the history, continuous backups and all else that `services.py` uses.
 HAS_LAYOUT_2 = hasattr(seriatim, "Job")

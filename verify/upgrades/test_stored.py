@@ -126,7 +126,7 @@ class DirectTables(Case):
         self.assert_migrates_whole("embedded", Database(self.box, self.box.unpack("embedded")))
 
 
-@unittest.skipUnless(HAS_TABLE_SERVER, "the release has no databases")
+@unittest.skipUnless(HAS_TABLE_SERVER, "the release has no logged databases")
 class LoggedTables(Case):
     def unpack(self, part: str) -> tuple[Path, Shop]:
         directory = self.box.unpack(part)

@@ -131,7 +131,7 @@ def encode_write(row: bytes, value: bytes | None) -> bytes:
 
 
 def write_pending(box: Sandbox, out: Path) -> None:
-    """A direct database with a pending batch, and an older backup of it and of a database on the same sequencer."""
+    """A direct database with a pending batch, and an older backup of it and of a logged database on the same sequencer."""
     part = Part(box, out, "pending", "direct/postgres")
     second = replace(part.db, stores={"bern": box.start_redis()})
     run(OLD, "tables", "init", *second.options())
