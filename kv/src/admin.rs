@@ -13,15 +13,17 @@
 //! | `admin/change_stores.rs` | the methods of `Db` that add and remove stores |
 //! | `admin/salvage.rs` | reads the rows of a database whose sequencer is lost |
 //! | `admin/running.rs` | opens the database of a running table server, and moves an embedded one to other stores |
-//! | `db/moved_stores.rs` | the file in which an embedded database keeps the addresses of those stores |
 //! | `admin/transfer.rs` | what import and export need beyond transactions |
 //! | `admin/history.rs` | what the sequencer's history alone proves about earlier rows, for a put-back |
 //! | `admin/selection.rs` | the tables and keys to which an export or a restore is limited |
-//! | `db/stores_file.rs` | reads the TOML file with the stores' names and addresses |
+//! | `admin/backup/loader.rs` | writes the rows and entries of a backup into partitions that are not in service |
+//! | `admin/backup/oversized.rs` | the keys of a backup that are too long for the new stores |
+//! | `admin/backup/restore.rs` | the steps before and after that loading, for a database that is not open yet |
+//! | `admin/rebuild.rs` | brings a lost store or partition back, from a backup and the feed's history |
 //!
 //! Change this folder to alter what such a command checks, copies or does in which order. Flags, printed output and the
-//! formats of backup and export files belong to `cli/`. Filling the partitions of a database belongs to
-//! `replication/setup/`, and moving partitions between stores to `replication/moves/`.
+//! formats of backup and export files belong to `cli/`. Moving partitions between stores belongs to
+//! `replication/moves/`.
 
 pub mod backup;
 pub(crate) mod change_stores;

@@ -4,20 +4,20 @@
 //! commits through the driver. If the attempt fails with a retryable error, the next attempt follows after a pause, or
 //! waits in the sequencer's queue for the contended key.
 //!
-//! Change this folder to add a method or a way of opening to [`Db`], and for the retry loop, the finding and creating of
-//! the database, and the schedule of the background cleaner. The methods of a transaction are in `tx/`. What a
+//! Change this folder to add a method or a way of opening to [`Db`], and for the retry loop and
+//! the schedule of the background cleaner. The methods of a transaction are in `tx/`. What a
 //! commit or a cleaning pass does to the stores is in `replication/`. Further methods of [`Db`] are in
-//! `follower.rs` for following the feed, and in `admin/` for adding and removing stores and for opening from a
-//! stores file.
+//! `follower.rs` for following the feed, and in `admin/` for adding and removing stores.
 //!
 //! | file | job |
 //! |---|---|
-//! | `backend.rs` | the state that clones share; finds the database in the stores, or creates it |
-//! | `cleaned.rs` | the result of a cleaning pass, and the extra name under which a pass can report |
 //! | `cleaner.rs` | the thread of [`Db::clean_in_background`], and its pauses between passes |
 //! | `halves.rs` | opening the store and the log of an embedded database, and checking that they match |
 //! | `manage.rs` | creating, emptying and dropping tables |
 //! | `nested.rs` | refuses a call inside the closure of a transaction |
+//! | `moved_stores.rs` | the file in which an embedded database keeps the addresses of the stores that it has moved to |
+//! | `restore_journal.rs` | the file that marks a directory while a restore fills it |
+//! | `stores_file.rs` | reads the TOML file with the stores' names and addresses |
 
 pub mod cleaner;
 #[cfg(all(feature = "fjall", feature = "embedded"))]

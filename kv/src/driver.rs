@@ -16,26 +16,32 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `blocking.rs` | opening and closing, forks, and the check of the stores after a restart of the sequencer |
-//! | `blocking/checked_runs.rs` | remembers the runs of the sequencer for which that check has passed |
-//! | `blocking/io.rs` | the core's I/O, as calls to the coordinator and the stores |
-//! | `blocking/commit.rs` | the commit, and the storing and checking of table kinds |
-//! | `blocking/alter.rs` | changing the kind of a table |
-//! | `blocking/expiry.rs` | which commits write reminders for the deletion of expired values |
-//! | `blocking/memory.rs` | the calls with which a table server reads from memory, and gathers what it lacks |
-//! | `blocking/threads.rs` | the background threads, and their pauses |
-//! | `blocking/throttle.rs` | slowing commits down while old versions crowd a volume |
-//! | `blocking/shared_reads.rs` | lets concurrent readers share round trips to a store |
-//! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
-//! | `blocking/holds.rs` | the holds that keep the values of views from being overwritten |
-//! | `blocking/fork_witness.rs` | notices forked children, whose views still need their parent's holds |
-//! | `blocking/bookmarks.rs` | what the sequencer remembers of the database, for the day that all stores are wiped |
-//! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
-//! | `blocking/unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
-//! | `blocking/lending.rs` | finds a store by its name, for the calls of an operator's command to a table server |
-//! | `blocking/listing.rs` | lists all tables, including those without a stored table kind |
-//! | `blocking/probe.rs` | finds out which stores answer |
-//! | `blocking/report.rs` | the report that compares the stores with the feed |
+//! | `driver.rs` | opening and closing, forks, and the check of the stores after a restart of the sequencer |
+//! | `checked_runs.rs` | remembers the runs of the sequencer for which that check has passed |
+//! | `io.rs` | the core's I/O, as calls to the coordinator and the stores |
+//! | `commit.rs` | the commit, and the storing and checking of table kinds |
+//! | `alter.rs` | changing the kind of a table |
+//! | `expiry.rs` | which commits write reminders for the deletion of expired values |
+//! | `memory.rs` | the calls with which a table server reads from memory, and gathers what it lacks |
+//! | `threads.rs` | the background threads, and their pauses |
+//! | `throttle.rs` | slowing commits down while old versions crowd a volume |
+//! | `shared_reads.rs` | lets concurrent readers share round trips to a store |
+//! | `own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
+//! | `holds.rs` | the holds that keep the values of views from being overwritten |
+//! | `fork_witness.rs` | notices forked children, whose views still need their parent's holds |
+//! | `bookmarks.rs` | what the sequencer remembers of the database, for the day that all stores are wiped |
+//! | `failures.rs` | warnings about background work, and the check after a store has looked wrong |
+//! | `unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
+//! | `lending.rs` | finds a store by its name, for the calls of an operator's command to a table server |
+//! | `listing.rs` | lists all tables, including those without a stored table kind |
+//! | `probe.rs` | finds out which stores answer |
+//! | `report.rs` | the report that compares the stores with the feed |
+//! | `backend.rs` | the state that the clones of a `Db` share; finds the database in the stores, or creates it |
+//! | `named_store.rs`, `store_set.rs` | one store with its name; all stores of a `Db`, and the checks before a creation |
+//! | `losses.rs` | whether a process goes on while the database has lost partitions |
+//! | `source.rs` | the source of a transaction's or a view's reads |
+//! | `finish.rs` | the end of a transaction: its outcome, settling and aborting |
+//! | `hot_keys.rs` | remembers the keys over which transactions have lately lost conflicts |
 //!
 //! **Forks.** The core and the threads belong to one process. A forked child may inherit their locks in the locked
 //! state, so it never touches its parent's state. It appends a state of its own to a linked list of [`Process`] values
@@ -99,7 +105,7 @@ use crate::sequencer::Coordinator;
 use crate::sequencer::registry::briefly;
 use crate::store::fork::process_id;
 
-/// An open logged database, with blocking methods for a [`Db`](crate::Db) to call.
+/// An open database, with blocking methods for a [`Db`](crate::Db) to call.
 pub(crate) struct Driver {
     /// The state of the process that opened the database, which starts the list of the states of forked children.
     /// `None` only while the driver is being dropped.

@@ -225,7 +225,7 @@ impl Db {
     /// [messages](crate::Tx::emit).
     ///
     /// # Errors
-    /// [`Error::NoDatabase`] if the database is not logged. [`Error::Feed`] if the sequencer has dropped the holder (the
+    /// [`Error::NoDatabase`] if the stores are empty. [`Error::Feed`] if the sequencer has dropped the holder (the
     /// name under which it remembers the consumer's position), or cannot create it.
     pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
         let feed = self.feed("follow the feed")?;
@@ -239,7 +239,7 @@ impl Db {
     /// longer keeps entries for that consumer.
     ///
     /// # Errors
-    /// [`Error::NoDatabase`] if the database is not logged. [`Error::Feed`] if the name belongs to a store of the
+    /// [`Error::NoDatabase`] if the stores are empty. [`Error::Feed`] if the name belongs to a store of the
     /// database and not to a consumer.
     pub fn remove_holder(&self, name: &StoreName) -> Result<(), Error> {
         let feed = self.feed("remove a holder")?;

@@ -5,16 +5,6 @@
 //! an *identity record* in its manifest, which names the database, the sequencer and the stores. The sequencer has the
 //! database in its registry, with a hash of the stores' addresses. `replication/setup/` compares them, and every refusal is a
 //! [`Mismatch`].
-//!
-//! | file | job |
-//! |---|---|
-//! | `identity.rs` | the identity record and its encoding |
-//! | `error/mismatch.rs` | the reasons for a refusal, with their messages |
-//! | `rows/reserved.rs` | the keys of reserved rows |
-//! | `identity/guard.rs` | one store with its name |
-//! | `identity/shards.rs` | all stores of a `Db`, and the checks before a database is created in them |
-//! | `driver/losses.rs` | whether a process goes on while the database has lost partitions |
-//! | `rows/kinds.rs` | checks table kinds (plain, with adds, with a time to live) |
 
 use seriatim_core::feed::FeedId;
 use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName};

@@ -46,19 +46,25 @@
 //!
 //! Each folder has a root file of the same name, whose header tells the folder's story. Start reading at `db.rs`.
 //!
+//! The folders are layers, and each imports only from those below it in this table.
+//!
 //! | folder | job |
 //! |---|---|
-//! | `db/` | [`Db`]: opening or creating the database, and the retry loop of a transaction |
-//! | `tx/` | [`Tx`] and [`View`]: the begin, the write buffer, what a commit declares, and the commit's outcome |
-//! | `rows/` | the encoding of tables and keys as rows, and the choice of the version that a snapshot sees |
-//! | `rows/counter/` | counters that transactions add to without conflicts, and [`Stock`] |
-//! | `replication/` | the feed, the cache, applying commits to stores, garbage, moving partitions |
-//! | `identity/` | the checks that stores, sequencer and table kinds belong together |
-//! | `store/` | the drivers of the stores, from `seriatim-stores`; the stores of a running table server |
-//! | `sequencer/` | the [`Coordinator`] trait, for a server and for an embedded sequencer |
 //! | `hosted/` | the transactions that a table server runs for its remote clients |
-//! | `admin/` | the work behind operators' commands: backup, transfer, changes of the stores |
-//! | `error.rs` | [`Error`], its messages, and which errors are retried |
+//! | `admin/` | the work behind operators' commands: backup, restore, rebuild, transfer, changes of the stores |
+//! | `follower/` | [`Follower`], with which an application consumes the feed |
+//! | `db/` | [`Db`]: opening the database, and the retry loop of a transaction |
+//! | `jobs/`, `stock.rs` | the rules of job queues; [`Stock`] |
+//! | `tx/` | [`Tx`] and [`View`]: the begin, reads and buffered writes |
+//! | `driver/` | threads and blocking calls: finding or creating the database, and sending a commit |
+//! | `replication/` | the feed, the cache, applying commits to stores, garbage and moves, without I/O of its own |
+//! | `commit/` | what a transaction collects for its commit, and declares to the sequencer |
+//! | `identity.rs` | the record by which stores and sequencer recognise each other |
+//! | `rows/` | tables, keys and counters as rows, and the version that a snapshot sees |
+//! | `sequencer/` | the [`Coordinator`] trait, for a server and for an embedded sequencer |
+//! | `store/` | the drivers of the stores, from `seriatim-stores`; the stores of a running table server |
+//!
+//! `error.rs` gathers the errors of all layers into [`Error`], and says which are retried.
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -1,4 +1,4 @@
-//! A database, whose commits carry their writes to the sequencer. Not a stable API.
+//! Takes the commits from the sequencer to the stores, and merges both for reads. Not a stable API.
 //!
 //! A transaction does not write to the stores. It sends its writes with its commit, and the sequencer logs them as one
 //! *entry* of the database's *feed*, numbered by its commit number (`csn`). So a commit takes one sync, and the stores
@@ -19,24 +19,21 @@
 //! A restore of the sequencer from a backup undoes the last entries, and begins a new *timeline* that uses their commit
 //! numbers again. So a position in the feed is a timeline and a commit number.
 //!
-//! [`Replicator`] holds one process's state, and its methods hand each call to one of the parts below. Except for
-//! `blocking/` and `follower.rs`, this code is `async` and reaches the outside only through [`Io`], so that
+//! [`Replicator`] holds one process's state, and its methods hand each call to one of the parts below.
+//! All this code is `async` and reaches the outside only through [`Io`], so that
 //! `Db` and the simulator run the same code.
 //!
 //! | part | open it to change |
 //! |---|---|
 //! | `applier/` | how entries are written to stores and released; refused partitions; stores that have lost data |
-//! | `blocking/` | how `Db` drives all this: its commit, its calls to stores, background threads, warnings, reports |
 //! | `expiry/` | the commits that delete expired values, and the index by which they find these values |
 //! | `feed/` | the bytes of an entry; the mirror, and the requests that fill it |
 //! | `garbage/` | the removal of old, deleted and expired versions; folding counters; making room in a full store |
 //! | `moves/` | adding and removing stores: the map, each process's copy of it, and the move of a partition |
 //! | `reads/` | the merged view of stores and mirror; the cache of rows; reads from a store that is far behind |
-//! | `rebuild/` | bringing a lost store or partition back, from a backup and the feed's history |
-//! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup |
+//! | `setup/` | creating, opening and verifying; the manifest |
 //! | `draft.rs` | how a move, a rebuild or a restore takes partitions over and writes to them |
 //! | `validation.rs` | how a transaction is validated against the commits that the sequencer has forgotten |
-//! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
 //! | `generations.rs` | how a table is emptied or dropped, and which generation of its rows a snapshot sees |
 //! | `intact.rs` | which partitions of a store stay in service while others are lost |
 //! | `io.rs` | the trait for all that this code does outside its memory, clocks and randomness included |

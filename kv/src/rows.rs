@@ -35,7 +35,10 @@
 //! | `lost.rs` | naming the rows that damage has cost, by tables and keys |
 //! | `row/checked.rs` | the methods of [`Table`] that can fail, such as encoding a key that is too long |
 //! | `row/generation.rs` | the rows of a table that was emptied or dropped |
-//! | `source.rs` | the [`Source`] that blocking reads use, for both kinds of database |
+//! | `counter.rs` | counters: adds, their totals and folds |
+//! | `kinds.rs` | checks a table's kind against the stored one, with a cache |
+//! | `reserved.rs` | the keys of the reserved rows, in which the database keeps facts about itself |
+//! | `generation_record.rs` | the record of a table's current generation |
 
 pub(crate) mod ahead;
 mod buffer;

@@ -9,7 +9,7 @@
 //! 1. `attempt.rs` begins a transaction at the sequencer, which returns a write pointer and a snapshot.
 //! 2. The program's closure calls the methods of [`Tx`], in this file.
 //! 3. [`Tx::into_touched`] hands over the buffer and the read set. `driver/commit.rs` sends the commit.
-//! 4. `finish.rs` turns the sequencer's answer into a result, and ends a transaction that did not commit.
+//! 4. `driver/finish.rs` turns the sequencer's answer into a result, and ends a transaction that did not commit.
 //!
 //! Change this folder for the methods and size limits of a transaction or a view, for savepoints, isolation levels and
 //! what counts as a conflict, and for the handling of hot keys and of commits in doubt. The retry loop is in `db.rs`,
@@ -21,18 +21,12 @@
 //! | `ahead.rs` | reads that are made ahead of their turn, and note nothing until they are used |
 //! | `attempt.rs` | begins one attempt, and moves it into the queue of a hot key |
 //! | `contest.rs` | chooses the queue and the reservation of a run's next attempt |
-//! | `deletes.rs` | deletes in a table without a stored kind, which decide nothing about that kind |
+//! | `deletes.rs` | a transaction's deletes in a table without a stored kind |
 //! | `expiring.rs` | the put of a value that has a time to live, and the start of that time |
-//! | `expiry_marks.rs` | makes an expiry conflict with the serializable readers of the value |
-//! | `finish.rs` | the end of a transaction: the change set, the outcome, settling and aborting |
-//! | `hot_keys.rs` | remembers the keys over which transactions have lately lost conflicts |
 //! | `manage.rs` | creates, empties and drops a table; changes its owner; finds the generation of a table's rows |
-//! | `options.rs`, `retry.rs` | the options of a transaction, and the limits of its retries |
-//! | `predicate.rs` | the key prefixes by which conflicts over ranges are named and queued |
+//! | `options.rs` | the options of a transaction |
 //! | `ranges.rs` | reverse scans, counts and deletions of ranges of keys |
 //! | `scan.rs` | the iterator that a scan returns |
-//! | `scanned.rs` | the parts of their ranges that a serializable transaction's scans have covered |
-//! | `touched.rs` | the read set, and the bundle of reads and writes that goes to the commit |
 //! | `view.rs` | reads at a snapshot, with no commit |
 
 mod ahead;

@@ -9,7 +9,7 @@
 //! | `migrate.rs` | the flags, and the order of the work |
 //! | `migrate/report.rs` | what the command prints |
 
-mod report;
+pub(super) mod report;
 
 use std::error::Error;
 use std::ops::ControlFlow;
@@ -29,8 +29,7 @@ use seriatim_kv::salvage::MOVED_STORES_FILE;
 use seriatim_migrate::{Directory, Format, OldDatabase};
 use tracing::debug;
 
-pub use self::report::Summary;
-use self::report::{Report, Source};
+use self::report::{Report, Source, with_progress};
 use super::restore::migrated::create_embedded;
 
 pub const EXAMPLES: &str =
@@ -84,12 +83,6 @@ fn migrate(args: &MigrateArgs) -> Result<Report, Box<dyn Error>> {
             return Err("no table server opens an old database: name it with --data DIR, or with --stores FILE".into());
         }
     })
-}
-
-/// Calls `read` with a function that shows how many rows have been checked.
-pub fn with_progress<T>(read: impl FnOnce(&mut dyn FnMut(u64)) -> T) -> T {
-    let mut progress = Progress::new();
-    read(&mut |rows| progress.bar("checking the old rows", rows, || None))
 }
 
 impl MigrateArgs {

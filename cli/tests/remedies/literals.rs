@@ -3,7 +3,11 @@
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// Sources that are no part of the binary, that only tests reach, or that build the command lines of other processes.
-const SKIPPED: [&str; 13] = [
+const SKIPPED: [&str; 15] = [
+    // Its messages name the commands of the release that can finish older work.
+    "kv/migrate/",
+    // A stored notice, whose bytes are the format.
+    "kv/stores/src/redis/manifest.rs",
     "/tests",
     "/injected_bugs.rs",
     "benches/",

@@ -46,7 +46,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("net/src/cluster", "", SEQUENCER),
     ("net/src/tephra", "", SEQUENCER),
     ("net/", "", SERVERS),
-    ("tables/", "", These(&["tables serve"])),
+    ("kv/server/", "", These(&["tables serve"])),
     // An alarm speaks of the flags of the server that has raised it.
     ("formats/wire/src/alarm.rs", "", SERVERS),
     ("kv/src/admin/rebuild", "", These(&["tables rebuild"])),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::{Applied, ApplyError, Published};
-use crate::batch::{BATCH_LEASE_MS_MAX, Batch, BatchPart};
+use crate::batch::{BATCH_LEASE_MS_MAX, Batch};
 use crate::encoding::{EventError, put_varint, take_byte, take_varint};
 use crate::event::take_pointer;
 use crate::invalid::InvalidTransaction;
@@ -156,15 +156,6 @@ impl Published {
     pub fn first_applied_after(&self, time: SequencerTime) -> Option<(WritePointer, SequencerTime)> {
         let late = self.batches.late.iter().filter(|(until, _)| *until > time);
         late.map(|(until, first)| (*first, *until)).min()
-    }
-
-    /// Makes every part of every batch unapplied, for stores that were restored without them. `edit` may change a part in place.
-    pub fn reopen_batches(&mut self, edit: impl Fn(&mut BatchPart)) {
-        for tx in self.batches.recorded.keys().copied().collect::<Vec<_>>() {
-            let mut recorded = self.batches.remove(tx).expect("it was just listed");
-            Arc::make_mut(&mut recorded.batch).parts.iter_mut().for_each(&edit);
-            self.batches.insert(tx, RecordedBatch { applied: 0, ..recorded });
-        }
     }
 
     /// Turns an open transaction into a batch. Its pointers stay excluded.

@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use seriatim_client::Client;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
@@ -19,10 +18,8 @@ use seriatim_kv::replication::kind_write;
 use seriatim_kv::{BoxError, Table, Version};
 use seriatim_wire::SequencerId;
 
-use crate::error::{Error, mismatch};
-use crate::sequencer::Sequencer;
-use crate::store::{self, Content, OldStore, RESERVED, reserved_rows};
-use crate::{direct, first_layout};
+use crate::error::Error;
+use crate::store::{RESERVED, reserved_rows};
 
 /// The tags of the reserved rows with the kind of a table, and with the horizon of its counters.
 pub(crate) const KIND: u8 = b't';
@@ -192,20 +189,6 @@ impl Found {
 }
 
 impl OldDatabase {
-    /// Reads the database in these stores, which are given by their names and addresses. `sequencer` is connected to
-    /// its sequencer. `progress` gets the number of rows so far.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub fn in_stores<'a>(
-        stores: impl Iterator<Item = (&'a StoreName, &'a str)>,
-        sequencer: Client,
-        progress: &mut dyn FnMut(u64),
-    ) -> Result<OldDatabase, Error> {
-        let stores = stores.map(|(name, address)| store::connect(name, address)).collect::<Result<Vec<_>, _>>()?;
-        OldDatabase::survey(recognise(stores, &Sequencer::of_server(sequencer)?)?, progress)
-    }
-
     /// Makes the first pass.
     pub(crate) fn survey(mut found: Found, progress: &mut dyn FnMut(u64)) -> Result<OldDatabase, Error> {
         found.ask_for_reminders();
@@ -285,23 +268,6 @@ impl OldDatabase {
             value => value,
         }
     }
-}
-
-/// Finds out which format the stores have, and hands them to the reader of that format.
-pub(crate) fn recognise(stores: Vec<Box<dyn OldStore>>, sequencer: &Sequencer) -> Result<Found, Error> {
-    let contents = stores.iter().map(|store| store.content()).collect::<Result<Vec<_>, _>>()?;
-    if contents.iter().any(|content| matches!(content, Content::FirstLayout(_))) {
-        return first_layout::find(stores, contents, sequencer);
-    } else if contents.iter().all(|content| matches!(content, Content::Direct)) {
-        return direct::find(stores, sequencer);
-    }
-    for (store, content) in stores.iter().zip(&contents) {
-        if matches!(content, Content::Direct) && direct::has_rows(&**store)? {
-            return Err(mismatch(store.name(), "holds a direct database, and another store a logged one"));
-        }
-    }
-    first_layout::require_all_stores(&stores, contents, sequencer)?;
-    Err(Error::Current)
 }
 
 impl BackupSource for OldDatabase {

@@ -25,8 +25,9 @@ use seriatim_engine::Options;
 use seriatim_wal::{Inspection, OpenError};
 use tracing::debug;
 
-use crate::database::{Format, OldDatabase, recognise};
+use crate::database::{Format, OldDatabase};
 use crate::error::{Error, failed_to};
+use crate::recognition::recognise;
 use crate::sequencer::Sequencer;
 use crate::store::embedded::Embedded;
 use crate::store::{self, Content, OldStore};
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_that_is_killed_after_any_step_mixes_nothing_and_can_be_repeated() {
+    fn swap_killed_at_any_step_mixes_nothing_and_is_repeated() {
         const STEPS: usize = 6;
         for steps in 0..STEPS {
             let home = tempfile::tempdir().unwrap();

@@ -14,6 +14,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `recognition.rs` | finds out which format some stores have |
 //! | `database.rs` | [`OldDatabase`]: turns the rows of any old format into those of a backup |
 //! | `direct.rs`, `direct/` | direct databases: the rows, the checks that stores and sequencer belong together, and batches |
 //! | `first_layout.rs` | logged databases with a store in layout 1 |
@@ -30,6 +31,7 @@ mod directory;
 mod error;
 mod first_layout;
 mod older_backup;
+mod recognition;
 mod sequencer;
 mod store;
 

@@ -24,7 +24,7 @@ use crate::{consume, follow, waiting, workers};
 
 /// Works on the requests of one batch, which was taken from the work queue `lane`.
 pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mut ReadContext) {
-    debug_assert!(lane != Lane::Abort || jobs.is_empty(), "a request among the aborts would get no reply");
+    assert!(lane != Lane::Abort || jobs.is_empty(), "a request among the aborts would get no reply");
     match lane {
         Lane::Watch => waiting::run_round(host, jobs),
         // This queue has no requests, only transactions to abort, and the worker has already dropped those.
@@ -107,7 +107,7 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
         first.request.counts.monitoring.note_begins(first.request.arrived, starts.len());
     }
     let shared_snapshot = results.iter().flatten().next().and_then(|held| held.share_snapshot());
-    debug_assert_eq!(results.len(), beginning_jobs.len(), "each begin needs its result");
+    assert_eq!(results.len(), beginning_jobs.len(), "each begin needs its result");
     for (job, result) in beginning_jobs.into_iter().zip(results) {
         match result {
             Ok(held) => {
@@ -183,7 +183,7 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
     let mut pointers = Vec::with_capacity(jobs.len());
     let mut transactions = Vec::with_capacity(jobs.len());
     for Job { request, work } in &mut jobs {
-        debug_assert!(work.has_written, "a commit lacks the writes of its own request");
+        assert!(work.has_written, "a commit lacks the writes of its own request");
         let mut held = work.held.take().expect("a commit has its transaction");
         if let Some(grant) = &request.grant {
             held.record_token(&grant.name);
@@ -205,7 +205,7 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
         }
         None => host.commit_all(transactions),
     };
-    debug_assert_eq!(outcomes.len(), jobs.len(), "each commit needs its outcome");
+    assert_eq!(outcomes.len(), jobs.len(), "each commit needs its outcome");
     for (index, commit) in postponed {
         jobs[index].work.postponed = Some(commit);
         jobs[index].work.lane = Lane::Alone;

@@ -7,7 +7,6 @@ pub(crate) mod oversized;
 pub(crate) mod restore;
 mod tap;
 
-use seriatim_core::event::Event;
 use seriatim_core::feed::FeedId;
 use seriatim_core::{FeedChange, FeedRecord, Published, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
@@ -46,26 +45,6 @@ pub fn new_identity(db: &Db, sequencer: SequencerId) -> Identity {
 pub fn sequencer_id_to_serve_as(served: SequencerId, restored: &Identity) -> SequencerId {
     // The function is its own inverse.
     served_id(served, restored.database)
-}
-
-/// Changes the state of a restored sequencer so that the database `restored` takes the place of the database with the
-/// number `original`. The feed passes to `restored`, and the original's entries are removed
-/// from the registry.
-pub fn replace_database(state: &mut Published, original: u64, restored: &Identity) {
-    if !state.feeds().list(Some(FeedId(original)), 0).is_empty() {
-        // The backup already contains every write in the old feed, so an empty feed replaces it. The restore later
-        // starts a new timeline in that feed, which tells every consumer that a restore has happened.
-        let remove_old = FeedRecord::Change { feed: FeedId(original), change: FeedChange::Remove };
-        state.apply_feed_record::<BoxError>(&remove_old).expect("a change can follow any event");
-        create_feed(state, restored);
-    }
-    let prefix = format!("tables/{original:016x}/");
-    let entries = state.stores().iter().chain(state.stores().bookmarks()).map(|(name, _)| name.clone());
-    let own: Vec<_> =
-        entries.filter(|name| name.bookmark_text().unwrap_or(name.as_str()).starts_with(&prefix)).collect();
-    for name in own {
-        state.apply(&Event::StoreRemoved { name }).expect("a removal can follow any event");
-    }
 }
 
 /// Gives the state of a sequencer that is being restored an empty feed for the database `restored`. The feed gets a new
@@ -132,7 +111,7 @@ impl Restoration {
     }
 
     /// Makes the loaded rows durable, and enters the database in the sequencer's list of databases, so that programs
-    /// can open it. The database uses the feed that [`replace_database`] has created, or else gets a new feed.
+    /// can open it. The database uses the feed that [`create_feed`] has created, or else gets a new feed.
     ///
     /// # Errors
     /// If a store or the sequencer fails, or a store has lost a batch.

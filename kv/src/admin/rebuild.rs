@@ -149,7 +149,7 @@ fn examine(
 /// lost its stores, those of `db` may have been meant as their replacement.
 ///
 /// # Errors
-/// If the sequencer fails, or `db` is not logged.
+/// If the sequencer fails, or the stores are empty.
 pub fn namesakes(db: &Db) -> Result<Namesakes, Error> {
     let own = db.backend().existing("rebuild partitions")?.feed();
     let io = Blocking::of(db.stores(), &db.backend().coordinator);

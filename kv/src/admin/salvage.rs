@@ -102,7 +102,7 @@ fn failed(store: &StoreName, error: impl Into<Error>) -> SalvageError {
 /// The manifest of the stores that have any, and these stores.
 fn common_manifest(stores: &[(StoreName, AnyStore)]) -> Result<(Manifest, Vec<LoggedStore<'_>>), SalvageError> {
     let mut common: Option<Manifest> = None;
-    let mut logged = Vec::new();
+    let mut found = Vec::new();
     for (name, store) in stores {
         let store = &*store.0;
         let Some(bytes) = store.manifest().map_err(|error| failed(name, error))? else { continue };
@@ -112,9 +112,9 @@ fn common_manifest(stores: &[(StoreName, AnyStore)]) -> Result<(Manifest, Vec<Lo
         if stored != expected {
             return Err(Box::new(Mismatch::Database { store: name.clone(), stored, expected }).into());
         }
-        logged.push((name.clone(), store));
+        found.push((name.clone(), store));
     }
-    Ok((common.ok_or(SalvageError::NoDatabase)?, logged))
+    Ok((common.ok_or(SalvageError::NoDatabase)?, found))
 }
 
 impl<'a> Remains<'a> {

@@ -201,6 +201,7 @@ impl Driver {
             }
             end
         }));
+        assert!(outcomes.next().is_none(), "an outcome is left over, so others have gone to the wrong commits");
         drop(under_way);
         self.keep_up();
         self.spare_store(committed);
@@ -398,6 +399,7 @@ impl Driver {
     ) -> Result<End, Error> {
         let Process { core, io, .. } = self.process();
         let tx = open.tx();
+        assert!(!prepared.entry.is_empty(), "a commit goes to the feed without an entry");
         let mut tail_wait = TailWait::NotBegun;
         let (answer, under_way) = loop {
             match refusal.take() {

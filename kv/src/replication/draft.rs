@@ -195,7 +195,7 @@ impl Takeover<'_> {
     fn begin(self) -> Draft {
         let Takeover { purpose, settings, targets, .. } = self;
         let indexes = BTreeMap::from_iter(targets.iter().enumerate().map(|(index, target)| (target.partition, index)));
-        debug_assert_eq!(indexes.len(), targets.len(), "a draft has a partition twice");
+        assert_eq!(indexes.len(), targets.len(), "a draft has a partition twice");
         Draft { purpose, page: PageLimits { rows: settings.step_rows, versions: 1 }, targets, indexes, failed: None }
     }
 }
@@ -388,7 +388,7 @@ impl Draft {
             let headers = self.purpose.call(async || io.apply(store, &steps).await).await?;
             for (step, found) in steps.iter().zip(headers) {
                 let target = &mut self.targets[self.indexes[&step.partition]];
-                debug_assert_eq!(target.header.position, step.from, "a partition got two steps at once");
+                assert_eq!(target.header.position, step.from, "a partition got two steps at once");
                 target.header.position = step.to;
                 target.check(found)?;
             }

@@ -32,6 +32,7 @@
 //! | `garbage/dependency.rs` | records in a partition that it has made such an early removal |
 //! | `garbage/leftovers.rs` | a regular search for the obsolete rows whose record a failover has let go too early |
 //! | `garbage/sweep.rs` | a pass over all rows, or over all counters, which also finds what no record lists |
+//! | `garbage/cleaned.rs` | the result of a cleaning pass, and the extra name under which a pass can report |
 //!
 //! The record of an add or of a counter's deletion is deleted once a commit of the collector lists the counter again.
 //! A restore of the sequencer may undo that commit before the partition has applied it, and then no record lists the

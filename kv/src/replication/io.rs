@@ -111,7 +111,7 @@ pub trait Io {
     /// `Mismatch::Unlisted`.
     fn unlisted(&self, name: &StoreName) -> usize;
     /// Reads a store's encoded manifest, the record of its database. Returns `None` if the store is not part of a
-    /// logged database.
+    /// database.
     async fn manifest(&self, store: usize) -> Result<Option<Vec<u8>>, StoreError>;
     /// Makes an empty store part of a database, by giving it a manifest and empty partitions with this header.
     /// Returns the manifest that the store has afterwards, which may be from an earlier call.

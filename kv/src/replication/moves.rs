@@ -117,7 +117,7 @@ impl CheckedChange {
         settings: Settings,
         change: &StoreChange,
     ) -> Result<Option<CheckedChange>, Error> {
-        let Some(Survey { logged: db, map, stores, .. }) = survey(io, listed, sequencer, settings).await? else {
+        let Some(Survey { replicator: db, map, stores, .. }) = survey(io, listed, sequencer, settings).await? else {
             return Ok(None);
         };
         for (_, checked) in stores {

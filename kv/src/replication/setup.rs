@@ -1,4 +1,4 @@
-//! Creating, opening and verifying a database, and filling a new one from a backup.
+//! Creating, opening and verifying a database.
 //!
 //! A database consists of several stores and a feed in the sequencer, which cannot be changed in one atomic
 //! step. Any process may die at any point, and a program may be given the wrong stores. So each store records a
@@ -28,9 +28,6 @@
 //! | `setup.rs` | creating, opening and verifying |
 //! | `manifest.rs` | the manifest and its encoding, and which partition a row belongs to |
 //! | `source.rs` | a database as of one moment, as a backup hands it to a restore or a rebuild |
-//! | `loader.rs` | writing the rows and entries of a backup into partitions that are not in service |
-//! | `oversized.rs` | the keys of a backup that are too long for the new stores |
-//! | `restore.rs` | the steps before and after that loading, for a database that is not open yet |
 
 pub(crate) mod manifest;
 pub(crate) mod source;
@@ -158,7 +155,7 @@ fn check_store(
     at: usize,
     stored: Option<&StoredManifest>,
 ) -> Result<(), Error> {
-    debug_assert_eq!(listed.len(), manifest.stores().len(), "the stores are not those of the manifest");
+    assert_eq!(listed.len(), manifest.stores().len(), "the stores are not those of the manifest");
     Expected { manifest, members: manifest.stores(), listed }.check(&listed[at], &manifest.stores()[at], stored)
 }
 
@@ -308,7 +305,7 @@ pub(crate) async fn join(io: &impl Io, db: &Replicator, map: &Map, name: &StoreN
 /// The result of [`survey`]: a database, and for each store whether it has this database's manifest under the right
 /// name.
 pub(crate) struct Survey {
-    pub logged: Replicator,
+    pub replicator: Replicator,
     pub info: FeedInfo,
     pub map: Arc<Map>,
     /// The number of each store, with an error if its manifest is wrong, or is needed but missing or unreadable. This
@@ -376,15 +373,15 @@ pub(crate) async fn survey(
         let names = names_in_map(&manifest, &map, listed, &all);
         let members = Vec::from_iter(map.stores.iter().cloned());
         let routes = Routes::new(names, Arc::clone(&map), |store| io.unlisted(store));
-        let logged = Replicator::routed(manifest, settings, routes);
-        let expected = Expected { manifest: &logged.manifest, members: &members, listed };
+        let replicator = Replicator::routed(manifest, settings, routes);
+        let expected = Expected { manifest: &replicator.manifest, members: &members, listed };
         let mut stores = Vec::new();
         let already_read = all.into_iter().map(Some).enumerate();
-        let unlisted = logged.members().into_iter().filter(|member| *member >= listed.len());
+        let unlisted = replicator.members().into_iter().filter(|member| *member >= listed.len());
         let not_yet_read = unlisted.map(|member| (member, None));
         for (store, stored) in already_read.chain(not_yet_read) {
-            let member = logged.name_of(store);
-            let has_partitions = !logged.partitions_in(store).is_empty();
+            let member = replicator.name_of(store);
+            let has_partitions = !replicator.partitions_in(store).is_empty();
             let stored = match stored {
                 // A store with partitions is asked now if the program did not pass it to its `Db`. It is asked again if
                 // it had no manifest, because it may have been added to the database between the first read and the
@@ -403,8 +400,8 @@ pub(crate) async fn survey(
         // A mismatch counts only if the map of stores and partitions has not changed during the checks. Otherwise the
         // survey starts over.
         let has_mismatch = stores.iter().any(|(_, checked)| matches!(checked, Err(Error::Mismatch(_))));
-        if !has_mismatch || existing_feed(io, &logged.manifest).await?.map.id == map.id {
-            return Ok(Some(Survey { logged, info, map, stores }));
+        if !has_mismatch || existing_feed(io, &replicator.manifest).await?.map.id == map.id {
+            return Ok(Some(Survey { replicator, info, map, stores }));
         }
     }
     Err(unsteady())
@@ -437,7 +434,7 @@ impl Replicator {
         sequencer: Option<SequencerId>,
         settings: Settings,
     ) -> Result<Option<Replicator>, Error> {
-        let Some(Survey { logged, info, stores, .. }) = survey(io, stores, sequencer, settings).await? else {
+        let Some(Survey { replicator, info, stores, .. }) = survey(io, stores, sequencer, settings).await? else {
             return Ok(None);
         };
         for (_, checked) in stores {
@@ -447,18 +444,18 @@ impl Replicator {
                 Err(error) => return Err(error),
             }
         }
-        let registration = logged.manifest.identity.registration.clone();
+        let registration = replicator.manifest.identity.registration.clone();
         if !io.is_registered(&registration).await? {
             return Err(Mismatch::Unregistered { registration }.into());
         }
-        logged.inherit(&info);
-        if info.timeline != logged.manifest.first_timeline() {
+        replicator.inherit(&info);
+        if info.timeline != replicator.manifest.first_timeline() {
             // The sequencer has been restored, which sets back the time by which snapshots judge expiry. Unless that
             // time is advanced, the first read of a table with a time to live could be refused, and would have to be
             // repeated.
             super::io::advance_expiry_time(io).await;
         }
-        Ok(Some(logged))
+        Ok(Some(replicator))
     }
 }
 
@@ -471,20 +468,21 @@ pub async fn verify(
     sequencer: Option<SequencerId>,
 ) -> Result<Option<Report>, Error> {
     for _ in 0..ATTEMPTS_MAX {
-        let Some(Survey { logged, map, stores: all, .. }) = survey(io, stores, sequencer, Settings::default()).await?
+        let Some(Survey { replicator, map, stores: all, .. }) =
+            survey(io, stores, sequencer, Settings::default()).await?
         else {
             return Ok(None);
         };
         let mut reports = Vec::new();
         for (store, checked) in all {
-            let member = logged.name_of(store);
+            let member = replicator.name_of(store);
             let partitions = map.partitions_in(&member);
             let mut positions = Vec::new();
             let mut problems = Vec::from_iter(checked.err());
             let mut checked_from = None;
             let partitions_to_check = if problems.is_empty() { &partitions[..] } else { &[] };
             for &partition in partitions_to_check {
-                match logged.standing_with_history(io, store, partition, &mut checked_from).await {
+                match replicator.standing_with_history(io, store, partition, &mut checked_from).await {
                     Ok((_, header)) => positions.push((partition, header.position.csn)),
                     Err(error @ Error::Mismatch(_)) => problems.push(error),
                     Err(error @ Error::Store(_)) => {
@@ -499,7 +497,7 @@ pub async fn verify(
                 reports.push(StoreReport { name, partitions, positions, problems });
             }
         }
-        let manifest = logged.manifest;
+        let manifest = replicator.manifest;
         let is_registered = io.is_registered(&manifest.identity.registration).await?;
         let feed = existing_feed(io, &manifest).await?;
         if feed.map.id == map.id || reports.iter().all(|store| store.problems.is_empty()) {

@@ -22,7 +22,7 @@
 //!   the tombstone would then count again. A database can remove the empty value once the table's *horizon*
 //!   tells readers to ignore those adds (`replication/garbage/deleted.rs`).
 //!
-//! Change this folder for how counters are stored, summed, scanned and folded, and for [`Stock`](crate::Stock). Which
+//! Change this folder for how counters are stored, summed, scanned and folded. Which
 //! reads and adds conflict is decided in `tx/`. When a fold happens is decided in `replication/garbage/`.
 //!
 //! | file | job |
@@ -33,7 +33,6 @@
 //! | `range.rs` | sums beyond 64 bits: their stored form, and the refusal to read them |
 //! | `rows.rs` | the encoding of the rows of adds and totals |
 //! | `scan.rs` | scans a range of counters |
-//! | `stock.rs` | a quantity that never goes below zero, built from several counters |
 //! | `total.rs` | running totals: when to leave one, its encoding, and which adds it may lack |
 
 pub(crate) mod fold;

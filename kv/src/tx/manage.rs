@@ -65,7 +65,7 @@ impl<'a> Tx<'a> {
     /// Makes the commit create a table, and returns true. Returns false if the table exists with that kind. The
     /// transaction must do nothing else.
     pub(crate) fn create_table(&mut self, wanted: &Table) -> Result<bool, Error> {
-        debug_assert!(!self.has_writes(), "the transaction does more than create a table");
+        assert!(!self.has_writes(), "the transaction does more than create a table");
         let named = self.resolve(&manageable(wanted.name())?)?.into_owned();
         let has_adds = wanted.has_adds()?;
         if wanted.time_to_live() == Some(Duration::ZERO) {
@@ -98,7 +98,7 @@ impl<'a> Tx<'a> {
     /// Makes the commit empty or drop a table, and returns true. Returns false if there is no such table. The
     /// transaction must do nothing else.
     pub(crate) fn clear_table(&mut self, name: &str, clearing: Clearing) -> Result<bool, Error> {
-        debug_assert!(!self.has_writes(), "the clearing of a table would drop other writes");
+        assert!(!self.has_writes(), "the clearing of a table would drop other writes");
         let old = self.resolve(&manageable(name)?)?.into_owned();
         let commit = self.driver.plan_clearing(self.catalog_reader(), &old, clearing)?;
         let is_found = commit.map(|commit| (self.writes, self.marks) = (commit.writes, commit.marks)).is_some();

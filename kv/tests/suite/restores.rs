@@ -131,7 +131,7 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
     // Each attempt of `tables restore` has a sequencer and a timeline of its own, and may be cut off after this.
     for _ in 0..2 {
         let mut state = image_of(&bank.sequencer);
-        backup::replace_database(&mut state.published, identity.database, &identity);
+        replace_database(&mut state.published, identity.database, &identity);
         let directory = tempfile::tempdir().unwrap();
         state
             .restore(DiskStorage::new(directory.path(), DiskOptions::default()), WritePointer(0), state.written_ms)
@@ -443,5 +443,28 @@ fn sweep_after_a_restore_takes_several_collections() {
     assert!(commits_max < tables.len() as u64, "{commits_max}");
     for table in &tables {
         assert_eq!(db.run(|tx| tx.counter(table, b"n")).unwrap(), 3);
+    }
+}
+
+/// Changes the state of a restored sequencer so that the database `restored` takes the place of the database with the
+/// number `original`. The feed passes to `restored`, and the original's entries are removed
+/// from the registry.
+fn replace_database(state: &mut seriatim_core::Published, original: u64, restored: &seriatim_kv::Identity) {
+    if !state.feeds().list(Some(seriatim_core::feed::FeedId(original)), 0).is_empty() {
+        // The backup already contains every write in the old feed, so an empty feed replaces it. The restore later
+        // starts a new timeline in that feed, which tells every consumer that a restore has happened.
+        let remove_old = seriatim_core::FeedRecord::Change {
+            feed: seriatim_core::feed::FeedId(original),
+            change: seriatim_core::FeedChange::Remove,
+        };
+        state.apply_feed_record::<seriatim_kv::BoxError>(&remove_old).expect("a change can follow any event");
+        backup::create_feed(state, restored);
+    }
+    let prefix = format!("tables/{original:016x}/");
+    let entries = state.stores().iter().chain(state.stores().bookmarks()).map(|(name, _)| name.clone());
+    let own: Vec<_> =
+        entries.filter(|name| name.bookmark_text().unwrap_or(name.as_str()).starts_with(&prefix)).collect();
+    for name in own {
+        state.apply(&seriatim_core::event::Event::StoreRemoved { name }).expect("a removal can follow any event");
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use seriatim_console::output::{escape, quoted};
 use seriatim_core::WritePointer;
+use seriatim_database::progress::Progress;
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::salvage::MOVED_STORES_FILE;
 use seriatim_migrate::{Format, KEPT_FOLDER, OldDatabase};
@@ -204,4 +205,10 @@ impl Report {
             }
         }
     }
+}
+
+/// Calls `read` with a function that shows how many rows have been checked.
+pub fn with_progress<T>(read: impl FnOnce(&mut dyn FnMut(u64)) -> T) -> T {
+    let mut progress = Progress::new();
+    read(&mut |rows| progress.bar("checking the old rows", rows, || None))
 }

@@ -15,7 +15,7 @@ use seriatim_values::format::utc;
 use super::RestoreArgs;
 use super::moment::{DatedSource, Purpose, restore_source};
 use super::target::Target;
-use crate::tables::migrate::{Summary, with_progress};
+use crate::tables::migrate::report::{Summary, with_progress};
 
 /// An old database, with the time at which it had its rows.
 struct Dated<'a> {

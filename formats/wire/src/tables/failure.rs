@@ -47,7 +47,7 @@ pub enum FailureKind {
     Feed(FeedReason, String),
     /// The client's token lacks a right that the request needs. The message says how to grant it.
     Forbidden,
-    /// The database cannot do this, because it is direct, or its stores have the first layout.
+    /// The server cannot do this with its database. No current server sends this kind.
     Unsupported,
     /// A transaction with the same idempotency key has committed before, with this result.
     Repeated(Vec<u8>),

@@ -39,8 +39,8 @@ pub struct Tap {
 }
 
 impl Db {
-    /// The time up to which the most recent backup of this logged database is complete, in ms since the Unix epoch by
-    /// the sequencer's clock. `None` if no backup was taken, or if the database is not logged.
+    /// The time up to which the most recent backup of this database is complete, in ms since the Unix epoch by
+    /// the sequencer's clock. `None` if no backup was taken, or if the stores are empty.
     ///
     /// `seriatim tables backup` and `seriatim tables serve --backup-to` report this time to the sequencer.
     ///

@@ -180,7 +180,7 @@ impl Attempt<'_, '_> {
 
     /// Rebuilds all lost partitions. Their stores must have the manifest.
     pub fn rebuild(&mut self, request: &mut Request<'_>) -> Result<(), Halt> {
-        debug_assert!(self.found.empty_stores.is_empty(), "a store lacks the manifest");
+        assert!(self.found.empty_stores.is_empty(), "a store lacks the manifest");
         let (found, coverage) = (self.found, self.coverage);
         let keeps_rows = |lost: &&Lost| matches!(coverage.base_of(lost), Base::OlderCopy(_));
         let (kept, emptied): (Vec<&Lost>, Vec<&Lost>) = found.lost.iter().partition(keeps_rows);

@@ -61,24 +61,24 @@ impl Found {
         for _ in 0..ATTEMPTS_MAX {
             let mut io = Blocking::of(db.stores(), &db.backend().coordinator);
             let look = |io: &Blocking| ready(survey(io, &io.names(), io.sequencer_id(), Settings::default()));
-            let Survey { logged, map, stores, .. } = match look(&io)? {
+            let Survey { replicator, map, stores, .. } = match look(&io)? {
                 Some(surveyed) => surveyed,
                 None => {
                     io.assumed_manifest = Some(Arc::new(recall_manifest(&io, request)?));
                     look(&io)?.ok_or_else(unsteady)?
                 }
             };
-            let count = logged.manifest.places.len();
+            let count = replicator.manifest.places.len();
             if request.partitions.is_some_and(|asked| asked != count) {
                 return Err(RebuildError::OtherPartitions(count));
             }
-            let registration = logged.manifest.identity.registration.clone();
+            let registration = replicator.manifest.identity.registration.clone();
             if !ready(io.is_registered(&registration))? {
                 return Err(Error::from(Mismatch::Unregistered { registration }).into());
             }
-            let before = ready(logged.end(&io))?;
+            let before = ready(replicator.end(&io))?;
             let mut found = Found {
-                db: logged,
+                db: replicator,
                 io,
                 map_id: map.id,
                 end: FeedPosition { timeline: before.timeline, csn: before.last },

@@ -105,7 +105,7 @@ pub(super) fn take_commits(
             if position.csn > last {
                 break;
             }
-            debug_assert!(position.csn > record.position.csn, "the consumer's record goes back");
+            assert!(position.csn > record.position.csn, "the consumer's record goes back");
             request.check_effects_kept(&commit, &held.tx)?;
             let is_own = commit.consumer.as_deref() == Some(request.name.as_bytes());
             if Some(position.csn) == split && taken.commits.is_empty() && !is_own && commit.cleared.is_none() {

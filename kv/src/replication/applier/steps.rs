@@ -322,9 +322,9 @@ impl<'e> Builder<'e> {
         let Builder { mut step, garbage, overwrites, .. } = self;
         step.overwrites.reserve_exact(overwrites.len());
         step.overwrites.extend(overwrites.into_iter().flatten().map(|written| written.write.to_put()));
-        debug_assert!(step.from <= step.to, "a step takes its partition back");
+        assert!(step.from <= step.to, "a step takes its partition back");
         // A store writes the rows of a step that applies no entry whenever the step arrives, however late.
-        debug_assert!(
+        assert!(
             step.from < step.to || (step.puts.is_empty() && step.overwrites.is_empty()),
             "a step writes rows without advancing"
         );
@@ -343,8 +343,8 @@ pub(crate) fn next_steps<'e>(
     headers: &[Header],
     entries: &'e [Decoded],
 ) -> Vec<NextStep<'e>> {
-    debug_assert_eq!(partitions.len(), headers.len(), "each partition needs its header");
-    debug_assert!(entries.is_sorted_by_key(|entry| entry.csn), "entries are not in commit order");
+    assert_eq!(partitions.len(), headers.len(), "each partition needs its header");
+    assert!(entries.is_sorted_by_key(|entry| entry.csn), "entries are not in commit order");
     let last = entries.last().map_or(CommitNumber(0), |entry| entry.csn);
     let mut index_of = vec![None; db.manifest.places.len()];
     let mut builders = Vec::with_capacity(partitions.len());
@@ -352,7 +352,8 @@ pub(crate) fn next_steps<'e>(
     let share = (5 * entries.len() / (2 * db.manifest.places.len())).min(db.settings.step_rows);
     let expected_overwrites = if terms.bound.is_some() { share } else { 0 };
     for (&partition, header) in partitions.iter().zip(headers) {
-        index_of[usize::from(partition)] = Some(builders.len());
+        let earlier = index_of[usize::from(partition)].replace(builders.len());
+        assert!(earlier.is_none(), "a partition is listed twice, and one of its steps would skip all writes");
         builders.push(Builder::new(partition, header, expected_overwrites, db.hooks()));
     }
     let mut open_count = headers.iter().filter(|header| header.position.csn < last).count();

@@ -218,7 +218,7 @@ impl Mirror {
     /// Adds older entries at the front. `entries` must have every entry after `after` and up to the mirror's `start`.
     /// Any later entries in the list are ignored.
     pub fn prepend(&mut self, after: CommitNumber, mut entries: Vec<Decoded>) {
-        debug_assert!(entries.first().is_none_or(|first| first.csn > after), "an entry precedes the new start");
+        assert!(entries.first().is_none_or(|first| first.csn > after), "an entry precedes the new start");
         let start = self.start;
         entries.retain(|entry| entry.csn <= start);
         self.bytes += entries.iter().map(Decoded::bytes).sum::<usize>();
@@ -251,7 +251,7 @@ impl Mirror {
 
     /// Appends the waiting commits of this process that now follow the mirror's end without a gap.
     fn take_waiting(&mut self) {
-        debug_assert!(self.last() <= self.complete_to, "the mirror has an entry beyond a gap");
+        assert!(self.last() <= self.complete_to, "the mirror has an entry beyond a gap");
         while let Some(first) = self.waiting.first_entry().filter(|first| first.key().0 <= self.complete_to.0 + 1) {
             let entry = first.remove();
             if entry.csn > self.complete_to {
@@ -262,7 +262,7 @@ impl Mirror {
     }
 
     fn push(&mut self, entry: Decoded) {
-        debug_assert!(entry.csn > self.last(), "the mirror gets an entry twice, or out of order");
+        assert!(entry.csn > self.last(), "the mirror gets an entry twice, or out of order");
         self.pop_unneeded(POPS_PER_PUSH);
         self.make_room(entry.bytes());
         self.bytes += entry.bytes();

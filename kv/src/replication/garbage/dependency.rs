@@ -25,7 +25,7 @@ static ROW: LazyLock<Vec<u8>> = LazyLock::new(|| reserved::row(TAG, &[]));
 /// Extends an atomic write of removals, so that it also records that the partition now relies on the feed's `entry`.
 /// The write must not advance the partition's position, because only then does a full store accept the put.
 pub(crate) fn record(step: &mut Step<'_>, entry: CommitNumber) {
-    debug_assert_eq!(step.from, step.to, "a full store would refuse the step");
+    assert_eq!(step.from, step.to, "a full store would refuse the step");
     let version = WritePointer(entry.0);
     step.puts.push(Put { row: &ROW, version, value: Some(&[]) });
     step.removals.push(Removal { row: &ROW, version, reach: Reach::Below });

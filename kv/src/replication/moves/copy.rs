@@ -180,7 +180,7 @@ impl<'a, I: Io> Mover<'a, I> {
     /// Makes `destination` a complete copy of `source`. The destination must be an unfinished copy with the header
     /// `found`. Any rows that an earlier mover has left there are removed first.
     pub async fn copy(&mut self, source: PartitionCopy, destination: PartitionCopy, found: Header) -> Result<(), Halt> {
-        debug_assert!(found.is_draft(), "a whole copy is filled again");
+        assert!(found.is_draft(), "a whole copy is filled again");
         let takeover = self.takeover(destination, found);
         let mut draft = Draft::take_over(self.io, takeover, async |rows| self.report_removals(rows)).await?;
         let filled = self.fill(source, destination, &mut draft).await;

@@ -26,10 +26,7 @@ impl<I: Io> Mover<'_, I> {
     /// `gains` names a store that gains a partition, and the position of its copy. The sequencer keeps the entries
     /// after that position for the store again, even if the store has earlier reported that it no longer needs them.
     pub async fn remap(&self, mut new: Map, gains: Option<(StoreName, FeedPosition)>) -> Result<(), Halt> {
-        debug_assert!(
-            new.places.iter().all(|store| new.stores.contains(store)),
-            "a partition is in a store that has left"
-        );
+        assert!(new.places.iter().all(|store| new.stores.contains(store)), "a partition is in a store that has left");
         let replaces = std::mem::replace(&mut new.id, self.io.random().max(1));
         let remap = Remap { replaces, map: new.encode(), stores: new.stores.into_iter().collect(), gains };
         self.io.feed(FeedRequest::Remap(self.db.manifest.feed(), Box::new(remap))).await?;
@@ -157,7 +154,7 @@ impl<I: Io> Mover<'_, I> {
     /// Puts the destination's copy into service: makes the copy durable, and then assigns the partition to the
     /// destination in the map.
     async fn switch(&self, info: &FeedInfo, map: &Map, of: &PartitionMove) -> Result<(), Halt> {
-        debug_assert!(map.is_moving(of.partition, &of.to), "the move was not announced");
+        assert!(map.is_moving(of.partition, &of.to), "the move was not announced");
         let position = self.secure(info, self.copy_in(&of.to, of.partition)).await?;
         let mut switched = Map { moving: None, ..map.clone() };
         switched.places[usize::from(of.partition)] = of.to.clone();

@@ -57,7 +57,7 @@ const SCAN_SHARE_MAX: usize = 8;
 /// commits in this process's memory. It does not notice if the snapshot has outlived its lifetime and its versions may
 /// be gone, so the caller has to fail such a read.
 pub struct Merged<'a, I> {
-    logged: &'a Replicator,
+    replicator: &'a Replicator,
     io: &'a I,
     snapshot: &'a Snapshot,
     /// Whether reads merge the recent commits in memory into the stores' answers. It is false only if a test injects a
@@ -105,7 +105,7 @@ impl Replicator {
     /// The source of versions for reads at `snapshot`.
     pub fn view<'a, I: Io>(&'a self, io: &'a I, snapshot: &'a Snapshot) -> Merged<'a, I> {
         Merged {
-            logged: self,
+            replicator: self,
             io,
             snapshot,
             uses_mirror: true,
@@ -191,12 +191,12 @@ impl<I: Io> Merged<'_, I> {
 
     /// Reads the newest visible version of a reserved row through the row cache.
     async fn read_reserved(&self, row: &[u8]) -> Result<Option<Version>, Error> {
-        let Merged { logged, io, snapshot, .. } = *self;
+        let Merged { replicator, io, snapshot, .. } = *self;
         let mut newest = None;
         let is_cached = self.take_cached(&[row], slice::from_mut(&mut newest)).await?.is_empty();
         if !is_cached {
-            newest = logged.reader(io, snapshot).newest_version(row, snapshot.read_pointer).await?;
-            logged.mirror().keep(row, snapshot, newest.as_ref());
+            newest = replicator.reader(io, snapshot).newest_version(row, snapshot.read_pointer).await?;
+            replicator.mirror().keep(row, snapshot, newest.as_ref());
         }
         Ok(newest)
     }
@@ -205,10 +205,10 @@ impl<I: Io> Merged<'_, I> {
     /// rows that have to be read from the stores. If this process lacks commits of the snapshot, they are fetched
     /// first.
     async fn take_cached(&self, rows: &[&[u8]], found: &mut [Option<Version>]) -> Result<Vec<usize>, Error> {
-        let Merged { logged, io, snapshot, .. } = *self;
+        let Merged { replicator, io, snapshot, .. } = *self;
         let mut look_up = || {
-            let mirror = logged.mirror();
-            mirror.covers(snapshot.id.boot, logged.hooks().awaited(snapshot.csn)).ok()?;
+            let mirror = replicator.mirror();
+            mirror.covers(snapshot.id.boot, replicator.hooks().awaited(snapshot.csn)).ok()?;
             let mut missing = Vec::new();
             for (at, row) in rows.iter().enumerate() {
                 match mirror.cached(row, snapshot) {
@@ -221,7 +221,7 @@ impl<I: Io> Merged<'_, I> {
         if let Some(missing) = look_up() {
             return Ok(missing);
         }
-        logged.cover(io, snapshot).await?;
+        replicator.cover(io, snapshot).await?;
         Ok(look_up().unwrap_or_else(|| (0..rows.len()).collect()))
     }
 
@@ -229,7 +229,7 @@ impl<I: Io> Merged<'_, I> {
     /// cached are read together, with one call to each store for each batch. A row needs further calls if the snapshot
     /// sees none of its newest versions.
     async fn read_visible(&self, table: &Table, rows: &[&[u8]]) -> Result<Vec<Option<Version>>, Error> {
-        let Merged { logged, snapshot, .. } = *self;
+        let Merged { replicator, snapshot, .. } = *self;
         let mut found = vec![None; rows.len()];
         let source = Merged { reads_expiring_rows: table.expires(), ..*self };
         let reader = Reader { source, snapshot };
@@ -247,7 +247,7 @@ impl<I: Io> Merged<'_, I> {
                 // If the snapshot has expired during the read, garbage collection may have removed its version of a row
                 // in favour of a newer version. Caching the wrong result does no harm: the cache serves it only to
                 // snapshots that lack the newer version, and all such snapshots have expired too.
-                let mut mirror = logged.mirror();
+                let mut mirror = replicator.mirror();
                 for &at in batch {
                     mirror.keep(rows[at], snapshot, found[at].as_ref());
                 }
@@ -259,7 +259,7 @@ impl<I: Io> Merged<'_, I> {
     /// The request to a store for the newest versions of a row that the snapshot may see.
     pub(super) fn read_of(&self, row: &[u8]) -> Read {
         let query = Query::Row { row: row.to_vec(), at_most: self.snapshot.read_pointer, limit: VERSIONS_FIRST };
-        Read { partition: self.logged.manifest.partition_of(row), query }
+        Read { partition: self.replicator.manifest.partition_of(row), query }
     }
 
     /// Finds a row's visible and unexpired version in a store's answer to [`Merged::read_of`] and in the mirror, and
@@ -272,10 +272,10 @@ impl<I: Io> Merged<'_, I> {
         answer: Answer,
         forged_start: Option<CommitNumber>,
     ) -> Option<Option<Version>> {
-        let Merged { logged, snapshot, .. } = *self;
+        let Merged { replicator, snapshot, .. } = *self;
         let source = Merged { reads_expiring_rows: table.expires(), ..*self };
         let reader = Reader { source, snapshot };
-        let mut mirror = logged.mirror();
+        let mut mirror = replicator.mirror();
         if source.obstacle(&mut mirror, forged_start, slice::from_ref(read), slice::from_ref(&answer)).is_some() {
             return None;
         }
@@ -293,8 +293,8 @@ impl<I: Io> Merged<'_, I> {
     /// Returns the next page of a scan of a plain table, for [`Source::read_ahead_plain`]: from the cache as far as that has
     /// the range, and otherwise from the stores. A page from the stores is offered to the cache.
     async fn read_visible_page(&self, start: &[u8], end: &[u8], had: Had) -> Result<Page, Error> {
-        let Merged { logged, io, snapshot, .. } = *self;
-        logged.cover(io, snapshot).await?;
+        let Merged { replicator, io, snapshot, .. } = *self;
+        replicator.cover(io, snapshot).await?;
         if let Some(page) = self.cached_page(start, end, had.order, rows_ahead(had)) {
             return Ok(page);
         }
@@ -312,7 +312,7 @@ impl<I: Io> Merged<'_, I> {
             bytes += value.map_or(0, |value| row.len() + value.len());
         }
         // As in `read_visible`, a snapshot that has expired meanwhile does no harm to the cache.
-        let mut mirror = logged.mirror();
+        let mut mirror = replicator.mirror();
         let rows = page.rows.iter().map(|found| &found.row[..]);
         if had.bytes <= mirror.cache.bytes_max() / SCAN_SHARE_MAX && mirror.cache.spans.admits(rows, bytes) {
             mirror.keep_range(had.order.covered(start..end, page.next.as_deref()), had.order, snapshot, &page.rows);
@@ -322,9 +322,9 @@ impl<I: Io> Merged<'_, I> {
 
     /// The first rows of a range in this order, as far as the cache has them. `None` if it lacks even the first.
     fn cached_page(&self, start: &[u8], end: &[u8], order: Order, rows_max: usize) -> Option<Page> {
-        let Merged { logged, snapshot, .. } = *self;
-        let mirror = logged.mirror();
-        mirror.covers(snapshot.id.boot, logged.hooks().awaited(snapshot.csn)).ok()?;
+        let Merged { replicator, snapshot, .. } = *self;
+        let mirror = replicator.mirror();
+        mirror.covers(snapshot.id.boot, replicator.hooks().awaited(snapshot.csn)).ok()?;
         let mut page = Page::default();
         let mut bytes = 0;
         let reached = mirror.cache.spans.scan(start..end, order, snapshot.csn, |row, pointer, value| {
@@ -363,7 +363,7 @@ impl<I: Io> Merged<'_, I> {
             scan.is_none_or(|scan| reads.iter().map(|read| &read.partition).eq(scan.partitions)),
             "the reads do not name the partitions of the scan"
         );
-        let Merged { logged, io, snapshot, .. } = *self;
+        let Merged { replicator, io, snapshot, .. } = *self;
         // When an attempt has only fetched older entries of the feed into memory, the next attempt uses the same
         // answers from the stores.
         let mut reusable = None;
@@ -373,25 +373,25 @@ impl<I: Io> Merged<'_, I> {
             let (forged_start, answers) = match reusable.take() {
                 Some(kept) => kept,
                 None => {
-                    logged.cover(io, snapshot).await?;
-                    let forged_start = logged.hooks().start_at_request(|| logged.mirror().start);
-                    let routing = logged.routing();
+                    replicator.cover(io, snapshot).await?;
+                    let forged_start = replicator.hooks().start_at_request(|| replicator.mirror().start);
+                    let routing = replicator.routing();
                     let answered = match (self.rounds, scan) {
                         (Some(rounds), _) => Ok(rounds.ask(reads, scan).await),
-                        (None, Some(scan)) => logged.scan_all(io, scan).await,
-                        (None, None) => logged.read_all(io, reads).await,
+                        (None, Some(scan)) => replicator.scan_all(io, scan).await,
+                        (None, None) => replicator.read_all(io, reads).await,
                     };
                     match answered {
                         Ok(answers) => (forged_start, answers),
                         Err(error) => {
-                            logged.reroute(io, routing, error).await?;
+                            replicator.reroute(io, routing, error).await?;
                             continue;
                         }
                     }
                 }
             };
             let obstacle = {
-                let mut mirror = logged.mirror();
+                let mut mirror = replicator.mirror();
                 match (Merged { is_vouched_for, ..*self }).obstacle(&mut mirror, forged_start, reads, &answers) {
                     None => return Ok(self.join(&mut mirror, reads, answers)),
                     Some(obstacle) => obstacle,
@@ -404,26 +404,26 @@ impl<I: Io> Merged<'_, I> {
                     return Err(Error::SnapshotUndone);
                 }
                 Obstacle::Overwritten(bound) => {
-                    overwritten::check(io, logged.manifest.feed(), snapshot, self.holder, reads, bound).await?;
+                    overwritten::check(io, replicator.manifest.feed(), snapshot, self.holder, reads, bound).await?;
                     is_vouched_for = true;
                     reusable = Some((forged_start, answers));
                 }
                 Obstacle::Doubtful(partitions) => {
                     for partition in partitions {
-                        logged.examine(io, partition, &mut 0).await?;
+                        replicator.examine(io, partition, &mut 0).await?;
                     }
                 }
                 // A store that has lost entries is repaired first. Fetching these entries into memory would hide the
                 // loss, but only for as long as the sequencer's history still has these entries.
                 Obstacle::Lagging(partition, position) if self.repair(partition, position).await => {}
-                Obstacle::Lagging(partition, position) => match io.in_turn(logged.extend(io, position)).await? {
+                Obstacle::Lagging(partition, position) => match io.in_turn(replicator.extend(io, position)).await? {
                     Extension::Done => reusable = Some((forged_start, answers)),
                     Extension::Refused => {
-                        logged.examine(io, partition, &mut 0).await?;
+                        replicator.examine(io, partition, &mut 0).await?;
                     }
                     Extension::TooLarge => {
-                        let end = logged.refresh(io).await?;
-                        match logged.apply_store(io, logged.store_of(partition), end, None).await {
+                        let end = replicator.refresh(io).await?;
+                        match replicator.apply_store(io, replicator.store_of(partition), end, None).await {
                             Ok(_) => {}
                             // The store refuses the entries although it has just answered the read, so it may merely be
                             // full. The read then takes the missing versions from the feed.
@@ -450,17 +450,17 @@ impl<I: Io> Merged<'_, I> {
     /// A failure is not an error. The caller then takes the missing entries from the sequencer's feed, which needs no
     /// permission to write to the store.
     async fn repair(&self, partition: Partition, position: FeedPosition) -> bool {
-        let Merged { logged, io, .. } = *self;
-        let store = logged.store_of(partition);
+        let Merged { replicator, io, .. } = *self;
+        let store = replicator.store_of(partition);
         let is_ahead = |released: FeedPosition| released.timeline == position.timeline && released.csn > position.csn;
-        if !logged.released_by(store).is_some_and(is_ahead) {
-            logged.refresh_releases(io, store).await;
+        if !replicator.released_by(store).is_some_and(is_ahead) {
+            replicator.refresh_releases(io, store).await;
         }
-        if !logged.released_by(store).is_some_and(is_ahead) {
+        if !replicator.released_by(store).is_some_and(is_ahead) {
             return false;
         }
-        let Ok(end) = logged.refresh(io).await else { return false };
-        logged.apply_store(io, store, end, None).await.is_ok()
+        let Ok(end) = replicator.refresh(io).await else { return false };
+        replicator.apply_store(io, store, end, None).await.is_ok()
     }
 
     /// Checks that the mirror, the in-memory copy of the feed, has every entry between the positions in the stores'
@@ -474,7 +474,8 @@ impl<I: Io> Merged<'_, I> {
         reads: &[Read],
         answers: &[Answer],
     ) -> Option<Obstacle> {
-        let Ok(timeline) = mirror.covers(self.snapshot.id.boot, self.logged.hooks().awaited(self.snapshot.csn)) else {
+        let Ok(timeline) = mirror.covers(self.snapshot.id.boot, self.replicator.hooks().awaited(self.snapshot.csn))
+        else {
             return Some(Obstacle::Uncovered);
         };
         // A partition lags if it has reached neither the start of the mirror nor the snapshot.
@@ -498,7 +499,7 @@ impl<I: Io> Merged<'_, I> {
         // A reader's time may be as early as the read pointer. After a restore that time has gone back, but the values
         // that have expired meanwhile are already gone from some partitions. A header's `bound` tells how far that
         // removal may have gone. Reading on would show a transaction's values in one partition and not in another.
-        if self.reads_expiring_rows && timeline != self.logged.manifest.first_timeline() {
+        if self.reads_expiring_rows && timeline != self.replicator.manifest.first_timeline() {
             let mut headers = answers.iter().filter_map(|answer| answer.header);
             let earliest_time = if self.is_timeless { self.snapshot.settled() } else { self.snapshot.read_pointer };
             if headers.any(|header| header.bound > earliest_time) {
@@ -512,7 +513,7 @@ impl<I: Io> Merged<'_, I> {
         if let Some(bound) = overwritten::suspect_bound(self.snapshot, answers)
             && !self.is_vouched_for
             && !self.accepts_overwrites
-            && self.logged.hooks().reader_checks_bound()
+            && self.replicator.hooks().reader_checks_bound()
         {
             return Some(Obstacle::Overwritten(bound));
         }
@@ -566,7 +567,7 @@ impl<I: Io> Merged<'_, I> {
         let page_ends = pages.iter().filter_map(|page| page.next.as_deref());
         let shortest_page_end = reads[0].query.order().nearest(page_ends);
         let mut found = Found::new(reads, shortest_page_end, self.snapshot);
-        if !self.logged.search_feed(self.io, lowest, &mut found).await? {
+        if !self.replicator.search_feed(self.io, lowest, &mut found).await? {
             return Ok(None);
         }
         for (read, page) in reads.iter().zip(&mut pages) {
@@ -595,7 +596,7 @@ impl<I: Io> Merged<'_, I> {
         if start >= end {
             return Ok(Page::default());
         }
-        let manifest = &self.logged.manifest;
+        let manifest = &self.replicator.manifest;
         let rows_max = limits.rows.max(1);
         let limits = PageLimits { rows: rows_max, ..limits };
         let query = Query::range(start..end, order, at_most, limits, None);
@@ -608,8 +609,8 @@ impl<I: Io> Merged<'_, I> {
             // are all in the counter's partition, and the totals are in this process's memory.
             let read = Read { partition: manifest.partition_of(&counter), query };
             let mut pages = self.fetch(&[read]).await?;
-            let since = if self.io.may_lose_rows() { self.logged.mirror().lossless_since } else { CommitNumber(0) };
-            pages.push(lock(&self.logged.totals).page(start, end, since));
+            let since = if self.io.may_lose_rows() { self.replicator.mirror().lossless_since } else { CommitNumber(0) };
+            pages.push(lock(&self.replicator.totals).page(start, end, since));
             pages
         } else {
             // The rows of a table are spread over all partitions, so the headers of all of them have to be checked.
@@ -620,13 +621,13 @@ impl<I: Io> Merged<'_, I> {
             self.fetch_by(&reads, Some(StoreScan { partitions, start, end, order, at_most, limits, bytes })).await?
         };
         let page = merge(pages, rows_max, order);
-        Ok(Page { next: page.next.map(|next| self.logged.hooks().page_end(next)), ..page })
+        Ok(Page { next: page.next.map(|next| self.replicator.hooks().page_end(next)), ..page })
     }
 
     /// Reads reserved rows, which hold the database's own data. Every partition has a copy of them, so this function
     /// starts with the partition that answered last time, and tries each other store in turn if that fails.
     async fn fetch_reserved(&self, query: Query) -> Result<Vec<Page>, Error> {
-        let Replicator { manifest, answering, .. } = self.logged;
+        let Replicator { manifest, answering, .. } = self.replicator;
         let first = answering.load(Ordering::Relaxed);
         let count = manifest.places.len();
         let mut first_error = None;
@@ -634,15 +635,16 @@ impl<I: Io> Merged<'_, I> {
         // The partitions that are still worth a try although their store has failed.
         let mut intact = Vec::new();
         for partition in (first..count).chain(0..first) {
-            let store = self.logged.store_of(partition as Partition);
+            let store = self.replicator.store_of(partition as Partition);
             if failed_stores.contains(&store) && !intact.contains(&(partition as Partition)) {
                 continue;
             }
             match self.fetch(&[Read { partition: partition as Partition, query: query.clone() }]).await {
                 Err(error @ (Error::Store(_) | Error::Mismatch(_))) => {
                     if self.io.outlasts(&error) && !failed_stores.contains(&store) {
-                        intact
-                            .extend(Box::pin(self.logged.intact_partitions(self.io, store)).await.unwrap_or_default());
+                        intact.extend(
+                            Box::pin(self.replicator.intact_partitions(self.io, store)).await.unwrap_or_default(),
+                        );
                     }
                     first_error = first_error.or(Some(error));
                     failed_stores.push(store);
@@ -671,7 +673,7 @@ impl<I: Io> Source for Merged<'_, I> {
         let mut pages = if is_reserved(row) {
             self.fetch_reserved(query).await?
         } else {
-            self.fetch(&[Read { partition: self.logged.manifest.partition_of(row), query }]).await?
+            self.fetch(&[Read { partition: self.replicator.manifest.partition_of(row), query }]).await?
         };
         Ok(only_row(pages.pop()))
     }
@@ -707,7 +709,7 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {
-        lock(&self.logged.totals).keep(row, Version { pointer, value: Some(value.to_vec()) }, self.snapshot.csn);
+        lock(&self.replicator.totals).keep(row, Version { pointer, value: Some(value.to_vec()) }, self.snapshot.csn);
     }
 
     async fn horizon(&self, row: &[u8]) -> Result<WritePointer, Error> {
@@ -716,7 +718,7 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 
     fn now(&self) -> Result<Option<WritePointer>, Error> {
-        Ok(self.holder.filter(|_| self.logged.hooks().expires_by_own_pointer()))
+        Ok(self.holder.filter(|_| self.replicator.hooks().expires_by_own_pointer()))
     }
 
     fn envelopes(&self) -> Envelopes {

@@ -118,7 +118,7 @@ impl Rounds {
     /// read gets its answer, and fails if the snapshot has outlived its lifetime.
     pub async fn run<T>(
         &self,
-        logged: &Replicator,
+        replicator: &Replicator,
         io: &impl Io,
         check: impl Fn() -> Result<(), Error>,
         work: impl Future<Output = Result<T, Error>>,
@@ -132,7 +132,7 @@ impl Rounds {
             if let Some(result) = outcome.await {
                 return result;
             }
-            self.make_round(logged, io).await?;
+            self.make_round(replicator, io).await?;
             check()?;
         }
     }
@@ -153,11 +153,11 @@ impl Rounds {
         requests.drain(..count).collect()
     }
 
-    async fn make_round(&self, logged: &Replicator, io: &impl Io) -> Result<(), Error> {
+    async fn make_round(&self, replicator: &Replicator, io: &impl Io) -> Result<(), Error> {
         let requests = self.next_requests();
         for _ in 0..ATTEMPTS_MAX {
-            let routing = logged.routing();
-            match send(logged, io, &requests).await {
+            let routing = replicator.routing();
+            match send(replicator, io, &requests).await {
                 Ok(answers) => {
                     let mut state = lock(&self.0);
                     for (request, answers) in requests.iter().zip(answers) {
@@ -165,7 +165,7 @@ impl Rounds {
                     }
                     return Ok(());
                 }
-                Err(error) => logged.reroute(io, routing, error).await?,
+                Err(error) => replicator.reroute(io, routing, error).await?,
             }
         }
         Err(unsteady())
@@ -174,10 +174,10 @@ impl Rounds {
 
 /// Returns the answers to each request. Each store gets one call for the scans, and one for the other reads. All ranges
 /// together accept no more bytes than one page of a single scan.
-async fn send(logged: &Replicator, io: &impl Io, requests: &[Request]) -> Result<Vec<Vec<Answer>>, Error> {
+async fn send(replicator: &Replicator, io: &impl Io, requests: &[Request]) -> Result<Vec<Vec<Answer>>, Error> {
     let ranges = requests.iter().filter(|request| !matches!(request.reads[0].query, Query::Row { .. }));
     let bytes_max = SCAN_BYTES_MAX / ranges.count().max(1);
-    let partitions = Vec::from_iter(0..logged.manifest.places.len() as Partition);
+    let partitions = Vec::from_iter(0..replicator.manifest.places.len() as Partition);
     let scans = Vec::from_iter(requests.iter().filter_map(|request| request.as_scan(&partitions, bytes_max)));
     let others = requests.iter().filter(|request| request.scan_bytes.is_none());
     let mut reads = Vec::from_iter(others.flat_map(|request| request.reads.iter().cloned()));
@@ -186,8 +186,8 @@ async fn send(logged: &Replicator, io: &impl Io, requests: &[Request]) -> Result
             *share = Some(bytes_max).filter(|bytes| *bytes < PAGE_BYTES_MAX);
         }
     }
-    let mut answers_to_reads = logged.read_all(io, &reads).await?.into_iter();
-    let mut answers_to_scans = logged.scan_all_together(io, &scans).await?.into_iter();
+    let mut answers_to_reads = replicator.read_all(io, &reads).await?.into_iter();
+    let mut answers_to_scans = replicator.scan_all_together(io, &scans).await?.into_iter();
     let answers_to = |request: &Request| match request.scan_bytes {
         Some(_) => answers_to_scans.next().expect("each scan has its answers"),
         None => answers_to_reads.by_ref().take(request.reads.len()).collect(),

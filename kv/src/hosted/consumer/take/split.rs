@@ -65,7 +65,7 @@ pub(super) fn take_piece(
     }
     taken.leave_to_copy(&mut piece, record, false);
     let is_last = done >= commit.changes.len() + commit.messages.len();
-    debug_assert!(is_last || done > earlier.items, "a piece makes no progress");
+    assert!(is_last || done > earlier.items, "a piece makes no progress");
     let number = earlier.pieces + 1;
     record.position = if is_last { commit.position } else { before(commit.position) };
     record.unfinished = (!is_last).then_some(Unfinished { pieces: number, items: done });

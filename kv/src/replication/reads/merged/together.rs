@@ -21,7 +21,7 @@ impl<I: Io> Merged<'_, I> {
         let reader = Reader { source: Merged { rounds: Some(rounds), ..*self }, snapshot: self.snapshot };
         let sums = rounds.join(rows.iter().map(|row| reader.sum_as_version(row)));
         // The counters of one part of a query take the rounds of that query.
-        if self.rounds.is_some() { sums.await } else { rounds.run(self.logged, self.io, check, sums).await }
+        if self.rounds.is_some() { sums.await } else { rounds.run(self.replicator, self.io, check, sums).await }
     }
 
     /// Makes the planned reads, and returns their results in the same order. `check` is as for
@@ -34,6 +34,6 @@ impl<I: Io> Merged<'_, I> {
         let rounds = &Rounds::default();
         let reader = Reader { source: Merged { rounds: Some(rounds), ..*self }, snapshot: self.snapshot };
         let reads = rounds.join(planned.iter().map(|planned| reader.read_planned(planned)));
-        rounds.run(self.logged, self.io, check, reads).await
+        rounds.run(self.replicator, self.io, check, reads).await
     }
 }
