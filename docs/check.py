@@ -35,7 +35,7 @@ from perf import charts
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
-OTHERS = ("README.md", "ARCHITECTURE.md", "CHANGELOG.md", "examples/shop/README.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
+OTHERS = ("README.md", "ARCHITECTURE.md", "DESIGN.md", "kv/migrate/FORMAT.md", "CHANGELOG.md", "examples/shop/README.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
           "verify/TESTS.md", "formats/wire/TABLES.md", "formats/wire/JOBS.md", "verify/README.md", "verify/upgrades/README.md",

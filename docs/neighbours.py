@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[1]
 # Chapter titles, by path in the repository.
 NEIGHBOURS = {
     "ARCHITECTURE.md": "Architecture",
+    "DESIGN.md": "Design",
     "CHANGELOG.md": "Changelog",
     "CONTRIBUTING.md": "Contributing",
     "formats/wire/PROTOCOL.md": "Wire protocol",

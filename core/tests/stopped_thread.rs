@@ -1,4 +1,4 @@
-//! The operations that `ARCHITECTURE.md` calls lock-free finish while another thread is stopped at any instruction.
+//! The operations that `DESIGN.md` calls lock-free finish while another thread is stopped at any instruction.
 #![cfg(not(loom))]
 #![allow(unsafe_code, reason = "stops a thread with a signal, and has to know when that thread is in the allocator")]
 
