@@ -348,6 +348,19 @@ features() {
         --features seriatim-core/default,seriatim-quorum/default,seriatim-kv/default,seriatim-perf/default
 }
 
+# The first program of docs/embedded.md, as a new user builds it: without our lock file, and so with the newest dependencies.
+embedding() {
+    local program=$scratch/embedding page=$PWD/docs/embedded.md
+    block() { awk -v fence="^\`\`\`$1" '$0 ~ fence { inside = 1; next } inside && /^```/ { exit } inside' "$page"; }
+    mkdir -p "$program/src"
+    printf '[package]\nname = "embedding"\nedition = "2024"\n\n[profile.dev]\ndebug = false\n\n' >"$program/Cargo.toml"
+    block toml | sed "s|\.\./seriatim|$PWD|" >>"$program/Cargo.toml"
+    block rust >"$program/src/main.rs"
+    cd "$program"
+    cargo run --quiet
+    cargo run --quiet | grep -F 'Some([2, 0, 0, 0, 0, 0, 0, 0])'
+}
+
 lint() {
     local clippy=(cargo clippy --workspace --features seriatim-benches/tables --quiet)
     "${clippy[@]}" --all-targets -- -D warnings
