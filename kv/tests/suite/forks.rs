@@ -17,7 +17,7 @@ use super::copies::copy;
 use super::failures::image_of;
 use super::restores::restore;
 use crate::shared::bank::{Bank, Node};
-use crate::support::accounts::{accounts, set, sum};
+use crate::support::accounts::{accounts, set};
 use crate::support::serving::{Serving, small};
 use crate::support::{is_applier, name};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use seriatim_core::{BeginOptions, WritePointer};
 use seriatim_kit::wait_until;
 use seriatim_kv::store::partitions::{Answer, Query, Reach, Read, Removal, Step, Store};
-use seriatim_kv::{Db, Error, Mismatch, PageLimits, Table};
+use seriatim_kv::{Db, Mismatch, PageLimits, Table};
 use seriatim_net::FeedSettings;
 
 use super::failures::image_of;
