@@ -313,7 +313,6 @@ impl Db {
     /// # Errors
     /// As for [`Db::snapshot`].
     pub fn exists(&self) -> Result<bool, Error> {
-        self.backend.find_completing()?;
         Ok(self.view(Purpose::Settings)?.driver().is_some())
     }
 
@@ -475,7 +474,7 @@ impl Db {
             None => {
                 // The snapshot comes first: if the stores are still empty afterwards, it includes no commit of theirs.
                 let held = HeldSnapshot::without_hold(&*backend.coordinator)?;
-                match backend.find()? {
+                match backend.find_completing()? {
                     Some(driver) => driver,
                     None => return Ok(View::new(None, held, lifetime())),
                 }

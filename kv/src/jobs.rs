@@ -44,6 +44,7 @@ use std::ops::Bound;
 
 pub use seriatim_wire::tables::jobs::{Fate, JobId, Policy, Report, TakenJob, WorkerAnswer};
 
+pub(crate) use self::adoption::is_stored_job;
 pub use self::board::{Board, Gap, ScannedGap};
 pub use self::changes::{Failure, Queue};
 pub use self::injected_bugs::JobBug;

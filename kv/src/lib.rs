@@ -148,7 +148,12 @@ pub mod encodings {
     pub use crate::rows::counter::rows::key_row;
     pub use crate::rows::envelope::seal;
     pub use crate::rows::internal::{EXPIRY, is_internal_table};
-    pub use crate::rows::row::split;
+    pub use crate::rows::row::{split, split_generation};
+
+    /// The table of the same name and kind, with the rows of this generation.
+    pub fn in_generation(table: &crate::Table, generation: u64) -> crate::Table {
+        table.in_generation(generation)
+    }
 }
 
 // These types of other Seriatim crates appear in this crate's signatures. They are re-exported so that a program needs

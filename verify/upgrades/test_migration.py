@@ -103,6 +103,18 @@ class WholeRows(MigrationCase):
         run(NEW, "tables", "rebuild", *db.place(), "--backup", backup)
         self.assert_has_rows_of(db, "converted-embedded")
 
+    def test_backup_inside_the_directory_is_kept(self) -> None:
+        db = self.load("direct-embedded")
+        run(NEW, "tables", "migrate", *db.place(), "--to", db.data / "migrated")
+        db.migrate()
+        self.assert_has_rows_of(restore(self.box, db.data / "migrated", {}), "direct-embedded")
+
+    def test_store_that_is_lost_before_the_first_commit_does_not_look_empty(self) -> None:
+        db = self.load("direct-embedded").migrate()
+        shutil.rmtree(db.data / "store")
+        for command in ("rebuild", "init", "init"):
+            self.assert_fails("", "tables", command, *db.place())
+
     def test_older_backup_restores_each_database(self) -> None:
         backup = unpack_migration(self.box, "pending/tables-backup")
         self.assert_fails("choose one with --database", "tables", "restore", backup, "--dry-run")

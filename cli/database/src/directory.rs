@@ -36,7 +36,7 @@ const EMBEDDED_LOG: &str = "log";
 const EMBEDDED_STORE: &str = "store";
 
 /// The folder in which `tables migrate` keeps the new database until that is in place.
-const MIGRATED: &str = "migrated";
+const MIGRATED: &str = ".seriatim-migrated";
 
 /// The directory with a sequencer's log: `directory` itself, unless that is the directory of an embedded database.
 pub fn log_in(directory: &Path) -> PathBuf {

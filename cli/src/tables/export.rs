@@ -122,7 +122,7 @@ fn export(args: &ExportArgs) -> Outcome {
     let view = if unpacked.is_some() { transfer::view_of_moment(&db)? } else { transfer::lasting_view(&db)? };
     let owner = if unpacked.is_some() { "the chosen moment" } else { "the database" };
     let all = choose_tables(transfer::all_tables(&db)?, &selection, owner)?;
-    let kinds = all.iter().map(|table| Kind::at(&view, table)).collect::<Result<Vec<_>, _>>()?;
+    let kinds = all.iter().map(|table| kind_to_export(&view, table)).collect::<Result<Vec<_>, _>>()?;
     // An export of some keys does not tell whether a table is empty.
     let empty = if selection.keys == Keys::All { empty_with_kind(&view, &all, &kinds)? } else { Vec::new() };
     let may_have_expiring_keys =
@@ -209,6 +209,14 @@ impl Report {
             ),
         }
     }
+}
+
+/// A queue with a stray row is exported as plain, because an import would refuse that row, and with it the whole file.
+fn kind_to_export(view: &View, table: &Table) -> Result<Kind, seriatim_kv::Error> {
+    Ok(match Kind::at(view, table)? {
+        Kind::Queue if !transfer::has_only_jobs(view, table)? => Kind::Plain,
+        kind => kind,
+    })
 }
 
 /// The indices of the tables that have no row to carry their kind. A plain one needs none: its first write creates it again.

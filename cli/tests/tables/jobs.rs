@@ -212,6 +212,19 @@ fn import_keeps_jobs_and_rows_apart() {
 }
 
 #[test]
+fn export_of_a_queue_with_a_stray_row_can_be_imported() {
+    let home = tempfile::tempdir().unwrap();
+    Observed::start(home.path(), "--data shop").open(None).enqueue("mails", "job").unwrap();
+    let db = seriatim_kv::Db::open(home.path().join("shop")).unwrap();
+    db.run(|tx| tx.put(&db.table("mails"), b"17", b"no job")).unwrap();
+    drop(db);
+    let run = |words: &str| Ended::after(command(&format!("tables {words}")).current_dir(home.path())).prints(0, "");
+    run("export --data shop --to rows.jsonl");
+    run("import rows.jsonl --data copy");
+    assert_eq!(json_lines(&run("export --data copy")).len(), 2);
+}
+
+#[test]
 fn dropped_queue_is_put_back_and_keeps_its_kind_in_a_backup() {
     let home = tempfile::tempdir().unwrap();
     let server = Observed::start(home.path(), "--data shop");

@@ -13,7 +13,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
-use seriatim_kv::encodings::{EXPIRY, is_internal_table, key_row, seal, search, split};
+use seriatim_kv::encodings::{
+    EXPIRY, in_generation, is_internal_table, key_row, seal, search, split, split_generation,
+};
 use seriatim_kv::replication::kind_write;
 use seriatim_kv::{BoxError, Table, Version};
 use seriatim_wire::SequencerId;
@@ -24,6 +26,8 @@ use crate::store::{RESERVED, reserved_rows};
 /// The tags of the reserved rows with the kind of a table, and with the horizon of its counters.
 pub(crate) const KIND: u8 = b't';
 pub(crate) const HORIZON: u8 = b'f';
+/// The tag of the reserved rows with the generation of a table that was emptied or dropped.
+pub(crate) const GENERATION: u8 = b'c';
 /// A version below that of every transaction.
 pub(crate) const BEFORE_ALL: WritePointer = WritePointer(1);
 
@@ -141,7 +145,11 @@ impl Found {
     /// Calls `each` with the newest version of every row, stored or later. Returns a hash of them all.
     fn read(&self, each: EachStored<'_>) -> Result<u64, Error> {
         let mut digest = DefaultHasher::new();
+        let has_generations = self.reserved.range(reserved_rows(GENERATION)).next().is_some();
         let mut pass_on = |row: &[u8], version: Version| {
+            if has_generations && self.is_cleared(row) {
+                return Ok(());
+            }
             (row, version.pointer.0, &version.value).hash(&mut digest);
             each(row, version)
         };
@@ -163,6 +171,16 @@ impl Found {
     /// The value of a table's reserved row with this tag.
     fn record(&self, tag: u8, table: &Table) -> Option<&[u8]> {
         self.reserved.get(&[reserved_rows(tag).start, prefix_of(table)].concat())?.value.as_deref()
+    }
+
+    fn generation(&self, name: &str) -> u64 {
+        let record = self.record(GENERATION, &Table::new(name)).and_then(<[u8]>::first_chunk);
+        record.map_or(0, |number| u64::from_be_bytes(*number))
+    }
+
+    /// Whether the row is from before its table was emptied or dropped.
+    fn is_cleared(&self, row: &[u8]) -> bool {
+        table_of(row).is_some_and(|(name, _)| split_generation(row).0 != self.generation(&name))
     }
 
     fn store_kind(&mut self, table: &Table) {
@@ -220,7 +238,7 @@ impl OldDatabase {
         found.leftovers.foreign_rows = foreign_rows;
         let mut rules = BTreeMap::new();
         for (name, newest_add) in newest_adds {
-            let table = Table::new(&name);
+            let table = in_generation(&Table::new(&name), found.generation(&name));
             // The first two releases stored no kinds.
             found.store_kind(&table.clone().with_adds());
             let has_counters = found.record(KIND, &table) == Some(&[1]);
@@ -297,5 +315,44 @@ impl BackupSource for OldDatabase {
 
     fn read_entries(&mut self, _: EachEntry<'_>) -> Result<(), BoxError> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Stored for Versions {
+        fn read(&self, each: EachStored<'_>) -> Result<(), Error> {
+            self.iter().try_for_each(|(row, version)| each(row, version.clone()))
+        }
+    }
+
+    #[test]
+    fn emptied_table_has_only_its_later_rows() {
+        let table = Table::new("orders");
+        let row = |generation| [&prefix_of(&in_generation(&table, generation))[..], b"key\0\x01"].concat();
+        let version = |value: &[u8]| Version { pointer: WritePointer(7), value: Some(value.to_vec()) };
+        let record = [reserved_rows(GENERATION).start, prefix_of(&table)].concat();
+        assert!(crate::store::table_rows().contains(&row(2)));
+        let found = Found {
+            format: Format::FirstLayout,
+            database: 1,
+            sequencer: SequencerId(1),
+            partitions: 1,
+            position: position_of_its_own(CommitNumber(9)),
+            reached: WritePointer(9),
+            stored: Box::new(Versions::from_iter([0, 1, 2].map(|generation| (row(generation), version(b"value"))))),
+            reserved: Versions::from([(record.clone(), version(&[0, 0, 0, 0, 0, 0, 0, 2, 0]))]),
+            later: Versions::new(),
+            leftovers: Leftovers::default(),
+        };
+        let mut rows = Vec::new();
+        let mut collect = |row: &[u8], _: &Version| {
+            rows.push(row.to_vec());
+            Ok(())
+        };
+        OldDatabase::survey(found, &mut |_| {}).unwrap().read_rows(&mut collect).unwrap();
+        assert_eq!(rows, [record, row(2)]);
     }
 }

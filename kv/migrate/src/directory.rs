@@ -1,11 +1,11 @@
 //! The directory of an embedded database, in which a new database takes the place of the old one.
 //!
-//! The new database is built in `migrating/new`, and the old folders are only ever renamed:
+//! The new database is built in the folder [`WORK`], and the old folders are only ever renamed:
 //!
 //! | step | what a kill leaves | what a repetition does |
 //! |---|---|---|
-//! | 1. Build the new database. | the old database, and `migrating` | starts over |
-//! | 2. Rename `migrating/new` to `migrated`. | the old database, which nothing has left yet | starts over |
+//! | 1. Build the new database. | the old database, and [`WORK`] | starts over |
+//! | 2. Rename it to [`READY`]. | the old database, which nothing has left yet | starts over |
 //! | 3. Move the old `log` to `before-migration`. | the old store without a log | goes on |
 //! | 4. Exchange the two folders `store`. | the new store without a log | goes on |
 //! | 5. Move the old `store` to `before-migration`. | the same | goes on |
@@ -34,9 +34,10 @@ use crate::store::{self, Content, OldStore};
 
 /// The folder that gets the old database, which release `f4a505e4` still opens there.
 pub const KEPT_FOLDER: &str = "before-migration";
-const WORK: &str = "migrating";
+// These two are removed without asking, so they have names that nobody would give to a backup.
+const WORK: &str = ".seriatim-migrating";
+const READY: &str = ".seriatim-migrated";
 const NEW: &str = "new";
-const READY: &str = "migrated";
 const STORE: &str = "store";
 const LOG: &str = "log";
 /// An empty file in the new store, by which a repetition tells whether the exchange has happened.
@@ -214,9 +215,12 @@ impl Directory {
         copy(&log, &new.join(LOG), (!is_copy).then_some(&origin))?;
         debug!("has copied the log");
         let sequencer = Sequencer::of_copy(&new.join(LOG), options)?;
-        let compared = embedded.compare_with_log(&sequencer.state);
+        embedded.check_whole(&sequencer.state)?;
+        if stores.is_empty() && embedded.is_blank() {
+            return Err(Error::Current);
+        }
         stores.push(Box::new(embedded));
-        let found = compared.and_then(|()| recognise(stores, &sequencer))?;
+        let found = recognise(stores, &sequencer)?;
         drop(sequencer);
         if found.format != Format::FirstLayout {
             remove(&new)?;

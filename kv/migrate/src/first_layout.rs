@@ -16,7 +16,7 @@ use seriatim_kv::replication::{Manifest, Map, Pieces};
 use seriatim_kv::store::partitions::{Header, Partition};
 use seriatim_wire::Writes;
 
-use crate::database::{EachStored, Format, Found, HORIZON, KIND, Leftovers, Stored, Versions, keep_newest};
+use crate::database::{EachStored, Format, Found, GENERATION, HORIZON, KIND, Leftovers, Stored, Versions, keep_newest};
 use crate::direct::{self, batches::Batches};
 use crate::error::{Error, in_store, interrupted_conversion, mismatch};
 use crate::sequencer::Sequencer;
@@ -24,8 +24,9 @@ use crate::store::{Content, Next, OldStore, RESERVED, reserved_rows, table_rows}
 
 /// The bound in the header of a partition that a conversion is filling.
 const CONVERTING: WritePointer = WritePointer(WritePointer::MAX.0 - 1);
-/// The reserved rows that a backup has. Generations and owners of tables need layout 2 in all stores.
-const COPIED_TAGS: [u8; 2] = [KIND, HORIZON];
+/// The reserved rows that a backup has. The last two have the owners of tables, and the drops of tables with a time to live. A
+/// database may have those and generations although a store has layout 1, if that store has no partitions, or was down.
+const COPIED_TAGS: [u8; 5] = [KIND, HORIZON, GENERATION, b'b', b'x'];
 const PAGE_BYTES: u32 = 1 << 20;
 
 struct Partitions {

@@ -72,9 +72,9 @@ pub(crate) fn connect(name: &StoreName, address: &str) -> Result<Box<dyn OldStor
     }
 }
 
-/// The rows of all tables. A name is UTF-8, and the rows from `FB` on would reach into other keys of an embedded store.
+/// The rows of all tables. A name is UTF-8, a generation begins with `F5`, and the rows from `FB` on would reach into other keys of an embedded store.
 pub(crate) fn table_rows() -> Range<Vec<u8>> {
-    vec![0]..vec![0xf5]
+    vec![0]..vec![0xf6]
 }
 
 /// The reserved rows with this tag.

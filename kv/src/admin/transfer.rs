@@ -10,8 +10,7 @@ use crate::replication::expiry::INDEX;
 use crate::replication::owners;
 use crate::rows::counter::range;
 pub use crate::rows::expiry::expiry_time;
-use crate::rows::internal::is_internal_table;
-use crate::rows::internal::{RECORDS, mark_key};
+use crate::rows::internal::{RECORDS, declares_queue, is_internal_table, mark_key};
 use crate::rows::row::{GENERATION_BYTES_MAX, Table};
 use crate::rows::{Entry, envelope};
 use crate::tx::Tx;
@@ -127,7 +126,22 @@ pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms:
 /// # Errors
 /// As for [`View::get`].
 pub fn is_queue(view: &View, table: &Table) -> Result<bool, Error> {
-    Ok(view.get(&RECORDS, &mark_key(table.name()))?.is_some())
+    Ok(declares_queue(view.get(&RECORDS, &mark_key(table.name()))?))
+}
+
+/// Whether an import would accept each row of this table as a job. A queue may have stray rows.
+///
+/// # Errors
+/// As for [`View::scan`].
+pub fn has_only_jobs(view: &View, queue: &Table) -> Result<bool, Error> {
+    let with_envelopes = view.keeping_envelopes();
+    for entry in with_envelopes.scan(queue, ..)? {
+        let (entry, life) = open(entry?);
+        if check_job(queue.name(), &entry.key, life.own_end.is_some()).is_err() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The time from which the times to live of the transaction's calls of [`Tx::put_expiring`] count so far.

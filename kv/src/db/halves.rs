@@ -185,8 +185,9 @@ fn check_halves(
     }
     // A bookmark is the log's record of how far a store is synced. It enters the log only after the store has written
     // its own such record, the sync mark. So a bookmark in the log, beside a store without a mark, shows that an
-    // earlier store was lost.
-    let was_used = state.csn().0 > 0 || (store.id().is_none() && is_of_embedded_database(state));
+    // earlier store was lost. A restored or migrated database has rows before its first commit, and only its feed shows that.
+    let was_used =
+        state.csn().0 > 0 || !state.feeds().is_empty() || (store.id().is_none() && is_of_embedded_database(state));
     if was_used && !store.has_data() {
         let evidence = if state.feeds().is_empty() { LOG_WAS_USED } else { LOG_HAS_FEED };
         return Err(missing(store_path, evidence));

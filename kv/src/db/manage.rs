@@ -5,9 +5,9 @@ use seriatim_core::text::quote;
 use super::Db;
 use crate::error::Error;
 use crate::error::Mismatch;
-use crate::jobs::{key_in_queue, side_rows_of};
+use crate::jobs::{is_stored_job, key_in_queue, side_rows_of};
 use crate::replication::Clearing;
-use crate::rows::internal::{RECORDS, mark_key};
+use crate::rows::internal::{RECORDS, declares_queue, mark_key};
 use crate::rows::row::Table;
 use crate::tx::manage::exists;
 
@@ -87,7 +87,7 @@ impl Db {
         }
         self.replace_kind(table)?;
         // A transaction that was open at the first check may have declared the queue. All such transactions have ended now.
-        if self.snapshot()?.get(&RECORDS, &mark_key(table.name()))?.is_some() {
+        if declares_queue(self.snapshot()?.get(&RECORDS, &mark_key(table.name()))?) {
             self.replace_kind(&plain)?;
             return Err(holds_jobs(&plain));
         }
@@ -101,10 +101,13 @@ impl Db {
         Ok(is_harmful && self.tables()?.iter().all(|it| it.name() != new.name() || *it == Table::new(new.name())))
     }
 
-    /// Whether a plain table has the mark of a queue, or a job with a record that waits for the table's adoption.
+    /// Whether a plain table has the mark of a queue, or a job that waits for the table's adoption.
     fn is_queue(&self, table: &Table) -> Result<bool, Error> {
         let view = self.snapshot()?;
-        if view.get(&RECORDS, &mark_key(table.name()))?.is_some() {
+        let first = view.scan(table, ..)?.next().transpose()?;
+        if declares_queue(view.get(&RECORDS, &mark_key(table.name()))?)
+            || first.is_some_and(|it| is_stored_job(&it.key))
+        {
             return Ok(true);
         }
         for entry in view.scan(&RECORDS, side_rows_of(table.name()))? {

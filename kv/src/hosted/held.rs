@@ -32,7 +32,7 @@ use crate::jobs::mark::takes_only_jobs;
 use crate::replication::reads::catalog::Known;
 use crate::rows::counter;
 use crate::rows::internal::JOB_RECORDS;
-use crate::rows::internal::{RECORDS, mark_key};
+use crate::rows::internal::{RECORDS, declares_queue, mark_key};
 use crate::rows::key_range::end_of_prefix;
 use crate::rows::row::{TABLE_BYTES_MAX, Table};
 use crate::tx::Tx;
@@ -355,9 +355,9 @@ impl<'h> Held<'h> {
     #[cold]
     fn note_outside_catalog(&mut self, name: &str) -> Result<(), Error> {
         let mut known = self.table_to_write(name)?;
-        if self.has_mark(name)? {
+        if let Some(mark) = self.mark(name)? {
             if known.is_stored {
-                known = known.as_queue(true);
+                known = known.as_queue(declares_queue(Some(mark)));
             } else {
                 // A stored mark may have outlived its table, and must not make the new one a queue.
                 self.job_records(Patience::Full)?;

@@ -165,12 +165,15 @@ impl<'h> Held<'h> {
             check_lasting(&self.table(queue)?.table)?;
         }
         // A search by ID must not take a row of an application's table for a job.
-        if matches!(action, JobAction::Cancel(_) | JobAction::Retry(_)) && !self.is_queue(queue)? {
+        let is_adopting = matches!(action, JobAction::Cancel(_) | JobAction::Retry(_)) && !self.is_queue(queue)?;
+        if is_adopting {
             self.host.adopt(queue)?;
         }
         self.with_queue(queue, |queue| {
             Ok(match *action {
                 JobAction::Finish(receipt) => Found::JobFound(queue.finish(JobKey::of_receipt(receipt)?)?),
+                // The transaction's snapshot lacks the records that the adoption has written.
+                JobAction::Cancel(id) if is_adopting => Found::JobFound(queue.cancel_by_search(parse_id(id)?)?),
                 JobAction::Cancel(id) => Found::JobFound(queue.cancel(parse_id(id)?)?),
                 JobAction::Retry(id) => Found::JobFound(queue.retry(parse_id(id)?)?),
                 JobAction::Failed { cursor, limit } => {

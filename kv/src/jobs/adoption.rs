@@ -32,6 +32,11 @@ fn is_of_enqueue(JobKey { due_ms, id, .. }: JobKey) -> bool {
     (ENQUEUED_MS_MIN..=due_ms.saturating_add(CLOCK_LEAD_MS_MAX)).contains(&enqueued_ms)
 }
 
+/// Whether an adoption would take the row with this key for a job, even without a record.
+pub(crate) fn is_stored_job(key: &[u8]) -> bool {
+    JobKey::unpack(key).is_some_and(is_of_enqueue)
+}
+
 /// The key after which a pass goes on, or `None` after its last page.
 fn cursor_after(page: &RowPage) -> Option<Vec<u8>> {
     page.rows.last().filter(|_| page.has_more).map(|(key, _)| key.clone())

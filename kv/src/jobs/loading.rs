@@ -10,7 +10,7 @@ use super::mark::queue_of_table;
 use super::record::{Record, Side};
 use super::{JobId, JobKey, Place};
 use crate::error::Error;
-use crate::rows::internal::RECORDS;
+use crate::rows::internal::{RECORDS, declares_queue};
 use crate::rows::row::Table;
 use crate::tx::Tx;
 
@@ -36,7 +36,7 @@ impl<'a> JobTable<'a> {
     /// # Errors
     /// As for [`Tx::get`].
     pub fn of(tx: &Tx<'_>, table: &'a Table) -> Result<Option<JobTable<'a>>, Error> {
-        let found = queue_of_table(table.name(), |mark| Ok(tx.get(&RECORDS, mark)?.is_some()))?;
+        let found = queue_of_table(table.name(), |mark| Ok(declares_queue(tx.get(&RECORDS, mark)?)))?;
         Ok(found.map(|(queue, place)| JobTable { table, queue, place }))
     }
 

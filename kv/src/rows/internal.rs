@@ -30,7 +30,16 @@ pub(crate) const KEY_START: u8 = 0xff;
 /// The table that has the marks, records and renewals of all queues.
 pub(crate) static RECORDS: LazyLock<Table> = LazyLock::new(|| Table::new(JOB_RECORDS));
 
-/// The key of a queue's mark in [`RECORDS`]. Its value is empty, and the sweep keeps it.
+/// The value of the mark that makes a table a queue. A stored mark may be empty instead. That only says that a worker has once
+/// leased a job from a table of that name, which may have other rows by now.
+pub(crate) const DECLARED: &[u8] = &[1];
+
+/// Whether the value under a [`mark_key`] makes the table a queue.
+pub(crate) fn declares_queue(mark: Option<impl AsRef<[u8]>>) -> bool {
+    mark.is_some_and(|mark| mark.as_ref() == DECLARED)
+}
+
+/// The key of a queue's mark in [`RECORDS`]. The sweep keeps it.
 pub(crate) fn mark_key(queue: &str) -> Vec<u8> {
     [&[KEY_START], &tuple::pack((queue,))[..]].concat()
 }

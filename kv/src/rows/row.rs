@@ -20,7 +20,7 @@ use seriatim_stores::ZERO;
 pub(crate) use seriatim_stores::table_end;
 
 pub(crate) use self::generation::GENERATION_BYTES_MAX;
-use self::generation::split_generation;
+pub use self::generation::split_generation;
 use crate::store::StoreError;
 
 /// The longest key: 16 KiB. Even if escaping doubles it, the row fits the 64 KiB key limit of stores like fjall. Some

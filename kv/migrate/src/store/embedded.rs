@@ -39,6 +39,8 @@ pub(crate) struct Embedded {
     journals: Vec<Journal>,
     /// The random ID in the file `synced`, which the first two releases did not write.
     id: Option<u64>,
+    /// A file that records a loss of rows.
+    loss: Option<PathBuf>,
     _links: TempDir,
     _lock: File,
 }
@@ -83,10 +85,6 @@ fn lock(folder: &Path) -> Result<File, Error> {
 
 /// Opens the table files of a keyspace through the empty folder `links`.
 fn open_tree(keyspace: &Path, links: &Path) -> Result<AnyTree, Error> {
-    if let Some((_, loss)) = numbered(&keyspace.join("damaged"), ".loss")?.first() {
-        let state = format!("damage has cost the store rows, as {} records", loss.display());
-        return Err(Error::Unfinished { state, command: "tables rebuild" });
-    }
     // The tree would believe a damaged list of its files, and do without the files that the list lacks.
     let current = read(&keyspace.join("current"))?;
     let Some((number, rest)) = current.split_first_chunk() else {
@@ -155,7 +153,9 @@ impl Embedded {
         }
         let name = seriatim_kv::backup::embedded_store_name();
         let folder = folder.to_owned();
-        let mut store = Embedded { name, folder, tree, flushed_to, journals, id: None, _links: links, _lock: lock };
+        let loss = numbered(&keyspace.join("damaged"), ".loss")?.into_iter().next().map(|(_, file)| file);
+        let mut store =
+            Embedded { name, folder, tree, flushed_to, journals, id: None, loss, _links: links, _lock: lock };
         store.id = store.check_mark()?;
         Ok(store)
     }
@@ -195,13 +195,23 @@ impl Embedded {
         Err(damaged(&self.folder, "it lacks records that were synced"))
     }
 
-    /// Fails if the sequencer's log shows that the store has lost data.
-    pub fn compare_with_log(&self, log: &Published) -> Result<(), Error> {
+    /// Whether nothing was ever written to the store, which then has no format.
+    pub fn is_blank(&self) -> bool {
+        self.flushed_to == 0 && self.journals.iter().all(|journal| journal.numbers.is_empty())
+    }
+
+    /// Fails if the store or the sequencer's log shows that the store has lost data.
+    pub fn check_whole(&self, log: &Published) -> Result<(), Error> {
+        if let Some(loss) = &self.loss {
+            let state = format!("damage has cost the store rows, as {} records", loss.display());
+            return Err(Error::Unfinished { state, command: "tables rebuild" });
+        }
         let bookmark = |id: u64| StoreName::bookmark(&format!("fjall/{id:016x}")).expect("a short name");
-        let is_blank = self.flushed_to == 0 && self.journals.iter().all(|journal| journal.numbers.is_empty());
         match self.id.and_then(|id| log.stores().get(bookmark(id).as_str())) {
             Some(synced) => self.require(synced.bound.0),
-            None if is_blank && log.csn().0 > 0 => Err(damaged(&self.folder, "it is empty, and the log has commits")),
+            None if self.is_blank() && log.csn().0 > 0 => {
+                Err(damaged(&self.folder, "it is empty, and the log has commits"))
+            }
             None => Ok(()),
         }
     }

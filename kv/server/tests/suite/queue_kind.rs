@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use seriatim_kv::{Table, tuple};
-use seriatim_wire::tables::jobs::JobAction;
+use seriatim_wire::tables::jobs::{JobAction, JobStep};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Action, Failure, FailureKind, Target, Timing, Write};
 
@@ -87,7 +87,7 @@ fn table_with_a_row_of_an_application_becomes_no_queue() {
         assert_invalid(peer.try_enqueue_in(new(), 0..1, 0), "a table of its own");
         assert_invalid(peer.work(&take(policy(HOUR_MS, 0), 0)), "a table of its own");
         let action = JobAction::Cancel("1234567890123456789-3");
-        let cancel = Action::Job(seriatim_wire::tables::jobs::JobStep { queue: QUEUE, action });
+        let cancel = Action::Job(JobStep { queue: QUEUE, action });
         assert_invalid(peer.ask(cancel), "a table of its own");
         peer.write(&[Write::Put(QUEUE, &key, b"signed out")]).unwrap();
         assert_eq!(keys(&served), [key]);
@@ -174,13 +174,53 @@ fn marked_queue_serves_its_jobs_without_records() {
     assert_eq!(taken_ids(&mut peer), [format!("{pointer}-1"), format!("{pointer}-0")]);
 }
 
+fn store_mark(served: &Served, value: &[u8]) {
+    let key = [&[0xff], &tuple::pack((QUEUE,))[..]].concat();
+    served.db.run(|tx| tx.put(&Table::new("seriatim.consumer_sums"), &key, value)).unwrap();
+}
+
 #[test]
 fn mark_that_has_outlived_its_table_makes_no_queue() {
-    let served = Served::start();
-    let mark = [&[0xff], &tuple::pack((QUEUE,))[..]].concat();
-    served.db.run(|tx| tx.put(&Table::new("seriatim.consumer_sums"), &mark, b"")).unwrap();
-    let mut peer = served.connect();
-    for _ in 0..2 {
-        peer.write(&[ROW]).unwrap();
+    for value in [&[][..], &[1]] {
+        let served = Served::start();
+        store_mark(&served, value);
+        let mut peer = served.connect();
+        for _ in 0..2 {
+            peer.write(&[ROW]).unwrap();
+        }
     }
+}
+
+#[test]
+fn table_that_has_once_had_workers_takes_puts_until_they_return() {
+    let served = Served::start();
+    let late_stray = tuple::pack((u64::MAX,));
+    store(&served, QUEUE, &[stored_job(0, 0).0, late_stray.clone()]);
+    store_mark(&served, b"");
+    let mut peer = served.connect();
+    peer.write(&[Write::Put(QUEUE, &late_stray, b"changed")]).unwrap();
+    assert_eq!(taken_ids(&mut peer), [stored_job(0, 0).1]);
+    assert_invalid(peer.write(&[ROW]), "is a queue");
+}
+
+#[test]
+fn cancel_that_adopts_the_table_finds_its_job() {
+    let served = Served::start();
+    store(&served, QUEUE, &[stored_job(0, 0).0, stored_job(1, 0).0]);
+    let mut peer = served.connect();
+    let id = stored_job(0, 0).1;
+    let (tx, found) = peer.ask(Action::Job(JobStep { queue: QUEUE, action: JobAction::Cancel(&id) })).unwrap();
+    assert_eq!(found, Found::JobFound(true));
+    // The adoption has written the job's record since the snapshot.
+    assert!(peer.commit(tx, &[]).unwrap_err().is_retryable);
+    assert_eq!(peer.act(JobAction::Cancel(&id)), Found::JobFound(true));
+    assert_eq!(taken_ids(&mut peer), [stored_job(1, 0).1]);
+}
+
+#[test]
+fn jobs_that_wait_for_their_adoption_get_no_time_to_live() {
+    let served = Served::start();
+    store(&served, QUEUE, &[stored_job(0, 0).0]);
+    let refusal = served.db.alter_table(&Table::new(QUEUE).with_time_to_live(Duration::from_secs(1))).unwrap_err();
+    assert!(refusal.to_string().contains("is a queue"), "{refusal}");
 }

@@ -26,19 +26,21 @@ use crate::hosted::{Held, Host};
 use crate::jobs::mark::takes_only_jobs;
 use crate::jobs::{Place, Queue, Rows};
 use crate::replication::owners;
-use crate::rows::internal::JOB_RECORDS;
-use crate::rows::internal::{RECORDS, mark_key};
+use crate::rows::internal::{DECLARED, JOB_RECORDS, RECORDS, declares_queue, mark_key};
 
 impl Held<'_> {
-    /// Whether the table has a mark at the transaction's snapshot. The commit does not check this read. May wait for a store.
-    pub(in crate::hosted) fn has_mark(&self, table: &str) -> Result<bool, Error> {
-        Ok(self.table(JOB_RECORDS)?.is_stored && self.unchecked_reader().get(&RECORDS, &mark_key(table))?.is_some())
+    /// The table's mark at the transaction's snapshot. The commit does not check this read. May wait for a store.
+    pub(in crate::hosted) fn mark(&self, table: &str) -> Result<Option<Vec<u8>>, Error> {
+        match self.table(JOB_RECORDS)?.is_stored {
+            true => self.unchecked_reader().get(&RECORDS, &mark_key(table)),
+            false => Ok(None),
+        }
     }
 
     /// Whether a table exists, and is a queue. May wait for a store, unless the catalog knows that it is.
     pub(super) fn is_queue(&self, name: &str) -> Result<bool, Error> {
         let known = self.table(name)?;
-        Ok(known.is_queue || (known.is_stored && self.has_mark(name)?))
+        Ok(known.is_queue || (known.is_stored && declares_queue(self.mark(name)?)))
     }
 
     /// Prepares the transaction for an enqueue, and declares the queue if that is its first. Returns false if that would take
@@ -68,7 +70,7 @@ impl Held<'_> {
     }
 
     fn write_mark(&mut self, queue: &str) -> Result<(), Error> {
-        JobRows { held: self, is_moving: false }.write((queue, Place::Records), &mark_key(queue), Some(b""))
+        JobRows { held: self, is_moving: false }.write((queue, Place::Records), &mark_key(queue), Some(DECLARED))
     }
 }
 
@@ -100,19 +102,22 @@ impl Host {
             Ok(if held.is_queue(name)? {
                 None
             } else {
-                Some((has_rows(held, Place::Queue)?, has_rows(held, Place::Failed)?))
+                Some((has_rows(held, Place::Queue)?, has_rows(held, Place::Failed)?, held.mark(name)?.is_some()))
             })
         })?;
-        let Some((has_jobs, has_failed_jobs)) = found else { return Ok(true) };
-        if has_jobs {
+        let Some((has_jobs, has_failed_jobs, has_had_workers)) = found else { return Ok(true) };
+        // A stray row must not stop a queue that has worked so far.
+        if has_jobs && !has_had_workers {
             self.in_pages(name, |queue, cursor| queue.check_page(cursor))?;
+        }
+        if has_jobs {
             self.in_pages(name, |queue, cursor| queue.record_page(Place::Queue, cursor))?;
         }
         if has_failed_jobs {
             self.in_pages(name, |queue, cursor| queue.record_page(Place::Failed, cursor))?;
         }
         if has_jobs {
-            self.in_own_transaction(|held| if held.has_mark(name)? { Ok(()) } else { held.write_mark(name) })?;
+            self.in_own_transaction(|held| if held.is_queue(name)? { Ok(()) } else { held.write_mark(name) })?;
         }
         Ok(has_jobs)
     }

@@ -18,8 +18,7 @@ use seriatim_core::CommitNumber;
 
 use crate::lock;
 use crate::replication::feed::entry::{Decoded, Write};
-use crate::rows::internal::JOB_RECORDS;
-use crate::rows::internal::queue_of_mark;
+use crate::rows::internal::{DECLARED, JOB_RECORDS, queue_of_mark};
 use crate::rows::kinds;
 use crate::rows::reserved;
 use crate::rows::row::Table;
@@ -168,7 +167,7 @@ impl Catalog {
 
     #[inline(never)]
     fn search_for_marks(&self, entry: &Decoded) {
-        for write in entry.writes().filter(|write| write.value.is_none_or(<[u8]>::is_empty)) {
+        for write in entry.writes().filter(|write| write.value.is_none_or(|mark| mark == DECLARED)) {
             let Some(queue) = queue_of_mark(write.row) else { continue };
             let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
             if let Some(known) = by_name.get_mut(&*queue) {

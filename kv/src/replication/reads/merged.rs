@@ -36,7 +36,7 @@ use crate::rows::NO_WRITES;
 use crate::rows::counter::horizon::Horizon;
 use crate::rows::counter::rows::{all_of, key_row};
 use crate::rows::expiry::Envelopes;
-use crate::rows::internal::{RECORDS, mark_key};
+use crate::rows::internal::{RECORDS, declares_queue, mark_key};
 use crate::rows::kinds;
 use crate::rows::reserved;
 use crate::rows::row::Table;
@@ -154,7 +154,8 @@ impl Replicator {
         if tables.iter().any(|table| table.name() == RECORDS.name()) {
             let keys = Vec::from_iter(tables.iter().map(|table| mark_key(table.name())));
             let marks = self.reader(io, &snapshot).get_many(&RECORDS, &keys, &NO_WRITES).await?;
-            queues.extend(tables.iter().zip(marks).filter_map(|(table, mark)| mark.map(|_| table.name().to_owned())));
+            let declared = tables.iter().zip(marks).filter(|(_, mark)| declares_queue(mark.as_ref()));
+            queues.extend(declared.map(|(table, _)| table.name().to_owned()));
         }
         let catalog = Catalog::of(tables, queues, snapshot.csn);
         self.mirror().keep_catalog(catalog, &snapshot);

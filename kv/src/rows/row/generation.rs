@@ -38,7 +38,7 @@ pub(crate) fn row_in_generation(row: &[u8], generation: u64) -> Vec<u8> {
 /// Splits a row into its generation, and the row that the same key has in generation 0. A row without a well-formed
 /// generation is returned whole.
 #[inline]
-pub(super) fn split_generation(row: &[u8]) -> (u64, &[u8]) {
+pub fn split_generation(row: &[u8]) -> (u64, &[u8]) {
     match row {
         [MARK, rest @ ..] => decode_digits(rest).unwrap_or((0, row)),
         _ => (0, row),

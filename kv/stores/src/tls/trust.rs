@@ -65,8 +65,12 @@ impl Trust {
         let is_named = |root: &CertificateDer<'_>| {
             webpki::anchor_from_trusted_cert(root).is_ok_and(|anchor| issuers.iter().any(|it| **it == *anchor.subject))
         };
-        let depth = intermediates.iter().filter(|der| !self.trusted.iter().any(|it| it[..] == der[..])).count();
-        roots.retain(|root| root[..] == certificate[..] || !is_named(root) || may_issue(root, depth));
+        let untrusted = Vec::from_iter(intermediates.iter().filter(|der| !self.trusted.contains(der)));
+        let depth = |root: &CertificateDer<'_>| {
+            let below = below_root(certificate, &links, root);
+            untrusted.iter().filter(|der| below.contains(der)).count()
+        };
+        roots.retain(|root| root[..] == certificate[..] || !is_named(root) || may_issue(root, depth(root)));
         let mut store = RootCertStore::empty();
         if store.add_parsable_certificates(roots).0 == 0 {
             return Err(CertificateError::UnknownIssuer.into());
@@ -86,6 +90,27 @@ impl Trust {
         let verifier = verifier.build().map_err(|error| Error::General(error.to_string()))?;
         verifier.verify_server_cert(certificate, &links, host, &[], now)
     }
+}
+
+/// The links that may lie between a certificate and a root, judged by their names. Servers also send the certificates above it.
+fn below_root<'l, 'c>(
+    certificate: &CertificateDer<'_>,
+    links: &'l [CertificateDer<'c>],
+    root: &CertificateDer<'_>,
+) -> Vec<&'l CertificateDer<'c>> {
+    let name_and_key = |der: &CertificateDer<'_>| {
+        webpki::anchor_from_trusted_cert(der).ok().map(|it| (it.subject.to_vec(), it.subject_public_key_info.to_vec()))
+    };
+    let issuer_of = |der: &CertificateDer<'_>| EndEntityCert::try_from(der).ok().map(|it| it.issuer().to_vec());
+    let mut unreached = Vec::from_iter(links.iter().filter(|link| name_and_key(link) != name_and_key(root)));
+    let (mut below, mut issuers) = (Vec::new(), Vec::from_iter(issuer_of(certificate)));
+    while let Some(issuer) = issuers.pop() {
+        for link in unreached.extract_if(.., |link| name_and_key(link).is_some_and(|(name, _)| name == issuer)) {
+            issuers.extend(issuer_of(link));
+            below.push(link);
+        }
+    }
+    below
 }
 
 /// `None` if this parser cannot read the certificate. It is stricter than rustls', which then decides alone.

@@ -201,7 +201,7 @@ fn command_in_a_refusal_issues_a_good_certificate() {
 fn trusted_certificate_issues_only_what_it_may() {
     let it = Harness::with("issuers");
     it.verify("new-self-signed", "new-self-signed", "localhost").unwrap();
-    for ca in ["short", "old-root", "usage-root"] {
+    for ca in ["short", "short-link", "old-root", "usage-root"] {
         it.verify(&format!("new-by-{ca}"), ca, "localhost").unwrap();
     }
     for (issuer, ca) in [("no-authority", "no-authority"), ("below-short", "short")] {

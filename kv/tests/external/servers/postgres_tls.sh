@@ -70,17 +70,19 @@ for name in empty revoked; do cat middle.crl $name.crl >middle-and-$name.crl; do
 # Each file takes time to make, so a test names the further set that it needs.
 case ${1-} in
 issuers)
-    issuers='no-authority short below-short old-root usage-root'
+    issuers='no-authority short below-short short-link old-root usage-root'
     for name in $issuers; do cp client.key "$name.key"; done
     issue no-authority 'No CA' no-authority self basicConstraints=CA:FALSE
     issue short 'Short CA' short self $authority,pathlen:0
     issue below-short 'CA below the short CA' below-short short $authority
     issue old-root 'Old CA' old-root self ''
+    issue short-link 'Short CA below the old CA' short-link old-root $authority,pathlen:0
     issue usage-root 'CA by its key usage' usage-root self keyUsage=keyCertSign
     for signer in $issuers; do
         issue "new-by-$signer" localhost server "$signer" subjectAltName=DNS:localhost
     done
     cat below-short.pem >>new-by-below-short.pem
+    cat short-link.pem old-root.pem >>new-by-short-link.pem
     issue new-self-signed localhost server self 'basicConstraints=CA:FALSE subjectAltName=DNS:localhost'
     ;;
 usages)
