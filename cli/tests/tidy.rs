@@ -65,10 +65,10 @@ const UNSAFE: [&str; 16] = [
     "core/tests/allocations.rs",
     // A signal that stops one thread outside the allocator.
     "core/tests/stopped_thread.rs",
-    // Requests to the kernel name memory by its address.
-    "perf/src/baseline/sync_write/ring.rs",
     // An allocator that counts.
     "kv/server/tests/allocations.rs",
+    // Requests to the kernel name memory by its address.
+    "perf/src/baseline/sync_write/ring.rs",
     // A real fork, for the conformance suite.
     "verify/conformance/rust/src/fork.rs",
     // Sealed segments are mapped, and a mapping is only as constant as its file.

@@ -225,10 +225,11 @@ impl Db {
     /// [messages](crate::Tx::emit).
     ///
     /// # Errors
-    /// [`Error::NoDatabase`] if the stores are empty. [`Error::Feed`] if the sequencer has dropped the holder (the
-    /// name under which it remembers the consumer's position), or cannot create it.
+    /// [`Error::Feed`] if the sequencer has dropped the holder (the name under which it remembers the consumer's
+    /// position), or cannot create it.
     pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
-        let feed = self.feed("follow the feed")?;
+        // A consumer may start before the first program that writes.
+        let feed = self.backend().find_or_create()?.feed();
         if let Some(holder) = &options.holder {
             self.check_plain_holder(holder)?;
         }

@@ -39,7 +39,7 @@ fn other_commands_go_to_cargo_with_the_same_build_options() {
         let binary = directory.join(folder).join("seriatim-server");
         fs::create_dir_all(binary.parent().unwrap()).unwrap();
         fs::hard_link(BINARY, &binary).unwrap();
-        let output = under_cargo(binary).args(["bench", "hot"]).output().unwrap();
+        let output = under_cargo(binary).args(["bench", "transfer"]).output().unwrap();
         let run = "run --bin seriatim --manifest-path /clone/Cargo.toml";
         let expected = format!("{run}{options} --target-dir {} --quiet -- bench transfer\n", directory.display());
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected);

@@ -20,8 +20,7 @@ use seriatim_values::format::{duration, utc};
 use seriatim_wire::tables::jobs::{GivenUpJob, JobAction, JobId, failed_table};
 
 use super::entries::shown;
-use super::manage::nonempty_name;
-use super::rows::kind::Kind;
+use super::rows::kind::{Kind, nonempty_name};
 use crate::top::tables::rows_text;
 
 #[derive(Subcommand)]

@@ -10,7 +10,7 @@ use seriatim_database::stores::{DatabaseArgs, History, fail_on_mismatch, require
 use seriatim_kv::{Db, StoreName, transfer};
 
 use super::jobs::declare_queues;
-use super::rows::kind::{Kind, table_name};
+use super::rows::kind::{Kind, nonempty_name};
 use crate::confirm::ConfirmArgs;
 
 #[derive(Subcommand)]
@@ -80,10 +80,6 @@ fn open(database: &DatabaseArgs, history: History) -> Result<Db, Box<dyn Error>>
 fn consumer_name(name: &str) -> Result<StoreName, String> {
     StoreName::new(name.strip_suffix(seriatim_kv::hosted::HOLDER_SUFFIX).unwrap_or(name))
         .map_err(|error| error.to_string())
-}
-
-pub(super) fn nonempty_name(name: &str) -> Result<String, String> {
-    if name.is_empty() { Err("a table needs a name".to_owned()) } else { table_name(name) }
 }
 
 impl TableArgs {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `requests.rs` | [`Call`], the request of an application's client, and the steps of a transaction |
 //! | `writes.rs`, `query.rs`, `claim.rs`, `manage.rs` | the writes and the larger actions of a step |
+//! | `operands.rs`, `results.rs` | what several kinds of request, or of reply, have in common |
 //! | `follow.rs`, `filter.rs` | the requests of the feed's readers |
 //! | `replies.rs`, `failure.rs` | the replies to a call |
 //! | `jobs.rs` | the actions on a job queue, and the requests of its workers |
@@ -15,9 +16,11 @@ mod filter;
 mod follow;
 pub mod jobs;
 mod manage;
+mod operands;
 mod query;
 pub mod replies;
 mod requests;
+mod results;
 #[doc(hidden)]
 pub mod store_calls;
 mod writes;
@@ -27,8 +30,9 @@ pub use failure::{Conflict, Failure, FailureKind, FeedReason};
 pub use filter::{Filter, SELECTORS_MAX, Selector};
 pub use follow::{Consume, Follow, FollowAction, Watch};
 pub use manage::{Manage, ManageAction};
+pub use operands::{Begin, Keys, Range, SpareKeys};
 pub use query::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
-pub use requests::{Action, Begin, Call, Keys, Range, SpareKeys, Step, Target};
+pub use requests::{Action, Call, Step, Target};
 pub use writes::{Timing, Write, Writes};
 
 use crate::frame::{FrameWriter, Op};

@@ -359,7 +359,7 @@ mod tests {
         let table = Table::new("t");
         let [old, new] = [3, 8].map(WritePointer);
         let row = table.row(b"k").unwrap();
-        let write = |kind| Write { kind, row: &row, version: old, value: Some(&[]), partition: None };
+        let write = |kind| Write { kind, row: &row, version: old, value: Some(&[1]), partition: None };
         let expiring = write(Kind::Expiring);
         let fold = write(Kind::Fold(old));
         let mut garbage = Garbage::default();

@@ -85,9 +85,7 @@ fn view_of_empty_stores_writes_nothing_and_stays_empty() {
     assert_empty();
     assert_eq!((db.exists().unwrap(), db.examine().unwrap(), db.tables().unwrap()), (false, None, vec![]));
     assert_eq!(db.catch_up().and_then(|()| db.clean(&name("bank"))).unwrap().rows, 0);
-    for refused in [db.follow(FollowOptions::default()).map(drop), db.feed_report().map(drop)] {
-        assert!(matches!(refused, Err(Error::NoDatabase { .. })), "{refused:?}");
-    }
+    assert!(matches!(db.feed_report(), Err(Error::NoDatabase { .. })));
     assert_untouched(&bank);
 
     let other = bank.open();

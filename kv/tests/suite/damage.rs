@@ -113,11 +113,31 @@ fn history_repairs_the_loss_of_the_last_commit() {
 fn every_damaged_or_missing_file_is_refused_by_name() {
     let mut directory = Directory::with(100);
     directory.commit(2);
-    assert_eq!(
-        damage_each_file(&directory),
-        4,
-        "the mark, the version, and the manifest of the keyspace with its checksum"
-    );
+    assert_eq!(damage_each_file(&directory), 2, "the mark and the version");
+}
+
+/// Whether this file has the list of the store's table files, or the checksum of that list.
+fn is_manifest(path: &Path) -> bool {
+    path.is_file() && path.parent().unwrap().ends_with("keyspaces/1")
+}
+
+#[test]
+fn damaged_or_missing_manifest_costs_no_row() {
+    let damages: [fn(&Path); 3] = [
+        |file| fs::remove_file(file).unwrap(),
+        |file| overwrite(file, 9, b"damage"),
+        |file| fs::write(file, "x").unwrap(),
+    ];
+    for damage in damages {
+        for is_checksum in [false, true] {
+            let directory = Directory::with(20);
+            let files = directory.files().into_keys().filter(|path| is_manifest(path));
+            let chosen = Vec::from_iter(files.filter(|path| path.ends_with("current") == is_checksum));
+            assert!(!chosen.is_empty());
+            chosen.iter().for_each(|file| damage(file));
+            directory.assert_whole();
+        }
+    }
 }
 
 #[test]
@@ -197,7 +217,10 @@ fn damage_each_file(directory: &Directory) -> usize {
     let mut tried = 0;
     for (path, content) in directory.files() {
         let name = path.strip_prefix(&directory.root).unwrap().to_str().unwrap();
-        if !(name.starts_with("store") || ["log", "log/identity"].contains(&name)) || name == "store/lock" {
+        if !(name.starts_with("store") || ["log", "log/identity"].contains(&name))
+            || name == "store/lock"
+            || is_manifest(&path)
+        {
             continue;
         }
         let aside = tempfile::tempdir().unwrap();
@@ -216,8 +239,7 @@ fn damage_each_file(directory: &Directory) -> usize {
         let middle = content.len() / 2;
         overwrite(&path, middle, &[!content[middle]]);
         let (file, offset) = directory.refusal();
-        // A manifest and the checksum in `current` cannot tell which of them is wrong.
-        assert!(file == path || (name.ends_with("current") && file.parent() == path.parent()), "{name}");
+        assert_eq!(file, path);
         assert!((middle.saturating_sub(5_000)..=middle).contains(&(offset.unwrap() as usize)), "{name}: {offset:?}");
         fs::write(&path, &content[..middle]).unwrap();
         assert_eq!(directory.refusal().0, path);

@@ -123,7 +123,13 @@ fn damaged_or_cut_journal_is_refused_with_its_offset() {
     let directory = Directory::with(&journal);
     directory.mark_synced(3);
     let path = directory.journal(0);
-    for offset in 0..journal.len() {
+    // The first record's number has nothing to follow. It only has to be one that the tables lack.
+    let mut lowered = journal.clone();
+    lowered[5..13].fill(0);
+    fs::write(&path, lowered).unwrap();
+    directory.assert_refused("0.jnl is damaged");
+    fs::write(&path, &journal).unwrap();
+    for offset in (0..journal.len()).filter(|offset| !(5..13).contains(offset)) {
         let at_its_record = format!("0.jnl is damaged at byte {}:", offset - offset % record_bytes);
         overwrite(&path, offset, &[journal[offset] ^ 0x40]);
         // A changed sequence number may show only at the next record.

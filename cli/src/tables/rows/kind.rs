@@ -109,3 +109,8 @@ pub fn table_name(name: &str) -> Result<String, String> {
         len => Err(format!("a table name of {len} bytes is over the limit of {TABLE_BYTES_MAX}: use a shorter one")),
     }
 }
+
+/// Checks the name of a table that a command is about.
+pub fn nonempty_name(name: &str) -> Result<String, String> {
+    if name.is_empty() { Err("a table needs a name".to_owned()) } else { table_name(name) }
+}

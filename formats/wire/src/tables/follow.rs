@@ -2,7 +2,7 @@
 
 use super::TableOp;
 use super::filter::{Filter, SELECTORS_MAX};
-use super::requests::Begin;
+use super::operands::Begin;
 use crate::bytes::{Reader, put_blob, put_text, put_varint};
 use crate::error::DecodeError;
 use crate::feed::{put_option, take_option};

@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use super::failure::Failure;
-use super::replies::{put_result, take_all, take_result};
-use super::requests::check_flags;
+use super::operands::check_flags;
+use super::results::{put_result, take_all, take_result};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::frame::Frame;

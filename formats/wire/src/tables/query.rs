@@ -5,7 +5,7 @@ use crate::error::DecodeError;
 use crate::feed::{put_option, take_option};
 use crate::stores::take_bool;
 use crate::tables::ITEMS_MAX;
-use crate::tables::requests::{Keys, Range, SpareKeys};
+use crate::tables::operands::{Keys, Range, SpareKeys};
 
 /// The most parts in a query.
 pub const PARTS_MAX: usize = 256;

@@ -7,6 +7,7 @@ use super::follow::{Follow, FollowAction};
 use super::jobs::FailedPage;
 use super::query::{Part, PartResult};
 use super::requests::{Action, Call, Step};
+use super::results::{put_result, take_all, take_result, take_some};
 use super::writes::{Timings, Write};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
@@ -382,41 +383,4 @@ impl<'a> Commit<'a> {
         let effect = has_effect.then(|| Effect::take(reader)).transpose()?;
         Ok(Commit { position, tx, at_ms, label, writes, effect })
     }
-}
-
-pub(super) fn put_result<T>(body: &mut Vec<u8>, result: &Result<T, Failure>, put: impl FnOnce(&mut Vec<u8>, &T)) {
-    match result {
-        Ok(value) => {
-            body.push(0);
-            put(body, value);
-        }
-        Err(failure) => failure.put(body),
-    }
-}
-
-pub(super) fn take_result<'a, T>(
-    mut reader: Reader<'a>,
-    take: impl FnOnce(&mut Reader<'a>) -> Result<T, DecodeError>,
-) -> Result<Result<T, Failure>, DecodeError> {
-    match reader.u8()? {
-        0 => take(&mut reader).and_then(|value| reader.finish().map(|()| Ok(value))),
-        kind => Failure::take(kind, reader).map(Err),
-    }
-}
-
-pub(super) fn take_all<'a, T>(
-    reader: &mut Reader<'a>,
-    take: impl Fn(&mut Reader<'a>) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    take_some(reader, false, u64::MAX, take)
-}
-
-/// Up to `max` items. Without one that is needed, a client would ask for ever.
-fn take_some<'a, T>(
-    reader: &mut Reader<'a>,
-    needs_one: bool,
-    max: u64,
-    take: impl Fn(&mut Reader<'a>) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    (0..max).map_while(|at| (!reader.is_empty() || needs_one && at == 0).then(|| take(reader))).collect()
 }
