@@ -26,9 +26,10 @@ prepare_build() { # prepare_build COMMIT DIRECTORY
     sed -n '/^seriatim-/d; /^\[profile\.dev\]/,$p' Cargo.toml >>"$2/Cargo.toml"
 }
 
-# Runs Python with the release's client as the module `seriatim`. `processes.py` reads the two variables.
+# Runs Python with the client of the release `client_release`, or else of this one, as the module `seriatim`. `processes.py` reads the
+# two variables.
 python_of() { # python_of COMMIT ARGUMENTS...
-    local client=target/compat/clients/$1
+    local client=target/compat/clients/${client_release:-$1}
     COMPAT_RELEASE=$1 COMPAT_OLD_BIN=$built/$1/seriatim PYTHONPATH=verify/upgrades:verify/kit:$client/clients/python \
         python3 -B "${@:2}"
 }

@@ -30,9 +30,11 @@ wait_for_tests() {
 }
 
 if $with_binary; then verify/upgrades/build.sh; fi
+# Only the newest release's clients have to work, so they read the data of all.
+client_release=$newest
+extract_clients "$newest"
 for release in "${releases[@]}"; do
     [[ $release == "$only"* ]] || continue
-    extract_clients "$release"
     if ((${#chosen[@]} > 0)); then
         start "$release" "${chosen[@]}"
     else
