@@ -154,7 +154,8 @@ impl Replicator {
         if tables.iter().any(|table| table.name() == RECORDS.name()) {
             let keys = Vec::from_iter(tables.iter().map(|table| mark_key(table.name())));
             let marks = self.reader(io, &snapshot).get_many(&RECORDS, &keys, &NO_WRITES).await?;
-            let declared = tables.iter().zip(marks).filter(|(_, mark)| declares_queue(mark.as_ref()));
+            let declared =
+                tables.iter().zip(marks).filter(|(_, mark)| declares_queue(mark.as_ref().map(|it| &it.value)));
             queues.extend(declared.map(|(table, _)| table.name().to_owned()));
         }
         let catalog = Catalog::of(tables, queues, snapshot.csn);
