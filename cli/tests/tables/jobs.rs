@@ -220,6 +220,7 @@ fn export_of_a_queue_with_a_stray_row_can_be_imported() {
     drop(db);
     let run = |words: &str| Ended::after(command(&format!("tables {words}")).current_dir(home.path())).prints(0, "");
     run("export --data shop --to rows.jsonl");
+    run("init --data copy");
     run("import rows.jsonl --data copy");
     assert_eq!(json_lines(&run("export --data copy")).len(), 2);
 }

@@ -14,6 +14,7 @@ use seriatim_kv::{Coordinator, Db, Durability, Error, FjallStore};
 use tempfile::TempDir;
 
 const MARK: &str = "store/synced";
+const CURRENT: &str = "store/keyspaces/1/current";
 
 fn value(seed: u64, bytes: usize) -> Vec<u8> {
     let mut value = vec![0; bytes];
@@ -110,31 +111,50 @@ fn history_repairs_the_loss_of_the_last_commit() {
 }
 
 #[test]
-fn every_damaged_or_missing_file_is_refused_by_name() {
+fn every_missing_file_is_refused_by_name() {
+    const SPARED: [&str; 3] = [MARK, CURRENT, "store/lock"];
     let mut directory = Directory::with(100);
     directory.commit(2);
-    assert_eq!(damage_each_file(&directory), 2, "the mark and the version");
-}
-
-/// Whether this file has the list of the store's table files, or the checksum of that list.
-fn is_manifest(path: &Path) -> bool {
-    path.is_file() && path.parent().unwrap().ends_with("keyspaces/1")
+    let mut tried = 0;
+    for path in directory.files().into_keys() {
+        let name = path.strip_prefix(&directory.root).unwrap().to_str().unwrap();
+        // The store also does without its spare copies, and without a journal that has no record. A spare copy replaces the
+        // list of table files, if it is as new.
+        let is_spared = SPARED.contains(&name) || ["/spare", ".jnl", "/1/v"].iter().any(|part| name.contains(part));
+        if is_spared || !(name.starts_with("store") || ["log", "log/identity"].contains(&name)) {
+            continue;
+        }
+        let aside = tempfile::tempdir().unwrap();
+        fs::rename(&path, aside.path().join("moved")).unwrap();
+        let (file, _) = directory.refusal();
+        assert!(file.starts_with(&path), "{name} is missing: {}", file.display());
+        fs::rename(aside.path().join("moved"), &path).unwrap();
+        tried += 1;
+    }
+    assert!(tried >= 7, "{tried}");
+    for name in SPARED {
+        fs::remove_file(directory.path(name)).unwrap();
+        directory.assert_whole();
+    }
 }
 
 #[test]
-fn damaged_or_missing_manifest_costs_no_row() {
-    let damages: [fn(&Path); 3] = [
-        |file| fs::remove_file(file).unwrap(),
-        |file| overwrite(file, 9, b"damage"),
-        |file| fs::write(file, "x").unwrap(),
-    ];
-    for damage in damages {
-        for is_checksum in [false, true] {
+fn damage_outside_the_table_files_costs_no_row() {
+    // The last start is that of the list of table files, whose name ends with a number.
+    for start in [MARK, CURRENT, "store/version", "store/keyspaces/1/v"] {
+        for is_cut in [false, true] {
             let directory = Directory::with(20);
-            let files = directory.files().into_keys().filter(|path| is_manifest(path));
-            let chosen = Vec::from_iter(files.filter(|path| path.ends_with("current") == is_checksum));
-            assert!(!chosen.is_empty());
-            chosen.iter().for_each(|file| damage(file));
+            let mut files = directory.files();
+            files.retain(|path, _| path.strip_prefix(&directory.root).unwrap().to_str().unwrap().starts_with(start));
+            assert!(!files.is_empty(), "{start}");
+            for (path, content) in files {
+                let content = content.unwrap();
+                let middle = content.len() / 2;
+                match is_cut {
+                    true => fs::write(&path, &content[..middle]).unwrap(),
+                    false => overwrite(&path, middle, &[!content[middle]]),
+                }
+            }
             directory.assert_whole();
         }
     }
@@ -210,45 +230,6 @@ fn repair_beside_writers_restores_values_and_counters() {
     for key in 0..KEYS {
         assert_eq!(view.counter(&counters, &key.to_be_bytes()).unwrap(), if key % 3 == 2 { 5 } else { 6 }, "{key}");
     }
-}
-
-/// Returns the number of files that it has damaged.
-fn damage_each_file(directory: &Directory) -> usize {
-    let mut tried = 0;
-    for (path, content) in directory.files() {
-        let name = path.strip_prefix(&directory.root).unwrap().to_str().unwrap();
-        if !(name.starts_with("store") || ["log", "log/identity"].contains(&name))
-            || name == "store/lock"
-            || is_manifest(&path)
-        {
-            continue;
-        }
-        let aside = tempfile::tempdir().unwrap();
-        // The store does without its mark, and without a journal that has no record.
-        if name != MARK && !name.ends_with(".jnl") {
-            fs::rename(&path, aside.path().join("moved")).unwrap();
-            let (file, _) = directory.refusal();
-            assert!(file.starts_with(&path), "{name} is missing: {}", file.display());
-            fs::rename(aside.path().join("moved"), &path).unwrap();
-        }
-        // A damaged table costs only its rows.
-        let is_refused = name.starts_with("store") && !name.contains("/tables/");
-        let Some(content) = content.filter(|content| is_refused && !content.is_empty()) else {
-            continue;
-        };
-        let middle = content.len() / 2;
-        overwrite(&path, middle, &[!content[middle]]);
-        let (file, offset) = directory.refusal();
-        assert_eq!(file, path);
-        assert!((middle.saturating_sub(5_000)..=middle).contains(&(offset.unwrap() as usize)), "{name}: {offset:?}");
-        fs::write(&path, &content[..middle]).unwrap();
-        assert_eq!(directory.refusal().0, path);
-        fs::write(&path, content).unwrap();
-        tried += 1;
-    }
-    fs::remove_file(directory.path("store/lock")).unwrap();
-    directory.assert_whole();
-    tried
 }
 
 #[test]

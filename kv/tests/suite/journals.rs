@@ -16,6 +16,8 @@ use crate::shared::partitions::create;
 
 /// A sequence number above those that the creation of a store takes.
 const FIRST: u64 = 1_000;
+/// The place of the sequence number in a record.
+const NUMBER: std::ops::Range<usize> = 5..13;
 
 /// A record with one item, which inserts a value or else removes the key. `packed` is the value after LZ4.
 fn record(number: u64, key: &[u8], value: Option<&[u8]>, packed: Option<&[u8]>) -> Vec<u8> {
@@ -69,6 +71,8 @@ impl Directory {
         let mut mark = fs::read(&path).unwrap();
         let (words, checksum) = mark.split_last_chunk_mut::<8>().unwrap();
         words[16..24].copy_from_slice(&(FIRST + u64::from(row) + 1).to_le_bytes());
+        // The journal has lost the records that the tables have, and its first number is no longer 0.
+        words[32..40].copy_from_slice(&1_u64.to_le_bytes());
         *checksum = xxh3_64(words).to_le_bytes();
         fs::write(path, mark).unwrap();
     }
@@ -123,26 +127,35 @@ fn damaged_or_cut_journal_is_refused_with_its_offset() {
     let directory = Directory::with(&journal);
     directory.mark_synced(3);
     let path = directory.journal(0);
-    // The first record's number has nothing to follow. It only has to be one that the tables lack.
-    let mut lowered = journal.clone();
-    lowered[5..13].fill(0);
-    fs::write(&path, lowered).unwrap();
-    directory.assert_refused("0.jnl is damaged");
-    fs::write(&path, &journal).unwrap();
-    for offset in (0..journal.len()).filter(|offset| !(5..13).contains(offset)) {
+    for offset in 0..journal.len() {
         let at_its_record = format!("0.jnl is damaged at byte {}:", offset - offset % record_bytes);
-        overwrite(&path, offset, &[journal[offset] ^ 0x40]);
-        // A changed sequence number may show only at the next record.
-        directory.assert_refused(if (5..13).contains(&(offset % record_bytes)) {
-            "0.jnl is damaged"
-        } else {
-            &at_its_record
-        });
+        if !NUMBER.contains(&(offset % record_bytes)) {
+            overwrite(&path, offset, &[journal[offset] ^ 0x40]);
+            directory.assert_refused(&at_its_record);
+        }
         fs::write(&path, &journal[..offset]).unwrap();
         directory.assert_refused(if offset == 0 { "0.jnl is" } else { &at_its_record });
         fs::write(&path, &journal).unwrap();
     }
     assert_eq!(directory.rows(), [1, 2, 3]);
+}
+
+/// No checksum covers a record's sequence number, and a replay skips a record whose number the tables have.
+#[test]
+fn damaged_sequence_number_is_refused_or_harmless() {
+    let (journal, record_bytes) = ([1, 2, 3].map(put).concat(), put(1).len());
+    for start in [0, 1, 2].map(|index| index * record_bytes + NUMBER.start) {
+        let number = u64::from_le_bytes(*journal[start..].first_chunk().unwrap());
+        for wrong in [0, number - 64, number + 64, number + (1 << 40)] {
+            let directory = Directory::with(&journal);
+            directory.mark_synced(3);
+            overwrite(&directory.journal(0), start, &wrong.to_le_bytes());
+            match directory.open().map(drop) {
+                Ok(()) => assert_eq!(directory.rows(), [1, 2, 3], "{wrong} for {number}"),
+                Err(_) => directory.assert_refused("0.jnl is damaged"),
+            }
+        }
+    }
 }
 
 #[test]
