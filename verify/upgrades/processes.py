@@ -28,7 +28,6 @@ ROOT = HERE.parents[1]
 # Old data beyond the releases' fixtures, and the exports of all old data. `write_migration.py` has written it.
 MIGRATION = HERE / "migration.tar.xz"
 RELEASE = os.environ["COMPAT_RELEASE"]
-NEWEST_RELEASE = (HERE / "releases.txt").read_text().split()[-1]
 # The release's own binary. Only `run.sh --binaries` and `add-release.sh` build it.
 OLD = Path(os.environ["COMPAT_OLD_BIN"])
 NEW = Path(os.environ.get("SERIATIM_BIN", ROOT / "target/debug/seriatim")).resolve()
@@ -291,6 +290,6 @@ class Case(unittest.TestCase):
     """A test with a sandbox of its own."""
 
     def setUp(self) -> None:
-        self.assertIn(NEWEST_RELEASE, seriatim.__file__, "run verify/upgrades/run.sh")
+        self.assertIn("target/compat/clients", seriatim.__file__, "run verify/upgrades/run.sh")
         self.box = Sandbox()
         self.addCleanup(self.box.close)

@@ -30,11 +30,12 @@ wait_for_tests() {
 }
 
 if $with_binary; then verify/upgrades/build.sh; fi
-# Only the newest release's clients have to work, so they read the data of all.
-client_release=$newest
-extract_clients "$newest"
 for release in "${releases[@]}"; do
     [[ $release == "$only"* ]] || continue
+    # The workers of this release get no jobs any more, so the newest client works on its data.
+    if [[ $release == d8ee047* ]]; then client_release=$newest; else client_release=$release; fi
+    if [[ $client_release != "${extracted:-}" ]]; then extract_clients "$client_release"; fi
+    extracted=$client_release
     if ((${#chosen[@]} > 0)); then
         start "$release" "${chosen[@]}"
     else

@@ -17,8 +17,8 @@ use super::{JobKey, Place, Queue, RowPage};
 use crate::error::Error;
 
 const PAGE_ROWS: usize = 1024;
-/// No job was enqueued before 2026.
-const ENQUEUED_MS_MIN: u64 = 1_767_225_600_000;
+/// The start of 2020. No job is that old, even by a clock that was some years behind.
+const ENQUEUED_MS_MIN: u64 = 1_577_836_800_000;
 /// The clock of the client that has chosen an ID may be this far ahead of the sequencer's.
 const CLOCK_LEAD_MS_MAX: u64 = 24 * 3_600_000;
 /// A client's serial number has the time in ms above this many random bits.
