@@ -153,7 +153,7 @@ impl Head {
 
     /// Chooses the first jobs that are ready, and keeps them from other transactions of this server for a while.
     pub fn offer(&mut self, wanted: Wanted) -> Vec<JobKey> {
-        let is_seen = |key: &JobKey| self.entries[key].since <= wanted.snapshot;
+        let is_seen = |key: &JobKey| self.entries[key].since <= wanted.snapshot || self.hooks.forgets_newer_job();
         let suspects = ready(&self.suspects, wanted.now_ms).filter(is_seen).take(wanted.suspects.min(wanted.jobs));
         let mut chosen = Vec::from_iter(suspects);
         let count = wanted.jobs - chosen.len();
@@ -292,6 +292,17 @@ mod tests {
             head.add(key(due_ms, 0), 0, CommitNumber(1));
             assert_eq!(head.offer(wanted(9)), [key(due_ms, 0)]);
         }
+    }
+
+    /// The feed may put a job back between a transaction's offer and its read.
+    #[test]
+    fn absent_job_stays_only_if_it_is_newer_than_the_snapshot() {
+        let mut head = empty_head();
+        for (due_ms, snapshot) in [(1, 4), (2, 5)] {
+            head.add(key(due_ms, 0), 0, CommitNumber(5));
+            head.note_absent(key(due_ms, 0), CommitNumber(snapshot));
+        }
+        assert_eq!(head.offer(wanted(9)), [key(1, 0)]);
     }
 
     #[test]
