@@ -129,9 +129,9 @@ pub struct Host {
 /// The options with which a remote client begins a transaction.
 #[derive(Clone, Debug, Default)]
 pub struct Start {
-    /// The isolation level, as in [`RunOptions`].
+    /// The isolation level, as in [`crate::RunOptions`].
     pub isolation: Isolation,
-    /// The transaction's timeout in milliseconds, as in [`RunOptions`]. `None` means the default.
+    /// The transaction's timeout in milliseconds, as in [`crate::RunOptions`]. `None` means the default.
     pub timeout_ms: Option<u64>,
     /// The name by which operators and conflict errors identify the transaction, as with [`Db::with_label`].
     pub label: Option<Arc<str>>,

@@ -24,7 +24,7 @@ pub use self::generation::split_generation;
 use crate::store::StoreError;
 
 /// The longest key: 16 KiB. Even if escaping doubles it, the row fits the 64 KiB key limit of stores like fjall. Some
-/// stores have a lower [`Store::ROW_BYTES_MAX`](crate::Store::ROW_BYTES_MAX).
+/// stores have a lower limit.
 pub const KEY_BYTES_MAX: usize = 16 << 10;
 /// The longest name of a table: 255 bytes.
 pub const TABLE_BYTES_MAX: usize = 255;
@@ -233,7 +233,7 @@ impl Table {
         self.name().cmp(other.name())
     }
 
-    /// Decodes the key from a row of a [`Store`](crate::Store). Returns `None` if the row does not belong to this
+    /// Decodes the key from a row of a store. Returns `None` if the row does not belong to this
     /// table.
     pub fn key_of(&self, row: &[u8]) -> Option<Vec<u8>> {
         let mut key = Vec::with_capacity(row.len().saturating_sub(self.prefix.len()));
