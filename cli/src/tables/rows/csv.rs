@@ -124,7 +124,7 @@ impl Place {
         format!("line {}, column {}: {why}", self.line, self.column)
     }
 
-    /// Fails if a record with so many bytes can be no row.
+    /// Fails if a record of this length is too long for a row.
     fn check_length(self, bytes: usize) -> Result<(), String> {
         let why = "the line is too long for a row or a header: look for a quote that is not closed";
         if bytes > self.bytes_max { Err(self.failed(why)) } else { Ok(()) }

@@ -25,7 +25,7 @@ pub struct Follow<'a> {
 pub enum FollowAction<'a> {
     /// Starts after this position, unless it is empty.
     Open(&'a str),
-    /// Reads the next commits, and waits for them for so many ms.
+    /// Reads the next commits, and waits up to the given time in ms for them.
     Poll(u64),
     /// Releases the entries up to this position.
     Acknowledge(&'a str),

@@ -212,7 +212,7 @@ impl Address {
     fn refusal(&self, name: Option<&str>) -> String {
         let option =
             name.map_or("an option that may be a part of the password".into(), |name| format!("the option {name:?}"));
-        // Whoever corrects `?db=3` or a misspelt prefix in the address of a running database would open an empty one.
+        // An operator who corrects `?db=3` or a misspelt prefix in a running database's address would open an empty one.
         let is_plain = self.hosts.len() == 1 && self.tls.is_none() && self.service.is_none();
         let warning = ". If a database has already run with this address, the option did not choose the place of its rows, so \
                        just remove it";
