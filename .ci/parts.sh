@@ -339,7 +339,7 @@ bench() {
 # A build of the workspace turns on every feature that one of its crates wants, which hides code that needs one without saying so.
 features() {
     local crate
-    for crate in core wal quorum engine net client stores kv tables load perf database; do
+    for crate in core wal quorum engine net client stores kv backup tables load perf database; do
         cargo check --quiet -p "seriatim-$crate" --no-default-features
     done
     cargo check --quiet -p seriatim-kv --no-default-features --features embedded,fjall

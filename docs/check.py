@@ -55,13 +55,13 @@ MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transpor
     core/types/src/transaction.rs core/types/src/store.rs core/src/limits.rs
     kv/src/error.rs kv/src/error/mismatch.rs
     kv/stores/src/lib.rs kv/stores/src/fjall/error.rs formats/wire/src/members.rs engine/quorum/src/raft/bootstrap.rs engine/quorum/src/raft/persistent_state.rs
-    engine/quorum/src/two_phase.rs kv/src/sequencer.rs wal/src/archive.rs cli/values/src/time_arg.rs
+    engine/quorum/src/two_phase.rs kv/src/sequencer.rs wal/src/archive.rs formats/values/src/time_arg.rs
     formats/tephra/src/snapshot.rs cli/discovery/src/error.rs kv/server/src/server.rs""".split()
 SETTINGS = {"packaging/seriatim.toml": ["config"], "packaging/tables.toml": ["config", "tables"]}
 LOGGING = (
     "cli/src",
     "cli/console/src",
-    "cli/database/src",
+    "cli/table-server/src",
     "cli/generator/src",
     "cli/server/src",
     "net/src",
@@ -69,6 +69,7 @@ LOGGING = (
     "wal/src",
     "engine/quorum/src",
     "cli/discovery/src",
+    "kv/backup/src",
     "kv/server/src",
     "kv/src/hosted",
 )

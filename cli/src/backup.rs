@@ -13,8 +13,8 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use seriatim_backup::paths::{is_embedded_log, log_in, once_created, require_directory};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
-use seriatim_database::directory::{is_embedded_log, log_in, once_created, require_directory};
 use seriatim_kv::is_of_embedded_database;
 use seriatim_net::{Clock, SavedState, SystemClock};
 use seriatim_values::format::utc;

@@ -9,9 +9,10 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use seriatim_backup::paths::check_empty;
 use seriatim_console::output::{Outcome, OutputArgs, escape, print_note};
 use seriatim_console::target::TargetArgs;
-use seriatim_database::directory::{check_empty, open_directory, storage_in, write_directory};
+use seriatim_database::directory::{open_directory, storage_in, write_directory};
 use seriatim_net::{Clock, START_AHEAD_MS_MAX, SavedState, SystemClock};
 use seriatim_server::serve::tephra::check_not_restored;
 use seriatim_tephra::SnapshotFile;

@@ -6,14 +6,15 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
-/// folder, except the table server, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 32] = [
+/// folder, except the table server and its command, and may depend only on earlier ones.
+const CRATES: [(&str, &str); 33] = [
     ("core/types", ""),
     ("core", "types"),
     ("formats/files", ""),
     ("wal", "files"),
     ("formats/wire", "types"),
     ("formats/tephra", "core"),
+    ("formats/values", "core"),
     ("verify/kit", "core wire"),
     ("engine/quorum", "wal"),
     ("client/finding", ""),
@@ -22,6 +23,7 @@ const CRATES: [(&str, &str); 32] = [
     ("client", "types core files finding wire kit"),
     ("kv/stores", "core files wire kit"),
     ("kv", "stores core files wal engine net client wire kit"),
+    ("kv/backup", "core files values wal wire net kv kit"),
     ("kv/migrate", "core files wal engine client wire kv"),
     ("kv/server", "core net client kv wal wire kit"),
     ("perf/load", "core wire net client"),
@@ -34,21 +36,20 @@ const CRATES: [(&str, &str); 32] = [
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery kit"),
     ("cli/generator", "net load console server"),
-    ("cli/values", "core"),
-    ("cli/database", "core files wal quorum wire net client kv tables console server values kit"),
+    ("cli/table-server", "core wal quorum wire net client kv backup tables console server kit"),
     ("examples/redis-store", "client"),
     ("verify/check", "core files wal wire net client kv perf history console kit redis-store"),
     ("perf/workloads", "core net client kv perf console kit check"),
     (
         "cli",
-        "workloads console server generator values database check core files wal quorum wire tephra net client kv migrate perf kit",
+        "workloads console server generator values database check core files wal quorum wire tephra net client kv backup migrate perf kit",
     ),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
 const UNSAFE: [&str; 16] = [
     // An option of the allocator has to be set before `main`.
-    "cli/database/src/allocator.rs",
+    "cli/table-server/src/allocator.rs",
     // A function of glibc that no crate wraps, in the static binary only.
     "cli/src/name_service.rs",
     // A real fork.
@@ -86,7 +87,11 @@ fn root() -> &'static Path {
 }
 
 fn short_name(folder: &str) -> &str {
-    if folder == "kv/server" { "tables" } else { folder.rsplit('/').next().unwrap_or(folder) }
+    match folder {
+        "kv/server" => "tables",
+        "cli/table-server" => "database",
+        _ => folder.rsplit('/').next().unwrap_or(folder),
+    }
 }
 
 /// The folder of the crate with this short name.

@@ -105,7 +105,7 @@ pub use recovered::{BadImage, Cut, Image, Recovered};
 pub use storage::OverlapBug;
 pub use storage::directory::create_directory;
 pub use storage::disk::{DiskOptions, DiskStorage, Engine, SyncMode};
-pub use storage::file_system::NETWORK_MARKER;
+pub use storage::file_system::{NETWORK_MARKER, RESTORED_MARK};
 pub use storage::memory::MemoryStorage;
 #[doc(hidden)]
 pub use storage::origin::is_undeclared_copy;

@@ -25,8 +25,9 @@ use seriatim_files::text::NOT_UTF8;
 
 use crate::serve::ServeArgs;
 use crate::serve::warnings::Ignored;
-use arguments::{expanding_paths, local_path, refuse_key};
+use arguments::{expanding_paths, refuse_key};
 use seriatim_console::small_file;
+use seriatim_files::path::local_path;
 
 /// The flag that names the settings file; it is not a setting itself.
 const FILE_FLAG: &str = "config";

@@ -11,13 +11,14 @@ use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use serde::Serialize;
+use seriatim_backup::paths::check_empty;
 use seriatim_console::output::{Outcome, OutputArgs, escape, parse_id};
 use seriatim_core::{Published, WritePointer};
-use seriatim_database::directory::{check_empty, storage_in, write_directory};
+use seriatim_database::directory::{storage_in, write_directory};
 use seriatim_kv::is_of_embedded_database;
 use seriatim_net::{Clock, SavedState, SystemClock, Until};
-use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_values::time_arg::{TimeArg, TimeArgError};
+use seriatim_wal::RESTORED_MARK;
 use seriatim_wal::{Inspection, LogRange, Lsn, OpenError};
 
 use super::earlier_restores::EarlierRestores;

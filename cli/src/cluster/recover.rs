@@ -38,7 +38,7 @@ struct Report {
 }
 
 pub fn run(args: &RecoverArgs) -> Outcome {
-    let log = seriatim_database::directory::log_in(&args.data);
+    let log = seriatim_backup::paths::log_in(&args.data);
     let storage = DiskStorage::new(&log, DiskOptions::default());
     let mut found = None;
     let recovered = force_new(storage, &Options::default(), |survivor| {

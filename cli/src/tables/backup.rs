@@ -1,6 +1,6 @@
 //! `seriatim tables backup`: copies of the tables and the feed since then, from which any moment can be restored.
 //!
-//! This file has the flags. `cli/database/src/backup.rs` keeps the files of a backup.
+//! This file has the flags. `kv/backup` keeps the files of a backup.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use clap::builder::ArgPredicate;
 use clap::{Arg, Args};
+use seriatim_backup::copying::Interrupted;
+use seriatim_backup::follow::{Follower, LastWriter};
+use seriatim_backup::report::Report;
+use seriatim_backup::retention::Age;
+use seriatim_backup::settings::{LAG_DEFAULT, Settings};
+use seriatim_backup::{Backup, Location, check_location, update};
 use seriatim_console::output::{Outcome, note};
 use seriatim_core::Full;
-use seriatim_database::backup::copying::Interrupted;
-use seriatim_database::backup::follow::{Follower, LastWriter};
-use seriatim_database::backup::report::Report;
-use seriatim_database::backup::retention::Age;
-use seriatim_database::backup::settings::{LAG_DEFAULT, Settings};
-use seriatim_database::backup::{Backup, Location, check_location, update};
 use seriatim_kv::Db;
 
 use super::holder::DeadlineArgs;
@@ -106,7 +106,7 @@ pub fn run(args: &BackupArgs) -> Outcome {
         wants_copy: args.new_copy,
     };
     if args.dry_run {
-        return common.output.finish(&update::plan(&db, &settings)?, Report::write);
+        return common.output.finish(&update::plan(&db, &settings, &mut Progress::new())?, Report::write);
     }
     let stop = stop_on_signals()?;
     let is_stopping = || stop.load(Ordering::SeqCst);

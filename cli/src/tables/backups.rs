@@ -5,10 +5,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use seriatim_backup::catalog::{Cause, Damage, Stretch};
+use seriatim_backup::ranges::{Range, ranges_of};
+use seriatim_backup::{Backup, Damaged, Location};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
-use seriatim_database::backup::catalog::{Cause, Damage, Stretch};
-use seriatim_database::backup::ranges::{Range, ranges_of};
-use seriatim_database::backup::{Backup, Damaged, Location};
+use seriatim_database::progress::Progress;
 use seriatim_values::format::{size, utc};
 
 #[derive(Args)]
@@ -60,13 +61,14 @@ struct ListedCopy {
 
 /// Runs the command.
 pub fn run(args: &BackupsArgs) -> Outcome {
-    let (backup, damage) = match Backup::open(&args.location).and_then(|backup| backup.inspect(args.verify)) {
-        Err(error) if error.is::<Damaged>() => {
-            print_error(&*error);
-            return Ok(ExitCode::from(EXIT_FAILED));
-        }
-        inspected => inspected?,
-    };
+    let (backup, damage) =
+        match Backup::open(&args.location).and_then(|backup| backup.inspect(args.verify, &mut Progress::new())) {
+            Err(error) if error.is::<Damaged>() => {
+                print_error(&*error);
+                return Ok(ExitCode::from(EXIT_FAILED));
+            }
+            inspected => inspected?,
+        };
     let catalog = backup.catalog();
     let mut report = Report {
         database_id: format!("{:016x}", backup.database()),

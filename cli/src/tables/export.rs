@@ -15,10 +15,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use seriatim_backup::lead::Lead;
+use seriatim_backup::{Backup, Location, Moment};
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, note, restrict_output_file};
 use seriatim_core::text::quote;
-use seriatim_database::backup::{Backup, Location, Moment};
-use seriatim_database::lead::{ClockArgs, Lead};
+use seriatim_database::clock::ClockArgs;
 use seriatim_database::progress::{self, Progress};
 use seriatim_database::stores::{DatabaseArgs, Reading, fail_on_mismatch, require_database};
 use seriatim_kv::transfer::{self, Keys};
@@ -107,7 +108,7 @@ fn export(args: &ExportArgs) -> Outcome {
     let to = to.map(destination).transpose()?;
     let selection = args.keys.in_tables(&args.tables);
     let unpack = |backup: &Location| {
-        let mut source = Backup::open(backup)?.at(&args.at.unwrap_or_default())?;
+        let mut source = Backup::open(backup)?.at(&args.at.unwrap_or_default(), &mut Progress::new())?;
         Unpacked::from_backup(&mut source, &selection, args.temp_dir.as_deref())
     };
     let unpacked = args.backup.as_ref().map(unpack).transpose()?;

@@ -17,9 +17,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
+use seriatim_backup::paths::resolved;
+use seriatim_backup::{CopyWriter, Location, check_location};
 use seriatim_console::output::{Outcome, OutputArgs};
-use seriatim_database::backup::{CopyWriter, Location, check_location};
-use seriatim_database::directory::{resolved, temp_dir_or_default};
+use seriatim_database::directory::temp_dir_or_default;
 use seriatim_database::progress::Progress;
 use seriatim_database::rebuild::inner_error;
 use seriatim_database::stores::{DatabaseArgs, DurabilityArgs, History, Place, Stores, open_halves};

@@ -29,12 +29,13 @@ use std::time::Instant;
 
 use clap::Args;
 use serde::Serialize;
+use seriatim_backup::lead::Lead;
+use seriatim_backup::{Backup, Location, Moment, Source, bring_up_to_date};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
 use seriatim_core::WritePointer;
 use seriatim_core::text::quote;
-use seriatim_database::backup::{Backup, Location, Moment, Source, bring_up_to_date};
+use seriatim_database::clock::{ClockArgs, MeasuredLead};
 use seriatim_database::directory::temp_dir_or_default;
-use seriatim_database::lead::{ClockArgs, Lead, MeasuredLead};
 use seriatim_database::progress::Progress;
 use seriatim_database::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch, require_database};
 use seriatim_kv::transfer::{self, Selection};
@@ -259,9 +260,9 @@ fn moment_of(args: &PutBackArgs, location: &Location, db: &Db) -> Result<Source,
     }
     if is_of_db && backup.ends_before(&args.at) {
         bring_up_to_date(db, location)?;
-        return Backup::open(location)?.at(&args.at);
+        return Backup::open(location)?.at(&args.at, &mut Progress::new());
     }
-    backup.at(&args.at)
+    backup.at(&args.at, &mut Progress::new())
 }
 
 /// Reads the selected rows of the moment.

@@ -16,8 +16,8 @@ use std::thread;
 use std::time::Instant;
 
 use clap::{Args, value_parser};
+use seriatim_backup::{Damaged, Location, Source};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
-use seriatim_database::backup::{Damaged, Location, Source};
 use seriatim_database::progress::Progress;
 use seriatim_database::rebuild::{inner_error, open_backup, refuse_if_outrun, warn_of_namesakes};
 use seriatim_database::running::advise_if_locked;

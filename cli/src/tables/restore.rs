@@ -23,9 +23,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use seriatim_backup::files;
+use seriatim_backup::{Backup, Location, Moment};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
-use seriatim_database::backup::{Backup, Location, Moment};
-use seriatim_database::files;
+use seriatim_database::progress::Progress;
 use seriatim_database::stores::{DurabilityArgs, Stores};
 use seriatim_kv::backup::BackupSource;
 use seriatim_migrate::OlderBackup;
@@ -120,7 +121,7 @@ fn restore(args: &RestoreArgs) -> Outcome {
         return Err("the backup has only one database: leave out --database".into());
     }
     target.iter().try_for_each(Target::check)?;
-    let mut source = backup.at(&args.at.unwrap_or_default())?;
+    let mut source = backup.at(&args.at.unwrap_or_default(), &mut Progress::new())?;
     let feed = if args.replace { source.feed()? } else { source.feed()?.for_copy() };
     let original = Original {
         database: backup.owner().database,

@@ -11,11 +11,11 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;
+use seriatim_backup::lead::Lead;
+use seriatim_backup::{CopyWriter, Location};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPosition, Timeline};
-use seriatim_database::backup::{CopyWriter, Location};
-use seriatim_database::lead::Lead;
 use seriatim_database::progress::Progress;
 use seriatim_database::stores::{DurabilityArgs, Place, Stores};
 use seriatim_kv::backup::Extent;

@@ -18,10 +18,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
+use seriatim_backup::paths::check_empty_except;
 use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_console::small_file;
 use seriatim_console::token::random_token;
-use seriatim_database::directory::check_empty_except;
 use seriatim_database::serve::MemberList;
 use seriatim_database::stores::{Stores, StoresArgs};
 use seriatim_net::Tokens;

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
+use seriatim_backup::paths::log_in;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
-use seriatim_database::directory::{log_in, open_directory, storage_in};
+use seriatim_database::directory::{open_directory, storage_in};
 use seriatim_net::{LogEnd, Options, StartError, accept_loss};
 
 use crate::backup::is_archive;

@@ -1,4 +1,4 @@
-//! A database as the commands open it, back it up and serve it: all of `seriatim tables serve`, and the parts of that
+//! A database as the commands open it and serve it: all of `seriatim tables serve`, and the parts of that
 //! command which the other `tables` commands share.
 //!
 //! It is a crate of its own so that a table server can be built without the importer, the checks and `top`.
@@ -10,10 +10,8 @@
 
 #[allow(unsafe_code)]
 mod allocator;
-pub mod backup;
+pub mod clock;
 pub mod directory;
-pub mod files;
-pub mod lead;
 pub mod progress;
 pub mod rebuild;
 pub mod running;

@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use seriatim_console::output::{escape, write_stderr};
+use seriatim_backup::Observer;
+use seriatim_console::output::{escape, note, write_stderr};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -46,6 +47,29 @@ impl Progress {
             self.is_drawn = true;
         }
     }
+
+    fn erase(&mut self) {
+        if std::mem::take(&mut self.is_drawn) {
+            write_stderr("\r\x1b[K");
+        }
+    }
+}
+
+impl Observer for Progress {
+    fn rows(&mut self, step: &str, rows: u64, share: Option<(u64, u64)>) {
+        self.bar(step, rows, || share);
+    }
+
+    fn commits(&mut self, step: &str, commit: u64, last: u64) {
+        if self.is_due() {
+            self.draw(&format!("{step}: at commit {commit} of {last}"));
+        }
+    }
+
+    fn note(&mut self, text: &str) {
+        self.erase();
+        note!("seriatim: {text}");
+    }
 }
 
 /// The line of [`Progress::bar`].
@@ -57,8 +81,6 @@ pub fn bar(step: &str, rows: u64, share: Option<(u64, u64)>) -> String {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.is_drawn {
-            write_stderr("\r\x1b[K");
-        }
+        self.erase();
     }
 }

@@ -8,7 +8,8 @@ use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::rebuild::{self, Namesakes, Outcome, RebuildError, Rebuilt};
 
-use crate::backup::{Backup, Location, Moment, Source};
+use crate::progress::Progress;
+use seriatim_backup::{Backup, Location, Moment, Source};
 
 /// Warns if `db` may have been created by mistake, in empty stores that were meant for another database. That is no
 /// reason to refuse: the databases of one sequencer may well give their stores the same names.
@@ -29,7 +30,7 @@ pub fn warn_of_namesakes(db: &Db) {
 
 /// A backup up to its newest moment.
 pub fn open_backup(location: &Location) -> Result<Source, Box<dyn Error>> {
-    Backup::open(location)?.at(&Moment::default())
+    Backup::open(location)?.at(&Moment::default(), &mut Progress::new())
 }
 
 /// Fails if damaged rows have stayed unrepaired only because `source` is no longer the end of its backup. Without a history,

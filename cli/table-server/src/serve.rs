@@ -16,6 +16,7 @@
 //! | `serve/started.rs` | the start message |
 //! | `serve/temporary.rs` | the throw-away server of `--temporary` |
 
+mod backup;
 mod built_in;
 mod database;
 mod flags;

@@ -24,7 +24,7 @@ use seriatim_net::{Embedded, Options};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::running;
-use crate::directory::{check_empty_except, refuse_unfinished_restore};
+use seriatim_backup::paths::{check_empty_except, refuse_unfinished_restore};
 
 /// Exit code of work that a signal ended.
 pub const EXIT_INTERRUPTED: u8 = 130;

@@ -75,9 +75,9 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/src/tables/restore/unpacked.rs", "", These(&["tables export", "tables put-back"])),
     ("cli/src/tables/rows", "", These(&["tables import"])),
     // These are added to the commands that the start message suggests.
-    ("cli/database/src/serve/started.rs", " FILE", These(&["tables put", "tables scan", "tables ls"])),
-    ("cli/database/src/stores.rs", "--store:", WithFlag("store", &[])),
-    ("cli/database/src/stores.rs", "", WithFlag("stores", &["tables restore"])),
+    ("cli/table-server/src/serve/started.rs", " FILE", These(&["tables put", "tables scan", "tables ls"])),
+    ("cli/table-server/src/stores.rs", "--store:", WithFlag("store", &[])),
+    ("cli/table-server/src/stores.rs", "", WithFlag("stores", &["tables restore"])),
 ];
 
 pub fn printers_of(Literal { file, text }: &Literal, help: &Help) -> Printers {
@@ -100,7 +100,8 @@ pub fn printers_of(Literal { file, text }: &Literal, help: &Help) -> Printers {
 /// The command that a file, or its nearest folder, is named after.
 fn command_of(file: &str, help: &Help) -> Option<String> {
     let path = file.replace("verify/check/src/", "cli/src/check/");
-    let path = path.replace("cli/database/src/", "cli/src/tables/");
+    let path = path.replace("cli/table-server/src/", "cli/src/tables/");
+    let path = path.replace("kv/backup/src/", "cli/src/tables/backup/");
     let path = path.replace("cli/generator/src/", "cli/src/bench/");
     let words: Vec<&str> = path.strip_prefix("cli/src/")?.trim_end_matches(".rs").split('/').collect();
     (1..=words.len()).rev().map(|count| words[..count].join(" ")).find(|command| help.has_command(command))

@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use seriatim_database::backup::Location;
+use seriatim_backup::Location;
 use seriatim_database::rebuild::{open_backup, refuse_if_outrun};
 use seriatim_kit::wait_until;
 use seriatim_kv::Db;

@@ -16,19 +16,19 @@ use seriatim_kv::Db;
 use seriatim_kv::backup::{Tap, database_id};
 use seriatim_kv::replication::Pieces;
 
-use super::catalog::{Blocks, Cause, Stretch};
-use super::head::Head;
-use super::health::Health;
-use super::holders::Holders;
-use super::location::{Location, LocationError};
-use super::names::{FileName, StepId};
-use super::ownership;
-use super::retention::{self, Reason};
-use super::settings::Settings;
-use super::sweep::Sweeper;
-use super::writer::Writer;
+use crate::catalog::{Blocks, Cause, Stretch};
+use crate::head::Head;
+use crate::health::Health;
+use crate::holders::Holders;
 use crate::lead::Lead;
-use crate::progress::Progress;
+use crate::location::{Location, LocationError};
+use crate::names::{FileName, StepId};
+use crate::observer::{Observer, Unwatched};
+use crate::ownership;
+use crate::retention::{self, Reason};
+use crate::settings::Settings;
+use crate::sweep::Sweeper;
+use crate::writer::Writer;
 
 /// A long round makes a step at least this often, which shows other writers that this one is alive.
 const STEP_EVERY: Duration = Duration::from_secs(1);
@@ -299,14 +299,14 @@ impl Appender {
 
     /// Makes one round. Returns why the feed cannot continue the backup, if it cannot.
     pub fn catch_up(&mut self, is_stopping: IsStopping<'_>) -> Result<Option<Reason>, Box<dyn Error>> {
-        self.catch_up_showing(is_stopping, None)
+        self.catch_up_showing(is_stopping, &mut Unwatched)
     }
 
-    /// As [`Appender::catch_up`], with a progress line.
+    /// As [`Appender::catch_up`], and tells an observer how far it is.
     pub fn catch_up_showing(
         &mut self,
         is_stopping: IsStopping<'_>,
-        mut progress: Option<&mut Progress>,
+        observer: &mut dyn Observer,
     ) -> Result<Option<Reason>, Box<dyn Error>> {
         let Some(mut position) = self.end() else { return Ok(Some(Reason::First)) };
         let began = Instant::now();
@@ -322,7 +322,7 @@ impl Appender {
         }
         if !is_lead_due && self.lead_measured_at.is_none() {
             // The clock has jumped. With the lead from before the jump, a restore would make values expire early.
-            return self.catch_up_showing(is_stopping, progress);
+            return self.catch_up_showing(is_stopping, observer);
         }
         let date_lead = Lead::over_this_machine(now_ms);
         let goal = self.tap.end()?;
@@ -357,9 +357,7 @@ impl Appender {
             if position.csn < goal.csn && (self.writer.is_full() || saved_at.elapsed() >= STEP_EVERY) {
                 self.save_and_report()?;
                 saved_at = Instant::now();
-                if let Some(progress) = &mut progress {
-                    progress.draw(&format!("appending the feed: at commit {} of {}", position.csn.0, goal.csn.0));
-                }
+                observer.commits("appending the feed", position.csn.0, goal.csn.0);
             }
         }
         if position.csn < goal.csn {

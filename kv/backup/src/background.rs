@@ -4,6 +4,7 @@
 //! stopped before the database closes.
 
 use std::error::Error;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
@@ -11,19 +12,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use clap::Args;
-use seriatim_console::output::chain;
+use seriatim_core::text::with_causes;
 use seriatim_kv::Db;
-use seriatim_tables::BackupState;
+use seriatim_kv::backup::BackupState;
 
-use super::follow::Follower;
-use super::head::Head;
-use super::health::Health;
-use super::location::{Location, LocationError};
-use super::retention::Age;
-use super::settings::{LAG_DEFAULT, Settings};
-use super::writer::{check_location, inside_data_directory};
-use crate::directory::resolved;
+use crate::follow::Follower;
+use crate::head::Head;
+use crate::health::Health;
+use crate::location::{Location, LocationError};
+use crate::paths::resolved;
+use crate::settings::Settings;
+use crate::writer::{check_location, inside_data_directory};
 
 /// How long a start waits for the directory of a backup, before it goes on without having checked the directory.
 const CHECK_WITHIN: Duration = Duration::from_secs(2);
@@ -34,20 +33,6 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// How long a stop waits for the thread. Only a disk, a store or a sequencer that hangs takes that long, and the
 /// server has just 8 s for its whole stop.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
-
-/// The flags of `tables serve` for its backup.
-#[derive(Args)]
-pub struct BackgroundArgs {
-    /// Keep a backup in this directory, or at s3://BUCKET/PATH, from which any moment can be restored
-    #[arg(long, value_name = "BACKUP")]
-    backup_to: Option<Location>,
-    /// How long the moments of that backup stay restorable, such as 7d or 12h
-    #[arg(long, value_name = "AGE", default_value = "7d")]
-    backup_keep: Age,
-    /// The time within which each commit is to be in that backup, such as 2s or 1m. A longer time saves requests
-    #[arg(long, value_name = "TIME", default_value = LAG_DEFAULT)]
-    backup_lag: Age,
-}
 
 /// The thread. Dropping the value appends the last commits, and waits until the thread has ended.
 pub struct Background {
@@ -70,85 +55,78 @@ fn look_within<T: Send + 'static>(
     answered.recv_timeout(limit).ok()
 }
 
-impl BackgroundArgs {
-    pub fn location(&self) -> Option<&Location> {
-        self.backup_to.as_ref()
+/// Refuses a file, a directory with other files, and one inside `data`. A directory that cannot be read may be on a
+/// disk that comes back, and does not keep the server from starting. Neither does any trouble with a bucket.
+pub fn check_at_start(location: &Location, data: &Path) -> Result<(), Box<dyn Error>> {
+    if location.is_bucket() {
+        return Ok(());
     }
-
-    /// Refuses a file, a directory with other files, and one inside `data`. A directory that cannot be read may be on a
-    /// disk that comes back, and does not keep the server from starting. Neither does any trouble with a bucket.
-    pub fn check(&self, data: &Path) -> Result<(), Box<dyn Error>> {
-        let Some(location @ Location::Directory(_)) = &self.backup_to else { return Ok(()) };
-        // The data directory may not exist yet, and `check_location` then cannot recognise it.
-        let data = resolved(data);
-        let find_mistake = move |location: &Location| match check_location(location) {
-            _ if location.directory().is_some_and(|path| resolved(path).starts_with(&data)) => {
-                Some(inside_data_directory(location, &data))
-            }
-            _ if location.directory().is_some_and(|path| path.is_file()) => {
-                Some(format!("{location} is a file: name a directory"))
-            }
-            Err(error) if !error.is::<LocationError>() => Some(error.to_string()),
-            _ => None,
-        };
-        match look_within(location, CHECK_WITHIN, find_mistake) {
-            Some(Some(mistake)) => return Err(format!("backup-to: {mistake}").into()),
-            Some(None) => {}
-            None => tracing::warn!("backup-to: {location} does not answer: check its mount; the start goes on"),
+    // The data directory may not exist yet, and `check_location` then cannot recognise it.
+    let data = resolved(data);
+    let find_mistake = move |location: &Location| match check_location(location) {
+        _ if location.directory().is_some_and(|path| resolved(path).starts_with(&data)) => {
+            Some(inside_data_directory(location, &data))
         }
-        Ok(())
-    }
-
-    /// Fails if a new database would stand beside the backup of an earlier one. The server's disk is then probably lost
-    /// or not mounted, and applications would take the empty tables for the truth.
-    pub fn check_new_database(&self) -> Result<(), String> {
-        let Some(location) = &self.backup_to else { return Ok(()) };
-        // Whether the backup can be restored, if there is one.
-        let has_backup = |location: &Location| {
-            let head = Head::load(location).map_err(|error| chain(&*error))?;
-            let begun = head.map(|head| head.catalog).filter(|catalog| !catalog.stretches.is_empty());
-            Ok(begun.map(|catalog| catalog.restorable().next().is_some()))
-        };
-        let no_answer = || Err(format!("it has not answered in {} s", LOOK_WITHIN.as_secs()));
-        match look_within(location, LOOK_WITHIN, has_backup).unwrap_or_else(no_answer) {
-            Ok(None) => Ok(()),
-            Ok(Some(false)) => Err(format!(
-                "there is no database to serve, but one has begun a backup in {location}: check that the disk of the \
-                 data directory is mounted. To begin an empty database, give backup-to another place"
-            )),
-            Ok(Some(true)) => Err(format!(
-                "there is no database to serve, but {location} has the backup of one: check that the disk of the data \
-                 directory is mounted. If the database is lost, bring it back with `seriatim tables restore {location} \
-                 --to DIR --replace`, and if only its stores are lost, with `seriatim tables rebuild`. To begin an \
-                 empty database, give backup-to another place"
-            )),
-            Err(why) => Err(format!(
-                "there is no database to serve, and {location} may have the backup of one, but cannot be read: {why}. \
-                 Mend that, or start once without backup-to to begin an empty database"
-            )),
+        _ if location.directory().is_some_and(|path| path.is_file()) => {
+            Some(format!("{location} is a file: name a directory"))
         }
+        Err(error) if !error.is::<LocationError>() => Some(error.to_string()),
+        _ => None,
+    };
+    match look_within(location, CHECK_WITHIN, find_mistake) {
+        Some(Some(mistake)) => return Err(format!("backup-to: {mistake}").into()),
+        Some(None) => {}
+        None => tracing::warn!("backup-to: {location} does not answer: check its mount; the start goes on"),
     }
+    Ok(())
+}
 
-    /// Starts the thread, if the flags ask for a backup.
-    pub fn start(&self, db: &Db) -> Result<Option<Background>, Box<dyn Error>> {
-        let Some(location) = self.backup_to.clone() else { return Ok(None) };
-        let (keep, lag_max) = (Some(self.backup_keep), self.backup_lag.duration());
-        let follower = Follower::new(db.clone(), Settings { keep, lag_max, ..Settings::of(&location) }, None);
+/// Fails if a new database would stand beside the backup of an earlier one. The server's disk is then probably lost
+/// or not mounted, and applications would take the empty tables for the truth.
+pub fn check_new_database(location: &Location) -> Result<(), String> {
+    // Whether the backup can be restored, if there is one.
+    let has_backup = |location: &Location| {
+        let head = Head::load(location).map_err(|error| with_causes(&*error))?;
+        let begun = head.map(|head| head.catalog).filter(|catalog| !catalog.stretches.is_empty());
+        Ok(begun.map(|catalog| catalog.restorable().next().is_some()))
+    };
+    let no_answer = || Err(format!("it has not answered in {} s", LOOK_WITHIN.as_secs()));
+    match look_within(location, LOOK_WITHIN, has_backup).unwrap_or_else(no_answer) {
+        Ok(None) => Ok(()),
+        Ok(Some(false)) => Err(format!(
+            "there is no database to serve, but one has begun a backup in {location}: check that the disk of the \
+             data directory is mounted. To begin an empty database, give backup-to another place"
+        )),
+        Ok(Some(true)) => Err(format!(
+            "there is no database to serve, but {location} has the backup of one: check that the disk of the data \
+             directory is mounted. If the database is lost, bring it back with `seriatim tables restore {location} \
+             --to DIR --replace`, and if only its stores are lost, with `seriatim tables rebuild`. To begin an \
+             empty database, give backup-to another place"
+        )),
+        Err(why) => Err(format!(
+            "there is no database to serve, and {location} may have the backup of one, but cannot be read: {why}. \
+             Mend that, or start once without backup-to to begin an empty database"
+        )),
+    }
+}
+
+impl Background {
+    pub fn start(db: &Db, settings: Settings) -> io::Result<Background> {
+        let location = settings.location.clone();
+        let follower = Follower::new(db.clone(), settings, None);
         let health = follower.health();
         let stop = Arc::new(AtomicBool::new(false));
         let stop_seen = Arc::clone(&stop);
         let (is_running, running) = mpsc::channel();
         let thread = thread::Builder::new().name("seriatim-backup".into()).spawn(move || {
             if let Err(error) = follower.run(&|| stop_seen.load(Ordering::SeqCst)) {
-                tracing::warn!("the backup could not be completed before the stop: {}", chain(&*error));
+                tracing::warn!("the backup could not be completed before the stop: {}", with_causes(&*error));
             }
             drop(is_running);
         })?;
-        Ok(Some(Background { stop, thread: Some(thread), running, location, health }))
+        Ok(Background { stop, thread: Some(thread), running, location, health })
     }
-}
 
-impl Background {
     /// A function for the server's monitoring, which also logs what the backup's thread cannot: that the thread hangs.
     pub fn watcher(&self) -> impl Fn() -> BackupState + Send + Sync + 'static {
         let (location, health) = (self.location.clone(), Arc::clone(&self.health));

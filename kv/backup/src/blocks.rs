@@ -20,12 +20,12 @@ use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_kv::backup::EachRow;
 use seriatim_kv::{BoxError, Version};
 
-use super::catalog::{Blocks, Stored, decode_line};
-use super::head::Header;
-use super::holders::Holders;
-use super::location::{Location, Names};
-use super::names::{FileName, Term};
+use crate::catalog::{Blocks, Stored, decode_line};
 use crate::files;
+use crate::head::Header;
+use crate::holders::Holders;
+use crate::location::{Location, Names};
+use crate::names::{FileName, Term};
 
 const HEADER_BYTES: usize = 12;
 /// A block takes no further record once it has this size: 256 KiB.

@@ -11,10 +11,10 @@ use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_wire::SequencerId;
 
-use super::holders::Holders;
-use super::names::{FileName, StepId, Term};
-use super::pauses::Pauses;
+use crate::holders::Holders;
 use crate::lead::Leads;
+use crate::names::{FileName, StepId, Term};
+use crate::pauses::Pauses;
 
 /// `seriatim-migrate` reads format 1.
 pub const FORMAT: u64 = 4;

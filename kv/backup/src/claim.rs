@@ -38,8 +38,8 @@ use std::time::{Duration, Instant};
 
 use seriatim_kv::backup::Tap;
 
-use super::location::{Location, LocationError, Names};
-use super::names::{CLAIM_PREFIX, FileName, Term};
+use crate::location::{Location, LocationError, Names};
+use crate::names::{CLAIM_PREFIX, FileName, Term};
 
 /// The name of the count of terms. All backups of a database share it, since a needless list of the claims is cheap.
 const COUNT: &str = "terms";

@@ -10,13 +10,13 @@ use seriatim_kv::backup::Extent;
 use seriatim_net::{Clock, SystemClock};
 use seriatim_wire::SequencerId;
 
-use super::blocks::BlockWriter;
-use super::catalog::{Blocks, Catalog, Cause, CopyFile, Origin, Point, Stored, Stretch};
-use super::claim::Locked;
-use super::head::Head;
-use super::location::{Location, LocationError};
-use super::sweep::Sweeper;
-use super::writer::Writer;
+use crate::blocks::BlockWriter;
+use crate::catalog::{Blocks, Catalog, Cause, CopyFile, Origin, Point, Stored, Stretch};
+use crate::claim::Locked;
+use crate::head::Head;
+use crate::location::{Location, LocationError};
+use crate::sweep::Sweeper;
+use crate::writer::Writer;
 
 /// The files of a copy that is under way.
 pub struct CopyFiles {

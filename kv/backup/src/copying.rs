@@ -17,14 +17,14 @@ use seriatim_core::feed::{FeedError, FeedPosition};
 use seriatim_kv::Db;
 use seriatim_kv::backup::{Copier, database_id};
 
-use super::appender::{Appender, IsStopping};
-use super::catalog::{Cause, CopyFile, Origin, Point, Stretch};
-use super::copy_files::CopyFiles;
-use super::holders::Holders;
-use super::ownership::another_database;
-use super::requests::Request;
-use super::retention::Reason;
-use crate::progress::Progress;
+use crate::appender::{Appender, IsStopping};
+use crate::catalog::{Cause, CopyFile, Origin, Point, Stretch};
+use crate::copy_files::CopyFiles;
+use crate::holders::Holders;
+use crate::observer::Observer;
+use crate::ownership::another_database;
+use crate::requests::Request;
+use crate::retention::Reason;
 
 /// While others commit, the copy pauses for this many times as long as it has worked.
 const PAUSE_PER_WORK: u32 = 3;
@@ -62,7 +62,7 @@ struct Rounds {
 pub struct Copying<'a> {
     pub db: &'a Db,
     pub is_stopping: IsStopping<'a>,
-    pub progress: Option<&'a mut Progress>,
+    pub observer: &'a mut dyn Observer,
 }
 
 impl Copying<'_> {
@@ -124,10 +124,8 @@ impl Copying<'_> {
             for copied in page {
                 files.put_row(&copied.row, &copied.version)?;
             }
-            if let Some(progress) = &mut self.progress {
-                let rows = files.rows();
-                progress.bar("copying the tables", rows, || expected_rows.map(|all| (rows, all)));
-            }
+            let rows = files.rows();
+            self.observer.rows("copying the tables", rows, expected_rows.map(|all| (rows, all)));
             if rounds.others_commit && working_since.elapsed() >= WORK_MIN {
                 let until_round = rounds.due_at.saturating_duration_since(Instant::now());
                 thread::sleep(PAUSE_MAX.min(PAUSE_PER_WORK * working_since.elapsed()).min(until_round));

@@ -8,20 +8,21 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_console::output::chain;
+use seriatim_core::text::with_causes;
 use seriatim_kv::Db;
 use seriatim_kv::backup::{Tap, database_id};
 use seriatim_values::format::size;
 
-use super::appender::{Appender, Claimant, IsStopping, Opened, identify};
-use super::claim::Locked;
-use super::copying::{Copying, Interrupted};
-use super::health::Health;
-use super::maintenance::Maintenance;
-use super::requests::Request;
-use super::retention::Reason;
-use super::settings::Settings;
-use super::standby::Standby;
+use crate::appender::{Appender, Claimant, IsStopping, Opened, identify};
+use crate::claim::Locked;
+use crate::copying::{Copying, Interrupted};
+use crate::health::Health;
+use crate::maintenance::Maintenance;
+use crate::observer::Unwatched;
+use crate::requests::Request;
+use crate::retention::Reason;
+use crate::settings::Settings;
+use crate::standby::Standby;
 
 /// The longest time between two looks at the sequencer.
 const TURN_EVERY_MAX: Duration = Duration::from_secs(1);
@@ -235,7 +236,7 @@ impl Follower {
             return;
         }
         failures.has_warned = true;
-        let (location, why) = (&self.settings.location, chain(error));
+        let (location, why) = (&self.settings.location, with_causes(error));
         match is_append_failing {
             true => tracing::warn!("the backup in {location} is falling behind, and is tried again: {why}"),
             false => tracing::warn!("the backup in {location} needs a new copy, which is tried again: {why}"),
@@ -308,7 +309,7 @@ impl Follower {
                 Err(error) if error.is::<Locked>() => return Err(error),
                 // The rounds and the copies go on, and a new copy may get past the file that fails.
                 Err(error) if self.failures.is_warning_due(false) => {
-                    let (location, why) = (&self.settings.location, chain(&*error));
+                    let (location, why) = (&self.settings.location, with_causes(&*error));
                     tracing::warn!(
                         "a file of the backup in {location} cannot be checked or removed: {why}; check its rights"
                     );
@@ -322,7 +323,7 @@ impl Follower {
     fn copy(&mut self, reason: Reason, is_stopping: IsStopping<'_>) -> Result<(), Box<dyn Error>> {
         let began = Instant::now();
         let Role::Writer(appender) = &mut self.role else { return Ok(()) };
-        let taken = Copying { db: &self.db, is_stopping, progress: None }.take(appender, reason);
+        let taken = Copying { db: &self.db, is_stopping, observer: &mut Unwatched }.take(appender, reason);
         self.failures.is_copy_failing = taken.is_err();
         let copied = taken.inspect_err(|_| {
             self.copy_from = Instant::now() + self.copy_pause.max(began.elapsed());

@@ -12,15 +12,15 @@ use std::error::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::catalog::{Catalog, EntriesFile, FORMAT, Point, Stored, decode_line};
-use super::claim;
-use super::holders::Holders;
-use super::location::{Location, Names};
-use super::names::{
+use crate::catalog::{Catalog, EntriesFile, FORMAT, Point, Stored, decode_line};
+use crate::claim;
+use crate::holders::Holders;
+use crate::lead::Leads;
+use crate::location::{Location, Names};
+use crate::names::{
     CATALOG_PREFIX, CatalogId, END_PREFIX, ENTRIES_PREFIX, FORMAT_FILE, FileName, OLD_SPARE_CATALOG, StepId, Term,
 };
-use super::pauses::Pauses;
-use crate::lead::Leads;
+use crate::pauses::Pauses;
 
 /// No header is longer, even with the longest names of all holders: 256 KiB.
 const HEADER_BYTES_MAX: usize = 256 << 10;

@@ -6,7 +6,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use seriatim_tables::BackupState;
+use seriatim_kv::backup::BackupState;
 
 /// By how much a backup may exceed its lag before that is an alarm. An election or a few retries take less.
 const LATE_AFTER: Duration = Duration::from_secs(10);

@@ -3,62 +3,13 @@
 //! Keys expire by write pointers. After a run whose clock was ahead, the pointers stay ahead of the real time for long. An
 //! import would then take living rows for expired, and an export would prolong their lives.
 
-use std::error::Error;
-
-use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
-use seriatim_client::Client;
 use seriatim_core::WritePointer;
-use seriatim_kv::{Db, RunOptions};
 use seriatim_net::{Clock, SystemClock};
 
 const MINUTE_MS: u64 = 60_000;
 /// A smaller lead is ignored. Crashes and restores leave such leads, which the clock soon makes up.
 const MINUTES_MIN: u64 = 5;
-
-#[derive(Args, Clone, Copy)]
-pub struct ClockArgs {
-    /// Whose clock is right for `expires_ms`. Needed only if this machine, or the machine that took a backup, is
-    /// minutes behind the sequencer or ahead of it
-    #[arg(long, value_name = "WHOSE")]
-    clock: Option<RightClock>,
-}
-
-#[derive(ValueEnum, Clone, Copy)]
-enum RightClock {
-    Machine,
-    Sequencer,
-}
-
-/// The lead of a database, or the refusal for a command that needs the lead although the clocks disagree.
-pub type MeasuredLead = Result<Lead, &'static str>;
-
-impl ClockArgs {
-    /// The lead over the right clock. `sequencer_ahead` is the lead of the sequencer's time over the machine's clock.
-    ///
-    /// A sequencer's time does not follow a step of its own machine's clock, so either of the two times may be wrong.
-    pub fn choose_lead(self, over_sequencer: Lead, sequencer_ahead: Lead) -> MeasuredLead {
-        match self.clock {
-            Some(RightClock::Machine) => Ok(Lead { ms: over_sequencer.ms + sequencer_ahead.ms }),
-            None if sequencer_ahead.ms != 0 => Err(
-                "the sequencer's clock differs by minutes from that of this machine, or of the machine that took the \
-                 backup, so `expires_ms` could be wrong: name the right clock with `--clock machine` or `--clock \
-                 sequencer`",
-            ),
-            Some(RightClock::Sequencer) | None => Ok(over_sequencer),
-        }
-    }
-
-    /// Measures the lead of a running database. `client` is `None` for an embedded sequencer.
-    pub fn measure_lead(self, db: &Db, client: Option<&Client>) -> Result<MeasuredLead, Box<dyn Error>> {
-        let pointer = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
-        let state = client.map(Client::state).transpose()?;
-        // An embedded sequencer goes by this machine's clock, unless it distrusts that clock after a very long pause.
-        let embedded_ms = || SystemClock::default().wall_ms().min(pointer.ms_since_epoch());
-        let sequencer_ms = state.map_or_else(embedded_ms, |state| state.server_time_ms);
-        Ok(self.choose_lead(Lead::between(pointer, sequencer_ms), Lead::over_this_machine(sequencer_ms)))
-    }
-}
 
 /// How far a database's write pointers are ahead of the real time. The lead is rounded to minutes, so that a repeated
 /// import normally computes the same deadlines. The lead is negative if the sequencer's clock is behind.
@@ -89,6 +40,11 @@ impl Lead {
     /// The lead of this database over another database.
     pub fn over(self, other: Lead) -> Lead {
         Lead { ms: self.ms - other.ms }
+    }
+
+    /// The sum of this lead over one clock and of that clock's lead over another.
+    pub fn plus(self, other: Lead) -> Lead {
+        Lead { ms: self.ms + other.ms }
     }
 
     /// The size of the lead, without its sign.

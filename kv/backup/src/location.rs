@@ -23,7 +23,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use seriatim_server::settings::arguments::local_path;
+use seriatim_files::path::local_path;
 
 use self::bucket::Bucket;
 pub use self::directory::{ReadersLock, WritersLock};
@@ -98,6 +98,7 @@ impl fmt::Display for Location {
     }
 }
 
+#[cfg(feature = "clap")]
 impl clap::builder::ValueParserFactory for Location {
     type Parser = clap::builder::ValueParser;
 

@@ -7,12 +7,12 @@
 use std::error::Error;
 use std::time::{Duration, Instant};
 
-use super::appender::Appender;
-use super::blocks::BlockReader;
-use super::catalog::Blocks;
-use super::location::Location;
-use super::names::{FORMAT_FILE, FileName, StepId};
+use crate::appender::Appender;
+use crate::blocks::BlockReader;
+use crate::catalog::Blocks;
 use crate::files::Damaged;
+use crate::location::Location;
+use crate::names::{FORMAT_FILE, FileName, StepId};
 
 /// The time that each kind of work may take between two rounds. The last request may take longer.
 const SLICE: Duration = Duration::from_millis(100);

@@ -2,7 +2,6 @@
 
 use std::str::FromStr;
 
-use seriatim_console::output::parse_id;
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::FeedPosition;
 use seriatim_net::{Clock, SystemClock};
@@ -60,7 +59,13 @@ impl FromStr for Moment {
             return earlier.ok_or_else(|| MomentError::Before(undone.to_owned()));
         }
         if let Some(number) = text.strip_prefix("commit:") {
-            return parse_id(number).map(Moment::Commit).map_err(|_| MomentError::Commit(number.to_owned()));
+            // `jq` prints a number of 64 bits as a string, with its quotes.
+            return number
+                .trim()
+                .trim_matches('"')
+                .parse()
+                .map(Moment::Commit)
+                .map_err(|_| MomentError::Commit(number.to_owned()));
         }
         if let Ok(position) = text.parse() {
             return Ok(Moment::Position(position));

@@ -11,8 +11,8 @@ use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedError, FeedPosition, Timeline};
 use seriatim_kv::backup::{Tap, timeline_in_copy};
 
-use super::catalog::{Catalog, Stretch};
-use super::location::Location;
+use crate::catalog::{Catalog, Stretch};
+use crate::location::Location;
 
 /// What the feed knows of a stretch's timeline.
 #[derive(Clone, Copy, PartialEq, Eq)]

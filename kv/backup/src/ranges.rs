@@ -6,7 +6,7 @@ use serde::{Serialize, Serializer};
 use seriatim_core::feed::FeedPosition;
 use seriatim_values::format::utc;
 
-use super::catalog::{Catalog, Damage, EntriesFile, Point, Stretch};
+use crate::catalog::{Catalog, Damage, EntriesFile, Point, Stretch};
 
 /// Consecutive moments that can all be restored.
 #[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]

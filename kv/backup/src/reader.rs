@@ -10,25 +10,24 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
-use seriatim_console::output::note;
 use seriatim_core::WritePointer;
 use seriatim_kv::BoxError;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_values::format::utc;
 
-use super::blocks::{BlockReader, Record};
-use super::catalog::{Blocks, Catalog, CopyFile, Damage, Origin, Point, Stretch};
-use super::head::Head;
-use super::holders::Holders;
-use super::location::{Location, Names, ReadersLock};
-use super::moment::Moment;
-use super::names::{FORMAT_FILE, FileName, OLD_SPARE_CATALOG};
-use super::ranges;
-use super::saved_feed::SavedFeed;
-use crate::directory::require_directory;
+use crate::blocks::{BlockReader, Record};
+use crate::catalog::{Blocks, Catalog, CopyFile, Damage, Origin, Point, Stretch};
 use crate::files::{Damaged, MANIFEST};
+use crate::head::Head;
+use crate::holders::Holders;
 use crate::lead::Lead;
-use crate::progress::Progress;
+use crate::location::{Location, Names, ReadersLock};
+use crate::moment::Moment;
+use crate::names::{FORMAT_FILE, FileName, OLD_SPARE_CATALOG};
+use crate::observer::Observer;
+use crate::paths::require_directory;
+use crate::ranges;
+use crate::saved_feed::SavedFeed;
 
 /// A backup, with its catalog as of the time at which it was opened.
 pub struct Backup {
@@ -108,7 +107,7 @@ impl Backup {
     }
 
     /// Whether a location has a backup whose first copy is not finished.
-    pub(crate) fn is_unfinished(location: &Location) -> bool {
+    pub fn is_unfinished(location: &Location) -> bool {
         Head::load(location).is_ok_and(|head| head.is_some_and(|head| head.catalog.restorable().next().is_none()))
     }
 
@@ -175,7 +174,7 @@ impl Backup {
 
     /// Finds the files that are missing or too short, and with `reads_all` those that have any damage. Returns them with
     /// the backup that lists them, which is a newer one if a writer has pruned meanwhile.
-    pub fn inspect(self, reads_all: bool) -> Result<(Backup, Damage), Box<dyn Error>> {
+    pub fn inspect(self, reads_all: bool, observer: &mut dyn Observer) -> Result<(Backup, Damage), Box<dyn Error>> {
         let _lock = self.lock();
         let listed = self.location.list(Names::default())?.into_iter();
         let sizes = BTreeMap::from_iter(listed.filter_map(|file| Some((FileName::parse(&file.name)?, file.bytes))));
@@ -183,19 +182,16 @@ impl Backup {
             reads_all || blocks.lacking_in(&sizes).is_some() || blocks.damage_in(&self.catalog().damage).is_some()
         };
         let mut damage = Damage::new();
-        let mut progress = Progress::new();
         for stretch in self.catalog().restorable() {
             for copy in stretch.copies.iter().filter(|copy| is_suspect(&copy.blocks)) {
-                unless_damaged(self.verify_copy(copy, &mut progress), &mut damage, None)?;
+                unless_damaged(self.verify_copy(copy, observer), &mut damage, None)?;
             }
             for listed in stretch.entries.iter().filter(|file| is_suspect(&file.blocks)) {
                 let mut last_intact = None;
                 let read = BlockReader::new(&self.location, &listed.blocks).read_records(&mut |record| {
                     let Record::Entry(entry) = record else { return Ok(true) };
                     last_intact = Some(Point { commit: entry.csn.0, at_ms: entry.at_ms });
-                    if progress.is_due() {
-                        progress.draw(&format!("verifying commit {} of {}", entry.csn.0, stretch.end.commit));
-                    }
+                    observer.commits("verifying", entry.csn.0, stretch.end.commit);
                     Ok(true)
                 });
                 unless_damaged(read, &mut damage, last_intact)?;
@@ -224,20 +220,21 @@ impl Backup {
     }
 
     /// The backup as of a moment. The error is a [`Damaged`] if the moment needs a damaged file.
-    pub fn at(&self, moment: &Moment) -> Result<Source, Box<dyn Error>> {
+    pub fn at(&self, moment: &Moment, observer: &mut dyn Observer) -> Result<Source, Box<dyn Error>> {
         let lock = self.lock();
         let mut damage = Damage::new();
         if *moment == Moment::End || self.ends_before(moment) {
             // The backup has gone further than the state that can be read.
             damage.extend(self.head.unreadable.iter().map(|name| (name.clone(), None)));
         }
-        let found = if damage.is_empty() { self.find(moment, &mut damage)? } else { None };
+        let found = if damage.is_empty() { self.find(moment, &mut damage, observer)? } else { None };
         if let Some(newer) = self.after_pruning(&damage) {
-            return newer.at(moment);
+            return newer.at(moment, observer);
         }
         let Some(source) = found else { return Err(self.damaged(&damage).into()) };
         for name in damage.keys() {
-            note!("seriatim: {} is damaged, so an older copy is used", self.location.damaged(name).file.display());
+            let file = self.location.damaged(name).file;
+            observer.note(&format!("{} is damaged, so an older copy is used", file.display()));
         }
         Ok(Source { _lock: lock, ..source })
     }
@@ -261,11 +258,15 @@ impl Backup {
     }
 
     /// Returns `None` if the files in `damage` leave no way to the moment.
-    fn find(&self, moment: &Moment, damage: &mut Damage) -> Result<Option<Source>, Box<dyn Error>> {
+    fn find(
+        &self,
+        moment: &Moment,
+        damage: &mut Damage,
+        observer: &mut dyn Observer,
+    ) -> Result<Option<Source>, Box<dyn Error>> {
         let (stretch, limit) = self.locate(moment)?;
-        let mut progress = Progress::new();
         for copy in stretch.copies.iter().rev().filter(|copy| limit.includes(copy.of)) {
-            if unless_damaged(self.verify_copy(copy, &mut progress), damage, None)?.is_some() {
+            if unless_damaged(self.verify_copy(copy, observer), damage, None)?.is_some() {
                 return self.add_entries(stretch, copy, limit, damage);
             }
         }
@@ -273,12 +274,12 @@ impl Backup {
     }
 
     /// Verifies all checksums of a copy, without decompressing anything.
-    fn verify_copy(&self, copy: &CopyFile, progress: &mut Progress) -> Result<(), BoxError> {
+    fn verify_copy(&self, copy: &CopyFile, observer: &mut dyn Observer) -> Result<(), BoxError> {
         let (&Blocks { records, bytes, .. }, step) = (&copy.blocks, format!("verifying {}", copy.name()));
         let mut reader = BlockReader::new(&self.location, &copy.blocks);
         while reader.next_block()?.is_some() {
             let rows = (u128::from(records) * u128::from(reader.offset()) / u128::from(bytes)) as u64;
-            progress.bar(&step, rows, || Some((reader.offset(), bytes)));
+            observer.rows(&step, rows, Some((reader.offset(), bytes)));
         }
         Ok(())
     }

@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use serde::Serialize;
 use seriatim_values::format::size;
 
-use super::catalog::Catalog;
-use super::copying::Copied;
-use super::location::Location;
-use super::ranges::{Range, ranges_of};
-use super::retention::Reason;
+use crate::catalog::Catalog;
+use crate::copying::Copied;
+use crate::location::Location;
+use crate::ranges::{Range, ranges_of};
+use crate::retention::Reason;
 
 #[derive(Serialize, Debug)]
 pub struct Report {

@@ -6,7 +6,7 @@
 use seriatim_kv::Error;
 use seriatim_kv::backup::Tap;
 
-use super::catalog::Catalog;
+use crate::catalog::Catalog;
 
 #[derive(Clone, Copy)]
 pub enum Request {

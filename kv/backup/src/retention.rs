@@ -10,8 +10,8 @@ use std::time::Duration;
 use serde::Serialize;
 use seriatim_values::time_arg::span_ms;
 
-use super::catalog::{Blocks, Catalog, Cause, CopyFile, Stretch};
-use super::holders::Holders;
+use crate::catalog::{Blocks, Catalog, Cause, CopyFile, Stretch};
+use crate::holders::Holders;
 
 /// Entries of less than this size never call for a new copy, however small the tables are: 4 MiB.
 const ENTRIES_BYTES_MIN: u64 = 4 << 20;

@@ -5,11 +5,11 @@ use seriatim_core::{CommitNumber, ContinuedFeed, StoreName};
 use seriatim_kv::BoxError;
 use seriatim_kv::backup::timeline_in_copy;
 
-use super::blocks::{BlockReader, Record};
-use super::catalog::{EntriesFile, Stretch};
-use super::holders::{Holders, Place};
-use super::location::Location;
+use crate::blocks::{BlockReader, Record};
+use crate::catalog::{EntriesFile, Stretch};
 use crate::files::Damaged;
+use crate::holders::{Holders, Place};
+use crate::location::Location;
 
 /// The feed comes back with this many commits before the slowest holder, for followers that have no holder.
 const FURTHER_COMMITS: u64 = 100_000;

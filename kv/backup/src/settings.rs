@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::location::Location;
-use super::retention::Age;
+use crate::location::Location;
+use crate::retention::Age;
 
 /// The default of `--backup-lag` and of `--lag`.
 pub const LAG_DEFAULT: &str = "2s";

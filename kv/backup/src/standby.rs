@@ -10,10 +10,10 @@ use seriatim_core::CommitNumber;
 use seriatim_kv::backup::Tap;
 use seriatim_kv::{Db, Error};
 
-use super::head::Head;
-use super::health::Health;
-use super::names::StepId;
-use super::requests::Request;
+use crate::head::Head;
+use crate::health::Health;
+use crate::names::StepId;
+use crate::requests::Request;
 
 /// The writer of an idle backup reports every 10 s. After this time without a report, the backup counts as abandoned.
 const REPORT_AGE_MS_MAX: u64 = 60_000;

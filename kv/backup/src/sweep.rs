@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::time::{Duration, SystemTime};
 
-use super::catalog::Blocks;
-use super::claim::Locked;
-use super::location::Names;
-use super::names::FileName;
-use super::writer::Writer;
+use crate::catalog::Blocks;
+use crate::claim::Locked;
+use crate::location::Names;
+use crate::names::FileName;
+use crate::writer::Writer;
 
 /// For how long a step or a catalog stays after it was replaced. The location's own clock measures that time.
 const GRACE: Duration = Duration::from_secs(60);

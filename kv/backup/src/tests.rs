@@ -16,18 +16,18 @@ use seriatim_kv::replication::{Change, changes};
 use seriatim_kv::{Db, MemoryStore, RunOptions, Table};
 use seriatim_net::{Embedded, Options};
 
-use super::appender::{Appender, Claimant, Opened};
-use super::catalog::{Blocks, Catalog, Cause, CopyFile, EntriesFile, Origin, Point, Stored, Stretch};
-use super::follow::Follower;
-use super::head::Head;
-use super::names::{FileName, Term};
-use super::ranges::ranges_of;
-use super::report::Report;
-use super::retention::{self, Age, Reason};
-use super::settings::Settings;
-use super::update;
-use super::{Backup, Damaged, Location, Moment, Source, bring_up_to_date};
-use crate::progress::Progress;
+use crate::appender::{Appender, Claimant, Opened};
+use crate::catalog::{Blocks, Catalog, Cause, CopyFile, EntriesFile, Origin, Point, Stored, Stretch};
+use crate::follow::Follower;
+use crate::head::Head;
+use crate::names::{FileName, Term};
+use crate::observer::Unwatched;
+use crate::ranges::ranges_of;
+use crate::report::Report;
+use crate::retention::{self, Age, Reason};
+use crate::settings::Settings;
+use crate::update;
+use crate::{Backup, Damaged, Location, Moment, Source, bring_up_to_date};
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -82,7 +82,7 @@ impl Site {
     }
 
     fn back_up_with(&self, settings: &Settings) -> Report {
-        update::run(&self.db, settings, &|| false, &mut Progress::new()).unwrap()
+        update::run(&self.db, settings, &|| false, &mut Unwatched).unwrap()
     }
 
     fn back_up(&self) -> Report {
@@ -94,7 +94,7 @@ impl Site {
     }
 
     fn at(&self, moment: Moment) -> Result<Source, Box<dyn std::error::Error>> {
-        Backup::open(&self.location())?.at(&moment)
+        Backup::open(&self.location())?.at(&moment, &mut Unwatched)
     }
 
     #[track_caller]
@@ -117,7 +117,7 @@ impl Site {
 
     /// The names of the damaged files.
     fn verify(&self) -> Vec<String> {
-        Backup::open(&self.location()).unwrap().inspect(true).unwrap().1.into_keys().collect()
+        Backup::open(&self.location()).unwrap().inspect(true, &mut Unwatched).unwrap().1.into_keys().collect()
     }
 
     fn appender(&self) -> Appender {
@@ -351,7 +351,7 @@ fn copy_holds_no_overwrite_back_and_needs_its_entries() {
         }
         false
     };
-    update::run(&db, &settings, &overwrite_once, &mut Progress::new()).unwrap();
+    update::run(&db, &settings, &overwrite_once, &mut Unwatched).unwrap();
 
     let site = shared.into_inner();
     site.assert_restores(start + 1);
@@ -359,7 +359,7 @@ fn copy_holds_no_overwrite_back_and_needs_its_entries() {
     let stretch = site.catalog().stretches.remove(0);
     fs::remove_file(site.path(stretch.entries[0].blocks.file(0))).unwrap();
     assert!(site.refusal(Moment::End).contains("every moment needs it"));
-    let (_, damage) = Backup::open(&site.location()).unwrap().inspect(false).unwrap();
+    let (_, damage) = Backup::open(&site.location()).unwrap().inspect(false, &mut Unwatched).unwrap();
     assert_eq!(ranges_of(&stretch, &damage), []);
     assert_eq!(site.back_up().copy.unwrap().reason, Reason::Damage);
     site.assert_restores(start + 1);
@@ -370,7 +370,7 @@ fn copy_that_passes_its_deadline_can_be_repeated() {
     let mut site = Site::new();
     let commit = site.put(0, b"a");
     let hasty = Settings { copy_time_max: Some(Duration::ZERO), ..site.settings() };
-    let error = update::run(&site.db, &hasty, &|| false, &mut Progress::new()).unwrap_err();
+    let error = update::run(&site.db, &hasty, &|| false, &mut Unwatched).unwrap_err();
     assert!(error.to_string().contains("--deadline-secs"), "{error}");
     site.back_up();
     site.assert_restores(commit);
@@ -389,7 +389,7 @@ fn lost_history_leaves_a_gap_and_a_new_copy() {
     site.db.catch_up().unwrap();
 
     assert!(bring_up_to_date(&site.db, &site.location()).unwrap_err().to_string().contains("leaves a gap"));
-    assert_eq!(update::plan(&site.db, &site.settings()).unwrap().copy_due, Some(Reason::Gap));
+    assert_eq!(update::plan(&site.db, &site.settings(), &mut Unwatched).unwrap().copy_due, Some(Reason::Gap));
     assert_eq!(site.back_up().copy.unwrap().reason, Reason::Gap);
     let refusal = site.refusal(Moment::Commit(lost));
     assert!([":1)", ":3)", "has a gap"].iter().all(|words| refusal.contains(words)), "{refusal}");
@@ -408,9 +408,9 @@ fn reader_outlasts_pruning() {
     assert_eq!(contents(&mut open), site.model[&(first + 1)]);
     drop(open);
     site.back_up_with(&pruning);
-    let refusal = stale.at(&Moment::Commit(first + 1)).map(drop).unwrap_err();
+    let refusal = stale.at(&Moment::Commit(first + 1), &mut Unwatched).map(drop).unwrap_err();
     assert!(refusal.to_string().contains("choose a later moment"), "{refusal}");
-    assert!(stale.inspect(true).unwrap().1.is_empty());
+    assert!(stale.inspect(true, &mut Unwatched).unwrap().1.is_empty());
     site.assert_restores(*site.model.keys().next_back().unwrap());
 }
 

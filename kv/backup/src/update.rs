@@ -12,19 +12,19 @@ use seriatim_kv::Db;
 use seriatim_kv::backup::Tap;
 use seriatim_net::{Clock, SystemClock};
 
-use super::appender::{Appender, Claimant, IsStopping, Next, Opened, identify, next_after};
-use super::catalog::Catalog;
-use super::claim::Locked;
-use super::copying::{Copied, Copying, Interrupted};
-use super::head::Head;
-use super::location::Location;
-use super::ownership::{self, another_database};
-use super::reader::Backup;
-use super::report::Report;
-use super::requests::Request;
-use super::retention::{self, Reason};
-use super::settings::Settings;
-use crate::progress::Progress;
+use crate::appender::{Appender, Claimant, IsStopping, Next, Opened, identify, next_after};
+use crate::catalog::Catalog;
+use crate::claim::Locked;
+use crate::copying::{Copied, Copying, Interrupted};
+use crate::head::Head;
+use crate::location::Location;
+use crate::observer::Observer;
+use crate::ownership::{self, another_database};
+use crate::reader::Backup;
+use crate::report::Report;
+use crate::requests::Request;
+use crate::retention::{self, Reason};
+use crate::settings::Settings;
 
 /// How long to wait for another writer that gets no further. The writer of a bucket then counts as dead.
 const OTHER_WRITER_WAIT: Duration = Duration::from_secs(15);
@@ -161,13 +161,13 @@ pub fn run(
     db: &Db,
     settings: &Settings,
     is_stopping: IsStopping<'_>,
-    progress: &mut Progress,
+    observer: &mut dyn Observer,
 ) -> Result<Report, Box<dyn Error>> {
     let database = identify(db, &settings.location)?;
     let claimant = Claimant::new(settings, false);
     unless_displaced(|| match take_turn(db, database, settings, &claimant, is_stopping)? {
         Turn::Own(mut appender) => {
-            let updated = update(db, &mut appender, is_stopping, progress);
+            let updated = update(db, &mut appender, is_stopping, observer);
             let is_first_run = match &updated {
                 Ok(report) => report.copy.is_some_and(|copy| copy.reason == Reason::First),
                 Err(error) => !error.is::<Locked>() && appender.writer.catalog.restorable().next().is_none(),
@@ -199,12 +199,12 @@ pub fn run_and_stay(
     db: &Db,
     settings: &Settings,
     is_stopping: IsStopping<'_>,
-    progress: &mut Progress,
+    observer: &mut dyn Observer,
 ) -> Result<(Report, Appender), Box<dyn Error>> {
     let database = identify(db, &settings.location)?;
     let claimant = Claimant::new(settings, true);
     unless_displaced(|| match take_turn(db, database, settings, &claimant, is_stopping)? {
-        Turn::Own(mut appender) => Ok((update(db, &mut appender, is_stopping, progress)?, *appender)),
+        Turn::Own(mut appender) => Ok((update(db, &mut appender, is_stopping, observer)?, *appender)),
         Turn::Done(_) => Err(Locked::of(&settings.location).to_string().into()),
     })
 }
@@ -213,14 +213,14 @@ fn update(
     db: &Db,
     appender: &mut Appender,
     is_stopping: IsStopping<'_>,
-    progress: &mut Progress,
+    observer: &mut dyn Observer,
 ) -> Result<Report, Box<dyn Error>> {
-    let broken = appender.catch_up_showing(is_stopping, Some(&mut *progress))?;
+    let broken = appender.catch_up_showing(is_stopping, observer)?;
     if is_stopping() {
         return Err(Interrupted.into());
     }
     let reason = broken.or_else(|| appender.copy_due()).or(appender.settings.wants_copy.then_some(Reason::Asked));
-    let mut copying = Copying { db, is_stopping, progress: Some(progress) };
+    let mut copying = Copying { db, is_stopping, observer };
     let copy = reason.map(|reason| copying.take(appender, reason)).transpose()?;
     if !appender.claimant.stays {
         appender.sweeper.remove(&appender.writer, || !is_stopping())?;
@@ -232,7 +232,7 @@ fn update(
 }
 
 /// Says what [`run`] would do. It takes no lock, and writes neither to the location nor to the sequencer.
-pub fn plan(db: &Db, settings: &Settings) -> Result<Report, Box<dyn Error>> {
+pub fn plan(db: &Db, settings: &Settings, observer: &mut dyn Observer) -> Result<Report, Box<dyn Error>> {
     let location = &settings.location;
     let database = identify(db, location)?;
     let tap = Tap::new(db, database);
@@ -242,7 +242,7 @@ pub fn plan(db: &Db, settings: &Settings) -> Result<Report, Box<dyn Error>> {
         return Ok(Report { copy_due: Some(Reason::First), ..report });
     };
     ownership::check(&tap, database, (location, &catalog), settings.takes_over)?;
-    catalog.damage.extend(Backup::open(location)?.inspect(false)?.1);
+    catalog.damage.extend(Backup::open(location)?.inspect(false, observer)?.1);
     let stretch = catalog.restorable().next_back().expect("it was checked above");
     let (end_ms, now_ms) = (stretch.end.at_ms, SystemClock::default().wall_ms());
     report.copy_due = match next_after(&tap, stretch.position(stretch.end.commit), 0)? {

@@ -19,15 +19,15 @@ use serde_json::json;
 use seriatim_core::feed::FeedPiece;
 use seriatim_kv::backup::{HOLDER_PREFIX, Tap};
 
-use super::blocks::{BlockReader, BlockWriter, FILE_BYTES};
-use super::catalog::{Blocks, Catalog, EntriesFile, FORMAT, Point, Stored, Stretch, encode_line};
-use super::claim::{Claim, Locked};
-use super::head::{CatalogFile, Changes, Head, Header, read_json};
-use super::holders::Holders;
-use super::location::{Location, LocationError, Names, WritersLock};
-use super::names::{CatalogId, FORMAT_FILE, FileName, OLD_SPARE_CATALOG, StepId, Term};
-use crate::directory::{check_empty_except, data_directory_around};
+use crate::blocks::{BlockReader, BlockWriter, FILE_BYTES};
+use crate::catalog::{Blocks, Catalog, EntriesFile, FORMAT, Point, Stored, Stretch, encode_line};
+use crate::claim::{Claim, Locked};
 use crate::files::MANIFEST;
+use crate::head::{CatalogFile, Changes, Head, Header, read_json};
+use crate::holders::Holders;
+use crate::location::{Location, LocationError, Names, WritersLock};
+use crate::names::{CatalogId, FORMAT_FILE, FileName, OLD_SPARE_CATALOG, StepId, Term};
+use crate::paths::{check_empty_except, data_directory_around};
 
 /// A file of entries ends after this many steps. With a step every second, a week has about 2 000 such files.
 pub const STEPS_PER_FILE: u64 = 300;

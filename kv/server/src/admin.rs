@@ -16,9 +16,10 @@ use seriatim_net::{Count, ServerOptions};
 
 use crate::counts::{FAILURES, REQUESTS, TableCounts};
 use crate::lock;
-use crate::monitoring::{BackupState, Setup, Thresholds};
+use crate::monitoring::{Setup, Thresholds};
 use crate::rights::RightsCheck;
 use crate::server::{ServeError, TableServer};
+use seriatim_kv::backup::BackupState;
 
 impl TableServer {
     /// Turns on the alarms and warnings of this server and of its built-in sequencer, and returns the source of the admin

@@ -73,7 +73,7 @@ mod workers;
 
 pub use counts::{FAILURES, REQUESTS, TableCounts};
 pub use dispatcher::TableLimits;
-pub use monitoring::{BackupState, Thresholds};
+pub use monitoring::Thresholds;
 #[doc(hidden)]
 pub use rights::RightsCheck;
 pub use server::{ServeError, TableServer};

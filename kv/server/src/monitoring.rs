@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
+use seriatim_kv::backup::BackupState;
 use seriatim_net::{Count, Counts, ProcessAlarms};
 
 use self::conflicts::ContendedKeys;
@@ -53,18 +54,6 @@ impl Default for Thresholds {
             expects_backup: false,
         }
     }
-}
-
-/// How the backup fares that a server's process keeps up to date. Not a stable API.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, Default)]
-pub struct BackupState {
-    /// The backup lacks no commit that is older than this.
-    pub lag: Duration,
-    /// Whether the backup fails, or is far behind.
-    pub is_failing: bool,
-    /// Whether a damaged file was found recently.
-    pub is_damaged: bool,
 }
 
 /// The findings of monitoring, for any thread.

@@ -7,6 +7,8 @@ pub(crate) mod oversized;
 pub(crate) mod restore;
 mod tap;
 
+use std::time::Duration;
+
 use seriatim_core::feed::FeedId;
 use seriatim_core::{FeedChange, FeedRecord, Published, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
@@ -31,6 +33,18 @@ use crate::rows::internal::queue_of_mark;
 use crate::rows::ready;
 use crate::sequencer::registry::Entries;
 use crate::store::BoxError;
+
+/// How the backup fares that a server's process keeps up to date.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupState {
+    /// The backup lacks no commit that is older than this.
+    pub lag: Duration,
+    /// Whether the backup fails, or is far behind.
+    pub is_failing: bool,
+    /// Whether a damaged file was found recently.
+    pub is_damaged: bool,
+}
+
 /// Makes the identity for a database that is to be restored into the stores of `db`. The identity is new, because the
 /// original database went on differently after the backup. No copy of the original stores or sequencer may pass for a
 /// part of the restored database.

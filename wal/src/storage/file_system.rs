@@ -11,6 +11,8 @@ use crate::storage::LockError;
 
 /// A file with this name in the data directory allows serving it from a network file system.
 pub const NETWORK_MARKER: &str = "allow-network-file-system";
+/// The file that `seriatim backup restore` leaves in a data directory.
+pub const RESTORED_MARK: &str = "restored";
 
 // Magic numbers of statfs(2).
 const EXT4: u32 = 0xef53;

@@ -7,6 +7,7 @@ use std::path::Path;
 use clap::Args;
 use seriatim_discovery::{Announcer, Settings};
 use seriatim_net::{Server, TephraOptions};
+use seriatim_wal::RESTORED_MARK;
 use seriatim_wire::SequencerId;
 
 use super::listen_address::ListenAddress;
@@ -16,9 +17,6 @@ use super::warnings::Given;
 const TEPHRA_ONLY: [&str; 3] = ["tephra-timeout-secs", "tephra-admin", "tephra-zookeeper"];
 /// Settings that need `--tephra-zookeeper` as well.
 const ZOOKEEPER_ONLY: [&str; 2] = ["tephra-host", "tephra-service"];
-
-/// The file that `seriatim backup restore` leaves in a data directory.
-pub const RESTORED_MARK: &str = "restored";
 
 /// Refuses a restored directory. It hides later writes by a range of pointers, which Tephra's clients cannot be told.
 ///

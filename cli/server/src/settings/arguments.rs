@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Arg, Command, Parser};
-use seriatim_files::path::refuse_address;
+use seriatim_files::path::{expand_home, local_path};
 use seriatim_files::secret::is_key_material;
 
 /// The ID of an argument that takes either a path or the address of a server.
@@ -28,30 +28,6 @@ pub fn expanding_paths(command: Command) -> Command {
         _ => arg,
     };
     command.mut_args(expanding).mut_subcommands(expanding_paths)
-}
-
-/// Refuses an address, and expands any other path.
-pub fn local_path(path: PathBuf) -> Result<PathBuf, &'static str> {
-    refuse_address(&path)?;
-    expand_home(path)
-}
-
-/// Replaces a leading `~` or `$HOME` with the home directory.
-///
-/// A path whose first two components exist as written is kept. A data directory may lie under `./~`, and expanding its
-/// path would silently start an empty sequencer.
-pub fn expand_home(path: PathBuf) -> Result<PathBuf, &'static str> {
-    let is_literal = path.components().take(2).collect::<PathBuf>().exists();
-    match ["~", "$HOME", "${HOME}"].iter().find_map(|home| path.strip_prefix(home).ok()) {
-        Some(rest) if !is_literal => {
-            let home = std::env::home_dir().filter(|home| home.is_absolute());
-            Ok(home.ok_or("the home directory is unknown: set HOME, or write the full path")?.join(rest))
-        }
-        None if path.as_os_str().as_encoded_bytes().starts_with(b"~") && !is_literal => {
-            Err("~NAME is not expanded: write the full path, or ./~NAME for a file of that name")
-        }
-        _ => Ok(path),
-    }
 }
 
 /// Expands the paths of Unix sockets in a list of addresses.

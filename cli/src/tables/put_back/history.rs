@@ -14,11 +14,11 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::path::Path;
 
 use serde::Serialize;
+use seriatim_backup::Moment;
+use seriatim_backup::lead::Lead;
 use seriatim_core::feed::{FeedError, FeedPiece, FeedPosition};
 use seriatim_core::text::quote;
 use seriatim_core::{CommitNumber, WritePointer};
-use seriatim_database::backup::Moment;
-use seriatim_database::lead::Lead;
 use seriatim_database::progress::Progress;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_kv::history::{Evidence, History, Reach, UnknownTimeToLive};

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use serde::Serialize;
+use seriatim_backup::lead::Lead;
 use seriatim_console::output::Outcome;
-use seriatim_database::lead::Lead;
 use seriatim_kv::BoxError;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 use seriatim_migrate::{Format, OldDatabase, OlderBackup};

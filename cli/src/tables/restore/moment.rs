@@ -15,11 +15,11 @@ use std::{fmt, iter};
 
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::{Serialize, Serializer};
+use seriatim_backup::lead::Lead;
+use seriatim_backup::{SavedFeed, Source};
 use seriatim_core::feed::{FeedId, FeedPosition};
 use seriatim_core::{CommitNumber, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
-use seriatim_database::backup::{SavedFeed, Source};
 use seriatim_database::directory::storage_in;
-use seriatim_database::lead::Lead;
 use seriatim_database::progress::Progress;
 use seriatim_kv::backup::{BackupSource, Loaded, Restoration, create_feed};
 use seriatim_kv::transfer::Selection;

@@ -17,8 +17,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
+use seriatim_backup::paths::{check_empty_except, has_unfinished_restore, is_part};
 use seriatim_core::{CommitNumber, Published, WritePointer};
-use seriatim_database::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
+use seriatim_database::directory::write_directory;
 use seriatim_database::stores::{Stores, is_mismatch};
 use seriatim_kv::backup::{self, RESTORE_JOURNAL, Restoration};
 use seriatim_kv::{Db, Durability, FjallStore, Identity};

@@ -12,9 +12,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use seriatim_backup::lead::Lead;
 use seriatim_console::output::chain;
 use seriatim_database::directory::temp_dir_or_default;
-use seriatim_database::lead::Lead;
 use seriatim_database::stores::{History, Place};
 use seriatim_kv::Db;
 use seriatim_kv::transfer::Selection;

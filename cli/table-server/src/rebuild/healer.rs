@@ -18,7 +18,7 @@ use seriatim_kv::backup::BackupSource;
 use seriatim_kv::rebuild::{self, Outcome, Progress, Rebuilt, Request, Stage};
 
 use super::{inner_error, list, open_backup, refuse_if_outrun};
-use crate::backup::{Backup, Location};
+use seriatim_backup::{Backup, Location};
 
 /// How often the thread looks whether a loss was met.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

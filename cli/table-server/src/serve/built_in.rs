@@ -28,8 +28,8 @@ use super::lifecycle::Lifecycle;
 use super::log_directory::{Content, LogDirectory};
 use super::member_list::{ListedMember, MemberList, OwnMarks, SEQUENCER_PORT};
 use super::waiting::Waiting;
-use crate::directory::log_in;
 use crate::stores::Stores;
+use seriatim_backup::paths::log_in;
 
 /// The flags that choose the sequencer's TCP addresses.
 const ADDRESS_FLAGS: &str = "--members, --sequencer-listen, --peers or --tephra";

@@ -18,9 +18,9 @@ use seriatim_server::serve::sizes::Sizes;
 use seriatim_server::serve::warnings::{Given, Ignored};
 use seriatim_tables::TableLimits;
 
+use super::backup::BackgroundArgs;
 use super::member_list::MemberList;
 use super::monitoring::MonitoringArgs;
-use crate::backup::background::BackgroundArgs;
 use crate::stores::DurabilityArgs;
 
 /// The default address of a table server.

@@ -33,10 +33,10 @@ use seriatim_net::{ClusterStart, Embedded, Failure, Options, Server, ServerOptio
 use seriatim_server::serve::listeners::not_started;
 use seriatim_wire::ErrorCode;
 
+use super::backup::BackgroundArgs;
 use super::log_directory::{Content, LogDirectory};
 use super::member_list::{ListedMember, MemberList};
 use super::waiting::Waiting;
-use crate::backup::background::BackgroundArgs;
 use crate::stores::Stores;
 
 /// The sequencer IDs of the two kinds of waiting rooms. Real IDs are random.

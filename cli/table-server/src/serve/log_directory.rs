@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use seriatim_quorum::raft::Memory;
 use seriatim_wal::{Inspection, OpenError, Recovered, SequencerId, create_private_file};
 
-use crate::directory::{check_empty_except, log_in, refuse_unfinished_restore};
 use crate::stores::EXTERNAL_STORES_MARK;
+use seriatim_backup::paths::{check_empty_except, log_in, refuse_unfinished_restore};
 
 /// A server that was just killed holds its directory until its last write has finished.
 const PREDECESSOR_GONE_AFTER: Duration = Duration::from_secs(1);

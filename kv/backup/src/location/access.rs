@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rusty_s3::{Credentials, UrlStyle};
-use seriatim_console::small_file;
 use ureq::Agent;
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
@@ -91,7 +90,7 @@ fn credentials() -> Result<Credentials, String> {
     let in_home = || std::env::home_dir().map(|home| home.join(".aws/credentials"));
     let file = variable(&["AWS_SHARED_CREDENTIALS_FILE"]).map(PathBuf::from).or_else(in_home).unwrap_or_default();
     let profile = variable(&["AWS_PROFILE"]).unwrap_or_else(|| "default".to_owned());
-    let text = small_file::read_text(&file).unwrap_or_default();
+    let text = seriatim_files::read(&file).and_then(|bytes| seriatim_files::text::decode(&bytes)).unwrap_or_default();
     credentials_from(|key| value_in_profile(&text, &profile, key)).ok_or_else(|| {
         format!(
             "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them into the profile \

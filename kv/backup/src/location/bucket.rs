@@ -20,7 +20,7 @@ use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action};
-use seriatim_console::output::escape;
+use seriatim_core::text::escape;
 use ureq::http::{Method, Request, StatusCode};
 
 use super::access::Access;

@@ -10,16 +10,17 @@ use seriatim_kv::backup::{BackupSource, Tap, database_id};
 use seriatim_net::{Clock, SystemClock};
 
 use super::{Site, contents, site_with_two_copies};
-use crate::backup::catalog::Stored;
-use crate::backup::copying::Copying;
-use crate::backup::follow::{Follower, LastWriter};
-use crate::backup::maintenance::Maintenance;
-use crate::backup::names::{FileName, StepId, Term};
-use crate::backup::retention::{Age, Reason};
-use crate::backup::settings::Settings;
-use crate::backup::writer::STEPS_PER_FILE;
-use crate::backup::{Backup, Location, Moment};
+use crate::catalog::Stored;
+use crate::copying::Copying;
+use crate::follow::{Follower, LastWriter};
 use crate::lead::Lead;
+use crate::maintenance::Maintenance;
+use crate::names::{FileName, StepId, Term};
+use crate::observer::Unwatched;
+use crate::retention::{Age, Reason};
+use crate::settings::Settings;
+use crate::writer::STEPS_PER_FILE;
+use crate::{Backup, Location, Moment};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -117,7 +118,7 @@ fn small_steps_are_merged_and_removed_after_a_while() {
     (0..2).for_each(|_| drop(site.back_up()));
     assert!(site.files().len() < 20 && site.verify().is_empty(), "{:?}", site.files().keys());
     site.model.keys().step_by(37).for_each(|commit| site.assert_restores(*commit));
-    let mut source = stale.unwrap().at(&Moment::End).unwrap();
+    let mut source = stale.unwrap().at(&Moment::End, &mut Unwatched).unwrap();
     assert_eq!(contents(&mut source)[&vec![1]], 100_u64.to_be_bytes());
 }
 
@@ -351,7 +352,7 @@ fn commits_stay_safe_during_a_copy_for_a_reader() {
     let during = site.put(1, b"during the copy");
     // The machine is lost after the copy's first round.
     let is_stopping = || site.catalog().stretches.last().unwrap().end.commit == during;
-    let mut copying = Copying { db: &site.db, is_stopping: &is_stopping, progress: None };
+    let mut copying = Copying { db: &site.db, is_stopping: &is_stopping, observer: &mut Unwatched };
     copying.take(&mut appender, Reason::DamageForReader).unwrap_err();
     site.assert_restores(during);
 
@@ -412,7 +413,9 @@ fn corrected_slow_clock_hides_and_drops_no_moment() {
     site.put(0, b"after");
     // A run with a clock that is an hour behind has begun a second stretch.
     let mut appender = site.appender();
-    Copying { db: &site.db, is_stopping: &|| false, progress: None }.take(&mut appender, Reason::Clock).unwrap();
+    Copying { db: &site.db, is_stopping: &|| false, observer: &mut Unwatched }
+        .take(&mut appender, Reason::Clock)
+        .unwrap();
     let slow = appender.writer.stretch_mut();
     slow.end.at_ms -= 3_600_000;
     slow.copies[0].of.at_ms -= 3_600_000;

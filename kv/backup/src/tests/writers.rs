@@ -6,16 +6,16 @@ use serde_json::Value;
 use seriatim_kv::backup::{BackupSource, Tap, database_id};
 
 use super::{Site, contents, site_with_two_copies};
-use crate::backup::appender::{Appender, Claimant, Opened};
-use crate::backup::catalog::{decode_line, encode_line};
-use crate::backup::claim::{Claim, Locked};
-use crate::backup::location::Names;
-use crate::backup::location::imitation::Imitation;
-use crate::backup::names::{FileName, StepId};
-use crate::backup::retention::Age;
-use crate::backup::settings::Settings;
-use crate::backup::sweep::Sweeper;
-use crate::backup::{Damaged, Location, Moment, check_location};
+use crate::appender::{Appender, Claimant, Opened};
+use crate::catalog::{decode_line, encode_line};
+use crate::claim::{Claim, Locked};
+use crate::location::Names;
+use crate::location::imitation::Imitation;
+use crate::names::{FileName, StepId};
+use crate::retention::Age;
+use crate::settings::Settings;
+use crate::sweep::Sweeper;
+use crate::{Damaged, Location, Moment, check_location};
 
 /// A database whose backup is in the imitation, and has a copy.
 fn site_in(store: &Imitation) -> Site {
