@@ -30,7 +30,7 @@ final class Clients {
     /** The page about replacing Tephra, as one line. */
     static String handbook() {
         try {
-            Path page = Path.of("../../../docs/tephra.md");
+            Path page = Path.of("../../docs/tephra.md");
             return Files.readString(page).replaceAll("\\s+", " ");
         } catch (IOException error) {
             throw new UncheckedIOException(error);
