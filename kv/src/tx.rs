@@ -493,11 +493,18 @@ impl<'a> Tx<'a> {
     /// to that counter.
     fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
         let table = &*self.resolve(table)?;
-        let row = table.row(key)?;
+        thread_local! {
+            /// The buffer copies each row, so a thread's writes can share one allocation for encoding it.
+            static ROW: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+        }
+        // A thread that is ending has lost that allocation.
+        let mut row = ROW.try_with(Cell::take).unwrap_or_default();
+        table.encode_row(key, &mut row)?;
         if table.has_adds()? {
             self.reads.get_mut().check_adds(&row)?;
         }
         self.buffer(table, key, &row, value)?;
+        _ = ROW.try_with(|spare| spare.set(row));
         if value.is_some() && has_indexed_time_to_live(table) {
             self.table_delay_ms = self.age_ms();
         }
@@ -508,7 +515,9 @@ impl<'a> Tx<'a> {
     /// would exceed its size limit. `row` is the row of `key`, or the row of an add to `key`.
     fn buffer(&mut self, table: &Table, key: &[u8], row: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
         table.check_row(key, row, self.driver.row_bytes_max())?;
-        let replaced = entry_bytes(row, self.writes.get(row));
+        let searched = self.writes.search(row);
+        let before = self.writes.get_at(searched);
+        let replaced = entry_bytes(row, before);
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
@@ -517,13 +526,10 @@ impl<'a> Tx<'a> {
         }
         self.writes_bytes = writes_bytes;
         self.undo_bytes = undo_bytes;
-        if self.checkpoints.is_empty() {
-            self.writes.insert(row, value);
-        } else {
-            let before = self.writes.get(row).map(|before| before.map(<[u8]>::to_vec));
-            self.writes.insert(row, value);
-            self.undo.push(Undo { row: row.to_vec(), before });
+        if !self.checkpoints.is_empty() {
+            self.undo.push(Undo { row: row.to_vec(), before: before.map(|before| before.map(<[u8]>::to_vec)) });
         }
+        self.writes.insert_at(searched, row, value);
         Ok(())
     }
 

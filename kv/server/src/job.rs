@@ -162,13 +162,16 @@ impl<'h> SpareJobs<'h> {
 
     /// Makes a job of a request that has no reply yet, with a copy of `body`.
     #[inline]
-    pub fn job(&mut self, request: Request<'h>, body: &[u8], work: Work<'h>) -> Box<Job<'h>> {
+    pub fn job(&mut self, mut request: Request<'h>, body: &[u8], mut work: Work<'h>) -> Box<Job<'h>> {
         let Some(mut job) = self.jobs.pop() else {
             return Box::new(Job { request: Request { body: body.to_vec(), ..request }, work });
         };
-        job.request = Request { body: mem::take(&mut job.request.body), ..request };
+        // Both structs are large. Swapping only the buffers lets each be moved in one piece.
+        mem::swap(&mut request.body, &mut job.request.body);
+        mem::swap(&mut work.reply, &mut job.work.reply);
+        job.request = request;
+        job.work = work;
         job.request.body.extend_from_slice(body);
-        job.work = Work { reply: mem::take(&mut job.work.reply), ..work };
         job
     }
 

@@ -75,6 +75,13 @@ struct Place {
     slot: usize,
 }
 
+/// Where a row is in the index, or would be.
+#[derive(Clone, Copy)]
+pub(crate) struct Searched {
+    place: Place,
+    slot: Option<Slot>,
+}
+
 impl Buffer {
     /// An empty buffer, which has allocated nothing.
     pub const fn new() -> Buffer {
@@ -127,8 +134,26 @@ impl Buffer {
 
     /// Writes a row, in place of any earlier write of that row.
     pub fn insert(&mut self, row: &[u8], value: Option<&[u8]>) {
+        self.insert_at(self.search(row), row, value);
+    }
+
+    /// Searches a row once, for a caller that looks at the row's write before it replaces that write.
+    #[inline]
+    pub(crate) fn search(&self, row: &[u8]) -> Searched {
         let place = self.seek(row);
-        let Some(old) = self.slot_of(row, place) else { return self.insert_new(place, row, value) };
+        Searched { place, slot: self.slot_of(row, place) }
+    }
+
+    /// As [`Buffer::get`], for a row that has been searched.
+    #[inline]
+    pub(crate) fn get_at(&self, searched: Searched) -> Option<Option<&[u8]>> {
+        Some(searched.slot?.value(&self.bytes))
+    }
+
+    /// As [`Buffer::insert`], for a row that has been searched since the last change of the buffer.
+    pub(crate) fn insert_at(&mut self, Searched { place, slot }: Searched, row: &[u8], value: Option<&[u8]>) {
+        debug_assert!(place == self.seek(row), "the buffer has changed since the search");
+        let Some(old) = slot else { return self.insert_new(place, row, value) };
         if let Some((range, value)) = old.value_range().zip(value)
             && range.len() == value.len()
         {
