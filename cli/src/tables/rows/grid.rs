@@ -109,6 +109,20 @@ impl Line<'_> {
         }
     }
 
+    /// Whether the cells are the columns' names in any order, as where two files were joined.
+    fn repeats_header(&self) -> bool {
+        let cells = (0..self.names.len()).map(|at| self.cells.bytes(at).trim_ascii());
+        let names = self.names.iter().map(String::as_bytes);
+        let is_name = |cell: &[u8]| names.clone().any(|name| cell.eq_ignore_ascii_case(name));
+        fn sorted<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<Vec<u8>> {
+            let mut texts = Vec::from_iter(texts.map(<[u8]>::to_ascii_lowercase));
+            texts.sort_unstable();
+            texts
+        }
+        // The first cell with a text nearly always decides, without an allocation.
+        cells.clone().find(|cell| !cell.is_empty()).is_some_and(is_name) && sorted(cells) == sorted(names)
+    }
+
     /// Checks the record against the header. Spreadsheets add empty cells at the end of either.
     fn check(&self, uses_all: bool) -> Result<(), Problem> {
         let (count, width) = (self.cells.all.len(), self.names.len());
@@ -127,8 +141,7 @@ impl Line<'_> {
             )
         } else if let Some(at) = (0..width).filter(|at| uses_all && self.names[*at].is_empty()).find(is_filled) {
             (Some(at), "the column has no name: name it in the header, or use --skip-lines 1 and --columns".to_owned())
-        } else if (0..width).all(|at| self.cells.bytes(at).trim_ascii().eq_ignore_ascii_case(self.names[at].as_bytes()))
-        {
+        } else if self.repeats_header() {
             (None, "the row repeats the header: remove it. With --columns, use --skip-lines for a header".to_owned())
         } else {
             return Ok(());

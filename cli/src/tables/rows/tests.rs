@@ -206,6 +206,7 @@ fn bad_input_is_refused_with_its_place() {
         ("", b"key,value\na ,b\n", "line 2, column 1 (\"key\"): \"a \" has spaces around it"),
         ("", b"key,value\n,12\n", "line 2, column 1 (\"key\"): the key is empty"),
         ("", b"key,value\na,b\n\xef\xbb\xbfkey,value\n", "line 3: the row repeats the header"),
+        ("", b"key,value\na,b\nValue,key\nd,c\n", "line 3: the row repeats the header"),
         ("--columns key,value", b"Key,Value\na,b\n", "line 1: the row repeats the header"),
         ("--columns key,value", b"1;2,50;\n", "line 1: more than one character could separate"),
         ("", b"key,value,age\n", "line 1, column 3 (\"age\"): this column would be lost"),
@@ -436,6 +437,13 @@ fn sheet_gives_no_value_that_it_does_not_show() {
         |cells: &str, rows| workbook_with(&[rows], &format!("<mergeCells><mergeCell ref='{cells}'/></mergeCells>"), "");
     assert_reads(&[
         ("", workbook_with(&formula, "", asks_for_calculation), "the formula has no stored result", ""),
+        // Three rows of texts, and then the formula `=1+1` as a library writes it.
+        (
+            "--skip-lines 1 --columns id,name",
+            include_bytes!("workbook/uncalculated.xls.gz").to_vec(),
+            "line 5, column 2 (\"name\"): the formula has no",
+            "",
+        ),
         ("", workbook_with(&formula, "", "<calcPr fullCalcOnLoad='0'/>"), "1=0", ""),
         ("", workbook_with(&["id,name,x\n1,a,><f>1+1</f><v>0</v>"], "", asks_for_calculation), "1=a", ""),
         ("", workbook(&["id,name\n1,s='1'><v>0.00096527777777</v>"]), "1=00:01:23.400", ""),

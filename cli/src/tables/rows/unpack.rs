@@ -103,10 +103,11 @@ struct Explained<R>(R);
 impl<R: Read> Read for Explained<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.0.read(into).map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!("cannot unpack the file ({error}): check that it is complete and intact"),
-            )
+            let advice = match error.kind() {
+                io::ErrorKind::OutOfMemory => "it was packed with a very large window, so unpack it first",
+                _ => "check that it is complete and intact",
+            };
+            io::Error::new(error.kind(), format!("cannot unpack the file ({error}): {advice}"))
         })
     }
 }
@@ -128,6 +129,7 @@ impl<R: BufRead> Zstandard<R> {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
             }
+            Err(FrameDecoderError::WindowSizeTooBig { .. }) => return Err(io::ErrorKind::OutOfMemory.into()),
             Err(error) => return Err(io::Error::other(error)),
         }
         Ok(())
@@ -146,7 +148,8 @@ impl<R: BufRead> Read for Zstandard<R> {
                 return self.frame.read(into);
             } else if !self.frame.is_finished() {
                 let decoded = self.frame.decode_blocks(&mut self.input, BlockDecodingStrategy::UptoBlocks(1));
-                decoded.map_err(io::Error::other)?;
+                // The library's text for this error is a dump of its types.
+                decoded.map_err(|_| io::Error::other("a block is cut short or damaged"))?;
             } else if self
                 .frame
                 .get_checksum_from_data()

@@ -7,7 +7,7 @@ mod survey;
 use std::cmp::Reverse;
 use std::io::Cursor;
 
-use calamine::{Data, Dimensions, ExcelDateTime, Reader, SheetType, SheetVisible, Sheets};
+use calamine::{Data, Dimensions, ExcelDateTime, Range, Reader, SheetType, SheetVisible, Sheets};
 use seriatim_core::text::quote;
 
 use self::survey::Survey;
@@ -197,14 +197,31 @@ impl Workbook<'_> {
             value: Some(value.clone()),
         };
         let mut values = range.used_cells().map(stored).peekable();
-        let formulas = self.survey.sheet(sheet).into_iter().flat_map(|sheet| &sheet.uncalculated);
+        let formulas = self.uncalculated(sheet, &range)?.into_iter();
         let mut formulas =
-            formulas.map(|&(row, column)| Stored { row, column: column as usize, value: None }).peekable();
+            formulas.map(|(row, column)| Stored { row, column: column as usize, value: None }).peekable();
         read(&mut std::iter::from_fn(|| {
             let place = |cell: &Stored| (cell.row, cell.column);
-            let formula = formulas.next_if(|formula| values.peek().is_none_or(|value| place(formula) < place(value)));
+            let formula = formulas.next_if(|formula| values.peek().is_none_or(|value| place(formula) <= place(value)));
+            values.next_if(|value| formula.as_ref().is_some_and(|formula| place(formula) == place(value)));
             formula.or_else(|| values.next()).map(Ok)
         }))
+    }
+
+    /// The row and the column of each formula without a result, in the order of the rows. `values` are the sheet's.
+    fn uncalculated(&mut self, sheet: &str, values: &Range<Data>) -> Result<Vec<(u32, u32)>, String> {
+        let Sheets::Xls(book) = &mut self.book else {
+            return Ok(self.survey.sheet(sheet).map_or_default(|sheet| sheet.uncalculated.clone()));
+        };
+        let formulas = book.worksheet_formula(sheet).map_err(damaged)?;
+        let (top, left) = formulas.start().unwrap_or_default();
+        let places =
+            Vec::from_iter(formulas.used_cells().map(|(row, column, _)| (top + row as u32, left + column as u32)));
+        // This format has no mark for a missing result, and libraries store an empty text. A spreadsheet may have calculated
+        // such a text too, but hardly for every formula.
+        let has_result =
+            |place: &(u32, u32)| values.get_value(*place).is_some_and(|value| !value.to_string().is_empty());
+        Ok(if places.iter().any(has_result) { Vec::new() } else { places })
     }
 }
 
