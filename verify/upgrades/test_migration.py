@@ -228,6 +228,20 @@ class Refusals(MigrationCase):
         with self.box.serve(NEW, db.data / "log"):
             self.assert_fails("is in use", "tables", "migrate", *db.place())
 
+    def test_direct_stores_are_not_migrated_beside_a_client(self) -> None:
+        db = self.load("pending")
+        with seriatim.connect(db.address) as client:
+            client.state()
+            self.assert_not_migrated(db, "the sequencer has 1 other connections")
+            run(NEW, "tables", "migrate", *db.place(), "--to", self.box.new_path(), "--shared-sequencer")
+
+    def test_lost_log_names_the_release_that_salvages_it(self) -> None:
+        for pattern in ("segment-*", "*"):
+            db = self.load("converted-embedded")
+            for file in (db.data / "log").glob(pattern):
+                shutil.rmtree(file) if file.is_dir() else file.unlink()
+            self.assert_not_migrated(db, "of release f4a505e4")
+
     def test_damaged_files_are_refused(self) -> None:
         def flip(file: Path) -> None:
             content = bytearray(file.read_bytes())

@@ -19,6 +19,7 @@ use clap::Args;
 use serde_json::json;
 use seriatim_backup::paths::resolved;
 use seriatim_backup::{CopyWriter, Location, check_location};
+use seriatim_client::Client;
 use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_database::directory::temp_dir_or_default;
 use seriatim_database::progress::Progress;
@@ -51,6 +52,9 @@ pub struct MigrateArgs {
     /// Read and check all rows, say how much room they need, and write nothing
     #[arg(long)]
     dry_run: bool,
+    /// Migrate a direct database although its sequencer has other clients, which all belong to other databases
+    #[arg(long)]
+    shared_sequencer: bool,
     /// Directory for a copy of the log of --data, with --to or --dry-run [default: $TMPDIR, or /var/tmp]
     #[arg(long, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
@@ -76,7 +80,11 @@ fn migrate(args: &MigrateArgs) -> Result<Report, Box<dyn Error>> {
         Place::Served(stores, target) => {
             args.require_backup("a database in Redis or PostgreSQL")?;
             let sequencer = target.connect()?;
-            let mut old = with_progress(|progress| OldDatabase::in_stores(stores.addresses(), sequencer, progress))?;
+            let mut old =
+                with_progress(|progress| OldDatabase::in_stores(stores.addresses(), sequencer.clone(), progress))?;
+            if old.format() == Format::Direct && !args.dry_run && !args.shared_sequencer {
+                refuse_other_clients(&sequencer)?;
+            }
             args.write_backup(&mut old)?;
             Report::of(&old, Source::Stores { sequencer: target.server.addr.clone() }, args)
         }
@@ -84,6 +92,19 @@ fn migrate(args: &MigrateArgs) -> Result<Report, Box<dyn Error>> {
             return Err("no table server opens an old database: name it with --data DIR, or with --stores FILE".into());
         }
     })
+}
+
+/// A direct database has no feed from which the new stores could get later commits, so those would be lost.
+fn refuse_other_clients(sequencer: &Client) -> Result<(), Box<dyn Error>> {
+    match sequencer.state()?.connections.saturating_sub(1) {
+        0 => Ok(()),
+        others => Err(format!(
+            "the sequencer has {others} other connections, and the backup would lack any later commit of theirs: stop all \
+             programs, table servers and cleaners of the database. If the rest belong to other databases, add \
+             --shared-sequencer"
+        )
+        .into()),
+    }
 }
 
 impl MigrateArgs {

@@ -130,8 +130,8 @@ impl Backup {
             return Err(match head.unreadable.first() {
                 Some(name) => location.damaged(name).into(),
                 None => format!(
-                    "the first copy of the backup in {location} is not finished: wait for it, or run `seriatim tables \
-                     backup --to {location}` again"
+                    "the first copy of the backup in {location} is not finished: wait for it, or repeat the command that \
+                     has begun it, such as `seriatim tables backup --to {location}`"
                 )
                 .into(),
             });

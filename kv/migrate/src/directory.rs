@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use seriatim_core::StoreName;
+use seriatim_core::text::with_causes;
 use seriatim_engine::Options;
 use seriatim_wal::{Inspection, OpenError};
 use tracing::debug;
@@ -205,16 +206,21 @@ impl Directory {
         let log = self.at(&[LOG]);
         self.log = Some(Inspection::open(&log).map_err(|error| match error {
             OpenError::Locked { .. } => Error::Locked(log.clone()),
-            error => Error::Sequencer(error.into()),
+            error => Error::UnreadableLog { log: log.clone(), why: with_causes(&error) },
         })?);
         // A log with another log's file `origin` tells its consumers of a restore. That is right only if the old one would.
         let origin = log.join("origin");
         let is_copy = seriatim_wal::is_undeclared_copy(&log).map_err(failed_to("read", &origin))?
             || fs::metadata(&origin).is_ok_and(|declared| declared.len() == 0);
         let new = work.join(NEW);
-        copy(&log, &new.join(LOG), (!is_copy).then_some(&origin))?;
+        let log_copy = new.join(LOG);
+        copy(&log, &log_copy, (!is_copy).then_some(&origin))?;
         debug!("has copied the log");
-        let sequencer = Sequencer::of_copy(&new.join(LOG), options)?;
+        let sequencer = Sequencer::of_copy(&log_copy, options).map_err(|error| {
+            // The copy is gone when the operator reads this.
+            let why = with_causes(&error).replace(&*log_copy.to_string_lossy(), &log.to_string_lossy());
+            Error::UnreadableLog { log: log.clone(), why }
+        })?;
         embedded.check_whole(&sequencer.state)?;
         if stores.is_empty() && embedded.is_blank() {
             return Err(Error::Current);

@@ -46,6 +46,18 @@ pub enum Error {
         /// The check that it fails.
         why: String,
     },
+    /// The log of an embedded database cannot be opened.
+    #[error(
+        "cannot read the log in {}: {why}. If it is damaged or missing, put back an intact copy of the directory, or follow \
+         what `seriatim tables status --data DIR` of release f4a505e4 says, with that release's binary",
+        log.display()
+    )]
+    UnreadableLog {
+        /// The folder of the log.
+        log: PathBuf,
+        /// The failure with its causes.
+        why: String,
+    },
     /// A file of an older backup is not the one that was written.
     #[error("{} is damaged, or belongs to another backup: use an intact copy", .0.display())]
     DamagedBackup(PathBuf),

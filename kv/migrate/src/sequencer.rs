@@ -7,7 +7,7 @@ use std::sync::Arc;
 use seriatim_client::Client;
 use seriatim_core::feed::{FeedError, FeedReply, FeedRequest};
 use seriatim_core::{Published, Snapshot};
-use seriatim_engine::{Embedded, EmbeddedError, Options, SavedState};
+use seriatim_engine::{Embedded, EmbeddedError, Options, SavedState, StartError};
 use seriatim_kv::BoxError;
 use seriatim_wire::SequencerId;
 
@@ -41,13 +41,13 @@ impl Sequencer {
     }
 
     /// Starts a sequencer in `log`, which that changes.
-    pub fn of_copy(log: &Path, options: &Options) -> Result<Sequencer, Error> {
+    pub fn of_copy(log: &Path, options: &Options) -> Result<Sequencer, StartError> {
         let recovered = Cell::new(None);
         let embedded = Embedded::open_if(log, options, &|state, _| {
             recovered.set(Some(state.clone()));
             Ok(())
         });
-        let embedded = embedded.map_err(failed)?;
+        let embedded = embedded?;
         let state = recovered.take().expect("an opening checks the state");
         // Only the start has declared invalid what a crash has left without an outcome.
         Ok(Sequencer {

@@ -182,12 +182,15 @@ impl Report {
             Source::Stores { sequencer } if self.keeps_feed => {
                 writeln!(out, "next:  list empty stores under the same names in new.toml; {empty_stores}")?;
                 writeln!(out, "       seriatim tables rebuild --stores new.toml --addr {sequencer} --backup {backup}")?;
-                writeln!(out, "       start the programs with new.toml")
+                writeln!(out, "       only then start the programs with new.toml")
             }
             Source::Stores { sequencer } => {
                 writeln!(out, "next:  list empty stores in new.toml; {empty_stores}")?;
                 writeln!(out, "       seriatim tables restore {backup} --stores new.toml --to NEW_DIR")?;
-                writeln!(out, "       start the programs with new.toml, and with the new sequencer in NEW_DIR")?;
+                writeln!(
+                    out,
+                    "       only then start the programs with new.toml, and with the new sequencer in NEW_DIR"
+                )?;
                 if !self.stale_registrations.is_empty() || !self.stale_batches.is_empty() {
                     writeln!(
                         out,
