@@ -107,6 +107,8 @@ fn create(CreateArgs { table, kind }: &CreateArgs) -> Outcome {
     let (db, new) = (open(&table.database, History::Maintained)?, kind.table(&table.name));
     let is_created = if *kind == Kind::Queue { declare_queues(&db, [(&new, *kind)])? } else { db.create_table(&new)? };
     let done = if is_created { "created" } else { "nothing was done: there is already" };
+    // A queue is a plain table with a mark, so the program that has created it as plain can repeat that.
+    let kind = if is_created || *kind != Kind::Plain { *kind } else { Kind::at(&db.snapshot()?, &new)? };
     table.report(is_created, &format!("{done} table {} ({kind})", quote(&table.name)))
 }
 

@@ -342,6 +342,20 @@ fn queue_without_workers_may_have_the_name_of_a_failed_table() {
 }
 
 #[test]
+fn commands_tell_a_queue_from_a_table_with_rows() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--dev");
+    let db = server.open(None);
+    db.enqueue("mails", "hello").unwrap();
+    db.put("orders", "17", "2 apples").unwrap();
+    let run = |command: String| server.run(&format!("tables {command} --addr {}", server.address));
+    run("create mails".into()).prints(0, "there is already table \"mails\" (queue)");
+    let file = home.path().join("mails.jsonl");
+    run(format!("export --table mails --to {}", file.display())).prints(0, "");
+    run(format!("import {} --table orders --dry-run", file.display())).fails(1, "has a row that is no job");
+}
+
+#[test]
 fn retry_of_all_takes_each_job_once_beside_a_worker() {
     let home = tempfile::tempdir().unwrap();
     let server = Observed::start(home.path(), "--dev");

@@ -8,6 +8,7 @@ mod queues;
 mod workers;
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use seriatim_core::text::quote;
 use seriatim_wire::tables::jobs::{JobAction, JobStep, NoJobId, failed_table};
@@ -21,6 +22,7 @@ use super::held::{KEYS_IN_FIRST_READ, Patience};
 use super::memory::{Misses, ReadContext, Recalled};
 use crate::error::Error;
 use crate::jobs::{JobId, JobKey, Place, Queue, RowPage, Rows};
+use crate::replication::reads::catalog::Known;
 use crate::rows::internal::JOB_RECORDS;
 use crate::rows::row::Table;
 
@@ -193,19 +195,25 @@ fn parse_id(text: &str) -> Result<JobId, Error> {
 fn check_tables(
     queue: &str,
     may_give_up: bool,
-    kind_of: impl Fn(&str) -> Result<Option<Table>, Error>,
+    kind_of: impl Fn(&str) -> Result<Option<Arc<Known>>, Error>,
 ) -> Result<(), Error> {
     let failed = may_give_up.then(|| failed_table(queue));
     for name in [queue].into_iter().chain(failed.as_deref()) {
         Held::check_writable(name)?;
-        let Some(table) = kind_of(name)? else { continue };
-        if table.is_counters() {
+        let Some(known) = kind_of(name)? else { continue };
+        if known.table.is_counters() {
             let remedy = "drop that table, or give the queue another name";
             return Err(Error::argument(format!("table {} holds counters, and no jobs: {remedy}", quote(name))));
         }
         // An operator may give the table of failed jobs a time to live, to keep those jobs only for a while.
         if name == queue {
-            check_lasting(&table)?;
+            check_lasting(&known.table)?;
+        } else if known.is_queue {
+            let (name, queue) = (quote(name), quote(queue));
+            return Err(Error::argument(format!(
+                "table {name} is a queue, whose workers would get the jobs that queue {queue} gives up: give one of both \
+                 queues another name, or this worker no limit of attempts"
+            )));
         }
     }
     Ok(())

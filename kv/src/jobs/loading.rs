@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use seriatim_core::text::quote;
+use seriatim_core::text::{quote, quote_key};
 use seriatim_wire::tables::jobs::failed_table;
 
-use super::key::no_job;
 use super::mark::queue_of_table;
 use super::record::{Record, Side};
 use super::{JobId, JobKey, Place};
@@ -101,7 +100,12 @@ impl LoadedJob<'_> {
 /// # Errors
 /// An error of the argument if the key is not that of a job, or if the row `expires`.
 pub fn check_job(queue: &str, key: &[u8], expires: bool) -> Result<(), Error> {
-    JobKey::unpack(key).ok_or_else(|| no_job(queue, key))?;
+    if JobKey::unpack(key).is_none() {
+        let (key, queue) = (quote_key(key), quote(queue));
+        return Err(Error::argument(format!(
+            "key {key} is no job, and table {queue} is a queue, which holds only jobs: load the row into another table"
+        )));
+    }
     if expires {
         let queue = quote(queue);
         return Err(Error::argument(format!(

@@ -146,6 +146,15 @@ impl<'a> Targets<'a> {
         self.empty.iter().map(|at| &self.tables[*at]).filter(is_new).try_for_each(|table| self.db.alter_table(table))
     }
 
+    /// The declaration of a queue would refuse such a table too, but only after a dry run has passed.
+    fn check_can_become_queue(&self, name: &str) -> Result<(), String> {
+        let has_only_jobs = self.db.snapshot().and_then(|view| transfer::has_only_jobs(&view, &Table::new(name)));
+        if has_only_jobs.map_err(|error| format!("the table could not be checked: {error}: run the import again"))? {
+            return Ok(());
+        }
+        Err(format!("table {} has a row that is no job: give the queue another name, or move that row", quote(name)))
+    }
+
     /// Finds the table of a row whose name or kind is not that of the rows before.
     fn add(&mut self, row: &Row<'_>) -> Result<usize, Refusal> {
         let source_name = row.table.as_deref().unwrap_or_default();
@@ -197,6 +206,9 @@ impl<'a> Targets<'a> {
             }
             (present, wanted) => present.flatten().or(wanted).unwrap_or(Kind::Plain),
         };
+        if known.is_none() && kind == Kind::Queue && present.is_some_and(|present| present != Some(Kind::Queue)) {
+            self.check_can_become_queue(&name).map_err(|why| (Part::Kind, why))?;
+        }
         let at = known.unwrap_or_else(|| {
             self.tables.push(kind.table(&name));
             self.kinds.push(kind);

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use seriatim_kv::{Table, tuple};
-use seriatim_wire::tables::jobs::{JobAction, JobStep};
+use seriatim_wire::tables::jobs::{JobAction, JobStep, WorkerCall};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Action, Failure, FailureKind, Target, Timing, Write};
 
@@ -37,6 +37,18 @@ fn stored_job(index: u32, attempts: u64) -> (Vec<u8>, String) {
 
 fn taken_ids(peer: &mut Peer) -> Vec<String> {
     Vec::from_iter(std::iter::from_fn(|| peer.take(policy(HOUR_MS, 0), 0)).map(|job| job.id))
+}
+
+#[test]
+fn failed_jobs_never_reach_the_workers_of_another_queue() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    let other = WorkerCall { queue: "tasks.failed", ..take(policy(HOUR_MS, 0), 0) };
+    assert_eq!(job_of(peer.work(&other)), None);
+    assert_invalid(peer.work(&take(policy(HOUR_MS, 1), 0)), "another name");
+    peer.enqueue(0..1, 0);
+    assert_invalid(peer.work(&take(policy(HOUR_MS, 1), 0)), "another name");
+    assert_eq!(taken_ids(&mut peer), [id(0)]);
 }
 
 #[test]

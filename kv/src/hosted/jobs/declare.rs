@@ -53,7 +53,7 @@ impl Held<'_> {
         if patience != Patience::Full {
             return Ok(false);
         }
-        check_tables(name, false, |_| Ok(Some(known.table.clone())))?;
+        check_tables(name, false, |_| Ok(Some(Arc::clone(&known))))?;
         if !self.tx.has_only_deletes(&known.table)? {
             return Err(takes_only_jobs(name));
         }

@@ -61,14 +61,14 @@ impl Host {
                 // A transaction would wake a resting sequencer, and a snapshot does not.
                 let snapshot = self.single_read()?;
                 let stored = |name: &str| snapshot.as_ref()?.memory.catalog.get(name);
-                check_tables(queue, may_give_up, |name| Ok(stored(name).map(|known| known.table.clone())))?;
+                check_tables(queue, may_give_up, |name| Ok(stored(name)))?;
                 if !stored(queue).is_some_and(|known| known.is_queue) {
                     self.declare_queue(queue)?;
                 }
                 return Ok(Vec::from_iter(takers.iter().map(|_| None)));
             }
             let mut held = self.begin_for_workers()?;
-            check_tables(queue, may_give_up, |name| Ok(Some(held.table(name)?.table.clone())))?;
+            check_tables(queue, may_give_up, |name| held.table(name).map(Some))?;
             if !held.is_queue(queue)? {
                 self.declare_queue(queue)?;
                 held = self.begin_for_workers()?;
