@@ -21,6 +21,7 @@ use seriatim_backup::paths::resolved;
 use seriatim_backup::{CopyWriter, Location, check_location};
 use seriatim_client::Client;
 use seriatim_console::output::{Outcome, OutputArgs};
+use seriatim_core::CommitNumber;
 use seriatim_database::directory::temp_dir_or_default;
 use seriatim_database::progress::Progress;
 use seriatim_database::rebuild::inner_error;
@@ -82,10 +83,11 @@ fn migrate(args: &MigrateArgs) -> Result<Report, Box<dyn Error>> {
             let sequencer = target.connect()?;
             let mut old =
                 with_progress(|progress| OldDatabase::in_stores(stores.addresses(), sequencer.clone(), progress))?;
-            if old.format() == Format::Direct && !args.dry_run && !args.shared_sequencer {
-                refuse_other_clients(&sequencer)?;
-            }
-            args.write_backup(&mut old)?;
+            let must_be_alone = old.format() == Format::Direct && !args.shared_sequencer;
+            let last_commit = old.extent().end.csn;
+            args.write_backup(&mut old, &|| {
+                if must_be_alone { refuse_others(&sequencer, last_commit) } else { Ok(()) }
+            })?;
             Report::of(&old, Source::Stores { sequencer: target.server.addr.clone() }, args)
         }
         Place::Running(_) => {
@@ -94,17 +96,20 @@ fn migrate(args: &MigrateArgs) -> Result<Report, Box<dyn Error>> {
     })
 }
 
-/// A direct database has no feed from which the new stores could get later commits, so those would be lost.
-fn refuse_other_clients(sequencer: &Client) -> Result<(), Box<dyn Error>> {
-    match sequencer.state()?.connections.saturating_sub(1) {
-        0 => Ok(()),
-        others => Err(format!(
-            "the sequencer has {others} other connections, and the backup would lack any later commit of theirs: stop all \
-             programs, table servers and cleaners of the database. If the rest belong to other databases, add \
-             --shared-sequencer"
-        )
-        .into()),
-    }
+/// Fails if the sequencer has another client, or has had one since `last_commit`. A direct database has no feed from which
+/// the new stores could get later commits, so those would be lost.
+fn refuse_others(sequencer: &Client, last_commit: CommitNumber) -> Result<(), Box<dyn Error>> {
+    let state = sequencer.state()?;
+    let found = match state.connections.saturating_sub(1) {
+        0 if state.csn == last_commit => return Ok(()),
+        0 => "taken a commit meanwhile".to_owned(),
+        others => format!("{others} other connections"),
+    };
+    Err(format!(
+        "the sequencer has {found}, and the backup would lack later commits: stop all programs, table servers and cleaners \
+         of the database, and repeat the command. If the other clients belong to other databases, add --shared-sequencer"
+    )
+    .into())
 }
 
 impl MigrateArgs {
@@ -115,9 +120,14 @@ impl MigrateArgs {
         Err(format!("{what} is migrated by way of a backup: add --to BACKUP, with a new directory"))
     }
 
-    /// Writes the backup, unless the command is a dry run.
-    fn write_backup(&self, old: &mut OldDatabase) -> Result<(), Box<dyn Error>> {
+    /// Writes the backup, unless the command is a dry run. `check` runs before the first row and after the last.
+    fn write_backup(
+        &self,
+        old: &mut OldDatabase,
+        check: &dyn Fn() -> Result<(), Box<dyn Error>>,
+    ) -> Result<(), Box<dyn Error>> {
         let Some(to) = self.to.as_ref().filter(|_| !self.dry_run) else { return Ok(()) };
+        check()?;
         let mut writer = CopyWriter::create(to)?;
         debug!("has begun the backup");
         let mut progress = Progress::new();
@@ -129,6 +139,7 @@ impl MigrateArgs {
         });
         read.map_err(|error| -> Box<dyn Error> { error })?;
         debug!("has written {rows} rows");
+        check()?;
         writer.finish(old.extent(), Some(old.served_id()))
     }
 }
@@ -166,7 +177,7 @@ fn migrate_directory(args: &MigrateArgs, data: &Path) -> Result<Report, Box<dyn 
         if args.to.is_none() && moved.is_none() {
             directory.check_swap()?;
         }
-        args.write_backup(&mut old)?;
+        args.write_backup(&mut old, &|| Ok(()))?;
         return Ok(Report::of(&old, source, args));
     }
     let mut build = || -> Result<OldDatabase, Box<dyn Error>> {
