@@ -133,8 +133,8 @@ fn failed_logins_leak_no_memory() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");
     std::fs::write(&file, token("client").1).unwrap();
-    // With a small index, so that little else of the server can grow meanwhile.
-    let served = Served::start(&["--dev", "--conflict-index-mb", "1", "--tokens", text(&file)]);
+    // Little else of the server can grow meanwhile: the index is small, and the log, which grows with time, is on disk.
+    let served = Served::start(&["--conflict-index-mb", "1", "--tokens", text(&file)]);
     let fail =
         |times: usize| (0..times).for_each(|_| assert_eq!(missing(connect(&served, "wrong")), Some(Role::Client)));
     fail(500);
