@@ -48,10 +48,10 @@ const CRATES: [(&str, &str); 33] = [
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
 const UNSAFE: [&str; 16] = [
-    // An option of the allocator has to be set before `main`.
-    "cli/table-server/src/allocator.rs",
     // A function of glibc that no crate wraps, in the static binary only.
     "cli/src/name_service.rs",
+    // An option of the allocator has to be set before `main`.
+    "cli/table-server/src/allocator.rs",
     // A real fork.
     "cli/tests/common/fork.rs",
     // A signal to one thread.

@@ -21,7 +21,8 @@ const COLUMNS_MAX: usize = 1 << 14;
 const EXACT_BELOW: f64 = 1e15;
 /// The day after 9999-12-31, counted from 1900.
 const DAYS_END: f64 = 2_958_466.0;
-const UNCALCULATED: &str = "the formula has no stored result: recalculate the workbook in a spreadsheet, and save it";
+const UNCALCULATED: &str =
+    "the formula has no stored result: recalculate the workbook in a spreadsheet, and save it as .xlsx";
 const MERGED: &str = "the cell is a part of a merged one: split that cell, and fill in each part";
 
 type Book<'a> = Sheets<Cursor<&'a [u8]>>;
