@@ -219,8 +219,13 @@ class Jobs(WithTables):
         between, main = self.server.proxy(self), threading.get_ident()
         db = self.open(between.address)
 
+        def interrupt(*_: object) -> None:
+            # An interrupt in the middle of a send gives the connection up, and leaves the job to its lease.
+            wait_until("the end of the send", lambda: not db._keeper().link._sections, 20)
+            signal.pthread_kill(main, signal.SIGUSR1)
+
         self.handle(signal.default_int_handler)
-        reply = between.trap(Op.WORKER + proxy.REPLY, lambda *_: signal.pthread_kill(main, signal.SIGUSR1))
+        reply = between.trap(Op.WORKER + proxy.REPLY, interrupt)
         between.trap(Op.PING, lambda connection, frame: (reply.release(), connection.send(frame)))
         self.db.enqueue(self.table, "mail")
         with self.assertRaises(KeyboardInterrupt), mock.patch.object(tables, "CLOSE_SECONDS", 60), db:
