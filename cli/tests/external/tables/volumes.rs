@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use seriatim_client::tables::{FollowOptions, Job, Selection, Tables, WorkOptions};
 use seriatim_core::StoreName;
-use seriatim_kit::wait_until;
+use seriatim_kit::{Signal, wait_until};
 
 use crate::common::observed::Observed;
 use crate::common::{Ended, command};
@@ -89,7 +89,10 @@ fn volume_that_another_program_fills_keeps_room_for_deletes() {
     let tables = server.open(None);
     (0..48).for_each(|commit| put_rows(&tables, commit, &[1; VALUE_BYTES]).unwrap());
     let mut neighbour = File::create(neighbour_of(&server)).unwrap();
+    // A running server gives space back during this copy, which would take that space too.
+    server.process.signal(Signal::STOP).unwrap();
     assert_eq!(io::copy(&mut io::repeat(0), &mut neighbour).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    server.process.signal(Signal::CONT).unwrap();
     wait_until("the history and the ballast have made room", || server.metrics()["seriatim_volume_free_bytes"] > 0.0);
     let fill = |bytes| io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut &neighbour).ok();
     wait_until("the history is gone", || {
