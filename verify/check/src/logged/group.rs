@@ -37,6 +37,10 @@ pub fn fail_over(
     random: &mut fastrand::Rng,
     counts: &mut Failovers,
 ) -> Result<[usize; 2], CheckError> {
+    // On a busy machine, the group may just have replaced a primary by itself. No replica would succeed the former one.
+    if group.primaries().into_iter().any(|primary| group.replicas_of(primary).is_empty()) {
+        group.settle().map_err(doing("wait for a failover that the group has begun"))?;
+    }
     let old = random.choice(group.primaries()).ok_or(CheckError::Inconclusive("a store has no primary"))?;
     let replicas = group.replicas_of(old);
     replicas.iter().try_for_each(|node| group.cut_off(*node, true)).map_err(doing("cut a replica off"))?;
