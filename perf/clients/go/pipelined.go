@@ -98,6 +98,9 @@ func (p *pipeline) load(measured window) (done tally, err error) {
 		}
 		kind, flags, s := p.body[0], p.body[1], &p.slots[id-1]
 		switch {
+		case kind == failureAgain && !s.isCommitting:
+			// A saturated server refuses begins, as on a busy machine. The transfer's time includes its repetitions.
+			p.sendGet(id)
 		case kind == failureAgain || kind != 0 && flags&flagRetry == 0:
 			return done, fmt.Errorf("a transfer has failed: %q", p.body)
 		case kind != 0:
