@@ -28,7 +28,7 @@ use crate::writer::{check_location, inside_data_directory};
 const CHECK_WITHIN: Duration = Duration::from_secs(2);
 /// How long the creation of a database waits for the location to say whether it has a backup.
 const LOOK_WITHIN: Duration = Duration::from_secs(20);
-/// The least time between two warnings of a backup that stands still.
+/// The least time between two warnings of a stalled backup.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// How long a stop waits for the thread. Only a disk, a store or a sequencer that hangs takes that long, and the
 /// server has just 8 s for its whole stop.

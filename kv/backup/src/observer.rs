@@ -1,6 +1,6 @@
-//! How long work on a backup tells its caller what it is doing.
+//! Progress reports from the slow operations on a backup, such as copying and verifying.
 
-/// Whoever shows an operator the progress of a command. The calls come often, so the observer chooses which to show.
+/// Shows an operator the progress of a command. The calls come often, so the observer chooses which to show.
 pub trait Observer {
     /// A step has handled `rows` rows so far. `share` is the work done and all of it, in any unit, if that is known.
     fn rows(&mut self, step: &str, rows: u64, share: Option<(u64, u64)>);
@@ -12,7 +12,7 @@ pub trait Observer {
     fn note(&mut self, text: &str);
 }
 
-/// The observer of work that nobody watches. Its notes go to the log.
+/// The observer of background work, which shows no progress. Its notes go to the log.
 pub struct Unwatched;
 
 impl Observer for Unwatched {
