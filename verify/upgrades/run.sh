@@ -2,7 +2,7 @@
 # Tests this tree's binaries (SERIATIM_BIN, or target/debug/seriatim) against the earlier releases. README.md explains the tests.
 #
 #   run.sh                                    the stored data of all releases, and the newest release's handbook
-#   run.sh --binaries                         also a rolling upgrade from that release's binary, which it builds first
+#   run.sh --binaries                         also killed migrations, and a rolling upgrade from that release's binary
 #   run.sh [--binaries] RELEASE [TESTS...]    one release, and only the named tests: run.sh fbb9ef8 test_stored.DirectTables
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -51,6 +51,8 @@ fi
 wait_for_tests
 
 if $with_binary && [[ $newest == "$only"* && ${#chosen[@]} == 0 ]]; then
+    start "$newest" test_killed_migration
+    wait_for_tests
     start "$newest" test_rolling
     wait_for_tests
 fi

@@ -1,4 +1,4 @@
-"""`seriatim tables migrate` on the parts of migration.tar.xz: whole rows, kills, damage, and the refusals of all other commands."""
+"""`seriatim tables migrate` on the parts of migration.tar.xz: whole rows, damage, and the refusals of all other commands."""
 
 import itertools
 import shutil
@@ -7,11 +7,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from database import Database, assert_as_recorded, fingerprint, restore
-from processes import NEW, Case, fixture, kill_after, redis_command, run, run_json, unpack_migration, wait_until
+from processes import NEW, Case, fixture, redis_command, run, run_json, unpack_migration, wait_until
 
 import seriatim
-
-STEPS = "seriatim_migrate=debug,seriatim::tables::migrate=debug"
 
 
 class MigrationCase(Case):
@@ -120,49 +118,6 @@ class WholeRows(MigrationCase):
         self.assert_fails("choose one with --database", "tables", "restore", backup, "--dry-run")
         self.assert_has_rows_of(restore(self.box, backup, {}, "--database", "shop"), "pending")
         self.assert_has_rows_of(restore(self.box, backup, {}, "--database", "second"), "pending-second")
-
-
-class Kills(MigrationCase):
-    def kill_after(self, steps: int, *options: object) -> bool:
-        return kill_after([NEW, "tables", "migrate", *options], STEPS, lambda said: said.count("\n") >= steps)
-
-    def assert_survives_a_kill_at_each_step(self, part: str) -> None:
-        for steps in itertools.count(1):
-            db = self.load(part)
-            before = db.fingerprint()
-            if not self.kill_after(steps, *db.place()):
-                break
-            # A program gets all rows or is sent to the migration.
-            if (db.data / "log").exists() and (db.data / "before-migration/log").exists():
-                self.assert_has_rows_of(db, part)
-            else:
-                self.assert_fails("tables migrate", "tables", "export", *db.place())
-            db.migrate()
-            self.assertEqual(fingerprint(db.data / "before-migration"), before)
-            self.assertEqual(sorted(path.name for path in db.data.iterdir()), ["before-migration", "log", "store"])
-            self.assert_has_rows_of(db, part)
-            shutil.rmtree(db.data)
-        self.assertGreater(steps, 10)
-
-    def test_direct_directory(self) -> None:
-        self.assert_survives_a_kill_at_each_step("direct-embedded")
-
-    def test_converted_directory(self) -> None:
-        self.assert_survives_a_kill_at_each_step("converted-embedded")
-
-    def test_stores(self) -> None:
-        db = self.load("mixed")
-        before = db.fingerprint()
-        for steps in itertools.count(1):
-            backup = self.box.new_path()
-            if not self.kill_after(steps, *db.place(), "--to", backup):
-                break
-            # The backup may have been completed before the kill has arrived.
-            if subprocess.run([NEW, "tables", "restore", backup, "--dry-run"], capture_output=True).returncode != 0:
-                run(NEW, "tables", "migrate", *db.place(), "--to", backup)
-            self.assert_has_rows_of(restore(self.box, backup, {}), "mixed")
-        self.assertGreater(steps, 3)
-        self.assertEqual(db.fingerprint(), before)
 
 
 class Refusals(MigrationCase):
