@@ -44,3 +44,12 @@ fn restored_batch_blocks_no_expiring_table() {
     let campaign = Campaign { first_seed: 785_812, seeds: 1, threads: 1, twice: false, until: None, run };
     assert_passes(campaign.run_logged(None));
 }
+
+/// A promoted replica has missed a restore, and a damaged history starts between the fork and the replica's position. The
+/// checker must see that the store is refused for good.
+#[test]
+fn store_whose_fork_is_before_the_history_is_refused() {
+    let run = RunOptions { events: 2_000, ..RunOptions::default() };
+    let campaign = Campaign { first_seed: 17_994_610_880_160, seeds: 1, threads: 1, twice: false, until: None, run };
+    assert_passes(campaign.run_logged(None));
+}

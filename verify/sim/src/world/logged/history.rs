@@ -4,6 +4,7 @@ use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedError, FeedPosition, FeedReply, FeedRequest, Follow};
 use seriatim_kv::Error;
 use seriatim_kv::replication::{Io, Pieces};
+use seriatim_kv::store::partitions::Header;
 use seriatim_wal::HistoryFiles;
 
 use super::io::SimIo;
@@ -40,10 +41,13 @@ impl World {
         if self.phase == Phase::Safety || self.history_knobs().is_none() {
             return;
         }
-        let logged = self.logged();
+        let (feed, logged) = (&self.reference.feed, self.logged.as_mut().expect("the run has a logged database"));
+        // A partition that has missed a restore goes back to the fork, and needs the entries from there on.
+        let goes_on_from =
+            |header: &Header| header.position.csn.min(feed.shared_with(header.timeline).unwrap_or(header.position.csn));
         let primaries = logged.stores.iter().map(|store| store.nodes[store.primary].state());
         let mut headers = primaries.flat_map(|state| state.partitions.values().map(|contents| contents.header));
-        logged.is_refused |= logged.has_fallen_back && headers.any(|it| !it.is_draft() && it.position.csn < start);
+        logged.is_refused |= logged.has_fallen_back && headers.any(|it| !it.is_draft() && goes_on_from(&it) < start);
     }
 
     /// Damages a file of one member's short history, or changes whether its disk is full or fails.
