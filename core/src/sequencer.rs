@@ -17,7 +17,7 @@
 //! - **bulk**: the same for many commits or aborts under one ticket (`sequencer/bulk.rs`).
 //! - **large commit**: the same in slices (`sequencer/sliced.rs`), ordered against other commits by `sliced_slot.rs`.
 //! - **commit with writes**: any of these three under the mutex of the feeds (`sequencer/feeds.rs`), after a check of its
-//!   ranges (`sequencer/ranges.rs`).
+//!   basis (`sequencer/basis.rs`) and of its ranges (`sequencer/ranges.rs`).
 //! - **can_commit**: hold → claim → check → release → keep the set. It is advisory: no event, and no ID stays taken.
 //! - **checkpoint**: hold → slot → pointer → count → event. Holding puts its event before that of any end.
 //! - **record**: hold → deadline → hold the IDs → claim → check → slot → state → event → release. The IDs stay held
@@ -29,6 +29,7 @@
 //! releases its locks and returns `Overloaded`.
 
 mod admission;
+mod basis;
 mod batches;
 mod begins;
 mod bulk;

@@ -1,6 +1,7 @@
 //! All integration tests of this crate in one binary, to save build time.
 #![cfg(not(loom))]
 
+mod basis;
 mod bulk;
 mod feeds;
 mod harness;

@@ -21,7 +21,7 @@ use super::{Decision, End, Entry, Publisher, Sequencer};
 use crate::InvalidCause;
 use crate::bulk::Decided;
 use crate::change_set::{Changes, Submission};
-use crate::conflict::Scratch;
+use crate::conflict::{Scratch, Verdict};
 use crate::feed::{FeedError, FeedId, FeedLimit, FeedWrites, PIECE_BYTES_MAX, PIECES_MAX};
 use crate::feed_record::{ENTRY_FIELDS_BYTES_MAX, EncodedRecord, FeedChange, FeedRecord, LoggedEntry};
 use crate::feeds::{Feed, Usage, check_limit, check_new_feed, check_remap, piece_size};
@@ -236,7 +236,7 @@ impl Sequencer {
     /// Decides a commit as [`Sequencer::commit`] does. If it commits, its writes become an entry of their feed.
     ///
     /// # Errors
-    /// If the feed does not take the writes, or a validating commit needs its validation. Nothing has changed, and the
+    /// If the feed does not take the writes, or a validating commit needs its validation or a new basis. Nothing has changed, and the
     /// transaction is open.
     pub fn commit_with_writes<'c>(
         &self,
@@ -270,6 +270,17 @@ impl Sequencer {
             return Ok(Decision::Denied(CommitError::LongWithChanges { tx }));
         }
         ledger.admit_entry(tx, writes, changes.writes.len() + changes.marks.len())?;
+        if let Some(Err(stale)) = validation.as_ref().map(|validation| self.check_basis(&validation.basis, scratch)) {
+            // A commit that would lose with any basis loses now. Otherwise each such commit would cost those after it a round.
+            let snapshot = held.snapshot().max(ids_validated_to.unwrap_or_default());
+            return match self.claim_and_check(tx, snapshot, changes, scratch) {
+                Ok(()) | Err(Verdict::TooOld { .. }) => Err(stale),
+                Err(verdict) => {
+                    self.drop_pending(tx, &held);
+                    Ok(self.refuse(tx, held, verdict))
+                }
+            };
+        }
         let ranges = &mut ledger.ranges;
         if let Some(verdict) =
             self.check_ranges(ranges, (tx, held.snapshot()), (changes, writes), validation.as_ref())?

@@ -190,6 +190,9 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
         // One that has lost logs no IDs.
         ledger.admit_entry(tx, writes, if is_sliced || self.has_lost() { 0 } else { self.stored.len() })?;
         if !self.has_lost() {
+            if let Some(validation) = validation {
+                sequencer.check_basis(&validation.basis, &mut self.scratch)?;
+            }
             let (ranges, changes) = (&mut ledger.ranges, self.changes.borrow());
             let verdict =
                 sequencer.check_ranges(ranges, (tx, held.snapshot()), (changes, writes), validation.as_ref())?;

@@ -1,7 +1,7 @@
 //! Models of the mutex of the feeds, beside the decisions that do not take it.
 
 use seriatim_core::feed::rows::{RowRange, RowRanges};
-use seriatim_core::feed::validation::Validation;
+use seriatim_core::feed::validation::{Basis, Link, Validation};
 use seriatim_core::feed::{FeedError, FeedId, FeedPiece, FeedPosition, FeedWrites, Follow, Timeline};
 
 use super::*;
@@ -107,6 +107,30 @@ fn range_sees_every_entry_before_its_commit() {
             Ok(Decision::Refused { .. }) if has_written => Ok("the scan has lost"),
             Err(FeedError::NeedsValidation { needs_ids: false }) if has_written => Ok("the scan needs validating"),
             other => Err(format!("{other:?} beside a write at {written_at:?}")),
+        }
+    });
+}
+
+/// Never: a commit whose basis has missed an add with a lower number.
+#[test]
+fn basis_sees_every_add_before_its_commit() {
+    model(2, &["the basis has held", "the basis is stale"], || {
+        let (sequencer, _harness, [bounded, plain]) = with_feed(8);
+        let adds = || ChangeSet { marks: [ChangeId(1)].into_iter().collect(), ..ChangeSet::default() };
+        let adder = spawn(&sequencer, move |sequencer| {
+            let mut list = CommitList::default();
+            list.push(plain, (&adds()).into());
+            list.attach(&PIECE);
+            sequencer.commit_bulk(NOW, &mut list, 0, &mut Scratch::new()).map(|bulk| bulk.first)
+        });
+        let basis = Basis { read_at: CommitNumber(0), links: vec![Link { id: ChangeId(1), after: None }] };
+        let (validation, mut buffer) = (Validation { basis, ..Validation::default() }, Vec::new());
+        let piece = PIECE.with_validation(&validation, &mut buffer);
+        let outcome = sequencer.commit_with_writes(NOW, bounded, &adds(), &piece, &mut Scratch::new());
+        match (outcome, adder.join().unwrap()) {
+            (Ok(Decision::Committed { csn, .. }), Some(added)) if csn < added => Ok("the basis has held"),
+            (Err(FeedError::StaleBasis { csn, .. }), Some(added)) if csn == added => Ok("the basis is stale"),
+            other => Err(format!("the outcome, and the number of the other add: {other:?}")),
         }
     });
 }

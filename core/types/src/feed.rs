@@ -516,6 +516,15 @@ pub enum FeedError {
     /// The ranges of a validating commit are malformed, out of order or over their limits.
     #[error("the ranges of the commit are malformed, out of order, or over their limits")]
     MalformedValidation,
+    /// The [basis](validation::Basis) of a commit is not the newest state. The transaction stays open. Its client reads the
+    /// counters anew, and sends the commit again.
+    #[error("another commit has added to a counter since this commit's client has read it: read it again")]
+    StaleBasis {
+        /// The change ID of the first link that does not hold.
+        change_id: u64,
+        /// A snapshot has to include this commit to show the change. It is 0 if the link's transaction has not committed.
+        csn: CommitNumber,
+    },
     /// A size or a count is over its limit.
     #[error("{what} is {value}, over the limit of {max}{}", what.remedy())]
     OverLimit {

@@ -298,7 +298,7 @@ impl Counts {
         match decision {
             Ok(decision) => self.note_decision(decision),
             // The same commit comes again.
-            Err(FeedError::NeedsValidation { .. }) => {}
+            Err(FeedError::NeedsValidation { .. } | FeedError::StaleBasis { .. }) => {}
             Err(_) => self.refused[REFUSALS.len() - 1].add(1),
         }
     }

@@ -1,5 +1,6 @@
 //! Refusals. Their tags continue those of a plain commit's outcome, so a [`FeedError::Commit`] has that encoding.
 
+use seriatim_types::CommitNumber;
 use seriatim_types::feed::{FeedError, FeedLimit, TailCause, Timeline};
 
 use super::{put_position, take_feed, take_position};
@@ -77,6 +78,10 @@ pub(super) fn put_error(body: &mut Vec<u8>, error: &FeedError) {
         FeedError::MapChanged => body.push(48),
         FeedError::NeedsValidation { needs_ids } => body.extend_from_slice(&[49, (*needs_ids).into()]),
         FeedError::MalformedValidation => body.push(50),
+        FeedError::StaleBasis { change_id, csn } => {
+            put_u64(tagged(body, 51), *change_id);
+            put_varint(body, csn.0);
+        }
         other => unreachable!("{other:?} has no encoding"),
     }
 }
@@ -136,6 +141,7 @@ pub(super) fn take_result<'a, T>(
         48 => FeedError::MapChanged,
         49 => FeedError::NeedsValidation { needs_ids: take_bool(reader)? },
         50 => FeedError::MalformedValidation,
+        51 => FeedError::StaleBasis { change_id: reader.u64()?, csn: CommitNumber(reader.varint()?) },
         code => return Err(DecodeError::UnknownNumber { what: "refusal about a feed", code: code.into() }),
     }))
 }

@@ -87,6 +87,7 @@ pub fn errors() -> Vec<FeedError> {
         FeedError::Pieces { tx: pointer(4), staged: 2, named: u32::MAX },
         FeedError::NeedsValidation { needs_ids: true },
         FeedError::MalformedValidation,
+        FeedError::StaleBasis { change_id: u64::MAX, csn: CommitNumber(300) },
         FeedError::OtherPiece { tx: pointer(4), index: 126 },
         FeedError::MapChanged,
         FeedError::Unsupported,
