@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use rustc_hash::FxHashSet;
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{ChangeId, ChangeSet, CommitError, Contender};
 
@@ -70,7 +71,10 @@ impl Contest {
         if let (Some(id), Some(touched)) = (lost, loss.touched) {
             changes = changes_in(touched);
             if !loss.may_reserve_reads {
-                changes.reads.retain(|read| *read == id);
+                // A check of the adds to a counter is a read too. It stays if the attempt has lost or changed that counter.
+                let of_counters = changes.writes.iter().map(|key| key.adds()).chain(changes.marks.iter().copied());
+                let kept = FxHashSet::from_iter(of_counters.chain([id, id.adds()]));
+                changes.reads.retain(|read| kept.contains(read));
             }
             self.note_lost_scans(loss.error, touched, id, &mut changes);
             backend.hot_keys.lost(self.site, id, changes.contends_for(id));
