@@ -37,6 +37,9 @@ struct RightsArgs {
     /// Tables that it may write, and also read
     #[arg(long, value_name = "TABLES", value_delimiter = ',')]
     write: Vec<NamePattern>,
+    /// Tables in which it may insert new keys, but neither change nor read a value
+    #[arg(long, value_name = "TABLES", value_delimiter = ',')]
+    insert: Vec<NamePattern>,
     /// Topics whose messages it gets from the feed
     #[arg(long, value_name = "TOPICS", value_delimiter = ',')]
     topics: Vec<NamePattern>,
@@ -54,6 +57,7 @@ impl RightsArgs {
         let mut rights = Rights::default();
         rights.add(Right::Read, self.read.iter().cloned());
         rights.add(Right::Write, self.write.iter().cloned());
+        rights.add(Right::Insert, self.insert.iter().cloned());
         rights.add(Right::Topics, self.topics.iter().cloned());
         rights.add(Right::Emit, self.emit.iter().cloned());
         rights.add(Right::Consumers, self.consumers.iter().cloned());

@@ -466,6 +466,14 @@ impl Error {
         if let Error::Table(Failure { kind: FailureKind::Repeated(result), .. }) = self { Some(result) } else { None }
     }
 
+    /// The [condition](crate::tables::Tx::insert) for which the transaction was refused, if that is the error.
+    pub fn failed_condition(&self) -> Option<&crate::tables::FailedCondition> {
+        match self {
+            Error::Table(Failure { kind: FailureKind::ConditionFailed(failed), .. }) => Some(failed),
+            _ => None,
+        }
+    }
+
     /// The limit that has kept a run or a consumer from making a further attempt after this error.
     pub fn run_limit(&self) -> Option<RunLimit> {
         use RunLimit::{Attempts, ClientTimeout, Deadline, TransactionTimeout};

@@ -55,7 +55,7 @@ pub use scan::{Entry, Scan};
 pub use selection::Selection;
 pub use seriatim_types::feed::FeedPosition;
 pub use seriatim_wire::tables::replies::{Piece, TableInfo};
-pub use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
+pub use seriatim_wire::tables::{Condition, Conflict, Expected, FailedCondition, Failure, FailureKind, FeedReason};
 pub use trace::{AttemptOutcome, AttemptReport};
 pub use tx::{Tx, View};
 pub use worker::{Job, WorkOptions};

@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `touched.rs` | the read set, and the bundle of reads and writes that goes to the commit |
+//! | `conditions.rs` | what keys must hold at the commit, and whether a value meets that |
 //! | `scanned.rs` | the parts of their ranges that a serializable transaction's scans have covered |
 //! | `predicate.rs` | the key prefixes by which conflicts over ranges are named and queued |
 //! | `expiry_marks.rs` | makes an expiry conflict with the serializable readers of the value |
@@ -11,6 +12,7 @@
 //! | `retry.rs` | the limits of a transaction's retries |
 
 pub(crate) mod change_set;
+pub(crate) mod conditions;
 pub(crate) mod expiry_marks;
 pub(crate) mod kindless;
 pub(crate) mod predicate;

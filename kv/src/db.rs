@@ -74,6 +74,7 @@ use crate::store::partitions::LocalFiles;
 use crate::tx::Tx;
 use crate::tx::attempt::{Beginning, Origin};
 use crate::tx::contest::{Contest, Loss};
+use crate::tx::decide;
 use crate::tx::options::RunOptions;
 use crate::tx::view::View;
 
@@ -419,6 +420,9 @@ impl Db {
                     touched.token_name = Some(TokenName::new(name, touched.tables.first()));
                 }
                 let (open, snapshot) = attempt.into_open(&mut contest)?;
+                if touched.conditions.is_some() {
+                    decide::alone(beginning, &open, &snapshot, touched)?;
+                }
                 contest.check_guess(touched);
                 let tx = open.tx();
                 let End { csn, settled } = driver.commit(open, &snapshot, touched, &options.retry)?;

@@ -85,7 +85,7 @@ use seriatim_core::{CommitNumber, Snapshot, StoreName};
 
 use self::checked_runs::{CheckedRuns, check_same_run, despite_new_run};
 pub use self::commit::Postponed;
-pub(crate) use self::commit::{Setback, ToCommit};
+pub(crate) use self::commit::{Setback, Stale, ToCommit};
 use self::holds::Holds;
 use self::io::Blocking;
 use self::report::Glance;

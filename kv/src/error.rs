@@ -21,6 +21,7 @@ use seriatim_core::text::{conflict_winner, invalid_reason, quote, quote_key, wit
 use seriatim_core::tuple::TupleError;
 use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRefusal, WritePointer};
 pub use seriatim_stores::BoxError;
+use seriatim_wire::tables::FailedCondition;
 
 pub use self::mismatch::Mismatch;
 use crate::replication::moves::change::MoveError;
@@ -103,6 +104,9 @@ pub enum Error {
         /// The name of the table.
         table: String,
     },
+    /// A [condition](crate::Tx::insert) does not hold at the commit. The transaction has written nothing, and is not run again.
+    #[error("{0}")]
+    ConditionFailed(Box<FailedCondition>),
     /// [`Db::create_table`](crate::Db::create_table) has found the table with another kind.
     #[error(
         "cannot create table {} {wanted}: it exists {stored}. Use it as it is, choose another name, or drop it first",
@@ -572,6 +576,11 @@ impl Error {
             Error::Open { source, .. } => source.downcast_ref::<Error>()?.mismatch(),
             _ => None,
         }
+    }
+
+    /// The condition for which the transaction was refused, if that is the error.
+    pub fn failed_condition(&self) -> Option<&FailedCondition> {
+        if let Error::ConditionFailed(failed) = self { Some(failed) } else { None }
     }
 
     /// The minimum pause before a retry, if the sequencer was overloaded.

@@ -106,6 +106,8 @@ use crate::sequencer::{BeginFailure, TransportError};
 use crate::sequencer::{ChainedBegin, Coordinator, DEFERRED};
 pub use crate::store::calls::encoding::Unreadable;
 use crate::tx::attempt::Beginning;
+use crate::tx::decide;
+pub use crate::tx::decide::round::{Decided, Lost, Member};
 
 /// A smaller pointer would be from the first second of 1970, so no sequencer issues such a pointer.
 const ISSUED_POINTER_MIN: u64 = 1_000_000_000;
@@ -430,8 +432,8 @@ impl Host {
 
     /// Commits transactions.
     ///
-    /// If every transaction [can share](Held::can_share_commit) a round trip to the sequencer, all go in one round
-    /// trip. Otherwise they commit one after the other. This call does not wait to resolve a commit in doubt: use
+    /// If every transaction [can share](Held::can_share_commit) a round trip to the sequencer and has no conditions, all go in
+    /// one round trip. Otherwise they commit one after the other. This call does not wait to resolve a commit in doubt: use
     /// [`Host::settle`] for that.
     pub fn commit_all<'h>(&'h self, all: Vec<(Box<Held<'h>>, &mut Run)>) -> Committed<'h> {
         self.commit_all_before(all, None)
@@ -468,7 +470,7 @@ impl Host {
         all: Vec<(Box<Held<'h>>, &mut Run)>,
         next: Option<&mut ChainedBegin>,
     ) -> Committed<'h> {
-        let can_share = all.iter().all(|(held, _)| held.can_share_commit());
+        let can_share = all.iter().all(|(held, _)| held.can_share_commit() && !held.has_conditions());
         let mut postponed = Vec::new();
         let ends: Vec<Result<End, Error>> = if can_share && !all.is_empty() {
             let (all, mut runs): (Vec<_>, Vec<_>) = all.into_iter().unzip();
@@ -477,6 +479,7 @@ impl Host {
             let ends = self.driver().commit_all(commits, next, |index, setback| match setback {
                 Setback::Lost(touched) => lost.push((index, touched)),
                 Setback::Postponed(commit) => postponed.push((index, commit)),
+                Setback::Stale(_) => unreachable!("these commits have no basis"),
             });
             for (index, touched) in lost {
                 runs[index].failed_commit = Some(touched);
@@ -487,14 +490,24 @@ impl Host {
                 if held.tx.has_writes() {
                     held.check_can_commit()?;
                 }
-                let ToCommit { open, snapshot, mut touched } = run.prepare_commit(held);
-                let end = self.driver().commit(open, &snapshot, &mut touched, &never_settling());
+                let ToCommit { open, snapshot, mut touched, .. } = run.prepare_commit(held);
+                let decided = match touched.conditions {
+                    Some(_) => decide::alone(self.beginning(&Start::default()), &open, &snapshot, &mut touched),
+                    None => Ok(()),
+                };
+                let end = decided.and_then(|()| self.driver().commit(open, &snapshot, &mut touched, &never_settling()));
                 run.failed_commit = end.is_err().then_some(touched);
                 end
             };
             all.into_iter().map(commit_alone).collect()
         };
         Committed { outcomes: ends.into_iter().map(|end| Ok(end?.csn.unwrap_or_default())).collect(), postponed }
+    }
+
+    /// Decides the conditions of transactions together, and commits those that pass. Returns the results in the same order. A
+    /// transaction becomes a member by [`Run::member`]. May wait for the stores.
+    pub fn decide_all<'h>(&'h self, members: Vec<Member<'h>>) -> Vec<Decided<'h>> {
+        decide::round::run(self.beginning(&Start::default()), members)
     }
 
     /// Finishes a commit that [`Host::commit_all`] has postponed. It may read all of the feed since the transaction's snapshot.

@@ -163,6 +163,7 @@ pub use seriatim_core::feed::FeedPosition;
 pub use seriatim_core::{Isolation, StoreName, tuple};
 #[cfg(feature = "embedded")]
 pub use seriatim_engine::{FeedSettings, HistorySettings};
+pub use seriatim_wire::tables::{Condition, Expected, FailedCondition};
 
 use seriatim_stores::lock;
 

@@ -8,7 +8,8 @@
 //!
 //! 1. `attempt.rs` begins a transaction at the sequencer, which returns a write pointer and a snapshot.
 //! 2. The program's closure calls the methods of [`Tx`], in this file.
-//! 3. [`Tx::into_touched`] hands over the buffer and the read set. `driver/commit.rs` sends the commit.
+//! 3. [`Tx::into_touched`] hands over the buffer and the read set. `decide.rs` checks the conditions, if there are any,
+//!    and `driver/commit.rs` sends the commit.
 //! 4. `driver/finish.rs` turns the sequencer's answer into a result, and ends a transaction that did not commit.
 //!
 //! Change this folder for the methods and size limits of a transaction or a view, for savepoints, isolation levels and
@@ -20,7 +21,9 @@
 //! |---|---|
 //! | `ahead.rs` | reads that are made ahead of their turn, and note nothing until they are used |
 //! | `attempt.rs` | begins one attempt, and moves it into the queue of a hot key |
+//! | `conditions.rs` | the calls that make a commit depend on what a key holds |
 //! | `contest.rs` | chooses the queue and the reservation of a run's next attempt |
+//! | `decide.rs`, `decide/` | checks conditions against the newest state, for one commit or for a batch that shares a sync |
 //! | `deletes.rs` | a transaction's deletes in a table without a stored kind |
 //! | `expiring.rs` | the put of a value that has a time to live, and the start of that time |
 //! | `manage.rs` | creates, empties and drops a table; changes its owner; finds the generation of a table's rows |
@@ -31,7 +34,9 @@
 
 mod ahead;
 pub(crate) mod attempt;
+mod conditions;
 pub(crate) mod contest;
+pub(crate) mod decide;
 mod deletes;
 mod expiring;
 pub(crate) mod manage;
@@ -47,6 +52,7 @@ use std::sync::Arc;
 
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
+use crate::commit::conditions::Conditions;
 use crate::commit::expiry_marks::ExpiryMarks;
 use crate::commit::scanned::{ScanNote, Scans};
 use crate::commit::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
@@ -83,13 +89,14 @@ struct Undo {
     before: Option<Option<Vec<u8>>>,
 }
 
-/// A checkpoint to which the transaction can still roll back, with the lengths that the undo log and the list of
-/// messages had when the checkpoint was set.
+/// A checkpoint to which the transaction can still roll back, with the lengths that the undo log and the lists of
+/// messages and conditions had when the checkpoint was set.
 #[derive(Clone, Copy)]
 struct CheckpointState {
     checkpoint: Checkpoint,
     undo_len: usize,
     messages_len: usize,
+    conditions_len: usize,
 }
 
 /// An open transaction, as passed to the closure of [`Db::run`](crate::Db::run).
@@ -103,7 +110,11 @@ pub struct Tx<'a> {
     writes: Buffer,
     /// The topic and the payload of each message that [`Tx::emit`] has added.
     messages: Vec<(String, Vec<u8>)>,
-    /// The bytes of `writes` and `messages` together, which count towards [`TX_BYTES_MAX`].
+    /// `None` until the first condition.
+    conditions: Option<Box<Conditions>>,
+    /// See [`Conditions::has_read`].
+    has_read: Cell<bool>,
+    /// The bytes of `writes`, `messages` and `conditions` together, which count towards [`TX_BYTES_MAX`].
     writes_bytes: usize,
     /// The undo log: one entry for each write since the first checkpoint, oldest first.
     undo: Vec<Undo>,
@@ -150,6 +161,8 @@ impl<'a> Tx<'a> {
             isolation,
             writes: Buffer::new(),
             messages: Vec::new(),
+            conditions: None,
+            has_read: Cell::new(false),
             writes_bytes: 0,
             undo: Vec::new(),
             undo_bytes: 0,
@@ -171,7 +184,7 @@ impl<'a> Tx<'a> {
 
     /// An estimate of the memory that the transaction's writes and noted reads take.
     pub(crate) fn bytes(&self) -> usize {
-        let mut items = self.writes.len() + self.messages.len();
+        let mut items = self.writes.len() + self.messages.len() + self.conditions_len();
         let mut bytes = self.writes_bytes.max(self.writes.bytes());
         let reads = self.reads.borrow();
         if reads.has_any() {
@@ -292,6 +305,7 @@ impl<'a> Tx<'a> {
         if self.writes.contains(row) {
             return Ok(());
         }
+        self.has_read.set(true);
         let mut reads = self.reads.borrow_mut();
         let is_serializable = self.isolation == Isolation::Serializable;
         if is_serializable {
@@ -332,6 +346,7 @@ impl<'a> Tx<'a> {
     /// the range of encoded rows that holds those keys, and the note that has to learn how far the scan comes.
     pub(crate) fn note_scan(&self, table: &Table, range: &impl KeyRange) -> Result<NotedScan, Error> {
         let (start, end) = table.rows(range)?;
+        self.has_read.set(true);
         let mut note = None;
         if (table.has_adds()? || self.is_serializable()) && start < end && self.driver.hooks().notes_scans() {
             let added = self.reads.borrow_mut().scans.add(table, range)?;
@@ -370,7 +385,7 @@ impl<'a> Tx<'a> {
     ///
     /// Adds do not conflict with each other, but they conflict with every put and delete of the key. If the transaction
     /// also reads the counter, before or after the add, it conflicts with other adds as well. So a limit that the
-    /// transaction has checked still holds when it commits.
+    /// transaction has checked still holds when it commits. [`Tx::add_within`] checks a limit without a read.
     ///
     /// ```
     /// # fn main() -> Result<(), seriatim_kv::Error> {
@@ -458,11 +473,12 @@ impl<'a> Tx<'a> {
             checkpoint,
             undo_len: self.undo.len(),
             messages_len: self.messages.len(),
+            conditions_len: self.conditions_len(),
         });
         checkpoint
     }
 
-    /// Undoes the writes and messages after `checkpoint`, and discards later checkpoints. Reads after the checkpoint
+    /// Undoes the writes, messages and conditions after `checkpoint`, and discards later checkpoints. Reads after the checkpoint
     /// are not undone, so they can still make the commit conflict.
     ///
     /// # Errors
@@ -470,7 +486,8 @@ impl<'a> Tx<'a> {
     pub fn roll_back_to(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
         let at = self.checkpoints.iter().position(|state| state.checkpoint == checkpoint).ok_or(Error::NoCheckpoint)?;
         self.checkpoints.truncate(at + 1);
-        let CheckpointState { undo_len, messages_len, .. } = self.checkpoints[at];
+        let CheckpointState { undo_len, messages_len, conditions_len, .. } = self.checkpoints[at];
+        self.truncate_conditions(conditions_len);
         for (topic, payload) in self.messages.drain(messages_len..) {
             self.writes_bytes -= message_bytes(&topic, &payload);
         }
@@ -546,8 +563,11 @@ impl<'a> Tx<'a> {
                 reads.scans = Scans::new();
             }
         }
-        let Tx { writes, marks, tables, messages, moved_rows, .. } = self;
-        let mut touched = Touched { writes, marks, reads, tables, messages, moved_rows, token_name: None };
+        if let Some(conditions) = &mut self.conditions {
+            conditions.has_read = self.has_read.get();
+        }
+        let Tx { writes, marks, tables, messages, moved_rows, conditions, .. } = self;
+        let mut touched = Touched { writes, marks, reads, tables, messages, moved_rows, token_name: None, conditions };
         if let Some(expiry_marks) = self.expiry_marks {
             expiry_marks.add_to(&mut touched);
         }

@@ -1,4 +1,4 @@
-//! `seriatim tables ls`, `get`, `put`, `delete` and `scan`: a look at the data, through a table server.
+//! `seriatim tables ls`, `get`, `put`, `add`, `delete` and `scan`: a look at the data, through a table server.
 
 use std::error::Error;
 use std::ffi::{OsStr, OsString};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
-use seriatim_client::tables::{Done, RunOptions, Tables};
+use seriatim_client::tables::{Done, Expected, RunOptions, Tables};
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, note, quoted, stdout_result};
 use seriatim_console::target::TargetArgs;
 use seriatim_core::text::{key_as_tuple, needs_escape, quote, quote_key};
@@ -34,10 +34,14 @@ pub enum EntriesCommand {
         after_help = "Examples:\n  seriatim tables get accounts alice\n  seriatim tables get photos alice --raw > a.jpg"
     )]
     Get(GetArgs),
-    /// Set the value of a key. The first write creates its table
+    /// Set the value of a key. The first write creates its table; exit code 3 if a condition does not hold
     #[command(after_help = "Examples:\n  seriatim tables put accounts alice 100\n  \
-        seriatim tables put visits home 0 --counter\n  seriatim tables put photos alice --value-file a.jpg")]
+        seriatim tables put visits home 0 --counter\n  seriatim tables put photos alice --value-file a.jpg\n  \
+        seriatim tables put orders 17 shipped --if-value paid")]
     Put(PutArgs),
+    /// Add to a counter; exit code 3 if its total would pass a bound
+    #[command(after_help = "Example: seriatim tables add balances alice -30 --at-least 0")]
+    Add(AddArgs),
     /// Remove a key, if it exists
     Delete(KeyArgs),
     /// Print keys and values in the order of the keys, as of one moment
@@ -108,6 +112,30 @@ pub struct PutArgs {
     /// Set a counter. Only a new table needs this flag
     #[arg(long)]
     counter: bool,
+    /// Only if the key is absent
+    #[arg(long, group = "condition")]
+    if_absent: bool,
+    /// Only if the key exists
+    #[arg(long, group = "condition")]
+    if_present: bool,
+    /// Only if the key has this value
+    #[arg(long, group = "condition", value_name = "VALUE", allow_negative_numbers = true)]
+    if_value: Option<OsString>,
+}
+
+#[derive(Args)]
+pub struct AddArgs {
+    #[command(flatten)]
+    at: KeyArgs,
+    /// A whole number, which may be negative
+    #[arg(allow_negative_numbers = true)]
+    amount: i64,
+    /// Only if the total is then at least this
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    at_least: Option<i64>,
+    /// Only if the total is then at most this
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    at_most: Option<i64>,
 }
 
 #[derive(Args)]
@@ -237,7 +265,15 @@ impl TableArgs {
         note!("there is no table {}: `seriatim tables ls` lists them", quote(&self.name));
     }
 
-    fn report(&self, done: Done<()>) -> Outcome {
+    fn report(&self, result: Result<Done<()>, seriatim_client::Error>) -> Outcome {
+        let done = match result {
+            Err(ref error) if let Some(failed) = error.failed_condition() => {
+                note!("{failed}");
+                let report = serde_json::json!({ "changed": false, "failed_condition": failed.condition.name() });
+                return self.server.output.print(&report, |_, _| Ok(())).map(|()| ExitCode::from(EXIT_FAILED));
+            }
+            result => result?,
+        };
         let (tx, commit) = (done.tx.map(|tx| tx.0), done.csn.map(|csn| csn.0));
         let report = serde_json::json!({ "changed": commit.is_some(), "tx": tx, "commit": commit });
         self.server.output.finish(&report, |_, out| match commit {
@@ -253,6 +289,7 @@ pub fn run(command: &EntriesCommand) -> Outcome {
         EntriesCommand::Ls(args) => list(args),
         EntriesCommand::Get(args) => get(args),
         EntriesCommand::Put(args) => put(args),
+        EntriesCommand::Add(args) => add(args),
         EntriesCommand::Delete(args) => delete(args),
         EntriesCommand::Scan(args) => scan(args),
     }
@@ -313,23 +350,48 @@ fn read_value(file: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-fn put(PutArgs { at: KeyArgs { table, key }, value, value_file, counter }: &PutArgs) -> Outcome {
+fn put(args: &PutArgs) -> Outcome {
+    let PutArgs { at: KeyArgs { table, key }, value, value_file, counter, if_absent, if_present, if_value } = args;
     let read = |file: &Path| read_value(file).map_err(|error| format!("read the value in {}: {error}", file.display()));
     let (key, read, given) =
         (table.key(key), value_file.as_deref().map(read).transpose()?, value.as_deref().unwrap_or_default());
     let (db, name) = (table.open()?, &table.name);
-    let done = if *counter || table.has_counters(&db)? == Some(true) {
-        let text = read.as_deref().unwrap_or(given.as_encoded_bytes());
-        let number = as_text(text).and_then(|text| text.trim().parse().ok());
-        let number = number.ok_or_else(|| {
-            format!("a counter of table {} must be a whole number of 64 bits, not {}", quote(name), quote(text))
-        })?;
-        db.run_with(RunOptions::default(), |tx| tx.set_counter(name, &key, number))
-    } else {
-        let value = read.unwrap_or_else(|| table.bytes(given));
-        db.run_with(RunOptions::default(), |tx| tx.put(name, &key, &value))
-    };
-    table.report(done?)
+    let existence = if_absent.then_some(Expected::Absent).or(if_present.then_some(Expected::Present));
+    if *counter || table.has_counters(&db)? == Some(true) {
+        let number = whole_number(name, read.as_deref().unwrap_or(given.as_encoded_bytes()))?;
+        let old = if_value.as_ref().map(|old| whole_number(name, old.as_encoded_bytes())).transpose()?;
+        return table.report(db.run_with(RunOptions::default(), |tx| {
+            existence.map_or(Ok(()), |expected| tx.expect(name, &key, expected))?;
+            old.map_or(Ok(()), |old| tx.add_within(name, &key, 0, old..=old))?;
+            tx.set_counter(name, &key, number)
+        }));
+    }
+    let (value, old) = (read.unwrap_or_else(|| table.bytes(given)), if_value.as_ref().map(|old| table.bytes(old)));
+    table.report(db.run_with(RunOptions::default(), |tx| match existence.or(old.as_deref().map(Expected::Value)) {
+        // Unlike an expect with a put, an insert needs no right to write.
+        Some(Expected::Absent) => tx.insert(name, &key, &value),
+        Some(expected) => tx.expect(name, &key, expected).and_then(|()| tx.put(name, &key, &value)),
+        None => tx.put(name, &key, &value),
+    }))
+}
+
+fn whole_number(table: &str, text: &[u8]) -> Result<i64, String> {
+    let number = as_text(text).and_then(|text| text.trim().parse().ok());
+    number.ok_or_else(|| {
+        format!("a counter of table {} must be a whole number of 64 bits, not {}", quote(table), quote(text))
+    })
+}
+
+fn add(AddArgs { at: KeyArgs { table, key }, amount, at_least, at_most }: &AddArgs) -> Outcome {
+    let (key, name) = (table.key(key), &table.name);
+    let totals = at_least.unwrap_or(i64::MIN)..=at_most.unwrap_or(i64::MAX);
+    if totals.is_empty() {
+        usage_error("--at-least is above --at-most: swap the two");
+    }
+    table.report(table.open()?.run_with(RunOptions::default(), |tx| match (at_least, at_most) {
+        (None, None) => tx.add(name, &key, *amount),
+        _ => tx.add_within(name, &key, *amount, totals.clone()),
+    }))
 }
 
 fn delete(KeyArgs { table, key }: &KeyArgs) -> Outcome {
@@ -338,7 +400,7 @@ fn delete(KeyArgs { table, key }: &KeyArgs) -> Outcome {
     let done = table
         .open()?
         .run_with(RunOptions::default(), |tx| tx.get(name, &key)?.map_or(Ok(()), |_| tx.delete(name, &key)));
-    table.report(done?)
+    table.report(done)
 }
 
 fn scan(ScanArgs { table, prefix, start, end, limit }: &ScanArgs) -> Outcome {

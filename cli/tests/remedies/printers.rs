@@ -67,7 +67,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/src/conflicts.rs", "", These(&["tx conflicts"])),
     ("cli/src/uncleaned.rs", "", These(&["invalid truncate", "tx abort"])),
     ("cli/src/token.rs", "for the client", These(&["status", "tables get"])),
-    ("cli/src/tables/entries.rs", "", Among(&["tables get", "tables put", "tables scan"])),
+    ("cli/src/tables/entries.rs", "", Among(&["tables get", "tables put", "tables add", "tables scan"])),
     ("cli/src/tables/holder.rs", "", These(&["tables backup", "tables export"])),
     ("cli/src/tables/manage.rs", "", Among(&["tables create", "tables empty", "tables drop"])),
     ("cli/src/tables/moves.rs", "", These(&["tables add-store", "tables remove-store"])),

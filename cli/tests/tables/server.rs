@@ -246,6 +246,24 @@ fn refused_token_gets_its_right_as_the_message_says() {
 }
 
 #[test]
+fn put_and_add_write_only_if_their_conditions_hold() {
+    let served = serve(".", "--dev");
+    let refused = |command: &str| served.run(&format!("tables {command} -o json")).json()["failed_condition"].clone();
+    for command in ["put t k 1 --if-absent", "put t k 2 --if-value 1", "add n k 5", "add n k -5 --at-least 0"] {
+        served.run(&format!("tables {command}")).prints(0, "committed");
+    }
+    assert_eq!(refused("put t k 3 --if-absent"), "insert");
+    assert_eq!(refused("put t k 3 --if-value 1"), "value");
+    assert_eq!(refused("put t other 3 --if-present"), "present");
+    assert_eq!(refused("put n k 3 --if-absent"), "absent");
+    assert_eq!(refused("add n k 1 --at-most 0"), "ceiling");
+    served.run("tables add n k -1 --at-least 0").fails(3, "is 0, and would be below its floor");
+    served.run("tables add n k 1 --at-least 1 --at-most 0").fails(2, "swap");
+    served.run("tables put n k 9 --if-value 0").prints(0, "committed");
+    assert_eq!(["t k", "n k"].map(|at| served.run(&format!("tables get {at}")).out().to_owned()), ["2\n", "9\n"]);
+}
+
+#[test]
 fn bytes_and_counters_come_back_whole_and_escaped() {
     let (served, all) = (serve(".", "--dev"), Vec::from_iter(0..=255));
     feed(&format!("tables put files 00ff --hex --value-file - --addr {}", served.address), &all).prints(0, "committed");

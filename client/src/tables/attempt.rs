@@ -10,8 +10,8 @@ use seriatim_types::{CommitNumber, WritePointer};
 use seriatim_wire::BODY_BYTES_MAX;
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{
-    self as wire, Action, Begin, Claim, Failure, FailureKind, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, ITEMS_MAX, Keys,
-    Manage, PAGE_BYTES, RESULT_BYTES_MAX, Step, Target, Write, Writes,
+    self as wire, Action, Begin, Claim, Expected, Failure, FailureKind, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX,
+    ITEMS_MAX, Keys, Manage, PAGE_BYTES, RESULT_BYTES_MAX, Step, Target, Write, Writes,
 };
 
 use crate::connection::handle::Handle;
@@ -214,8 +214,10 @@ impl State {
     /// Buffers a write. Only a put can have a timing.
     pub fn write(&mut self, write: Write<'_>, timing: Option<wire::Timing>) -> Result<(), Error> {
         let (name, key, value) = match write {
-            Write::Put(table, key, value) => (table, key, value),
+            Write::Put(table, key, value) | Write::Insert(table, key, value) => (table, key, value),
+            Write::Expect(table, key, Expected::Value(value)) => (table, key, value),
             Write::Delete(table, key) | Write::Add(table, key, _) | Write::Set(table, key, _) => (table, key, &[][..]),
+            Write::Expect(table, key, _) | Write::AddWithin(table, key, ..) => (table, key, &[][..]),
             Write::Emit(topic, payload) => (topic, &[][..], payload),
         };
         check_keys(name, &[key])?;
@@ -390,9 +392,9 @@ impl State {
     }
 
     /// Whether the commit of a spare has failed, perhaps only because of the spare's age. A commit in doubt is
-    /// `Error::Unknown`, so after a miss the spare has certainly not committed.
+    /// `Error::Unknown`, so after a miss the spare has certainly not committed. A condition is decided against the newest state.
     fn is_miss(&self, error: &Error) -> bool {
-        self.is_in_spare && matches!(error, Error::Table(_))
+        self.is_in_spare && matches!(error, Error::Table(_)) && error.failed_condition().is_none()
     }
 
     /// Sends the remaining writes and the commit, and beside it the begin of a spare with the options `next`.

@@ -1,5 +1,6 @@
 //! The calls of a client that are a whole transaction each, and need no function.
 
+use std::ops::RangeBounds;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::tables::read::{Page, Read, Reads};
 use crate::tables::run::RunOptions;
 use crate::tables::scan::Entry;
 use crate::tables::selection::Selection;
-use crate::tables::tx::Tx;
+use crate::tables::tx::{Tx, bounds_of};
 
 /// What a table holds. See [`Tables::create_table`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +125,24 @@ impl Tables {
     #[track_caller]
     pub fn add(&self, table: &str, key: impl AsRef<[u8]>, amount: i64) -> Result<(), Error> {
         self.write_plain(Write::Add(table, key.as_ref(), amount))
+    }
+
+    /// [`Tx::insert`] in a transaction of its own.
+    #[track_caller]
+    pub fn insert(&self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.write_plain(Write::Insert(table, key.as_ref(), value.as_ref()))
+    }
+
+    /// [`Tx::add_within`] in a transaction of its own.
+    #[track_caller]
+    pub fn add_within(
+        &self,
+        table: &str,
+        key: impl AsRef<[u8]>,
+        amount: i64,
+        totals: impl RangeBounds<i64>,
+    ) -> Result<(), Error> {
+        self.write_plain(Write::AddWithin(table, key.as_ref(), amount, bounds_of(&totals)?))
     }
 
     /// Creates a table, and returns false if the table exists with this kind already.

@@ -164,7 +164,11 @@ impl<'a> Scan<'a> {
         for (write, timing) in Writes(&state.writes[self.seen.write_bytes..]).with_timings() {
             match write {
                 _ if matches!(timing, Some(Timing::DueAfter(_))) => has_new_job |= write.table() == Some(table),
-                Write::Put(name, key, _) | Write::Add(name, key, _) | Write::Set(name, key, _)
+                Write::Put(name, key, _)
+                | Write::Add(name, key, _)
+                | Write::Set(name, key, _)
+                | Write::Insert(name, key, _)
+                | Write::AddWithin(name, key, ..)
                     if self.ahead.contains(name, key) =>
                 {
                     self.written_ahead.insert(key.to_vec());

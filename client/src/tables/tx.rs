@@ -1,11 +1,11 @@
 //! The reads of a snapshot, and the writes of a transaction.
 
 use std::fmt;
-use std::ops::Deref;
+use std::ops::{Deref, RangeBounds};
 use std::str::FromStr;
 use std::time::Duration;
 
-use seriatim_wire::tables::{Timing, Write};
+use seriatim_wire::tables::{Bounds, Expected, Timing, Write};
 use smallvec::SmallVec;
 
 use crate::error::Error;
@@ -149,6 +149,31 @@ impl Tx {
         self.write(Write::Add(table, key.as_ref(), amount))
     }
 
+    /// Sets the value of a key that must be absent.
+    ///
+    /// This is a *condition*, which the server decides at the commit, against the newest state and this transaction's earlier
+    /// writes. If one does not hold, the run writes nothing, and fails with an error that has an [`Error::failed_condition`].
+    pub fn insert(&self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.write(Write::Insert(table, key.as_ref(), value.as_ref()))
+    }
+
+    /// Makes it a [condition](Tx::insert) that a key is absent, is present, or has a value. With a put after it, this is a
+    /// compare-and-set.
+    pub fn expect(&self, table: &str, key: impl AsRef<[u8]>, expected: Expected<'_>) -> Result<(), Error> {
+        self.write(Write::Expect(table, key.as_ref(), expected))
+    }
+
+    /// Adds to a counter, on the [condition](Tx::insert) that its total is then in the range `totals`, such as `0..`.
+    pub fn add_within(
+        &self,
+        table: &str,
+        key: impl AsRef<[u8]>,
+        amount: i64,
+        totals: impl RangeBounds<i64>,
+    ) -> Result<(), Error> {
+        self.write(Write::AddWithin(table, key.as_ref(), amount, bounds_of(&totals)?))
+    }
+
     /// Replaces the number of a counter.
     pub fn set_counter(&self, table: &str, key: impl AsRef<[u8]>, number: i64) -> Result<(), Error> {
         self.write(Write::Set(table, key.as_ref(), number))
@@ -166,6 +191,10 @@ impl Tx {
     pub(super) fn attempt(&self) -> &Attempt {
         &self.0.0
     }
+}
+
+pub(super) fn bounds_of(totals: &impl RangeBounds<i64>) -> Result<Bounds, Error> {
+    Bounds::of(totals).ok_or(Error::InvalidCall("the floor of an add is above its ceiling: swap the two"))
 }
 
 impl Deref for Tx {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `requests.rs` | [`Call`], the request of an application's client, and the steps of a transaction |
 //! | `writes.rs`, `query.rs`, `claim.rs`, `manage.rs` | the writes and the larger actions of a step |
+//! | `conditions.rs` | the conditions among the writes, and the report of one that has failed |
 //! | `operands.rs`, `results.rs` | what several kinds of request, or of reply, have in common |
 //! | `follow.rs`, `filter.rs` | the requests of the feed's readers |
 //! | `replies.rs`, `failure.rs` | the replies to a call |
@@ -11,6 +12,7 @@
 //! | `store_calls.rs` | an operator's calls to the stores |
 
 mod claim;
+mod conditions;
 mod failure;
 mod filter;
 mod follow;
@@ -26,6 +28,7 @@ pub mod store_calls;
 mod writes;
 
 pub use claim::{Claim, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, RESULT_BYTES_MAX};
+pub use conditions::{Bounds, Condition, Expected, FOUND_BYTES_MAX, FailedCondition};
 pub use failure::{Conflict, Failure, FailureKind, FeedReason};
 pub use filter::{Filter, SELECTORS_MAX, Selector};
 pub use follow::{Consume, Follow, FollowAction, Watch};

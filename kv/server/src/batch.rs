@@ -9,7 +9,7 @@ use std::mem;
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{BeginError, CommitNumber, Full, Status, WritePointer};
-use seriatim_kv::hosted::{Chained, Committed, Held, Host, ReadContext, Run, SingleRead};
+use seriatim_kv::hosted::{Chained, Committed, Decided, Held, Host, Member, ReadContext, Run, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
 use seriatim_wire::tables::store_calls::begin_answer;
@@ -50,6 +50,7 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
                 go_on(host, Lane::Begin, spare, context);
             }
         }
+        Lane::Decide => decide(host, jobs),
         Lane::Fetch(store) => {
             fetch(host, store, jobs);
             go_on(host, lane, jobs, context);
@@ -183,11 +184,7 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
     let mut pointers = Vec::with_capacity(jobs.len());
     let mut transactions = Vec::with_capacity(jobs.len());
     for Job { request, work } in &mut jobs {
-        assert!(work.has_written, "a commit lacks the writes of its own request");
-        let mut held = work.held.take().expect("a commit has its transaction");
-        if let Some(grant) = &request.grant {
-            held.record_token(&grant.name);
-        }
+        let held = take_to_commit(request, work);
         let run = work.run.as_mut().expect("a commit has its transaction");
         pointers.push(held.tx());
         transactions.push((held, &mut run.attempts));
@@ -213,6 +210,48 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
     for ((job, tx), outcome) in jobs.into_iter().zip(pointers).zip(outcomes) {
         if job.work.postponed.is_none() {
             answer_commit(host, job, tx, outcome);
+        }
+    }
+}
+
+/// Takes the transaction out of the work on its commit request.
+#[inline]
+fn take_to_commit<'h>(request: &Request<'_>, work: &mut Work<'h>) -> Box<Held<'h>> {
+    assert!(work.has_written, "a commit lacks the writes of its own request");
+    let mut held = work.held.take().expect("a commit has its transaction");
+    if let Some(grant) = &request.grant {
+        held.record_token(&grant.name);
+    }
+    held
+}
+
+/// Decides the conditions of these commits in one round. A request gets its reply, unless it needs a further round or is
+/// postponed.
+fn decide<'h>(host: &'h Host, jobs: &mut [Box<Job<'h>>]) {
+    let Some(first) = jobs.first() else { return };
+    first.request.counts.commit_batch.note(jobs.len() as u64);
+    let member_of = |Job { request, work }: &mut Job<'h>| match work.undecided.take() {
+        Some(member) => *member,
+        None => {
+            let held = take_to_commit(request, work);
+            work.run.as_mut().expect("a commit has its transaction").attempts.member(held)
+        }
+    };
+    let members = Vec::from_iter(jobs.iter_mut().map(|job| member_of(job)));
+    let pointers = Vec::from_iter(members.iter().map(Member::tx));
+    for ((job, tx), decided) in jobs.iter_mut().zip(pointers).zip(host.decide_all(members)) {
+        let work = &mut job.work;
+        match decided {
+            Decided::Committed(csn) => answer_commit(host, job, tx, Ok(csn)),
+            Decided::Failed(error, lost) => {
+                work.run.as_mut().expect("a commit has its transaction").attempts.note_lost(lost);
+                fail(host, &job.request, &mut job.work, &error);
+            }
+            Decided::Undecided(member) => work.undecided = Some(member),
+            Decided::Postponed(commit) => {
+                work.postponed = Some(commit);
+                work.lane = Lane::Alone;
+            }
         }
     }
 }

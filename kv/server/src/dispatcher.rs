@@ -322,7 +322,7 @@ impl<'h> Dispatcher<'h> {
             return self.take_back(&request, &mut work);
         }
         self.count_pending(&request, &work);
-        let needed_body = if work.lane == Lane::Commit { &[] } else { body };
+        let needed_body = if matches!(work.lane, Lane::Commit | Lane::Decide) { &[] } else { body };
         let job = self.spare_jobs.job(request, needed_body, work);
         self.push_new(job);
     }
@@ -501,8 +501,15 @@ impl<'h> Dispatcher<'h> {
     }
 
     /// Appends a request to the work queue that `job.work.lane` names.
-    fn push(&mut self, job: Box<Job<'h>>) {
+    fn push(&mut self, mut job: Box<Job<'h>>) {
         debug_assert!(job.work.reply.is_empty(), "an answered request is queued again");
+        // A commit without conditions needs no store, and so does not wait behind a round whose store hangs.
+        if job.work.lane == Lane::Decide
+            && job.work.held.as_ref().is_some_and(|held| !held.has_conditions())
+            && self.lanes.hangs(Lane::Decide, Instant::now())
+        {
+            job.work.lane = Lane::Commit;
+        }
         let turn = match &job.work.run {
             Some(run) if job.work.lane == Lane::Queue => run.attempts.turn(),
             _ => None,
@@ -635,8 +642,9 @@ impl<'h> Dispatcher<'h> {
         }
         self.count_answered(request, work);
         self.take_back(request, work);
-        // Only a request that has failed without any work still has a postponed commit. Its abort waits for nothing.
+        // Only a request that has failed without any work still has an unfinished commit. Its abort waits for nothing.
         work.postponed = None;
+        work.undecided = None;
         self.spare_jobs.keep(job);
     }
 

@@ -84,6 +84,7 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
                 label: label.as_deref().unwrap_or_default().to_owned(),
             }))
         }
+        Error::ConditionFailed(failed) => FailureKind::ConditionFailed(failed.clone()),
         Error::AlreadyCommitted { result } => FailureKind::Repeated(result.clone()),
         Error::IdempotencyKeyReused => FailureKind::KeyReused,
         Error::TableCleared { position, .. } => FailureKind::Feed(FeedReason::Cleared, position.to_string()),

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
-use seriatim_kv::hosted::{Held, KeyOwner, Misses, Postponed, Run, SingleRead, Start};
+use seriatim_kv::hosted::{Held, KeyOwner, Member, Misses, Postponed, Run, SingleRead, Start};
 use seriatim_kv::jobs::JobKey;
 use seriatim_net::{ConnectionId, Grant, Histogram};
 use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
@@ -77,6 +77,8 @@ pub(crate) struct Work<'h> {
     pub held: Option<Box<Held<'h>>>,
     /// The transaction's commit, if the sequencer has left its validation to this server.
     pub postponed: Option<Box<Postponed<'h>>>,
+    /// The transaction's commit, if a round has left its conditions to the next round.
+    pub undecided: Option<Box<Member<'h>>>,
     /// Whether the request is a single read that may do without the transaction that `start` describes. It is
     /// cleared if the read needs that transaction after all.
     pub is_single: bool,

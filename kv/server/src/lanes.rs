@@ -41,6 +41,8 @@ pub(crate) enum Lane {
     /// Small commits. A batch of them shares one round trip to the sequencer.
     /// The commit of a lone client also takes that client's spare along.
     Commit,
+    /// Small commits with conditions. A batch of them is one round, which shares its reads from the stores and its sync.
+    Decide,
     /// Requests that need a new transaction or a new snapshot. A batch of them shares one round trip to the sequencer.
     /// A read also waits here if the loop found the cache locked, or its client has not taken its earlier replies.
     #[default]
@@ -103,6 +105,8 @@ impl Lane {
             Lane::Commit | Lane::Begin | Lane::Report | Lane::Take | Lane::Idle => {
                 Limits { jobs_per_batch: 256, ..one_by_one(1, 8) }
             }
+            // A second round beside the first would make bases stale, so it starts only if the first seems to hang.
+            Lane::Decide => Limits { jobs_per_batch: 512, slow_after: HANGS_AFTER, ..one_by_one(1, 8) },
             Lane::Fetch(0) if is_embedded => {
                 Limits { jobs_per_batch: 32, slow_after: DISK_READ_AFTER, ..one_by_one(2, 16) }
             }
@@ -162,7 +166,7 @@ impl<J: Queued> Queue<J> {
     fn delays_begins(&self, now: Instant) -> bool {
         match self.lane {
             Lane::Commit | Lane::Begin => true,
-            Lane::Fetch(_) | Lane::Alone | Lane::Store(_) | Lane::LargeScan => {
+            Lane::Decide | Lane::Fetch(_) | Lane::Alone | Lane::Store(_) | Lane::LargeScan => {
                 self.running.is_empty() || self.running.iter().any(|batch| now < batch.since + HANGS_AFTER)
             }
             _ => false,
@@ -236,6 +240,12 @@ impl<J: Queued> Lanes<J> {
     fn next(&self, now: Instant) -> Option<(Lane, usize)> {
         let mut with_jobs = self.queues.iter().filter(|queue| !queue.waiting.is_empty());
         with_jobs.find_map(|queue| Some((queue.lane, queue.first_startable(now)?)))
+    }
+
+    /// Whether a batch of this lane seems to hang.
+    pub fn hangs(&self, lane: Lane, now: Instant) -> bool {
+        let of_lane = self.queues.iter().filter(|queue| queue.lane == lane);
+        of_lane.flat_map(|queue| &queue.running).any(|batch| now >= batch.since + HANGS_AFTER)
     }
 
     /// The number of waiting jobs in one lane.

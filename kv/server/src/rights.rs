@@ -101,7 +101,7 @@ impl<'g> Limited<'g> {
 
     /// A claim touches only the token's own keys, but stores them. So the token must be one that may store something.
     fn check_claim(self) -> Result<(), Failure> {
-        let has_effects = |rights: &Rights| rights.allow_any(Right::Write) || rights.allow_any(Right::Emit);
+        let has_effects = |rights: &Rights| rights.allow_any(Right::Insert) || rights.allow_any(Right::Emit);
         if self.grant.rights.as_ref().is_some_and(has_effects) || !self.makes(RightsCheck::Claim) {
             return Ok(());
         }
@@ -125,6 +125,9 @@ impl<'g> Limited<'g> {
                 Write::Add(table, ..) => self.require(RightsCheck::Add, Right::Write, table)?,
                 Write::Set(table, ..) => self.require(RightsCheck::Set, Right::Write, table)?,
                 Write::Emit(topic, _) => self.require(RightsCheck::Emit, Right::Emit, topic)?,
+                Write::Insert(table, ..) => self.require(RightsCheck::Insert, Right::Insert, table)?,
+                Write::Expect(table, ..) => self.require(RightsCheck::Expect, Right::Read, table)?,
+                Write::AddWithin(table, ..) => self.require(RightsCheck::Add, Right::Write, table)?,
             }
         }
         match &step.action {
@@ -194,6 +197,12 @@ impl<'g> Limited<'g> {
                 conflict.label.clear();
                 told.message = describe(conflict);
             }
+            // The message shows only a counter, and a bound needs the right to write.
+            FailureKind::ConditionFailed(failed)
+                if !self.allows(RightsCheck::FoundValue, Right::Read, &failed.table) =>
+            {
+                failed.found = None;
+            }
             FailureKind::Lost => told.message = TRANSACTION_LOST.to_owned(),
             FailureKind::Store => told.message = self.redact_store_failure(&failure.message).to_owned(),
             _ => {}
@@ -235,6 +244,7 @@ fn refusal(token: &str, right: Right, name: &str) -> Failure {
     let action = match right {
         Right::Read => "read table",
         Right::Write => "write to table",
+        Right::Insert => "insert into table",
         Right::Emit => "emit to topic",
         Right::Topics => "get the messages of topic",
         _ => "act as consumer",

@@ -115,8 +115,11 @@ impl<'h> Stepper<'_, 'h> {
         *has_written = true;
         held.check_spare(step, *is_spare)?;
         let found = match &step.action {
+            Action::Commit if held.joins_round() => return Ok(Outcome::GoesOn(Lane::Decide)),
             Action::Commit if self.patience() == Patience::Full => return Ok(Outcome::MayCommit),
-            Action::Commit if held.can_share_commit() => return Ok(Outcome::GoesOn(Lane::Commit)),
+            Action::Commit if held.can_share_commit() && !held.has_conditions() => {
+                return Ok(Outcome::GoesOn(Lane::Commit));
+            }
             Action::Commit => return Ok(Outcome::GoesOn(Lane::Alone)),
             Action::Get(keys) if self.may_read_stores() => held.get(keys)?,
             Action::Count(keys) if self.may_read_stores() => held.count(keys)?,

@@ -95,7 +95,7 @@ impl ExpiryMarks {
         for row in met.alive.rows() {
             reads.rows.insert(row, None);
         }
-        reads.first_expiry = met.first_expiry;
+        reads.first_expiry = reads.first_expiry.into_iter().chain(met.first_expiry).min();
         for (table, lacks_rows) in met.tables {
             // Every expired value of the table marks the empty prefix.
             let all_keys = Predicate { table, prefix: Vec::new() };

@@ -7,6 +7,7 @@ use seriatim_core::feed::rows::{ChangedRow, RANGES_BYTES_MAX};
 use seriatim_core::{ChangeId, WritePointer};
 use smallvec::SmallVec;
 
+use crate::commit::conditions::Conditions;
 use crate::commit::predicate::Predicate;
 use crate::commit::scanned::Scans;
 use crate::error::Error;
@@ -114,9 +115,25 @@ pub(crate) struct Touched {
     pub moved_rows: u32,
     /// The name of the token with which a table server's client commits, which a database records in the feed.
     pub token_name: Option<TokenName>,
+    /// `None` for a transaction without conditions. Any other must pass `tx/decide.rs` before it commits.
+    pub conditions: Option<Box<Conditions>>,
 }
 
 impl Touched {
+    /// The rows of the counters that have a floor or a ceiling in this transaction.
+    pub fn bounded_rows(&self) -> impl Iterator<Item = &[u8]> {
+        let all = self.conditions.iter().flat_map(|conditions| &conditions.list);
+        all.filter(|condition| condition.is_bound()).map(|condition| &condition.row[..])
+    }
+
+    /// Makes the commit conflict with every concurrent add to a counter whose bound it has checked, as if it had read the
+    /// counter. That keeps the bound without a basis.
+    pub fn declare_bounds_as_reads(&mut self) {
+        for row in Vec::from_iter(self.bounded_rows().map(<[u8]>::to_vec)) {
+            self.reads.adds.insert(row);
+        }
+    }
+
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.messages.is_empty()

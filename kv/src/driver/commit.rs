@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use seriatim_core::feed::validation::{Basis, Link};
 use seriatim_core::feed::{FeedError, PIECE_BYTES_MAX, TailCause};
 use seriatim_core::{ChangeSet, CommitNumber, Snapshot, WritePointer};
 
@@ -54,6 +55,9 @@ pub(crate) struct ToCommit<'a> {
     pub snapshot: Arc<Snapshot>,
     /// The reads and writes are large, and a batch would copy them at each step if they were not boxed.
     pub touched: Box<Touched>,
+    /// The commit as it was sent before, if the sequencer has found its basis stale. Preparing consumes a part of `touched`, and so
+    /// cannot be repeated.
+    pub prepared: Option<Box<Prepared>>,
 }
 
 /// A commit of a batch that has not succeeded, with what its caller needs to go on.
@@ -62,6 +66,17 @@ pub(crate) enum Setback<'a> {
     Lost(Box<Touched>),
     /// The commit needs this process to validate it against the feed, and must not delay the batch for that.
     Postponed(Box<Postponed<'a>>),
+    /// The commit needs a new basis.
+    Stale(Box<Stale<'a>>),
+}
+
+/// A commit whose basis was not the newest state. Its transaction is open.
+pub(crate) struct Stale<'a> {
+    pub commit: ToCommit<'a>,
+    /// The link that does not hold.
+    pub link: Link,
+    /// See [`FeedError::StaleBasis`].
+    pub csn: CommitNumber,
 }
 
 /// A commit that the sequencer could not decide by itself. Its transaction is open, and dropping this value aborts it.
@@ -71,7 +86,20 @@ pub struct Postponed<'a> {
     refusal: FeedError,
 }
 
-impl Postponed<'_> {
+impl<'a> Postponed<'a> {
+    /// A basis would be stale by the end of the validation. So from here on the commit conflicts with other adds instead,
+    /// also where it has no bound: a later commit of its round may be in doubt, and count on the total that this one leaves.
+    fn new(mut commit: ToCommit<'a>, mut prepared: Prepared, refusal: FeedError) -> Postponed<'a> {
+        if commit.touched.conditions.is_some() {
+            commit.touched.declare_bounds_as_reads();
+            let linked = Vec::from_iter(prepared.validation().basis.links.iter().map(|link| link.id));
+            prepared.changes.reads.extend(linked);
+            commit.touched.conditions = None;
+            prepared.set_basis(Basis::default());
+        }
+        Postponed { commit, prepared, refusal }
+    }
+
     /// The transaction's write pointer.
     pub fn tx(&self) -> WritePointer {
         self.commit.open.tx()
@@ -107,6 +135,7 @@ impl Driver {
         touched: &mut Touched,
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
+        assert!(touched.conditions.is_none(), "a transaction commits without a decision of its conditions");
         open.check_process()?;
         if touched.is_empty() {
             return open.end_without_writes();
@@ -124,7 +153,7 @@ impl Driver {
         postponed: Postponed<'_>,
         policy: &RetryPolicy,
     ) -> (Result<End, Error>, Box<Touched>) {
-        let Postponed { commit: ToCommit { open, snapshot, mut touched }, prepared, refusal } = postponed;
+        let Postponed { commit: ToCommit { open, snapshot, mut touched, .. }, prepared, refusal } = postponed;
         (self.send((open, &snapshot), &mut touched, prepared, Some(refusal), policy), touched)
     }
 
@@ -133,7 +162,7 @@ impl Driver {
     ///
     /// No transaction may delay the others. So unlike [`Driver::commit`], this call does not resolve a commit in doubt,
     /// and does not make room and try again if the sequencer's buffer of unapplied writes (the tail) is full. It
-    /// passes a [`Setback`] to `note`, with the commit's index. The result of a postponed commit has no meaning.
+    /// passes a [`Setback`] to `note`, with the commit's index. The result of a postponed or stale commit has no meaning.
     pub fn commit_all<'a>(
         &self,
         all: impl Iterator<Item = ToCommit<'a>>,
@@ -146,7 +175,10 @@ impl Driver {
         let mut batch = Vec::with_capacity(all.size_hint().0);
         batch.extend(all);
         // A prepared commit is large, so it is borrowed in its place. Only a failed or postponed one is taken out.
-        let preparations = batch.iter_mut().map(|commit| Some(self.prepare_for_batch(commit, &mut checked_tables)));
+        let preparations = batch.iter_mut().map(|commit| match commit.touched.conditions {
+            None => Some(self.prepare_for_batch(commit, &mut checked_tables)),
+            Some(_) => Some(self.prepare_with_basis(commit, &mut checked_tables)),
+        });
         let mut preparations = Vec::from_iter(preparations);
         // A transaction whose preparation has failed is not sent, and keeps its error as its result.
         let mut requests = Vec::with_capacity(batch.len());
@@ -180,8 +212,16 @@ impl Driver {
             let answer = match outcome {
                 Err(WritesFailure::Feed(refusal @ FeedError::NeedsValidation { .. })) => {
                     let prepared = preparation.take().expect("it is still in its place")?;
-                    let postponed = Postponed { commit, prepared, refusal: refusal.clone() };
+                    let postponed = Postponed::new(commit, prepared, refusal.clone());
                     note(index, Setback::Postponed(Box::new(postponed)));
+                    return Err(refusal.into());
+                }
+                Err(WritesFailure::Feed(refusal @ FeedError::StaleBasis { change_id, csn })) => {
+                    let links = &prepared.validation().basis.links;
+                    let link = *links.iter().find(|link| link.id.0 == change_id).ok_or_else(|| refusal.clone())?;
+                    let prepared = Some(Box::new(preparation.take().expect("it is still in its place")?));
+                    let stale = Stale { commit: ToCommit { prepared, ..commit }, link, csn };
+                    note(index, Setback::Stale(Box::new(stale)));
                     return Err(refusal.into());
                 }
                 Err(WritesFailure::Commit(CommitFailure::Unknown(cause))) => {
@@ -189,7 +229,7 @@ impl Driver {
                 }
                 outcome => answer_of(outcome)?,
             };
-            let ToCommit { open, snapshot, touched } = commit;
+            let ToCommit { open, snapshot, touched, .. } = commit;
             let end = conclude(open, answer, &touched.writes, &touched.reads, &RetryPolicy::default());
             match &end {
                 Ok(End { csn: Some(csn), .. }) => {
@@ -213,13 +253,13 @@ impl Driver {
     ///
     /// The earlier commit may have another snapshot. That does no harm, because a transaction joins a batch only if it
     /// has itself found a stored kind for each table that it writes (`Held::can_share_commit`).
-    #[inline]
+    #[inline(always)]
     fn prepare_for_batch(
         &self,
         commit: &mut ToCommit<'_>,
         checked_tables: &mut WrittenTables,
     ) -> Result<Prepared, Error> {
-        let ToCommit { open, snapshot, touched } = commit;
+        let ToCommit { open, snapshot, touched, .. } = commit;
         // If the commit is refused, its abort may be sent later, because no transaction waits for that abort. The
         // refusal itself already lets the next transaction that is queued for a contended key begin.
         open.may_linger = true;
@@ -234,6 +274,24 @@ impl Driver {
         }
         let prepared = self.prepare(open.tx(), touched, &new_kinds)?;
         open.check_deadline()?;
+        Ok(prepared)
+    }
+
+    /// As [`Driver::prepare_for_batch`], for a commit whose conditions have just been tested.
+    #[inline(never)]
+    fn prepare_with_basis(
+        &self,
+        commit: &mut ToCommit<'_>,
+        checked_tables: &mut WrittenTables,
+    ) -> Result<Prepared, Error> {
+        let mut prepared = match commit.prepared.take() {
+            Some(earlier) => *earlier,
+            None => self.prepare_for_batch(commit, checked_tables)?,
+        };
+        let has_bounds = commit.touched.bounded_rows().next().is_some();
+        let basis = std::mem::take(&mut commit.touched.conditions.as_mut().expect("the caller has checked").basis);
+        assert_eq!(has_bounds, !basis.links.is_empty(), "nothing would keep the bounds of a commit");
+        prepared.set_basis(basis);
         Ok(prepared)
     }
 

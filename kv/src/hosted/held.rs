@@ -211,6 +211,21 @@ impl<'h> Held<'h> {
             && self.written.iter().all(|known| known.is_stored)
     }
 
+    /// Whether the commit belongs into a [round](Host::decide_all). That is so for a small commit with conditions on small values.
+    /// It is also so for one that writes where others have bounds, because in another batch it would make their bases stale.
+    #[inline]
+    pub fn joins_round(&self) -> bool {
+        (self.has_conditions() || self.written.iter().any(|known| known.has_bounds()))
+            && self.can_share_commit()
+            && self.written.iter().all(|known| known.longest().is_none_or(|bytes| bytes <= SHARED_BYTES_MAX))
+    }
+
+    /// Whether the commit has to read keys first, and so may wait for a store.
+    #[inline]
+    pub fn has_conditions(&self) -> bool {
+        self.tx.conditions_len() > 0
+    }
+
     /// Adds a request's writes to the transaction's buffer. Returns false, and adds none, if finding the kind (plain,
     /// counters or expiring) of a table would take more patience than the caller has.
     ///
@@ -235,7 +250,7 @@ impl<'h> Held<'h> {
         // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
         let mut has_new_table = false;
         for &(write, timing) in writes {
-            if let Write::Add(table, ..) | Write::Set(table, ..) = write {
+            if let Write::Add(table, ..) | Write::Set(table, ..) | Write::AddWithin(table, ..) = write {
                 self.note_counted(table);
             } else if let (Write::Put(queue, ..), Some(Timing::DueAfter(_))) = (write, timing)
                 && !self.prepare_enqueue(queue, patience)?
@@ -403,7 +418,7 @@ impl<'h> Held<'h> {
         let Held { tx, written, .. } = self;
         let known = |name: &str| &*written[place_of(written, name).expect("the table was noted")];
         match write {
-            Write::Put(name, key, value) => {
+            Write::Put(name, key, value) | Write::Insert(name, key, value) => {
                 let known = known(name);
                 // A remote client must use `Set` for a counter. Otherwise any value of 8 bytes, such as a short text,
                 // would be taken for a number.
@@ -413,6 +428,7 @@ impl<'h> Held<'h> {
                 known.note_value(value.len());
                 match timing {
                     None | Some(Timing::ExpiresAfter(_)) if known.is_queue => Err(takes_only_jobs(name)),
+                    None if write.has_condition() => tx.insert(&known.table, key, value),
                     None => tx.put(&known.table, key, value),
                     Some(Timing::ExpiresAfter(ms)) => {
                         tx.put_expiring(&known.table, key, value, Duration::from_millis(ms.get()))
@@ -425,6 +441,11 @@ impl<'h> Held<'h> {
             Write::Set(name, ..) if !known(name).table.is_counters() => Err(Error::NoAdds { table: name.to_owned() }),
             Write::Set(name, key, value) => tx.put(&known(name).table, key, &value.to_be_bytes()),
             Write::Emit(topic, payload) => tx.emit(topic, payload),
+            Write::Expect(name, key, expected) => tx.expect(&known(name).table, key, expected),
+            Write::AddWithin(name, key, amount, bounds) => {
+                known(name).note_bound();
+                tx.add_within(&known(name).table, key, amount, bounds.floor..=bounds.ceiling)
+            }
         }
     }
 
@@ -615,7 +636,7 @@ impl<'h> Held<'h> {
         let snapshot = Arc::clone(&self.tx.started().snapshot);
         let mut touched = Box::new(self.tx.into_touched());
         touched.token_name = self.token_name;
-        ToCommit { open: self.open, snapshot, touched }
+        ToCommit { open: self.open, snapshot, touched, prepared: None }
     }
 
     /// Whether a table has any rows at the transaction's snapshot. A table without a stored kind has rows only if it

@@ -7,7 +7,7 @@ use seriatim_core::retry::Next;
 use seriatim_wire::tables::Keys;
 
 use super::consumer::Assignment;
-use super::{Held, Host};
+use super::{Held, Host, Lost, Member};
 use crate::commit::touched::Touched;
 use crate::driver::ToCommit;
 use crate::driver::hot_keys::CallSite;
@@ -60,6 +60,17 @@ impl Run {
         let contender = &mut self.contest.attempts.contender;
         contender.priority(|| now);
         contender.begun(|| now);
+    }
+
+    /// Ends the reads and writes of the current attempt, which [joins a round](Held::joins_round).
+    pub fn member<'h>(&mut self, held: Box<Held<'h>>) -> Member<'h> {
+        assert!(held.can_share_commit(), "a round takes only small commits");
+        Member::new(self.prepare_commit(held))
+    }
+
+    /// Keeps what a failed member has read and written, for [`Host::note_failure`].
+    pub fn note_lost(&mut self, lost: Lost) {
+        self.failed_commit = lost.0;
     }
 
     /// Takes the current attempt apart for its commit.

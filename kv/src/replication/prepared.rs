@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use seriatim_core::feed::rows::RANGES_BYTES_MAX;
-use seriatim_core::feed::validation::Validation;
+use seriatim_core::feed::validation::{Basis, Validation};
 use seriatim_core::feed::{FeedId, FeedWrites};
 use seriatim_core::{ChangeSet, CommitNumber, WritePointer};
 
@@ -90,6 +90,13 @@ impl Prepared {
     #[inline]
     pub fn validation(&self) -> &Validation {
         self.checks.as_ref().map_or_else(|| &*PLAIN_VALIDATION, |checks| &checks.validation)
+    }
+
+    /// Sets the totals of counters that the commit relies on.
+    pub(crate) fn set_basis(&mut self, basis: Basis) {
+        if self.checks.is_some() || !basis.links.is_empty() {
+            self.checks.get_or_insert_default().validation.basis = basis;
+        }
     }
 
     /// The change set and the writes of a validating commit that stages no piece.

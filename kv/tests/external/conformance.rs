@@ -10,7 +10,7 @@ use seriatim_kv::store::partitions::Store;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{Durability, RedisStore, StoreError};
 
-use crate::shared::{cleaning, counters, endings, isolation, model, stress};
+use crate::shared::{cleaning, conditions, counters, endings, isolation, model, stress};
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
 use crate::support::{Case, SHORTEN_BY};
@@ -19,8 +19,16 @@ use crate::support::{Case, SHORTEN_BY};
 const FAULT_BEFORE: [usize; 8] = [1, 2, 3, 5, 8, 16, 32, 64];
 
 fn cases<S: Store>() -> Vec<Case<S>> {
-    [cleaning::cases(), counters::cases(), endings::cases(), isolation::cases(), model::cases(), stress::cases()]
-        .concat()
+    [
+        cleaning::cases(),
+        conditions::cases(),
+        counters::cases(),
+        endings::cases(),
+        isolation::cases(),
+        model::cases(),
+        stress::cases(),
+    ]
+    .concat()
 }
 
 /// The long cases run at a tenth of their length here, unless `KV_TESTS_FULL_LENGTH` is set.

@@ -6,6 +6,7 @@
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub mod bank;
 pub mod cleaning;
+pub mod conditions;
 pub mod counters;
 pub mod endings;
 pub mod hermitage;

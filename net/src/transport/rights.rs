@@ -46,8 +46,11 @@ impl Grant {
 pub enum Right {
     /// To read a table, to see it in the list of tables, and to get its changes from the feed.
     Read,
-    /// To write to a table. It includes [`Right::Read`], because conflicts and errors tell a writer about the table.
+    /// To write to a table. It includes [`Right::Insert`], and also [`Right::Read`], because conflicts and errors tell a
+    /// writer about the table.
     Write,
+    /// To insert keys that a table lacks. Alone, it allows no change of a value, and no look at one.
+    Insert,
     /// To get the messages of a topic from the feed.
     Topics,
     /// To emit messages of a topic.
@@ -58,13 +61,15 @@ pub enum Right {
 
 impl Right {
     /// Every right, in the order in which a token's line lists them.
-    pub const ALL: &'static [Right] = &[Right::Read, Right::Write, Right::Topics, Right::Emit, Right::Consumers];
+    pub const ALL: &'static [Right] =
+        &[Right::Read, Right::Write, Right::Insert, Right::Topics, Right::Emit, Right::Consumers];
 
     /// Its word in a tokens file, which is also its flag of `seriatim token new`.
     pub fn word(self) -> &'static str {
         match self {
             Right::Read => "read",
             Right::Write => "write",
+            Right::Insert => "insert",
             Right::Topics => "topics",
             Right::Emit => "emit",
             Right::Consumers => "consumers",
@@ -78,7 +83,7 @@ impl Right {
 pub enum RightsError {
     /// A word is not a right.
     #[error(
-        "a word is no right: write each right as read=, write=, topics=, emit= or consumers=, and names with commas between them"
+        "a word is no right: write each right as read=, write=, insert=, topics=, emit= or consumers=, and names with commas between them"
     )]
     NoRight,
     /// A limited token has no rights.
@@ -206,9 +211,10 @@ impl Rights {
         self.granting(right).any(|pattern| pattern.matches(name))
     }
 
-    /// The patterns that grant a right, which for reading are also those for writing.
+    /// The patterns that grant a right, which for reading and inserting are also those for writing.
     fn granting(&self, right: Right) -> impl Iterator<Item = &NamePattern> {
-        let implied: &[NamePattern] = if right == Right::Read { &self.patterns[Right::Write as usize] } else { &[] };
+        let is_part_of_writing = matches!(right, Right::Read | Right::Insert);
+        let implied: &[NamePattern] = if is_part_of_writing { &self.patterns[Right::Write as usize] } else { &[] };
         self.patterns[right as usize].iter().chain(implied)
     }
 
@@ -307,6 +313,7 @@ mod tests {
     fn rights_include_others_only_if_nothing_is_lost() {
         let includes = |new: &str, old: &str| parse(new).unwrap().include(&parse(old).unwrap());
         assert!(includes("read=a,b", "read=a") && includes("read=a*", "read=ab*,a") && includes("write=a", "read=a"));
+        assert!(includes("write=a", "insert=a") && !includes("insert=a", "write=a") && !includes("insert=a", "read=a"));
         assert!(!includes("read=a", "read=a*") && !includes("read=*", "write=a") && !includes("emit=a", "topics=a"));
     }
 }

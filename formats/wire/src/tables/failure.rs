@@ -2,6 +2,7 @@
 
 use seriatim_types::{CommitNumber, WritePointer};
 
+use super::conditions::FailedCondition;
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::stores::take_bool;
@@ -53,6 +54,8 @@ pub enum FailureKind {
     Repeated(Vec<u8>),
     /// A transaction has committed the same idempotency key for another request.
     KeyReused,
+    /// A condition of the transaction does not hold.
+    ConditionFailed(Box<FailedCondition>),
 }
 
 /// A lost conflict.
@@ -102,6 +105,7 @@ impl FailureKind {
             FailureKind::Unsupported => 10,
             FailureKind::Repeated(_) => 11,
             FailureKind::KeyReused => 12,
+            FailureKind::ConditionFailed(_) => 13,
         }
     }
 }
@@ -136,6 +140,8 @@ impl Failure {
             put_text(body, position);
         } else if let FailureKind::Repeated(result) = &self.kind {
             put_blob(body, result);
+        } else if let FailureKind::ConditionFailed(failed) = &self.kind {
+            failed.put(body);
         }
     }
 
@@ -165,6 +171,7 @@ impl Failure {
             10 => FailureKind::Unsupported,
             11 => FailureKind::Repeated(reader.blob()?.to_vec()),
             12 => FailureKind::KeyReused,
+            13 => FailureKind::ConditionFailed(Box::new(FailedCondition::take(&mut reader)?)),
             _ => FailureKind::Store,
         };
         Ok(Failure { kind, is_retryable: flags & RETRYABLE != 0, is_at_once: flags & AT_ONCE != 0, pause_ms, message })

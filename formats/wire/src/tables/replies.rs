@@ -377,7 +377,11 @@ impl<'a> Commit<'a> {
         let (at_ms, label) = (reader.varint()?, reader.text("label")?);
         let mut writes = Vec::new();
         for _ in 0..reader.varint()? {
+            let tag = reader.0.first().copied().unwrap_or_default();
             let (write, _) = Write::take(reader, Timings::Refused)?;
+            if write.has_condition() {
+                return Err(DecodeError::UnknownNumber { what: "write in the feed", code: tag.into() });
+            }
             writes.push(write);
         }
         let effect = has_effect.then(|| Effect::take(reader)).transpose()?;

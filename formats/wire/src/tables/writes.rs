@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use super::ITEMS_MAX;
+use super::conditions::{Bounds, Expected};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 
@@ -13,6 +14,9 @@ const EXPIRING_PUT: u8 = 5;
 const ENQUEUE_WITHOUT_ID: u8 = 6;
 /// The tag of a new job, which only an extended request may have.
 const ENQUEUE: u8 = 7;
+const INSERT: u8 = 8;
+const EXPECT: u8 = 9;
+const ADD_WITHIN: u8 = 10;
 
 /// Whether a message may have puts with a [`Timing`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,6 +48,12 @@ pub enum Write<'a> {
     Set(&'a str, &'a [u8], i64),
     /// A message: topic and payload.
     Emit(&'a str, &'a [u8]),
+    /// A value for a key that must be absent.
+    Insert(&'a str, &'a [u8], &'a [u8]),
+    /// A condition alone, which writes nothing.
+    Expect(&'a str, &'a [u8], Expected<'a>),
+    /// An amount to add to a counter, whose total must then be within the bounds.
+    AddWithin(&'a str, &'a [u8], i64, Bounds),
 }
 
 impl<'a> Write<'a> {
@@ -53,8 +63,14 @@ impl<'a> Write<'a> {
             Write::Put(table, ..) | Write::Delete(table, _) | Write::Add(table, ..) | Write::Set(table, ..) => {
                 Some(table)
             }
+            Write::Insert(table, ..) | Write::Expect(table, ..) | Write::AddWithin(table, ..) => Some(table),
             Write::Emit(..) => None,
         }
+    }
+
+    /// Whether the commit depends on what the key holds. The feed has no such writes.
+    pub fn has_condition(&self) -> bool {
+        matches!(self, Write::Insert(..) | Write::Expect(..) | Write::AddWithin(..))
     }
 
     /// Appends it to a body.
@@ -65,14 +81,22 @@ impl<'a> Write<'a> {
             Write::Add(table, key, _) => (2, table, key),
             Write::Set(table, key, _) => (3, table, key),
             Write::Emit(topic, payload) => (4, topic, payload),
+            Write::Insert(table, key, _) => (INSERT, table, key),
+            Write::Expect(table, key, _) => (EXPECT, table, key),
+            Write::AddWithin(table, key, ..) => (ADD_WITHIN, table, key),
         };
         body.push(tag);
         put_text(body, name);
         put_blob(body, bytes);
         match *self {
-            Write::Put(.., value) => put_blob(body, value),
+            Write::Put(.., value) | Write::Insert(.., value) => put_blob(body, value),
             Write::Add(.., number) | Write::Set(.., number) => put_u64(body, number as u64),
             Write::Delete(..) | Write::Emit(..) => {}
+            Write::Expect(.., expected) => expected.put(body),
+            Write::AddWithin(.., amount, bounds) => {
+                put_u64(body, amount as u64);
+                bounds.put(body);
+            }
         }
     }
 
@@ -108,6 +132,9 @@ impl<'a> Write<'a> {
             2 => Write::Add(name, bytes, reader.u64()? as i64),
             3 => Write::Set(name, bytes, reader.u64()? as i64),
             4 => Write::Emit(name, bytes),
+            INSERT => Write::Insert(name, bytes, reader.blob()?),
+            EXPECT => Write::Expect(name, bytes, Expected::take(reader)?),
+            ADD_WITHIN => Write::AddWithin(name, bytes, reader.u64()? as i64, Bounds::take(reader)?),
             EXPIRING_PUT if timings == Timings::Allowed => {
                 let put = Write::Put(name, bytes, reader.blob()?);
                 return match NonZeroU64::new(reader.varint()?) {

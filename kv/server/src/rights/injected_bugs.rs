@@ -15,6 +15,12 @@ pub enum RightsCheck {
     Add,
     /// So does setting a counter.
     Set,
+    /// An insert needs the right to insert or to write.
+    Insert,
+    /// An expect needs the right to read.
+    Expect,
+    /// A refused insert shows the value that it has found only to a reader of the table.
+    FoundValue,
     /// A message needs the right to emit.
     Emit,
     /// A get needs the right to read.
@@ -81,6 +87,9 @@ impl RightsCheck {
         RightsCheck::Delete,
         RightsCheck::Add,
         RightsCheck::Set,
+        RightsCheck::Insert,
+        RightsCheck::Expect,
+        RightsCheck::FoundValue,
         RightsCheck::Emit,
         RightsCheck::Get,
         RightsCheck::Count,

@@ -1,5 +1,6 @@
 //! The table server, frame by frame. The conformance suite tests it through the clients.
 
+mod conditions;
 mod conflicts;
 mod consumer_limits;
 mod consumers;

@@ -13,7 +13,7 @@ use seriatim_tables::RightsCheck::{
     Reservation, Scan, Set, StoreMessage, TableList,
 };
 use seriatim_wire::tables::FollowAction::{Acknowledge, FirstCopy, Open, Poll, Remove};
-use seriatim_wire::tables::{Action, FailureKind, Part, Selector, Target, Write};
+use seriatim_wire::tables::{Action, Bounds, Expected, FailureKind, Part, Selector, Target, Write};
 
 use self::probes::*;
 use self::site::{Caller, Consumer, Site, TOKENS, tokens};
@@ -38,6 +38,8 @@ const fn row(
     Row { what, expected, check, probe }
 }
 
+const ANY_TOTAL: Bounds = Bounds { floor: i64::MIN, ceiling: i64::MAX };
+
 /// The columns are the tokens admin, client, reader, shop and mailer.
 const TABLE: &[Row] = &[
     row("put", "ac.s.", Some(Put), |c| commits(c, Write::Put("shop.carts", b"k", b"v"))),
@@ -51,6 +53,12 @@ const TABLE: &[Row] = &[
     row("add to another", "ac...", Some(Add), |c| commits(c, Write::Add("views", b"k", 1))),
     row("set", "ac.s.", Some(Set), |c| commits(c, Write::Set("shop.stock", b"k", 1))),
     row("set of another", "ac...", Some(Set), |c| commits(c, Write::Set("views", b"k", 1))),
+    row("insert", "ac..m", Some(RightsCheck::Insert), |c| inserts(c, "sent")),
+    row("insert as a writer", "ac.s.", Some(RightsCheck::Insert), |c| inserts(c, "shop.carts")),
+    row("put as an inserter", "ac...", Some(Put), |c| commits(c, Write::Put("sent", b"k", b"v"))),
+    row("learns a value by an insert", "ac...", Some(RightsCheck::FoundValue), learns_a_value_by_an_insert),
+    row("expect", "acr..", Some(RightsCheck::Expect), |c| commits(c, Write::Expect("sent", b"no", Expected::Absent))),
+    row("add within", "ac.s.", Some(Add), |c| commits(c, Write::AddWithin("shop.stock", b"k", 0, ANY_TOTAL))),
     row("emit", "ac.s.", Some(Emit), |c| commits(c, Write::Emit("mail", b"hi"))),
     row("emit as to a table", "ac...", Some(Emit), |c| commits(c, Write::Emit("shop.carts", b"hi"))),
     row("get of a writable", "acrs.", Some(Get), |c| reads(c, new(), Action::Get(keys("shop.carts", &["k"])))),
@@ -79,7 +87,7 @@ const TABLE: &[Row] = &[
     row("scan of an internal", "ac...", Some(RightsCheck::InternalTable), |c| {
         reads(c, once(), Action::Scan(whole("seriatim.idempotency")))
     }),
-    row("claim", "ac.s.", Some(RightsCheck::Claim), claims),
+    row("claim", "ac.sm", Some(RightsCheck::Claim), claims),
     row("rebuilds a writable", "ac.s.", None, |c| rebuilds(c, "shop.index")),
     row("rebuilds another", "ac...", Some(RightsCheck::Rebuild), |c| rebuilds(c, "index")),
     row("meets another's key", "ac...", Some(RightsCheck::IdempotencyOwner), meets_anothers_idempotency_key),
@@ -107,6 +115,7 @@ const TABLE: &[Row] = &[
     row("feed has a commit", "acr..", Some(EmptyCommits), feed_has_commit_of_users),
     row("queues for a writable", "ac.s.", None, |c| queues_for(c, "shop.carts")),
     row("queues for a readable", "ac...", Some(Queue), |c| queues_for(c, "prices")),
+    row("reserves its counter", "ac.s.", None, reserves_its_counter),
     row("reserves a readable", "ac...", Some(Reservation), reserves_a_read),
     row("learns winner's label", "ac...", Some(ConflictLabel), learns_the_winners_label),
     row("learns store's message", "ac...", Some(StoreMessage), learns_a_stores_message),

@@ -37,6 +37,8 @@ pub(crate) struct Known {
     longest: AtomicUsize,
     /// Whether a value has been seen since the last call of [`Known::age`].
     is_used: AtomicBool,
+    /// Whether an add to the table has had a bound since that call. Accesses are relaxed, because it only chooses a batch.
+    has_bounds: AtomicBool,
 }
 
 impl Known {
@@ -56,7 +58,24 @@ impl Known {
     }
 
     fn new(table: Table, is_stored: bool, is_queue: bool) -> Arc<Known> {
-        Arc::new(Known { table, is_stored, is_queue, longest: AtomicUsize::new(0), is_used: AtomicBool::new(false) })
+        Arc::new(Known {
+            table,
+            is_stored,
+            is_queue,
+            longest: 0.into(),
+            is_used: false.into(),
+            has_bounds: false.into(),
+        })
+    }
+
+    /// Whether adds to the table have lately had bounds.
+    #[inline]
+    pub fn has_bounds(&self) -> bool {
+        self.has_bounds.load(Ordering::Relaxed)
+    }
+
+    pub fn note_bound(&self) {
+        self.has_bounds.store(true, Ordering::Relaxed);
     }
 
     /// The length of the longest value that was lately seen, and at least 1. `None` before the first read or write.
@@ -78,6 +97,7 @@ impl Known {
     /// This is called every few seconds, so that a single long value does not keep the reads of its table small for
     /// good.
     pub fn age(&self) {
+        self.has_bounds.store(false, Ordering::Relaxed);
         if self.is_used.swap(false, Ordering::Relaxed) {
             let longest = self.longest.load(Ordering::Relaxed);
             self.longest.store(longest - longest / 8, Ordering::Relaxed);

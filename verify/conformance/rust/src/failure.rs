@@ -151,6 +151,15 @@ fn of_table_failure(failure: &FailureKind) -> Value {
         FailureKind::Unsupported => kind("unsupported"),
         FailureKind::Repeated(result) => json!({"kind": "already-committed", "result": bytes_text(result)}),
         FailureKind::KeyReused => kind("idempotency-key-reused"),
+        FailureKind::ConditionFailed(failed) => json!({
+            "kind": "condition-failed",
+            "condition": failed.condition.name(),
+            "table": failed.table,
+            "key": bytes_text(&failed.key),
+            "exists": failed.exists,
+            "found": failed.found.as_ref().map(bytes_text),
+            "counter": failed.counter().map(|number| number.to_string()),
+        }),
         FailureKind::Feed(reason, position) => {
             let reason = match reason {
                 FeedReason::Gone => "gone",

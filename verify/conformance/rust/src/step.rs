@@ -63,6 +63,8 @@ pub struct Step {
     pub value: Key,
     pub times: Option<usize>,
     pub amount: String,
+    pub at_least: Option<String>,
+    pub at_most: Option<String>,
     pub topic: String,
     pub payload: Key,
     /// A key or a tuple, for which the client has different calls.

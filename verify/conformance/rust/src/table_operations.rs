@@ -1,10 +1,11 @@
 //! The operations that a transaction, a snapshot and the client of a table server take.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use seriatim_client::Error;
-use seriatim_client::tables::{Entry, Page, Read, Scan, Selection, TableKind, Tables, Tx, View};
+use seriatim_client::tables::{Entry, Expected, Page, Read, Scan, Selection, TableKind, Tables, Tx, View};
 use seriatim_client::tuple::{self, Tuple};
 
 use crate::failure::Failed;
@@ -138,6 +139,11 @@ pub fn in_transaction<'t>(tx: &'t Tx, scan: &mut Option<Scan<'t>>, op: &Step) ->
         }
         "put" => op.keys.iter().try_for_each(|key| tx.put(&op.table, key, op.repeated_value())),
         "delete" => tx.delete(&op.table, &op.key),
+        "insert" => tx.insert(&op.table, &op.key, op.repeated_value()),
+        "expect" => tx.expect(&op.table, &op.key, Expected::Value(&op.repeated_value())),
+        "expect_absent" => tx.expect(&op.table, &op.key, Expected::Absent),
+        "expect_present" => tx.expect(&op.table, &op.key, Expected::Present),
+        "add" if let Some(totals) = totals(op)? => tx.add_within(&op.table, &op.key, amount()?, totals),
         "add" => tx.add(&op.table, &op.key, amount()?),
         "set_counter" => tx.set_counter(&op.table, &op.key, amount()?),
         "emit" => tx.emit(&op.topic, &op.payload),
@@ -169,6 +175,7 @@ pub fn nested(db: &Tables, op: &Step) -> Result<Value, Failed> {
 
 pub fn on_client(db: &Tables, op: &Step) -> Result<Value, Failed> {
     let changed = |has_changed: bool| json!({"changed": has_changed});
+    let amount = || op.amount.parse().map_err(Failed::invalid_argument);
     match op.op.as_str() {
         "put" if let Some(time) = time_to_live(op)? => {
             db.put_expiring(&op.table, &op.keys[0], op.repeated_value(), time)
@@ -188,7 +195,9 @@ pub fn on_client(db: &Tables, op: &Step) -> Result<Value, Failed> {
             Ok(())
         }
         "delete" => db.delete(&op.table, &op.key),
-        "add" => db.add(&op.table, &op.key, op.amount.parse().map_err(Failed::invalid_argument)?),
+        "insert" => db.insert(&op.table, &op.key, op.repeated_value()),
+        "add" if let Some(totals) = totals(op)? => db.add_within(&op.table, &op.key, amount()?, totals),
+        "add" => db.add(&op.table, &op.key, amount()?),
         "scan" => return Ok(KeyForm::of(op).entries(db.scan(&selection(op)?)?)?),
         "create_table" => return Ok(changed(db.create_table(&op.table, table_kind(op)?)?)),
         "empty_table" => return Ok(changed(db.empty_table(&op.table)?)),
@@ -200,6 +209,14 @@ pub fn on_client(db: &Tables, op: &Step) -> Result<Value, Failed> {
         _ => return shared_read!(db, op),
     }?;
     Ok(json!({}))
+}
+
+/// The totals that an add may leave, or `None` if it has no bounds.
+fn totals(op: &Step) -> Result<Option<RangeInclusive<i64>>, Failed> {
+    let number =
+        |given: &Option<String>| given.as_deref().map(str::parse).transpose().map_err(Failed::invalid_argument);
+    let (floor, ceiling) = (number(&op.at_least)?, number(&op.at_most)?);
+    Ok(floor.or(ceiling).map(|_| floor.unwrap_or(i64::MIN)..=ceiling.unwrap_or(i64::MAX)))
 }
 
 fn table_kind(op: &Step) -> Result<TableKind, Failed> {

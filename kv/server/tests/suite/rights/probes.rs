@@ -32,6 +32,18 @@ pub fn commits(caller: &mut Caller<'_>, write: Write<'_>) -> bool {
     granted(caller.peer.write(&[write])).is_some()
 }
 
+pub fn inserts(caller: &mut Caller<'_>, table: &str) -> bool {
+    let key = caller.own_key.clone();
+    commits(caller, Write::Insert(table, key.as_bytes(), b""))
+}
+
+pub fn learns_a_value_by_an_insert(caller: &mut Caller<'_>) -> bool {
+    caller.site.caller("admin").peer.write(&[Write::Put("sent", b"taken", SECRET.as_bytes())]).unwrap();
+    let failure = caller.peer.write(&[Write::Insert("sent", b"taken", b"")]).unwrap_err();
+    failure.message.contains(SECRET)
+        || matches!(failure.kind, FailureKind::ConditionFailed(failed) if failed.found.is_some())
+}
+
 pub fn writes(caller: &mut Caller<'_>, write: Write<'_>) -> bool {
     granted(caller.peer.step(new(), &[write], Action::Write)).is_some()
 }
@@ -259,6 +271,28 @@ pub fn reserves_a_read(caller: &mut Caller<'_>) -> bool {
     let is_conclusive = is_reserved || began.elapsed() < CONCLUSIVE;
     caller.peer.step(Target::Open(tx), &[], Action::Abort).unwrap();
     if is_conclusive { is_reserved } else { reserves_a_read(&mut caller.again()) }
+}
+
+/// Whether a run that checks and lowers a counter, and has lost three times to adds, keeps further adds away.
+pub fn reserves_its_counter(caller: &mut Caller<'_>) -> bool {
+    /// As in [`reserves_a_read`].
+    const CONCLUSIVE: Duration = Duration::from_millis(200);
+    let (key, mut admin) = (caller.own_key.clone(), caller.site.caller("admin"));
+    let add = [Write::Add("shop.stock", key.as_bytes(), 1)];
+    let begin = Target::New(Begin { is_serializable: true, run: 1, ..Begin::default() });
+    for _ in 0..4 {
+        let began = Instant::now();
+        let read = caller.peer.step(begin, &add, Action::Count(keys("shop.stock", &[&key])));
+        let Some((tx, _)) = granted(read) else { return false };
+        if admin.peer.write(&add).is_err() {
+            return true;
+        }
+        caller.peer.commit(tx, &[]).unwrap_err();
+        if began.elapsed() >= CONCLUSIVE {
+            return reserves_its_counter(&mut caller.again());
+        }
+    }
+    false
 }
 
 pub fn learns_the_winners_label(caller: &mut Caller<'_>) -> bool {

@@ -31,7 +31,7 @@ pub fn tokens(shop: &str) -> Tokens {
         Tokens::line(Role::Client, "client", "client"),
         limited("reader", "read=*"),
         limited("shop", shop),
-        limited("mailer", "topics=mail consumers=mailer"),
+        limited("mailer", "insert=sent topics=mail consumers=mailer"),
     ];
     Tokens::read(&lines.join("\n")).unwrap()
 }

@@ -1,0 +1,308 @@
+//! One *round*: decides the conditions of a batch of small transactions at one snapshot, and commits those that pass with one
+//! round trip to the sequencer. Each stays a transaction of its own.
+//!
+//! The *members* of a round are tested in order. A bound sees the stored total plus the adds of the members that have passed before,
+//! and the member's basis names the last of those. If that one does not commit after all, or another process has added to the counter,
+//! the sequencer leaves the member open, and it joins the next round.
+//!
+//! A member that breaks a bound only because of such earlier adds is not refused, since those may never commit. It joins the next
+//! round too, whose snapshot has them. The first member of a round depends on no other, so each round makes progress.
+//!
+//! **Several table servers** with one hot counter would keep making each other's bases stale. So a server that has met that lets its
+//! judges take turns with those of the others, in a queue of the sequencer. A member that is stale too often loses a conflict, and
+//! its client's next attempt can reserve the counter.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use rustc_hash::FxHashMap;
+use seriatim_core::feed::validation::{Basis, LINKS_MAX, Link};
+use seriatim_core::feed::{FeedRequest, Follow};
+use seriatim_core::{ChangeId, CommitNumber, WritePointer};
+
+use super::stored::{Committer, Judge};
+use super::{JUDGES, of_judge};
+use crate::commit::conditions::KeyCondition;
+use crate::commit::expiry_marks::ExpiryMarks;
+use crate::commit::touched::Touched;
+use crate::driver::{Postponed, Setback, Stale, ToCommit};
+use crate::error::{Error, Outcome};
+use crate::rows::counter::{self, rows::key_row};
+use crate::rows::row::{change_id, split};
+use crate::tx::attempt::Beginning;
+use crate::tx::contest::Contest;
+
+/// A member loses a conflict once its basis has been stale this often.
+const STALE_ROUNDS_MAX: u32 = 16;
+/// The longest wait for the commit that has made a basis stale to become durable.
+const STALE_WAIT_MS: u32 = 100;
+
+/// A transaction that waits for a round. It is open, and dropping this value aborts it.
+pub struct Member<'a> {
+    commit: ToCommit<'a>,
+    /// A round should see this commit, or the member would be stale again.
+    needs: CommitNumber,
+    waits: Waits,
+}
+
+/// The rounds that have left a member undecided.
+#[derive(Clone, Copy, Default)]
+struct Waits {
+    rounds: u32,
+    /// Those in which its basis was stale.
+    stale: u32,
+}
+
+impl<'a> Member<'a> {
+    pub(crate) fn new(commit: ToCommit<'a>) -> Member<'a> {
+        Member { commit, needs: CommitNumber(0), waits: Waits::default() }
+    }
+
+    /// The transaction's write pointer.
+    pub fn tx(&self) -> WritePointer {
+        self.commit.open.tx()
+    }
+
+    fn conditions(&self) -> &[KeyCondition] {
+        self.commit.touched.conditions.as_ref().map_or(&[], |conditions| &conditions.list)
+    }
+
+    fn has_bounds(&self) -> bool {
+        self.conditions().iter().any(KeyCondition::is_bound)
+    }
+
+    fn postpone(mut self) -> Decided<'a> {
+        // Its owner may drop it at a place that must not wait for the sequencer.
+        self.commit.open.may_linger = true;
+        self.waits.rounds += 1;
+        Decided::Undecided(Box::new(self))
+    }
+
+    /// Ends the member with an error. The next attempt reserves the member's counters, if it loses often enough.
+    fn fail(self, error: Error) -> Decided<'a> {
+        let mut touched = self.commit.touched;
+        touched.declare_bounds_as_reads();
+        Decided::Failed(Arc::new(error), Lost(Some(touched)))
+    }
+}
+
+/// What a round has made of a member.
+pub enum Decided<'a> {
+    /// The transaction has committed with this number.
+    Committed(CommitNumber),
+    /// The transaction has ended with this error, which other members may share.
+    Failed(Arc<Error>, Lost),
+    /// The transaction needs a further round.
+    Undecided(Box<Member<'a>>),
+    /// The conditions hold, but this process has to validate the commit against the feed.
+    Postponed(Box<Postponed<'a>>),
+}
+
+/// The reads and writes of a failed member, from which its run chooses the queue of the next attempt.
+#[derive(Default)]
+pub struct Lost(pub(crate) Option<Box<Touched>>);
+
+/// The adds of the members that have passed so far to one counter which has a bound in this round.
+#[derive(Clone, Copy, Default)]
+struct Added {
+    sum: i128,
+    last: Option<WritePointer>,
+}
+
+/// The result of testing one member.
+enum Verdict {
+    Passes,
+    DependsOnOthers,
+}
+
+/// Decides and commits transactions that [can share](crate::hosted::Held::can_share_commit) a round trip. Returns their results
+/// in the same order. A transaction without conditions may take part, and then commits after the others.
+pub(crate) fn run<'a>(beginning: Beginning<'a, '_>, members: Vec<Member<'a>>) -> Vec<Decided<'a>> {
+    let mut round = Round { beginning, results: Vec::from_iter(members.iter().map(|_| None)) };
+    let mut members = Vec::from_iter(members.into_iter().enumerate());
+    // Those that have waited longest come first, so none starves. An add without a bound comes last, where it makes no basis stale.
+    members.sort_by_key(|(_, member)| (!member.has_bounds(), u32::MAX - member.waits.rounds));
+    round.decide(members);
+    round.results.into_iter().map(|result| result.expect("each member has its result")).collect()
+}
+
+/// A member, with its index in the results.
+type Placed<'a> = (usize, Member<'a>);
+
+struct Round<'a, 'l> {
+    beginning: Beginning<'a, 'l>,
+    results: Vec<Option<Decided<'a>>>,
+}
+
+impl<'a> Round<'a, '_> {
+    fn decide(&mut self, members: Vec<Placed<'a>>) {
+        if members.iter().all(|(_, member)| member.conditions().is_empty()) {
+            return self.commit(members, None);
+        }
+        self.await_needed(&members);
+        let bounded = members.iter().flat_map(|(_, member)| member.commit.touched.bounded_rows());
+        let hot = self.beginning.backend.hot_keys.guess(JUDGES, bounded.map(|row| change_id(row).adds()));
+        let mut contest = Contest::new(JUDGES, hot);
+        if let Some(guess) = &mut contest.guess {
+            guess.is_right = Some(true);
+        }
+        match of_judge(self.beginning).begin(&mut contest, None) {
+            // The judge stays open until the members have committed, because its end passes the turn on.
+            Ok((started, _ends_the_judge)) => {
+                let mut judge = Judge::new(self.beginning.driver, &started.snapshot, started.lifetime());
+                let passed = self.test_all(&mut judge, members);
+                self.commit(passed, Some(&judge));
+            }
+            Err(error) => {
+                let others = self.fail_conditional(members, error);
+                self.commit(others, None);
+            }
+        }
+    }
+
+    /// Waits until the commits that have made members stale are durable.
+    fn await_needed(&self, members: &[Placed<'a>]) {
+        let Some((_, member)) = members.iter().max_by_key(|(_, member)| member.needs) else { return };
+        if member.needs <= member.commit.snapshot.csn {
+            return;
+        }
+        let driver = self.beginning.driver;
+        let after = Some(driver.position_of(member.commit.snapshot.csn));
+        let needs = Some(member.needs);
+        let follow = Follow { feed: driver.feed(), after, skip: 0, needs, wait_ms: STALE_WAIT_MS, bytes_max: 1 };
+        // Without the wait, the member is at worst stale once more.
+        drop(driver.sequencer().feed(FeedRequest::Follow(follow)));
+    }
+
+    /// Fails all members that have conditions, and returns the others.
+    fn fail_conditional(&mut self, members: Vec<Placed<'a>>, error: Error) -> Vec<Placed<'a>> {
+        let error = Arc::new(error);
+        let (others, conditional): (Vec<_>, Vec<_>) =
+            members.into_iter().partition(|(_, member)| member.conditions().is_empty());
+        for (index, _) in conditional {
+            self.results[index] = Some(Decided::Failed(Arc::clone(&error), Lost::default()));
+        }
+        others
+    }
+
+    /// Returns the members that are to commit, in order and each with its basis.
+    fn test_all(&mut self, judge: &mut Judge<'_>, members: Vec<Placed<'a>>) -> Vec<Placed<'a>> {
+        let mut checked = Vec::with_capacity(members.len());
+        for (index, member) in members {
+            let open = &member.commit.open;
+            match open.check_deadline().and_then(|()| judge.check_tables(open.tx(), member.conditions())) {
+                Ok(()) => checked.push((index, member)),
+                Err(error) => self.results[index] = Some(member.fail(error)),
+            }
+        }
+        judge.read_ahead(checked.iter().flat_map(|(_, member)| member.conditions()));
+        let bounded = checked.iter().flat_map(|(_, member)| member.commit.touched.bounded_rows());
+        let mut added = FxHashMap::from_iter(bounded.map(|row| (row.to_vec(), Added::default())));
+        let mut passed = Vec::with_capacity(checked.len());
+        for (index, mut member) in checked {
+            if let Some(error) = judge.failed_store(member.conditions()) {
+                self.results[index] = Some(Decided::Failed(error, Lost::default()));
+                continue;
+            }
+            match test(judge, &mut member, &mut added) {
+                Ok(Verdict::Passes) => passed.push((index, member)),
+                Ok(Verdict::DependsOnOthers) => self.results[index] = Some(member.postpone()),
+                Err(error) => self.results[index] = Some(member.fail(error)),
+            }
+        }
+        passed
+    }
+
+    /// Sends the commits. Only those that `judge` has tested have a basis.
+    fn commit(&mut self, members: Vec<Placed<'a>>, judge: Option<&Judge<'_>>) {
+        if members.is_empty() {
+            return;
+        }
+        let places = Vec::from_iter(members.iter().map(|(index, member)| (*index, member.waits)));
+        let mut setbacks = Vec::from_iter(members.iter().map(|_| None));
+        let commits = members.into_iter().map(|(_, member)| member.commit);
+        let ends = self.beginning.driver.commit_all(commits, None, |at, setback| setbacks[at] = Some(setback));
+        // A commit in doubt may still arrive, and its link would hold if a member before it committed in a later round, with
+        // another total.
+        let has_doubt = ends.iter().any(|end| end.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown));
+        for (((index, waits), end), setback) in places.into_iter().zip(ends).zip(setbacks) {
+            self.results[index] = Some(match (setback, end) {
+                (Some(Setback::Stale(stale)), _) => {
+                    let judge = judge.expect("only a tested member has a basis");
+                    let waits = Waits { stale: if has_doubt { STALE_ROUNDS_MAX } else { waits.stale + 1 }, ..waits };
+                    self.after_stale(judge, *stale, waits)
+                }
+                (Some(Setback::Postponed(postponed)), _) => Decided::Postponed(postponed),
+                (Some(Setback::Lost(mut touched)), Err(error)) => {
+                    touched.declare_bounds_as_reads();
+                    Decided::Failed(Arc::new(error), Lost(Some(touched)))
+                }
+                (_, Err(error)) => Decided::Failed(Arc::new(error), Lost::default()),
+                (_, Ok(end)) => Decided::Committed(end.csn.unwrap_or_default()),
+            });
+        }
+    }
+
+    fn after_stale(&self, judge: &Judge<'_>, stale: Stale<'a>, waits: Waits) -> Decided<'a> {
+        let Stale { commit, link, csn } = stale;
+        // A link without a transaction can only have been broken from outside this round.
+        if link.after.is_none() {
+            self.beginning.backend.hot_keys.lost(JUDGES, link.id, true);
+        }
+        let member = Member { commit, needs: csn, waits };
+        if waits.stale < STALE_ROUNDS_MAX {
+            return member.postpone();
+        }
+        let error = match counter_of(&member.commit.touched, link.id) {
+            Ok((table, key)) => judge.conflict(member.tx(), table, key),
+            Err(error) => error,
+        };
+        member.fail(error)
+    }
+}
+
+/// Tests one member after those whose adds are in `added`. If it passes, it gets its basis, and its own adds are entered.
+fn test(judge: &Judge<'_>, member: &mut Member<'_>, added: &mut FxHashMap<Vec<u8>, Added>) -> Result<Verdict, Error> {
+    let (tx, has_bounds) = (member.tx(), member.has_bounds());
+    let ToCommit { snapshot, touched, .. } = &mut member.commit;
+    let Some(conditions) = &touched.conditions else { return Ok(Verdict::Passes) };
+    let marks = ExpiryMarks::default();
+    let failure = judge.test_each(&conditions.list, Some(Committer { tx, marks: &marks }), |condition, value| {
+        let by_others = if condition.is_bound() { added[&condition.row].sum } else { 0 };
+        match condition.failure(value, by_others)? {
+            None => Ok(ControlFlow::Continue(())),
+            Some(_) => condition.failure(value, 0).map(ControlFlow::Break),
+        }
+    })?;
+    if let Some(without_others) = failure {
+        let Some(failed) = without_others else { return Ok(Verdict::DependsOnOthers) };
+        judge.check_own_snapshot((tx, snapshot), conditions, Some(&failed))?;
+        return Err(Error::ConditionFailed(failed));
+    }
+    marks.add_to(touched);
+    if has_bounds {
+        let links = link_adds(tx, touched, added)?;
+        touched.conditions.as_mut().expect("it has bounds").basis = Basis { read_at: judge.snapshot.csn, links };
+    }
+    Ok(Verdict::Passes)
+}
+
+/// Enters the adds of the transaction `tx` to the counters in `added`, and returns its link for each. An add without a bound needs
+/// a link too, because the bound of a later member may count it.
+fn link_adds(tx: WritePointer, touched: &Touched, added: &mut FxHashMap<Vec<u8>, Added>) -> Result<Vec<Link>, Error> {
+    let mut links = Vec::new();
+    for (row, value) in touched.writes.iter() {
+        let Some(counter) = key_row(row) else { continue };
+        let Some(Added { sum, last }) = added.get_mut(&counter) else { continue };
+        *sum += i128::from(counter::amount(value)?);
+        links.push(Link { id: change_id(&counter).adds(), after: last.replace(tx) });
+    }
+    assert!((1..=LINKS_MAX).contains(&links.len()), "a small transaction with a bound has a few adds");
+    Ok(links)
+}
+
+/// The table and the key of the counter to which a transaction adds, and whose adds have this change ID.
+fn counter_of(touched: &Touched, id: ChangeId) -> Result<(String, Vec<u8>), Error> {
+    let row = touched.writes.rows().filter_map(key_row).find(|row| change_id(row).adds() == id);
+    Ok(split(&row.expect("each link is that of an add"))?)
+}
