@@ -34,6 +34,8 @@ var (
 	ErrAlreadyCommitted = finalKind("a transaction with this idempotency key has committed before")
 	// ErrIdempotencyKeyReused means that the [IdempotencyKey] has committed with another request. This request has had no effect.
 	ErrIdempotencyKeyReused = finalKind("the idempotency key is reused")
+	// ErrConditionFailed matches a [ConditionError].
+	ErrConditionFailed = finalKind("a condition does not hold")
 	// ErrFeed matches a [FeedError].
 	ErrFeed = finalKind("the feed cannot go on")
 	// ErrUnknownOutcome matches an [UnknownOutcomeError].

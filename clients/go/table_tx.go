@@ -123,7 +123,7 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 		w.last.encoded = make([]byte, 0, max(size+framing, 128))
 	}
 	switch kind {
-	case writeEmit:
+	case writeEmit, writeExpect:
 	case writeEnqueue:
 		w.last.op = opJobTransaction
 		tx.noteNewJob(table)
@@ -148,7 +148,7 @@ func appendWrite[T string | []byte](b []byte, kind byte, table, key string, valu
 	if kind != writeEmit && kind != writeEnqueueWithoutID {
 		b = appendText(b, key)
 	}
-	if kind == writePut || kind == writeEmit || hasDuration(kind) {
+	if kind == writePut || kind == writeInsert || kind == writeEmit || hasDuration(kind) {
 		b = appendVarint(b, uint64(len(value)))
 	}
 	if b = append(b, value...); hasDuration(kind) {
@@ -217,7 +217,8 @@ func (tx *TableTx) commitOnlyWrites(call *call, options tableBegin) error {
 		if err == nil {
 			spares.noteCommit(options, true)
 		}
-		if !call.advice.ended {
+		// A condition is decided against the newest state, whatever the age of the spare.
+		if !call.advice.ended || errors.Is(err, ErrConditionFailed) {
 			return err
 		}
 		// The spare has certainly not committed, and its age may be the only reason.

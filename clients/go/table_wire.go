@@ -69,6 +69,15 @@ const (
 	writePutExpiring
 	writeEnqueueWithoutID // never sent, but it identifies an enqueue for an idempotency key
 	writeEnqueue
+	writeInsert
+	writeExpect
+	writeAddWithin
+)
+
+const (
+	expectAbsent = iota
+	expectPresent
+	expectValue
 )
 
 const (
@@ -94,6 +103,7 @@ const (
 	failureUnsupported
 	failureRepeated
 	failureKeyReused
+	failureCondition
 )
 
 const (
@@ -154,6 +164,8 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 		err = &AlreadyCommittedError{Result: d.bytes()}
 	case failureKeyReused:
 		err = plain(ErrIdempotencyKeyReused)
+	case failureCondition:
+		err = &ConditionError{Condition(d.u8()), d.text(), d.text(), d.flag(), d.optionalBytes(), message}
 	default:
 		d.rest, err = nil, plain(ErrStore) // A new kind may have further fields.
 	}

@@ -124,7 +124,12 @@ func callHandle(ctx context.Context, db *seriatim.DB, s *step, format *keyFormat
 		return nil, db.Put(ctx, s.Table, s.Keys[0].bytes(), s.value(), options...)
 	case "delete":
 		return nil, db.Delete(ctx, s.Table, key, options...)
+	case "insert":
+		return nil, db.Insert(ctx, s.Table, key, s.value(), options...)
 	case "add":
+		if bounds, ok := s.bounds(); ok {
+			return nil, db.AddWithin(ctx, s.Table, key, s.Amount, bounds, options...)
+		}
 		return nil, db.Add(ctx, s.Table, key, s.Amount, options...)
 	case "enqueue":
 		id, err := db.EnqueueJob(ctx, s.Table, []byte(keyOf(s.Payload)), enqueueOptions(s, options)...)

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strconv"
 	"strings"
 
 	"seriatim.example/seriatim"
@@ -24,6 +25,7 @@ var kinds = []struct {
 	{seriatim.ErrUnsupported, "unsupported"},
 	{seriatim.ErrAlreadyCommitted, "already-committed"},
 	{seriatim.ErrIdempotencyKeyReused, "idempotency-key-reused"},
+	{seriatim.ErrConditionFailed, "condition-failed"},
 	{seriatim.ErrFeed, "feed"},
 	{seriatim.ErrHeld, "held"},
 	{seriatim.ErrExpired, "expired"},
@@ -52,6 +54,7 @@ func describe(err error, op string) object {
 	}
 	var (
 		repeated *seriatim.AlreadyCommittedError
+		failed   *seriatim.ConditionError
 		conflict *seriatim.ConflictError
 		inTable  *seriatim.TableConflictError
 		feed     *seriatim.FeedError
@@ -70,6 +73,15 @@ func describe(err error, op string) object {
 		described["reason"], described["position"] = feed.Reason.String(), feed.Position
 	case errors.As(err, &repeated):
 		described["result"] = textOf(repeated.Result)
+	case errors.As(err, &failed):
+		described["condition"], described["table"], described["key"] = failed.Condition.String(), failed.Table, textOf([]byte(failed.Key))
+		described["exists"], described["found"], described["counter"] = failed.Exists, nil, nil
+		if failed.Found != nil {
+			described["found"] = textOf(failed.Found)
+		}
+		if counter, ok := failed.Counter(); ok {
+			described["counter"] = strconv.FormatInt(counter, 10)
+		}
 	case errors.As(err, &ended):
 		described["status"] = ended.Status.State.String()
 	case errors.As(err, &unknown):

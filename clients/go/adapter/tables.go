@@ -34,6 +34,8 @@ type tableFields struct {
 	Topics, Packed, Rebuilds        []string
 	Tuples                          json.RawMessage // a list in `tuple_pack`, and otherwise a boolean
 	Amount                          int64           `json:",string"`
+	AtLeast                         *int64          `json:"at_least,string"`
+	AtMost                          *int64          `json:"at_most,string"`
 	WaitMS                          *float64        `json:"wait_ms"`
 	IdleMS                          *float64        `json:"idle_ms"`
 	LeaseMS                         *float64        `json:"lease_ms"`
@@ -43,6 +45,19 @@ type tableFields struct {
 	DelayMS                         *float64 `json:"delay_ms"`
 	DeadlineMS                      *float64 `json:"deadline_ms"`
 	TimeToLiveMS                    *float64 `json:"time_to_live_ms"`
+}
+
+// bounds returns false for an add without any.
+func (s *step) bounds() (seriatim.Bounds, bool) {
+	switch {
+	case s.AtLeast != nil && s.AtMost != nil:
+		return seriatim.Between(*s.AtLeast, *s.AtMost), true
+	case s.AtLeast != nil:
+		return seriatim.AtLeast(*s.AtLeast), true
+	case s.AtMost != nil:
+		return seriatim.AtMost(*s.AtMost), true
+	}
+	return seriatim.Bounds{}, false
 }
 
 func (s *step) value() []byte {
@@ -207,7 +222,18 @@ func (o *operator) do(ctx context.Context, s *step, format *keyFormat) (object, 
 	case "delete_range":
 		count, err := o.tx.DeleteRange(ctx, s.Table, selection(s)...)
 		return object{"count": count}, err
+	case "insert":
+		return nil, o.tx.Insert(s.Table, key, s.value())
+	case "expect":
+		return nil, o.tx.Expect(s.Table, key, s.value())
+	case "expect_absent":
+		return nil, o.tx.ExpectAbsent(s.Table, key)
+	case "expect_present":
+		return nil, o.tx.ExpectPresent(s.Table, key)
 	case "add":
+		if bounds, ok := s.bounds(); ok {
+			return nil, o.tx.AddWithin(s.Table, key, s.Amount, bounds)
+		}
 		return nil, o.tx.Add(s.Table, key, s.Amount)
 	case "set_counter":
 		return nil, o.tx.SetCounter(s.Table, key, s.Amount)

@@ -13,6 +13,7 @@ const KINDS: [abstract new (...args: never[]) => Error, string][] = [
   [seriatim.UnsupportedError, "unsupported"],
   [seriatim.AlreadyCommittedError, "already-committed"],
   [seriatim.IdempotencyKeyReusedError, "idempotency-key-reused"],
+  [seriatim.ConditionFailedError, "condition-failed"],
   [seriatim.TooOldError, "too-old"],
   [seriatim.SnapshotTooOldError, "snapshot-too-old"],
   [seriatim.HeldError, "held"],
@@ -52,6 +53,17 @@ export function describe(error: unknown, outcome: seriatim.Outcome | undefined):
 function details(error: unknown): object {
   if (error instanceof seriatim.FeedError) return { reason: error.cleared ? "cleared" : error.reason, position: error.position };
   if (error instanceof seriatim.AlreadyCommittedError) return { result: shown(error.resultBytes) };
+  if (error instanceof seriatim.ConditionFailedError) {
+    const { condition, table, key, exists, foundBytes, counter } = error;
+    return {
+      condition,
+      table,
+      key: shown(key),
+      exists,
+      found: foundBytes === undefined ? null : shown(foundBytes),
+      counter: counter ?? null,
+    };
+  }
   if (error instanceof seriatim.TableConflictError) {
     const { table, key, range, winner, label, csn } = error;
     return { table, key: shown(key), range, winner, label, csn };

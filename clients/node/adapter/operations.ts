@@ -21,6 +21,8 @@ export interface Operation extends Record<"op" | "table" | "value" | "amount" | 
   parts: Operation[];
   time_to_live_ms?: number;
   delay_ms?: number;
+  at_least?: string;
+  at_most?: string;
   idempotency_key?: string;
   counters?: boolean;
   independent?: boolean;
@@ -45,6 +47,10 @@ export function optionalKey(key: JsonKey | undefined): seriatim.TableKey | undef
 function rangeOf(op: Operation): seriatim.PageOptions {
   const { prefix, start, end, limit, reverse, cursor } = op;
   return { prefix: optionalKey(prefix), start: optionalKey(start), end: optionalKey(end), limit, reverse, cursor, ...unknownOption(op) };
+}
+
+function boundsOf({ at_least, at_most }: Operation): seriatim.AddOptions {
+  return { atLeast: at_least === undefined ? undefined : BigInt(at_least), atMost: at_most === undefined ? undefined : BigInt(at_most) };
 }
 
 function keysOf({ keys = [] }: Operation): seriatim.TableKey[] {
@@ -153,7 +159,11 @@ export function readsAndWrites(databases: Names<seriatim.Database>, client: stri
       for (const key of keysOf(op)) tx.put(op.table, key, value, { timeToLiveMs: op.time_to_live_ms, ...unknownOption(op) });
     },
     delete: ({ table, key }) => tx.delete(table, tableKeyOf(key)),
-    add: ({ table, key, amount }) => tx.add(table, tableKeyOf(key), BigInt(amount)),
+    add: (op) => tx.add(op.table, tableKeyOf(op.key), BigInt(op.amount), boundsOf(op)),
+    insert: (op) => tx.insert(op.table, tableKeyOf(op.key), valueToPut(op)),
+    expect: (op) => tx.expect(op.table, tableKeyOf(op.key), valueToPut(op)),
+    expect_absent: ({ table, key }) => tx.expectAbsent(table, tableKeyOf(key)),
+    expect_present: ({ table, key }) => tx.expectPresent(table, tableKeyOf(key)),
     set_counter: ({ table, key, amount }) => tx.setCounter(table, tableKeyOf(key), BigInt(amount)),
     emit: ({ topic, payload }) => tx.emit(topic, keyOf(payload)),
     enqueue: (op) => ({ id: tx.enqueue(op.table, keyOf(op.payload), { delayMs: op.delay_ms, ...unknownOption(op) }) }),
@@ -178,7 +188,8 @@ export function handleCalls(db: seriatim.Database): Operations {
     keys: async (op) => showKeys(await db.keys(op.table, rangeOf(op)), op),
     put: (op) => db.put(op.table, keysOf(op)[0] as seriatim.TableKey, valueToPut(op), { ...once(op), timeToLiveMs: op.time_to_live_ms }),
     delete: (op) => db.delete(op.table, tableKeyOf(op.key), once(op)),
-    add: (op) => db.add(op.table, tableKeyOf(op.key), BigInt(op.amount), once(op)),
+    add: (op) => db.add(op.table, tableKeyOf(op.key), BigInt(op.amount), { ...once(op), ...boundsOf(op) }),
+    insert: (op) => db.insert(op.table, tableKeyOf(op.key), valueToPut(op), once(op)),
     enqueue: async (op) => ({ id: await db.enqueue(op.table, keyOf(op.payload), { ...once(op), delayMs: op.delay_ms }) }),
     cancel_job: async (op) => ({ found: await db.cancelJob(op.table, op.id, once(op)) }),
     retry_job: async (op) => ({ found: await db.retryJob(op.table, op.id, once(op)) }),

@@ -164,6 +164,45 @@ export class IdempotencyKeyReusedError extends SeriatimError {
   override name = "IdempotencyKeyReusedError";
 }
 
+/** A kind of condition: that of `insert`, `expectAbsent`, `expectPresent` or `expect`, or the `atLeast` or `atMost` of an add. */
+export type Condition = "insert" | "absent" | "present" | "value" | "floor" | "ceiling";
+
+/** A condition has not held at the commit, so the transaction has written nothing. */
+export class ConditionFailedError extends SeriatimError {
+  override name = "ConditionFailedError";
+  readonly condition: Condition;
+  readonly table: string;
+  /** A string if it is valid UTF-8. */
+  readonly key: Key;
+  /** Whether the key had a value. */
+  readonly exists: boolean;
+  /** That value, unless it has over 64 KiB or the client's token may not read the table. */
+  readonly foundBytes: Uint8Array | undefined;
+
+  constructor(message: string, failed: Pick<ConditionFailedError, "condition" | "table" | "key" | "exists" | "foundBytes">) {
+    super(message);
+    this.condition = failed.condition;
+    this.table = failed.table;
+    this.key = failed.key;
+    this.exists = failed.exists;
+    this.foundBytes = failed.foundBytes;
+  }
+
+  /** `foundBytes` as text. It throws a `DecodeError` if they are not UTF-8. */
+  get found(): string | undefined {
+    if (this.foundBytes === undefined) return undefined;
+    if (!isUtf8(this.foundBytes)) throw new DecodeError("the value that was found is not UTF-8 text: read it with foundBytes");
+    return Buffer.from(this.foundBytes).toString();
+  }
+
+  /** After a floor or a ceiling, the counter's number before the add, unless that is beyond 64 bits. */
+  get counter(): bigint | undefined {
+    if (this.condition !== "floor" && this.condition !== "ceiling") return undefined;
+    if (!this.exists) return 0n;
+    return this.foundBytes?.length === 8 ? Buffer.from(this.foundBytes).readBigInt64BE() : undefined;
+  }
+}
+
 /** Stored bytes were read as text, as a counter or as a tuple, and are none. The transaction stays usable. */
 export class DecodeError extends SeriatimError {
   override name = "DecodeError";

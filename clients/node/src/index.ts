@@ -8,6 +8,8 @@ export {
   AlreadyCommittedError,
   BeginRefusedError,
   CommitRefusedError,
+  type Condition,
+  ConditionFailedError,
   ConflictError,
   DecodeError,
   ExpiredError,

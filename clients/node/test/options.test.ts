@@ -84,6 +84,7 @@ test("every call on tables refuses an unknown option", async () => {
   const gets = { get: one, getBytes: one, counter: ["c", "k"], getMany: many, getManyBytes: many, counters: ["c", ["k"]] };
   const writes = {
     put: [...one, ""],
+    insert: [...one, ""],
     delete: one,
     add: ["c", "k", 1],
     enqueue: ["q", ""],
@@ -92,6 +93,7 @@ test("every call on tables refuses an unknown option", async () => {
   };
   const shared = { ...ranges, ...gets, ...writes, read: [[]] };
   const buffered = { setCounter: ["c", "k", 1], emit: ["topic", ""], setResult: [""] };
+  const expects = { expect: [...one, ""], expectAbsent: one, expectPresent: one };
   const functions = { run: [() => {}], commit: [() => {}], consume: ["c", () => {}], work: ["q", () => {}] };
   const tables = { createTable: ["t"], emptyTable: ["t"], dropTable: ["t"], tables: [], failedJobs: ["q"] };
   const others = {
@@ -103,9 +105,9 @@ test("every call on tables refuses an unknown option", async () => {
     waitForChangeBytes: [...one, ""],
   };
   await assertAllRefuse("Read", Read, { ...ranges, ...gets }, gets);
-  const { put, enqueue, ...plainWrites } = writes;
-  const plain = { ...gets, ...plainWrites, ...buffered, read: [[]] };
-  await db.run((tx) => assertAllRefuse("tx", tx, { ...ranges, ...plain, put, enqueue, deleteRange: ["t"] }, plain));
+  const { put, add, enqueue, ...plainWrites } = writes;
+  const plain = { ...gets, ...plainWrites, ...buffered, ...expects, read: [[]] };
+  await db.run((tx) => assertAllRefuse("tx", tx, { ...ranges, ...plain, put, add, enqueue, deleteRange: ["t"] }, plain));
   await assertAllRefuse("db", db, { ...shared, ...functions, ...tables, ...others });
   await assertAllRefuse("follower", follower, { poll: [0], acknowledge: [""], firstCopy: [] });
   await assertRefuses("follower.commits", () => follower.commits(EXTRA).next());

@@ -38,6 +38,7 @@ KINDS: list[tuple[type[BaseException], str]] = [
     (seriatim.Unsupported, "unsupported"),
     (seriatim.AlreadyCommitted, "already-committed"),
     (seriatim.IdempotencyKeyReused, "idempotency-key-reused"),
+    (seriatim.ConditionFailed, "condition-failed"),
     (seriatim.TooOld, "too-old"),
     (seriatim.SnapshotTooOld, "snapshot-too-old"),
     (seriatim.Held, "held"),
@@ -79,6 +80,10 @@ def describe(error: BaseException, outcome: seriatim.Outcome | None) -> Json:
         described.update(reason=error.reason, position=error.position or "")
     elif isinstance(error, seriatim.AlreadyCommitted):
         described["result"] = shown(error.result)
+    elif isinstance(error, seriatim.ConditionFailed):
+        counter = None if error.counter is None else str(error.counter)
+        described.update(condition=error.condition, table=error.table, key=shown(error.key))
+        described.update(exists=error.exists, found=shown(error.found), counter=counter)
     elif kind == "cancelled" and isinstance(error.__cause__, seriatim.UnknownOutcome):
         described.update(outcome="unknown", pointer=str(error.__cause__.pointer))
     elif isinstance(error, seriatim.NotInProgress):
@@ -326,6 +331,10 @@ class Operations:
                 await done(it.put(table, key, value, time_to_live=seconds(asked, "time_to_live_ms"), **options))
         elif op == "delete":
             await done(it.delete(table, key, **options))
+        elif op in ("insert", "expect"):
+            await done(getattr(it, op)(table, key, key_of(asked["value"]), **options))
+        elif op in ("expect_absent", "expect_present"):
+            getattr(it, op)(table, key)
         elif op == "emit":
             it.emit(asked["topic"], key_of(asked["payload"]))
         elif op == "stop_workers":
@@ -337,7 +346,8 @@ class Operations:
         elif op == "nested":
             await self._nested(asked, key)
         else:
-            await done(getattr(it, op)(table, key, int(asked["amount"]), **options))
+            bounds = {name: int(number) for name, number in present(asked, "at_least", "at_most").items()}
+            await done(getattr(it, op)(table, key, int(asked["amount"]), **bounds, **options))
 
     async def _nested(self, asked: Json, key: Any) -> None:
         def put(tx: Any) -> None:

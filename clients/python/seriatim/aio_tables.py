@@ -524,17 +524,32 @@ class Tables(Driver):
         await self._alone(table_single.delete(table, key), deadline, idempotency_key, independent)
 
     @aio_calls.of_client
+    async def insert(
+        self,
+        table: str,
+        key: Key,
+        value: Data,
+        *,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        independent: bool = False,
+    ) -> None:
+        await self._alone(table_single.insert(table, key, value), deadline, idempotency_key, independent)
+
+    @aio_calls.of_client
     async def add(
         self,
         table: str,
         key: Key,
         amount: int,
         *,
+        at_least: int | None = None,
+        at_most: int | None = None,
         deadline: float | None = None,
         idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
-        await self._alone(table_single.add(table, key, amount), deadline, idempotency_key, independent)
+        await self._alone(table_single.add(table, key, amount, at_least, at_most), deadline, idempotency_key, independent)
 
     @aio_calls.of_client
     async def enqueue(

@@ -10,6 +10,8 @@ from .status import Outcome as Outcome
 from .status import Status
 
 Limit = Literal["attempts", "deadline", "client-timeout", "transaction-timeout"]
+Condition = Literal["insert", "absent", "present", "value", "floor", "ceiling"]
+"""The kinds of condition, in the order of their codes."""
 
 
 def printable(text: str) -> str:
@@ -202,6 +204,25 @@ class AlreadyCommitted(SeriatimError):
 
 class IdempotencyKeyReused(SeriatimError):
     """An earlier transaction has used the idempotency key for another request, so this one has written nothing."""
+
+
+class ConditionFailed(SeriatimError):
+    """An insert, an expect or the bound of an add has not held at the commit, so the transaction has written nothing."""
+
+    def __init__(self, message: str, condition: Condition, table: str, key: bytes, exists: bool, found: bytes | None) -> None:
+        super().__init__(message)
+        self.condition, self.table, self.key = condition, table, key
+        self.exists = exists
+        """Whether the key had a value."""
+        self.found = found
+        """That value, unless it has over 64 KiB or the client's token may not read the table."""
+
+    @property
+    def counter(self) -> int | None:
+        """After a floor or a ceiling, the counter's number before the add. None if that is beyond 64 bits."""
+        if self.condition not in ("floor", "ceiling") or self.exists and self.found is None:
+            return None
+        return int.from_bytes(self.found or b"", "big", signed=True)
 
 
 class NestedTransactionWarning(RuntimeWarning):

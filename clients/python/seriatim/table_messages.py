@@ -3,7 +3,7 @@
 import functools
 import math
 from collections.abc import Iterable
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, get_args
 
 from . import arguments, errors, tuples
 from .errors import InvalidArgument, ProtocolError, SeriatimError
@@ -18,6 +18,8 @@ Key = Data | tuple[tuples.Element, ...]
 WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY = (bytes((code,)) for code in range(8))
 MANAGE, FINISH, CANCEL, RETRY, FAILED, CLAIM = (bytes((code,)) for code in (9, *range(11, 16)))
 PUT, DELETE, ADD, SET, EMIT, PUT_EXPIRING, ENQUEUE_WITHOUT_ID, ENQUEUE = (bytes((code,)) for code in range(8))
+INSERT, EXPECT, ADD_WITHIN = (bytes((code,)) for code in range(8, 11))
+ABSENT, PRESENT, VALUE = (bytes((code,)) for code in range(3))
 OPEN, POLL, ACKNOWLEDGE, FIRST_COPY, REMOVE, CONSUME, WATCH = (bytes((code,)) for code in range(7))
 CREATE, EMPTY, DROP = (bytes((code,)) for code in range(3))
 SNAPSHOT_POINTER = 1
@@ -37,6 +39,7 @@ _FAILURES = {
     10: errors.Unsupported,
     12: errors.IdempotencyKeyReused,
 }
+_CONDITIONS: tuple[errors.Condition, ...] = get_args(errors.Condition)
 _FEED_REASONS = {1: "gone", 2: "restored", 4: "cleared"}
 
 
@@ -152,8 +155,18 @@ def put(table: str, row: Key, value: Data, seconds: float | None) -> bytes:
     return write(PUT_EXPIRING, table, row, encoded + time_to_live(seconds))
 
 
-def add(table: str, row: Key, amount: int) -> bytes:
-    return write(ADD, table, row, i64("amount", amount))
+def insert(table: str, row: Key, value: Data) -> bytes:
+    return write(INSERT, table, row, sized(arguments.key(value, "value")))
+
+
+def add(table: str, row: Key, amount: int, at_least: int | None, at_most: int | None) -> bytes:
+    if at_least is None and at_most is None:
+        return write(ADD, table, row, i64("amount", amount))
+    floor, ceiling = -(2**63) if at_least is None else at_least, 2**63 - 1 if at_most is None else at_most
+    numbers = i64("amount", amount) + i64("at_least", floor) + i64("at_most", ceiling)
+    if floor > ceiling:
+        raise InvalidArgument(f"at_least is {floor}, and above at_most, which is {ceiling}: swap the two")
+    return write(ADD_WITHIN, table, row, numbers)
 
 
 def enqueue(table: str, payload: Data, delay: float, job_id: str | None = None) -> bytes:
@@ -205,6 +218,12 @@ def read_failure(reply: Reader, pointer: int) -> Failure | None:
         error = errors.FeedError(message + advice, reason, reply.text() or None)
     elif kind == 11:
         error = errors.AlreadyCommitted(message, reply.sized())
+    elif kind == 13:
+        code = reply.u8()
+        if code >= len(_CONDITIONS):
+            raise ProtocolError(f"unknown kind of condition {code}")
+        place = reply.text(), reply.sized()
+        error = errors.ConditionFailed(message, _CONDITIONS[code], *place, bool(reply.u8()), read_value(reply))
     else:
         error = _FAILURES.get(kind, errors.StoreFailed)(message)
     error.retryable = bool(flags & 1)

@@ -32,8 +32,13 @@ def delete(table: str, key: Key) -> Write[None]:
     return Write(encoded, lambda tx: tx._buffer(encoded))
 
 
-def add(table: str, key: Key, amount: int) -> Write[None]:
-    encoded = fields.add(table, key, amount)
+def insert(table: str, key: Key, value: Data) -> Write[None]:
+    encoded = fields.insert(table, key, value)
+    return Write(encoded, lambda tx: tx._buffer(encoded))
+
+
+def add(table: str, key: Key, amount: int, at_least: int | None, at_most: int | None) -> Write[None]:
+    encoded = fields.add(table, key, amount, at_least, at_most)
     return Write(encoded, lambda tx: tx._buffer(encoded))
 
 

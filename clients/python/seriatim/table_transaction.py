@@ -15,7 +15,16 @@ from typing import Any, NoReturn
 from . import arguments, table_jobs, table_query
 from . import table_messages as fields
 from .base import BaseClient
-from .errors import InvalidArgument, Outcome, ProtocolError, SeriatimError, TransactionLost, UnknownOutcome, WrongType
+from .errors import (
+    ConditionFailed,
+    InvalidArgument,
+    Outcome,
+    ProtocolError,
+    SeriatimError,
+    TransactionLost,
+    UnknownOutcome,
+    WrongType,
+)
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Op
 from .session import Ask, Steps, back_off, pauses
@@ -243,9 +252,32 @@ class Writes(View):
         """Removes a key, if it exists."""
         self._write(fields.write(fields.DELETE, table, key), table, key)
 
-    def add(self, table: str, key: Key, amount: int) -> None:
-        """Adds to a counter, without a conflict with other adds. A table holds either counters or other values."""
-        self._write(fields.add(table, key, amount), table, key)
+    def add(self, table: str, key: Key, amount: int, *, at_least: int | None = None, at_most: int | None = None) -> None:
+        """Adds to a counter, without a conflict with other adds. A table holds either counters or other values.
+
+        `at_least` and `at_most` are conditions on the total after this add. See `insert`.
+        """
+        self._write(fields.add(table, key, amount, at_least, at_most), table, key)
+
+    def insert(self, table: str, key: Key, value: Data) -> None:
+        """Sets the value of a key that must be absent.
+
+        This is a condition, which the server decides at the commit, against the newest state and this transaction's earlier
+        writes. If one does not hold, `run` writes nothing and raises `ConditionFailed`.
+        """
+        self._write(fields.insert(table, key, value), table, key)
+
+    def expect(self, table: str, key: Key, value: Data) -> None:
+        """Makes it a condition that a key has this value. With a put after it, this is a compare-and-set. See `insert`."""
+        self._buffer(fields.write(fields.EXPECT, table, key, fields.VALUE + sized(arguments.key(value, "value"))))
+
+    def expect_absent(self, table: str, key: Key) -> None:
+        """Makes it a condition that a key has no value. See `insert`."""
+        self._buffer(fields.write(fields.EXPECT, table, key, fields.ABSENT))
+
+    def expect_present(self, table: str, key: Key) -> None:
+        """Makes it a condition that a key has any value. See `insert`."""
+        self._buffer(fields.write(fields.EXPECT, table, key, fields.PRESENT))
 
     def set_counter(self, table: str, key: Key, value: int) -> None:
         """Replaces a counter."""
@@ -426,7 +458,8 @@ class Writes(View):
             yield from self._request(fields.COMMIT, Reader.rest, ask_for_next if wants_next else None)
         except SeriatimError as error:
             reraise_interrupt(error)
-            if not pointer or self._failure is None or isinstance(error, UnknownOutcome):
+            # A condition is decided against the newest state, whatever the age of the spare.
+            if not pointer or self._failure is None or isinstance(error, UnknownOutcome | ConditionFailed):
                 raise
         else:
             spares.note_commit(begin, used_spare=bool(pointer))

@@ -516,18 +516,33 @@ class Tables(Driver):
         """Removes a key if it exists, in a transaction of its own."""
         self._alone(table_single.delete(table, key), deadline, idempotency_key, independent)
 
+    def insert(
+        self,
+        table: str,
+        key: Key,
+        value: Data,
+        *,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        independent: bool = False,
+    ) -> None:
+        """Sets the value of a key in a transaction of its own, or raises `ConditionFailed` if the key exists."""
+        self._alone(table_single.insert(table, key, value), deadline, idempotency_key, independent)
+
     def add(
         self,
         table: str,
         key: Key,
         amount: int,
         *,
+        at_least: int | None = None,
+        at_most: int | None = None,
         deadline: float | None = None,
         idempotency_key: Key | None = None,
         independent: bool = False,
     ) -> None:
         """Adds to a counter, in a transaction of its own."""
-        self._alone(table_single.add(table, key, amount), deadline, idempotency_key, independent)
+        self._alone(table_single.add(table, key, amount, at_least, at_most), deadline, idempotency_key, independent)
 
     def enqueue(
         self,

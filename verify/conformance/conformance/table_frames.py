@@ -59,7 +59,7 @@ def _request(body: bytes) -> Request:
         asked = reader.varint()
     while reader.more():
         kind, _, _ = reader.u8(), reader.text(), reader.text()
-        reader.take(reader.varint() if kind == 0 else 8 if kind in (2, 3) else 0)
+        reader.take(reader.varint() if kind in (0, 8) else 8 if kind in (2, 3) else 0)
         writes += 1
     return Request(pointer, begin, action, asked, writes)
 

@@ -4,8 +4,9 @@ import { isUint8Array } from "node:util/types";
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
 import type { Key } from "../types.js";
+import type { Bounds } from "./records.js";
 import { pack } from "./tuple.js";
-import type { TableSnapshotOptions, Value } from "./types.js";
+import type { AddOptions, TableSnapshotOptions, Value } from "./types.js";
 
 const NAME_BYTES_MAX = 255;
 export const KEY_BYTES_MAX = 16 << 10;
@@ -79,6 +80,15 @@ export function i64(what: string, value: unknown): bigint {
   if (typeof value !== "bigint") throw check.wrongType(what, "a number or a bigint", value);
   if (BigInt.asIntN(64, value) !== value) throw new InvalidArgumentError(`${what} must be between -2^63 and 2^63 - 1`);
   return value;
+}
+
+/** `undefined` for an add without bounds. */
+export function bounds({ atLeast, atMost }: AddOptions): Bounds | undefined {
+  if (atLeast === undefined && atMost === undefined) return undefined;
+  const floor = atLeast === undefined ? -(2n ** 63n) : i64("atLeast", atLeast);
+  const ceiling = atMost === undefined ? 2n ** 63n - 1n : i64("atMost", atMost);
+  if (floor > ceiling) throw new InvalidArgumentError(`atLeast is ${floor}, and above atMost, which is ${ceiling}: swap the two`);
+  return { floor, ceiling };
 }
 
 /** An integer, or `Infinity`. */

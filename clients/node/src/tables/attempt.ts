@@ -5,7 +5,7 @@
 
 import { performance } from "node:perf_hooks";
 import type { Dispatcher } from "../dispatcher.js";
-import { InvalidArgumentError, InvalidStateError, LostError, type SeriatimError } from "../errors.js";
+import { ConditionFailedError, InvalidArgumentError, InvalidStateError, LostError, type SeriatimError } from "../errors.js";
 import { nothing } from "../requests.js";
 import type { CallOptions, Key } from "../types.js";
 import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
@@ -26,6 +26,8 @@ const WRITTEN_BYTES_MAX = 64 << 20;
 const HEAD_BYTES = 100;
 const FRAMING_BYTES = 10;
 const DURATION_BYTES = 8;
+/** At most, for the bounds of an add. */
+const CONDITION_BYTES = 16;
 
 export const PLAIN: Begin = { flags: 0, lifetimeMs: 0, run: 0, site: 0, label: "" };
 
@@ -123,10 +125,10 @@ export class Attempt {
     this.pageBytes = Math.min(PAGE_BYTES, this.#bodyBytesMax >>> 2);
   }
 
-  write(kind: number, name: string, key: Write["key"], value: Write["value"], durationMs?: number): void {
+  write(kind: number, name: string, key: Write["key"], value: Write["value"], durationMs?: number, condition?: Write["condition"]): void {
     this.checkUsable();
     const bytes = Buffer.byteLength(name) + Buffer.byteLength(key ?? "") + (typeof value === "bigint" ? 8 : Buffer.byteLength(value ?? ""));
-    const framing = durationMs === undefined ? FRAMING_BYTES : FRAMING_BYTES + DURATION_BYTES;
+    const framing = FRAMING_BYTES + (durationMs === undefined ? 0 : DURATION_BYTES) + (condition === undefined ? 0 : CONDITION_BYTES);
     const limit = this.#bodyBytesMax - HEAD_BYTES - framing;
     if (bytes > limit) throw new InvalidArgumentError(`the write has ${bytes} bytes, and the server's limit is ${limit}: split the value`);
     const isTooLarge = this.#writtenBytes + bytes > WRITTEN_BYTES_MAX;
@@ -134,7 +136,7 @@ export class Attempt {
     if (isTooLarge) throw new InvalidArgumentError("the writes exceed 64 MiB: split the transaction");
     this.#writtenBytes += bytes;
     this.#batch = undefined;
-    this.writes.push({ kind, name, key, value, durationMs, size: bytes + framing });
+    this.writes.push({ kind, name, key, value, durationMs, condition, size: bytes + framing });
     if (opOfWrite(kind) !== Op.transaction) this.#extendedWrites = this.writes.length;
   }
 
@@ -247,7 +249,8 @@ export class Attempt {
     try {
       await this.#sendCommit(withPosition, wantsNext ? spares : undefined);
     } catch (error) {
-      if (!usedSpare || this.failure === undefined) throw error;
+      // A condition is decided against the newest state, whatever the age of the spare.
+      if (!usedSpare || this.failure === undefined || error instanceof ConditionFailedError) throw error;
       // The spare has certainly not committed, and its age may be the only reason.
       spares.noteMiss();
       usedSpare = false;

@@ -5,6 +5,8 @@ import type { Connection } from "../connection.js";
 import type { Dispatcher } from "../dispatcher.js";
 import {
   AlreadyCommittedError,
+  type Condition,
+  ConditionFailedError,
   FeedError,
   ForbiddenError,
   IdempotencyKeyReusedError,
@@ -35,7 +37,10 @@ const Fault = {
   unsupported: 10,
   repeated: 11,
   reused: 12,
+  condition: 13,
 } as const;
+/** In the order of their codes. */
+const CONDITIONS: readonly Condition[] = ["insert", "absent", "present", "value", "floor", "ceiling"];
 const FeedReason = { gone: 1, restored: 2, cleared: 4 } as const;
 
 /** The actions of Follow. The last two need the extended form. */
@@ -81,6 +86,12 @@ function readError(reader: Reader, kind: number): SeriatimError {
       return new AlreadyCommittedError(message, reader.blob());
     case Fault.reused:
       return new IdempotencyKeyReusedError(message);
+    case Fault.condition: {
+      const condition = CONDITIONS[reader.u8()];
+      if (condition === undefined) throw malformed("an unknown kind of condition");
+      const place = { table: reader.text(), key: textOrBytes(reader.blob()), exists: reader.flag() };
+      return new ConditionFailedError(message, { condition, ...place, foundBytes: reader.flag() ? reader.blob() : undefined });
+    }
     default:
       reader.skip(reader.remaining); // A newer kind may have further fields.
       return new StoreError(message);

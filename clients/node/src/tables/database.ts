@@ -19,10 +19,11 @@ import type { Link } from "./held-job.js";
 import { changeJob, newJobId, readFailed, writeJobChange } from "./jobs.js";
 import * as names from "./option-names.js";
 import { Read, type ReadResults } from "./read.js";
-import { type Begin, decode, Kind, kindOfPut, readAll, textOf, type Write, writeWrite } from "./records.js";
+import { type Begin, decode, Kind, kindOfAdd, kindOfPut, readAll, textOf, type Write, writeWrite } from "./records.js";
 import { Runner } from "./runner.js";
 import { type JobId, TableSnapshot, type TableTransaction } from "./transaction.js";
 import type {
+  AddOptions,
   ConsumeOptions,
   CreateTableOptions,
   Done,
@@ -217,10 +218,23 @@ export class Database {
     await this.#write("delete", options, Kind.delete, table, key, undefined);
   }
 
+  /** Sets the value of a key in a transaction of its own, or fails with a `ConditionFailedError` if the key exists. */
+  async insert(table: string, key: TableKey, value: Value, options: TableWriteOptions = check.NO_OPTIONS): Promise<void> {
+    checkNames("db.insert", options, names.WRITE, arguments[4]);
+    await this.#write("insert", options, Kind.insert, table, key, arg.data("value", value));
+  }
+
   /** Adds to a counter, in a transaction of its own. */
-  async add(table: string, key: TableKey, amount: number | bigint, options: TableWriteOptions = check.NO_OPTIONS): Promise<void> {
-    checkNames("db.add", options, names.WRITE, arguments[4]);
-    await this.#write("add", options, Kind.add, table, key, arg.i64("amount", amount));
+  async add(
+    table: string,
+    key: TableKey,
+    amount: number | bigint,
+    options: AddOptions & TableWriteOptions = check.NO_OPTIONS,
+  ): Promise<void> {
+    checkNames("db.add", options, names.SINGLE_ADD, arguments[4]);
+    check.options(options);
+    const bounds = arg.bounds(options);
+    await this.#write("add", options, kindOfAdd(bounds), table, key, arg.i64("amount", amount), undefined, bounds);
   }
 
   /** Adds a job to a queue, in a transaction of its own, and returns its ID. An `AlreadyCommittedError` has the first ID as `result`. */
@@ -457,12 +471,13 @@ export class Database {
     tableKey: TableKey,
     value: Write["value"],
     durationMs?: number,
+    condition?: Write["condition"],
   ): Promise<void> {
     this.#runner.refuseNesting(call, `call tx.${call}`, options);
     const name = arg.name("table", table);
     const key = arg.key(tableKey);
-    const claim = claimOfWrite(options, (out) => writeWrite(out, { kind, name, key, value, durationMs }));
-    return this.#runner.write(call, options, claim, (attempt) => attempt.write(kind, name, key, value, durationMs));
+    const claim = claimOfWrite(options, (out) => writeWrite(out, { kind, name, key, value, durationMs, condition }));
+    return this.#runner.write(call, options, claim, (attempt) => attempt.write(kind, name, key, value, durationMs, condition));
   }
 
   #changeJob(call: string, action: number, queue: string, id: string, options: TableWriteOptions): Promise<boolean> {

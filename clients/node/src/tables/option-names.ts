@@ -12,6 +12,8 @@ export const RUN = { ...WRITE, fingerprint: true } as const;
 
 export const PUT = { timeToLiveMs: true } as const;
 export const SINGLE_PUT = { ...PUT, ...WRITE } as const;
+export const ADD = { atLeast: true, atMost: true } as const;
+export const SINGLE_ADD = { ...ADD, ...WRITE } as const;
 export const CREATE_TABLE = { counters: true, timeToLiveMs: true, ...MANAGE } as const;
 
 export const RANGE = { prefix: true, start: true, end: true, limit: true } as const;

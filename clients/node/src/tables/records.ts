@@ -7,7 +7,28 @@ import { malformed, Op, type Reader, type Writer } from "../wire.js";
 import { type TupleElement, unpack } from "./tuple.js";
 import type { FailedJob, Message, RunningJob, StoredKey, TableChange, TableCommit, TableEntry, Value } from "./types.js";
 
-export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4, expiringPut: 5, enqueueWithoutId: 6, enqueue: 7 } as const;
+export const Kind = {
+  put: 0,
+  delete: 1,
+  add: 2,
+  set: 3,
+  emit: 4,
+  expiringPut: 5,
+  enqueueWithoutId: 6,
+  enqueue: 7,
+  insert: 8,
+  expect: 9,
+  addWithin: 10,
+} as const;
+/** What a write of `Kind.expect` asks of its key. */
+export const Expected = { absent: 0, present: 1, value: 2 } as const;
+
+/** The totals that a write of `Kind.addWithin` may leave. */
+export interface Bounds {
+  readonly floor: bigint;
+  readonly ceiling: bigint;
+}
+
 /** What an extended Follow says about each commit. */
 const CommitKind = { ordinary: 0, emptied: 1, dropped: 2, copy: 3, piece: 4 } as const;
 
@@ -20,6 +41,8 @@ export interface Write {
   readonly value: Value | bigint | undefined;
   /** The time to live of `Kind.expiringPut`, or the delay of `Kind.enqueue`. */
   readonly durationMs: number | undefined;
+  /** One of `Expected` for `Kind.expect`, or the bounds of `Kind.addWithin`. */
+  readonly condition?: number | Bounds | undefined;
   /** At least the size of its encoding. */
   readonly size: number;
 }
@@ -34,12 +57,18 @@ export function kindOfPut(timeToLiveMs: number | undefined): number {
   return timeToLiveMs === undefined ? Kind.put : Kind.expiringPut;
 }
 
-export function writeWrite(out: Writer, { kind, name, key, value, durationMs }: Omit<Write, "size">): void {
+export function kindOfAdd(bounds: Bounds | undefined): number {
+  return bounds === undefined ? Kind.add : Kind.addWithin;
+}
+
+export function writeWrite(out: Writer, { kind, name, key, value, durationMs, condition }: Omit<Write, "size">): void {
   out.u8(kind).text(name);
   if (key !== undefined) out.blob(key);
+  if (typeof condition === "number") out.u8(condition);
   if (typeof value === "bigint") out.u64(value);
   else if (value !== undefined) out.blob(value);
   if (durationMs !== undefined) out.varint(durationMs);
+  if (typeof condition === "object") out.u64(condition.floor).u64(condition.ceiling);
 }
 
 /** Refuses what `toString` would replace: written back, that text would destroy the data. */

@@ -9,10 +9,11 @@ import { changeJob, newJobId } from "./jobs.js";
 import * as names from "./option-names.js";
 import { PartKind, query, RangePart } from "./query.js";
 import { Read, type ReadResults } from "./read.js";
-import { Kind, kindOfPut, readKey, readRow, textOf } from "./records.js";
+import { Expected, Kind, kindOfAdd, kindOfPut, readKey, readRow, textOf } from "./records.js";
 import { Scan } from "./scan.js";
 import { selectionOf, selectionToDelete } from "./selection.js";
 import type {
+  AddOptions,
   EnqueueOptions,
   Page,
   PageOptions,
@@ -195,10 +196,45 @@ export class TableTransaction extends TableReader {
     });
   }
 
-  /** Adds to a counter. Concurrent adds do not conflict. */
-  add(table: string, key: TableKey, amount: number | bigint): void {
-    checkNoOptions("tx.add", arguments[3]);
-    this.#attempt.write(Kind.add, arg.name("table", table), arg.key(key), arg.i64("amount", amount));
+  /** Adds to a counter. Concurrent adds do not conflict. The options are conditions, as for `insert`. */
+  add(table: string, key: TableKey, amount: number | bigint, options: AddOptions = NO_OPTIONS): void {
+    checkNames("tx.add", options, names.ADD, arguments[4]);
+    if (options !== NO_OPTIONS) arg.fields(options, "{ atLeast }");
+    const bounds = arg.bounds(options);
+    this.#attempt.write(kindOfAdd(bounds), arg.name("table", table), arg.key(key), arg.i64("amount", amount), undefined, bounds);
+  }
+
+  /**
+   * Sets the value of a key that must be absent.
+   *
+   * This is a condition, which the server decides at the commit, against the newest state and this transaction's earlier writes.
+   * If one does not hold, the run writes nothing and fails with a `ConditionFailedError`.
+   */
+  insert(table: string, key: TableKey, value: Value): void {
+    checkNoOptions("tx.insert", arguments[3]);
+    this.#attempt.write(Kind.insert, arg.name("table", table), arg.key(key), arg.data("value", value));
+  }
+
+  /** Makes it a condition that a key has this value. With a put after it, this is a compare-and-set. See `insert`. */
+  expect(table: string, key: TableKey, value: Value): void {
+    checkNoOptions("tx.expect", arguments[3]);
+    this.#expect(table, key, Expected.value, arg.data("value", value));
+  }
+
+  /** Makes it a condition that a key has no value. See `insert`. */
+  expectAbsent(table: string, key: TableKey): void {
+    checkNoOptions("tx.expectAbsent", arguments[2]);
+    this.#expect(table, key, Expected.absent);
+  }
+
+  /** Makes it a condition that a key has any value. See `insert`. */
+  expectPresent(table: string, key: TableKey): void {
+    checkNoOptions("tx.expectPresent", arguments[2]);
+    this.#expect(table, key, Expected.present);
+  }
+
+  #expect(table: string, key: TableKey, expected: number, value?: Value): void {
+    this.#attempt.write(Kind.expect, arg.name("table", table), arg.key(key), value, undefined, expected);
   }
 
   /** Replaces a counter. */

@@ -77,6 +77,14 @@ export interface PutOptions {
   timeToLiveMs?: number | undefined;
 }
 
+/** Conditions on the total of a counter after an add. If one does not hold, the run fails with a `ConditionFailedError`. */
+export interface AddOptions {
+  /** The lowest total. */
+  atLeast?: number | bigint | undefined;
+  /** The highest total. */
+  atMost?: number | bigint | undefined;
+}
+
 export interface EnqueueOptions {
   /** The job is due this long after the write reaches the server. Default: 0. */
   delayMs?: number | undefined;

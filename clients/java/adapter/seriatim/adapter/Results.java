@@ -5,6 +5,7 @@ import seriatim.Batch;
 import seriatim.BeginRefusedException;
 import seriatim.CancelledException;
 import seriatim.CommitRefusedException;
+import seriatim.ConditionFailedException;
 import seriatim.ConflictException;
 import seriatim.ExpiredException;
 import seriatim.FeedException;
@@ -55,6 +56,7 @@ final class Results {
                     Map.entry(UnsupportedException.class, "unsupported"),
                     Map.entry(AlreadyCommittedException.class, "already-committed"),
                     Map.entry(IdempotencyKeyReusedException.class, "idempotency-key-reused"),
+                    Map.entry(ConditionFailedException.class, "condition-failed"),
                     Map.entry(FeedException.class, "feed"),
                     Map.entry(InvalidRequestException.class, "invalid-argument"),
                     Map.entry(NumberFormatException.class, "invalid-argument"),
@@ -169,6 +171,14 @@ final class Results {
             result.put("position", feed.position().orElse(""));
         } else if (error instanceof AlreadyCommittedException alreadyCommittedException) {
             result.put("result", text(alreadyCommittedException.resultBytes()));
+        } else if (error instanceof ConditionFailedException unmet) {
+            result.put("condition", name(unmet.condition()));
+            result.put("table", unmet.table());
+            result.put("key", text(unmet.keyBytes()));
+            result.put("exists", unmet.exists());
+            result.put("found", unmet.foundBytes().map(Results::text).orElse(null));
+            OptionalLong counter = unmet.counter();
+            result.put("counter", counter.isPresent() ? Long.toString(counter.getAsLong()) : null);
         } else if (error instanceof CancelledException cancelledException) {
             cancelledException.id().ifPresent(id -> result.put("pointer", unsigned(id)));
         } else if (error instanceof NotInProgressException ended) {

@@ -1,5 +1,6 @@
 package seriatim.adapter;
 
+import seriatim.Bounds;
 import seriatim.Commit;
 import seriatim.ConsumerOptions;
 import seriatim.Done;
@@ -268,11 +269,56 @@ final class TableSteps {
         return value;
     }
 
+    /** The name of an operation, or "add within" for an add with bounds. */
+    private static String withBounds(Step op) {
+        return op.has("at_least") || op.has("at_most") ? "add within" : op.text("op");
+    }
+
+    private static Bounds bounds(Step op) {
+        if (!op.has("at_most")) {
+            return Bounds.atLeast(Long.parseLong(op.text("at_least")));
+        }
+        long ceiling = Long.parseLong(op.text("at_most"));
+        return op.has("at_least")
+                ? new Bounds(Long.parseLong(op.text("at_least")), ceiling)
+                : Bounds.atMost(ceiling);
+    }
+
     private Map<String, Object> write(TableTransaction tx, Step op) {
         String table = op.text("table");
         long amount = op.has("amount") ? Long.parseLong(op.text("amount")) : 0;
-        switch (op.text("op")) {
+        switch (withBounds(op)) {
             case "put" -> put(tx, op);
+            case "insert" ->
+                    op.key("key")
+                            .accept(
+                                    k -> tx.insert(table, k, value(op)),
+                                    k -> tx.insert(table, k, value(op)),
+                                    k -> tx.insert(table, k, value(op)));
+            case "expect" ->
+                    op.key("key")
+                            .accept(
+                                    k -> tx.expect(table, k, value(op)),
+                                    k -> tx.expect(table, k, value(op)),
+                                    k -> tx.expect(table, k, value(op)));
+            case "expect_absent" ->
+                    op.key("key")
+                            .accept(
+                                    k -> tx.expectAbsent(table, k),
+                                    k -> tx.expectAbsent(table, k),
+                                    k -> tx.expectAbsent(table, k));
+            case "expect_present" ->
+                    op.key("key")
+                            .accept(
+                                    k -> tx.expectPresent(table, k),
+                                    k -> tx.expectPresent(table, k),
+                                    k -> tx.expectPresent(table, k));
+            case "add within" ->
+                    op.key("key")
+                            .accept(
+                                    k -> tx.add(table, k, amount, bounds(op)),
+                                    k -> tx.add(table, k, amount, bounds(op)),
+                                    k -> tx.add(table, k, amount, bounds(op)));
             case "delete" ->
                     op.key("key")
                             .accept(
@@ -353,9 +399,26 @@ final class TableSteps {
     private Map<String, Object> call(Step op) {
         Tables view = db.withOptions(options(op));
         String table = op.text("table");
-        switch (op.text("op")) {
+        switch (withBounds(op)) {
             case "put" -> {
                 put(view, op);
+                return Map.of();
+            }
+            case "insert" -> {
+                op.key("key")
+                        .accept(
+                                k -> view.insert(table, k, value(op)),
+                                k -> view.insert(table, k, value(op)),
+                                k -> view.insert(table, k, value(op)));
+                return Map.of();
+            }
+            case "add within" -> {
+                long amount = Long.parseLong(op.text("amount"));
+                op.key("key")
+                        .accept(
+                                k -> view.add(table, k, amount, bounds(op)),
+                                k -> view.add(table, k, amount, bounds(op)),
+                                k -> view.add(table, k, amount, bounds(op)));
                 return Map.of();
             }
             case "delete" -> {

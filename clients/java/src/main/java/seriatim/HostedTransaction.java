@@ -204,7 +204,7 @@ final class HostedTransaction {
             if (lastWritten != null && kind == Write.ENQUEUE) {
                 // The server chooses the key, so it may lie in any scan of the queue.
                 lastWritten = lastWritten.append(name, null, false);
-            } else if (lastWritten != null && key != null) {
+            } else if (lastWritten != null && key != null && kind != Write.EXPECT) {
                 lastWritten = lastWritten.append(name, key.clone(), kind == Write.DELETE);
             }
             hasExtendedWrites |= Write.isExtended(kind);
@@ -466,6 +466,9 @@ final class HostedTransaction {
         pointer = plan.pointer();
         try {
             sendCommit(plan.wantsNext(), wantsPosition);
+        } catch (ConditionFailedException e) {
+            // A condition is decided against the newest state, whatever the age of the spare.
+            throw e;
         } catch (SeriatimException e) {
             if (!usedSpare || failed == null || !failed.hasEndedTransaction()) {
                 throw e;

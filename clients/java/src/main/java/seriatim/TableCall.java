@@ -138,6 +138,7 @@ class TableCall<T> extends Call<T> {
             case 10 -> new UnsupportedException(message);
             case 11 -> new AlreadyCommittedException(message, in);
             case 12 -> new IdempotencyKeyReusedException(message);
+            case 13 -> new ConditionFailedException(message, in);
             default -> new StoreException(message, retryable);
         };
     }

@@ -108,6 +108,123 @@ public final class TableTransaction extends TableView {
         return add(table, Arguments.key(key), amount);
     }
 
+    /**
+     * Adds to a counter, on the {@linkplain #insert(String, String, String) condition} that its
+     * total is then within the bounds.
+     */
+    public TableTransaction add(String table, String key, long amount, Bounds bounds) {
+        return add(table, Arguments.key(key), amount, bounds);
+    }
+
+    /** As {@link #add(String, String, long, Bounds)}. */
+    public TableTransaction add(String table, Tuple key, long amount, Bounds bounds) {
+        return add(table, Arguments.key(key), amount, bounds);
+    }
+
+    /** As {@link #add(String, String, long, Bounds)}. */
+    public TableTransaction add(String table, byte[] key, long amount, Bounds bounds) {
+        return write(
+                Write.ADD_WITHIN,
+                table,
+                key,
+                Objects.requireNonNull(bounds, "the bounds").encoded(),
+                amount);
+    }
+
+    /**
+     * Sets the value of a key that must be absent.
+     *
+     * <p>This is a condition, which the server decides at the commit, against the newest state and
+     * this transaction's earlier writes. If one does not hold, the run writes nothing and throws a
+     * {@link ConditionFailedException}.
+     */
+    public TableTransaction insert(String table, String key, String value) {
+        return insert(table, key, Arguments.utf8("the value", value));
+    }
+
+    /** As {@link #insert(String, String, String)}. */
+    public TableTransaction insert(String table, String key, byte[] value) {
+        return insert(table, Arguments.key(key), value);
+    }
+
+    /** As {@link #insert(String, String, String)}. */
+    public TableTransaction insert(String table, Tuple key, String value) {
+        return insert(table, key, Arguments.utf8("the value", value));
+    }
+
+    /** As {@link #insert(String, String, String)}. */
+    public TableTransaction insert(String table, Tuple key, byte[] value) {
+        return insert(table, Arguments.key(key), value);
+    }
+
+    /** As {@link #insert(String, String, String)}. */
+    public TableTransaction insert(String table, byte[] key, byte[] value) {
+        return write(Write.INSERT, table, key, Objects.requireNonNull(value, "the value"), null);
+    }
+
+    /**
+     * Makes it a {@linkplain #insert(String, String, String) condition} that a key has this value.
+     * With a put after it, this is a compare-and-set.
+     */
+    public TableTransaction expect(String table, String key, String value) {
+        return expect(table, key, Arguments.utf8("the value", value));
+    }
+
+    /** As {@link #expect(String, String, String)}. */
+    public TableTransaction expect(String table, String key, byte[] value) {
+        return expect(table, Arguments.key(key), value);
+    }
+
+    /** As {@link #expect(String, String, String)}. */
+    public TableTransaction expect(String table, Tuple key, String value) {
+        return expect(table, key, Arguments.utf8("the value", value));
+    }
+
+    /** As {@link #expect(String, String, String)}. */
+    public TableTransaction expect(String table, Tuple key, byte[] value) {
+        return expect(table, Arguments.key(key), value);
+    }
+
+    /** As {@link #expect(String, String, String)}. */
+    public TableTransaction expect(String table, byte[] key, byte[] value) {
+        return write(
+                Write.EXPECT, table, key, Objects.requireNonNull(value, "the value"), Write.VALUE);
+    }
+
+    /**
+     * Makes it a {@linkplain #insert(String, String, String) condition} that a key has no value.
+     */
+    public TableTransaction expectAbsent(String table, String key) {
+        return expectAbsent(table, Arguments.key(key));
+    }
+
+    /** As {@link #expectAbsent(String, String)}. */
+    public TableTransaction expectAbsent(String table, Tuple key) {
+        return expectAbsent(table, Arguments.key(key));
+    }
+
+    /** As {@link #expectAbsent(String, String)}. */
+    public TableTransaction expectAbsent(String table, byte[] key) {
+        return write(Write.EXPECT, table, key, null, Write.ABSENT);
+    }
+
+    /**
+     * Makes it a {@linkplain #insert(String, String, String) condition} that a key has any value.
+     */
+    public TableTransaction expectPresent(String table, String key) {
+        return expectPresent(table, Arguments.key(key));
+    }
+
+    /** As {@link #expectPresent(String, String)}. */
+    public TableTransaction expectPresent(String table, Tuple key) {
+        return expectPresent(table, Arguments.key(key));
+    }
+
+    /** As {@link #expectPresent(String, String)}. */
+    public TableTransaction expectPresent(String table, byte[] key) {
+        return write(Write.EXPECT, table, key, null, Write.PRESENT);
+    }
+
     /** Replaces the value of a counter. */
     public TableTransaction setCounter(String table, String key, long value) {
         return setCounter(table, Arguments.key(key), value);

@@ -298,6 +298,64 @@ public final class Tables extends TableReader implements AutoCloseable {
                 tx -> tx.add(table, key, amount));
     }
 
+    /** Adds to a counter in a transaction of its own, if its total is then within the bounds. */
+    public void add(String table, String key, long amount, Bounds bounds) {
+        add(table, Arguments.key(key), amount, bounds);
+    }
+
+    /** As {@link #add(String, String, long, Bounds)}. */
+    public void add(String table, Tuple key, long amount, Bounds bounds) {
+        add(table, Arguments.key(key), amount, bounds);
+    }
+
+    /** As {@link #add(String, String, long, Bounds)}. */
+    public void add(String table, byte[] key, long amount, Bounds bounds) {
+        write(
+                "add",
+                () ->
+                        Write.encode(
+                                Write.ADD_WITHIN,
+                                Arguments.table(table),
+                                Arguments.key(key),
+                                Objects.requireNonNull(bounds, "the bounds").encoded(),
+                                amount),
+                tx -> tx.add(table, key, amount, bounds));
+    }
+
+    /** Sets the value of a key in a transaction of its own, if the key is absent. */
+    public void insert(String table, String key, String value) {
+        insert(table, key, Arguments.utf8("the value", value));
+    }
+
+    /** As {@link #insert(String, String, String)}. */
+    public void insert(String table, String key, byte[] value) {
+        insert(table, Arguments.key(key), value);
+    }
+
+    /** As {@link #insert(String, String, String)}. */
+    public void insert(String table, Tuple key, String value) {
+        insert(table, key, Arguments.utf8("the value", value));
+    }
+
+    /** As {@link #insert(String, String, String)}. */
+    public void insert(String table, Tuple key, byte[] value) {
+        insert(table, Arguments.key(key), value);
+    }
+
+    /** As {@link #insert(String, String, String)}. */
+    public void insert(String table, byte[] key, byte[] value) {
+        write(
+                "insert",
+                () ->
+                        Write.encode(
+                                Write.INSERT,
+                                Arguments.table(table),
+                                Arguments.key(key),
+                                Objects.requireNonNull(value, "the value"),
+                                null),
+                tx -> tx.insert(table, key, value));
+    }
+
     /** Adds a job to a queue, in a transaction of its own. */
     public void enqueue(String queue, String payload) {
         enqueue(queue, payload, Duration.ZERO);

@@ -8,18 +8,27 @@ final class Write {
     static final int SET = 3;
     static final int EMIT = 4;
 
-    /** This write and the following ones need an extended request. */
+    /** This write and those up to {@link #ENQUEUE} need an extended request. */
     static final int PUT_EXPIRING = 5;
 
     /** Never sent, but it identifies an enqueue for an idempotency key. */
     static final int ENQUEUE_WITHOUT_ID = 6;
 
     static final int ENQUEUE = 7;
+    static final int INSERT = 8;
+    static final int EXPECT = 9;
+    static final int ADD_WITHIN = 10;
+
+    /** What an expect asks of its key. */
+    static final long ABSENT = 0;
+
+    static final long PRESENT = 1;
+    static final long VALUE = 2;
 
     private Write() {}
 
     static boolean isExtended(int kind) {
-        return kind >= PUT_EXPIRING;
+        return kind >= PUT_EXPIRING && kind <= ENQUEUE;
     }
 
     /** The most bytes that {@link #encode} gives. */
@@ -32,13 +41,20 @@ final class Write {
 
     /**
      * An emit has no key, and an enqueue has the ID of its job. The number is that of a counter, or
-     * in milliseconds a value's time to live or a job's delay.
+     * in milliseconds a value's time to live or a job's delay, or what an expect asks. The value of
+     * an add within bounds is those bounds, encoded.
      */
     static Encoder encode(int kind, byte[] table, byte[] key, byte[] value, Long number) {
         Encoder write = new Encoder(Math.toIntExact(sizeMax(kind, table, key, value)));
         write.u8(kind).sized(table);
         if (key != null) {
             write.sized(key);
+        }
+        if (kind == ADD_WITHIN) {
+            return write.u64(number).bytes(value);
+        } else if (kind == EXPECT) {
+            write.u8(number.intValue());
+            return value == null ? write : write.sized(value);
         }
         if (value != null) {
             write.sized(value);
