@@ -48,7 +48,11 @@ fn main() -> std::io::Result<()> {
             receiver
         });
         let adapter = Arc::clone(&adapter);
-        std::thread::spawn(move || driver::report(step.number(), adapter.perform(&step, stop)));
+        let number = step.number();
+        let performer = std::thread::spawn(move || adapter.perform(&step, stop));
+        // A context invalidates instead of aborting while another thread that took its pointer is alive. So a step's thread
+        // must have ended before the driver learns the result, and sends the next step.
+        std::thread::spawn(move || driver::report(number, performer.join().expect("the step does not panic")));
     }
     // Steps that still wait end with the process.
     Ok(())
