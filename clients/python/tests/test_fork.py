@@ -135,6 +135,7 @@ class Forks(WithServer):
 
     def test_every_error_survives_pickling(self) -> None:
         special: dict[type, tuple[Any, ...]] = {
+            errors.ConditionFailed: ("text", "floor", "table", b"key", True, b"found"),
             errors.Conflict: (1, 2, 3, "label"),
             errors.NotInProgress: (seriatim.Status(State.COMMITTED, 7),),
             errors.ServerError: (7, False, 1, 2, "text"),
