@@ -495,6 +495,17 @@ fn open_document_has_the_same_refusals() {
 }
 
 #[test]
+fn time_in_an_open_document_is_read_as_in_excel() {
+    let with_time =
+        |time| open_document(&format!("<r><t>1</t><c office:value-type='time' office:time-value='{time}'/></r>"));
+    assert_reads(&[
+        ("", with_time("PT12H30M00S"), "1=12:30:00", ""),
+        ("", with_time("PT36H00M01.25S"), "1=36:00:01.250", ""),
+        ("", with_time("-PT00H05M00S"), "1=-00:05:00", ""),
+    ]);
+}
+
+#[test]
 fn records_that_can_be_no_rows_are_refused_early() {
     /// The rest of a file, which a reader that gives up in time never asks for.
     struct Unread;

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::io::Cursor;
 
 use calamine::{Data, Dimensions, ExcelDateTime, Range, Reader, SheetType, SheetVisible, Sheets};
+use jiff::SignedDuration;
 use seriatim_core::text::quote;
 
 use self::survey::Survey;
@@ -54,14 +55,23 @@ fn damaged(error: impl std::fmt::Display) -> String {
     format!("the workbook is damaged or has a password ({error}): save it again, or as CSV")
 }
 
+/// The fraction of a second, unless it is 0.
+fn fraction(millis: u64) -> String {
+    if millis == 0 { String::new() } else { format!(".{millis:03}") }
+}
+
+/// A time of day, or a duration, whose hours may pass 24.
+fn time(seconds: f64) -> String {
+    let (sign, millis) = (if seconds < 0.0 { "-" } else { "" }, (seconds.abs() * 1_000.0).round() as u64);
+    let (seconds, fraction) = (millis / 1_000, fraction(millis % 1_000));
+    format!("{sign}{:02}:{:02}:{:02}{fraction}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
+}
+
 /// `None` for a date that is out of range, which programs count in different ways.
 fn date(stored: &ExcelDateTime) -> Option<String> {
     let days = stored.as_f64();
-    let fraction = |millis| if millis == 0 { String::new() } else { format!(".{millis:03}") };
     if stored.is_duration() || (0.0..1.0).contains(&days) {
-        let (sign, millis) = (if days < 0.0 { "-" } else { "" }, (days.abs() * 86_400_000.0).round() as u64);
-        let (seconds, fraction) = (millis / 1_000, fraction(millis % 1_000));
-        return Some(format!("{sign}{:02}:{:02}:{:02}{fraction}", seconds / 3_600, seconds / 60 % 60, seconds % 60));
+        return Some(time(days * 86_400.0));
     }
     let (year, month, day, hour, minute, second, milli) = stored.to_ymd_hms_milli();
     let day = format!("{year:04}-{month:02}-{day:02}");
@@ -76,6 +86,10 @@ impl Stored {
         let Some(value) = self.value else { return ("=".into(), Form::Unusable(UNCALCULATED)) };
         match value {
             Data::Empty => (String::new(), Form::Bare),
+            // OpenDocument stores the time 12:30 as `PT12H30M00S`.
+            Data::DurationIso(text) if let Ok(duration) = text.parse::<SignedDuration>() => {
+                (time(duration.as_secs_f64()), Form::Bare)
+            }
             Data::String(text) | Data::DateTimeIso(text) | Data::DurationIso(text) => (text, Form::Bare),
             Data::Int(number) => (number.to_string(), Form::Number),
             Data::Float(number) if number.abs() >= EXACT_BELOW => {
