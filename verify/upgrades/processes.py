@@ -15,7 +15,7 @@ import subprocess
 import tempfile
 import unittest
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -240,22 +240,31 @@ def redis_command(url: str, *words: str) -> str:
     return run("redis-cli", "-e", *(("-u", url.split("?")[0]) if socket == url else ("-s", socket)), *words)
 
 
-def kill_after(command: list[object], log: str, is_reached: Callable[[str], bool]) -> bool:
-    """Kills a command once its stderr shows that it has reached a step. Returns false if it has ended before.
+@contextlib.contextmanager
+def in_steps(command: list[object], log: str) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
+    """Starts a command, and gives the descriptor of its stderr. `log` is the value of SERIATIM_LOG.
 
-    `log` is the value of SERIATIM_LOG. The pipe takes one line at a time, so the command cannot run far ahead.
+    The pipe takes one line at a time, so the command cannot run far ahead of its reader.
     """
     reader, writer = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
     words, variables = [str(word) for word in command], {**os.environ, "SERIATIM_LOG": log}
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=writer, env=variables) as process:
         os.close(writer)
+        try:
+            yield process, reader
+        finally:
+            os.close(reader)
+
+
+def kill_after(command: list[object], log: str, is_reached: Callable[[str], bool]) -> bool:
+    """Kills a command once its stderr shows that it has reached a step. Returns false if it has ended before."""
+    with in_steps(command, log) as (process, stderr):
         said = ""
-        while not is_reached(said) and (line := os.read(reader, 4096)):
+        while not is_reached(said) and (line := os.read(stderr, 4096)):
             said += line.decode()
         if is_reached(said):
             process.kill()
-    os.close(reader)
     assert is_reached(said) or process.returncode == 0, said
     return is_reached(said)
 

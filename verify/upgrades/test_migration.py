@@ -1,13 +1,15 @@
 """`seriatim tables migrate` on the parts of migration.tar.xz: whole rows, damage, and the refusals of all other commands."""
 
 import itertools
+import os
+import select
 import shutil
 import subprocess
 from dataclasses import replace
 from pathlib import Path
 
 from database import Database, assert_as_recorded, fingerprint, restore
-from processes import NEW, Case, fixture, redis_command, run, run_json, unpack_migration, wait_until
+from processes import NEW, Case, commit, fixture, in_steps, redis_command, run, run_json, unpack_migration, wait_until
 
 import seriatim
 
@@ -189,6 +191,19 @@ class Refusals(MigrationCase):
             client.state()
             self.assert_not_migrated(db, "the sequencer has 1 other connections")
             run(NEW, "tables", "migrate", *db.place(), "--to", self.box.new_path(), "--shared-sequencer")
+
+    def test_commit_during_the_migration_of_direct_stores_is_noticed(self) -> None:
+        db = self.load("pending")
+        command: list[object] = [NEW, "tables", "migrate", *db.place(), "--to", self.box.new_path()]
+        with in_steps(command, "seriatim::tables::migrate=debug") as (process, stderr):
+            # The command has begun the backup, and cannot finish it until its first line is read.
+            select.select([stderr], [], [])
+            with seriatim.connect(db.address) as client:
+                commit(client)
+            said = b"".join(iter(lambda: os.read(stderr, 4096), b"")).decode()
+        self.assertEqual(process.returncode, 1, said)
+        self.assertIn("the backup would lack later commits", said)
+        run(*command)
 
     def test_lost_log_names_the_release_that_salvages_it(self) -> None:
         for pattern in ("segment-*", "*"):
