@@ -99,8 +99,7 @@ impl Observed for TableCounts {
         drop(database);
         let backup_lag = self.monitoring.backup.get().map(|state| state().lag).unwrap_or_default();
         let slow = self.monitoring.slow_transactions.get();
-        let further_kinds = [("forbidden", &self.forbidden), ("condition", &self.failed_conditions)];
-        let failures = FAILURES.into_iter().zip(&self.failures).chain(further_kinds);
+        let failures = FAILURES.into_iter().zip(&self.failures);
         vec![
             ("ready", "1 while the server accepts work, else 0", Gauge(self.obstacle().is_none().into())),
             ("begun_transactions", "Transactions begun since the start", Counter(self.begun.get())),

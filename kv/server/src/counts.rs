@@ -14,9 +14,9 @@ use crate::monitoring::Monitoring;
 
 /// The names of the types of requests, in the order of [`TableCounts::request_time`].
 pub const REQUESTS: [&str; 9] = ["write", "get", "count", "scan", "commit", "abort", "settle", "follow", "tables"];
-/// The names of the types of failures, in the order of their codes in the protocol and of [`TableCounts::failures`].
-/// Programs may rely on the length of both arrays, so later types have fields of their own.
-pub const FAILURES: [&str; 8] = ["again", "conflict", "lost", "invalid", "unavailable", "store", "unknown", "feed"];
+/// The names of the types of failures, in the order of [`TableCounts::failures`].
+pub const FAILURES: [&str; 10] =
+    ["again", "conflict", "lost", "invalid", "unavailable", "store", "unknown", "feed", "forbidden", "condition"];
 
 /// The metrics of a table server. Any thread may read them while the server runs.
 #[derive(Default)]
@@ -26,10 +26,6 @@ pub struct TableCounts {
     pub request_time: [Histogram; REQUESTS.len()],
     /// The number of failed requests, for each type in [`FAILURES`].
     pub failures: [Count; FAILURES.len()],
-    /// The number of requests that were refused because their token lacks a right.
-    pub forbidden: Count,
-    /// The number of commits that were refused because a condition does not hold.
-    pub failed_conditions: Count,
     /// The number of rejected connections for each reason. The reasons are the same as in the sequencer's metrics.
     pub rejections: Arc<[Count]>,
     /// Transactions that have begun.
@@ -138,10 +134,9 @@ impl TableCounts {
 
     fn failures_of(&self, kind: &FailureKind) -> &Count {
         match kind {
-            FailureKind::Forbidden => &self.forbidden,
-            FailureKind::ConditionFailed(_) => &self.failed_conditions,
+            FailureKind::ConditionFailed(_) => &self.failures[FAILURES.len() - 1],
             FailureKind::Unsupported | FailureKind::KeyReused => self.failures_of(&FailureKind::Invalid),
-            // The protocol's failure codes start at 1.
+            // The other types are in the order of the protocol's codes, which start at 1.
             _ => &self.failures[usize::from(kind.code()) - 1],
         }
     }

@@ -197,7 +197,8 @@ impl<'g> Limited<'g> {
                 conflict.label.clear();
                 told.message = describe(conflict);
             }
-            // The message shows only a counter, and a bound needs the right to write.
+            // The message can stay. The only value in it is the total that a bound has found, and a token that may add may
+            // also read.
             FailureKind::ConditionFailed(failed)
                 if !self.allows(RightsCheck::FoundValue, Right::Read, &failed.table) =>
             {

@@ -3,16 +3,19 @@
 use std::time::{Duration, Instant};
 
 use seriatim_core::ChangeId;
+use seriatim_core::feed::validation::LINKS_MAX;
 use seriatim_core::retry::Next;
 use seriatim_wire::tables::Keys;
 
 use super::consumer::Assignment;
+use super::memory::SHARED_BYTES_MAX;
 use super::{Held, Host, Lost, Member};
 use crate::commit::touched::Touched;
 use crate::driver::ToCommit;
 use crate::driver::hot_keys::CallSite;
 use crate::error::Error;
 use crate::rows::row::{TABLE_BYTES_MAX, Table};
+use crate::tx::Tx;
 use crate::tx::contest::{Contest, Loss};
 
 /// The state of a run. After a conflict over a key, the next attempt waits its turn in the sequencer's queue for that key.
@@ -64,6 +67,8 @@ impl Run {
 
     /// Ends the reads and writes of the current attempt, which [joins a round](Held::joins_round).
     pub fn member<'h>(&mut self, held: Box<Held<'h>>) -> Member<'h> {
+        // Each add may need a link.
+        const { assert!(SHARED_BYTES_MAX / Tx::ITEM_BYTES <= LINKS_MAX) };
         assert!(held.can_share_commit(), "a round takes only small commits");
         Member::new(self.prepare_commit(held))
     }

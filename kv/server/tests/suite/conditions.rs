@@ -13,11 +13,13 @@ use seriatim_kit::wait_until;
 use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{Db, MemoryStore, StoreError};
-use seriatim_wire::tables::Write::{Add, AddWithin, Expect, Insert, Put, Set};
+use seriatim_wire::tables::Write::{Add, AddWithin, Delete, Expect, Insert, Put, Set};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Action, Bounds, Call, Condition, Expected, FailureKind, Step, Target, Write, Writes};
+use seriatim_wire::tables::{
+    Action, Bounds, Call, Claim, Condition, Expected, FailureKind, Step, Target, Write, Writes,
+};
 
-use crate::support::{Answer, Peer, Served, keys, logged, sequencer};
+use crate::support::{Answer, Peer, Served, keys, logged, new, sequencer, whole};
 
 const NO_DEBT: Bounds = Bounds { floor: 0, ceiling: i64::MAX };
 
@@ -76,7 +78,7 @@ fn takes_of_one_round_never_lose_to_each_other() {
     let (served, mut peer) = bank(100);
     let outcomes = together(&mut peer, &[&[take(7)][..]; 20]);
     assert_eq!(outcomes, [["committed"; 14].as_slice(), &["floor at 2"; 6]].concat());
-    assert_eq!((balance(&mut peer), served.counts.failed_conditions.get()), (2, 6));
+    assert_eq!((balance(&mut peer), served.failures()), (2, vec![("condition", 6)]));
 }
 
 #[test]
@@ -129,6 +131,68 @@ fn old_transaction_is_decided_against_the_newest_state() {
     peer.write(&[Set("balances", b"hot", 50)]).unwrap();
     assert_eq!(shown(peer.commit(after_set, &[take(5)])), "conflict");
     assert_eq!(balance(&mut peer), 50);
+}
+
+/// The outcome of writes to one counter, and its value afterwards, by the rules of the handbook.
+fn by_the_rules(before: Option<i64>, writes: &[Write<'_>]) -> (String, Option<i64>) {
+    let (mut value, mut failed_expect, mut failed_bound) = (before, None, None);
+    for write in writes {
+        let number = value.unwrap_or(0);
+        match *write {
+            Expect(.., Expected::Absent) if value.is_some() => _ = failed_expect.get_or_insert("absent".to_owned()),
+            Expect(.., Expected::Present) if value.is_none() => _ = failed_expect.get_or_insert("present".to_owned()),
+            AddWithin(_, _, amount, _) if number + amount < 0 => {
+                _ = failed_bound.get_or_insert(format!("floor at {number}"))
+            }
+            _ => {}
+        }
+        value = match *write {
+            Add(.., amount) | AddWithin(_, _, amount, _) => Some(number + amount),
+            Set(.., number) => Some(number),
+            Delete(..) => None,
+            _ => value,
+        };
+    }
+    failed_expect.or(failed_bound).map_or(("committed".to_owned(), value), |failure| (failure, before))
+}
+
+#[test]
+fn any_three_writes_to_a_counter_follow_the_rules() {
+    let (served, mut peer) = bank(0);
+    let (table, key) = (served.db.table("balances").with_adds(), b"hot");
+    let all = [
+        take(4),
+        Add("balances", key, 3),
+        Add("balances", key, -2),
+        Set("balances", key, 4),
+        Delete("balances", key),
+        Expect("balances", key, Expected::Absent),
+        Expect("balances", key, Expected::Present),
+    ];
+    for before in [None, Some(5)] {
+        for writes in all.iter().flat_map(|a| all.iter().flat_map(move |b| all.map(|c| [*a, *b, c]))) {
+            peer.write(&[before.map_or(Delete("balances", key), |number| Set("balances", key, number))]).unwrap();
+            let outcome = shown(peer.write(&writes));
+            let stored = served.db.snapshot().unwrap().get(&table, key).unwrap();
+            let after = stored.map(|number| i64::from_be_bytes(number.try_into().unwrap()));
+            assert_eq!((outcome, after), by_the_rules(before, &writes), "{writes:?} after {before:?}");
+        }
+    }
+}
+
+/// A refusal would rest on a state that its reads have not seen. After a claim, it would hide that the payment has committed.
+#[test]
+fn reader_runs_again_instead_of_being_refused_for_a_newer_state() {
+    let (_served, mut peer) = bank(0);
+    let claim = Action::Claim(Claim { key: b"payment", fingerprint: None, result: b"" });
+    let reads =
+        [Action::Get(keys("ids", &["used"])), Action::Scan(whole("ids")), Action::Count(keys("balances", &["hot"]))];
+    // The second read of each kind is answered from the cache.
+    for read in reads.iter().chain(&reads).chain([&claim]) {
+        peer.write(&[Set("balances", b"hot", 5)]).unwrap();
+        let [first, second] = [(); 2].map(|()| peer.step(new(), &[], read.clone()).unwrap().0);
+        assert_eq!([first, second].map(|tx| shown(peer.commit(tx, &[take(5)]))), ["committed", "conflict"], "{read:?}");
+    }
 }
 
 /// Validation against the feed could not tell that such a transaction has acted on the expiry.

@@ -164,8 +164,7 @@ fn refusal_names_the_way_out_and_nothing_of_the_table() {
     let expected = "token \"shop\" may not write to table \"T\": add `write=T` to its line in the table server's tokens \
                     file, and send the server SIGHUP";
     assert_eq!(told, [expected; 3]);
-    assert_eq!(site.served.counts.forbidden.get(), 3);
-    assert_eq!(site.served.counts.failures.each_ref().map(|count| count.get()), [0; 8], "the length is public");
+    assert_eq!(site.served.failures(), [("forbidden", 3)]);
     site.gate.replace(tokens("write=shop.* write=views"));
     site.caller("shop").peer.write(&[Write::Add("views", b"k", 1)]).unwrap();
 }

@@ -95,6 +95,12 @@ impl Served {
         Served { db, address, counts, _running: Running::new(server.stop_handle(), move || server.run().unwrap()) }
     }
 
+    /// The types of failure that the metrics have counted, with their numbers.
+    pub fn failures(&self) -> Vec<(&'static str, u64)> {
+        let all = seriatim_tables::FAILURES.into_iter().zip(&self.counts.failures);
+        all.map(|(name, count)| (name, count.get())).filter(|(_, count)| *count > 0).collect()
+    }
+
     pub fn connect(&self) -> Peer {
         self.greet(Hello::new(1)).unwrap()
     }
