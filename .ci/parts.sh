@@ -129,15 +129,18 @@ anomalies() {
 }
 
 # An injected bug may show only if a kill is well timed, so a check gets five attempts to find it.
-must_fail() { # must_fail CHECK ARGUMENTS...
-    local code
+# With `--counting KEY`, an attempt has found the bug only if its report has a number above 0 for that key.
+must_fail() { # must_fail [--counting KEY] CHECK ARGUMENTS...
+    local code report evidence=
+    if [ "$1" = --counting ]; then evidence="\"$2\": ?[1-9]" && shift 2; fi
     for _ in 1 2 3 4 5; do
         code=0
-        "$seriatim" check "$@" -o json 2>/dev/null || code=$?
-        if ((code == 3)); then return; fi
-        if ((code != 0)); then break; fi
+        report=$("$seriatim" check "$@" -o json 2>/dev/null) || code=$?
+        echo "$report"
+        if ((code == 3)) && grep -qE "$evidence" <<<"$report"; then return; fi
+        if ((code != 0 && code != 3)); then break; fi
     done
-    echo "check $* ended with $code, not 3: the injected bug was not found" >&2
+    echo "check $* has not found the injected bug: its last exit code is $code" >&2
     return 1
 }
 
@@ -218,8 +221,8 @@ stores() {
     "$seriatim" check logged --secs 2 --kill-every 1 --rate 200 --store sentinel --tls --add-store -o json || code=$?
     wait "$cluster"
     ((code == 0))
-    TMPDIR=$scratch must_fail logged --secs 2 --kill-every 1 --rate 200 --nodes 1 --inject-bug replica-claims-position |
-        grep -E '"acknowledged_lost": ?[1-9]'
+    TMPDIR=$scratch must_fail --counting acknowledged_lost logged --secs 2 --kill-every 1 --rate 200 --nodes 1 \
+        --inject-bug replica-claims-position
     "$seriatim" check feed --secs 1 --kills 15 --stopped-secs 2 --behind-mb 80 --untimed -o json
 }
 
@@ -229,12 +232,12 @@ extended() {
     local -x SERIATIM_REDIS_SERVER=$valkey TMPDIR=$scratch
     # These mostly wait for a replica and for timeouts.
     for bug in reverse-page-skips-row range-delete-spares-last clearing-unmarked expiry-by-snapshot scan-unnoted; do
-        must_fail logged --secs 1 --kill-every 1 --accounts 32 --shards 1 --nodes 1 --extended-calls --inject-bug "$bug" |
-            grep -E '"anomalies": ?[1-9]' &
+        must_fail --counting anomalies logged --secs 1 --kill-every 1 --accounts 32 --shards 1 --nodes 1 --extended-calls \
+            --inject-bug "$bug" &
         runs+=($!)
     done
-    must_fail logged --secs 20 --kill-every 4 --rate 100 --accounts 32 --shards 1 --nodes 1 --extended-calls \
-        --inject-bug stopped-scan-covers-all | grep -E '"needless": ?[1-9]' &
+    must_fail --counting needless logged --secs 20 --kill-every 4 --rate 100 --accounts 32 --shards 1 --nodes 1 --extended-calls \
+        --inject-bug stopped-scan-covers-all &
     runs+=($!)
     for run in "${runs[@]}"; do wait "$run" || code=$?; done
     ((code == 0))
