@@ -4,6 +4,7 @@
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -122,7 +123,8 @@ fn logins(
 ) -> Result<(), CheckError> {
     let tokens = std::fs::read_to_string(&files.tokens).map_err(doing("read the tokens"))?;
     let clients = WellBehaved::connect(context, server, valid)?;
-    let (tried, accepted, grown) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let (tried, not_rejected, grown) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let example = OnceLock::new();
     let share = context.args.logins.div_ceil(u64::from(context.args.rounds));
     let impact = clients.compare(|round, is_over| {
         let (before, until) = (server.resident_bytes()?, share * u64::from(round + 1));
@@ -134,9 +136,14 @@ fn logins(
             while !is_over.load(Ordering::Relaxed) || tried.load(Ordering::Relaxed) < until {
                 context.check_interrupted()?;
                 let token = format!("{WRONG_TOKEN}{}", tried.fetch_add(1, Ordering::Relaxed));
-                let options = ClientOptions { token: Some(token.as_str().into()), ..valid.clone() };
-                let is_refused = is_unauthorized(&Client::connect(server.address(), options));
-                accepted.fetch_add(u64::from(!is_refused), Ordering::Relaxed);
+                let token = Some(token.as_str().into());
+                // On a busy machine, the default limit can pass before the rejection is read.
+                let options = ClientOptions { token, connect_timeout: valid.request_timeout, ..valid.clone() };
+                let connected = Client::connect(server.address(), options);
+                if !is_unauthorized(&connected) {
+                    not_rejected.fetch_add(1, Ordering::Relaxed);
+                    example.get_or_init(|| connected.map_or_else(|error| error.to_string(), |_| "accepted".to_owned()));
+                }
             }
             Ok(())
         })?;
@@ -144,7 +151,10 @@ fn logins(
         Ok(())
     })?;
     findings.at_least("logins with a wrong token", tried.into_inner() as f64, context.args.logins as f64);
-    findings.at_most("  not rejected as unauthorized", accepted.into_inner() as f64, 0.0);
+    findings.at_most("  not rejected as unauthorized", not_rejected.into_inner() as f64, 0.0);
+    if let Some(example) = example.get() {
+        findings.remark(format!("a login with a wrong token: {example}"));
+    }
     clients.check_throughput(&impact, FEWER_MAX, findings);
     findings.memory_growth(grown.into_inner(), GROWN_MAX);
     findings.at_most("incorrect server counters", clients.wrong_counters()? as f64, 0.0);
