@@ -14,7 +14,7 @@ use super::failures::image_of;
 use super::programs::forgetful;
 use super::restores::restore;
 use crate::shared::bank::{Bank, Node};
-use crate::support::accounts::{accounts, assert_mismatch, set, sum};
+use crate::support::accounts::{accounts, assert_mismatch, in_time, set, sum};
 use crate::support::serving::Serving;
 use crate::support::{name, version_count};
 
@@ -93,8 +93,10 @@ fn add_sessions(db: &Db, table: &Table) -> Result<(), Error> {
 }
 
 fn count_sessions(db: &Db) -> Result<u32, Error> {
-    let table = db.tables()?.remove(0);
-    db.snapshot()?.scan(&table, ..)?.map(|entry| entry.map(|_| 1)).sum()
+    in_time(|| {
+        let table = db.tables()?.remove(0);
+        db.snapshot()?.scan(&table, ..)?.map(|entry| entry.map(|_| 1)).sum()
+    })
 }
 
 #[test]
@@ -168,7 +170,7 @@ fn running_program_never_sees_half_of_an_expired_commit() {
             true => count_sessions(&db),
             false => {
                 let keys: Vec<_> = (0..60).map(|key| [key]).collect();
-                Ok(db.snapshot()?.get_many(&table, &keys)?.iter().flatten().count() as u32)
+                Ok(in_time(|| db.snapshot()?.get_many(&table, &keys))?.iter().flatten().count() as u32)
             }
         };
         assert_eq!(count().unwrap(), 0);

@@ -29,9 +29,13 @@ pub fn sum(db: &Db) -> Result<u32, Error> {
     Ok(stored)
 }
 
-/// The sum with the commit number of its snapshot. Some tests keep snapshots so briefly that a busy machine needs several tries.
+/// The sum with the commit number of its snapshot.
 fn sum_in_time(db: &Db) -> Result<(u32, u64), Error> {
-    let read = || db.snapshot().and_then(|view| Ok((sum_in(&view)?, view.snapshot().csn.0)));
+    in_time(|| db.snapshot().and_then(|view| Ok((sum_in(&view)?, view.snapshot().csn.0))))
+}
+
+/// Repeats a read whose snapshot has become too old. Some tests keep snapshots so briefly that a busy machine needs several tries.
+pub fn in_time<T>(read: impl Fn() -> Result<T, Error> + Copy) -> Result<T, Error> {
     let mut tries = std::iter::repeat_with(read).take(20);
     tries.find(|result| !matches!(result, Err(Error::SnapshotTooOld { .. }))).unwrap_or_else(read)
 }
