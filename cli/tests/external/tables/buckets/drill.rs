@@ -162,10 +162,19 @@ impl Drop for Closing<'_> {
     }
 }
 
+/// The value of a metric on each server.
+fn stated(machines: &dyn Machines, metric: &str) -> Vec<f64> {
+    machines.admin_addresses().iter().map(|admin| samples(&http(admin, "GET /metrics", &[]).1)[metric]).collect()
+}
+
 /// The least lag that a server states.
 fn stated_lag(machines: &dyn Machines) -> Duration {
-    let lag_of = |admin: &String| samples(&http(admin, "GET /metrics", &[]).1)["seriatim_tables_backup_lag_seconds"];
-    machines.admin_addresses().iter().map(|admin| Duration::from_secs_f64(lag_of(admin))).min().unwrap()
+    stated(machines, "seriatim_tables_backup_lag_seconds").into_iter().map(Duration::from_secs_f64).min().unwrap()
+}
+
+/// Whether a server states that the database has a backup.
+fn has_backup(machines: &dyn Machines) -> bool {
+    stated(machines, "seriatim_tables_last_backup_timestamp_seconds").iter().any(|time| *time > 0.0)
 }
 
 /// Members that start together each make a first step, which does not bring the backup forward.
@@ -185,7 +194,8 @@ fn drill(cloud: &Cloud, machines: &mut dyn Machines) {
         let closing = Closing(&shop, &billing);
         let customers = [(); CUSTOMERS].map(|()| scope.spawn(|| shop.place_orders(&db)));
         let consumer = scope.spawn(|| shop.bill(&billing, ConsumeOptions::default()));
-        let has_enough = || (objects_of_newest_term(cloud) >= objects).then_some(());
+        // The number of objects does not show that the first copy is finished.
+        let has_enough = || (objects_of_newest_term(cloud) >= objects && has_backup(machines)).then_some(());
         poll(Duration::from_secs(60 + 2 * objects as u64), Duration::from_millis(50), has_enough)
             .expect("enough objects");
         // The loss is not to follow a step at once.
