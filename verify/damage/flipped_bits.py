@@ -2,7 +2,8 @@
 """Flips one bit in any file of an embedded database, and then does what the handbook tells an operator to do.
 
 Each trial fills a new database, ends its server by a stop or a kill, and flips a bit. Then the server must serve every row, or refuse to
-start and name the file. After the way out for that file, all rows must be right. Only a salvage after a kill may lack the last commits.
+start and name the file. After the way out for that file, all rows must be right. Only a salvage after a kill may lack the last commits,
+or, if it says so, have only parts of them.
 Exit code 3 for a violation. SERIATIM_BIN names the server's binary.
 
 The databases are on a small tmpfs that only this program sees. A few megabytes are then enough for images and compactions.
@@ -113,15 +114,33 @@ class Trial:
             return "image moved"
         if not damaged.name.startswith(("segment-", "image-")):
             raise Violation("the server refuses to start, although the file has no commits")
-        command("salvage", "--data", self.data, "--to", self.home / "salvaged", "--accept-loss")
+        outcome = self.salvage()
         self.data = self.home / "restored"
         command("restore", self.home / "salvaged", "--to", self.data)
+        return outcome
+
+    def salvage(self) -> str:
+        words = ("salvage", "--data", self.data, "--to", self.home / "salvaged", "--accept-loss")
+        try:
+            command(*words)
+        except Violation as refusal:
+            # A kill can come while the server writes the same commits to one partition after another.
+            if "--accept-partial-commits" not in str(refusal) or len(self.moments) == 1:
+                raise
+            command(*words, "--accept-partial-commits")
+            return "salvaged in part"
         return "salvaged"
 
-    def check_rows(self, server: kit.Server, may_lack_commits: bool) -> None:
+    def is_right(self, found: Rows, outcome: str) -> bool:
+        if outcome == "salvaged in part":
+            keys = set(found).union(*self.moments)
+            return all(any(found.get(key) == rows.get(key) for rows in self.moments) for key in keys)
+        return found in (self.moments if outcome == "salvaged" else self.moments[-1:])
+
+    def check_rows(self, server: kit.Server, outcome: str) -> None:
         with seriatim.open_tables(server.address, timeout=30) as db:
             found = dict(db.scan(TABLE))
-            if found not in (self.moments if may_lack_commits else self.moments[-1:]):
+            if not self.is_right(found, outcome):
                 wrong = sorted({key for key, _ in found.items() ^ self.moments[-1].items()})
                 raise Violation(f"{len(wrong)} rows are wrong, such as {wrong[:5]}")
             self.moments = [found]
@@ -137,10 +156,10 @@ class Trial:
             outcome = self.take_way_out(damaged)
             server = self.serve()
         with server:
-            self.check_rows(server, may_lack_commits=outcome == "salvaged")
+            self.check_rows(server, outcome)
             server.stop()
         with self.serve() as server:
-            self.check_rows(server, may_lack_commits=False)
+            self.check_rows(server, "served")
         return outcome
 
 
