@@ -34,6 +34,7 @@
 //! | `hosted/spare.rs` | refuses the commit of a transaction that was begun in advance, if its age would shorten a time to live |
 //! | `hosted/read_only.rs` | transactions that can only read, while the sequencer's log has no space |
 //! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
+//! | `hosted/counters.rs` | answers reads of counters from memory |
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
 //! | `hosted/sizes.rs` | counts or estimates the rows and bytes of a table; recognises a queue, and finds its oldest due job |
 //! | `hosted/store_calls.rs` | calls the stores on behalf of an operator's command |
@@ -42,6 +43,7 @@
 
 mod audience;
 mod consumer;
+mod counters;
 mod cursor;
 mod held;
 mod idempotency;
@@ -75,6 +77,7 @@ use seriatim_wire::tables::Keys;
 pub use self::audience::{Audience, FeedRights};
 use self::consumer::Consumers;
 pub use self::consumer::{ConsumerWork, HOLDER_SUFFIX, WorkRequest, has_lost_position};
+pub use self::counters::RecalledCounters;
 pub use self::held::{Held, Patience};
 pub use self::idempotency::KeyOwner;
 pub use self::jobs::FailureCounts;

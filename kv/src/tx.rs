@@ -272,7 +272,7 @@ impl<'a> Tx<'a> {
     }
 
     /// The values of several keys, in the order of `keys`. All the keys are read with one round trip to
-    /// each store. Counters usually take two round trips, which up to 128 counters share.
+    /// each store. Counters that are not cached usually take two round trips, which up to 128 counters share.
     ///
     /// ```
     /// # fn main() -> Result<(), seriatim_kv::Error> {

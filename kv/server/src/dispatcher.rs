@@ -356,7 +356,7 @@ impl<'h> Dispatcher<'h> {
         work: &mut Work<'h>,
         out: &mut Vec<u8>,
     ) -> bool {
-        if out.len() >= UNSENT_BYTES_MAX && matches!(step.action, Action::Get(_) | Action::Scan(_)) {
+        if out.len() >= UNSENT_BYTES_MAX && matches!(step.action, Action::Get(_) | Action::Count(_) | Action::Scan(_)) {
             return false;
         }
         let stepper = Stepper { host: self.host, request, lane: None, context: &mut self.context, out };

@@ -132,7 +132,11 @@ impl<'h> Stepper<'_, 'h> {
                     Outcome::GoesOn(Lane::Store(held.only_store(keys)))
                 }));
             }
-            Action::Count(keys) => return Ok(Outcome::GoesOn(Lane::Store(held.only_store(keys)))),
+            Action::Count(keys) => match held.count_from_memory(keys, self.context)? {
+                Ok(numbers) => Found::Counters(numbers),
+                Err(Recalled::Busy) => return Ok(Outcome::GoesOn(Lane::Begin)),
+                Err(_) => return Ok(Outcome::GoesOn(Lane::Store(held.only_store(keys)))),
+            },
             Action::Scan(range) => {
                 let recalled = self.recall(tx, |context, result| held.scan_from_memory(range, context, result))?;
                 return Ok(recalled.unwrap_or_else(|| self.to_store_lane(held, [range.table])));
@@ -203,7 +207,11 @@ impl<'h> Stepper<'_, 'h> {
             Action::Count(keys) if self.may_read_stores() => {
                 read.count(keys)?.map(|found| self.answer(step, NO_TRANSACTION, found))
             }
-            Action::Count(keys) => Some(Outcome::GoesOn(Lane::Store(read.only_store(keys)))),
+            Action::Count(keys) => Some(match read.count_from_memory(keys, self.context)? {
+                Ok(numbers) => self.answer(step, NO_TRANSACTION, Found::Counters(numbers)),
+                Err(Recalled::Busy) => Outcome::GoesOn(Lane::Begin),
+                Err(_) => Outcome::GoesOn(Lane::Store(read.only_store(keys))),
+            }),
             _ => None,
         };
         Ok(outcome.unwrap_or_else(|| {

@@ -500,8 +500,13 @@ impl<'h> Held<'h> {
     /// Passes on the outcome of a read from memory, unless the snapshot is past the age for which its versions are
     /// kept. The read then has to ask the sequencer whether the transaction still protects them.
     pub(super) fn unless_old(&self, recalled: Recalled) -> Recalled {
+        if self.has_young_snapshot() { recalled } else { Recalled::NeedsThread }
+    }
+
+    #[inline]
+    pub(super) fn has_young_snapshot(&self) -> bool {
         let lifetime = self.tx.started().lifetime();
-        if lifetime.taken.elapsed() <= lifetime.age_max { recalled } else { Recalled::NeedsThread }
+        lifetime.taken.elapsed() <= lifetime.age_max
     }
 
     /// The number of the store that has all these keys, if there is such a store.

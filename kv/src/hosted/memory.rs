@@ -121,7 +121,7 @@ impl PageSink for ResultWriter<'_> {
 /// What a thread brings to its reads from memory.
 pub struct ReadContext {
     /// Space for encoding rows and keys, which is kept so that a read allocates nothing.
-    scratch: Vec<u8>,
+    pub(super) scratch: Vec<u8>,
     may_wait_for_lock: bool,
 }
 
@@ -251,7 +251,7 @@ impl<'h> Memory<'h> {
     }
 
     /// Locks the mirror of the feed with its cache, or else returns the outcome of the read.
-    fn lock_mirror(&self, context: &ReadContext) -> Result<MutexGuard<'h, Mirror>, Recalled> {
+    pub fn lock_mirror(&self, context: &ReadContext) -> Result<MutexGuard<'h, Mirror>, Recalled> {
         let mirror = self.driver.lock_mirror(context.may_wait_for_lock).ok_or(Recalled::Busy)?;
         // A restore of the sequencer may have emptied the mirror since the snapshot was taken.
         mirror.covers(self.snapshot.id.boot, self.snapshot.csn).map_err(|_| Recalled::NeedsThread)?;
@@ -291,8 +291,10 @@ impl<'h> Memory<'h> {
         result: &mut impl ValueSink,
     ) -> Result<Recalled, Error> {
         let table = &known.table;
-        if !known.is_stored || table.is_counters() {
+        if !known.is_stored {
             return Ok(Recalled::NeedsThread);
+        } else if table.is_counters() {
+            return self.look_up_counters(table, keys, tx, context, |value| result.value(value));
         }
         let mirror = match self.lock_mirror(context) {
             Ok(mirror) => mirror,

@@ -141,8 +141,8 @@ impl ValueSink for RecalledValues {
 }
 
 impl Held<'_> {
-    /// Tries to finish all parts of a query without waiting. That succeeds if the parts neither read counters nor delete,
-    /// the cache has their ranges, and the reply is short. Otherwise the result says how the request has to go on. The
+    /// Tries to finish all parts of a query without waiting. That succeeds if no part deletes,
+    /// the cache has their ranges and counters, and the reply is short. Otherwise the result says how the request has to go on. The
     /// single rows that the cache lacks are noted in `misses`, for all parts together.
     pub fn query_from_memory(
         &self,
@@ -150,8 +150,12 @@ impl Held<'_> {
         misses: &mut Misses,
         context: &mut ReadContext,
     ) -> Result<Result<Vec<PartResult>, Recalled>, Error> {
-        let needs_thread = parts.iter().any(|part| matches!(part, Part::Counters(_) | Part::Delete(_)))
-            || parts.iter().map(Part::key_count).sum::<usize>() > RECALLED_KEYS_MAX;
+        let needs_store = |part: &Part<'_>| match part {
+            Part::Counters(keys) => !self.knows_as_counters(keys.table),
+            _ => matches!(part, Part::Delete(_)),
+        };
+        let needs_thread =
+            parts.iter().any(needs_store) || parts.iter().map(Part::key_count).sum::<usize>() > RECALLED_KEYS_MAX;
         let Some(memory) = self.memory.as_ref().filter(|_| !needs_thread) else {
             return Ok(Err(Recalled::NeedsThread));
         };
@@ -173,7 +177,14 @@ impl Held<'_> {
                     results.push(PartResult::Values(found.values));
                     continue;
                 }
-                Part::Counters(_) | Part::Delete(_) => unreachable!("such a part needs a thread"),
+                Part::Counters(keys) => {
+                    match self.count_from_memory(keys, context)? {
+                        Ok(numbers) => results.push(PartResult::Counters(numbers)),
+                        Err(unanswered) => return Ok(Err(unanswered)),
+                    }
+                    continue;
+                }
+                Part::Delete(_) => unreachable!("such a part needs a thread"),
             };
             let Selection { range, is_reverse, .. } = *selection;
             let after = key_of_cursor(selection)?;

@@ -58,6 +58,10 @@ pub enum LoggedBug {
     CacheTakesOldSnapshots,
     /// A range of rows in the cache does not receive the deletes that are committed after the range was read.
     CachedRangeKeepsDeleted,
+    /// A counter in the cache does not receive the puts and deletes that are committed after it was read.
+    CachedSumIgnoresPuts,
+    /// A counter in the cache gives its newest sum to older snapshots too.
+    CachedSumSeenEarly,
     /// A page of a reverse scan ends at the first row that it lacks, as a page of a forward scan does. The next page
     /// begins below that row.
     ReversePageSkipsRow,
@@ -191,6 +195,16 @@ impl Hooks {
 
     pub fn ranges_take_deletes(self) -> bool {
         !self.has(LoggedBug::CachedRangeKeepsDeleted)
+    }
+
+    pub fn sums_take_puts(self) -> bool {
+        !self.has(LoggedBug::CachedSumIgnoresPuts)
+    }
+
+    /// Returns the commit from which on a counter has a new sum, normally the `csn` of its change. The bug returns the commit
+    /// of the `previous` sum.
+    pub fn sum_since(self, csn: CommitNumber, previous: CommitNumber) -> CommitNumber {
+        if self.has(LoggedBug::CachedSumSeenEarly) { previous } else { csn }
     }
 
     /// Returns the bound at which a page of a scan ends, normally `next`. If that bound is just above a row, the bug

@@ -5,7 +5,7 @@
 //! snapshot goes through these stages:
 //!
 //! 1. The mirror fetches any entries that the snapshot includes and the mirror lacks.
-//! 2. The read is answered from the cache where possible. The cache has single rows, and ranges that scans have read.
+//! 2. The read is answered from the cache where possible. The cache has single rows, counters, and ranges that scans have read.
 //! 3. The other rows are read from their partitions in the stores. Each answer says how far the partition has applied
 //!    the feed.
 //! 4. If the mirror has every entry between that position and the snapshot, the mirror's versions are merged into the
@@ -27,6 +27,7 @@
 //! | `gather.rs` | the reading of many readers' rows with one call to each store |
 //! | `cache.rs` | the cache, which the mirror keeps up to date; its single rows, and its memory limit |
 //! | `spans.rs` | the ranges of rows in the cache, which answer scans |
+//! | `sums.rs` | the sums of a counter in the cache |
 //! | `catalog.rs` | a table server's copy of the kinds of all tables, which the mirror also keeps up to date |
 //! | `overflow.rs` | the search of the feed for a store that lacks more entries than the mirror can hold |
 //! | `overwritten.rs` | the check that a store has not overwritten the values of a snapshot |
@@ -42,6 +43,7 @@ mod pages;
 mod rounds;
 pub(crate) mod spans;
 mod stores;
+mod sums;
 pub(crate) mod totals;
 
 /// One page of a scan takes at most this many bytes from all partitions together, apart from a single larger value.

@@ -16,6 +16,8 @@
 //! - **Reads** fetch the adds first and the plain version last. An add that a concurrent fold has removed is then part
 //!   of that plain version. A failover of a database can take back a recent fold, so a read uses the highest
 //!   plain version that it has seen.
+//! - **Sums.** A process caches the sums that it has read, and the feed keeps them up to date (`replication/reads/sums.rs`). So only
+//!   the first read of a counter, and a read at an old snapshot, fetches adds.
 //! - **Totals.** Folds lag behind by the maximum snapshot age, and wait for old transactions. To keep reads short
 //!   meanwhile, readers leave running totals between the adds, and later readers start from such a total.
 //! - **Deletion** writes an empty value instead of a tombstone. Any cleaner may remove a tombstone, and the adds below
@@ -176,8 +178,8 @@ fn entry(key: &[u8], value: i128, version: Option<WritePointer>) -> Entry {
 
 /// The entry of a counter with the `stored` value, plus the amount that the write buffer `own` adds to the counter.
 fn with_own_add(key: &[u8], row: &[u8], stored: Option<Sum>, own: &Buffer) -> Result<Option<Entry>, Error> {
-    let adds = rows::all_of(row);
-    let Some((_, own_add)) = own.range(&adds.start, &adds.end).next() else {
+    let adds = (!own.is_empty()).then(|| rows::all_of(row));
+    let Some((_, own_add)) = adds.and_then(|adds| own.range(&adds.start, &adds.end).next()) else {
         return Ok(stored.map(|sum| entry(key, sum.value, Some(sum.version))));
     };
     let stored_value = stored.map_or(0, |sum| sum.value);
@@ -192,7 +194,11 @@ impl<S: Source> Reader<'_, S> {
         if let Some(written) = own.get(row) {
             return Ok(decode(row, written)?.map(|value| entry(key, value, None)));
         }
-        with_own_add(key, row, self.sum(row).await?, own)
+        // The box keeps the future small for the reads of other tables.
+        match Box::pin(self.source.sums(&[row])).await {
+            Some(sums) => entry_from(key, row, own, sums?.pop().flatten()),
+            None => with_own_add(key, row, self.sum(row).await?, own),
+        }
     }
 
     /// Computes a counter's value at the snapshot, or `None` if the counter is absent. If the read took many rows, it

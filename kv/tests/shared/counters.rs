@@ -27,8 +27,13 @@ pub fn put(tx: &mut Tx<'_>, value: i64) -> Result<(), Error> {
     tx.put(&table(), b"n", &value.to_be_bytes())
 }
 
+/// The counter `n`, which must be the same with a cached sum and from its stored rows.
 pub fn now(db: &Db) -> i64 {
-    db.snapshot().unwrap().counter(&table(), b"n").unwrap()
+    let read = || db.snapshot().unwrap().counter(&table(), b"n").unwrap();
+    let value = read();
+    db.set_cache_bytes(64 << 20);
+    assert_eq!(read(), value, "with an empty cache");
+    value
 }
 
 pub fn clean(db: &Db) -> Result<seriatim_kv::Cleaned, Error> {

@@ -30,6 +30,7 @@ impl Counter {
         node.stop_appliers();
         let db = Db::new(node.clone(), Arc::clone(&sequencer));
         add(&db, b"n", 1);
+        add(&db, b"other", 1);
         Counter { db, node, sequencer }
     }
 
@@ -53,6 +54,9 @@ impl Counter {
             calls: self.node.0.read_calls.swap(0, SeqCst),
             versions: self.node.0.versions_read.swap(0, SeqCst),
         };
+        // Empties the cache, and has it take the table's kind and horizon again.
+        self.db.set_cache_bytes(1 << 20);
+        assert_eq!(view.counter(&table(), b"other").unwrap(), 1);
         take();
         assert_eq!(view.counter(&table(), b"n").unwrap(), expected);
         take()
@@ -111,4 +115,30 @@ fn old_and_new_snapshots_each_keep_a_total() {
     let round = || views.each_ref().map(|(view, expected)| counter.cost(view, *expected).versions);
     let rounds = [round(), round(), round()];
     assert!(rounds[2].iter().all(|versions| *versions <= 60), "{rounds:?}");
+}
+
+#[test]
+fn counter_that_was_read_needs_no_store_at_later_snapshots() {
+    let counter = Counter::new();
+    let other_process = Db::new(counter.node.clone(), Arc::clone(&counter.sequencer));
+    let (straggler, first) = (counter.begin(1), counter.db.snapshot().unwrap());
+    counter.add(2);
+    // The first read comes after further adds, which the cache has to catch up with.
+    counter.cost(&first, 1);
+    let mut views = vec![(first, 1)];
+    let mut expect = |value| views.push((counter.db.snapshot().unwrap(), value));
+    expect(3);
+    counter.commit(straggler);
+    expect(4);
+    other_process.run(|tx| tx.put(&table(), b"n", &70_i64.to_be_bytes())).unwrap();
+    expect(70);
+    add(&other_process, b"n", 7);
+    expect(77);
+    other_process.run(|tx| tx.delete(&table(), b"n")).unwrap();
+    expect(0);
+    counter.node.0.read_calls.store(0, SeqCst);
+    for (view, expected) in &views {
+        assert_eq!(view.counter(&table(), b"n").unwrap(), *expected);
+    }
+    assert_eq!(counter.node.0.read_calls.load(SeqCst), 0);
 }

@@ -216,6 +216,7 @@ fn many_counters_share_their_calls_to_the_store() {
         node.0.read_calls.store(0, Ordering::SeqCst);
         let together = tx.get_many(&table, &keys)?;
         let calls = node.0.read_calls.load(Ordering::SeqCst);
+        db.set_cache_bytes(0);
         assert_eq!(together, Vec::from_iter(keys.iter().map(|key| tx.get(&table, key).unwrap())));
         Ok(calls)
     };

@@ -183,16 +183,26 @@ impl World {
 
 #[test]
 fn every_read_equals_the_commits_in_its_snapshot() {
-    run(false);
+    run(false, 0);
+}
+
+#[test]
+fn cached_sums_equal_the_commits_in_each_snapshot() {
+    run(false, 1 << 20);
+}
+
+#[test]
+fn small_cache_is_right_beside_crowds_of_old_transactions() {
+    run(true, 8 << 10);
 }
 
 #[test]
 fn every_read_is_right_beside_crowds_of_old_transactions() {
-    run(true);
+    run(true, 0);
 }
 
 /// `KV_COUNTER_SEEDS` sets the number of seeds.
-fn run(has_crowds: bool) {
+fn run(has_crowds: bool, cache_bytes: usize) {
     let seeds = std::env::var("KV_COUNTER_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
     let reads = (0..seeds).map(|seed| {
         println!("seed {seed}");
@@ -210,6 +220,7 @@ fn run(has_crowds: bool) {
             depth: AtomicUsize::new(0),
             reads: AtomicUsize::new(0),
         });
+        world.db.set_cache_bytes(cache_bytes);
         world.db.init_logged().unwrap();
         store.0.set(Arc::downgrade(&world)).unwrap();
         if has_crowds {

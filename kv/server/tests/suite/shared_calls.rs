@@ -11,7 +11,7 @@ use seriatim_kv::{Db, Error, MemoryStore, StoreError, Table};
 use seriatim_wire::tables::Action::{Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Put, Set};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Begin, Keys, Part, PartResult, Range, Selection, Target};
+use seriatim_wire::tables::{Begin, FailureKind, Keys, Part, PartResult, Range, Selection, Target};
 
 use crate::support::{Served, ascending, keys, new, once, sequencer, whole};
 
@@ -144,6 +144,39 @@ fn query_of_gets_and_cached_ranges_needs_no_thread() {
 }
 
 #[test]
+fn cached_counters_need_no_thread_and_still_conflict() {
+    let (meter, db) = metered();
+    fill(&db);
+    let served = Served::of(db);
+    let (mut peer, mut writer, mut stuck) = (served.connect(), served.connect(), served.connect());
+    let tally = || keys("tally", &["10", "11", "12", "absent"]);
+    assert_eq!(peer.read(Count(tally())), Found::Counters(vec![10, 11, 12, 0]));
+    writer.write(&[Add("tally", b"10", 5), Set("tally", b"11", 1), Delete("tally", b"12")]).unwrap();
+    let hanging = meter.scan_gate.write();
+    for _ in 0..100 {
+        stuck.send_step(new(), &[], Scan(whole("timed")));
+    }
+    wait_until("all threads for scans wait", || meter.scans.load(Ordering::SeqCst) > 64);
+
+    let (tx, [reads, _]) = meter.during(|| {
+        assert_eq!(peer.read(Count(tally())), Found::Counters(vec![15, 1, 0, 0]));
+        let values = [Some(15_i64), Some(1), None, None].map(|number| Some(number?.to_be_bytes().to_vec()));
+        assert_eq!(peer.read(Get(tally())), Found::Values(values.to_vec()));
+        let own = [Add("tally", b"10", 1), Set("tally", b"11", 2), Add("tally", b"absent", 3)];
+        let (tx, found) = peer.step(new(), &own, Count(tally())).unwrap();
+        assert_eq!(found, Found::Counters(vec![16, 2, 0, 3]));
+        writer.write(&[Add("tally", b"10", 100)]).unwrap();
+        let (_, results) = peer.query(Target::Open(tx), &[Part::Counters(tally())]).unwrap();
+        assert_eq!(results, [PartResult::Counters(vec![16, 2, 0, 3])]);
+        tx
+    });
+    assert_eq!(reads, 0);
+    drop(hanging);
+    let lost = peer.commit(tx, &[]).unwrap_err();
+    assert!(matches!(lost.kind, FailureKind::Conflict(_)), "{lost:?}");
+}
+
+#[test]
 fn parts_of_every_kind_share_calls_and_keep_their_results() {
     let (meter, db) = metered();
     db.set_cache_bytes(0);
@@ -216,6 +249,7 @@ fn counters_share_calls_in_every_kind_of_read() {
         let sums = Vec::from_iter((0..100).map(|number: i64| number * adds));
         let stored = Vec::from_iter(sums.iter().map(|sum| Some(sum.to_be_bytes().to_vec())));
         let check = |read: &mut dyn FnMut() -> Vec<Option<Vec<u8>>>| {
+            db.set_cache_bytes(1 << 20);
             let (values, [reads, scans]) = meter.during(read);
             assert_eq!(values, stored);
             assert!(reads <= 20 && scans <= 40, "{adds} adds: {reads} reads, {scans} scans");
@@ -231,6 +265,7 @@ fn counters_share_calls_in_every_kind_of_read() {
         // Only the shorter read does without a transaction.
         for count in [7, 100] {
             let keys = Keys { table: "tally", keys: names[..count].iter().map(|name| &name[..]).collect() };
+            db.set_cache_bytes(1 << 20);
             let (found, [reads, _]) = meter.during(|| peer.read(Count(keys)));
             assert_eq!(found, Found::Counters(sums[..count].to_vec()));
             assert!(reads <= 6, "{reads} reads");

@@ -27,6 +27,7 @@ use crate::replication::owners;
 use crate::replication::reads::cache::Cache;
 use crate::replication::reads::catalog::Catalog;
 use crate::rows::counter::horizon::Horizon;
+use crate::rows::counter::rows::counter_of_range;
 use crate::store::partitions::{Header, Order, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 
@@ -42,8 +43,10 @@ const POPS_PER_TRIM: usize = 64;
 /// The number of unneeded entries that the mirror drops for each new entry that it takes.
 const POPS_PER_PUSH: usize = 2;
 /// A scanned range is not cached if its snapshot is more than this many entries old, because each of these entries has
-/// to be searched for writes into the range.
+/// to be searched for writes into the range. Neither is a counter that has got more adds than this since.
 const REPLAYED_MAX: usize = 4096;
+/// A read of a counter sorts its adds in the mirror by itself, if there are at most this many. Otherwise the mirror orders all its rows.
+const SORTED_ADDS_MAX: usize = 256;
 /// A process that applies no entries keeps each entry for one or two of these periods, unless a read finds a partition
 /// that lacks the entry. The period is longer than the usual wait of an entry that is held back from the stores.
 const READING_PERIOD: Duration = Duration::from_secs(2);
@@ -493,6 +496,17 @@ impl Mirror {
         }
     }
 
+    /// Caches a counter after a read at `snapshot` has summed it to `version`. As with [`Mirror::keep`], the writes after the
+    /// snapshot are taken into account, or nothing is cached.
+    pub fn keep_sum(&mut self, row: &[u8], snapshot: &Snapshot, version: Option<&Version>) {
+        if self.has_all_after(snapshot)
+            && self.cache.wants_sum(row, snapshot.csn)
+            && let Some(later) = self.recent.counter_writes(row, self.hooks.cached_up_to(snapshot.csn), REPLAYED_MAX)
+        {
+            self.cache.insert_sum(row, snapshot, version, later);
+        }
+    }
+
     /// Caches a range of rows after a scan at `snapshot` has found these rows in it, each with its visible version
     /// alone. As with [`Mirror::keep`], the writes after the snapshot are taken into account, or nothing is cached.
     pub fn keep_range(&mut self, rows: Range<&[u8]>, order: Order, snapshot: &Snapshot, found: &[Row]) {
@@ -557,21 +571,38 @@ impl Mirror {
         limit: usize,
         snapshot: &Snapshot,
     ) -> Page {
-        let mut page = Page::default();
-        let mut bytes = 0;
-        let written = self.recent.range(rows.start, rows.end, at_most, |version| snapshot.is_visible(version));
-        for (row, found) in order.arrange(written) {
-            if page.rows.len() >= limit || bytes >= PAGE_BYTES_MAX {
-                page.next = Some(order.bound_before(row.to_vec()));
-                break;
-            }
-            if let Some(version) = found.map(|found| found.write.to_version()) {
-                bytes += row.len() + version.value.as_ref().map_or(0, Vec::len);
-                page.rows.push(Row { row: row.to_vec(), versions: Versions { newest: vec![version], more: false } });
-            }
+        let is_visible = |version| snapshot.is_visible(version);
+        let counter = counter_of_range(rows.clone());
+        if let Some(mut adds) = counter.and_then(|counter| self.recent.adds(&counter, self.start, SORTED_ADDS_MAX)) {
+            adds.retain(|Found { write, .. }| {
+                rows.contains(&write.row) && write.version <= at_most && is_visible(write.version)
+            });
+            adds.sort_unstable_by_key(|add| add.write.row);
+            return page_of(adds.into_iter().map(|add| (add.write.row, Some(add))), order, limit);
         }
-        page
+        page_of(self.recent.range(rows.start, rows.end, at_most, is_visible), order, limit)
     }
+}
+
+/// Makes a page of the first `limit` rows that have a write, in this order. `written` is ascending.
+fn page_of<'a>(
+    written: impl DoubleEndedIterator<Item = (&'a [u8], Option<Found<'a>>)>,
+    order: Order,
+    limit: usize,
+) -> Page {
+    let mut page = Page::default();
+    let mut bytes = 0;
+    for (row, found) in order.arrange(written) {
+        if page.rows.len() >= limit || bytes >= PAGE_BYTES_MAX {
+            page.next = Some(order.bound_before(row.to_vec()));
+            break;
+        }
+        if let Some(version) = found.map(|found| found.write.to_version()) {
+            bytes += row.len() + version.value.as_ref().map_or(0, Vec::len);
+            page.rows.push(Row { row: row.to_vec(), versions: Versions { newest: vec![version], more: false } });
+        }
+    }
+    page
 }
 
 #[cfg(test)]

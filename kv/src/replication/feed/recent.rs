@@ -5,16 +5,27 @@
 //! table that leads to the row's latest write, and each write links to the row's previous write. Neither adding nor
 //! dropping a write allocates. An index in the order of the rows costs ten times as much, and is brought up to date only
 //! when a range is read.
+//!
+//! Each add to a counter has a row of its own, but all adds to one counter share a chain of links. So they are found without
+//! that order.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, VecDeque, vec_deque};
+use std::collections::{BTreeMap, VecDeque, vec_deque};
+use std::iter;
 use std::ops::Bound;
 
 use rustc_hash::FxHashMap;
 use seriatim_core::{ChangeId, CommitNumber, WritePointer};
 
 use super::entry::{Decoded, ShortRow, Write};
+use crate::rows::counter::rows::{beside, counter_prefix};
 use crate::store::is_reserved;
+
+/// The hash that leads to the chain with the writes of a row.
+#[inline]
+fn chain_of(row: &[u8]) -> ChangeId {
+    ChangeId::of(counter_prefix(row).unwrap_or(row))
+}
 
 /// One write in the index. Entries and writes are numbered in the order in which they were added.
 #[derive(Clone, Copy)]
@@ -51,9 +62,9 @@ pub(crate) struct Recent {
     first_link: usize,
     /// For the hash of each written row, the number of the latest write with that hash.
     latest: FxHashMap<ChangeId, usize>,
-    /// The rows that the entries before the number `ordered_to` write. It also has all written reserved rows, because
-    /// garbage collection reads a range of those every few seconds.
-    ordered: BTreeSet<ShortRow>,
+    /// The rows of the writes before the number `ordered_to`, each with the number of the last of these writes to it. It also
+    /// has all written reserved rows, because garbage collection reads a range of those every few seconds.
+    ordered: BTreeMap<ShortRow, usize>,
     ordered_to: usize,
 }
 
@@ -70,12 +81,12 @@ impl Recent {
     pub fn push_back(&mut self, decoded: Decoded) {
         let entry = self.first_entry + self.entries.len();
         for (place, write) in decoded.writes().enumerate() {
-            let hash = ChangeId::of(write.row);
-            let previous = self.latest.insert(hash, self.first_link + self.links.len());
+            let (hash, number) = (chain_of(write.row), self.first_link + self.links.len());
+            let previous = self.latest.insert(hash, number);
             let earlier_max = self.link(previous).map_or(WritePointer(0), |link| link.version.max(link.earlier_max));
             self.links.push_back(Link { hash, entry, place, version: write.version, previous, earlier_max });
             if write.partition.is_none() {
-                self.ordered.insert(ShortRow::from(write.row));
+                self.ordered.insert(ShortRow::from(write.row), number);
             }
         }
         self.entries.push_back(decoded);
@@ -95,14 +106,16 @@ impl Recent {
     pub fn pop_front(&mut self) -> Option<Decoded> {
         let entry = self.entries.pop_front()?;
         self.first_entry += 1;
-        for place in 0..entry.write_count() {
+        for write in entry.writes() {
             let link = self.links.pop_front().expect("every write has a link");
-            // If a later write of another row has the same hash, the row stays in `ordered`, where it has no write.
             if let Entry::Occupied(latest) = self.latest.entry(link.hash)
                 && *latest.get() == self.first_link
             {
                 latest.remove();
-                self.ordered.remove(entry.write(place).row);
+            }
+            let may_be_ordered = self.first_link < self.ordered_to || write.partition.is_none();
+            if may_be_ordered && self.ordered.get(write.row) == Some(&self.first_link) {
+                self.ordered.remove(write.row);
             }
             self.first_link += 1;
         }
@@ -114,6 +127,40 @@ impl Recent {
         self.links.get(number?.checked_sub(self.first_link)?)
     }
 
+    #[inline]
+    fn found(&self, link: &Link) -> Found<'_> {
+        let entry = &self.entries[link.entry - self.first_entry];
+        Found { csn: entry.csn, write: entry.write(link.place) }
+    }
+
+    /// The writes of the chain with this hash, the latest first. Some may be of other rows.
+    fn chain(&self, hash: ChangeId) -> impl Iterator<Item = Found<'_>> {
+        let latest = self.link(self.latest.get(&hash).copied());
+        iter::successors(latest, |link| self.link(link.previous)).map(|link| self.found(link))
+    }
+
+    /// The adds to the counter with this row that have committed after `csn`, the latest first. `None` if the search would pass
+    /// more than `count_max` writes.
+    pub fn adds(&self, counter: &[u8], csn: CommitNumber, count_max: usize) -> Option<Vec<Found<'_>>> {
+        let prefix = beside(counter);
+        let later = self.chain(ChangeId::of(&prefix)).take_while(|found| found.csn > csn);
+        let mut adds = Vec::from_iter(later.take(count_max + 1));
+        if adds.len() > count_max {
+            return None;
+        }
+        adds.retain(|found| found.write.row.starts_with(&prefix));
+        Some(adds)
+    }
+
+    /// Those adds, and the writes to the counter's own row after `csn`, in the order of their commits.
+    pub fn counter_writes(&self, counter: &[u8], csn: CommitNumber, adds_max: usize) -> Option<Vec<Found<'_>>> {
+        let mut writes = self.adds(counter, csn, adds_max)?;
+        let later = self.chain(ChangeId::of(counter)).take_while(|found| found.csn > csn);
+        writes.extend(later.filter(|found| found.write.row == counter));
+        writes.sort_by_key(|found| (found.csn, found.write.row));
+        Some(writes)
+    }
+
     /// Finds the newest write of `row` whose version is at most `at_most` and is accepted by `is_wanted`. Of two writes
     /// with the same version, it finds the later.
     pub fn newest(
@@ -123,15 +170,11 @@ impl Recent {
         is_wanted: impl Fn(WritePointer) -> bool,
     ) -> Option<Found<'_>> {
         let mut best: Option<Found<'_>> = None;
-        let mut next = self.latest.get(&ChangeId::of(row)).copied();
+        let mut next = self.latest.get(&chain_of(row)).copied();
         while let Some(link) = self.link(next) {
             let is_better = link.version <= at_most && best.is_none_or(|best| best.write.version < link.version);
             if is_better && is_wanted(link.version) {
-                let entry = &self.entries[link.entry - self.first_entry];
-                let write = entry.write(link.place);
-                if write.row == row {
-                    best = Some(Found { csn: entry.csn, write });
-                }
+                best = Some(self.found(link)).filter(|found| found.write.row == row).or(best);
             }
             if best.is_some_and(|best| best.write.version >= link.earlier_max) {
                 break;
@@ -151,20 +194,58 @@ impl Recent {
         is_wanted: impl Fn(WritePointer) -> bool,
     ) -> impl DoubleEndedIterator<Item = (&[u8], Option<Found<'_>>)> {
         if !is_reserved(start) {
-            let unordered = self.entries.range(self.ordered_to.saturating_sub(self.first_entry)..);
-            self.ordered.extend(unordered.flat_map(Decoded::writes).map(|write| ShortRow::from(write.row)));
-            self.ordered_to = self.first_entry + self.entries.len();
+            let end = self.first_link + self.links.len();
+            for number in self.ordered_to.max(self.first_link)..end {
+                let row = self.found(&self.links[number - self.first_link]).write.row.into();
+                self.ordered.insert(row, number);
+            }
+            self.ordered_to = end;
         }
         let recent = &*self;
         let rows = recent.ordered.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
-        rows.map(move |row| (&row[..], recent.newest(row, at_most, &is_wanted)))
+        rows.map(move |(row, number)| {
+            if counter_prefix(row).is_none() {
+                return (&row[..], recent.newest(row, at_most, &is_wanted));
+            }
+            // An add is the only write of its row, and a search would pass all later adds to its counter.
+            let add = recent.link(Some(*number)).expect("a dropped write has left the order");
+            (&row[..], (add.version <= at_most && is_wanted(add.version)).then(|| recent.found(add)))
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::replication::feed::entry::Kind;
+    use crate::rows::counter::rows;
+    use crate::rows::row::Table;
+
+    #[test]
+    fn adds_are_found_by_their_counter_and_in_order() {
+        let [counter, other] = [b"n", b"o"].map(|key| Table::new("t").row(key).unwrap());
+        let add = |counter, tx| rows::of(counter, WritePointer(tx), rows::Kind::Add);
+        let rows = [(10, add(&counter, 10)), (30, add(&counter, 30)), (15, add(&other, 15)), (20, add(&counter, 20))];
+        let mut recent = Recent::default();
+        for (csn, (tx, row)) in (1..).zip(rows.into_iter().chain([(40, counter.clone()), (50, add(&counter, 50))])) {
+            let version = WritePointer(tx);
+            let write = Write { kind: Kind::Plain, row: &row, version, value: None, partition: Some(0) };
+            recent.push_back(Decoded::of(CommitNumber(csn), version, &[write]).unwrap());
+        }
+        let after_first = |adds_max| {
+            let writes = recent.counter_writes(&counter, CommitNumber(1), adds_max)?;
+            Some(Vec::from_iter(writes.iter().map(|found| found.write.version.0)))
+        };
+        assert_eq!([after_first(3), after_first(2)], [Some(vec![30, 20, 40, 50]), None]);
+        let all = rows::all_of(&counter);
+        for expected in [&[None, Some(30), None, Some(10)][..], &[None, Some(30), None], &[None, None]] {
+            let adds = recent.range(&all.start, &all.end, WritePointer(40), |version| version.0 != 20);
+            assert_eq!(Vec::from_iter(adds.map(|(_, found)| found.map(|found| found.write.version.0))), expected);
+            recent.pop_front();
+        }
+    }
 
     #[test]
     fn index_finds_what_a_search_of_all_entries_finds() {

@@ -6,7 +6,7 @@
 //! are taken into account. If the mirror has dropped some of these entries, the result is not cached. So the cache
 //! never serves an outdated value, and processes need not send each other invalidations.
 //!
-//! Single rows are found by their hash. The rows that scans have read are kept in order, as *spans* (`spans.rs`). Each
+//! Single rows are found by their hash, and so are the sums of counters (`sums.rs`). The rows that scans have read are kept in order, as *spans* (`spans.rs`). Each
 //! of the two parts may take half of the memory, and whatever the other part leaves unused.
 
 use std::ops::Range;
@@ -14,11 +14,14 @@ use std::ops::Range;
 use foldhash::fast::RandomState;
 use quick_cache::Weighter;
 use quick_cache::unsync::{self, DefaultLifecycle};
-use seriatim_core::CommitNumber;
+use seriatim_core::{CommitNumber, Snapshot};
 
 use super::spans::{Item, Spans};
+use super::sums::Sums;
 use crate::replication::feed::entry::{Decoded, Kind, ShortRow, VersionRef, Write};
+use crate::replication::feed::recent::Found;
 use crate::replication::injected_bugs::Hooks;
+use crate::rows::counter::rows::{counter_prefix, unshift};
 use crate::store::partitions::Order;
 use crate::store::{Row, Version};
 
@@ -40,12 +43,22 @@ pub(crate) struct Cached {
     pub version: Option<Version>,
 }
 
+/// What the cache has under the row of a key.
+enum Kept {
+    Row(Cached),
+    Counter(Sums),
+}
+
 #[derive(Clone)]
 struct WeightInBytes;
 
-impl Weighter<ShortRow, Cached> for WeightInBytes {
-    fn weight(&self, row: &ShortRow, cached: &Cached) -> u64 {
-        size(row, cached.version.as_ref().and_then(|version| version.value.as_deref())) as u64
+impl Weighter<ShortRow, Kept> for WeightInBytes {
+    fn weight(&self, row: &ShortRow, kept: &Kept) -> u64 {
+        let bytes = match kept {
+            Kept::Row(cached) => size(row, cached.version.as_ref().and_then(|version| version.value.as_deref())),
+            Kept::Counter(sums) => size(row, None) + sums.bytes(),
+        };
+        bytes as u64
     }
 }
 
@@ -54,7 +67,7 @@ fn size(row: &[u8], value: Option<&[u8]>) -> usize {
 }
 
 pub(crate) struct Cache {
-    rows: unsync::Cache<ShortRow, Cached, WeightInBytes, RandomState>,
+    rows: unsync::Cache<ShortRow, Kept, WeightInBytes, RandomState>,
     pub spans: Spans,
     bytes_max: usize,
     /// The cache refuses rows that were read at a snapshot before this commit number. The cache was cleared at this
@@ -94,7 +107,27 @@ impl Cache {
     }
 
     pub fn get(&self, row: &[u8]) -> Option<&Cached> {
-        self.rows.get(row)
+        let Kept::Row(cached) = self.rows.get(row)? else { return None };
+        Some(cached)
+    }
+
+    /// The counter with this row at the commit number `csn`, as from [`Sums::at`]. The mirror must have all entries up to `csn`.
+    pub fn sum(&self, row: &[u8], csn: CommitNumber) -> Option<Option<Version>> {
+        let Kept::Counter(sums) = self.rows.get(row)? else { return None };
+        sums.at(csn)
+    }
+
+    /// Whether the cache would take the sum of a counter that was read at the commit number `csn`.
+    pub fn wants_sum(&self, row: &[u8], csn: CommitNumber) -> bool {
+        csn >= self.floor && self.fits(row, None) && !matches!(self.rows.peek(row), Some(Kept::Counter(_)))
+    }
+
+    /// Caches a counter that the cache [wants](Cache::wants_sum). The arguments are those of [`Sums::from_read`].
+    pub fn insert_sum(&mut self, row: &[u8], snapshot: &Snapshot, version: Option<&Version>, later: Vec<Found<'_>>) {
+        if let Some(sums) = Sums::from_read(snapshot, version, later, self.bytes_max / SHARE_MAX, self.hooks) {
+            self.rows.insert(row.into(), Kept::Counter(sums));
+            self.share_memory();
+        }
     }
 
     /// Caches `version` as the state of `row` from the commit number `since` on, unless the row is too large or the
@@ -102,7 +135,7 @@ impl Cache {
     /// the feed) has no later version of the row, and has not dropped an entry that could have a later version.
     pub fn insert(&mut self, row: &[u8], since: CommitNumber, version: Option<&Version>) {
         if since >= self.floor && self.fits(row, version.and_then(|version| version.value.as_deref())) {
-            self.rows.insert(row.into(), Cached { since, version: version.cloned() });
+            self.rows.insert(row.into(), Kept::Row(Cached { since, version: version.cloned() }));
             self.share_memory();
         }
     }
@@ -179,11 +212,22 @@ impl Cache {
 
     fn update_rows(&mut self, entry: &Decoded) {
         for write @ Write { row, value, .. } in entry.writes() {
-            let Some(mut cached) = self.rows.peek_mut(row) else { continue };
+            if let Some(prefix) = counter_prefix(row) {
+                let mut counter = ShortRow::from(prefix);
+                unshift(&mut counter);
+                self.update_counter(&counter, entry.csn, write);
+                continue;
+            }
+            let Some(mut kept) = self.rows.peek_mut(row) else { continue };
+            let Kept::Row(cached) = &mut *kept else {
+                drop(kept);
+                self.update_counter(row, entry.csn, write);
+                continue;
+            };
             let is_newest =
                 write.kind == Kind::Plain && cached.version.as_ref().is_none_or(|old| old.pointer < write.version);
             // A new value of the same length overwrites the old value in place, which needs no allocation.
-            if let Cached { since, version: Some(Version { pointer, value: Some(old) }) } = &mut *cached
+            if let Cached { since, version: Some(Version { pointer, value: Some(old) }) } = cached
                 && let Some(new) = value.filter(|new| is_newest && new.len() == old.len())
             {
                 old.copy_from_slice(new);
@@ -191,14 +235,31 @@ impl Cache {
                 *pointer = write.version;
                 continue;
             }
-            drop(cached);
+            drop(kept);
             if is_newest && self.fits(row, value) {
-                let updated = Cached { since: entry.csn, version: Some(write.to_version()) };
+                let updated = Kept::Row(Cached { since: entry.csn, version: Some(write.to_version()) });
                 let keeps_eviction_order = true;
                 let _ = self.rows.replace(row.into(), updated, keeps_eviction_order);
             } else {
                 self.rows.remove(row);
             }
+        }
+    }
+
+    /// Applies a write of the commit `csn` to the counter with this row, if it is cached.
+    #[inline(never)]
+    fn update_counter(&mut self, row: &[u8], csn: CommitNumber, write: Write<'_>) {
+        let Some(mut kept) = self.rows.peek_mut(row) else { return };
+        let is_known = match &mut *kept {
+            Kept::Counter(sums) => sums.follow(csn, write, self.bytes_max / SHARE_MAX, self.hooks),
+            Kept::Row(_) => false,
+        };
+        drop(kept);
+        if !is_known {
+            self.rows.remove(row);
+        } else if self.rows.weight() > self.rows.capacity() {
+            // Growth in place evicts nothing by itself.
+            self.rows.set_capacity(self.rows.capacity());
         }
     }
 

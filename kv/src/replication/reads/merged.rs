@@ -34,7 +34,7 @@ use crate::replication::io::{Io, advance_expiry_time};
 use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::rows::NO_WRITES;
 use crate::rows::counter::horizon::Horizon;
-use crate::rows::counter::rows::{all_of, key_row};
+use crate::rows::counter::rows::counter_of_range;
 use crate::rows::expiry::Envelopes;
 use crate::rows::internal::{RECORDS, declares_queue, mark_key};
 use crate::rows::kinds;
@@ -207,14 +207,27 @@ impl<I: Io> Merged<'_, I> {
     /// rows that have to be read from the stores. If this process lacks commits of the snapshot, they are fetched
     /// first.
     async fn take_cached(&self, rows: &[&[u8]], found: &mut [Option<Version>]) -> Result<Vec<usize>, Error> {
+        self.take_cached_by(rows, found, |mirror, row| {
+            Some(mirror.cached(row, self.snapshot)?.map(VersionRef::to_version))
+        })
+        .await
+    }
+
+    /// Does the work of [`Merged::take_cached`]. `cached` looks up one row, as [`Mirror::cached`] does.
+    async fn take_cached_by(
+        &self,
+        rows: &[&[u8]],
+        found: &mut [Option<Version>],
+        cached: impl Fn(&Mirror, &[u8]) -> Option<Option<Version>>,
+    ) -> Result<Vec<usize>, Error> {
         let Merged { replicator, io, snapshot, .. } = *self;
         let mut look_up = || {
             let mirror = replicator.mirror();
             mirror.covers(snapshot.id.boot, replicator.hooks().awaited(snapshot.csn)).ok()?;
             let mut missing = Vec::new();
             for (at, row) in rows.iter().enumerate() {
-                match mirror.cached(row, snapshot) {
-                    Some(version) => found[at] = version.map(VersionRef::to_version),
+                match cached(&mirror, row) {
+                    Some(version) => found[at] = version,
                     None => missing.push(at),
                 }
             }
@@ -236,7 +249,7 @@ impl<I: Io> Merged<'_, I> {
         let source = Merged { reads_expiring_rows: table.expires(), ..*self };
         let reader = Reader { source, snapshot };
         // Tables with a time to live bypass the cache. Their values expire without any entry in the feed, so the cache
-        // would not notice. Counters bypass it too, because a plain version must be read after the counter's adds.
+        // would not notice. The plain version of a counter bypasses it too, because it must be read after the counter's adds.
         let uses_cache = !table.expires() && !table.is_counters();
         let missing = if uses_cache { self.take_cached(rows, &mut found).await? } else { (0..rows.len()).collect() };
         for batch in missing.chunks(ROWS_PER_CALL) {
@@ -605,7 +618,7 @@ impl<I: Io> Merged<'_, I> {
         let pages = if is_reserved(start) {
             self.fetch_reserved(query).await?
         } else if order == Order::Ascending
-            && let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..])
+            && let Some(counter) = counter_of_range(start..end)
         {
             // The range lies within the rows of one counter: its adds, and the cached totals of these adds. The adds
             // are all in the counter's partition, and the totals are in this process's memory.

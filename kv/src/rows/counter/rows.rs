@@ -51,6 +51,11 @@ pub(crate) fn all_of(row: &[u8]) -> Range<Vec<u8>> {
     beside(row)..beside(&row::after(row))
 }
 
+/// If a range lies within the adds and running totals of one counter, returns the row of that counter's key.
+pub(crate) fn counter_of_range(rows: Range<&[u8]>) -> Option<Vec<u8>> {
+    key_row(rows.start).filter(|counter| rows.end <= &all_of(counter).end[..])
+}
+
 /// Tells an add from a running total. `row` must be the row of one of the two.
 pub(crate) fn kind(row: &[u8]) -> Kind {
     if row.last() == Some(&(Kind::Total as u8)) { Kind::Total } else { Kind::Add }
@@ -59,6 +64,20 @@ pub(crate) fn kind(row: &[u8]) -> Kind {
 /// Whether a well-formed row is that of an add or a running total. Unlike [`key_row`], this allocates nothing.
 pub(crate) fn is_beside(row: &[u8]) -> bool {
     table_end(row).is_some_and(|at| row[at] == 1 + SHIFT)
+}
+
+/// The start that the row of an add or a running total shares with all others of its counter: the result of [`beside`] for the
+/// counter's key. Returns `None` for any other row.
+#[inline]
+pub(crate) fn counter_prefix(row: &[u8]) -> Option<&[u8]> {
+    let prefix = &row[..row.len().checked_sub(SUFFIX_BYTES)?];
+    // Most rows fail the first test, which needs no search.
+    (matches!(prefix, [.., 0, 1]) && is_beside(prefix)).then_some(prefix)
+}
+
+/// The inverse of [`beside`], in place.
+pub(crate) fn unshift(prefix: &mut [u8]) {
+    prefix[table_end(prefix).expect("a row of a table")] -= SHIFT;
 }
 
 /// Maps the row of an add or a running total to the row of its counter's key. Returns `None` for any other row.
@@ -96,6 +115,7 @@ mod tests {
             for (pointer, kind) in [(256, Kind::Total), (256, Kind::Add), (1, Kind::Add)] {
                 let add = of(&row, WritePointer(pointer), kind);
                 assert!(all_of(&row).contains(&add) && key_row(&add) == Some(row.clone()) && key_row(&row).is_none());
+                assert_eq!((counter_prefix(&add), counter_prefix(&row)), (Some(&beside(&row)[..]), None));
                 assert!(
                     tables
                         .iter()

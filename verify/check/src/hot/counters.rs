@@ -83,6 +83,8 @@ pub fn check<S: Store>(
     let overlooks_writes = harness.bug == Some(InjectedBug::AddOverlooksWrite);
     let commits = Commits { overlooks_writes, folds: Arc::default() };
     let cleaner = Db::new(store.clone(), commits.around(harness.connect()?));
+    // The readers take every other snapshot here, because cached sums would hide a wrong fold.
+    cleaner.set_cache_bytes(0);
     let name = StoreName::new("hot").expect("a short name");
     let run = &Run {
         db: Db::new(store.clone(), commits.around(harness.connect()?)),
@@ -102,7 +104,8 @@ pub fn check<S: Store>(
             scope.spawn(move || run.repeat(Duration::ZERO, || run.transfer(debit, lingers, &mut random)));
         }
         for (hold, read) in HOLDS.into_iter().flat_map(|hold| READS.map(|read| (hold, read))) {
-            scope.spawn(move || run.repeat(PAUSE, || run.read_for(hold, read)));
+            let mut turns = [&run.db, &cleaner].into_iter().cycle();
+            scope.spawn(move || run.repeat(PAUSE, || run.read_for(turns.next().expect("a cycle"), hold, read)));
         }
         for _ in 0..CLEANERS {
             scope.spawn(|| run.repeat(CLEAN_PAUSE, || cleaner.clean(&name).map(drop)));
@@ -119,7 +122,8 @@ pub fn check<S: Store>(
     harness.wait_until("the counters cannot be read at the end", || {
         READS
             .into_iter()
-            .try_for_each(|read| run.read_for(Duration::ZERO, read))
+            .flat_map(|read| [(&run.db, read), (&cleaner, read)])
+            .try_for_each(|(db, read)| run.read_for(db, Duration::ZERO, read))
             .map_err(|error| run.note(error))
             .is_ok()
     })?;
@@ -227,8 +231,8 @@ impl Run {
     }
 
     /// Reads one snapshot, at least once, until `hold` has passed.
-    fn read_for(&self, hold: Duration, read: Read) -> Result<(), Error> {
-        let (until, view) = (Instant::now() + hold, self.db.snapshot()?);
+    fn read_for(&self, db: &Db, hold: Duration, read: Read) -> Result<(), Error> {
+        let (until, view) = (Instant::now() + hold, db.snapshot()?);
         loop {
             read(self, &view)?;
             if Instant::now() >= until || self.is_over.load(Ordering::Relaxed) {

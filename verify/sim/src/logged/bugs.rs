@@ -71,6 +71,10 @@ logged_bugs! {
         "the cache takes a row from a snapshot that is before the start of the mirror",
     RangeKeepsDeleted, "range-keeps-deleted", core = CachedRangeKeepsDeleted:
         "a cached range of rows does not receive later deletes",
+    SumIgnoresPuts, "sum-ignores-puts", core = CachedSumIgnoresPuts:
+        "a cached counter does not receive later puts and deletes",
+    SumSeenEarly, "sum-seen-early", core = CachedSumSeenEarly:
+        "a cached counter gives its newest sum to older snapshots",
     ReverseSkipsRow, "reverse-skips-row", core = ReversePageSkipsRow:
         "a reverse scan leaves out the row between two pages",
     RangeDeleteUnchecked, "range-delete-unchecked":
@@ -146,7 +150,8 @@ impl LoggedBug {
     }
 
     pub(crate) fn needs_cache(self) -> bool {
-        matches!(self, LoggedBug::CacheIgnoresMirror | LoggedBug::CacheFromOld | LoggedBug::RangeKeepsDeleted)
+        use LoggedBug::*;
+        matches!(self, CacheIgnoresMirror | CacheFromOld | RangeKeepsDeleted | SumIgnoresPuts | SumSeenEarly)
     }
 
     pub(crate) fn needs_extended_calls(self) -> bool {

@@ -16,6 +16,34 @@ impl<I: Io> Merged<'_, I> {
         rows: &[&[u8]],
         check: impl Fn() -> Result<(), Error>,
     ) -> Result<Vec<Option<Version>>, Error> {
+        let mut found = vec![None; rows.len()];
+        let missing =
+            self.take_cached_by(rows, &mut found, |mirror, row| mirror.cache.sum(row, self.snapshot.csn)).await?;
+        if missing.is_empty() {
+            return check().map(|()| found);
+        }
+        // The box keeps the future small for a read of cached counters.
+        let summed = Box::pin(self.sum_stored(&Vec::from_iter(missing.iter().map(|&at| rows[at])), &check)).await?;
+        check()?;
+        let mut mirror = self.replicator.mirror();
+        for (at, version) in missing.into_iter().zip(summed) {
+            if !self.accepts_overwrites {
+                mirror.keep_sum(rows[at], self.snapshot, version.as_ref());
+            }
+            found[at] = version;
+        }
+        Ok(found)
+    }
+
+    /// Sums these counters from their rows in the stores and in the mirror.
+    async fn sum_stored(
+        &self,
+        rows: &[&[u8]],
+        check: impl Fn() -> Result<(), Error>,
+    ) -> Result<Vec<Option<Version>>, Error> {
+        if let [row] = rows {
+            return Ok(vec![Reader { source: *self, snapshot: self.snapshot }.sum_as_version(row).await?]);
+        }
         let own_rounds = Rounds::default();
         let rounds = self.rounds.unwrap_or(&own_rounds);
         let reader = Reader { source: Merged { rounds: Some(rounds), ..*self }, snapshot: self.snapshot };

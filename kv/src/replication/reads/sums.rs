@@ -1,0 +1,194 @@
+//! The sums of one counter in the cache, which spare a read the search for the counter's adds.
+//!
+//! A read enters the sum that it has found at its snapshot. From then on, each entry of the feed that changes the counter
+//! gives it a further sum. A hot counter changes many times between a snapshot and its read, so the latest sums are all kept.
+//!
+//! - **An add** always counts. It conflicts with every put and delete, and a fold covers only transactions that have ended. So no
+//!   add commits below the counter's plain version.
+//! - **A put or a delete** replaces the sum, because its transaction has seen all earlier adds.
+//! - **A fold** changes nothing.
+//!
+//! A wrong first sum would stay wrong for every later snapshot. So it must not come from a read whose snapshot has lost adds to a
+//! fold. A store that has applied such a fold refuses the read (`overwritten.rs`), and [`Sums::from_read`] looks for one in the mirror.
+
+use std::collections::VecDeque;
+
+use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+
+use crate::replication::feed::entry::{Kind, Write};
+use crate::replication::feed::recent::Found;
+use crate::replication::injected_bugs::Hooks;
+use crate::rows::counter::{self, range, rows};
+use crate::store::Version;
+
+/// A sum is kept until the feed is this many commits beyond the change that has replaced it.
+const KEPT_COMMITS: u64 = 8_192;
+/// The room for sums with which a counter starts: its present sum, and the one before.
+const SUMS_MIN: usize = 2;
+
+/// The state of a counter from one commit on.
+#[derive(Clone, Copy)]
+struct Sum {
+    since: CommitNumber,
+    /// The greatest write pointer that has changed the counter, or [`ABSENT`].
+    version: WritePointer,
+    value: i128,
+}
+
+/// The version of a counter that does not exist. No transaction has this pointer.
+const ABSENT: WritePointer = WritePointer(0);
+
+impl Sum {
+    /// The state that the value in a counter's own row stands for. `None` if the value is not a number.
+    fn of_value(since: CommitNumber, version: WritePointer, value: &[u8]) -> Option<Sum> {
+        match value {
+            [] => Some(Sum { since, version: ABSENT, value: 0 }),
+            _ => range::decode(value).filter(|_| version != ABSENT).map(|value| Sum { since, version, value }),
+        }
+    }
+}
+
+/// The latest sums of a counter, oldest first. There is always one.
+pub(crate) struct Sums(VecDeque<Sum>);
+
+impl Sums {
+    /// The sums of a counter that a read at `snapshot` has found as `version`. `later` must be the counter's writes after the snapshot, in
+    /// the order of their commits. Returns `None` if the counter cannot be cached.
+    pub fn from_read<'e>(
+        snapshot: &Snapshot,
+        version: Option<&Version>,
+        later: impl IntoIterator<Item = Found<'e>>,
+        bytes_max: usize,
+        hooks: Hooks,
+    ) -> Option<Sums> {
+        let value = version.and_then(|version| version.value.as_deref()).unwrap_or_default();
+        let mut sums = Sums(VecDeque::with_capacity(SUMS_MIN));
+        sums.0.push_back(Sum::of_value(snapshot.csn, version.map_or(ABSENT, |version| version.pointer), value)?);
+        for Found { csn, write } in later {
+            let hides_adds = matches!(write.kind, Kind::Fold(newest) if newest > snapshot.settled());
+            if hides_adds || !sums.follow(csn, write, bytes_max, hooks) {
+                return None;
+            }
+        }
+        Some(sums)
+    }
+
+    /// The counter at the snapshot with this commit number, as a version whose value is the sum. `Some(None)` is an absent counter,
+    /// and `None` says that the snapshot is too old for the cache.
+    pub fn at(&self, csn: CommitNumber) -> Option<Option<Version>> {
+        let sum = self.0[self.0.partition_point(|sum| sum.since <= csn).checked_sub(1)?];
+        Some((sum.version != ABSENT).then(|| Version { pointer: sum.version, value: Some(range::encode(sum.value)) }))
+    }
+
+    /// Takes a write of the commit `csn` to the counter's own row, or an add to the counter. Returns false if the sums are no longer known.
+    pub fn follow(&mut self, csn: CommitNumber, write: Write<'_>, bytes_max: usize, hooks: Hooks) -> bool {
+        let newest = *self.0.back().expect("a counter has a sum");
+        let next = match write.kind {
+            Kind::Fold(_) => return true,
+            Kind::Counter if !hooks.sums_take_puts() => return true,
+            Kind::Counter if write.version > newest.version => {
+                write.value.and_then(|value| Sum::of_value(csn, write.version, value))
+            }
+            // After a put in the same entry, the stores would hide the add.
+            Kind::Plain if rows::counter_prefix(write.row).is_some() && newest.since < csn => {
+                let with = |amount| newest.value + i128::from(amount);
+                let version = newest.version.max(write.version);
+                counter::amount(write.value).ok().map(|amount| Sum { since: csn, version, value: with(amount) })
+            }
+            _ => None,
+        };
+        let Some(next) = next else { return false };
+        assert!(newest.since <= csn, "a counter gets its changes out of order");
+        self.forget_old(csn, bytes_max);
+        self.0.push_back(Sum { since: hooks.sum_since(csn, newest.since), ..next });
+        true
+    }
+
+    /// Makes room for the sum of the commit `csn`.
+    fn forget_old(&mut self, csn: CommitNumber, bytes_max: usize) {
+        // The queue may have room for twice its sums.
+        let len_max = (bytes_max / 2 / size_of::<Sum>()).max(SUMS_MIN);
+        while self.0.get(1).is_some_and(|next| self.0.len() >= len_max || next.since.0 + KEPT_COMMITS < csn.0) {
+            self.0.pop_front();
+        }
+        if self.0.capacity() > 4 * self.0.len() {
+            self.0.shrink_to(2 * self.0.len());
+        }
+    }
+
+    /// The memory that the sums take.
+    pub fn bytes(&self) -> usize {
+        self.0.capacity() * size_of::<Sum>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::row::Table;
+
+    const AMPLE: usize = 1 << 20;
+
+    fn row() -> Vec<u8> {
+        Table::new("t").row(b"n").unwrap()
+    }
+
+    /// A counter that was absent at the commit 1.
+    fn absent() -> Sums {
+        let snapshot = Snapshot { csn: CommitNumber(1), ..Snapshot::default() };
+        Sums::from_read(&snapshot, None, [], AMPLE, Hooks::default()).unwrap()
+    }
+
+    fn follow(sums: &mut Sums, csn: u64, (kind, pointer): (Kind, u64), (row, value): (&[u8], &[u8])) -> bool {
+        let write = Write { kind, row, version: WritePointer(pointer), value: Some(value), partition: Some(0) };
+        sums.follow(CommitNumber(csn), write, AMPLE, Hooks::default())
+    }
+
+    fn add(sums: &mut Sums, csn: u64, pointer: u64, amount: i64) {
+        let row = rows::of(&row(), WritePointer(pointer), rows::Kind::Add);
+        assert!(follow(sums, csn, (Kind::Plain, pointer), (&row, &amount.to_be_bytes())));
+    }
+
+    /// The version and the value at a commit.
+    fn at(sums: &Sums, csn: u64) -> Option<Option<(u64, i128)>> {
+        let decode = |version: Version| (version.pointer.0, range::decode(&version.value.unwrap()).unwrap());
+        sums.at(CommitNumber(csn)).map(|version| version.map(decode))
+    }
+
+    #[test]
+    fn each_snapshot_gets_the_sum_of_its_commits() {
+        let mut sums = absent();
+        add(&mut sums, 2, 30, i64::MAX);
+        add(&mut sums, 4, 20, 1);
+        assert!(follow(&mut sums, 5, (Kind::Fold(WritePointer(20)), 20), (&row(), &1_i64.to_be_bytes())));
+        assert!(follow(&mut sums, 6, (Kind::Counter, 40), (&row(), &7_i64.to_be_bytes())));
+        assert!(follow(&mut sums, 7, (Kind::Counter, 50), (&row(), b"")));
+        add(&mut sums, 8, 60, 0);
+        let (full, wide) = (Some((30, i64::MAX.into())), Some((30, 1 << 63)));
+        let expected = [None, full, full, wide, wide, Some((40, 7)), None, Some((60, 0))];
+        assert_eq!(Vec::from_iter((1..=8).map(|csn| at(&sums, csn).unwrap())), expected);
+        assert_eq!(at(&sums, 0), None);
+        assert!(!follow(&mut sums, 9, (Kind::Plain, 70), (&row(), b"no counter")));
+    }
+
+    #[test]
+    fn counter_that_cools_down_frees_its_old_sums() {
+        let mut sums = absent();
+        (2..20_000).for_each(|csn| add(&mut sums, csn, csn, 1));
+        assert_eq!([at(&sums, 11_000), at(&sums, 12_000)], [None, Some(Some((12_000, 11_999)))]);
+        add(&mut sums, 50_000, 50_000, 1);
+        assert_eq!((at(&sums, 49_999), sums.bytes()), (Some(Some((19_999, 19_998))), SUMS_MIN * size_of::<Sum>()));
+    }
+
+    #[test]
+    fn read_that_a_later_fold_may_have_misled_is_not_cached() {
+        let in_progress = [WritePointer(20)].into_iter().collect();
+        let snapshot = Snapshot { read_pointer: WritePointer(30), in_progress, ..Snapshot::default() };
+        let is_cached = |newest| {
+            let version = WritePointer(newest);
+            let write = Write { kind: Kind::Fold(version), row: b"", version, value: None, partition: Some(0) };
+            Sums::from_read(&snapshot, None, [Found { csn: CommitNumber(9), write }], AMPLE, Hooks::default()).is_some()
+        };
+        assert_eq!([10, 25].map(is_cached), [true, false]);
+    }
+}
