@@ -7,6 +7,7 @@
 
 mod begins;
 mod deferral;
+mod hot_keys;
 mod overload;
 mod overview;
 mod periodic;
@@ -122,6 +123,8 @@ struct RunId {
 /// A series of attempts at one transaction whose last attempt has failed, and whose client is expected to try again.
 struct FailedRun {
     attempts: Run,
+    /// See [`ClientRun::is_patient`].
+    is_patient: bool,
     failed_at: Instant,
 }
 
@@ -510,12 +513,11 @@ impl<'h> Dispatcher<'h> {
         {
             job.work.lane = Lane::Commit;
         }
-        let turn = match &job.work.run {
-            Some(run) if job.work.lane == Lane::Queue => run.attempts.turn(),
-            _ => None,
-        };
         self.watch.note_queued(&job);
-        self.lanes.push(job.work.lane, turn, Task::Request(job));
+        match job.work.lane {
+            Lane::Queue => self.lanes.push_for_turn(hot_keys::wish_of(&job), Task::Request(job)),
+            lane => self.lanes.push(lane, Task::Request(job)),
+        }
     }
 
     /// Removes a transaction from its connection, and has it aborted. Returns `None` if the connection did not have the
@@ -543,7 +545,7 @@ impl<'h> Dispatcher<'h> {
     /// urgent, and otherwise by the main thread, after its next periodic call of `tick`.
     fn abort_later(&mut self, held: Box<Held<'h>>) {
         if held.has_urgent_abort() {
-            self.lanes.push(Lane::Abort, None, Task::Abort(held));
+            self.lanes.push(Lane::Abort, Task::Abort(held));
         } else {
             self.ended.push(*held);
         }
@@ -694,9 +696,10 @@ impl<'h> Dispatcher<'h> {
 
     /// Remembers a failed transaction's conflicts for its next attempt, unless the client will not retry or too many
     /// failed transactions are remembered already.
-    fn keep_for_retry(&mut self, connection: ConnectionId, ClientRun { number, attempts, .. }: ClientRun) {
+    fn keep_for_retry(&mut self, connection: ConnectionId, ClientRun { number, attempts, is_patient, .. }: ClientRun) {
         if number != 0 && self.failed_runs.len() < RUNS_MAX {
-            self.failed_runs.insert(RunId { connection, number }, FailedRun { attempts, failed_at: Instant::now() });
+            self.failed_runs
+                .insert(RunId { connection, number }, FailedRun { attempts, is_patient, failed_at: Instant::now() });
         }
     }
 

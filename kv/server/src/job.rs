@@ -32,6 +32,11 @@ impl Queued for Task<'_> {
     fn is_of_transaction(&self) -> bool {
         matches!(self, Task::Request(job) if !job.work.is_single)
     }
+
+    fn arrived(&self) -> Option<Instant> {
+        let Task::Request(job) = self else { return None };
+        Some(job.request.arrived)
+    }
 }
 
 /// A client's request, and the state of the work on it. These are two structs so that a thread can change the work
@@ -126,6 +131,9 @@ pub(crate) struct ClientRun {
     pub attempts: Run,
     /// The label of the current attempt, until its first request has a reply.
     pub label: Option<Arc<str>>,
+    /// Whether the client has sent a begin again after that begin's timeout had passed in the queue of a hot key. The timeout is
+    /// then no deadline.
+    pub is_patient: bool,
 }
 
 /// What a request may wait for, for as long as its client likes.

@@ -7,12 +7,19 @@
 //! Batching needs no timer. While a lane has its usual number of batches under way, new jobs wait, and together they
 //! form the next batch. Only commits that wait for a slow volume start at once, since the sequencer can then write several groups
 //! at a time.
+//!
+//! Each thread has a heap of its own, so all lanes together get only as many threads as the server has memory for. A lane without a batch
+//! under way may always start one.
+
+mod hot_keys;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use seriatim_core::ChangeId;
-use seriatim_kv::hosted::Turn;
+
+use self::hot_keys::HotKeys;
+pub(crate) use self::hot_keys::Wish;
 
 /// In most work queues (lanes), a batch that has run for this long counts as slow. See [`Limits::slow_after`].
 const SLOW_AFTER: Duration = Duration::from_millis(20);
@@ -30,9 +37,10 @@ const COMMIT_BATCHES_ON_SLOW_VOLUME: usize = 16;
 const BUFFER_BYTES_PER_READER: usize = 2 << 20;
 /// A lane for a store hangs if none of its batches has started within this time.
 const HANGS_AFTER: Duration = Duration::from_millis(100);
-/// The most begins that this server lets wait at the sequencer for one hot key. Each takes a thread. With two, the
-/// second begin is already in the sequencer's queue when the first transaction ends.
-const WAITERS_PER_KEY: usize = 2;
+/// The lanes together get a thread for this many bytes of the server's buffer, but at least [`THREADS_MIN`]. A busy thread keeps about 2 MiB,
+/// and the default buffer is a sixteenth of a small machine's memory, so the threads take a quarter of that memory.
+const BUFFER_BYTES_PER_THREAD: usize = 512 << 10;
+const THREADS_MIN: usize = 16;
 
 /// A work queue. Each queue is for the requests or aborts that wait for the same kind of thing. A free thread looks for
 /// work in the order of these variants.
@@ -133,24 +141,21 @@ pub(crate) struct Running {
     jobs: u32,
 }
 
-/// A queued piece of work (job) that no thread has taken yet.
-struct Waiting<J> {
-    /// The turn that the job's begin will wait for, in [`Lane::Queue`]. `None` in all other lanes.
-    turn: Option<Turn>,
-    job: J,
-}
-
 /// What the lanes have to know about a job.
 pub(crate) trait Queued {
     /// Whether the job is a request of a transaction, which further requests will follow or have preceded.
     fn is_of_transaction(&self) -> bool;
+
+    /// The arrival of its request. `None` for a job that has to be done however late.
+    fn arrived(&self) -> Option<Instant>;
 }
 
 /// One work queue (lane): the jobs that wait for a thread, and the batches of jobs that threads are working on.
 struct Queue<J> {
     lane: Lane,
     limits: Limits,
-    waiting: VecDeque<Waiting<J>>,
+    /// The jobs of [`Lane::Queue`] are not here, but with their hot keys.
+    waiting: VecDeque<J>,
     /// The number of waiting jobs that belong to transactions.
     transactions: usize,
     running: Vec<Running>,
@@ -173,16 +178,11 @@ impl<J: Queued> Queue<J> {
         }
     }
 
-    /// The index of the first waiting job that may start now. `None` if the lane is at its limit of batches, or if
-    /// every waiting job is for a hot key that has enough waiters already.
-    fn first_startable(&self, now: Instant) -> Option<usize> {
+    /// Whether the lane is below its own limit of batches.
+    fn may_start(&self, now: Instant) -> bool {
         let limits = self.limits;
         let recent_batches = self.running.iter().filter(|batch| now < batch.since + limits.slow_after).count();
-        if recent_batches >= limits.batches || self.running.len() >= limits.batches_if_slow {
-            return None;
-        }
-        let waiters_for = |hot_key| self.running.iter().filter(|batch| batch.hot_key == Some(hot_key)).count();
-        self.waiting.iter().position(|job| job.turn.is_none_or(|turn| waiters_for(turn.queue) < WAITERS_PER_KEY))
+        recent_batches < limits.batches && self.running.len() < limits.batches_if_slow
     }
 }
 
@@ -190,6 +190,10 @@ impl<J: Queued> Queue<J> {
 pub(crate) struct Lanes<J> {
     /// The queues that have ever had a job, in the order of their lanes.
     queues: Vec<Queue<J>>,
+    hot_keys: HotKeys<J>,
+    /// The batches that are under way in all lanes, and the number from which only a lane without a batch starts another.
+    running: usize,
+    running_max: usize,
     /// Whether the store with the number 0 runs in this process.
     is_embedded: bool,
     /// The most threads of each lane that reads large values from an embedded store.
@@ -200,13 +204,22 @@ pub(crate) struct Lanes<J> {
 
 impl<J: Queued> Lanes<J> {
     pub fn new(is_embedded: bool) -> Lanes<J> {
-        Lanes { queues: Vec::new(), is_embedded, readers_max: usize::MAX, slow_writes: 0 }
+        Lanes {
+            queues: Vec::new(),
+            hot_keys: HotKeys::new(),
+            running: 0,
+            running_max: usize::MAX,
+            is_embedded,
+            readers_max: usize::MAX,
+            slow_writes: 0,
+        }
     }
 
-    /// Fits the threads that read large values to a buffer of this size.
+    /// Fits the threads to a buffer of this size.
     pub fn within(self, buffer_bytes: usize) -> Lanes<J> {
         let readers_max = (buffer_bytes / BUFFER_BYTES_PER_READER).max(2);
-        Lanes { readers_max, ..self }
+        let running_max = (buffer_bytes / BUFFER_BYTES_PER_THREAD).max(THREADS_MIN);
+        Lanes { readers_max, running_max, ..self }
     }
 
     fn queue_of(&mut self, lane: Lane) -> &mut Queue<J> {
@@ -226,20 +239,27 @@ impl<J: Queued> Lanes<J> {
         &mut self.queues[place]
     }
 
-    /// Appends a job to the work queue `lane`. A job in [`Lane::Queue`] names the turn that it waits for; others
-    /// pass `None`.
-    pub fn push(&mut self, lane: Lane, turn: Option<Turn>, job: J) {
-        debug_assert!(turn.is_none() || lane == Lane::Queue, "a job in {lane:?} waits for a hot key");
+    /// Appends a job to any work queue but [`Lane::Queue`].
+    pub fn push(&mut self, lane: Lane, job: J) {
+        assert!(lane != Lane::Queue, "a begin waits for no hot key");
         let queue = self.queue_of(lane);
         queue.transactions += usize::from(job.is_of_transaction());
-        queue.waiting.push_back(Waiting { turn, job });
+        queue.waiting.push_back(job);
     }
 
-    /// The first work queue (lane) that may start a batch now, and the index of that batch's first job among the lane's
-    /// waiting jobs.
-    fn next(&self, now: Instant) -> Option<(Lane, usize)> {
-        let mut with_jobs = self.queues.iter().filter(|queue| !queue.waiting.is_empty());
-        with_jobs.find_map(|queue| Some((queue.lane, queue.first_startable(now)?)))
+    /// Appends a begin to [`Lane::Queue`].
+    pub fn push_for_turn(&mut self, wish: Wish, job: J) {
+        self.queue_of(Lane::Queue);
+        self.hot_keys.push(wish, job);
+    }
+
+    /// The first work queue (lane) that may start a batch now.
+    fn next(&self, now: Instant) -> Option<Lane> {
+        let may_start = |queue: &&Queue<J>| {
+            (!queue.waiting.is_empty() || (queue.lane == Lane::Queue && self.hot_keys.has_batch()))
+                && (queue.running.is_empty() || (self.running < self.running_max && queue.may_start(now)))
+        };
+        self.queues.iter().find(may_start).map(|queue| queue.lane)
     }
 
     /// Whether a batch of this lane seems to hang.
@@ -265,18 +285,16 @@ impl<J: Queued> Lanes<J> {
 
     /// Starts the next batch, and returns it with its jobs. `None` if no work queue may start a batch now.
     pub fn take(&mut self, now: Instant) -> Option<(Running, Vec<J>)> {
-        let (lane, first) = self.next(now)?;
+        let lane = self.next(now)?;
+        let (hot_key, of_hot_key) = if lane == Lane::Queue { self.hot_keys.take(now).unzip() } else { (None, None) };
+        self.running += 1;
         let queue = self.queue_of(lane);
-        let (turn, end) = (queue.waiting[first].turn, first.saturating_add(queue.limits.jobs_per_batch));
-        let jobs: Vec<_> = if turn.is_some_and(|turn| turn.is_shared) {
-            let (readers, others): (VecDeque<_>, _) = queue.waiting.drain(..).partition(|other| other.turn == turn);
-            queue.waiting = others;
-            readers.into_iter().map(|taken| taken.job).collect()
-        } else {
-            queue.waiting.drain(first..end.min(queue.waiting.len())).map(|taken| taken.job).collect()
-        };
-        jobs.iter().for_each(|job| queue.note_taken(job));
-        let batch = Running { lane, hot_key: turn.map(|turn| turn.queue), since: now, jobs: jobs.len() as u32 };
+        let jobs = of_hot_key.unwrap_or_else(|| {
+            let jobs = Vec::from_iter(queue.waiting.drain(..queue.limits.jobs_per_batch.min(queue.waiting.len())));
+            jobs.iter().for_each(|job| queue.note_taken(job));
+            jobs
+        });
+        let batch = Running { lane, hot_key, since: now, jobs: jobs.len() as u32 };
         queue.running.push(batch);
         Some((batch, jobs))
     }
@@ -284,16 +302,19 @@ impl<J: Queued> Lanes<J> {
     /// Removes and returns the first waiting job of the work queue `lane`, if `is_wanted` holds for that job.
     pub fn take_first_if(&mut self, lane: Lane, is_wanted: impl Fn(&J) -> bool) -> Option<J> {
         let queue = self.queue_of(lane);
-        let first = queue.waiting.pop_front_if(|first| is_wanted(&first.job))?;
-        queue.note_taken(&first.job);
-        Some(first.job)
+        let first = queue.waiting.pop_front_if(|first| is_wanted(first))?;
+        queue.note_taken(&first);
+        Some(first)
     }
 
     /// Ends a batch, so that its work queue may start another.
     pub fn finish(&mut self, batch: Running, now: Instant) {
         if batch.lane == Lane::Commit {
             self.adapt_to_volume(now > batch.since + SLOW_WRITE + WORK_PER_COMMIT * batch.jobs);
+        } else if let Some(key) = batch.hot_key {
+            self.hot_keys.finish(key, now.saturating_duration_since(batch.since));
         }
+        self.running -= 1;
         let running = &mut self.queue_of(batch.lane).running;
         let index = running.iter().position(|other| *other == batch).expect("it was taken");
         running.swap_remove(index);
@@ -308,52 +329,60 @@ impl<J: Queued> Lanes<J> {
         };
     }
 
-    /// Removes and returns the jobs at the front of each work queue for which `is_overdue` holds. The search of a queue
-    /// ends at its first job that is not overdue.
-    pub fn take_overdue(&mut self, is_overdue: impl Fn(&J) -> bool) -> Vec<J> {
-        let mut overdue = Vec::new();
+    /// Removes and returns the jobs that have arrived before `moment`. The search of a work queue ends at its first job that has not.
+    pub fn take_older(&mut self, moment: Instant) -> Vec<J> {
+        let mut older = self.hot_keys.take_older(moment);
         for queue in &mut self.queues {
-            while let Some(first) = queue.waiting.pop_front_if(|first| is_overdue(&first.job)) {
-                queue.note_taken(&first.job);
-                overdue.push(first.job);
+            while let Some(first) = queue.waiting.pop_front_if(|first| first.arrived().is_some_and(|at| at < moment)) {
+                queue.note_taken(&first);
+                older.push(first);
             }
         }
-        overdue
+        older
+    }
+
+    /// Removes and returns the begins that have waited for a hot key until their callers may have given up.
+    pub fn take_outwaited(&mut self, now: Instant) -> Vec<J> {
+        self.hot_keys.take_outwaited(now)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use seriatim_kv::hosted::Turn;
+
     use super::*;
 
     impl Queued for u64 {
         fn is_of_transaction(&self) -> bool {
             true
         }
-    }
 
-    fn turn(key: u64, is_shared: bool) -> Option<Turn> {
-        Some(Turn { queue: ChangeId(key), is_shared })
+        fn arrived(&self) -> Option<Instant> {
+            None
+        }
     }
 
     #[test]
-    fn readers_of_one_key_form_a_batch_past_its_writers() {
-        let (mut lanes, now) = (Lanes::new(false), Instant::now());
-        for (job, (key, is_shared)) in (0..).zip([(1, false), (1, true), (1, false), (2, true), (1, true)]) {
-            lanes.push(Lane::Queue, turn(key, is_shared), job);
+    fn small_buffer_limits_all_threads_and_starves_no_lane() {
+        let (mut lanes, now) = (Lanes::new(false).within(8 << 20), Instant::now());
+        for lane in [Lane::Alone, Lane::Store(None), Lane::Store(Some(1))] {
+            (0..100).for_each(|job| lanes.push(lane, job));
         }
-        let jobs = Vec::from_iter(std::iter::from_fn(|| lanes.take(now)).map(|(_, jobs)| jobs));
-        assert_eq!(jobs, [vec![0], vec![1, 4], vec![3]]);
+        let started = (0..300).filter_map(|second| lanes.take(now + Duration::from_secs(second))).count();
+        assert_eq!(started, THREADS_MIN + 2);
+        lanes.push(Lane::Commit, 0);
+        assert_eq!(lanes.take(now).unwrap().0.lane, Lane::Commit);
     }
 
     #[test]
     fn small_buffer_allows_few_readers_of_an_embedded_store() {
         let readers = |is_embedded, buffer_mib: usize| {
             let (mut lanes, now) = (Lanes::new(is_embedded).within(buffer_mib << 20), Instant::now());
-            (0..100).for_each(|job| lanes.push(Lane::Store(Some(0)), None, job));
+            (0..100).for_each(|job| lanes.push(Lane::Store(Some(0)), job));
             (0..100).filter_map(|second| lanes.take(now + Duration::from_secs(second))).count()
         };
-        assert_eq!([readers(true, 8), readers(true, 256), readers(false, 8)], [4, 64, 64]);
+        assert_eq!([readers(true, 8), readers(true, 256), readers(false, 8)], [4, 64, THREADS_MIN]);
     }
 
     #[test]
@@ -361,7 +390,7 @@ mod tests {
         let (mut lanes, now) = (Lanes::new(true), Instant::now());
         let mut batches_after = |writes, took_us| {
             for _ in 0..writes {
-                lanes.push(Lane::Commit, None, 0);
+                lanes.push(Lane::Commit, 0);
                 let (batch, _) = lanes.take(now).unwrap();
                 lanes.finish(batch, now + Duration::from_micros(took_us));
             }
@@ -373,10 +402,11 @@ mod tests {
     #[test]
     fn backlog_leaves_out_hot_keys_and_a_store_that_hangs() {
         let (mut lanes, now) = (Lanes::new(false), Instant::now());
-        (0..200).for_each(|job| lanes.push(Lane::Fetch(1), None, job));
+        (0..200).for_each(|job| lanes.push(Lane::Fetch(1), job));
         lanes.take(now).unwrap();
-        lanes.push(Lane::Queue, turn(1, false), 0);
-        lanes.push(Lane::Commit, None, 0);
+        let turn = Turn { queue: ChangeId(1), is_shared: false };
+        lanes.push_for_turn(Wish { turn, arrived: now, patience: None }, 0);
+        lanes.push(Lane::Commit, 0);
         assert_eq!([lanes.backlog(now), lanes.backlog(now + HANGS_AFTER)], [73, 1]);
     }
 
@@ -384,28 +414,14 @@ mod tests {
     fn jobs_gather_behind_a_batch_until_it_ends_or_is_slow() {
         let mut lanes = Lanes::new(false);
         let now = Instant::now();
-        lanes.push(Lane::Begin, None, 0);
+        lanes.push(Lane::Begin, 0);
         let (first, _) = lanes.take(now).unwrap();
         for job in 1..4 {
-            lanes.push(Lane::Begin, None, job);
+            lanes.push(Lane::Begin, job);
         }
         assert!(!lanes.has_batch(now) && lanes.has_batch(now + SLOW_AFTER));
         lanes.finish(first, now);
         let (_, jobs) = lanes.take(now).unwrap();
         assert_eq!(jobs, [1, 2, 3]);
-    }
-
-    #[test]
-    fn waiters_of_one_key_leave_threads_for_another() {
-        let mut lanes = Lanes::new(false);
-        let now = Instant::now();
-        for job in 0..100 {
-            lanes.push(Lane::Queue, turn(job / 99, false), job);
-        }
-        let (batches, jobs): (Vec<_>, Vec<_>) = std::iter::from_fn(|| lanes.take(now)).unzip();
-        assert_eq!(jobs, [[0], [1], [99]]);
-        lanes.finish(batches[0], now);
-        let (_, jobs) = lanes.take(now).unwrap();
-        assert_eq!(jobs, [2]);
     }
 }

@@ -28,12 +28,14 @@
 //! | `dispatcher.rs` | the clients, their open transactions and the limits; turns requests into jobs |
 //! | `dispatcher/periodic.rs`, `dispatcher/watch.rs` | enforce the time limits, and show the open transactions to monitoring |
 //! | `dispatcher/deferral.rs` | decides which queued requests wait for memory |
+//! | `dispatcher/hot_keys.rs` | tells the callers that have left the queue of a hot key from those that wait |
 //! | `dispatcher/waits.rs` | counts unanswered requests, and limits those that wait on purpose |
 //! | `dispatcher/workers.rs` | takes the requests of job queues' workers, and keeps those that wait for a job |
 //! | `dispatcher/overview.rs` | takes the requests of `seriatim top` |
 //! | `dispatcher/store_calls.rs` | joins the pieces of the calls that an operator's command makes to the stores |
 //! | `job.rs` | a request on its way from arrival to reply |
 //! | `lanes.rs` | the queues that form batches and limit the threads |
+//! | `lanes/hot_keys.rs` | the order of the begins that wait for a hot key |
 //! | `step.rs` | the work on one request of a transaction, and the choice of its next lane |
 //! | `batch.rs` | the waiting that the requests of a batch share, for the sequencer or a store |
 //! | `follow.rs` | the work for consumers of the change feed |

@@ -25,6 +25,7 @@ impl<'h> Dispatcher<'h> {
         self.resume_deferred(port);
         self.fail_overdue(now, port);
         self.refuse_overdue_begins(now, port);
+        self.return_outwaited_begins(now, port);
         self.release_begins(now);
         self.wake_overdue_workers(now);
         if checks_expiry {
@@ -52,8 +53,8 @@ impl<'h> Dispatcher<'h> {
 
     /// Fails the requests that are still waiting in a work queue [`WAIT_MAX`] after they arrived.
     fn fail_overdue(&mut self, now: Instant, port: &mut Port) {
-        let is_overdue = |task: &Task<'_>| matches!(task, Task::Request(job) if now > job.request.arrived + WAIT_MAX);
-        for task in self.lanes.take_overdue(is_overdue) {
+        let Some(moment) = now.checked_sub(WAIT_MAX) else { return };
+        for task in self.lanes.take_older(moment) {
             let Task::Request(job) = task else { continue };
             self.fail(job, "the request has waited too long in the table server, for a store or a hot key", port);
         }

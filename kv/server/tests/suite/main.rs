@@ -6,6 +6,7 @@ mod consumer_limits;
 mod consumers;
 mod failures;
 mod full_log;
+mod hot_keys;
 mod idempotency;
 mod jobs;
 mod limits;

@@ -1,0 +1,43 @@
+//! Tells the callers that have left the queue of a hot key from those that still wait.
+//!
+//! A client sends nothing when its caller gives up. But it lowers the timeout of each begin to the time that the caller's deadline
+//! leaves. A short timeout may also be just that, so a begin whose timeout has passed does not fail: its client is told to send it
+//! again. A begin that does come again has no deadline, and then waits for as long as it takes.
+
+use std::time::{Duration, Instant};
+
+use seriatim_net::port::Port;
+
+use super::{Dispatcher, RUNS_MAX};
+use crate::failure::again;
+use crate::job::{Job, Task};
+use crate::lanes::Wish;
+
+/// The wish of a begin that is to wait for a hot key.
+pub(super) fn wish_of(Job { request, work }: &Job<'_>) -> Wish {
+    let run = work.run.as_ref().expect("only an attempt of a run waits for a hot key");
+    let timeout_ms = work.start.as_ref().and_then(|start| start.timeout_ms).filter(|_| !run.is_patient);
+    Wish {
+        turn: run.attempts.turn().expect("the attempt has lost a key, or guesses one"),
+        arrived: request.arrived,
+        // The sequencer refuses an absurd timeout later, and until then it must not overflow a point in time.
+        patience: timeout_ms.map(|ms| Duration::from_millis(ms.min(u32::MAX.into()))),
+    }
+}
+
+impl Dispatcher<'_> {
+    /// Answers the begins whose timeout has passed while they waited for a hot key.
+    pub(super) fn return_outwaited_begins(&mut self, now: Instant, port: &mut Port) {
+        for task in self.lanes.take_outwaited(now) {
+            let Task::Request(mut job) = task else { unreachable!("only requests wait for a hot key") };
+            match &mut job.work.run {
+                Some(run) if self.failed_runs.len() < RUNS_MAX / 2 => run.is_patient = true,
+                // Most of these runs never come back, and must leave room for those that have lost a conflict.
+                Some(run) => run.number = 0,
+                None => {}
+            }
+            job.request.fail(again("the queue of a hot key is longer than the timeout"), &mut job.work.reply);
+            self.reply(job, port);
+        }
+    }
+}
