@@ -56,14 +56,22 @@ async def run(
     adapters = {language: await Adapter.start(language) for language in languages}
     results: dict[tuple[str, str], list[str | None]] = {}
     slots, servers = asyncio.Semaphore(jobs), Shared(directory)
+    to_repeat: list[tuple[Scenario, str, bool, str]] = []
 
     async def one(scenario: Scenario, language: str, futures: bool) -> None:
         async with slots:
-            for attempts_left in reversed(range(3 if scenario.timed else 1)):
-                result = await perform(scenario, language, adapters[language], futures, servers)
-                if not result or not attempts_left:
-                    break
+            result = await perform(scenario, language, adapters[language], futures, servers)
+        if result and scenario.timed:
+            to_repeat.append((scenario, language, futures, result))
+        else:
+            results.setdefault((scenario.name, language), []).append(result)
+
+    async def repeat(scenario: Scenario, language: str, futures: bool, result: str | None) -> None:
+        """Runs after all other scenarios, whose load may have been the cause of the failure."""
+        for _ in range(2):
+            if result:
                 print(f"{language}, {scenario.name}: repeated after {result}", file=sys.stderr)
+                result = await perform(scenario, language, adapters[language], futures, servers)
         results.setdefault((scenario.name, language), []).append(result)
 
     def apis(scenario: Scenario, language: str) -> list[bool]:
@@ -74,6 +82,8 @@ async def run(
 
     try:
         await asyncio.gather(*(one(each, name, api) for each in scenarios for name in languages for api in apis(each, name)))
+        for failed in to_repeat:
+            await repeat(*failed)
     finally:
         await servers.kill()
         for adapter in adapters.values():

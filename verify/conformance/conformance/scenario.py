@@ -126,7 +126,7 @@ class Scenario(NamedTuple):
     alone: bool
     """It needs an adapter process of its own."""
     timed: bool
-    """It needs a short timeout not to pass, so a stall of the machine fails it. It gets three attempts."""
+    """It needs a short timeout not to pass, so a stall of the machine fails it. It gets two more attempts at the end."""
 
 
 SCENARIOS: list[Scenario] = []

@@ -55,7 +55,7 @@ async def _get_spare(proxy: Proxy[Server], db: Tables) -> bool:
     return any(map(_is_spare, requests(proxy)))
 
 
-@scenario()
+@scenario(timed=True)
 async def table_only_writes_take_one_request(stage: Stage) -> None:
     async def case(proxy: Proxy[Server], db: Tables, other: Tables) -> bool:
         labelled, plain = await _writer(db, "c", label="other"), await _writer(db, "d")
@@ -74,7 +74,7 @@ async def table_only_writes_take_one_request(stage: Stage) -> None:
     await _repeat(stage, "a transaction commits in a spare", case)
 
 
-@scenario()
+@scenario(timed=True)
 async def table_spares_hide_their_age(stage: Stage) -> None:
     async def case(proxy: Proxy[Server], db: Tables, other: Tables) -> bool:
         rival, reader, writer = await _writer(other, "c", "rival"), await db.run(), await _writer(db, "c", "own")
@@ -89,7 +89,7 @@ async def table_spares_hide_their_age(stage: Stage) -> None:
     await _repeat(stage, "the writes of a spare that has lost a conflict are sent again", case)
 
 
-@scenario()
+@scenario(timed=True)
 async def table_close_aborts_spares(stage: Stage) -> None:
     async def case(proxy: Proxy[Server], db: Tables, _: Tables) -> bool:
         has_spare = await _get_spare(proxy, db) and _open_spares(proxy) == 1
@@ -130,7 +130,7 @@ async def _put_after_late_replies(proxy: Proxy[Server], db: Tables, what: str, *
     return any(Reader(reply.body[1:]).u64() in committed_pointers(proxy) for _, reply in replies.caught if reply.body[0] == 0)
 
 
-@scenario()
+@scenario(timed=True)
 async def table_time_to_live_counts_from_call(stage: Stage) -> None:
     """Each repetition has a new table, because a write conflicts with the deletion of an expired key."""
 
