@@ -156,7 +156,7 @@ fn cached_counters_need_no_thread_and_still_conflict() {
     for _ in 0..100 {
         stuck.send_step(new(), &[], Scan(whole("timed")));
     }
-    wait_until("all threads for scans wait", || meter.scans.load(Ordering::SeqCst) > 64);
+    wait_until("all threads for scans wait", || meter.scans.load(Ordering::SeqCst) >= 64);
 
     let (tx, [reads, _]) = meter.during(|| {
         assert_eq!(peer.read(Count(tally())), Found::Counters(vec![15, 1, 0, 0]));
