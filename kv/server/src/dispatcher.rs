@@ -150,6 +150,8 @@ pub(crate) struct Dispatcher<'h> {
     deferred: Vec<Job<'h>>,
     /// The conflict history of each transaction that is between a failed attempt and the client's retry.
     failed_runs: HashMap<RunId, FailedRun>,
+    /// The runs whose begin was sent back from the queue of a hot key, with the time of that. Most of them never return.
+    sent_back: HashMap<RunId, Instant>,
     /// Ended transactions whose aborts are not urgent. The next [`Dispatcher::tick`] hands them over to be dropped.
     ended: Vec<Held<'h>>,
     detours: Detours,
@@ -269,6 +271,7 @@ impl<'h> Dispatcher<'h> {
             waits: Waits::default(),
             deferred: Vec::new(),
             failed_runs: HashMap::new(),
+            sent_back: HashMap::new(),
             ended: Vec::new(),
             detours: Detours::default(),
             watch: Watch::default(),

@@ -8,8 +8,8 @@
 //! form the next batch. Only commits that wait for a slow volume start at once, since the sequencer can then write several groups
 //! at a time.
 //!
-//! Each thread has a heap of its own, so all lanes together get only as many threads as the server has memory for. A lane without a batch
-//! under way may always start one.
+//! Each thread has a heap of its own, so the lanes of a server with little memory get fewer threads. That limit is for each lane, and
+//! not for all together, which a store that hangs could use up.
 
 mod hot_keys;
 
@@ -32,15 +32,11 @@ const WORK_PER_COMMIT: Duration = Duration::from_micros(20);
 /// After this many such batches in a row, this many batches of commits may run at a time.
 const SLOW_WRITES_IN_A_ROW: u32 = 8;
 const COMMIT_BATCHES_ON_SLOW_VOLUME: usize = 16;
-/// A thread that reads large values from an embedded store holds several copies of each. So a lane of such threads gets one
-/// for this many bytes of the server's buffer, but at least two.
-const BUFFER_BYTES_PER_READER: usize = 2 << 20;
+/// A lane gets a thread for this many bytes of the server's buffer, but at least two. A busy thread keeps about as much memory, and a
+/// thread that reads large values holds several copies of each.
+const BUFFER_BYTES_PER_THREAD: usize = 2 << 20;
 /// A lane for a store hangs if none of its batches has started within this time.
 const HANGS_AFTER: Duration = Duration::from_millis(100);
-/// The lanes together get a thread for this many bytes of the server's buffer, but at least [`THREADS_MIN`]. A busy thread keeps about 2 MiB,
-/// and the default buffer is a sixteenth of a small machine's memory, so the threads take a quarter of that memory.
-const BUFFER_BYTES_PER_THREAD: usize = 512 << 10;
-const THREADS_MIN: usize = 16;
 
 /// A work queue. Each queue is for the requests or aborts that wait for the same kind of thing. A free thread looks for
 /// work in the order of these variants.
@@ -66,7 +62,7 @@ pub(crate) enum Lane {
     Queue,
     /// Begins, writes and commits that are too large or slow for a batch. They seldom need a store.
     Alone,
-    /// Requests that make their own calls to the stores: scans, counters and large reads.
+    /// Requests that make their own calls to the stores: scans, uncached counters and large reads.
     /// Each request has a thread to itself. The number is that of the store, if a request needs only one.
     Store(Option<usize>),
     /// Scans and queries that may read large values from an embedded store. Each has a thread to itself, and the
@@ -191,47 +187,30 @@ pub(crate) struct Lanes<J> {
     /// The queues that have ever had a job, in the order of their lanes.
     queues: Vec<Queue<J>>,
     hot_keys: HotKeys<J>,
-    /// The batches that are under way in all lanes, and the number from which only a lane without a batch starts another.
-    running: usize,
-    running_max: usize,
     /// Whether the store with the number 0 runs in this process.
     is_embedded: bool,
-    /// The most threads of each lane that reads large values from an embedded store.
-    readers_max: usize,
+    /// The most threads of each lane.
+    threads_max: usize,
     /// The last batches of commits that have all waited for a slow volume.
     slow_writes: u32,
 }
 
 impl<J: Queued> Lanes<J> {
     pub fn new(is_embedded: bool) -> Lanes<J> {
-        Lanes {
-            queues: Vec::new(),
-            hot_keys: HotKeys::new(),
-            running: 0,
-            running_max: usize::MAX,
-            is_embedded,
-            readers_max: usize::MAX,
-            slow_writes: 0,
-        }
+        Lanes { queues: Vec::new(), hot_keys: HotKeys::new(), is_embedded, threads_max: usize::MAX, slow_writes: 0 }
     }
 
     /// Fits the threads to a buffer of this size.
     pub fn within(self, buffer_bytes: usize) -> Lanes<J> {
-        let readers_max = (buffer_bytes / BUFFER_BYTES_PER_READER).max(2);
-        let running_max = (buffer_bytes / BUFFER_BYTES_PER_THREAD).max(THREADS_MIN);
-        Lanes { readers_max, running_max, ..self }
+        Lanes { threads_max: (buffer_bytes / BUFFER_BYTES_PER_THREAD).max(2), ..self }
     }
 
     fn queue_of(&mut self, lane: Lane) -> &mut Queue<J> {
         let place = self.queues.iter().position(|queue| queue.lane == lane).unwrap_or_else(|| {
             let place = self.queues.partition_point(|queue| queue.lane < lane);
             let mut limits = lane.limits(self.is_embedded);
-            let threads_max = match lane {
-                Lane::Store(Some(0)) | Lane::LargeScan if self.is_embedded => self.readers_max,
-                _ => usize::MAX,
-            };
-            limits.batches = limits.batches.min(threads_max);
-            limits.batches_if_slow = limits.batches_if_slow.min(threads_max);
+            limits.batches = limits.batches.min(self.threads_max);
+            limits.batches_if_slow = limits.batches_if_slow.min(self.threads_max);
             self.queues
                 .insert(place, Queue { lane, limits, waiting: VecDeque::new(), transactions: 0, running: Vec::new() });
             place
@@ -257,7 +236,7 @@ impl<J: Queued> Lanes<J> {
     fn next(&self, now: Instant) -> Option<Lane> {
         let may_start = |queue: &&Queue<J>| {
             (!queue.waiting.is_empty() || (queue.lane == Lane::Queue && self.hot_keys.has_batch()))
-                && (queue.running.is_empty() || (self.running < self.running_max && queue.may_start(now)))
+                && queue.may_start(now)
         };
         self.queues.iter().find(may_start).map(|queue| queue.lane)
     }
@@ -287,7 +266,6 @@ impl<J: Queued> Lanes<J> {
     pub fn take(&mut self, now: Instant) -> Option<(Running, Vec<J>)> {
         let lane = self.next(now)?;
         let (hot_key, of_hot_key) = if lane == Lane::Queue { self.hot_keys.take(now).unzip() } else { (None, None) };
-        self.running += 1;
         let queue = self.queue_of(lane);
         let jobs = of_hot_key.unwrap_or_else(|| {
             let jobs = Vec::from_iter(queue.waiting.drain(..queue.limits.jobs_per_batch.min(queue.waiting.len())));
@@ -314,7 +292,6 @@ impl<J: Queued> Lanes<J> {
         } else if let Some(key) = batch.hot_key {
             self.hot_keys.finish(key, now.saturating_duration_since(batch.since));
         }
-        self.running -= 1;
         let running = &mut self.queue_of(batch.lane).running;
         let index = running.iter().position(|other| *other == batch).expect("it was taken");
         running.swap_remove(index);
@@ -364,25 +341,15 @@ mod tests {
     }
 
     #[test]
-    fn small_buffer_limits_all_threads_and_starves_no_lane() {
-        let (mut lanes, now) = (Lanes::new(false).within(8 << 20), Instant::now());
-        for lane in [Lane::Alone, Lane::Store(None), Lane::Store(Some(1))] {
-            (0..100).for_each(|job| lanes.push(lane, job));
-        }
-        let started = (0..300).filter_map(|second| lanes.take(now + Duration::from_secs(second))).count();
-        assert_eq!(started, THREADS_MIN + 2);
-        lanes.push(Lane::Commit, 0);
-        assert_eq!(lanes.take(now).unwrap().0.lane, Lane::Commit);
-    }
-
-    #[test]
-    fn small_buffer_allows_few_readers_of_an_embedded_store() {
-        let readers = |is_embedded, buffer_mib: usize| {
-            let (mut lanes, now) = (Lanes::new(is_embedded).within(buffer_mib << 20), Instant::now());
-            (0..100).for_each(|job| lanes.push(Lane::Store(Some(0)), job));
-            (0..100).filter_map(|second| lanes.take(now + Duration::from_secs(second))).count()
+    fn small_buffer_allows_each_lane_few_threads() {
+        let threads = |buffer_mib: usize| {
+            let (mut lanes, now) = (Lanes::new(true).within(buffer_mib << 20), Instant::now());
+            [Lane::Store(Some(0)), Lane::Store(None), Lane::Alone].map(|lane| {
+                (0..100).for_each(|job| lanes.push(lane, job));
+                (0..100).filter_map(|second| lanes.take(now + Duration::from_secs(second))).count()
+            })
         };
-        assert_eq!([readers(true, 8), readers(true, 256), readers(false, 8)], [4, 64, THREADS_MIN]);
+        assert_eq!([threads(1), threads(8), threads(256)], [[2; 3], [4; 3], [64; 3]]);
     }
 
     #[test]

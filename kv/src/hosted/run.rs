@@ -57,6 +57,13 @@ impl Run {
         Some(Turn { queue: next.queue, is_shared: next.is_reader && next.reserved.is_empty() })
     }
 
+    /// Keeps a first attempt that will never begin from counting as a reader of the key for which it has waited.
+    pub fn withdraw_guess(&mut self) {
+        if let Some(guess) = &mut self.contest.guess {
+            guess.is_right = None;
+        }
+    }
+
     /// Notes that the next attempt has begun outside its queue, in the shared turn of another run.
     pub fn note_shared_begin(&mut self) {
         let now = Instant::now();

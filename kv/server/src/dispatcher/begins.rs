@@ -54,7 +54,8 @@ impl<'h> Dispatcher<'h> {
         let site = begin.site ^ client.session;
         let run_id = RunId { connection: request.connection, number: begin.run };
         let failed_run = if self.failed_runs.is_empty() { None } else { self.failed_runs.remove(&run_id) };
-        let is_patient = failed_run.as_ref().is_some_and(|failed_run| failed_run.is_patient);
+        let is_patient = (!self.sent_back.is_empty() && self.sent_back.remove(&run_id).is_some())
+            || failed_run.as_ref().is_some_and(|failed_run| failed_run.is_patient);
         let attempts = match failed_run {
             Some(failed_run) => failed_run.attempts,
             // If a transaction that may write and retry first reads a hot key, even its first attempt waits in that

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_net::port::Port;
 
-use super::{Dispatcher, RUNS_MAX};
+use super::{Dispatcher, RunId};
 use crate::failure::again;
 use crate::job::{Job, Task};
 use crate::lanes::Wish;
@@ -30,11 +30,14 @@ impl Dispatcher<'_> {
     pub(super) fn return_outwaited_begins(&mut self, now: Instant, port: &mut Port) {
         for task in self.lanes.take_outwaited(now) {
             let Task::Request(mut job) = task else { unreachable!("only requests wait for a hot key") };
-            match &mut job.work.run {
-                Some(run) if self.failed_runs.len() < RUNS_MAX / 2 => run.is_patient = true,
-                // Most of these runs never come back, and must leave room for those that have lost a conflict.
-                Some(run) => run.number = 0,
-                None => {}
+            let run = job.work.run.as_mut().expect("only an attempt of a run waits for a hot key");
+            if self.sent_back.len() < self.limits.open_max {
+                self.sent_back.insert(RunId { connection: job.request.connection, number: run.number }, now);
+            }
+            // A first attempt has no conflicts to remember, and must leave room for the runs that have some.
+            if !run.attempts.is_retry() {
+                run.attempts.withdraw_guess();
+                run.number = 0;
             }
             job.request.fail(again("the queue of a hot key is longer than the timeout"), &mut job.work.reply);
             self.reply(job, port);

@@ -65,6 +65,7 @@ impl<'h> Dispatcher<'h> {
     fn expire(&mut self, now: Instant) {
         self.detours.forget_old(now);
         self.failed_runs.retain(|_, run| now < run.failed_at + RUN_KEPT);
+        self.sent_back.retain(|_, at| now < *at + RUN_KEPT);
         let mut expired = Vec::new();
         for (connection, client) in &mut self.clients {
             for (_, slot) in client.transactions.extract_if(|_, slot| !slot.is_taken() && slot.deadline <= now) {
