@@ -336,8 +336,8 @@ impl Db {
     /// Sets the size of the cache in which a database keeps rows that it has read, for this `Db` and its clones.
     /// The default is 64 MiB, or less on a small machine, and 0 turns the cache off. The call empties the cache.
     ///
-    /// The feed keeps cached rows up to date, so a read returns the same result with and without the cache. Scans,
-    /// counters and tables with a time to live are not cached.
+    /// The feed keeps cached rows up to date, so a read returns the same result with and without the cache. Tables
+    /// with a time to live are not cached.
     pub fn set_cache_bytes(&self, bytes: usize) {
         self.backend.set_cache_bytes(bytes);
     }

@@ -126,9 +126,8 @@ impl Table {
     /// Makes the table's values counters, to which transactions can [add](crate::Tx::add) without conflicts. A counter
     /// is a big-endian `i64`. The database stores that the table has adds, and using the table without them then fails.
     ///
-    /// A read then takes two calls to the store instead of one. A deleted counter leaves an empty row, which
-    /// is removed after a few minutes. The table cannot
-    /// have a time to live.
+    /// A read that misses the cache then takes two calls to the store instead of one. A deleted counter leaves an empty
+    /// row, which is removed after a few minutes. The table cannot have a time to live.
     pub fn with_adds(self) -> Table {
         Table { has_adds: true, ..self }.fingerprinted()
     }

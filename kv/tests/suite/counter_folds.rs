@@ -55,7 +55,9 @@ impl Counters {
     /// Reads as a new process does, which has no entry of the feed in its memory.
     fn read_from_store(&self, key: &[u8]) -> i64 {
         self.db.catch_up().unwrap();
-        let view = Db::new(self.store.clone(), self.sequencer.clone()).snapshot().unwrap();
+        let db = Db::new(self.store.clone(), self.sequencer.clone());
+        db.set_cache_bytes(0);
+        let view = db.snapshot().unwrap();
         assert_eq!(view.get_many(&table(), &[key; 8]).unwrap(), vec![view.get(&table(), key).unwrap(); 8]);
         view.counter(&table(), key).unwrap()
     }

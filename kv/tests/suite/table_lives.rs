@@ -198,6 +198,8 @@ fn counters_start_over_after_totals_folds_and_horizons() {
         assert_eq!(count(), adds);
         if round % 2 == 0 {
             collect(&h.db);
+            // Empties the cache, so that the read meets the fold and the horizon.
+            h.db.set_cache_bytes(1 << 20);
             assert_eq!(count(), adds);
         }
         assert!(h.db.empty_table("t").unwrap());

@@ -175,11 +175,14 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     let mut results = Results { stores: stores.to_string(), ..Results::default() };
     let growth = added.first().map(|store| Growth::new(store, Instant::now() + Duration::from_secs(args.secs) / 2));
     let watched = Watched { findings: &findings, audits: AtomicU64::new(0), growth: growth.as_ref(), tally: &tally };
+    let uncached = open(&shards)?;
+    uncached.set_cache_bytes(0);
     let watch = |(), is_over: &AtomicBool| {
         let mut auditor = Auditor::new(&bank, &db, &findings, Some(&record));
         while !is_over.load(Ordering::Relaxed) {
-            let audited =
-                audit(&mut auditor, violations).inspect(|()| _ = watched.audits.fetch_add(1, Ordering::Relaxed));
+            let audited = audit(&mut auditor, violations)
+                .and_then(|()| audit_stored_counters(&uncached, violations))
+                .inspect(|()| _ = watched.audits.fetch_add(1, Ordering::Relaxed));
             if let Some(error) = audited.err().filter(|error| !is_outage(error)) {
                 violations.add(format!("an audit failed: {}", chain(&error)));
             }
@@ -200,11 +203,9 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         results.writes = Writes::so_far();
         pool.end()
     };
-    let read_long = |uncached: Db, is_over: &AtomicBool| {
-        uncached.set_cache_bytes(0);
-        writes::keep_long_views(&uncached, &bank, violations, is_over);
-    };
-    let (_, (auditors, ())) = alongside([open(&shards)?], read_long, || alongside([()], watch, faults))?;
+    let read_long = |(), is_over: &AtomicBool| writes::keep_long_views(&uncached, &bank, violations, is_over);
+    let (_, (auditors, ())) = alongside([()], read_long, || alongside([()], watch, faults))?;
+    drop(uncached);
 
     release_tail(harness, &db)?;
     let fresh = open(&shards)?;
@@ -281,6 +282,12 @@ fn audit(auditor: &mut Auditor<'_>, violations: &Violations) -> Result<(), Error
     let (view, balances) = auditor.audit()?;
     Branches::new().miscounted(&view, &balances)?.into_iter().for_each(|text| violations.add(text));
     Coupons::new().miscounted(&view)?.into_iter().for_each(|text| violations.add(text));
+    Ok(())
+}
+
+/// Checks the adds and folds in the stores, which the auditor's cached sums would hide.
+fn audit_stored_counters(uncached: &Db, violations: &Violations) -> Result<(), Error> {
+    Branches::new().unbalanced(&uncached.snapshot()?)?.into_iter().for_each(|text| violations.add(text));
     Ok(())
 }
 

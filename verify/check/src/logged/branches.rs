@@ -21,6 +21,13 @@ impl Branches {
         tx.add(&self.0, &(to % COUNT).to_be_bytes(), amount.cast_signed())
     }
 
+    /// Describes the violation if the gains of all branches do not sum up to 0.
+    pub fn unbalanced(&self, view: &View) -> Result<Option<String>, Error> {
+        let gains = (0..COUNT).map(|branch| view.counter(&self.0, &branch.to_be_bytes()));
+        let (sum, csn) = (gains.sum::<Result<i64, Error>>()?, view.snapshot().csn);
+        Ok((sum != 0).then(|| format!("at commit {csn} the stored counters of the branches sum up to {sum}")))
+    }
+
     /// Describes the violation if a counter differs from the balances in the same view.
     pub fn miscounted(&self, view: &View, balances: &[Balance]) -> Result<Option<String>, Error> {
         for branch in 0..COUNT {
