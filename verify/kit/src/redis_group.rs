@@ -303,7 +303,22 @@ impl RedisGroup {
     }
 
     /// Migrates a slot as `redis-cli` does, but key by key. Before each key, and after the last, `between` gets the number of those left.
-    pub fn migrate(&self, slot: u16, [from, to]: [usize; 2], mut between: impl FnMut(usize)) -> io::Result<()> {
+    ///
+    /// On a busy machine, either node can be silent for long enough to be replaced. Its successor then goes on.
+    pub fn migrate(&self, slot: u16, ends: [usize; 2], mut between: impl FnMut(usize)) -> io::Result<()> {
+        let primaries = || ends.map(|node| self.primary_of(node).unwrap_or(node));
+        let mut moved = self.move_keys(slot, ends, &mut between);
+        if moved.is_err() && primaries() != ends {
+            // The other nodes refuse the successor until they have heard of it. After a timeout, the last error says more.
+            drop(wait_for("a migration to go on", || {
+                moved = self.move_keys(slot, primaries(), &mut between);
+                moved.is_ok()
+            }));
+        }
+        moved
+    }
+
+    fn move_keys(&self, slot: u16, [from, to]: [usize; 2], mut between: impl FnMut(usize)) -> io::Result<()> {
         let (source, target) = (self.id(from)?, self.id(to)?);
         self.ask(to, &format!("CLUSTER SETSLOT {slot} IMPORTING {source}"))?;
         self.ask(from, &format!("CLUSTER SETSLOT {slot} MIGRATING {target}"))?;

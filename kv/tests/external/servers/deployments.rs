@@ -47,6 +47,28 @@ fn without(address: &str, names: &[&str]) -> String {
     format!("{server}?{}", Vec::from_iter(kept).join("&"))
 }
 
+/// `seriatim check` relies on this when a primary is replaced without the check's doing.
+#[test]
+fn migration_of_a_slot_outlasts_a_failover_of_its_source() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = group(&directory, Some(3), None);
+    let store = created(with_prefix(&cluster.address(), "moved"));
+    put(&store, 7).unwrap();
+    let rows = read(&store).unwrap();
+    let (from, slot) = place_of(&cluster, "moved", 0);
+    let (to, mut successor) = ((from + 1) % 3, cluster.replicas_of(from).pop());
+    let fail_over_once = |_| {
+        if let Some(successor) = successor.take() {
+            cluster.ask(successor, "CLUSTER FAILOVER").unwrap();
+            wait_until("the source steps down", || cluster.replicas_of(successor) == [from]);
+        }
+    };
+    cluster.migrate(slot, [from, to], fail_over_once).unwrap();
+    cluster.settle().unwrap();
+    assert_eq!(place_of(&cluster, "moved", 0), (to, slot));
+    assert_eq!(read(&store).unwrap(), rows);
+}
+
 #[test]
 fn prefixes_share_a_server_and_touch_no_other_key() {
     let server = RedisServer::start();
