@@ -85,8 +85,13 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
     for job in jobs.iter_mut().filter(|job| !job.work.is_single) {
         if let Some(start) = job.work.start.take() {
             // A single read that needs a transaction after all has no run (series of attempts) yet.
-            let new_run =
-                || ClientRun { number: 0, attempts: Run::default(), label: start.label.clone(), is_patient: false };
+            let new_run = || ClientRun {
+                number: 0,
+                attempts: Run::default(),
+                label: start.label.clone(),
+                is_patient: false,
+                half_time: None,
+            };
             job.work.run.get_or_insert_with(|| Box::new(new_run()));
             starts.push(start);
             beginning_jobs.push(job);

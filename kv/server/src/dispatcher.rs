@@ -518,7 +518,7 @@ impl<'h> Dispatcher<'h> {
         }
         self.watch.note_queued(&job);
         match job.work.lane {
-            Lane::Queue => self.lanes.push_for_turn(hot_keys::wish_of(&job), Task::Request(job)),
+            Lane::Queue => self.lanes.push_for_turn(hot_keys::prepare_wait(&mut job), Task::Request(job)),
             lane => self.lanes.push(lane, Task::Request(job)),
         }
     }
@@ -535,7 +535,10 @@ impl<'h> Dispatcher<'h> {
 
     /// Stops counting a removed transaction against the limits, and has it aborted. If a request of the transaction is
     /// still under way, the abort is left to the end of that request.
-    fn free(&mut self, connection: ConnectionId, slot: Slot<'h>) -> Origin {
+    fn free(&mut self, connection: ConnectionId, mut slot: Slot<'h>) -> Origin {
+        if let Some(run) = &mut slot.run {
+            hot_keys::note_abort(run);
+        }
         self.open -= 1;
         self.subtract_bytes(connection, slot.bytes);
         if let Some(held) = slot.held {

@@ -134,6 +134,8 @@ pub(crate) struct ClientRun {
     /// Whether the client has sent a begin again after that begin's timeout had passed in the queue of a hot key. The timeout is
     /// then no deadline.
     pub is_patient: bool,
+    /// If the current attempt waits for a hot key and its caller may have a deadline, the middle of the time that this leaves.
+    pub half_time: Option<Instant>,
 }
 
 /// What a request may wait for, for as long as its client likes.

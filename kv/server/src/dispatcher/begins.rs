@@ -76,7 +76,7 @@ impl<'h> Dispatcher<'h> {
             Lane::Begin
         };
         let label = work.start.as_ref().and_then(|start| start.label.clone());
-        work.run = Some(Box::new(ClientRun { number: begin.run, attempts, label, is_patient }));
+        work.run = Some(Box::new(ClientRun { number: begin.run, attempts, label, is_patient, half_time: None }));
         Ok(())
     }
 }

@@ -10,18 +10,26 @@ use seriatim_net::port::Port;
 
 use super::{Dispatcher, RunId};
 use crate::failure::again;
-use crate::job::{Job, Task};
+use crate::job::{ClientRun, Job, Task};
 use crate::lanes::Wish;
 
-/// The wish of a begin that is to wait for a hot key.
-pub(super) fn wish_of(Job { request, work }: &Job<'_>) -> Wish {
-    let run = work.run.as_ref().expect("only an attempt of a run waits for a hot key");
+/// Prepares a begin that is to wait for a hot key, and returns its wish.
+pub(super) fn prepare_wait(Job { request, work }: &mut Job<'_>) -> Wish {
+    let run = work.run.as_mut().expect("only an attempt of a run waits for a hot key");
     let timeout_ms = work.start.as_ref().and_then(|start| start.timeout_ms).filter(|_| !run.is_patient);
-    Wish {
-        turn: run.attempts.turn().expect("the attempt has lost a key, or guesses one"),
-        arrived: request.arrived,
-        // The sequencer refuses an absurd timeout later, and until then it must not overflow a point in time.
-        patience: timeout_ms.map(|ms| Duration::from_millis(ms.min(u32::MAX.into()))),
+    // The sequencer refuses an absurd timeout later, and until then it must not overflow a point in time.
+    let patience = timeout_ms.map(|ms| Duration::from_millis(ms.min(u32::MAX.into())));
+    run.half_time = patience.map(|patience| request.arrived + patience / 2);
+    let turn = run.attempts.turn().expect("the attempt has lost a key, or guesses one");
+    Wish { turn, arrived: request.arrived, patience }
+}
+
+/// Is told of each attempt that ends without a commit request. Such an attempt usually has only read its key, and a few
+/// readers make first attempts skip the key's queue. Callers that give up must not do that, just when the queue is needed most.
+#[inline]
+pub(super) fn note_abort(run: &mut ClientRun) {
+    if run.half_time.is_some_and(|half_time| Instant::now() >= half_time) {
+        run.attempts.withdraw_guess();
     }
 }
 
