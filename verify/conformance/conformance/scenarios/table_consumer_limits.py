@@ -51,7 +51,7 @@ async def _outlast_lifetime(tx: Scope, op: str, **fields: object) -> Answer:
     return RETHROW
 
 
-@scenario()
+@scenario(timed=True)
 async def table_consumer_shrinks_slow_work(stage: Stage) -> None:
     """First a batch is too slow, and then one of its commits alone. Neither uses up an attempt."""
     db, large = await stage.tables((await stage.shared.tables_with_drops()).address), ["b", "c", "d"]
