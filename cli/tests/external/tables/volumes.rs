@@ -99,6 +99,8 @@ fn volume_that_another_program_fills_keeps_room_for_deletes() {
         fill((server.metrics()["seriatim_volume_free_bytes"] as u64).saturating_sub(4 << 20));
         server.json("/status", None)["sequencer"]["feeds"][0]["history_bytes"] == 0
     });
+    // The last files of the history may have gone after the last fill.
+    fill_into_reserve(&server);
     assert_deletes_make_room(&server, &tables, 48 * ROWS_PER_COMMIT);
 }
 
