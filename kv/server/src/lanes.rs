@@ -189,7 +189,7 @@ pub(crate) struct Lanes<J> {
     hot_keys: HotKeys<J>,
     /// Whether the store with the number 0 runs in this process.
     is_embedded: bool,
-    /// The most threads of each lane.
+    /// The most threads of each lane. Only commits on a slow volume may have more.
     threads_max: usize,
     /// The last batches of commits that have all waited for a slow volume.
     slow_writes: u32,

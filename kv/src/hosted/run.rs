@@ -57,7 +57,7 @@ impl Run {
         Some(Turn { queue: next.queue, is_shared: next.is_reader && next.reserved.is_empty() })
     }
 
-    /// Keeps a first attempt that will never begin from counting as a reader of the key for which it has waited.
+    /// Keeps a first attempt whose caller may have given up from counting as a reader of the key for which it has waited.
     pub fn withdraw_guess(&mut self) {
         if let Some(guess) = &mut self.contest.guess {
             guess.is_right = None;

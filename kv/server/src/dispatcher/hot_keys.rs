@@ -1,7 +1,7 @@
 //! Tells the callers that have left the queue of a hot key from those that still wait.
 //!
 //! A client sends nothing when its caller gives up. But it lowers the timeout of each begin to the time that the caller's deadline
-//! leaves. A short timeout may also be just that, so a begin whose timeout has passed does not fail: its client is told to send it
+//! leaves. A caller without a deadline may set a short timeout too, so a begin whose timeout has passed does not fail: its client is told to send it
 //! again. A begin that does come again has no deadline, and then waits for as long as it takes.
 
 use std::time::{Duration, Instant};
@@ -47,7 +47,8 @@ impl Dispatcher<'_> {
                 run.attempts.withdraw_guess();
                 run.number = 0;
             }
-            job.request.fail(again("the queue of a hot key is longer than the timeout"), &mut job.work.reply);
+            let why = "the wait for a hot key is longer than the timeout: allow more time, or use a counter";
+            job.request.fail(again(why), &mut job.work.reply);
             self.reply(job, port);
         }
     }
