@@ -36,7 +36,7 @@ pub use manage::{Manage, ManageAction};
 pub use operands::{Begin, Keys, Range, SpareKeys};
 pub use query::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
 pub use requests::{Action, Call, Step, Target};
-pub use writes::{Timing, Write, Writes};
+pub use writes::{Timing, Write, WriteCounts, Writes};
 
 use crate::frame::{FrameWriter, Op};
 

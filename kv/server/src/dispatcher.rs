@@ -210,10 +210,10 @@ impl Service for Dispatcher<'_> {
             }
             Some(op) => op,
         };
-        let call = Call::decode_reusing(frame, &mut self.spare_keys)?;
+        let (call, writes) = Call::decode_counting(frame, &mut self.spare_keys)?;
         let time = self.counts.time_of(&call);
         let mut request = self.new_request(Sender { connection, role, grant }, frame.id, op, time);
-        request.bytes = memory_for(&call, frame.body.len());
+        request.bytes = memory_for(&call, writes, frame.body.len());
         self.dispatch(request, &call, frame.body, out);
         self.spare_keys.reclaim(call);
         Ok(())

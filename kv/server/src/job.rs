@@ -14,7 +14,7 @@ use seriatim_kv::jobs::JobKey;
 use seriatim_net::{ConnectionId, Grant, Histogram};
 use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::Reply;
-use seriatim_wire::tables::{Call, Failure, SpareKeys, TableOp};
+use seriatim_wire::tables::{Call, Failure, SpareKeys, TableOp, WriteCounts};
 use seriatim_wire::{Frame, Role};
 
 use crate::counts::TableCounts;
@@ -208,8 +208,9 @@ impl<'h> SpareJobs<'h> {
 
 /// Estimates the bytes of memory that a request needs: its `Job`, its body, and the bookkeeping that its reads and
 /// writes may add to its transaction.
-pub(crate) fn memory_for(call: &Call<'_>, body_bytes: usize) -> usize {
-    let added_to_transaction = if let Call::Transaction(step) = call { Held::overhead_of(step) } else { 0 };
+pub(crate) fn memory_for(call: &Call<'_>, counts: WriteCounts, body_bytes: usize) -> usize {
+    let added_to_transaction =
+        if let Call::Transaction(step) = call { Held::overhead_of(&step.action, counts) } else { 0 };
     size_of::<Job<'_>>() + body_bytes + added_to_transaction
 }
 
@@ -246,7 +247,7 @@ impl Request<'_> {
     /// Decodes the request again. The decoded form borrows from `body`, and so cannot be stored beside it.
     /// A read takes over the allocation of an earlier request's keys.
     pub fn call(&self, spare_keys: &mut SpareKeys) -> Call<'_> {
-        Call::decode_reusing(&self.frame(), spare_keys).expect("it was checked on arrival")
+        Call::decode_again(&self.frame(), spare_keys).expect("it was checked on arrival")
     }
 
     /// Like [`Request::call`], for the request of a job queue's worker.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{CommitNumber, Isolation, WritePointer};
 use seriatim_wire::tables::replies::{Found, ResultWriter};
-use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Timing, Write, Writes};
+use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Timing, Write, WriteCounts, Writes};
 use smallvec::SmallVec;
 
 use super::Host;
@@ -175,18 +175,10 @@ impl<'h> Held<'h> {
     }
 
     /// Estimates the most that one request can add to [`Held::bytes`], beyond the size of the request itself.
-    pub fn overhead_of(step: &Step<'_>) -> usize {
-        let mut bytes = 0;
-        let mut previous_table = None;
-        for write in step.writes.iter() {
-            bytes += 2 * Tx::ITEM_BYTES;
-            // Each change of table between two writes is counted as if the transaction had not used that table yet.
-            if previous_table != Some(write.table()) {
-                bytes += TABLE_BYTES;
-                previous_table = Some(write.table());
-            }
-        }
-        match &step.action {
+    pub fn overhead_of(action: &Action<'_>, counts: WriteCounts) -> usize {
+        // Each change of table between two writes is counted as if the transaction had not used that table yet.
+        let mut bytes = 2 * counts.writes * Tx::ITEM_BYTES + counts.changes_of_table * TABLE_BYTES;
+        match action {
             Action::Get(read) | Action::Count(read) => {
                 bytes += 2 * read.keys.len() * (Tx::ITEM_BYTES + read.table.len())
             }

@@ -9,7 +9,7 @@ use super::jobs::JobStep;
 use super::manage::Manage;
 use super::operands::{Begin, Keys, Range, SpareKeys, check_flags};
 use super::query::Part;
-use super::writes::{Timings, Writes};
+use super::writes::{Timings, WriteCounts, Writes};
 use crate::bytes::{Reader, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::frame::Frame;
@@ -96,14 +96,29 @@ impl<'a> Call<'a> {
     /// # Errors
     /// If the operation is not that of a call, or the body is invalid.
     pub fn decode(frame: &Frame<'a>) -> Result<Call<'a>, DecodeError> {
-        Call::decode_reusing(frame, &mut SpareKeys::default())
+        Call::decode_counting(frame, &mut SpareKeys::default()).map(|(call, _)| call)
     }
 
-    /// Like [`Call::decode`], but the list of keys of a read takes over the allocation in `spare`.
+    /// Like [`Call::decode`], but also counts the writes. The list of keys of a read takes over the allocation in `spare`.
     ///
     /// # Errors
     /// As for [`Call::decode`].
-    pub fn decode_reusing(frame: &Frame<'a>, spare: &mut SpareKeys) -> Result<Call<'a>, DecodeError> {
+    #[inline]
+    pub fn decode_counting(frame: &Frame<'a>, spare: &mut SpareKeys) -> Result<(Call<'a>, WriteCounts), DecodeError> {
+        let call = Call::decode_again(frame, spare)?;
+        let counts = match &call {
+            Call::Transaction(step) if step.is_extended => step.writes.check(Timings::Allowed)?,
+            Call::Transaction(step) => step.writes.check(Timings::Refused)?,
+            Call::Follow(_) | Call::Tables => WriteCounts::default(),
+        };
+        Ok((call, counts))
+    }
+
+    /// Decodes a request that [`Call::decode_counting`] has accepted, without another pass over its writes.
+    ///
+    /// # Errors
+    /// As for [`Call::decode`], except for invalid writes.
+    pub fn decode_again(frame: &Frame<'a>, spare: &mut SpareKeys) -> Result<Call<'a>, DecodeError> {
         let op = TableOp::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
         let mut reader = Reader(frame.body);
         check_flags(frame)?;
@@ -160,8 +175,7 @@ impl<'a> Step<'a> {
     fn take(reader: &mut Reader<'a>, spare: &mut SpareKeys) -> Result<Step<'a>, DecodeError> {
         let target = Target::take(reader)?;
         let action = Action::take(reader.u8()?, target, reader, spare)?;
-        let writes =
-            if action.takes_writes(target) { Writes::take(reader, Timings::Refused)? } else { Writes::default() };
+        let writes = if action.takes_writes(target) { Writes(reader.rest()) } else { Writes::default() };
         Ok(Step { target, writes, action, is_extended: false })
     }
 
@@ -179,8 +193,7 @@ impl<'a> Step<'a> {
         if target.is_once() && action.writes() {
             return Err(DecodeError::UnknownFlags { what: "begin of a request that writes", flags: 2 });
         }
-        let writes =
-            if action.takes_writes(target) { Writes::take(reader, Timings::Allowed)? } else { Writes::default() };
+        let writes = if action.takes_writes(target) { Writes(reader.rest()) } else { Writes::default() };
         Ok(Step { target, writes, action, is_extended: true })
     }
 

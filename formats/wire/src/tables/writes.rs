@@ -156,17 +156,32 @@ impl<'a> Write<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Writes<'a>(pub &'a [u8]);
 
+/// What a request's writes add to the bookkeeping of their transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct WriteCounts {
+    /// The number of writes.
+    pub writes: usize,
+    /// The number of writes whose table is not that of the write before. The first write is one of them.
+    pub changes_of_table: usize,
+}
+
 impl<'a> Writes<'a> {
+    /// Validates the writes, and counts them.
     #[inline]
-    pub(super) fn take(reader: &mut Reader<'a>, timings: Timings) -> Result<Writes<'a>, DecodeError> {
-        let writes = Writes(reader.0);
-        for _ in 0..ITEMS_MAX {
-            if reader.is_empty() {
-                break;
+    pub(super) fn check(self, timings: Timings) -> Result<WriteCounts, DecodeError> {
+        let mut reader = Reader(self.0);
+        let mut counts = WriteCounts::default();
+        let mut previous_table = None;
+        while !reader.is_empty() {
+            if counts.writes == ITEMS_MAX {
+                return Err(DecodeError::TooMany { what: "writes", max: ITEMS_MAX as u64 });
             }
-            Write::take(reader, timings)?;
+            let table = Some(Write::take(&mut reader, timings)?.0.table());
+            counts.writes += 1;
+            counts.changes_of_table += usize::from(previous_table != table);
+            previous_table = table;
         }
-        if reader.is_empty() { Ok(writes) } else { Err(DecodeError::TooMany { what: "writes", max: ITEMS_MAX as u64 }) }
+        Ok(counts)
     }
 
     /// Whether one of the writes is a job.
