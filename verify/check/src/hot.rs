@@ -9,6 +9,7 @@
 
 mod commits;
 mod counters;
+mod folds;
 mod history;
 mod ledger;
 mod queue;

@@ -14,6 +14,7 @@ use seriatim_kv::store::partitions::Store;
 use seriatim_kv::{Db, Entry, Error, Outcome, RetryPolicy, RunOptions, StoreError, StoreName, Table, View};
 
 use super::commits::Commits;
+use super::folds::Folds;
 use super::ledger::{ACCOUNTS, COMMITS, Debit, Ledger, Reading, Transfer};
 use super::{HotArgs, Restart, history};
 use crate::error::CheckError;
@@ -81,7 +82,8 @@ pub fn check<S: Store>(
 ) -> Result<Results, CheckError> {
     let violations = &harness.violations;
     let overlooks_writes = harness.bug == Some(InjectedBug::AddOverlooksWrite);
-    let commits = Commits { overlooks_writes, folds: Arc::default() };
+    let commits = Commits { overlooks_writes };
+    let folds = Mutex::new(Folds::new(harness.connect()?)?);
     let cleaner = Db::new(store.clone(), commits.around(harness.connect()?));
     // The readers take every other snapshot here, because cached sums would hide a wrong fold.
     cleaner.set_cache_bytes(0);
@@ -112,7 +114,7 @@ pub fn check<S: Store>(
         }
         kill_repeatedly(args, harness, restart_store, &mut results)?;
         harness.wait_until("too few folds or no plain write have happened", || {
-            commits.folds.load(Ordering::Relaxed) >= FOLDS_MIN && lock(&run.ledger).count(Debit::ReadAndWrite) > 0
+            lock(&folds).count() >= FOLDS_MIN && lock(&run.ledger).count(Debit::ReadAndWrite) > 0
         })
     })?;
     // Running totals could hide a wrong fold, but they hold only until a restart.
@@ -130,7 +132,7 @@ pub fn check<S: Store>(
     let ledger = std::mem::take(&mut *lock(&run.ledger));
     let [adds, adds_after_read, writes] =
         [Debit::Add, Debit::ReadAndAdd, Debit::ReadAndWrite].map(|debit| ledger.count(debit));
-    let (readings, folds) = (ledger.readings.len() as u64, commits.folds.load(Ordering::Relaxed));
+    let (readings, folds) = (ledger.readings.len() as u64, lock(&folds).count());
     lock(&run.errors).iter().for_each(|error| violations.add(error));
     history::check(&ledger, violations);
     ledger.verify(violations);
