@@ -537,7 +537,9 @@ impl<'a> Walk<'a> {
             self.begun = self.begun.max(Some(id));
             return Ok(());
         }
-        if first.is_some_and(|group| group.first != self.tail.next || group.previous != self.tail.digest) {
+        // The log may end in a copy that was completed late, after a further start had copied the successor of the original.
+        let last_digests = [self.tail.digest, self.tail.original_digest];
+        if first.is_some_and(|group| group.first != self.tail.next || !last_digests.contains(&group.previous)) {
             return Err(self.ends_early(id, BLOCK_BYTES as u64));
         }
         if first.is_some() || self.segments.damaged.contains(&id) {

@@ -53,3 +53,12 @@ fn store_whose_fork_is_before_the_history_is_refused() {
     let campaign = Campaign { first_seed: 17_994_610_880_160, seeds: 1, threads: 1, twice: false, until: None, run };
     assert_passes(campaign.run_logged(None));
 }
+
+/// On a full disk, one start copies the last groups, and the next start copies a further group that has arrived late. A power
+/// cut keeps the first copy whole, and tears the second.
+#[test]
+fn torn_copy_that_continues_a_copied_group_is_no_damage() {
+    let run = RunOptions { events: 2_000, ..RunOptions::default() };
+    let campaign = Campaign { first_seed: 17_995_246_480_174, seeds: 1, threads: 1, twice: false, until: None, run };
+    assert_passes(campaign.run());
+}
