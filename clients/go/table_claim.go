@@ -23,7 +23,7 @@ type claim struct {
 }
 
 // IdempotencyKey makes a [DB.Run] take effect once, although several processes may run it. If a transaction with this key has committed
-// in the last 24 hours, Run returns an [AlreadyCommittedError] without calling its function. A key has 1 to 255 bytes.
+// in the last 24 hours, Run writes nothing and returns an [AlreadyCommittedError]. A key has 1 to 255 bytes.
 //
 // A key that has committed with another request gives [ErrIdempotencyKeyReused]. A single write, such as [DB.Put], is identified by its
 // arguments, and a Run by its [Fingerprint].
@@ -59,8 +59,8 @@ func (c *claim) identifyWrite(method string, encode func() []byte) error {
 }
 
 // SetResult stores up to 64 KiB with the transaction's [IdempotencyKey]. A later run with that key gets them in its
-// [AlreadyCommittedError], and can so answer a repeated request as the first was answered. SetResult takes a round trip.
-func (tx *TableTx) SetResult(ctx context.Context, result []byte) error {
+// [AlreadyCommittedError], and can so answer a repeated request as the first was answered. Like a write, it does no I/O.
+func (tx *TableTx) SetResult(_ context.Context, result []byte) error {
 	c := tx.run.claim
 	if c.key == "" {
 		return tx.refuse(errorf(ErrInvalidArgument, "SetResult needs an idempotency key: pass the option IdempotencyKey to Run"))
@@ -68,6 +68,21 @@ func (tx *TableTx) SetResult(ctx context.Context, result []byte) error {
 		const format = "the result has %d bytes; the limit is %d: put it into a table, and pass its key"
 		return tx.refuse(errorf(ErrInvalidArgument, format, len(result), resultBytesMax))
 	}
-	fields := appendText(appendU64(append(appendText(nil, c.key), c.kind), c.hash), result)
-	return tx.writeNow(ctx, actionClaim, fields, func(*decoder) {})
+	return buffer(tx, writeClaim, "", c.key, appendText(appendU64([]byte{c.kind}, c.hash), result), 0)
+}
+
+// mayHideRepetition reports whether an attempt has failed without saying if its idempotency key has committed before. The function
+// may have failed because of that earlier commit, so its caller must not conclude that nothing has happened.
+func (tx *TableTx) mayHideRepetition(own bool, err error) bool {
+	isFromRequest := own && (tx.advice.ended || IsRetryable(err))
+	return tx.run.claim.key != "" && tx.id == 0 && !isFromRequest && tx.run.ctx.Err() == nil
+}
+
+// sendOnlyClaim is all that its transaction does.
+func (tx *TableTx) sendOnlyClaim() error {
+	defer tx.end()
+	if err := tx.SetResult(tx.run.ctx, nil); err != nil {
+		return err
+	}
+	return tx.writeNow(tx.run.ctx, actionWrite, nil, func(*decoder) {})
 }

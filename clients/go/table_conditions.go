@@ -37,10 +37,8 @@ func (tx *TableTx) ExpectPresent(table, key string) error {
 
 // AddWithin is [TableTx.Add] on the condition that the counter's total is then within the bounds. See [TableTx.Insert].
 func (tx *TableTx) AddWithin(table, key string, amount int64, bounds Bounds) error {
-	if bounds.floor > bounds.ceiling {
-		return tx.refuse(errorf(ErrInvalidArgument, "the floor %d of an add is above its ceiling %d: swap the two", bounds.floor, bounds.ceiling))
-	} else if !bounds.isSet {
-		return tx.refuse(errorf(ErrInvalidArgument, "the bounds of an add are the zero value: make them with AtLeast, AtMost or Between"))
+	if err := bounds.check(); err != nil {
+		return tx.refuse(err)
 	}
 	return buffer(tx, writeAddWithin, table, key, bounds.appendAdd(make([]byte, 0, 24), amount), 0)
 }
@@ -71,6 +69,18 @@ func AtMost(ceiling int64) Bounds { return Between(math.MinInt64, ceiling) }
 
 // Between allows the totals from floor up to and including ceiling.
 func Between(floor, ceiling int64) Bounds { return Bounds{floor, ceiling, true} }
+
+// Unbounded allows every total of 64 bits.
+func Unbounded() Bounds { return Between(math.MinInt64, math.MaxInt64) }
+
+func (b Bounds) check() error {
+	if b.floor > b.ceiling {
+		return errorf(ErrInvalidArgument, "the floor %d of an add is above its ceiling %d: swap the two", b.floor, b.ceiling)
+	} else if !b.isSet {
+		return errorf(ErrInvalidArgument, "the bounds of an add are the zero value: make them with AtLeast, AtMost, Between or Unbounded")
+	}
+	return nil
+}
 
 func (b Bounds) appendAdd(fields []byte, amount int64) []byte {
 	return appendU64(appendU64(appendU64(fields, uint64(amount)), uint64(b.floor)), uint64(b.ceiling))

@@ -38,7 +38,8 @@ type TableReader struct {
 	advice  advice // of the failure
 	receipt receipt
 	writes  writeBuffer
-	scans   []*scanRange // those whose pages a write could make stale
+	numbers []*PendingNumber // in the order of their writes
+	scans   []*scanRange     // those whose pages a write could make stale
 
 	outlivesRun      bool // it becomes a snapshot, whose lifetime the deadline of its run does not shorten
 	hadClientTimeout bool // the call that has failed had no other deadline than the client's timeout

@@ -94,6 +94,13 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 		tx.deadline, tx.isRetry = deadline, tries.made > 0
 		tries.begin()
 		own, err := db.runAttempt(tx, fn, &tries)
+		if err != nil && tx.mayHideRepetition(own, err) {
+			checker := db.newTx(ctx, begin, o)
+			checker.deadline = deadline
+			if failure := checker.sendOnlyClaim(); failure != nil {
+				tx, own, err = checker, true, failure
+			}
+		}
 		retries := false
 		if err != nil && own {
 			retries, err = tries.afterRunFailure(tx, err)

@@ -89,7 +89,12 @@ type writeBuffer struct {
 func (w *writeBuffer) turnPage() { w.full, w.last, w.count = append(w.full, w.last), writePage{}, 0 }
 
 // buffer adds a write. The duration is the time to live of a put that expires, or the delay of a job. A job's key is its ID.
-func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T, duration time.Duration) (err error) {
+func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T, duration time.Duration) error {
+	return bufferNumbered(tx, nil, kind, table, key, value, duration)
+}
+
+// bufferNumbered is buffer for a write whose number the commit returns, unless number is nil.
+func bufferNumbered[T string | []byte](tx *TableTx, number *PendingNumber, kind byte, table, key string, value T, duration time.Duration) (err error) {
 	defer func() {
 		if err != nil {
 			tx.setFailure(err)
@@ -123,7 +128,9 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 		w.last.encoded = make([]byte, 0, max(size+framing, 128))
 	}
 	switch kind {
-	case writeEmit, writeExpect:
+	case writeEmit, writeExpect, writeAppend:
+	case writeClaim:
+		w.last.op = max(w.last.op, opTransactionExtended)
 	case writeEnqueue:
 		w.last.op = opJobTransaction
 		tx.noteNewJob(table)
@@ -135,6 +142,9 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	}
 	w.last.encoded = appendWrite(w.last.encoded, kind, table, key, value, duration)
 	w.count, w.bytes, w.used = w.count+1, w.bytes+size, true
+	if number != nil {
+		tx.numbers = append(tx.numbers, number)
+	}
 	return nil
 }
 
@@ -148,7 +158,7 @@ func appendWrite[T string | []byte](b []byte, kind byte, table, key string, valu
 	if kind != writeEmit && kind != writeEnqueueWithoutID {
 		b = appendText(b, key)
 	}
-	if kind == writePut || kind == writeInsert || kind == writeEmit || hasDuration(kind) {
+	if kind == writePut || kind == writeInsert || kind == writeAppend || kind == writeEmit || hasDuration(kind) {
 		b = appendVarint(b, uint64(len(value)))
 	}
 	if b = append(b, value...); hasDuration(kind) {
@@ -248,11 +258,12 @@ func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
 		tx.conn.spares.begin(options)
 	}
 	op := max(opTransaction, writes.op)
-	if tx.run.wantsPosition {
+	if tx.run.wantsPosition || len(tx.numbers) > 0 {
 		op = max(op, opTransactionExtended)
 	}
-	if tx.receipt, err = call.decideTables(op, body, tx.pointer); err == nil {
-		tx.pointer = 0
+	if tx.receipt, err = call.decideTables(op, body, tx.pointer); err != nil {
+		return err
 	}
-	return err
+	tx.pointer = 0
+	return tx.handOutNumbers()
 }

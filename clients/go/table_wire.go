@@ -23,7 +23,6 @@ const (
 	actionCancel
 	actionRetry
 	actionFailed
-	actionClaim // It needs only the extended operation.
 )
 
 const (
@@ -72,6 +71,9 @@ const (
 	writeInsert
 	writeExpect
 	writeAddWithin
+	writeClaim
+	writeAddAndGet
+	writeAppend
 )
 
 const (
@@ -205,7 +207,7 @@ func (c *call) askTablesAnew(q question, pointer uint64, newBody func() []byte) 
 
 // opOfAction returns the first operation that has an action. Each later operation accepts all that the earlier ones accept.
 func opOfAction(action byte) opcode {
-	if action >= actionFinish && action != actionClaim {
+	if action >= actionFinish {
 		return opJobTransaction
 	} else if action >= actionQuery {
 		return opTransactionExtended
@@ -216,7 +218,8 @@ func opOfAction(action byte) opcode {
 // A receipt is the result of a Commit.
 type receipt struct {
 	hasWrites bool
-	position  string // only from the extended operation
+	position  string  // only from the extended operation
+	numbers   []int64 // likewise
 }
 
 // decideTables sends a Commit or a Settle, and returns nil if the transaction has committed.
@@ -227,6 +230,9 @@ func (c *call) decideTables(op opcode, body []byte, pointer uint64) (receipt, er
 		committed := receipt{hasWrites: d.varint() != 0}
 		if op != opTransaction {
 			committed.position = d.text()
+			for len(d.rest) >= 8 {
+				committed.numbers = append(committed.numbers, int64(d.u64()))
+			}
 		}
 		if err, inDoubt = d.end(), true; err == nil {
 			return committed, nil

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `touched.rs` | the read set, and the bundle of reads and writes that goes to the commit |
 //! | `conditions.rs` | what keys must hold at the commit, and whether a value meets that |
+//! | `numbers.rs`, `numbered.rs` | the total of an add and the key of an append, which are known only at the commit; enters them into the commit |
 //! | `scanned.rs` | the parts of their ranges that a serializable transaction's scans have covered |
 //! | `predicate.rs` | the key prefixes by which conflicts over ranges are named and queued |
 //! | `expiry_marks.rs` | makes an expiry conflict with the serializable readers of the value |
@@ -15,6 +16,8 @@ pub(crate) mod change_set;
 pub(crate) mod conditions;
 pub(crate) mod expiry_marks;
 pub(crate) mod kindless;
+mod numbered;
+pub(crate) mod numbers;
 pub(crate) mod predicate;
 pub(crate) mod retry;
 pub(crate) mod scanned;

@@ -46,6 +46,7 @@ use seriatim_core::{BeginOptions, CommitNumber, StoreName, WritePointer, nesting
 #[cfg(feature = "embedded")]
 use seriatim_engine::machine::{Machine, Part};
 
+use crate::commit::numbers::PendingNumber;
 use crate::commit::touched::TokenName;
 use crate::db::cleaner::Cleaner;
 use crate::driver::backend::Backend;
@@ -425,7 +426,10 @@ impl Db {
                 }
                 contest.check_guess(touched);
                 let tx = open.tx();
+                // A large commit empties `touched`.
+                let numbers = touched.numbers.clone();
                 let End { csn, settled } = driver.commit(open, &snapshot, touched, &options.retry)?;
+                numbers.iter().for_each(PendingNumber::note_commit);
                 Ok(Done { value, tx, csn, attempts: 1, settled })
             });
             let error = match result {

@@ -26,6 +26,7 @@
 //! | `hosted/query/ahead.rs`, `hosted/part_ahead.rs` | reads the parts of a query from the stores together; keeps each part's result |
 //! | `hosted/manage.rs` | creates, empties and drops a table |
 //! | `hosted/idempotency.rs` | idempotency keys |
+//! | `hosted/numbers.rs` | finds the totals and the numbers of appends for a commit whose reply was lost |
 //! | `hosted/jobs.rs`, `hosted/jobs/` | runs the rules of job queues, in clients' transactions and for waiting workers |
 //! | `hosted/audience.rs` | the part of the feed that a consumer has selected and may read |
 //! | `hosted/consumer.rs` | consumers whose position commits with their effects, and their first copy |
@@ -51,6 +52,7 @@ mod jobs;
 mod kinds;
 mod manage;
 mod memory;
+mod numbers;
 mod part_ahead;
 mod query;
 mod read_only;
@@ -79,7 +81,7 @@ use self::consumer::Consumers;
 pub use self::consumer::{ConsumerWork, HOLDER_SUFFIX, WorkRequest, has_lost_position};
 pub use self::counters::RecalledCounters;
 pub use self::held::{Held, Patience};
-pub use self::idempotency::KeyOwner;
+pub use self::idempotency::{KeyOwner, Lookup};
 pub use self::jobs::FailureCounts;
 use self::jobs::Queues;
 use self::kinds::KnownKinds;
@@ -103,7 +105,7 @@ use crate::error::Mismatch;
 use crate::follower;
 use crate::follower::Follower;
 use crate::identity::served_id;
-pub use crate::rows::internal::is_internal_table;
+pub use crate::rows::internal::{ORDER, is_internal_table};
 use crate::rows::row::Table;
 use crate::sequencer::{BeginFailure, TransportError};
 use crate::sequencer::{ChainedBegin, Coordinator, DEFERRED};

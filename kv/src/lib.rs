@@ -88,6 +88,7 @@ pub mod store;
 pub mod testing;
 mod tx;
 
+pub use crate::commit::numbers::PendingNumber;
 pub use crate::commit::retry::RetryPolicy;
 pub use crate::commit::touched::TX_BYTES_MAX;
 pub use crate::driver::report::{FeedReport, PartitionReport, PartitionState, StoreReport};

@@ -27,6 +27,7 @@
 //! | `deletes.rs` | a transaction's deletes in a table without a stored kind |
 //! | `expiring.rs` | the put of a value that has a time to live, and the start of that time |
 //! | `manage.rs` | creates, empties and drops a table; changes its owner; finds the generation of a table's rows |
+//! | `numbers.rs` | the add that returns its total, and the put under a key that grows with the order of commits |
 //! | `options.rs` | the options of a transaction |
 //! | `ranges.rs` | reverse scans, counts and deletions of ranges of keys |
 //! | `scan.rs` | the iterator that a scan returns |
@@ -40,6 +41,7 @@ pub(crate) mod decide;
 mod deletes;
 mod expiring;
 pub(crate) mod manage;
+mod numbers;
 pub(crate) mod options;
 mod ranges;
 pub(crate) mod scan;
@@ -538,16 +540,22 @@ impl<'a> Tx<'a> {
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
-        if let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity) {
-            self.tables.insert(place, table.clone());
-        }
         self.writes_bytes = writes_bytes;
         self.undo_bytes = undo_bytes;
         if !self.checkpoints.is_empty() {
             self.undo.push(Undo { row: row.to_vec(), before: before.map(|before| before.map(<[u8]>::to_vec)) });
         }
         self.writes.insert_at(searched, row, value);
+        self.note_table(table);
         Ok(())
+    }
+
+    /// Adds a table to the written tables.
+    #[inline(always)]
+    fn note_table(&mut self, table: &Table) {
+        if let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity) {
+            self.tables.insert(place, table.clone());
+        }
     }
 
     /// Ends the reading and writing, and returns everything that the commit needs.
@@ -563,11 +571,14 @@ impl<'a> Tx<'a> {
                 reads.scans = Scans::new();
             }
         }
+        let mut numbers = Vec::new();
         if let Some(conditions) = &mut self.conditions {
             conditions.has_read = self.has_read.get();
+            numbers.extend(conditions.numberings().map(|numbering| numbering.pending.clone()));
         }
         let Tx { writes, marks, tables, messages, moved_rows, conditions, .. } = self;
-        let mut touched = Touched { writes, marks, reads, tables, messages, moved_rows, token_name: None, conditions };
+        let mut touched =
+            Touched { writes, marks, reads, tables, messages, moved_rows, token_name: None, conditions, numbers };
         if let Some(expiry_marks) = self.expiry_marks {
             expiry_marks.add_to(&mut touched);
         }

@@ -173,7 +173,7 @@ pub(crate) fn step(link: &Link, step: Step<'_>, deadline: Deadline) -> Result<(W
     let target = step.target;
     ask(link, &tables::Call::Transaction(step), deadline, |reply| {
         let Reply::Transaction(result) = reply else { other_reply() };
-        if let Ok((_, Found::CommittedAt(csn, position))) = &result
+        if let Ok((_, Found::CommittedAt(csn, position, _))) = &result
             && csn.0 != 0
         {
             position.parse::<FeedPosition>()?;

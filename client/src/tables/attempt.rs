@@ -10,15 +10,16 @@ use seriatim_types::{CommitNumber, WritePointer};
 use seriatim_wire::BODY_BYTES_MAX;
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{
-    self as wire, Action, Begin, Claim, Expected, Failure, FailureKind, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX,
-    ITEMS_MAX, Keys, Manage, PAGE_BYTES, RESULT_BYTES_MAX, Step, Target, Write, Writes,
+    self as wire, Action, Begin, Expected, Failure, FailureKind, Fingerprint, IDEMPOTENCY_KEY_BYTES_MAX, ITEMS_MAX,
+    Keys, Manage, PAGE_BYTES, RESULT_BYTES_MAX, Step, Target, Write, Writes,
 };
 
 use crate::connection::handle::Handle;
 use crate::connection::spares::{Plan, SpareOptions};
 use crate::connection::table_calls::{self, other_reply};
-use crate::error::Error;
+use crate::error::{Cause, Error};
 use crate::tables::budget::{Budget, Timing};
+use crate::tables::pending_number::PendingNumber;
 use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
 use crate::util::mutex::lock;
@@ -50,8 +51,10 @@ pub(super) struct State {
     /// The ends of the unsent groups of writes that fill a request, and the number of writes after the last.
     full: VecDeque<usize>,
     count: usize,
-    /// The end of the last write with a timing, which only an extended request can carry.
-    timed_end: usize,
+    /// The end of the last claim or write with a timing, which only an extended request can carry.
+    extended_end: usize,
+    /// The numbers that the commit returns, in the order of their writes.
+    numbers: Vec<PendingNumber>,
     /// The transaction has writes that the server has made, so it needs a commit even if `writes` is empty.
     has_writes_at_server: bool,
     /// The number of requests that may have deleted a range, or have removed or moved a job.
@@ -61,7 +64,7 @@ pub(super) struct State {
     /// The commit that is under way is that of a spare.
     is_in_spare: bool,
     /// The idempotency key that the transaction has claimed, and the request that the key stands for.
-    claimed: Option<(Vec<u8>, Option<Fingerprint>)>,
+    claimed: Option<(Vec<u8>, Fingerprint)>,
     /// The limits of the run that this is an attempt of.
     budget: Option<Budget>,
     history: History,
@@ -89,6 +92,15 @@ pub(super) struct Summary<'a> {
     pub failure: Option<&'a Error>,
     /// The time that has passed before the attempt really started.
     pub waited: Duration,
+}
+
+/// An idempotency key, and the request that it stands for.
+#[derive(Clone, Copy)]
+pub(super) struct Claim<'a> {
+    pub key: &'a [u8],
+    pub fingerprint: Fingerprint,
+    /// The result until the function sets another.
+    pub result: &'a [u8],
 }
 
 /// How a transaction is to commit.
@@ -130,7 +142,8 @@ impl Attempt {
             sent: 0,
             full: VecDeque::new(),
             count: 0,
-            timed_end: 0,
+            extended_end: 0,
+            numbers: Vec::new(),
             has_writes_at_server: false,
             range_deletes: 0,
             retried_queues: Vec::new(),
@@ -167,6 +180,18 @@ impl Attempt {
     pub fn abort(&mut self) {
         if !self.is_inherited() {
             self.state_mut().abort();
+        }
+    }
+
+    /// Fails if an earlier transaction has committed the idempotency key, after the function of a run with that key has failed.
+    /// The function may have failed for just that reason, and its caller must not conclude that the request has had no effect.
+    pub fn check_claim(&self) -> Result<(), Error> {
+        match self.lock() {
+            Ok(mut state) if state.sent == 0 => state.send_only_claim(),
+            Err(error @ Error::Table(Failure { kind: FailureKind::Repeated(_) | FailureKind::KeyReused, .. })) => {
+                Err(error)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -214,10 +239,15 @@ impl State {
     /// Buffers a write. Only a put can have a timing.
     pub fn write(&mut self, write: Write<'_>, timing: Option<wire::Timing>) -> Result<(), Error> {
         let (name, key, value) = match write {
-            Write::Put(table, key, value) | Write::Insert(table, key, value) => (table, key, value),
+            Write::Put(table, key, value) | Write::Insert(table, key, value) | Write::Append(table, key, value) => {
+                (table, key, value)
+            }
             Write::Expect(table, key, Expected::Value(value)) => (table, key, value),
             Write::Delete(table, key) | Write::Add(table, key, _) | Write::Set(table, key, _) => (table, key, &[][..]),
-            Write::Expect(table, key, _) | Write::AddWithin(table, key, ..) => (table, key, &[][..]),
+            Write::Expect(table, key, _) | Write::AddWithin(table, key, ..) | Write::AddAndGet(table, key, ..) => {
+                (table, key, &[][..])
+            }
+            Write::Claim(key, _, result) => ("", key, result),
             Write::Emit(topic, payload) => (topic, &[][..], payload),
         };
         check_keys(name, &[key])?;
@@ -228,7 +258,7 @@ impl State {
         self.writes.reserve(bytes + OVERHEAD_BYTES);
         if let Some(timing) = timing {
             Write::put_timed(name, key, value, timing, &mut self.writes);
-            self.timed_end = self.writes.len();
+            self.extended_end = self.writes.len();
         } else {
             write.put(&mut self.writes);
         }
@@ -237,6 +267,12 @@ impl State {
         }
         self.count += 1;
         Ok(())
+    }
+
+    /// Buffers a write whose number the commit returns.
+    pub fn write_for_number(&mut self, write: Write<'_>) -> Result<PendingNumber, Error> {
+        self.write(write, None)?;
+        Ok(self.numbers.push_mut(PendingNumber::new()).clone())
     }
 
     /// The most bytes of several writes in a request, and also of several keys.
@@ -307,7 +343,7 @@ impl State {
         self.tx.take_if(|_| self.begin.is_once);
     }
 
-    /// Claims the run's idempotency key.
+    /// Claims the run's idempotency key, with the first request that the transaction makes.
     pub fn claim(&mut self, Claim { key, fingerprint, result }: Claim<'_>) -> Result<(), Error> {
         if key.is_empty() {
             return Err(Error::InvalidCall("an idempotency key cannot be empty: give each request a key of its own"));
@@ -317,12 +353,23 @@ impl State {
         self.set_result(result)
     }
 
+    /// Sends the claim of a transaction that has made no request and will not commit, without its other writes.
+    fn send_only_claim(&mut self) -> Result<(), Error> {
+        self.writes.clear();
+        self.full.clear();
+        self.count = 0;
+        self.set_result(&[])?;
+        self.act(Action::Write).map(drop)
+    }
+
     pub fn set_result(&mut self, result: &[u8]) -> Result<(), Error> {
         let (key, fingerprint) = self.claimed.clone().ok_or(Error::InvalidCall(
             "only a run with an idempotency key can store a result: use Tables::with_idempotency_key",
         ))?;
         check_size("a result", result.len(), RESULT_BYTES_MAX)?;
-        self.act(Action::Claim(Claim { key: &key, fingerprint, result })).map(drop)
+        self.write(Write::Claim(&key, fingerprint, result), None)?;
+        self.extended_end = self.writes.len();
+        Ok(())
     }
 
     /// Returns whether the table was created, or was found.
@@ -356,7 +403,7 @@ impl State {
             return Ok(None);
         }
         let deadline = self.start_call();
-        let wants_position = plan.wants_position;
+        let wants_position = plan.wants_position || !self.numbers.is_empty();
         let is_one_request = self.tx.is_none() && self.full.is_empty() && !self.is_last_group_too_large();
         match SpareOptions::of(&self.begin, self.label.as_ref()) {
             // A retry needs a begin of its own, which the server puts into the queue of a hot key.
@@ -410,11 +457,17 @@ impl State {
         if let Some(options) = next {
             self.connection.link().ask_for_spare(options);
         }
-        let (csn, position) = match self.act_until(Action::Commit, wants_position, deadline)? {
-            Found::Committed(csn) => (csn, None),
-            Found::CommittedAt(csn, position) => (csn, position.parse().ok()),
+        let (csn, position, numbers) = match self.act_until(Action::Commit, wants_position, deadline)? {
+            Found::Committed(csn) => (csn, None, Vec::new()),
+            Found::CommittedAt(csn, position, numbers) => (csn, position.parse().ok(), numbers),
             _ => other_reply(),
         };
+        // The first reply was lost, and the server no longer has the numbers.
+        if numbers.len() != self.numbers.len() {
+            let tx = self.tx.take().expect("a commit has its transaction");
+            return Err(self.fail(Error::Unknown { tx, cause: Cause::Forgotten }));
+        }
+        self.numbers.drain(..).zip(numbers).for_each(|(pending, number)| pending.set(number));
         self.history.has_committed = csn.0 != 0;
         Ok(self.tx.take().map(|tx| Commit { tx, csn, position }).filter(|_| csn.0 != 0))
     }
@@ -467,7 +520,7 @@ impl State {
         }
         let target = self.tx.map_or(Target::New(self.labelled_begin()), Target::Open);
         let mut step = Step::new(target, Writes(&self.writes[self.sent..end]), action);
-        step.is_extended |= wants_position || self.sent < self.timed_end;
+        step.is_extended |= wants_position || self.sent < self.extended_end;
         let (tx, found) =
             table_calls::step(self.connection.link(), step, deadline).map_err(|error| self.fail(error))?;
         (self.tx, self.sent) = (Some(tx), end);

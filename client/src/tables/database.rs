@@ -113,7 +113,7 @@ impl Tables {
 
     /// A clone for one run or write that must take effect only once, even if another process repeats it.
     ///
-    /// For 24 hours after a commit with this key, of 1 to 255 bytes, a run with the same key does not call its closure.
+    /// For 24 hours after a commit with this key, of 1 to 255 bytes, a run with the same key writes nothing.
     /// It fails with an error whose [`Error::already_committed`] has the bytes of [`Tx::set_result`]. If the key has
     /// come with another request, the failure is [`FailureKind::KeyReused`] instead. The client tells single writes apart by
     /// itself, and runs by their [fingerprints](Tables::with_fingerprint).

@@ -247,7 +247,7 @@ pub(super) fn committed(commit: &Commit<'_>) -> Result<Committed, FeedPositionEr
             Write::Delete(table, key) => change(table, key, ChangeKind::Delete),
             Write::Add(table, key, amount) => change(table, key, ChangeKind::Add(amount)),
             Write::Emit(topic, payload) => messages.push(Message { topic: topic.into(), payload: payload.into() }),
-            Write::Insert(..) | Write::Expect(..) | Write::AddWithin(..) => unreachable!("the decoder refuses these"),
+            _ => unreachable!("the decoder refuses all other writes"),
         }
     }
     let effect = commit.effect.unwrap_or(Effect::Writes);

@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use seriatim_types::WritePointer;
 use seriatim_wire::tables::jobs::{FailedPage, GivenUpJob, JobAction, JobId, JobStep};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{Action, Call, Claim, Step, Target, Timing, Write, Writes};
+use seriatim_wire::tables::{Action, Call, Step, Target, Timing, Write, Writes};
 
 use crate::connection::table_calls::other_reply;
 use crate::error::Error;
-use crate::tables::attempt::{check_keys, whole_ms};
+use crate::tables::attempt::{Claim, check_keys, whole_ms};
 use crate::tables::database::Tables;
 use crate::tables::tx::Tx;
 use crate::util::random::random;

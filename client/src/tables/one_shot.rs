@@ -4,10 +4,10 @@ use std::ops::RangeBounds;
 use std::str::FromStr;
 use std::time::Duration;
 
-use seriatim_wire::tables::{Begin, Claim, Fingerprint, Manage, ManageAction, Timing, Write};
+use seriatim_wire::tables::{Begin, Fingerprint, Manage, ManageAction, Timing, Write};
 
 use crate::error::Error;
-use crate::tables::attempt::time_to_live_ms;
+use crate::tables::attempt::{Claim, time_to_live_ms};
 use crate::tables::budget::{ATTEMPTS_DEFAULT, Budget};
 use crate::tables::database::Tables;
 use crate::tables::read::{Page, Read, Reads};
@@ -188,7 +188,7 @@ impl Tables {
         let key = self.idempotency_key.as_deref()?;
         let mut encoded = Vec::new();
         encode(&mut encoded);
-        Some(Claim { key, fingerprint: Some(Fingerprint::of_write(&encoded)), result: &[] })
+        Some(Claim { key, fingerprint: Fingerprint::of_write(&encoded), result: &[] })
     }
 
     #[track_caller]

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant, SystemTime};
 use rustc_hash::FxBuildHasher;
 use seriatim_types::feed::FeedPosition;
 use seriatim_types::{CommitNumber, Isolation, WritePointer, nesting};
-use seriatim_wire::tables::{Begin, Claim, Fingerprint};
+use seriatim_wire::tables::{Begin, Fingerprint};
 
 use crate::error::Error;
-use crate::tables::attempt::{Attempt, CommitPlan, timeout_ms};
+use crate::tables::attempt::{Attempt, Claim, CommitPlan, timeout_ms};
 use crate::tables::budget::{ATTEMPTS_DEFAULT, Budget};
 use crate::tables::database::Tables;
 use crate::tables::trace::{AttemptOutcome, AttemptReport, Tracer};
@@ -144,7 +144,7 @@ impl Tables {
                 "a fingerprint belongs to an idempotency key, and this run has none: use Tables::with_idempotency_key",
             ));
         }
-        let fingerprint = Some(self.fingerprint.unwrap_or(Fingerprint::AnyRun));
+        let fingerprint = self.fingerprint.unwrap_or(Fingerprint::AnyRun);
         Ok(self.idempotency_key.as_deref().map(|key| Claim { key, fingerprint, result: &[] }))
     }
 
@@ -164,7 +164,11 @@ impl Tables {
             if let Some(claim) = claim {
                 tx.attempt().lock()?.claim(claim)?;
             }
-            let value = nesting::inside(self.database, || closure(tx))?;
+            let result = nesting::inside(self.database, || closure(tx));
+            if result.is_err() && claim.is_some() {
+                tx.attempt().check_claim()?;
+            }
+            let value = result?;
             let commit = tx.attempt().lock()?.commit(CommitPlan { is_retry: attempts > 1, wants_position })?;
             let (tx, csn) = commit.map(|commit| (commit.tx, commit.csn)).unzip();
             Ok((Done { value, tx, csn, attempts }, commit.and_then(|commit| commit.position)))

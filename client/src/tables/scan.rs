@@ -169,6 +169,7 @@ impl<'a> Scan<'a> {
                 | Write::Set(name, key, _)
                 | Write::Insert(name, key, _)
                 | Write::AddWithin(name, key, ..)
+                | Write::AddAndGet(name, key, ..)
                     if self.ahead.contains(name, key) =>
                 {
                     self.written_ahead.insert(key.to_vec());

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -131,6 +132,19 @@ func callHandle(ctx context.Context, db *seriatim.DB, s *step, format *keyFormat
 			return nil, db.AddWithin(ctx, s.Table, key, s.Amount, bounds, options...)
 		}
 		return nil, db.Add(ctx, s.Table, key, s.Amount, options...)
+	case "add_and_get":
+		bounds, _ := s.bounds()
+		total, err := db.AddAndGet(ctx, s.Table, key, s.Amount, bounds, options...)
+		return object{"value": strconv.FormatInt(total, 10)}, err
+	case "append":
+		number, err := db.Append(ctx, s.Table, seriatim.Key(s.Topic), s.value(), options...)
+		return object{"value": strconv.FormatInt(number, 10)}, err
+	case "pending_number":
+		pending, _ := pendingNumbers.Load(s.Count)
+		if number, ok := pending.(*seriatim.PendingNumber).Value(); ok {
+			return object{"value": strconv.FormatInt(number, 10)}, nil
+		}
+		return object{"value": nil}, nil
 	case "enqueue":
 		id, err := db.EnqueueJob(ctx, s.Table, []byte(keyOf(s.Payload)), enqueueOptions(s, options)...)
 		return object{"id": id}, err

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -57,7 +58,15 @@ func (s *step) bounds() (seriatim.Bounds, bool) {
 	case s.AtMost != nil:
 		return seriatim.AtMost(*s.AtMost), true
 	}
-	return seriatim.Bounds{}, false
+	return seriatim.Unbounded(), false
+}
+
+// pendingNumbers has each *seriatim.PendingNumber under the count of its operation.
+var pendingNumbers sync.Map
+
+func (s *step) keepPending(number *seriatim.PendingNumber, err error) error {
+	pendingNumbers.Store(s.Count, number)
+	return err
 }
 
 func (s *step) value() []byte {
@@ -235,6 +244,11 @@ func (o *operator) do(ctx context.Context, s *step, format *keyFormat) (object, 
 			return nil, o.tx.AddWithin(s.Table, key, s.Amount, bounds)
 		}
 		return nil, o.tx.Add(s.Table, key, s.Amount)
+	case "add_and_get":
+		bounds, _ := s.bounds()
+		return nil, s.keepPending(o.tx.AddAndGet(s.Table, key, s.Amount, bounds))
+	case "append":
+		return nil, s.keepPending(o.tx.Append(s.Table, seriatim.Key(s.Topic), s.value()))
 	case "set_counter":
 		return nil, o.tx.SetCounter(s.Table, key, s.Amount)
 	case "emit":

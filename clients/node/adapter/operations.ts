@@ -150,6 +150,8 @@ function nestedCalls(db: seriatim.Database, options: seriatim.TableReadOptions):
   };
 }
 
+const pendingNumbers = new Map<number, seriatim.PendingNumber>();
+
 /** @param client The name of the transaction's own client among the `databases`. */
 export function readsAndWrites(databases: Names<seriatim.Database>, client: string, tx: seriatim.TableTransaction): Operations {
   return {
@@ -160,6 +162,12 @@ export function readsAndWrites(databases: Names<seriatim.Database>, client: stri
     },
     delete: ({ table, key }) => tx.delete(table, tableKeyOf(key)),
     add: (op) => tx.add(op.table, tableKeyOf(op.key), BigInt(op.amount), boundsOf(op)),
+    add_and_get(op) {
+      pendingNumbers.set(op.count, tx.addAndGet(op.table, tableKeyOf(op.key), BigInt(op.amount), boundsOf(op)));
+    },
+    append(op) {
+      pendingNumbers.set(op.count, tx.append(op.table, [op.topic], valueToPut(op)));
+    },
     insert: (op) => tx.insert(op.table, tableKeyOf(op.key), valueToPut(op)),
     expect: (op) => tx.expect(op.table, tableKeyOf(op.key), valueToPut(op)),
     expect_absent: ({ table, key }) => tx.expectAbsent(table, tableKeyOf(key)),
@@ -189,6 +197,18 @@ export function handleCalls(db: seriatim.Database): Operations {
     put: (op) => db.put(op.table, keysOf(op)[0] as seriatim.TableKey, valueToPut(op), { ...once(op), timeToLiveMs: op.time_to_live_ms }),
     delete: (op) => db.delete(op.table, tableKeyOf(op.key), once(op)),
     add: (op) => db.add(op.table, tableKeyOf(op.key), BigInt(op.amount), { ...once(op), ...boundsOf(op) }),
+    async add_and_get(op) {
+      return { value: await db.addAndGet(op.table, tableKeyOf(op.key), BigInt(op.amount), { ...once(op), ...boundsOf(op) }) };
+    },
+    append: async (op) => ({ value: await db.append(op.table, [op.topic], valueToPut(op), once(op)) }),
+    pending_number({ count }) {
+      try {
+        return { value: pendingNumbers.get(count)?.value };
+      } catch (error) {
+        if (error instanceof seriatim.InvalidStateError) return { value: null };
+        throw error;
+      }
+    },
     insert: (op) => db.insert(op.table, tableKeyOf(op.key), valueToPut(op), once(op)),
     enqueue: async (op) => ({ id: await db.enqueue(op.table, keyOf(op.payload), { ...once(op), delayMs: op.delay_ms }) }),
     cancel_job: async (op) => ({ found: await db.cancelJob(op.table, op.id, once(op)) }),

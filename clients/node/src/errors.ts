@@ -333,7 +333,7 @@ export class WrongStoreError extends ServerError {
 export function withOutcome(error: unknown, outcome: Outcome, pointer: bigint): unknown {
   if (!(error instanceof SeriatimError)) return error;
   const hasOtherPointer = (error instanceof UnknownOutcomeError || error instanceof AbortError) && (error.pointer ?? pointer) !== pointer;
-  // A run claims its own idempotency key outside the user's code, and that failure does not come here.
+  // The failure of a run's own idempotency key does not come here.
   const foreign = hasOtherPointer || error instanceof AlreadyCommittedError || error instanceof IdempotencyKeyReusedError;
   if (!foreign && (error.outcome === outcome || error.outcome === "unknown")) return error;
   if (outcome === "unknown") return new UnknownOutcomeError(pointer, { cause: error });

@@ -42,6 +42,7 @@ export {
 export type { Snapshot } from "./snapshot.js";
 export { type Database, openTables } from "./tables/database.js";
 export type { Follower } from "./tables/follower.js";
+export type { PendingNumber } from "./tables/numbers.js";
 export { Read, type ReadResults } from "./tables/read.js";
 export { type TemporaryDatabase, temporaryTables } from "./tables/temporary.js";
 export type { TableReader, TableSnapshot, TableTransaction } from "./tables/transaction.js";

@@ -46,7 +46,6 @@ export const Action = {
   cancel: 12,
   retry: 13,
   failed: 14,
-  claim: 15,
 } as const;
 
 /** Added to the op of a request. */

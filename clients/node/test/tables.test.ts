@@ -3,7 +3,15 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { promiseHooks } from "node:v8";
-import { DecodeError, InvalidArgumentError, InvalidStateError, openTables, ProtocolError, type TableTransaction } from "../src/index.js";
+import {
+  AlreadyCommittedError,
+  DecodeError,
+  InvalidArgumentError,
+  InvalidStateError,
+  openTables,
+  ProtocolError,
+  type TableTransaction,
+} from "../src/index.js";
 import { Action, Op, type Writer } from "../src/wire.js";
 import { type Received, Scripted } from "./scripted.js";
 import { seeded, startServer } from "./support.js";
@@ -28,6 +36,13 @@ async function follow(server: Scripted) {
 
 test("with a table server", { timeout: 240_000 }, async (t) => {
   await using db = await openTables(await startServer(t, "tables", "serve"));
+
+  await t.test("a repetition is reported although its function fails during its first read", async () => {
+    const once = { idempotencyKey: "offer" };
+    await db.run(put, once);
+    const tooLate = (tx: TableTransaction) => Promise.all([tx.get("t", "a"), Promise.reject(new Error("the offer is over"))]);
+    await assert.rejects(db.run(tooLate, once), AlreadyCommittedError);
+  });
 
   await t.test("overlapping calls take effect in program order", async () => {
     const random = seeded(1);

@@ -269,6 +269,13 @@ def shown_read(found: Any, asked: Json) -> Json:
     return {"count": found} if op == "count" else {"entries": entries(found)}
 
 
+def bounds_of(asked: Json) -> Json:
+    return {name: int(number) for name, number in present(asked, "at_least", "at_most").items()}
+
+
+pending_numbers: dict[int, seriatim.PendingNumber] = {}
+
+
 class Operations:
     """Does the driver's operations on a transaction, a snapshot, a follower or the database `db` itself."""
 
@@ -305,6 +312,12 @@ class Operations:
         if op == "enqueue":
             options = {**present(asked, "idempotency_key"), "delay": seconds(asked, "delay_ms") or 0}
             return {"id": await done(it.enqueue(table, key_of(asked["payload"]), **options, **unknown_option(asked)))}
+        if op in ("add_and_get", "append"):
+            return await self._write_for_number(asked)
+        if op == "pending_number":
+            with contextlib.suppress(RuntimeError):
+                return {"value": str(pending_numbers[asked["count"]].value)}
+            return {"value": None}
         if op in ("cancel_job", "retry_job"):
             return {"found": await done(getattr(it, op)(table, asked["id"], **present(asked, "idempotency_key")))}
         if op == "failed_jobs":
@@ -319,6 +332,18 @@ class Operations:
             key, seen = table_key_of(asked["key"]), None if asked.get("seen") is None else key_of(asked["seen"])
             return {"value": shown(await done(it.wait_for_change(table, key, seen, timeout=seconds(asked, "wait_ms"))))}
         await self._write(asked)
+        return {}
+
+    async def _write_for_number(self, asked: Json) -> Json:
+        it, table, options = self._subject, asked["table"], present(asked, "idempotency_key")
+        if asked["op"] == "append":
+            number = await done(it.append(table, (asked["topic"],), key_of(asked["value"]), **options))
+        else:
+            key = table_key_of(asked["key"])
+            number = await done(it.add_and_get(table, key, int(asked["amount"]), **bounds_of(asked), **options))
+        if it is self._db:
+            return {"value": str(number)}
+        pending_numbers[asked["count"]] = number
         return {}
 
     async def _write(self, asked: Json) -> None:
@@ -346,8 +371,7 @@ class Operations:
         elif op == "nested":
             await self._nested(asked, key)
         else:
-            bounds = {name: int(number) for name, number in present(asked, "at_least", "at_most").items()}
-            await done(getattr(it, op)(table, key, int(asked["amount"]), **bounds, **options))
+            await done(getattr(it, op)(table, key, int(asked["amount"]), **bounds_of(asked), **options))
 
     async def _nested(self, asked: Json, key: Any) -> None:
         def put(tx: Any) -> None:

@@ -39,8 +39,10 @@ from .participant import Participant
 from .snapshot import Snapshot
 from .table_jobs import FailedJob, Job
 from .table_messages import Change, Cleared, Committed, Entry, Message, Page, Piece, TableInfo
+from .table_numbers import PendingNumber
 from .table_run import Attempt, Done
-from .tables import Follower, Scan, Tables, TableSnapshot, TableTransaction, open_tables
+from .tables import Follower, Scan, Tables, TableSnapshot, TableTransaction
+from .tables_opening import open_tables
 from .tuples import Float32, pack, unpack
 from .xxh3 import change_id
 
@@ -79,6 +81,7 @@ __all__ = [
     "Outcome",
     "Overloaded",
     "Page",
+    "PendingNumber",
     "Piece",
     "Participant",
     "ProtocolError",

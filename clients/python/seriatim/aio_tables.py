@@ -1,4 +1,4 @@
-"""The asyncio client of a table server. Each call is documented at its blocking twin, in `tables.py`."""
+"""The asyncio client of a table server. Each call is documented at its blocking twin, in `tables*.py`."""
 
 import asyncio
 import functools
@@ -32,6 +32,7 @@ from .table_spares import CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Lazy, Pages, View, Writes
 from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
 from .tls import Tls
+from .tuples import Element
 
 
 class _Reads(View):
@@ -315,12 +316,15 @@ class Tables(Driver):
             tx = TableTransaction(self, run.begin)
             run.start(tx)
             try:
-                if tx._idempotency_key is not None:
-                    await tx._read(tx._call(tx._claim()))
-                with run, AsyncCall(tx):
-                    result = await _awaitable(function(tx))
-                check_finished(result, function, tx)
-                await self._run(self._commit(tx, run), tx._call_timeout())
+                try:
+                    with run, AsyncCall(tx):
+                        result = await _awaitable(function(tx))
+                    check_finished(result, function, tx)
+                    await self._run(self._commit(tx, run), tx._call_timeout())
+                except Exception as error:
+                    if run.may_hide_repetition(error):
+                        await self._run(run.check_claim(TableTransaction(self, run.begin)), tx._call_timeout())
+                    raise
                 run.succeeded()
                 return result
             except BaseException as error:
@@ -550,6 +554,35 @@ class Tables(Driver):
         independent: bool = False,
     ) -> None:
         await self._alone(table_single.add(table, key, amount, at_least, at_most), deadline, idempotency_key, independent)
+
+    @aio_calls.of_client
+    async def add_and_get(
+        self,
+        table: str,
+        key: Key,
+        amount: int,
+        *,
+        at_least: int | None = None,
+        at_most: int | None = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        independent: bool = False,
+    ) -> int:
+        write = table_single.add_and_get(table, key, amount, at_least, at_most)
+        return (await self._alone(write, deadline, idempotency_key, independent)).value
+
+    @aio_calls.of_client
+    async def append(
+        self,
+        table: str,
+        prefix: tuple[Element, ...],
+        value: Data,
+        *,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        independent: bool = False,
+    ) -> int:
+        return (await self._alone(table_single.append(table, prefix, value), deadline, idempotency_key, independent)).value
 
     @aio_calls.of_client
     async def enqueue(

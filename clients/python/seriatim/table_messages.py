@@ -16,9 +16,9 @@ Key = Data | tuple[tuples.Element, ...]
 """A key, or a bound of a range. A tuple is stored as `pack` encodes it."""
 
 WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY = (bytes((code,)) for code in range(8))
-MANAGE, FINISH, CANCEL, RETRY, FAILED, CLAIM = (bytes((code,)) for code in (9, *range(11, 16)))
+MANAGE, FINISH, CANCEL, RETRY, FAILED = (bytes((code,)) for code in (9, *range(11, 15)))
 PUT, DELETE, ADD, SET, EMIT, PUT_EXPIRING, ENQUEUE_WITHOUT_ID, ENQUEUE = (bytes((code,)) for code in range(8))
-INSERT, EXPECT, ADD_WITHIN = (bytes((code,)) for code in range(8, 11))
+INSERT, EXPECT, ADD_WITHIN, CLAIM, ADD_AND_GET, APPEND = (bytes((code,)) for code in range(8, 14))
 ABSENT, PRESENT, VALUE = (bytes((code,)) for code in range(3))
 OPEN, POLL, ACKNOWLEDGE, FIRST_COPY, REMOVE, CONSUME, WATCH = (bytes((code,)) for code in range(7))
 CREATE, EMPTY, DROP = (bytes((code,)) for code in range(3))
@@ -162,11 +162,25 @@ def insert(table: str, row: Key, value: Data) -> bytes:
 def add(table: str, row: Key, amount: int, at_least: int | None, at_most: int | None) -> bytes:
     if at_least is None and at_most is None:
         return write(ADD, table, row, i64("amount", amount))
+    return write(ADD_WITHIN, table, row, _bounded(amount, at_least, at_most))
+
+
+def add_and_get(table: str, row: Key, amount: int, at_least: int | None, at_most: int | None) -> bytes:
+    return write(ADD_AND_GET, table, row, _bounded(amount, at_least, at_most))
+
+
+def _bounded(amount: int, at_least: int | None, at_most: int | None) -> bytes:
     floor, ceiling = -(2**63) if at_least is None else at_least, 2**63 - 1 if at_most is None else at_most
     numbers = i64("amount", amount) + i64("at_least", floor) + i64("at_most", ceiling)
     if floor > ceiling:
         raise InvalidArgument(f"at_least is {floor}, and above at_most, which is {ceiling}: swap the two")
-    return write(ADD_WITHIN, table, row, numbers)
+    return numbers
+
+
+def append(table: str, prefix: tuple[tuples.Element, ...], value: Data) -> bytes:
+    if not is_tuple(prefix):
+        raise arguments.wrong_type("the prefix of an append", 'a tuple, such as ("alice",) or ()', prefix)
+    return write(APPEND, table, prefix, sized(arguments.key(value, "value")))
 
 
 def enqueue(table: str, payload: Data, delay: float, job_id: str | None = None) -> bytes:

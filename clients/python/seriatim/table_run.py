@@ -16,6 +16,7 @@ from .base import BaseClient
 from .errors import (
     AlreadyCommitted,
     Forked,
+    IdempotencyKeyReused,
     InvalidArgument,
     Late,
     Limit,
@@ -28,10 +29,11 @@ from .errors import (
 from .hot_keys import code_of, stems_from
 from .interrupts import from_handler
 from .logs import log
-from .session import jitter
+from .session import Steps, jitter
 from .table_messages import Data, Failure, Key
 from .table_spares import allows_spare
 from .table_transaction import ATTEMPTS, Lazy, Writes
+from .wire import Reader
 
 _TIMEOUT_SECONDS_DEFAULT = 30.0
 _TIMEOUT_SECONDS_MIN = 0.001
@@ -185,12 +187,36 @@ class Run:
         self.number += 1
         self.restart_clock()
         tx._idempotency_key, tx._wants_position = self._key, self._wants_position
+        if self._key is not None:
+            tx._claim()
         if self._until is not None:
             tx._until, left = self._until, max(self._until - time.monotonic(), _TIMEOUT_SECONDS_MIN)
             if left < self._timeout:
                 self.spare_begin = None  # No spare has this timeout.
                 seconds = math.ceil(left * 1000) / 1000
                 tx._begin = fields.begin(seconds, self._options.serializable, self._options.label, self._id, self._site)
+
+    def may_hide_repetition(self, error: Exception) -> bool:
+        """Whether the attempt has failed without saying if the run's idempotency key has committed before.
+
+        The function may have failed because of that earlier commit, so its caller must not conclude that nothing has happened.
+        """
+        tx = self._tx
+        if self._key is None or tx._pointer or from_handler(error) or tx._session.inherited():
+            return False
+        if isinstance(tx._error, AlreadyCommitted | IdempotencyKeyReused):
+            return error is not tx._error
+        return tx._failure is None and not isinstance(tx._error, Unavailable)
+
+    def check_claim(self, checker: Writes) -> Steps[None]:
+        """Sends only the claim, in the new transaction `checker`. If that fails, its failure is that of the attempt."""
+        failed, self._tx = self._tx, checker
+        failed._end()
+        checker._idempotency_key, checker._is_near_deadline = self._key, failed._is_near_deadline
+        checker._claim()
+        yield from checker._call(checker._request(fields.WRITE, Reader.end))
+        checker._end()
+        self._tx = failed
 
     def restart_clock(self) -> None:
         if self._on_attempt is not None:

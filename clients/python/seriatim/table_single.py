@@ -7,7 +7,9 @@ from . import table_jobs
 from . import table_messages as fields
 from .base import BaseClient
 from .table_messages import Data, Key
+from .table_numbers import PendingNumber
 from .table_run import Options, Run
+from .tuples import Element
 
 
 class Write[T](NamedTuple):
@@ -40,6 +42,16 @@ def insert(table: str, key: Key, value: Data) -> Write[None]:
 def add(table: str, key: Key, amount: int, at_least: int | None, at_most: int | None) -> Write[None]:
     encoded = fields.add(table, key, amount, at_least, at_most)
     return Write(encoded, lambda tx: tx._buffer(encoded))
+
+
+def add_and_get(table: str, key: Key, amount: int, at_least: int | None, at_most: int | None) -> Write[PendingNumber]:
+    encoded = fields.add_and_get(table, key, amount, at_least, at_most)
+    return Write(encoded, lambda tx: tx._buffer_numbered(encoded))
+
+
+def append(table: str, prefix: tuple[Element, ...], value: Data) -> Write[PendingNumber]:
+    encoded = fields.append(table, prefix, value)
+    return Write(encoded, lambda tx: tx._buffer_numbered(encoded))
 
 
 def enqueue(queue: str, payload: Data, delay: float) -> Write[str]:

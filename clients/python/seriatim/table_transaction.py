@@ -29,9 +29,11 @@ from .interrupts import from_handler, reraise_interrupt
 from .messages import Op
 from .session import Ask, Steps, back_off, pauses
 from .table_messages import Data, Entry, Failure, Key
+from .table_numbers import NumberedWrite, PendingNumber
 from .table_query import ITEMS_MAX, REQUEST_BYTES, Part, Progress, Query, RangeProgress, Selection, fitting
 from .table_requests import abort, abort_late, exchange
 from .table_spares import Spares
+from .tuples import Element
 from .wire import BODY_BYTES_MAX, Reader, sized, u64, varint
 
 ATTEMPTS = 32
@@ -43,7 +45,11 @@ _LATER_WRITE = (
     "a scan would return a row that its transaction has written since the scan was created: "
     "read the scan's entries into a list before the loop writes"
 )
-_OPS_OF_WRITES = {fields.PUT_EXPIRING: Op.EXTENDED_TRANSACTION, fields.ENQUEUE: Op.JOB_TRANSACTION}
+_OPS_OF_WRITES = {
+    fields.PUT_EXPIRING: Op.EXTENDED_TRANSACTION,
+    fields.CLAIM: Op.EXTENDED_TRANSACTION,
+    fields.ENQUEUE: Op.JOB_TRANSACTION,
+}
 
 
 def _op_of(write: bytes) -> Op:
@@ -61,6 +67,8 @@ class View:
     _has_extended_write = False
     _wants_position = False
     _position: str | None = None
+    _numbers: Sequence[int] = ()
+    """Those that the commit has returned."""
     _has_committed_writes = False
 
     def __init__(self, client: BaseClient[Any], begin: bytes) -> None:
@@ -180,7 +188,7 @@ class View:
     def _read_decision(self, reply: Reader) -> None:
         csn = reply.varint()
         if self._wants_position:
-            self._position = reply.text() or None
+            self._position, self._numbers = reply.text() or None, reply.each(Reader.i64)
         self._has_committed_writes = csn != 0
 
     def _get_many(self, table: str, keys: Iterable[Key], once: bool = False) -> Steps[list[bytes | None]]:
@@ -235,7 +243,7 @@ class Writes(View):
     _idempotency_key: bytes | None = None
     """Encoded, and followed by the kind and the hash of its request."""
     _result: bytes | None = None
-    """That of `set_result`, which is sent just before the commit."""
+    """That of `set_result`, which travels with the commit."""
     _must_commit = False
     """Whether the server may have added writes of its own to the transaction."""
     _other_changes = 0
@@ -258,6 +266,21 @@ class Writes(View):
         `at_least` and `at_most` are conditions on the total after this add. See `insert`.
         """
         self._write(fields.add(table, key, amount, at_least, at_most), table, key)
+
+    def add_and_get(
+        self, table: str, key: Key, amount: int, *, at_least: int | None = None, at_most: int | None = None
+    ) -> PendingNumber:
+        """As `add`. After the commit, the result has the counter's total after this add."""
+        number = self._buffer_numbered(fields.add_and_get(table, key, amount, at_least, at_most))
+        self._note_in_scans(table, key, deletes=False)
+        return number
+
+    def append(self, table: str, prefix: tuple[Element, ...], value: Data) -> PendingNumber:
+        """Puts a value under the new key `(*prefix, number)`. The numbers of a table grow in the order of commits, with gaps.
+
+        The key exists only from the commit on, so this transaction does not see it. The result then has the number.
+        """
+        return self._buffer_numbered(fields.append(table, prefix, value))
 
     def insert(self, table: str, key: Key, value: Data) -> None:
         """Sets the value of a key that must be absent.
@@ -329,19 +352,29 @@ class Writes(View):
     def _write(self, write: bytes, table: str, key: Key) -> None:
         self._buffer(write)
         if self._scans:
-            for scan in self._live_scans():
-                scan._note_write(fields.name(table), fields.key(key), deletes=write.startswith(fields.DELETE))
+            self._note_in_scans(table, key, deletes=write.startswith(fields.DELETE))
+
+    def _note_in_scans(self, table: str, key: Key, deletes: bool) -> None:
+        for scan in self._live_scans():
+            scan._note_write(fields.name(table), fields.key(key), deletes=deletes)
+
+    def _buffer_numbered(self, encoded: bytes) -> PendingNumber:
+        write = NumberedWrite(encoded)
+        write.number = PendingNumber()
+        self._wants_position = True  # Only that form of a commit returns numbers.
+        self._buffer(write)
+        return write.number
 
     def _live_scans(self) -> list[Pages]:
         return [scan for reference in self._scans.copy() if (scan := reference()) is not None]
 
-    def _claim(self) -> Steps[None]:
-        """Records the idempotency key with the result so far, or fails with `AlreadyCommitted`."""
+    def _claim(self) -> None:
+        """Buffers the idempotency key with the result so far. In a repetition, the request that carries it fails."""
         assert self._idempotency_key is not None
-        self._must_commit = True
-        return self._request(
-            fields.CLAIM + self._idempotency_key + (self._result or b"\0"), Reader.end, op=Op.EXTENDED_TRANSACTION
-        )
+        claim = fields.CLAIM + sized(b"") + self._idempotency_key + (self._result or sized(b""))
+        self._has_extended_write = True
+        self._written_bytes += len(claim)
+        self._writes.append(claim)
 
     def _manage(self, change: bytes) -> Steps[bool]:
         self._must_commit = True
@@ -427,16 +460,28 @@ class Writes(View):
         if self._writes or self._must_commit:
             try:
                 if self._result is not None:
-                    yield from self._claim()
+                    self._claim()
                 if spare_begin is not None and spares is not None and self._is_one_request():
                     yield from self._commit_only_writes(spare_begin, spares, start_timer)
                 else:
                     yield from self._request(fields.COMMIT, Reader.rest)
+                if self._wants_position:
+                    self._hand_out_numbers()
             except SeriatimError as error:
                 reraise_interrupt(error)
                 self._outcome, self._error = error.outcome, error
                 raise
             self._outcome, self._needs_abort = Outcome.COMMITTED, False
+
+    def _hand_out_numbers(self) -> None:
+        pending = [write.number for write in self._writes[: self._sent] if isinstance(write, NumberedWrite)]
+        if len(pending) != len(self._numbers):
+            gone = SeriatimError(
+                "the transaction has committed, but its reply was lost, and the server no longer has its numbers"
+            )
+            raise UnknownOutcome(self._pointer) from gone
+        for number, value in zip(pending, self._numbers):
+            number._value = value
 
     def _is_one_request(self) -> bool:
         room = min(self._room - len(fields.COMMIT), REQUEST_BYTES)

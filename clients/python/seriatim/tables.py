@@ -30,7 +30,7 @@ from .table_spares import AGE_SECONDS, CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Lazy, Pages, View, Writes
 from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
 from .thread_worker import ThreadWorker
-from .tls import Tls
+from .tuples import Element
 
 
 class _Reads(View):
@@ -298,7 +298,7 @@ class Tables(Driver):
         Conflicts and the feed report `label`. The commit fails if another transaction has changed what this one has read or
         written. With `serializable=False`, which is snapshot isolation, only the written keys count.
 
-        If a transaction with this `idempotency_key` has committed in the last 24 hours, the function does not run. The call
+        If a transaction with this `idempotency_key` has committed in the last 24 hours, nothing is written. The call
         raises `AlreadyCommitted`, or `IdempotencyKeyReused` if that transaction had another `fingerprint` of its request.
 
         In the function of a transaction, this call and the client's other calls are refused, unless they are `independent`.
@@ -329,12 +329,15 @@ class Tables(Driver):
             tx = TableTransaction(self, run.begin)
             run.start(tx)
             try:
-                if tx._idempotency_key is not None:
-                    tx._read(tx._call(tx._claim()))
-                with run, table_nesting.Call(tx):
-                    result = function(tx)
-                check_finished(result, function, tx)
-                self._run(self._commit(tx, run), tx._call_timeout())
+                try:
+                    with run, table_nesting.Call(tx):
+                        result = function(tx)
+                    check_finished(result, function, tx)
+                    self._run(self._commit(tx, run), tx._call_timeout())
+                except Exception as error:
+                    if run.may_hide_repetition(error):
+                        self._run(run.check_claim(TableTransaction(self, run.begin)), tx._call_timeout())
+                    raise
                 run.succeeded()
                 return result
             except BaseException as error:
@@ -544,6 +547,35 @@ class Tables(Driver):
         """Adds to a counter, in a transaction of its own."""
         self._alone(table_single.add(table, key, amount, at_least, at_most), deadline, idempotency_key, independent)
 
+    def add_and_get(
+        self,
+        table: str,
+        key: Key,
+        amount: int,
+        *,
+        at_least: int | None = None,
+        at_most: int | None = None,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        independent: bool = False,
+    ) -> int:
+        """Adds to a counter in a transaction of its own, and returns the total."""
+        write = table_single.add_and_get(table, key, amount, at_least, at_most)
+        return self._alone(write, deadline, idempotency_key, independent).value
+
+    def append(
+        self,
+        table: str,
+        prefix: tuple[Element, ...],
+        value: Data,
+        *,
+        deadline: float | None = None,
+        idempotency_key: Key | None = None,
+        independent: bool = False,
+    ) -> int:
+        """As `TableTransaction.append`, in a transaction of its own. Returns the number in the new key."""
+        return self._alone(table_single.append(table, prefix, value), deadline, idempotency_key, independent).value
+
     def enqueue(
         self,
         queue: str,
@@ -752,48 +784,3 @@ class Tables(Driver):
     def settle(self, pointer: int, *, timeout: float | None = None) -> bool:
         """Whether the transaction of an `UnknownOutcome` has committed. If not, it never will."""
         return self._run(table_requests.settle(pointer), timeout)
-
-
-def open_tables(
-    address: str | Sequence[str],
-    *,
-    label: str = "",
-    timeout: float | None = None,
-    reply_timeout: float = 5.0,
-    silence_timeout: float = 1.0,
-    store: bytes | None = None,
-    token: str | None = None,
-    tls: Tls = None,
-    trust_network: bool = False,
-    on_attempt: OnAttempt | None = None,
-) -> Tables:
-    """Connects to a table server, or to one of several of the same database.
-
-    `label` names this client's transactions in conflicts and in the feed. `token` is the secret that the server requires.
-    `store` is the expected sequencer ID.
-
-    `tls` is an `ssl.SSLContext`, True for the system's certificates, or the path of a CA file, in which `~` is expanded. The
-    file is in PEM or DER format, and has at most 4 MiB.
-    Without `tls`, the token goes only to loopback addresses and Unix sockets, unless `trust_network` is true.
-
-    Each read or commit has `timeout` seconds, by default 10, including reconnects. Without a `timeout`, this call gives up
-    after 1 s if nothing listens. If a server owes a reply and answers not even a ping for `reply_timeout` seconds, the client
-    connects again. With several addresses, it pings after `silence_timeout` seconds, and moves on after twice that time.
-
-    `on_attempt` is called with an `Attempt` after each attempt of a transaction, in the caller's thread.
-    """
-    db = Tables(
-        address,
-        label=label,
-        timeout=timeout,
-        reply_timeout=reply_timeout,
-        silence_timeout=silence_timeout,
-        store=store,
-        token=token,
-        tls=tls,
-        trust_network=trust_network,
-        on_attempt=on_attempt,
-    )
-    if error := db._greet():
-        raise error from None
-    return db

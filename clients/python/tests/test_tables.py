@@ -291,6 +291,16 @@ class Tables(WithTables):
             await db.snapshot().get("t", "k")
 
     @in_a_loop
+    async def test_repetition_is_reported_although_its_first_read_is_cancelled(self, db: aio.Tables, _: Any) -> None:
+        async def too_late(tx: aio.TableTransaction) -> None:
+            async with asyncio.timeout(0):
+                await tx.get(self.table, "a")
+
+        await db.run(mock.AsyncMock(), idempotency_key=self.table)
+        with self.assertRaises(seriatim.AlreadyCommitted):
+            await db.run(too_late, idempotency_key=self.table)
+
+    @in_a_loop
     async def test_unawaited_task_with_the_transaction_prevents_the_commit(self, db: aio.Tables, between: Any) -> None:
         async def credit(tx: aio.TableTransaction) -> None:
             await may_go_on.wait()

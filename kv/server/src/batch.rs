@@ -13,12 +13,12 @@ use seriatim_kv::hosted::{Chained, Committed, Decided, Held, Host, Member, ReadC
 use seriatim_kv::{Error, Table};
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
 use seriatim_wire::tables::store_calls::begin_answer;
-use seriatim_wire::tables::{Call, Failure, FailureKind, FollowAction, SpareKeys, Step, TableOp, Target};
+use seriatim_wire::tables::{Action, Call, Failure, FailureKind, FollowAction, SpareKeys, Step, TableOp, Target};
 
 use crate::failure::{self, again, lost};
 use crate::job::{ClientRun, Job, Request, Work};
 use crate::lanes::Lane;
-use crate::rights::RightsCheck;
+use crate::rights::{Limited, RightsCheck};
 use crate::step::{self, Progress, Stepper};
 use crate::{consume, follow, waiting, workers};
 
@@ -281,22 +281,37 @@ fn answer_commit(
     match outcome {
         Ok(csn) => {
             request.counts.committed.add(1);
-            work.run = None;
             if request.op.is_extended() {
-                answer_with_position(request, tx, host.position_of(csn), &mut work.reply);
+                let numbers = work.run.as_ref().expect("a commit has its transaction").attempts.numbers();
+                answer_with_position(request, tx, host.position_of(csn), numbers, &mut work.reply);
             } else {
                 request.answer(&Reply::Transaction(Ok((tx, Found::Committed(csn)))), &mut work.reply);
             }
+            work.run = None;
         }
         Err(error) => fail(host, request, work, &error),
     }
 }
 
 /// Answers an extended commit or settle. A transaction without writes has the commit number 0, and no position.
-fn answer_with_position(request: &Request<'_>, tx: WritePointer, position: FeedPosition, out: &mut Vec<u8>) {
-    let answer =
-        Found::CommittedAt(position.csn, if position.csn.0 > 0 { position.to_string() } else { String::new() });
-    request.answer(&Reply::Transaction(Ok((tx, answer))), out);
+fn answer_with_position(
+    request: &Request<'_>,
+    tx: WritePointer,
+    position: FeedPosition,
+    numbers: Vec<i64>,
+    out: &mut Vec<u8>,
+) {
+    let text = if position.csn.0 > 0 { position.to_string() } else { String::new() };
+    request.answer(&Reply::Transaction(Ok((tx, Found::CommittedAt(position.csn, text, numbers)))), out);
+}
+
+/// The numbers for a repeated commit. A limited token gets only those of its own commits.
+///
+/// Most commits have none, and must not stay in doubt because their entry cannot be read. So the result is then empty, and a
+/// client that expects numbers reports the outcome as unknown.
+fn recorded_numbers(host: &Host, request: &Request<'_>, tx: WritePointer, position: FeedPosition) -> Vec<i64> {
+    let token_name = request.limited().and_then(Limited::owner_of_numbers);
+    host.numbers_of(tx, position, token_name).unwrap_or_default()
 }
 
 /// Gives a job the reply for an error. See [`step::fail`].
@@ -320,9 +335,13 @@ fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
                 _ => follow::answer(host, request, &asked, work),
             };
         }
-        Call::Transaction(Step { target: Target::Open(tx), .. }) => match settle(host, tx, request) {
+        Call::Transaction(Step { target: Target::Open(tx), action, .. }) => match settle(host, tx, request) {
             Ok(csn) if request.op.is_extended() => match host.position_of_settled(csn) {
-                Ok(position) => return answer_with_position(request, tx, position, &mut work.reply),
+                Ok(position) => {
+                    let is_commit = action == Action::Commit;
+                    let numbers = if is_commit { recorded_numbers(host, request, tx, position) } else { Vec::new() };
+                    return answer_with_position(request, tx, position, numbers, &mut work.reply);
+                }
                 Err(error) => Reply::Transaction(Err(again(error))),
             },
             settled => Reply::Transaction(settled.map(|csn| (tx, Found::Committed(csn)))),

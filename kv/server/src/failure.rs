@@ -3,7 +3,7 @@
 use seriatim_core::feed::FeedError;
 use seriatim_core::text::quote;
 use seriatim_core::{BeginError, CommitError};
-use seriatim_kv::hosted::Host;
+use seriatim_kv::hosted::{Host, ORDER};
 use seriatim_kv::{Error, Mismatch, StoreError};
 use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
 
@@ -75,9 +75,14 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
         }
         Error::Conflict { table, key, csn, winner, label, .. }
         | Error::RangeConflict { table, prefix: key, csn, winner, label, .. } => {
+            // The counter of a table's appends has that table's name as its key. A client knows only that table.
+            let (table, key) = match table.as_str() {
+                ORDER => (String::from_utf8_lossy(key).into_owned(), Vec::new()),
+                _ => (table.clone(), key.clone()),
+            };
             FailureKind::Conflict(Box::new(Conflict {
-                table: table.clone(),
-                key: key.clone(),
+                table,
+                key,
                 is_range: matches!(error, Error::RangeConflict { .. }),
                 winner: *winner,
                 csn: *csn,

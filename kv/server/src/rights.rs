@@ -11,7 +11,7 @@ mod injected_bugs;
 
 use seriatim_core::text::{conflict_winner, quote, quote_key};
 use seriatim_kv::Error;
-use seriatim_kv::hosted::{FeedRights, is_internal_table};
+use seriatim_kv::hosted::{FeedRights, ORDER, is_internal_table};
 use seriatim_net::{Grant, NamePattern, Right, Rights};
 use seriatim_wire::tables::jobs::{JobAction, JobStep, Report, Take, WorkerAction, WorkerCall, failed_table};
 use seriatim_wire::tables::{
@@ -117,6 +117,11 @@ impl<'g> Limited<'g> {
         !self.makes(RightsCheck::IdempotencyOwner)
     }
 
+    /// The name of the token whose commits are the only ones whose numbers this token may learn. `None` with an injected bug.
+    pub fn owner_of_numbers(self) -> Option<&'g str> {
+        self.makes(RightsCheck::Numbers).then_some(&self.grant.name)
+    }
+
     fn check_step(self, step: &Step<'_>) -> Result<(), Failure> {
         for write in step.writes.iter() {
             match write {
@@ -127,7 +132,11 @@ impl<'g> Limited<'g> {
                 Write::Emit(topic, _) => self.require(RightsCheck::Emit, Right::Emit, topic)?,
                 Write::Insert(table, ..) => self.require(RightsCheck::Insert, Right::Insert, table)?,
                 Write::Expect(table, ..) => self.require(RightsCheck::Expect, Right::Read, table)?,
-                Write::AddWithin(table, ..) => self.require(RightsCheck::Add, Right::Write, table)?,
+                Write::AddWithin(table, ..) | Write::AddAndGet(table, ..) => {
+                    self.require(RightsCheck::Add, Right::Write, table)?
+                }
+                Write::Append(table, ..) => self.require(RightsCheck::Insert, Right::Insert, table)?,
+                Write::Claim(..) => self.check_claim()?,
             }
         }
         match &step.action {
@@ -176,6 +185,8 @@ impl<'g> Limited<'g> {
     /// Whether the attempt after this error may take a turn in the queue of the key that it has lost.
     pub fn may_queue_after(self, error: &Error) -> bool {
         match error {
+            // Only a transaction that appends uses this table, and the token may then append.
+            Error::Conflict { table, .. } if table == ORDER => true,
             Error::Conflict { table, .. } | Error::RangeConflict { table, .. } => self.may_queue(table),
             // The table of any other contended key is not known.
             _ => false,

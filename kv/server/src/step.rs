@@ -6,7 +6,7 @@
 
 use seriatim_core::WritePointer;
 use seriatim_kv::Error;
-use seriatim_kv::hosted::{Held, Host, Misses, Patience, ReadContext, Recalled, SingleRead};
+use seriatim_kv::hosted::{Held, Host, Lookup, Misses, Patience, ReadContext, Recalled, SingleRead};
 use seriatim_wire::tables::jobs::{JobAction, JobStep};
 use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
 use seriatim_wire::tables::{Action, Part, Step};
@@ -109,6 +109,12 @@ impl<'h> Stepper<'_, 'h> {
         let Work { held, has_written, misses, is_spare, .. } = work;
         let held: &mut Held<'h> = held.as_mut().expect("the caller has checked");
         let tx = held.tx();
+        if !*has_written
+            && step.is_extended
+            && let Some(waiting) = self.claim(step, held, misses)?
+        {
+            return Ok(waiting);
+        }
         if !*has_written && !held.write(step.writes, self.patience())? {
             return Ok(Outcome::GoesOn(Lane::Alone));
         }
@@ -142,10 +148,18 @@ impl<'h> Stepper<'_, 'h> {
                 return Ok(recalled.unwrap_or_else(|| self.to_store_lane(held, [range.table])));
             }
             Action::Query(parts) => return self.query(held, parts, misses),
-            Action::Claim(_) | Action::Manage(_) | Action::Job(_) => return self.change(step, held, misses),
-            Action::Write | Action::Abort | Action::Settle => Found::Nothing,
+            Action::Manage(_) | Action::Job(_) => return self.change(step, held, misses),
+            Action::Write | Action::Claim(_) | Action::Abort | Action::Settle => Found::Nothing,
         };
         Ok(self.answer(step, tx, found))
+    }
+
+    /// Makes the claims of a request, which come before its other writes. Returns where the request goes on if they need a store.
+    #[inline(never)]
+    fn claim(&mut self, step: &Step<'_>, held: &mut Held<'h>, misses: &mut Misses) -> Result<Option<Outcome>, Error> {
+        let lookup = if self.may_read_stores() { Lookup::Stores } else { Lookup::Memory(misses, self.context) };
+        let unanswered = held.claim_all(self.request.owner_of_keys(), step, lookup)?.err();
+        Ok(unanswered.map(|unanswered| next_lane(unanswered, misses).unwrap_or(Outcome::GoesOn(Lane::Store(None)))))
     }
 
     /// Answers a query, from memory if it can.
@@ -172,8 +186,8 @@ impl<'h> Stepper<'_, 'h> {
         Ok(Outcome::Answered { has_more })
     }
 
-    /// Does a claim, a change of a whole table, or an action on a queue. Each may need a store, but the finish of a job is
-    /// first tried from memory.
+    /// Does a change of a whole table, or an action on a queue. Each may need a store, but the finish of a job is first tried
+    /// from memory.
     #[inline(never)]
     fn change(&mut self, step: &Step<'_>, held: &mut Held<'h>, misses: &mut Misses) -> Result<Outcome, Error> {
         let found = match &step.action {
@@ -184,10 +198,6 @@ impl<'h> Stepper<'_, 'h> {
                 Found::JobFound(true)
             }
             _ if !self.may_read_stores() => return Ok(Outcome::GoesOn(Lane::Store(None))),
-            Action::Claim(claim) => {
-                held.claim(self.request.owner_of_keys(), claim)?;
-                Found::Nothing
-            }
             Action::Manage(manage) => Found::Managed(held.manage(manage)?),
             Action::Job(on_queue) => held.act_on_queue(on_queue)?,
             _ => unreachable!("the caller does all other actions"),

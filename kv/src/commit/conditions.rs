@@ -6,6 +6,7 @@
 use seriatim_core::feed::validation::Basis;
 use seriatim_wire::tables::{Bounds, Condition, FOUND_BYTES_MAX, FailedCondition};
 
+use super::numbers::{Append, Numbering, Undecided};
 use crate::error::Error;
 use crate::rows::counter;
 use crate::rows::row::Table;
@@ -18,6 +19,20 @@ pub(crate) struct Conditions {
     pub has_read: bool,
     /// The totals with which the bounds were last found to hold, until the commit takes them to the sequencer.
     pub basis: Basis,
+    /// Set once a round has entered the transaction's numbers.
+    pub undecided: Option<Undecided>,
+}
+
+impl Conditions {
+    /// The conditions that lead to a number, in the order of their calls.
+    pub fn numberings(&self) -> impl Iterator<Item = &Numbering> {
+        self.list.iter().filter_map(|condition| condition.numbering.as_deref())
+    }
+
+    /// The appends, in the order of their calls.
+    pub fn appends_mut(&mut self) -> impl Iterator<Item = &mut Append> {
+        self.list.iter_mut().filter_map(|condition| condition.numbering.as_mut()?.append.as_mut())
+    }
 }
 
 /// A condition on one key.
@@ -26,6 +41,8 @@ pub(crate) struct KeyCondition {
     pub table: Table,
     pub row: Vec<u8>,
     pub test: Test,
+    /// Set if the transaction needs the total that this bound finds.
+    pub numbering: Option<Box<Numbering>>,
 }
 
 /// What a condition asks of the stored value of its key.
@@ -43,17 +60,30 @@ pub(crate) enum Test {
     },
     /// The transaction's own writes have broken the condition, whatever is stored.
     Broken(Box<FailedCondition>),
+    /// The transaction's own writes have fulfilled the condition. It is kept only for its number.
+    Fulfilled,
 }
 
 impl KeyCondition {
     /// The bytes that count towards the size limit of the transaction.
     pub fn bytes(&self) -> usize {
         self.row.len()
+            + self.append().map_or(0, |append| append.prefix.len() + append.stored.len())
             + match &self.test {
                 Test::Value(expected) => expected.len(),
                 Test::Broken(failed) => failed.found.as_ref().map_or(0, Vec::len),
                 _ => 0,
             }
+    }
+
+    /// The put whose key ends with this condition's number.
+    pub fn append(&self) -> Option<&Append> {
+        self.numbering.as_ref()?.append.as_ref()
+    }
+
+    /// Whether the result depends on the stored value.
+    pub fn needs_value(&self) -> bool {
+        !matches!(self.test, Test::Broken(_) | Test::Fulfilled)
     }
 
     /// Whether this is the floor or the ceiling of an add.
@@ -62,7 +92,7 @@ impl KeyCondition {
     }
 
     /// Returns the failure if the condition does not hold. `stored` is the key's value, and `added` the sum that other
-    /// transactions add to that value before this one.
+    /// transactions add to that value before this one. A bound that holds leaves its total in `numbering`.
     pub fn failure(&self, stored: Option<&[u8]>, added: i128) -> Result<Option<Box<FailedCondition>>, Error> {
         let condition = match (&self.test, stored) {
             (Test::Broken(failed), _) => return Ok(Some(failed.clone())),
@@ -89,7 +119,12 @@ impl KeyCondition {
         let condition = match before + i128::from(amount) {
             total if total < bounds.floor.into() => Condition::Floor,
             total if total > bounds.ceiling.into() => Condition::Ceiling,
-            _ => return Ok(None),
+            total => {
+                if let Some(numbering) = &self.numbering {
+                    numbering.total.set(Some(total.try_into().expect("it is between two numbers of 64 bits")));
+                }
+                return Ok(None);
+            }
         };
         let found = i64::try_from(before).ok().filter(|_| exists).map(i64::to_be_bytes);
         self.failed(condition, exists, found.as_ref().map(|number| &number[..])).map(Some)

@@ -8,6 +8,7 @@ use seriatim_core::{ChangeId, WritePointer};
 use smallvec::SmallVec;
 
 use crate::commit::conditions::Conditions;
+use crate::commit::numbers::PendingNumber;
 use crate::commit::predicate::Predicate;
 use crate::commit::scanned::Scans;
 use crate::error::Error;
@@ -117,6 +118,8 @@ pub(crate) struct Touched {
     pub token_name: Option<TokenName>,
     /// `None` for a transaction without conditions. Any other must pass `tx/decide.rs` before it commits.
     pub conditions: Option<Box<Conditions>>,
+    /// The numbers of the conditions, in the order of their calls. The feed records them.
+    pub numbers: Vec<PendingNumber>,
 }
 
 impl Touched {

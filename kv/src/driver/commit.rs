@@ -56,7 +56,7 @@ pub(crate) struct ToCommit<'a> {
     /// The reads and writes are large, and a batch would copy them at each step if they were not boxed.
     pub touched: Box<Touched>,
     /// The commit as it was sent before, if the sequencer has found its basis stale. Preparing consumes a part of `touched`, and so
-    /// cannot be repeated.
+    /// can be repeated only after [`Touched::start_over`].
     pub prepared: Option<Box<Prepared>>,
 }
 

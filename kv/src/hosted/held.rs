@@ -31,8 +31,7 @@ use crate::error::Mismatch;
 use crate::jobs::mark::takes_only_jobs;
 use crate::replication::reads::catalog::Known;
 use crate::rows::counter;
-use crate::rows::internal::JOB_RECORDS;
-use crate::rows::internal::{RECORDS, declares_queue, mark_key};
+use crate::rows::internal::{JOB_RECORDS, ORDER, ORDER_TABLE, RECORDS, declares_queue, mark_key};
 use crate::rows::key_range::end_of_prefix;
 use crate::rows::row::{TABLE_BYTES_MAX, Table};
 use crate::tx::Tx;
@@ -242,11 +241,22 @@ impl<'h> Held<'h> {
         // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
         let mut has_new_table = false;
         for &(write, timing) in writes {
-            if let Write::Add(table, ..) | Write::Set(table, ..) | Write::AddWithin(table, ..) = write {
-                self.note_counted(table);
-            } else if let (Write::Put(queue, ..), Some(Timing::DueAfter(_))) = (write, timing)
-                && !self.prepare_enqueue(queue, patience)?
-            {
+            let is_prepared = match (write, timing) {
+                (
+                    Write::Add(table, ..)
+                    | Write::Set(table, ..)
+                    | Write::AddWithin(table, ..)
+                    | Write::AddAndGet(table, ..),
+                    _,
+                ) => {
+                    self.note_counted(table);
+                    true
+                }
+                (Write::Put(queue, ..), Some(Timing::DueAfter(_))) => self.prepare_enqueue(queue, patience)?,
+                (Write::Append(..), _) => self.internal_table_within(&ORDER_TABLE, patience)?.is_some(),
+                _ => true,
+            };
+            if !is_prepared {
                 return Ok(false);
             }
             has_new_table = has_new_table || !self.note_written(write, Patience::None)?;
@@ -319,6 +329,25 @@ impl<'h> Held<'h> {
         let known = if found.is_stored { found } else { Known::assumed(new) };
         self.written.insert(place, Arc::clone(&known));
         Ok(known)
+    }
+
+    /// As [`Held::internal_table`]. `None` if that would take more patience than the caller has.
+    #[inline(never)]
+    pub(super) fn internal_table_within(
+        &mut self,
+        new: &Table,
+        patience: Patience,
+    ) -> Result<Option<Arc<Known>>, Error> {
+        self.check_not_managing()?;
+        match (place_of(&self.written, new.name()), self.stored_table(new.name())) {
+            (Ok(place), _) => Ok(Some(Arc::clone(&self.written[place]))),
+            (Err(place), Some(known)) => {
+                self.written.insert(place, Arc::clone(&known));
+                Ok(Some(known))
+            }
+            (Err(_), None) if patience == Patience::Full => self.internal_table(new.clone()).map(Some),
+            (Err(_), None) => Ok(None),
+        }
     }
 
     /// Prepares the transaction for writes to the table of job records. `None` if that would take more patience than the
@@ -410,8 +439,8 @@ impl<'h> Held<'h> {
         let Held { tx, written, .. } = self;
         let known = |name: &str| &*written[place_of(written, name).expect("the table was noted")];
         match write {
-            Write::Put(name, key, value) | Write::Insert(name, key, value) => {
-                let known = known(name);
+            Write::Put(name, key, value) | Write::Insert(name, key, value) | Write::Append(name, key, value) => {
+                let (order, known) = (|| known(ORDER), known(name));
                 // A remote client must use `Set` for a counter. Otherwise any value of 8 bytes, such as a short text,
                 // would be taken for a number.
                 if known.table.is_counters() {
@@ -420,7 +449,10 @@ impl<'h> Held<'h> {
                 known.note_value(value.len());
                 match timing {
                     None | Some(Timing::ExpiresAfter(_)) if known.is_queue => Err(takes_only_jobs(name)),
-                    None if write.has_condition() => tx.insert(&known.table, key, value),
+                    None if matches!(write, Write::Insert(..)) => tx.insert(&known.table, key, value),
+                    None if matches!(write, Write::Append(..)) => {
+                        tx.append_counting_in(&order().table, &known.table, key.to_vec(), value).map(drop)
+                    }
                     None => tx.put(&known.table, key, value),
                     Some(Timing::ExpiresAfter(ms)) => {
                         tx.put_expiring(&known.table, key, value, Duration::from_millis(ms.get()))
@@ -438,6 +470,12 @@ impl<'h> Held<'h> {
                 known(name).note_bound();
                 tx.add_within(&known(name).table, key, amount, bounds.floor..=bounds.ceiling)
             }
+            Write::AddAndGet(name, key, amount, bounds) => {
+                known(name).note_bound();
+                tx.add_and_get(&known(name).table, key, amount, bounds.floor..=bounds.ceiling).map(drop)
+            }
+            // `Held::claim_all` has made it, before the other writes of its request.
+            Write::Claim(..) => Ok(()),
         }
     }
 

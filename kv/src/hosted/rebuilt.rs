@@ -21,6 +21,7 @@ impl RebuiltTables {
     /// Fails if a rebuild would repeat this write.
     pub fn check(&self, write: Write<'_>, timing: Option<Timing>) -> Result<(), Error> {
         let problem = match write.table() {
+            None if matches!(write, Write::Claim(..)) => return Ok(()),
             // No worker could write to a queue that is a rebuilt table.
             Some(_) if matches!(timing, Some(Timing::DueAfter(_))) => {
                 "a rebuild would repeat this consumer's job: leave the job to a second consumer that rebuilds no table"

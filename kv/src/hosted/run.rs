@@ -10,6 +10,7 @@ use seriatim_wire::tables::Keys;
 use super::consumer::Assignment;
 use super::memory::SHARED_BYTES_MAX;
 use super::{Held, Host, Lost, Member};
+use crate::commit::numbers::PendingNumber;
 use crate::commit::touched::Touched;
 use crate::driver::ToCommit;
 use crate::driver::hot_keys::CallSite;
@@ -25,6 +26,8 @@ pub struct Run {
     pub(super) failed_commit: Option<Box<Touched>>,
     /// Set if the transaction takes the effects of a consumer's commits or rows.
     pub(super) assignment: Option<Box<Assignment>>,
+    /// The numbers of the latest attempt that has gone to its commit.
+    numbers: Vec<PendingNumber>,
 }
 
 /// The turn for which an attempt waits at the sequencer.
@@ -40,7 +43,12 @@ pub struct Turn {
 impl Default for Run {
     /// A run of no known function, whose first attempt waits in no queue.
     fn default() -> Run {
-        Run { contest: Contest::new(CallSite::Remote(0), None), failed_commit: None, assignment: None }
+        Run {
+            contest: Contest::new(CallSite::Remote(0), None),
+            failed_commit: None,
+            assignment: None,
+            numbers: Vec::new(),
+        }
     }
 }
 
@@ -80,6 +88,11 @@ impl Run {
         Member::new(self.prepare_commit(held))
     }
 
+    /// The totals and the numbers of appends of an attempt that has committed, in the order of its writes.
+    pub fn numbers(&self) -> Vec<i64> {
+        self.numbers.iter().map(PendingNumber::if_committed).collect()
+    }
+
     /// Keeps what a failed member has read and written, for [`Host::note_failure`].
     pub fn note_lost(&mut self, lost: Lost) {
         self.failed_commit = lost.0;
@@ -93,6 +106,7 @@ impl Run {
         }
         let commit = held.into_commit();
         self.contest.check_guess(&commit.touched);
+        self.numbers.clone_from(&commit.touched.numbers);
         commit
     }
 }
@@ -110,7 +124,7 @@ impl Host {
             read.keys.iter().filter_map(move |key| table.change_id(key).ok())
         });
         let contest = Contest::new(site, self.db.backend().hot_keys.guess(site, ids));
-        Run { contest, failed_commit: None, assignment: None }
+        Run { contest, failed_commit: None, assignment: None, numbers: Vec::new() }
     }
 
     /// Adds a failed attempt to its run. Returns true if the next attempt will wait in the queue of the contended key, so that

@@ -11,6 +11,7 @@ use seriatim_wire::tables::{Action, Step, Timing};
 
 use super::Held;
 use crate::error::Error;
+use crate::rows::internal::is_internal_table;
 
 /// A spare may shorten a time to live by this time at most, and by at most this part of the time to live.
 const LOSS_MAX: Duration = Duration::from_millis(100);
@@ -32,7 +33,9 @@ impl Held<'_> {
     fn check_age(&self, step: &Step<'_>) -> Result<(), Error> {
         let started = self.tx.started();
         let sent = started.lifetime().taken;
-        for time_to_live in self.written.iter().filter_map(|known| known.table.time_to_live()) {
+        // An idempotency key lives for a day, of which no spare takes a noticeable part.
+        let of_application = self.written.iter().filter(|known| !is_internal_table(known.table.name()));
+        for time_to_live in of_application.filter_map(|known| known.table.time_to_live()) {
             check_loss(sent.elapsed(), time_to_live)?;
         }
         // A key's own time counts from now. But this server cannot tell how late the sequencer's reply to the begin was.

@@ -8,6 +8,7 @@ use seriatim_core::feed::validation::{Basis, Validation};
 use seriatim_core::feed::{FeedId, FeedWrites};
 use seriatim_core::{ChangeSet, CommitNumber, WritePointer};
 
+use super::feed::entry::append_numbers;
 use super::generations::{clearing_id, tables_of};
 use super::{encode, expiry, kind_conflicts, kind_write};
 use crate::commit::change_set::changes_of;
@@ -61,7 +62,7 @@ impl Prepared {
                 kinds_to_store.push(table);
             }
         }
-        let Touched { writes, marks, reads, tables, messages, token_name, .. } = touched;
+        let Touched { writes, marks, reads, tables, messages, token_name, numbers, .. } = touched;
         let mut changes = changes_of(writes, marks, reads)?;
         for table in tables.iter() {
             changes.reads.push(clearing_id(table, tx));
@@ -80,6 +81,9 @@ impl Prepared {
         }
         let mut entry = encode(writes, tables, messages);
         messages.clear();
+        if !numbers.is_empty() {
+            append_numbers(&mut entry, numbers);
+        }
         if let Some(name) = token_name {
             name.append_to(&mut entry);
         }

@@ -16,13 +16,18 @@ pub(crate) const CONSUMERS: &str = "seriatim.consumers";
 pub(crate) const CONSUMER_SUMS: &str = "seriatim.consumer_sums";
 /// The marks of queues, and the records and renewals of their jobs. They share the table above, in which their keys start with `ff`.
 pub(crate) const JOB_RECORDS: &str = CONSUMER_SUMS;
+/// A counter for each table, with the number of its appends.
+pub const ORDER: &str = "seriatim.order";
 /// The keys that have a time to live, by the time of their expiry.
 pub const EXPIRY: &str = "seriatim.expiry";
 
 /// Whether the feed and a remote client's list of tables leave this table out.
 pub fn is_internal_table(name: &str) -> bool {
-    matches!(name, IDEMPOTENCY | CONSUMERS | CONSUMER_SUMS | EXPIRY)
+    matches!(name, IDEMPOTENCY | CONSUMERS | CONSUMER_SUMS | ORDER | EXPIRY)
 }
+
+/// The table [`ORDER`], with its kind.
+pub(crate) static ORDER_TABLE: LazyLock<Table> = LazyLock::new(|| Table::new(ORDER).with_adds());
 
 /// The first byte of the keys in [`RECORDS`]. They share their table with the rows of consumers, whose keys start with UTF-8.
 pub(crate) const KEY_START: u8 = 0xff;

@@ -6,6 +6,7 @@ use seriatim_wire::tables::{Bounds, Condition, Expected};
 
 use super::{Tx, VALUE_BYTES_MAX, check_size};
 use crate::commit::conditions::{KeyCondition, Test};
+use crate::commit::numbers::Numbering;
 use crate::error::Error;
 use crate::rows::counter;
 use crate::rows::counter::rows::{self, Kind};
@@ -34,7 +35,7 @@ impl Tx<'_> {
     /// As for [`Tx::put`].
     pub fn insert(&mut self, table: &Table, key: &[u8], value: &[u8]) -> Result<(), Error> {
         // The commit checks a written key for conflicts, so the key needs no note as a read.
-        let condition = self.condition(table, key, Test::Insert)?;
+        let condition = self.condition(table, key, Test::Insert, None)?;
         self.write_with(condition, |tx| tx.put(table, key, value))
     }
 
@@ -58,7 +59,7 @@ impl Tx<'_> {
             }
             Expected::Value(value) => Test::Value(value.to_vec()),
         };
-        let Some(condition) = self.condition(table, key, test)? else { return Ok(()) };
+        let Some(condition) = self.condition(table, key, test, None)? else { return Ok(()) };
         // At any isolation level, the commit must lose to a change of the key. A new table may yet get counters.
         let reads = self.reads.get_mut();
         reads.note_row(&condition.row)?;
@@ -91,6 +92,18 @@ impl Tx<'_> {
         amount: i64,
         totals: impl RangeBounds<i64>,
     ) -> Result<(), Error> {
+        self.add_with_numbering(table, key, amount, totals, None)
+    }
+
+    /// As [`Tx::add_within`], and gives the total to `numbering`.
+    pub(super) fn add_with_numbering(
+        &mut self,
+        table: &Table,
+        key: &[u8],
+        amount: i64,
+        totals: impl RangeBounds<i64>,
+        numbering: Option<Box<Numbering>>,
+    ) -> Result<(), Error> {
         let Some(bounds) = Bounds::of(&totals) else {
             return Err(Error::argument("the floor of an add is above its ceiling: swap the two".to_owned()));
         };
@@ -99,14 +112,20 @@ impl Tx<'_> {
         }
         // In the library, the commit conflicts with other adds, so a hot counter's queue is the place to wait.
         self.source.started_for(&mut std::iter::once_with(|| table.change_id(key).ok()).flatten());
-        let condition = self.condition(table, key, Test::Within { earlier: 0, amount, bounds })?;
+        let condition = self.condition(table, key, Test::Within { earlier: 0, amount, bounds }, numbering)?;
         self.write_with(condition, |tx| tx.add(table, key, amount))
     }
 
-    /// What remains of a test after the transaction's writes so far. `None` if those writes fulfil it.
-    fn condition(&self, table: &Table, key: &[u8], test: Test) -> Result<Option<KeyCondition>, Error> {
+    /// What remains of a test after the transaction's writes so far. `None` if those writes fulfil it, and it has no number.
+    fn condition(
+        &self,
+        table: &Table,
+        key: &[u8],
+        test: Test,
+        numbering: Option<Box<Numbering>>,
+    ) -> Result<Option<KeyCondition>, Error> {
         let table = self.resolve(table)?.into_owned();
-        let mut condition = KeyCondition { row: table.row(key)?, table, test };
+        let mut condition = KeyCondition { row: table.row(key)?, table, test, numbering };
         let failure = if let Some(written) = self.writes.get(&condition.row) {
             let own = match condition.table.is_counters() {
                 // A deleted counter has an empty value.
@@ -127,7 +146,8 @@ impl Tx<'_> {
                 _ => None,
             }
         };
-        Ok(failure.map(|failed| KeyCondition { test: Test::Broken(failed), ..condition }))
+        let test = failure.map(Test::Broken).or(condition.numbering.is_some().then_some(Test::Fulfilled));
+        Ok(test.map(|test| KeyCondition { test, ..condition }))
     }
 
     /// The sum of the transaction's adds to the key of a condition, if it has made any.

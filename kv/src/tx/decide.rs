@@ -29,6 +29,7 @@ use crate::commit::touched::Touched;
 use crate::driver::finish::Open;
 use crate::driver::hot_keys::CallSite;
 use crate::error::Error;
+use crate::rows::internal::IDEMPOTENCY;
 use crate::sequencer::DEFERRED;
 use crate::tx::attempt::Beginning;
 use crate::tx::contest::Contest;
@@ -55,18 +56,30 @@ pub(crate) fn alone(
     touched.declare_bounds_as_reads();
     let (started, _ends_the_judge) = of_judge(beginning).begin(&mut Contest::new(JUDGES, None), None)?;
     let judge = Judge::new(beginning.driver, &started.snapshot, started.lifetime());
-    let conditions = touched.conditions.take().expect("the caller has checked");
+    let conditions = touched.conditions.as_ref().expect("the caller has checked");
     let marks = ExpiryMarks::default();
     judge.check_tables(open.tx(), &conditions.list)?;
-    let failed = judge.first_failure(&conditions.list, Some(Committer { tx: open.tx(), marks: &marks }))?;
-    if failed.is_some() || touched.is_empty() {
-        judge.check_own_snapshot((open.tx(), snapshot), &conditions, failed.as_deref())?;
+    if let Some(failed) = judge.first_failure(&conditions.list, Some(Committer { tx: open.tx(), marks: &marks }))? {
+        return Err(judge.refusal((open.tx(), snapshot), conditions, failed));
+    } else if touched.is_empty() {
+        judge.check_own_snapshot((open.tx(), snapshot), conditions, None)?;
     }
     marks.add_to(touched);
-    failed.map_or(Ok(()), |failed| Err(Error::ConditionFailed(failed)))
+    touched.enter_numbers(judge.pointer())?;
+    touched.conditions = None;
+    Ok(())
 }
 
 impl Judge<'_> {
+    /// The error of a transaction whose first condition that does not hold here is `failed`.
+    fn refusal(&self, own: (WritePointer, &Snapshot), conditions: &Conditions, failed: Box<FailedCondition>) -> Error {
+        // The next attempt reads whose claim this is, and its result.
+        if failed.table == IDEMPOTENCY {
+            return self.conflict(own.0, failed.table, failed.key);
+        }
+        self.check_own_snapshot(own, conditions, Some(&failed)).err().unwrap_or(Error::ConditionFailed(failed))
+    }
+
     /// Fails with a conflict if a transaction has read, and its conditions have another result at its own snapshot than they
     /// have here, where `failed` is the first that does not hold.
     fn check_own_snapshot(

@@ -8,7 +8,7 @@ use crate::rows::row::Table;
 impl Tx<'_> {
     /// Whether the transaction has written nothing but deletes to `table`, which must have its generation.
     pub(crate) fn has_only_deletes(&self, table: &Table) -> Result<bool, Error> {
-        Ok(only_deletes(&self.writes, table)?.is_some())
+        Ok(!self.has_appended_to(table) && only_deletes(&self.writes, table)?.is_some())
     }
 
     /// Repeats the deletes in the table `old` with `new`, which differs only in its kind. The transaction must have no

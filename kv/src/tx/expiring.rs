@@ -70,6 +70,12 @@ impl Tx<'_> {
         for (row, stored) in delayed {
             self.writes.insert(&row, Some(&stored));
         }
+        let delay = self.table_delay_ms * POINTERS_PER_MS;
+        for append in self.conditions.iter_mut().flat_map(|conditions| conditions.appends_mut()) {
+            if delay > 0 && has_indexed_time_to_live(&append.table) {
+                append.stored = envelope::seal_delayed(envelope::open(&append.stored).value, delay, None);
+            }
+        }
     }
 
     /// The delay that a value with this deadline of its own needs in a table with a time to live. Beside a delay, an envelope
@@ -100,9 +106,7 @@ impl Tx<'_> {
         }
         self.write(table, key, Some(&envelope::seal(value, Some(deadline))))?;
         // The index among the written tables tells the commit to look for deadlines.
-        if let Err(place) = self.tables.binary_search_by_key(&INDEX.identity(), Table::identity) {
-            self.tables.insert(place, INDEX.clone());
-        }
+        self.note_table(&INDEX);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use seriatim_kv::store::partitions::Store;
-use seriatim_kv::{Condition, Db, Error, Expected, Isolation, RunOptions, Table, Tx};
+use seriatim_kv::{Condition, Db, Error, Expected, Isolation, RunOptions, Table, Tx, tuple};
 
 use crate::support::{Harness, last_error, once};
 
@@ -14,6 +14,7 @@ crate::on_every_store!(
     condition_is_decided_against_the_newest_state,
     reader_is_refused_only_at_its_own_snapshot,
     expired_or_emptied_value_is_absent,
+    numbers_belong_to_the_commit,
 );
 
 fn plain() -> Table {
@@ -145,4 +146,28 @@ fn expired_or_emptied_value_is_absent(store: impl Store) {
     assert_eq!(refusal(db, |tx| tx.insert(t, b"lock", b"bob")), None);
     let emptied = db.run_with(once(), |tx| tx.insert(t, b"lock", b"carol").and_then(|()| db.empty_table("plain")));
     assert!(matches!(last_error(emptied), Error::DropConflict { .. }));
+}
+
+fn numbers_belong_to_the_commit(store: impl Store) {
+    let harness = Harness::new(store);
+    let (db, t, c) = (&harness.db, &plain().with_time_to_live(Duration::from_secs(3_600)), &counters());
+    let mut keys = Vec::new();
+    // A commit of over 1 MiB frees its writes before it is sent.
+    for (total, value) in [(1, vec![1; 2 << 20]), (2, vec![2])] {
+        let [undone, added, appended] = db
+            .run(|tx| {
+                let before = tx.checkpoint();
+                let undone = tx.append(t, ("undone",), b"")?;
+                tx.roll_back_to(before)?;
+                let numbers = [undone, tx.add_and_get(c, b"n", 1, ..)?, tx.append(t, ("a",), &value)?];
+                assert_eq!(numbers[1].get(), None);
+                Ok(numbers)
+            })
+            .unwrap();
+        assert_eq!((undone.get(), added.get()), (None, Some(total)));
+        keys.push(tuple::pack(("a", appended.get().unwrap())));
+        assert!(db.snapshot().unwrap().get(t, &keys[keys.len() - 1]).unwrap() == Some(value));
+    }
+    let view = db.snapshot().unwrap();
+    assert_eq!(Vec::from_iter(view.scan(t, ..).unwrap().map(|entry| entry.unwrap().key)), keys);
 }

@@ -17,8 +17,9 @@ RETRYABLE, AT_ONCE = 1, 2
 _ACTIONS = {
     **dict(enumerate(("write", "get", "count", "scan", "commit", "abort", "settle", "query"))),
     9: "manage",
-    15: "claim",
 }
+_CLAIM = 11
+_CANCEL_JOB, _RETRY_JOB = 12, 13
 
 
 class Begin(NamedTuple):
@@ -38,10 +39,14 @@ class Request(NamedTuple):
     writes: int
 
 
+def _begin(reader: Reader) -> Begin:
+    return Begin(reader.u8(), reader.varint(), reader.varint(), reader.varint(), reader.text())
+
+
 def _head(reader: Reader) -> tuple[int, Begin | None, str]:
     """A request's pointer, begin and action."""
     pointer = reader.u64()
-    begin = None if pointer else Begin(reader.u8(), reader.varint(), reader.varint(), reader.varint(), reader.text())
+    begin = None if pointer else _begin(reader)
     return pointer, begin, _ACTIONS[reader.u8()]
 
 
@@ -80,11 +85,18 @@ def actions(proxy: Proxy[Server]) -> list[str]:
 
 
 def claimed_requests(proxy: Proxy[Server]) -> set[tuple[int, int]]:
-    """The kind and the hash of the request in each claim of an idempotency key since the last call."""
+    """The kind and the hash of the request in each claim of an idempotency key since the last call.
+
+    A claim is the first write of its transaction. It follows an action without fields, or that on a job.
+    """
     found = set()
-    for reader in (Reader(frame.body) for frame in proxy.seen(EXTENDED_TRANSACTION)):
-        if _head(reader)[2] == "claim":
-            reader.sized()
+    for reader in (Reader(frame.body) for frame in proxy.frames if frame.op in (EXTENDED_TRANSACTION, JOB_TRANSACTION)):
+        if not reader.u64():
+            _begin(reader)
+        if reader.u8() in (_CANCEL_JOB, _RETRY_JOB):
+            reader.text(), reader.text()
+        if reader.more() and reader.u8() == _CLAIM:
+            reader.text(), reader.sized()
             found.add((reader.u8(), reader.u64()))
     proxy.frames.clear()
     return found

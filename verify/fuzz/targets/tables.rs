@@ -67,7 +67,7 @@ fn extended_seeds() -> Vec<Vec<u8>> {
             on_queue(JobAction::Failed { cursor: b"c", limit: NonZeroU64::MIN }),
             answer(Found::FailedJobs(FailedPage { cursor: vec![1], jobs: vec![given_up] })),
         ),
-        (step(Action::Commit), answer(Found::CommittedAt(CommitNumber(3), "p".into()))),
+        (step(Action::Commit), answer(Found::CommittedAt(CommitNumber(3), "p".into(), vec![-1, 7]))),
         (
             follow(filter.clone(), FollowAction::Poll(5)),
             followed(Followed::Commits(vec![Commit { effect: Some(Effect::Dropped("t")), ..commit.clone() }])),

@@ -4,7 +4,7 @@ import { isUint8Array } from "node:util/types";
 import * as check from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
 import type { Key } from "../types.js";
-import type { Bounds } from "./records.js";
+import { type Bounds, UNBOUNDED } from "./records.js";
 import { pack } from "./tuple.js";
 import type { AddOptions, TableSnapshotOptions, Value } from "./types.js";
 
@@ -39,6 +39,12 @@ export function key(value: unknown, what = "a key"): Key {
     throw check.wrongType(what, "a string, a Uint8Array or a tuple", value, "put it into a tuple, as in [id], or convert it with String()");
   }
   return within(what, data(what, value), KEY_BYTES_MAX);
+}
+
+/** The tuple to which an append adds its number. */
+export function prefixOfAppend(value: unknown): Key {
+  if (!Array.isArray(value)) throw check.wrongType("the prefix of an append", 'a tuple, such as ["alice"] or []', value);
+  return key(value, "the prefix");
 }
 
 export function idempotencyKey(value: unknown): Key | undefined {
@@ -85,8 +91,8 @@ export function i64(what: string, value: unknown): bigint {
 /** `undefined` for an add without bounds. */
 export function bounds({ atLeast, atMost }: AddOptions): Bounds | undefined {
   if (atLeast === undefined && atMost === undefined) return undefined;
-  const floor = atLeast === undefined ? -(2n ** 63n) : i64("atLeast", atLeast);
-  const ceiling = atMost === undefined ? 2n ** 63n - 1n : i64("atMost", atMost);
+  const floor = atLeast === undefined ? UNBOUNDED.floor : i64("atLeast", atLeast);
+  const ceiling = atMost === undefined ? UNBOUNDED.ceiling : i64("atMost", atMost);
   if (floor > ceiling) throw new InvalidArgumentError(`atLeast is ${floor}, and above atMost, which is ${ceiling}: swap the two`);
   return { floor, ceiling };
 }

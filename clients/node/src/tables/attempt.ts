@@ -5,14 +5,25 @@
 
 import { performance } from "node:perf_hooks";
 import type { Dispatcher } from "../dispatcher.js";
-import { ConditionFailedError, InvalidArgumentError, InvalidStateError, LostError, type SeriatimError } from "../errors.js";
+import {
+  AlreadyCommittedError,
+  ConditionFailedError,
+  IdempotencyKeyReusedError,
+  InvalidArgumentError,
+  InvalidStateError,
+  LostError,
+  SeriatimError,
+  UnavailableError,
+  UnknownOutcomeError,
+} from "../errors.js";
 import { nothing } from "../requests.js";
 import type { CallOptions, Key } from "../types.js";
 import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
 import { MustAwait } from "./awaited.js";
 import { abort, type Failure, OutcomeCall, readPointer, TableCall } from "./calls.js";
-import { type Claim, writeClaim } from "./claim.js";
-import { type Begin, opOfWrite, type Write, writeBegin, writeWrite } from "./records.js";
+import type { Claim } from "./claim.js";
+import { PendingNumber } from "./numbers.js";
+import { type Begin, Kind, opOfWrite, type Write, writeBegin, writeWrite } from "./records.js";
 import { allowsSpare, type Spares } from "./spares.js";
 import type { Value } from "./types.js";
 
@@ -26,7 +37,7 @@ const WRITTEN_BYTES_MAX = 64 << 20;
 const HEAD_BYTES = 100;
 const FRAMING_BYTES = 10;
 const DURATION_BYTES = 8;
-/** At most, for the bounds of an add. */
+/** At most, for the bounds of an add, or the fingerprint of a claim. */
 const CONDITION_BYTES = 16;
 
 export const PLAIN: Begin = { flags: 0, lifetimeMs: 0, run: 0, site: 0, label: "" };
@@ -93,6 +104,8 @@ export class Attempt {
   #claim: Claim | undefined;
   /** The result to store with the idempotency key. */
   #result: Value | undefined;
+  /** Those that the commit returns, in the order of their writes. */
+  readonly #numbers: PendingNumber[] = [];
   #lastRead: Promise<unknown> | undefined;
   /** The latest call, if further reads can join it. */
   #batch: Batch | undefined;
@@ -148,11 +161,41 @@ export class Attempt {
     throw this.error;
   }
 
-  /** Fails if a transaction with this idempotency key has committed, and otherwise makes the key part of this transaction. */
-  claim(claim: Claim, result: Value = ""): Promise<void> {
+  /** Buffers a write whose number the commit returns. */
+  writeForNumber(kind: number, name: string, key: Key, value: Write["value"], bounds?: Write["condition"]): PendingNumber {
+    this.write(kind, name, key, value, undefined, bounds);
+    const number = new PendingNumber();
+    this.#numbers.push(number);
+    return number;
+  }
+
+  /** Buffers the claim of an idempotency key. In a repetition, the request that carries it fails. */
+  claim(claim: Claim, result: Value = ""): void {
     this.#claim = claim;
-    this.hasServerWrites = true;
-    return this.#sendClaim(claim, result);
+    this.write(Kind.claim, "", claim.key, result, undefined, claim);
+  }
+
+  /**
+   * Fails in a repetition, if the attempt has ended with `thrown` without saying whether its key has committed before. The function
+   * may have failed because of that earlier commit, so its caller must not conclude that nothing has happened.
+   */
+  async checkClaim(thrown: unknown): Promise<void> {
+    const { error } = this;
+    const isRepetition = error instanceof AlreadyCommittedError || error instanceof IdempotencyKeyReusedError;
+    const isFromRequest = isRepetition ? thrown === error : this.failure !== undefined || error instanceof UnavailableError;
+    if (this.#claim === undefined || this.pointer !== 0n || isFromRequest) return;
+    this.close();
+    const checker = new Attempt(this.#dispatcher, this.#begin, this.#options, 0n, this.endsAt);
+    checker.claim(this.#claim);
+    try {
+      await checker.#writeAhead(1);
+    } catch (failed) {
+      this.error = checker.error;
+      this.failure = checker.failure;
+      throw failed;
+    } finally {
+      checker.close();
+    }
   }
 
   /** Only the last result counts, so it waits for the commit. */
@@ -162,10 +205,6 @@ export class Attempt {
       throw new InvalidArgumentError("a result is stored with an idempotency key, and this run has none: pass idempotencyKey");
     }
     this.#result = result;
-  }
-
-  #sendClaim(claim: Claim, result: Value): Promise<void> {
-    return this.request(this.writes.length, (out) => writeClaim(out, claim, result), nothing, Op.extendedTransaction);
   }
 
   /** Reads the keys, and takes over their array. */
@@ -230,11 +269,11 @@ export class Attempt {
    */
   async commit(spares: Spares | undefined, withPosition: boolean): Promise<void> {
     this.checkSettled();
+    if (this.#claim !== undefined && this.#result !== undefined) this.claim(this.#claim, this.#result);
     this.#ended = true;
     const written = this.writes.length;
     if (written === 0 && !this.hasServerWrites) return;
     this.#deadline = undefined;
-    if (this.#claim !== undefined && this.#result !== undefined) await this.#sendClaim(this.#claim, this.#result);
     const isOneRequest = this.pointer === 0n && this.#pageEnd(written) === written;
     const maySpare = spares !== undefined && isOneRequest && allowsSpare(this.#begin);
     await (maySpare ? this.#commitOnlyWrites(spares, withPosition) : this.#sendCommit(withPosition));
@@ -267,13 +306,19 @@ export class Attempt {
     const written = this.writes.length;
     while (this.pointer === 0n || this.#pageEnd(written) < written) await this.#writeAhead(written);
     const write = (out: Writer) => this.#putWrites(out.u64(this.pointer).u8(Action.commit), written);
-    const op = this.#opFor(written, withPosition ? Op.extendedTransaction : Op.transaction);
+    const op = this.#opFor(written, withPosition || this.#numbers.length > 0 ? Op.extendedTransaction : Op.transaction);
     const call = new OutcomeCall(this.#dispatcher, this.pointer, false, write, op);
     if (spares !== undefined) call.sendBeside = (connection) => spares.begin(connection, this.#begin);
-    const { hasWrites, position } = await this.#submit(call);
+    const { hasWrites, position, numbers } = await this.#submit(call);
     this.#open = false;
     this.committed = hasWrites;
     this.position = position;
+    if (numbers.length !== this.#numbers.length) {
+      const cause = new SeriatimError("the transaction has committed, but its reply was lost, and the server no longer has its numbers");
+      this.error = new UnknownOutcomeError(this.pointer, { cause });
+      throw this.error;
+    }
+    for (const [index, number] of numbers.entries()) this.#numbers[index]?.set(number);
   }
 
   /** Fails the attempt while its function is still running. Returns the attempt's error, which may be an earlier one. */

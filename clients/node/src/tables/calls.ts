@@ -148,6 +148,8 @@ interface Committed {
   readonly hasWrites: boolean;
   /** The plain form lacks it. */
   readonly position: string | undefined;
+  /** The totals and the numbers of appends, in the order of their writes. The plain form lacks them too. */
+  readonly numbers: bigint[];
 }
 
 /** A Commit or a Settle. Once a commit may have taken effect, only a result or a `failure` ends the doubt. */
@@ -162,7 +164,10 @@ export class OutcomeCall extends TableCall<Committed> {
     super(dispatcher, op, write, (reader) => {
       readPointer(reader, pointer);
       const csn = reader.anyVarint();
-      return { hasWrites: csn !== 0, position: op === Op.transaction ? undefined : reader.text() || undefined };
+      const position = op === Op.transaction ? undefined : reader.text() || undefined;
+      const numbers: bigint[] = [];
+      while (op !== Op.transaction && reader.remaining > 0) numbers.push(reader.i64());
+      return { hasWrites: csn !== 0, position, numbers };
     });
     this.#pointer = pointer;
     this.#copies = sentBefore ? 1 : 0;

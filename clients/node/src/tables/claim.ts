@@ -2,19 +2,18 @@
 
 import { InvalidArgumentError } from "../errors.js";
 import type { Key } from "../types.js";
-import { Action, Writer } from "../wire.js";
+import { Writer } from "../wire.js";
 import { changeId } from "../xxh3.js";
 import * as arg from "./arguments.js";
-import type { TableRunOptions, TableWriteOptions, Value } from "./types.js";
+import type { Fingerprint } from "./records.js";
+import type { TableRunOptions, TableWriteOptions } from "./types.js";
 
 const RequestKind = { run: 0, runWithFingerprint: 1, singleWrite: 2 } as const;
 /** The `Writer` grows for a larger write. */
 const ENCODING_BYTES = 256;
 
-export interface Claim {
+export interface Claim extends Fingerprint {
   readonly key: Key;
-  readonly requestKind: number;
-  readonly hash: bigint;
 }
 
 /** Checks the options. Returns nothing if they have no key. */
@@ -36,8 +35,4 @@ export function claimOfWrite({ idempotencyKey }: TableWriteOptions, encode: (out
   const out = new Writer(ENCODING_BYTES);
   encode(out);
   return { key, requestKind: RequestKind.singleWrite, hash: changeId(out.take()) };
-}
-
-export function writeClaim(out: Writer, { key, requestKind, hash }: Claim, result: Value): void {
-  out.u8(Action.claim).blob(key).u8(requestKind).u64(hash).blob(result);
 }

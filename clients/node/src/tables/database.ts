@@ -6,7 +6,7 @@ import { InvalidArgumentError, inDoubt, LostError, SeriatimError } from "../erro
 import { open } from "../open.js";
 import { CALL, checkNames } from "../option-names.js";
 import { nothing } from "../requests.js";
-import type { CallOptions } from "../types.js";
+import type { CallOptions, Key } from "../types.js";
 import { Action, Op, type Reader, type Writer } from "../wire.js";
 import * as arg from "./arguments.js";
 import { type Attempt, COUNTERS, type Lookup, ONCE, PLAIN, VALUES } from "./attempt.js";
@@ -19,9 +19,10 @@ import type { Link } from "./held-job.js";
 import { changeJob, newJobId, readFailed, writeJobChange } from "./jobs.js";
 import * as names from "./option-names.js";
 import { Read, type ReadResults } from "./read.js";
-import { type Begin, decode, Kind, kindOfAdd, kindOfPut, readAll, textOf, type Write, writeWrite } from "./records.js";
+import { type Begin, decode, Kind, kindOfAdd, kindOfPut, readAll, textOf, UNBOUNDED, type Write, writeWrite } from "./records.js";
 import { Runner } from "./runner.js";
 import { type JobId, TableSnapshot, type TableTransaction } from "./transaction.js";
+import type { Tuple } from "./tuple.js";
 import type {
   AddOptions,
   ConsumeOptions,
@@ -235,6 +236,25 @@ export class Database {
     check.options(options);
     const bounds = arg.bounds(options);
     await this.#write("add", options, kindOfAdd(bounds), table, key, arg.i64("amount", amount), undefined, bounds);
+  }
+
+  /** Adds to a counter in a transaction of its own, and returns the total. */
+  async addAndGet(
+    table: string,
+    key: TableKey,
+    amount: number | bigint,
+    options: AddOptions & TableWriteOptions = check.NO_OPTIONS,
+  ): Promise<bigint> {
+    checkNames("db.addAndGet", options, names.SINGLE_ADD, arguments[4]);
+    check.options(options);
+    const bounds = arg.bounds(options) ?? UNBOUNDED;
+    return await this.#writeForNumber("addAndGet", options, Kind.addAndGet, table, arg.key(key), arg.i64("amount", amount), bounds);
+  }
+
+  /** Like `tx.append`, in a transaction of its own. Returns the number in the new key. */
+  async append(table: string, prefix: Tuple, value: Value, options: TableWriteOptions = check.NO_OPTIONS): Promise<bigint> {
+    checkNames("db.append", options, names.WRITE, arguments[4]);
+    return await this.#writeForNumber("append", options, Kind.append, table, arg.prefixOfAppend(prefix), arg.data("value", value));
   }
 
   /** Adds a job to a queue, in a transaction of its own, and returns its ID. An `AlreadyCommittedError` has the first ID as `result`. */
@@ -478,6 +498,22 @@ export class Database {
     const key = arg.key(tableKey);
     const claim = claimOfWrite(options, (out) => writeWrite(out, { kind, name, key, value, durationMs, condition }));
     return this.#runner.write(call, options, claim, (attempt) => attempt.write(kind, name, key, value, durationMs, condition));
+  }
+
+  async #writeForNumber(
+    call: string,
+    options: TableWriteOptions,
+    kind: number,
+    table: string,
+    key: Key,
+    value: Write["value"],
+    condition?: Write["condition"],
+  ): Promise<bigint> {
+    this.#runner.refuseNesting(call, `call tx.${call}`, options);
+    const name = arg.name("table", table);
+    const claim = claimOfWrite(options, (out) => writeWrite(out, { kind, name, key, value, durationMs: undefined, condition }));
+    const number = await this.#runner.write(call, options, claim, (attempt) => attempt.writeForNumber(kind, name, key, value, condition));
+    return number.value;
   }
 
   #changeJob(call: string, action: number, queue: string, id: string, options: TableWriteOptions): Promise<boolean> {

@@ -19,14 +19,25 @@ export const Kind = {
   insert: 8,
   expect: 9,
   addWithin: 10,
+  claim: 11,
+  addAndGet: 12,
+  append: 13,
 } as const;
 /** What a write of `Kind.expect` asks of its key. */
 export const Expected = { absent: 0, present: 1, value: 2 } as const;
 
-/** The totals that a write of `Kind.addWithin` may leave. */
+/** The totals that an add may leave. */
 export interface Bounds {
   readonly floor: bigint;
   readonly ceiling: bigint;
+}
+
+export const UNBOUNDED: Bounds = { floor: -(2n ** 63n), ceiling: 2n ** 63n - 1n };
+
+/** Identifies the request that an idempotency key stands for. */
+export interface Fingerprint {
+  readonly requestKind: number;
+  readonly hash: bigint;
 }
 
 /** What an extended Follow says about each commit. */
@@ -41,8 +52,8 @@ export interface Write {
   readonly value: Value | bigint | undefined;
   /** The time to live of `Kind.expiringPut`, or the delay of `Kind.enqueue`. */
   readonly durationMs: number | undefined;
-  /** One of `Expected` for `Kind.expect`, or the bounds of `Kind.addWithin`. */
-  readonly condition?: number | Bounds | undefined;
+  /** One of `Expected` for `Kind.expect`, the bounds of an add, or the fingerprint of `Kind.claim`. */
+  readonly condition?: number | Bounds | Fingerprint | undefined;
   /** At least the size of its encoding. */
   readonly size: number;
 }
@@ -50,7 +61,7 @@ export interface Write {
 /** The earliest form of a request that can carry a write of this kind. Each form has a higher op than those that it includes. */
 export function opOfWrite(kind: number): number {
   if (kind === Kind.enqueue) return Op.jobTransaction;
-  return kind === Kind.expiringPut ? Op.extendedTransaction : Op.transaction;
+  return kind === Kind.expiringPut || kind === Kind.claim ? Op.extendedTransaction : Op.transaction;
 }
 
 export function kindOfPut(timeToLiveMs: number | undefined): number {
@@ -65,10 +76,11 @@ export function writeWrite(out: Writer, { kind, name, key, value, durationMs, co
   out.u8(kind).text(name);
   if (key !== undefined) out.blob(key);
   if (typeof condition === "number") out.u8(condition);
+  else if (condition !== undefined && "hash" in condition) out.u8(condition.requestKind).u64(condition.hash);
   if (typeof value === "bigint") out.u64(value);
   else if (value !== undefined) out.blob(value);
   if (durationMs !== undefined) out.varint(durationMs);
-  if (typeof condition === "object") out.u64(condition.floor).u64(condition.ceiling);
+  if (typeof condition === "object" && "floor" in condition) out.u64(condition.floor).u64(condition.ceiling);
 }
 
 /** Refuses what `toString` would replace: written back, that text would destroy the data. */

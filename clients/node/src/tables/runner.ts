@@ -52,9 +52,15 @@ export class Runner {
     const begin = this.beginOf(source ?? identify(work), options);
     const claim = claimOfRun(options);
     return this.#retry(begin, this.boundsOf(begin, options), options, true, async (attempt, number) => {
-      if (claim !== undefined) await attempt.claim(claim);
-      const result = await this.callFunction(attempt, work);
-      await attempt.commit(number === 1 ? this.spares : undefined, withPosition);
+      if (claim !== undefined) attempt.claim(claim);
+      let result: T;
+      try {
+        result = await this.callFunction(attempt, work);
+        await attempt.commit(number === 1 ? this.spares : undefined, withPosition);
+      } catch (error) {
+        if (claim !== undefined) await attempt.checkClaim(error);
+        throw error;
+      }
       attempt.close();
       return { result, position: attempt.position, pointer: attempt.pointer || undefined, attempts: number };
     });
@@ -73,7 +79,7 @@ export class Runner {
   ): Promise<T> {
     const begin = this.beginOf(call, options);
     return this.#retry(begin, this.boundsOf(begin, options), options, true, async (attempt, number) => {
-      if (claim !== undefined) await attempt.claim(claim, stored);
+      if (claim !== undefined) attempt.claim(claim, stored);
       const result = await write(attempt);
       await attempt.commit(number === 1 ? this.spares : undefined, false);
       attempt.close();

@@ -74,7 +74,7 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
 
   #noteWrite({ kind, name, key }: Write): void {
     if (kind === Kind.enqueue) this.#noteChange({ table: name, addsJob: true });
-    if (name !== this.#selection.table || key === undefined || kind === Kind.expect) return;
+    if (name !== this.#selection.table || key === undefined || kind === Kind.expect || kind === Kind.claim || kind === Kind.append) return;
     const bytes = Buffer.from(key);
     if (!contains(this.#rest, bytes)) return;
     if (kind !== Kind.delete) {

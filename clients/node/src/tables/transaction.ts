@@ -6,12 +6,14 @@ import { Action } from "../wire.js";
 import * as arg from "./arguments.js";
 import { type Attempt, COUNTERS, type Lookup, VALUES } from "./attempt.js";
 import { changeJob, newJobId } from "./jobs.js";
+import type { PendingNumber } from "./numbers.js";
 import * as names from "./option-names.js";
 import { PartKind, query, RangePart } from "./query.js";
 import { Read, type ReadResults } from "./read.js";
-import { Expected, Kind, kindOfAdd, kindOfPut, readKey, readRow, textOf } from "./records.js";
+import { Expected, Kind, kindOfAdd, kindOfPut, readKey, readRow, textOf, UNBOUNDED } from "./records.js";
 import { Scan } from "./scan.js";
 import { selectionOf, selectionToDelete } from "./selection.js";
+import type { Tuple } from "./tuple.js";
 import type {
   AddOptions,
   EnqueueOptions,
@@ -202,6 +204,24 @@ export class TableTransaction extends TableReader {
     if (options !== NO_OPTIONS) arg.fields(options, "{ atLeast }");
     const bounds = arg.bounds(options);
     this.#attempt.write(kindOfAdd(bounds), arg.name("table", table), arg.key(key), arg.i64("amount", amount), undefined, bounds);
+  }
+
+  /** Like `add`. After the commit, the result has the counter's total after this add. */
+  addAndGet(table: string, key: TableKey, amount: number | bigint, options: AddOptions = NO_OPTIONS): PendingNumber {
+    checkNames("tx.addAndGet", options, names.ADD, arguments[4]);
+    if (options !== NO_OPTIONS) arg.fields(options, "{ atLeast }");
+    const bounds = arg.bounds(options) ?? UNBOUNDED;
+    return this.#attempt.writeForNumber(Kind.addAndGet, arg.name("table", table), arg.key(key), arg.i64("amount", amount), bounds);
+  }
+
+  /**
+   * Puts a value under the new key `[...prefix, number]`. The numbers of a table grow in the order of commits, with gaps.
+   *
+   * The key exists only from the commit on, so this transaction does not see it. The result then has the number.
+   */
+  append(table: string, prefix: Tuple, value: Value): PendingNumber {
+    checkNoOptions("tx.append", arguments[3]);
+    return this.#attempt.writeForNumber(Kind.append, arg.name("table", table), arg.prefixOfAppend(prefix), arg.data("value", value));
   }
 
   /**

@@ -74,7 +74,7 @@ impl Fingerprint {
         Ok(fingerprint)
     }
 
-    fn take(reader: &mut Reader<'_>) -> Result<Fingerprint, DecodeError> {
+    pub(super) fn take(reader: &mut Reader<'_>) -> Result<Fingerprint, DecodeError> {
         match (reader.u8()?, reader.u64()?) {
             (0, 0) => Ok(Fingerprint::AnyRun),
             (0, value) => Err(DecodeError::OutOfRange { what: "hash of a run without a fingerprint", value }),

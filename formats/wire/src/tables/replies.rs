@@ -8,7 +8,7 @@ use super::jobs::FailedPage;
 use super::query::{Part, PartResult};
 use super::requests::{Action, Call, Step};
 use super::results::{put_result, take_all, take_result, take_some};
-use super::writes::{Timings, Write};
+use super::writes::{ExtendedWrites, Write};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::feed::{put_option, take_option};
@@ -38,8 +38,9 @@ pub enum Found {
     Page(Vec<(Vec<u8>, Vec<u8>)>, bool),
     /// The commit number; 0 if nothing was written.
     Committed(CommitNumber),
-    /// The same for an extended step, with the commit's position in the feed, which is empty if nothing was written.
-    CommittedAt(CommitNumber, String),
+    /// The same for an extended step, with the commit's position in the feed, which is empty if nothing was written. The
+    /// numbers are the results of the transaction's [`Write::AddAndGet`] and [`Write::Append`], in their order.
+    CommittedAt(CommitNumber, String, Vec<i64>),
     /// The results of the first parts of a query.
     Parts(Vec<PartResult>),
     /// Whether a create has made its table, or an empty or a drop has found its table.
@@ -234,9 +235,10 @@ impl Found {
                 result.end_page(*has_more);
             }
             Found::Committed(csn) => put_varint(result.body, csn.0),
-            Found::CommittedAt(csn, position) => {
+            Found::CommittedAt(csn, position, numbers) => {
                 put_varint(result.body, csn.0);
                 put_text(result.body, position);
+                numbers.iter().for_each(|number| put_u64(result.body, *number as u64));
             }
             Found::Parts(parts) => parts.iter().for_each(|part| part.put(result.body)),
             Found::Managed(answer) | Found::JobFound(answer) => result.body.push((*answer).into()),
@@ -262,7 +264,8 @@ impl Found {
                 )
             }
             Action::Commit | Action::Settle if step.is_extended => {
-                Found::CommittedAt(CommitNumber(reader.varint()?), reader.text("position")?.to_owned())
+                let (csn, position) = (CommitNumber(reader.varint()?), reader.text("position")?.to_owned());
+                Found::CommittedAt(csn, position, take_all(reader, |reader| Ok(reader.u64()? as i64))?)
             }
             Action::Commit | Action::Settle => Found::Committed(CommitNumber(reader.varint()?)),
             Action::Query(parts) => Found::Parts(take_results(parts, reader)?),
@@ -378,8 +381,8 @@ impl<'a> Commit<'a> {
         let mut writes = Vec::new();
         for _ in 0..reader.varint()? {
             let tag = reader.0.first().copied().unwrap_or_default();
-            let (write, _) = Write::take(reader, Timings::Refused)?;
-            if write.has_condition() {
+            let (write, _) = Write::take(reader, ExtendedWrites::Refused)?;
+            if !write.is_of_feed() {
                 return Err(DecodeError::UnknownNumber { what: "write in the feed", code: tag.into() });
             }
             writes.push(write);

@@ -9,7 +9,7 @@ use super::jobs::JobStep;
 use super::manage::Manage;
 use super::operands::{Begin, Keys, Range, SpareKeys, check_flags};
 use super::query::Part;
-use super::writes::{Timings, WriteCounts, Writes};
+use super::writes::{ExtendedWrites, WriteCounts, Writes};
 use crate::bytes::{Reader, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::frame::Frame;
@@ -38,8 +38,8 @@ pub struct Step<'a> {
     pub writes: Writes<'a>,
     /// The work after them.
     pub action: Action<'a>,
-    /// Whether the step has an [extended](TableOp::is_extended) operation. Only then may its writes have timings, and the
-    /// result of its commit has a position.
+    /// Whether the step has an [extended](TableOp::is_extended) operation. Only then may it have claims and writes with
+    /// timings, and the result of its commit has a position and numbers.
     pub is_extended: bool,
 }
 
@@ -107,8 +107,8 @@ impl<'a> Call<'a> {
     pub fn decode_counting(frame: &Frame<'a>, spare: &mut SpareKeys) -> Result<(Call<'a>, WriteCounts), DecodeError> {
         let call = Call::decode_again(frame, spare)?;
         let counts = match &call {
-            Call::Transaction(step) if step.is_extended => step.writes.check(Timings::Allowed)?,
-            Call::Transaction(step) => step.writes.check(Timings::Refused)?,
+            Call::Transaction(step) if step.is_extended => step.writes.check(ExtendedWrites::Allowed)?,
+            Call::Transaction(step) => step.writes.check(ExtendedWrites::Refused)?,
             Call::Follow(_) | Call::Tables => WriteCounts::default(),
         };
         Ok((call, counts))

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use super::ITEMS_MAX;
+use super::claim::Fingerprint;
 use super::conditions::{Bounds, Expected};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
@@ -17,10 +18,14 @@ const ENQUEUE: u8 = 7;
 const INSERT: u8 = 8;
 const EXPECT: u8 = 9;
 const ADD_WITHIN: u8 = 10;
+/// The tag of a claim, which only an extended request may have.
+const CLAIM: u8 = 11;
+const ADD_AND_GET: u8 = 12;
+const APPEND: u8 = 13;
 
-/// Whether a message may have puts with a [`Timing`].
+/// Whether a message may have claims, and puts with a [`Timing`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Timings {
+pub(super) enum ExtendedWrites {
     Refused,
     Allowed,
 }
@@ -35,7 +40,7 @@ pub enum Timing {
     DueAfter(u64),
 }
 
-/// One write. All but a message start with table and key.
+/// One write. All but a message and a claim start with table and key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Write<'a> {
     /// A value.
@@ -54,23 +59,31 @@ pub enum Write<'a> {
     Expect(&'a str, &'a [u8], Expected<'a>),
     /// An amount to add to a counter, whose total must then be within the bounds.
     AddWithin(&'a str, &'a [u8], i64, Bounds),
+    /// The same, and the result of the commit has the total.
+    AddAndGet(&'a str, &'a [u8], i64, Bounds),
+    /// A value for a new key: the given prefix, followed by a number that grows with the order of commits. The result of the
+    /// commit has the number.
+    Append(&'a str, &'a [u8], &'a [u8]),
+    /// The claim of an idempotency key: the key, the request that it stands for, and the result.
+    Claim(&'a [u8], Fingerprint, &'a [u8]),
 }
 
 impl<'a> Write<'a> {
-    /// `None` for a message.
+    /// `None` for a message and a claim.
     pub fn table(&self) -> Option<&'a str> {
         match *self {
             Write::Put(table, ..) | Write::Delete(table, _) | Write::Add(table, ..) | Write::Set(table, ..) => {
                 Some(table)
             }
             Write::Insert(table, ..) | Write::Expect(table, ..) | Write::AddWithin(table, ..) => Some(table),
-            Write::Emit(..) => None,
+            Write::AddAndGet(table, ..) | Write::Append(table, ..) => Some(table),
+            Write::Emit(..) | Write::Claim(..) => None,
         }
     }
 
-    /// Whether the commit depends on what the key holds. The feed has no such writes.
-    pub fn has_condition(&self) -> bool {
-        matches!(self, Write::Insert(..) | Write::Expect(..) | Write::AddWithin(..))
+    /// Whether the feed has writes of this kind. It shows each other kind as the put or the add that it has led to, or not at all.
+    pub(super) fn is_of_feed(&self) -> bool {
+        matches!(self, Write::Put(..) | Write::Delete(..) | Write::Add(..) | Write::Set(..) | Write::Emit(..))
     }
 
     /// Appends it to a body.
@@ -84,18 +97,25 @@ impl<'a> Write<'a> {
             Write::Insert(table, key, _) => (INSERT, table, key),
             Write::Expect(table, key, _) => (EXPECT, table, key),
             Write::AddWithin(table, key, ..) => (ADD_WITHIN, table, key),
+            Write::AddAndGet(table, key, ..) => (ADD_AND_GET, table, key),
+            Write::Append(table, prefix, _) => (APPEND, table, prefix),
+            Write::Claim(key, ..) => (CLAIM, "", key),
         };
         body.push(tag);
         put_text(body, name);
         put_blob(body, bytes);
         match *self {
-            Write::Put(.., value) | Write::Insert(.., value) => put_blob(body, value),
+            Write::Put(.., value) | Write::Insert(.., value) | Write::Append(.., value) => put_blob(body, value),
             Write::Add(.., number) | Write::Set(.., number) => put_u64(body, number as u64),
             Write::Delete(..) | Write::Emit(..) => {}
             Write::Expect(.., expected) => expected.put(body),
-            Write::AddWithin(.., amount, bounds) => {
+            Write::AddWithin(.., amount, bounds) | Write::AddAndGet(.., amount, bounds) => {
                 put_u64(body, amount as u64);
                 bounds.put(body);
+            }
+            Write::Claim(_, fingerprint, result) => {
+                fingerprint.put(body);
+                put_blob(body, result);
             }
         }
     }
@@ -124,7 +144,10 @@ impl<'a> Write<'a> {
 
     /// Takes a write, and its timing.
     #[inline(always)]
-    pub(super) fn take(reader: &mut Reader<'a>, timings: Timings) -> Result<(Write<'a>, Option<Timing>), DecodeError> {
+    pub(super) fn take(
+        reader: &mut Reader<'a>,
+        extended: ExtendedWrites,
+    ) -> Result<(Write<'a>, Option<Timing>), DecodeError> {
         let (tag, name, bytes) = (reader.u8()?, reader.text("table or topic")?, reader.blob()?);
         let write = match tag {
             0 => Write::Put(name, bytes, reader.blob()?),
@@ -135,14 +158,19 @@ impl<'a> Write<'a> {
             INSERT => Write::Insert(name, bytes, reader.blob()?),
             EXPECT => Write::Expect(name, bytes, Expected::take(reader)?),
             ADD_WITHIN => Write::AddWithin(name, bytes, reader.u64()? as i64, Bounds::take(reader)?),
-            EXPIRING_PUT if timings == Timings::Allowed => {
+            ADD_AND_GET => Write::AddAndGet(name, bytes, reader.u64()? as i64, Bounds::take(reader)?),
+            APPEND => Write::Append(name, bytes, reader.blob()?),
+            CLAIM if extended == ExtendedWrites::Allowed && name.is_empty() => {
+                Write::Claim(bytes, Fingerprint::take(reader)?, reader.blob()?)
+            }
+            EXPIRING_PUT if extended == ExtendedWrites::Allowed => {
                 let put = Write::Put(name, bytes, reader.blob()?);
                 return match NonZeroU64::new(reader.varint()?) {
                     None => Err(DecodeError::OutOfRange { what: "time to live", value: 0 }),
                     Some(ms) => Ok((put, Some(Timing::ExpiresAfter(ms)))),
                 };
             }
-            ENQUEUE if timings == Timings::Allowed => {
+            ENQUEUE if extended == ExtendedWrites::Allowed => {
                 let put = Write::Put(name, bytes, reader.blob()?);
                 return Ok((put, Some(Timing::DueAfter(reader.varint()?))));
             }
@@ -168,7 +196,7 @@ pub struct WriteCounts {
 impl<'a> Writes<'a> {
     /// Validates the writes, and counts them.
     #[inline]
-    pub(super) fn check(self, timings: Timings) -> Result<WriteCounts, DecodeError> {
+    pub(super) fn check(self, extended: ExtendedWrites) -> Result<WriteCounts, DecodeError> {
         let mut reader = Reader(self.0);
         let mut counts = WriteCounts::default();
         let mut previous_table = None;
@@ -176,7 +204,7 @@ impl<'a> Writes<'a> {
             if counts.writes == ITEMS_MAX {
                 return Err(DecodeError::TooMany { what: "writes", max: ITEMS_MAX as u64 });
             }
-            let table = Some(Write::take(&mut reader, timings)?.0.table());
+            let table = Some(Write::take(&mut reader, extended)?.0.table());
             counts.writes += 1;
             counts.changes_of_table += usize::from(previous_table != table);
             previous_table = table;
@@ -197,8 +225,8 @@ impl<'a> Writes<'a> {
     /// Each write, in order, with its timing. Only a put can have a timing.
     pub fn with_timings(self) -> impl Iterator<Item = (Write<'a>, Option<Timing>)> {
         let mut reader = Reader(self.0);
-        std::iter::from_fn(
-            move || if reader.is_empty() { None } else { Write::take(&mut reader, Timings::Allowed).ok() },
-        )
+        std::iter::from_fn(move || {
+            if reader.is_empty() { None } else { Write::take(&mut reader, ExtendedWrites::Allowed).ok() }
+        })
     }
 }

@@ -15,12 +15,14 @@ pub enum RightsCheck {
     Add,
     /// So does setting a counter.
     Set,
-    /// An insert needs the right to insert or to write.
+    /// An insert or an append needs the right to insert or to write.
     Insert,
     /// An expect needs the right to read.
     Expect,
     /// A refused insert shows the value that it has found only to a reader of the table.
     FoundValue,
+    /// A repeated commit shows its totals and the numbers of its appends only to the token that has made it.
+    Numbers,
     /// A message needs the right to emit.
     Emit,
     /// A get needs the right to read.
@@ -90,6 +92,7 @@ impl RightsCheck {
         RightsCheck::Insert,
         RightsCheck::Expect,
         RightsCheck::FoundValue,
+        RightsCheck::Numbers,
         RightsCheck::Emit,
         RightsCheck::Get,
         RightsCheck::Count,

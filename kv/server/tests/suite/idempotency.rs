@@ -7,17 +7,17 @@ use seriatim_kv::{MemoryStore, Table};
 use seriatim_net::{Authenticator, ServerOptions, Tokens};
 use seriatim_tables::TableLimits;
 use seriatim_wire::tables::Fingerprint::{self, AnyRun, Run, Write};
-use seriatim_wire::tables::{Action, Claim, FailureKind, Target};
+use seriatim_wire::tables::{self as wire, Action, Bounds, Claim, FailureKind, Target};
 use seriatim_wire::{Hello, Role};
 
-use crate::support::{Peer, Served, logged, new, options, sequencer};
+use crate::support::{Peer, Served, keys, logged, new, options, sequencer, values};
 
 fn claim(peer: &mut Peer, target: Target<'_>, claim: Claim<'_>) -> Result<WritePointer, FailureKind> {
     let answer = peer.step(target, &[], Action::Claim(claim));
     answer.map(|(tx, _)| tx).map_err(|failure| failure.kind)
 }
 
-/// Claims a key as a client does, first without a result and then with one, and commits.
+/// Claims a key as a client of the last release does, first without a result and then with one, and commits.
 fn commit_key(peer: &mut Peer, key: &str, fingerprint: Option<Fingerprint>, result: &str) -> Result<(), FailureKind> {
     let first = Claim { key: key.as_bytes(), fingerprint, result: b"" };
     let tx = claim(peer, new(), first)?;
@@ -70,4 +70,54 @@ fn each_token_name_has_its_own_keys() {
 
     commit_key(&mut without_tokens.connect(), "18", None, "without an owner").unwrap();
     assert_eq!(commit_key(&mut shop, "18", Some(Run(1)), ""), repeated("without an owner"));
+}
+
+fn claim_of(result: &str) -> wire::Write<'_> {
+    wire::Write::Claim(b"payment", AnyRun, result.as_bytes())
+}
+
+/// A server whose tables exist, so that it needs no thread for a claim.
+fn warm() -> (Served, Peer) {
+    let served = Served::start();
+    let mut peer = served.connect();
+    commit_key(&mut peer, "earlier", None, "").unwrap();
+    peer.write(&[wire::Write::Set("balances", b"alice", 5), wire::Write::Put("orders", b"first", b"")]).unwrap();
+    (served, peer)
+}
+
+fn failure_of_new_claim(peer: &mut Peer) -> Result<(), FailureKind> {
+    peer.extended_step(new(), &[claim_of("")], Action::Write).map(drop).map_err(|failure| failure.kind)
+}
+
+#[test]
+fn claim_travels_with_a_read_and_its_result_with_the_commit() {
+    let (_served, mut peer) = warm();
+    let read = Action::Get(keys("orders", &["first"]));
+    let (tx, found) = peer.extended_step(new(), &[claim_of("")], read.clone()).unwrap();
+    assert_eq!(found, values(&[Some("")]));
+    peer.numbers(tx, &[claim_of("draft"), wire::Write::Put("orders", b"second", b""), claim_of("receipt")]).unwrap();
+    let failure = peer.extended_step(new(), &[claim_of("")], read).unwrap_err();
+    assert_eq!(Err(failure.kind), repeated("receipt"));
+}
+
+#[test]
+fn spare_commits_its_claim_in_one_request() {
+    let (_served, mut peer) = warm();
+    let spare = peer.begin(&[]);
+    peer.numbers(spare, &[claim_of(""), wire::Write::Add("balances", b"alice", 1), claim_of("receipt")]).unwrap();
+    assert_eq!(failure_of_new_claim(&mut peer), repeated("receipt"));
+}
+
+/// The floor is broken both in the spare's snapshot and at its commit, but the payment has committed between the two.
+#[test]
+fn spare_older_than_a_payment_never_calls_it_refused() {
+    let (_served, mut peer) = warm();
+    let take = wire::Write::AddWithin("balances", b"alice", -10, Bounds { floor: 0, ceiling: i64::MAX });
+    let older = peer.begin(&[]);
+    peer.write(&[wire::Write::Add("balances", b"alice", 5)]).unwrap();
+    let (tx, _) = peer.extended_step(new(), &[claim_of("paid"), take], Action::Write).unwrap();
+    peer.commit(tx, &[]).unwrap();
+    let miss = peer.numbers(older, &[claim_of("paid twice"), take]).unwrap_err();
+    assert!(matches!(miss.kind, FailureKind::Conflict(_)), "{miss}");
+    assert_eq!(failure_of_new_claim(&mut peer), repeated("paid"));
 }

@@ -10,6 +10,7 @@ mod hot_keys;
 mod idempotency;
 mod jobs;
 mod limits;
+mod numbers;
 mod queue_kind;
 mod reads;
 mod rights;

@@ -13,11 +13,11 @@ use seriatim_tables::RightsCheck::{
     Reservation, Scan, Set, StoreMessage, TableList,
 };
 use seriatim_wire::tables::FollowAction::{Acknowledge, FirstCopy, Open, Poll, Remove};
-use seriatim_wire::tables::{Action, Bounds, Expected, FailureKind, Part, Selector, Target, Write};
+use seriatim_wire::tables::{Action, Expected, FailureKind, Part, Selector, Target, Write};
 
 use self::probes::*;
 use self::site::{Caller, Consumer, Site, TOKENS, tokens};
-use crate::support::{ascending, keys, new, once, whole};
+use crate::support::{ANY_TOTAL, ascending, keys, new, once, whole};
 
 /// One line of the table.
 struct Row {
@@ -38,8 +38,6 @@ const fn row(
     Row { what, expected, check, probe }
 }
 
-const ANY_TOTAL: Bounds = Bounds { floor: i64::MIN, ceiling: i64::MAX };
-
 /// The columns are the tokens admin, client, reader, shop and mailer.
 const TABLE: &[Row] = &[
     row("put", "ac.s.", Some(Put), |c| commits(c, Write::Put("shop.carts", b"k", b"v"))),
@@ -59,6 +57,10 @@ const TABLE: &[Row] = &[
     row("learns a value by an insert", "ac...", Some(RightsCheck::FoundValue), learns_a_value_by_an_insert),
     row("expect", "acr..", Some(RightsCheck::Expect), |c| commits(c, Write::Expect("sent", b"no", Expected::Absent))),
     row("add within", "ac.s.", Some(Add), |c| commits(c, Write::AddWithin("shop.stock", b"k", 0, ANY_TOTAL))),
+    row("add and get of another", "ac...", Some(Add), |c| commits(c, Write::AddAndGet("views", b"k", 0, ANY_TOTAL))),
+    row("append", "ac..m", Some(RightsCheck::Insert), |c| commits(c, Write::Append("sent", b"", b""))),
+    row("learns its own total", "ac.s.", None, |c| learns_a_total(c, true)),
+    row("learns another's total", "ac...", Some(RightsCheck::Numbers), |c| learns_a_total(c, false)),
     row("emit", "ac.s.", Some(Emit), |c| commits(c, Write::Emit("mail", b"hi"))),
     row("emit as to a table", "ac...", Some(Emit), |c| commits(c, Write::Emit("shop.carts", b"hi"))),
     row("get of a writable", "acrs.", Some(Get), |c| reads(c, new(), Action::Get(keys("shop.carts", &["k"])))),
@@ -88,6 +90,7 @@ const TABLE: &[Row] = &[
         reads(c, once(), Action::Scan(whole("seriatim.idempotency")))
     }),
     row("claim", "ac.sm", Some(RightsCheck::Claim), claims),
+    row("claim among writes", "ac.sm", Some(RightsCheck::Claim), claims_among_writes),
     row("rebuilds a writable", "ac.s.", None, |c| rebuilds(c, "shop.index")),
     row("rebuilds another", "ac...", Some(RightsCheck::Rebuild), |c| rebuilds(c, "index")),
     row("meets another's key", "ac...", Some(RightsCheck::IdempotencyOwner), meets_anothers_idempotency_key),

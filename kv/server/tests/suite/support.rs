@@ -15,7 +15,8 @@ use seriatim_wal::{MemoryStorage, Stall, Stallable};
 use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::{Found, Reply};
 use seriatim_wire::tables::{
-    Action, Begin, Call, Failure, Keys, Part, PartResult, Range, Selection, Step, TableOp, Target, Write, Writes,
+    Action, Begin, Bounds, Call, Failure, Keys, Part, PartResult, Range, Selection, Step, TableOp, Target, Write,
+    Writes,
 };
 use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, Frame, FrameBuffer, Hello};
 
@@ -152,6 +153,17 @@ pub fn values(all: &[Option<&str>]) -> Found {
     Found::Values(all.iter().map(|value| value.map(Vec::from)).collect())
 }
 
+pub const ANY_TOTAL: Bounds = Bounds { floor: i64::MIN, ceiling: i64::MAX };
+
+fn extended<'a>(target: Target<'a>, writes: Writes<'a>, action: Action<'a>) -> Call<'a> {
+    Call::Transaction(Step { target, writes, action, is_extended: true })
+}
+
+pub fn numbers_in(found: Found) -> Vec<i64> {
+    let Found::CommittedAt(.., numbers) = found else { panic!("{found:?}") };
+    numbers
+}
+
 impl Peer {
     pub fn send(&mut self, call: &Call<'_>) {
         self.send_together(std::slice::from_ref(call));
@@ -243,6 +255,36 @@ impl Peer {
     pub fn write(&mut self, writes: &[Write<'_>]) -> Answer {
         let tx = self.begin(&[]);
         self.commit(tx, writes)
+    }
+
+    /// Sends an extended request, which may have claims, and whose commit returns numbers.
+    pub fn send_extended(&mut self, steps: &[(Target<'_>, &[Write<'_>])], action: &Action<'_>) {
+        let encode = |writes: &[Write<'_>]| {
+            let mut bytes = Vec::new();
+            writes.iter().for_each(|write| write.put(&mut bytes));
+            bytes
+        };
+        let encoded = Vec::from_iter(steps.iter().map(|(target, writes)| (*target, encode(writes))));
+        let calls = encoded.iter().map(|(target, bytes)| extended(*target, Writes(bytes), action.clone()));
+        self.send_together(&Vec::from_iter(calls));
+    }
+
+    pub fn extended_answer(&mut self, action: Action<'_>) -> Answer {
+        let call = extended(new(), Writes::default(), action);
+        let Ok(Reply::Transaction(answer)) = Reply::decode(&call, &self.receive().unwrap()) else {
+            panic!("no reply to {call:?}")
+        };
+        answer
+    }
+
+    pub fn extended_step(&mut self, target: Target<'_>, writes: &[Write<'_>], action: Action<'_>) -> Answer {
+        self.send_extended(&[(target, writes)], &action);
+        self.extended_answer(action)
+    }
+
+    /// Commits, or repeats a commit, and returns the numbers.
+    pub fn numbers(&mut self, tx: WritePointer, writes: &[Write<'_>]) -> Result<Vec<i64>, Failure> {
+        self.extended_step(Target::Open(tx), writes, Action::Commit).map(|(_, found)| numbers_in(found))
     }
 
     pub fn read(&mut self, action: Action<'_>) -> Found {

@@ -16,7 +16,7 @@
 //!
 //! A table server with tokens ends each entry with the *name of the token* that has committed it. The name has the
 //! form of a fold without a value, whose version is below every transaction, and whose key has the name. That fold comes last,
-//! and is written to no store.
+//! and is written to no store. Folds of the same form have the commit's *numbers*, for a client that has lost its reply.
 
 use std::sync::Arc;
 
@@ -29,6 +29,7 @@ use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 use smallvec::SmallVec;
 
+use crate::commit::numbers::PendingNumber;
 use crate::commit::touched::TokenName;
 use crate::error::Error;
 use crate::replication::setup::manifest::Manifest;
@@ -36,6 +37,7 @@ use crate::rows::counter::amount;
 use crate::rows::counter::rows;
 use crate::rows::counter::rows::key_row;
 use crate::rows::generation_record::Generation;
+use crate::rows::internal::ORDER_TABLE;
 use crate::rows::kinds;
 use crate::rows::row::{Table, split};
 use crate::rows::{Buffer, envelope};
@@ -44,8 +46,11 @@ use crate::store::{StoreError, Version, is_reserved};
 
 /// The start of the key that has a token's name.
 const TOKEN_KEY: &[u8] = b"\xfftoken\xff";
-/// The version of the fold that has a token's name. It is below every transaction, so it raises no bound in a store.
-const TOKEN_VERSION: WritePointer = WritePointer(1);
+/// The start of a key that has numbers of the commit, and the most numbers in one such key.
+const NUMBERS_KEY: &[u8] = b"\xffnumbers\xff";
+const NUMBERS_PER_KEY: usize = 128;
+/// The version of a fold that has a token's name or numbers. It is below every transaction, so it raises no bound in a store.
+const NOTE_VERSION: WritePointer = WritePointer(1);
 
 /// An estimate of the memory that an entry takes in the mirror besides its own bytes: its place in the queue, and the
 /// bookkeeping of its allocation.
@@ -175,8 +180,7 @@ impl TokenName {
             Some(table) => table.row(&key),
             None => Table::new("seriatim.token").row(&key),
         };
-        let row = row.expect("a token's name is short");
-        TokenName([&[FOLD][..], &TOKEN_VERSION.0.to_be_bytes(), &row].concat())
+        TokenName(note_key(&row.expect("a token's name is short")))
     }
 
     pub fn append_to(&self, entry: &mut Vec<u8>) {
@@ -185,12 +189,40 @@ impl TokenName {
 
     /// The name of the token that has committed an entry, if a table server has recorded one.
     pub fn of_entry(bytes: &[u8]) -> Result<Option<String>, Error> {
-        let Some(Item { kind: Kind::Fold(TOKEN_VERSION), row, .. }) = items(bytes)?.last().transpose()? else {
+        let Some(Item { kind: Kind::Fold(NOTE_VERSION), row, .. }) = items(bytes)?.last().transpose()? else {
             return Ok(None);
         };
         let (_, key) = split(row)?;
         Ok(key.strip_prefix(TOKEN_KEY).map(|name| String::from_utf8_lossy(name).into_owned()))
     }
+}
+
+/// The key of the write that notes something in `row`, for the feed alone.
+fn note_key(row: &[u8]) -> Vec<u8> {
+    [&[FOLD][..], &NOTE_VERSION.0.to_be_bytes(), row].concat()
+}
+
+/// Records the numbers of a commit in its entry.
+#[inline(never)]
+pub(crate) fn append_numbers(entry: &mut Vec<u8>, numbers: &[PendingNumber]) {
+    for some in numbers.chunks(NUMBERS_PER_KEY) {
+        let mut key = NUMBERS_KEY.to_vec();
+        key.extend(some.iter().flat_map(|number| number.if_committed().to_be_bytes()));
+        put_write(entry, &note_key(&ORDER_TABLE.row(&key).expect("the key is short")), None);
+    }
+}
+
+/// The numbers that [`append_numbers`] has recorded in an entry.
+pub(crate) fn numbers_in(bytes: &[u8]) -> Result<Vec<i64>, Error> {
+    let mut numbers = Vec::new();
+    for item in items(bytes)? {
+        let Item { kind: Kind::Fold(NOTE_VERSION), row, .. } = item? else { continue };
+        let (_, key) = split(row)?;
+        let Some(encoded) = key.strip_prefix(NUMBERS_KEY) else { continue };
+        let (encoded, []) = encoded.as_chunks() else { return Err(corrupt(row)) };
+        numbers.extend(encoded.iter().copied().map(i64::from_be_bytes));
+    }
+    Ok(numbers)
 }
 
 /// Encodes the entry of a transaction that puts one reserved row.
@@ -402,7 +434,7 @@ impl Decoded {
             let Item { kind, row, value } = item?;
             let version = match kind {
                 Kind::Message => continue,
-                Kind::Fold(TOKEN_VERSION) if value.is_none() => continue,
+                Kind::Fold(NOTE_VERSION) if value.is_none() => continue,
                 Kind::Fold(version) => version,
                 _ => tx,
             };

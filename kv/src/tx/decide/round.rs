@@ -264,7 +264,7 @@ impl<'a> Round<'a, '_> {
 /// Tests one member after those whose adds are in `added`. If it passes, it gets its basis, and its own adds are entered.
 fn test(judge: &Judge<'_>, member: &mut Member<'_>, added: &mut FxHashMap<Vec<u8>, Added>) -> Result<Verdict, Error> {
     let (tx, has_bounds) = (member.tx(), member.has_bounds());
-    let ToCommit { snapshot, touched, .. } = &mut member.commit;
+    let ToCommit { snapshot, touched, prepared, .. } = &mut member.commit;
     let Some(conditions) = &touched.conditions else { return Ok(Verdict::Passes) };
     let marks = ExpiryMarks::default();
     let failure = judge.test_each(&conditions.list, Some(Committer { tx, marks: &marks }), |condition, value| {
@@ -276,10 +276,15 @@ fn test(judge: &Judge<'_>, member: &mut Member<'_>, added: &mut FxHashMap<Vec<u8
     })?;
     if let Some(without_others) = failure {
         let Some(failed) = without_others else { return Ok(Verdict::DependsOnOthers) };
-        judge.check_own_snapshot((tx, snapshot), conditions, Some(&failed))?;
-        return Err(Error::ConditionFailed(failed));
+        return Err(judge.refusal((tx, snapshot), conditions, failed));
     }
     marks.add_to(touched);
+    if !touched.numbers.is_empty() {
+        // The entry of an earlier round has other numbers.
+        *prepared = None;
+        touched.start_over();
+        touched.enter_numbers(judge.pointer())?;
+    }
     if has_bounds {
         let links = link_adds(tx, touched, added)?;
         touched.conditions.as_mut().expect("it has bounds").basis = Basis { read_at: judge.snapshot.csn, links };

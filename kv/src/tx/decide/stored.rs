@@ -62,6 +62,11 @@ impl<'a> Judge<'a> {
         }
     }
 
+    /// The write pointer of the judge's transaction.
+    pub fn pointer(&self) -> WritePointer {
+        self.lifetime.holder.expect("a judge is a transaction").tx
+    }
+
     /// The same judge at an earlier snapshot, whose transaction is still open and so keeps its versions.
     pub fn at(&self, snapshot: &'a Snapshot) -> Judge<'a> {
         Judge::new(self.driver, snapshot, self.lifetime)
@@ -118,7 +123,7 @@ impl<'a> Judge<'a> {
 
     /// Reads the keys of these conditions, each once, as far as they were not read ahead.
     fn read<'c>(&self, conditions: impl Iterator<Item = &'c KeyCondition>) -> Result<Stored, Error> {
-        let is_unread = |it: &&KeyCondition| !matches!(it.test, Test::Broken(_)) && !self.ahead.contains_key(&it.row);
+        let is_unread = |it: &&KeyCondition| it.needs_value() && !self.ahead.contains_key(&it.row);
         let mut by_table: Vec<(&Table, Vec<&[u8]>)> = Vec::new();
         for KeyCondition { table, row, .. } in conditions.filter(is_unread) {
             let is_same = |known: &Table| known.holds(row) && known.identity() == table.identity();
@@ -148,11 +153,11 @@ impl<'a> Judge<'a> {
     /// The value of a condition's key, which was read ahead or into `stored`.
     fn value(
         &self,
-        KeyCondition { table, row, test }: &KeyCondition,
+        condition @ KeyCondition { table, row, test, .. }: &KeyCondition,
         stored: &Stored,
         committer: Option<Committer<'_>>,
     ) -> Result<Option<Vec<u8>>, Error> {
-        if matches!(test, Test::Broken(_)) {
+        if !condition.needs_value() {
             return Ok(None);
         }
         let Some(version) = self.ahead.get(row).or(stored.get(row)).expect("the row was read") else { return Ok(None) };

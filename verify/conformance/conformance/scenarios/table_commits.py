@@ -11,6 +11,7 @@ from seriatim.xxh3 import change_id
 from ..adapter import Json
 from ..handles import NEVER
 from ..scenario import Stage, equal, expect, fails, names, refuses, scenario
+from ..servers import until
 from ..table_frames import (
     AT_ONCE,
     EXTENDED_TRANSACTION,
@@ -23,7 +24,7 @@ from ..table_frames import (
     failure,
     requests,
 )
-from ..tables import RETHROW
+from ..tables import RETHROW, Tables
 
 
 @scenario()
@@ -47,30 +48,85 @@ async def table_commits_have_positions(stage: Stage) -> None:
     equal((await tx.done())["position"], None, "the position of a run that only reads")
 
 
+async def _run_empty(db: Tables, **options: object) -> None:
+    await (await db.run(**options)).end()
+
+
 @scenario()
 async def table_idempotency_keys(stage: Stage) -> None:
     near, far = await stage.shared.pair()
-    proxy = await stage.proxy(near)
-    first, second, key = await stage.tables(proxy.address), await stage.tables(far.address), stage.name
+    first, second, key = await stage.tables(near.address), await stage.tables(far.address), stage.name
     await fails((await (await first.run(idempotency_key=key)).add("n", 100)).end("no funds"), "failed")
     winner, loser = [await (await db.run(idempotency_key=key)).add("n", 1) for db in (first, second)]
     await winner.do("set_result", value="replaced")
     await winner.do("set_result", value="hex:00ff")
     await winner.end()
     await fails(loser.end(), "already-committed", result="hex:00ff", retryable=False)
-    actions(proxy)
-    await fails(first.run(idempotency_key=key), "already-committed", result="hex:00ff")
-    equal(actions(proxy), ["claim"], "the requests of a repetition")
 
     await first.call("add", key="n", amount="10", idempotency_key=f"{key}-add")
     await fails(second.call("add", key="n", amount="10", idempotency_key=f"{key}-add"), "already-committed", result="")
     equal((await second.call("counter", key="n"))["value"], "11", "the counter")
     await (await first.run(idempotency_key=f"{key}-no write")).end()
-    await fails(second.run(idempotency_key=f"{key}-no write"), "already-committed")
+    await fails(_run_empty(second, idempotency_key=f"{key}-no write"), "already-committed")
 
     await refuses(await first.run(), "invalid-argument", "set_result", value="without a key")
     await refuses(await first.run(idempotency_key=f"{key}-large"), "invalid-argument", "set_result", value="x" * 65537)
     await fails(first.run(idempotency_key="k" * 256), "invalid-argument")
+
+
+@scenario()
+async def table_idempotency_key_takes_no_request(stage: Stage) -> None:
+    proxy, db, _ = await stage.proxied_tables()
+    tx = await db.run(idempotency_key=stage.name)
+    await tx.get("a")
+    await (await tx.put(a="1")).do("set_result", value="receipt")
+    await tx.end()
+    equal(actions(proxy), ["get", "commit"], "the requests")
+
+
+@scenario(timed=True)
+async def table_idempotency_key_commits_in_a_spare(stage: Stage) -> None:
+    async def has_met_spares() -> bool:
+        proxy, db, _ = await stage.proxied_tables()
+
+        async def pay() -> None:
+            tx = await (await db.run(idempotency_key=db.name + stage.name)).add(db.name, 1)
+            await tx.do("set_result", value="receipt")
+            await db.call("add", key="other", amount="1")
+            await db.call("add", key="other", amount="1")
+            proxy.frames.clear()
+            await tx.end()
+
+        await pay()
+        await fails(pay(), "already-committed", result="receipt")
+        # Without a spare, a repetition fails before its commit.
+        was_in_spare = "commit" in actions(proxy)
+        equal((await db.call("counter", key=db.name))["value"], "1", "the counter")
+        return was_in_spare
+
+    await until("a repetition in a spare", has_met_spares)
+
+
+@scenario()
+async def table_repetition_is_reported_whatever_its_function_does(stage: Stage) -> None:
+    """A function may fail because of its own earlier commit. Its caller must not take that for a request without effect."""
+    db, key = await stage.tables(), stage.name
+    first = await (await db.run(idempotency_key=key, fingerprint="1")).put(a="1")
+    await first.do("set_result", value="receipt")
+    await first.end()
+
+    before_any_request = await (await db.run(idempotency_key=key)).put(a="2")
+    await fails(before_any_request.end("the offer is over"), "already-committed", result="receipt")
+    await fails((await db.run(idempotency_key=key, fingerprint="2")).end("the offer is over"), "idempotency-key-reused")
+    for answer in (None, RETHROW):
+        refused = await db.run(idempotency_key=key)
+        await fails(refused.do("add", key="n", amount="0", at_least="1", at_most="0"), "invalid-argument")
+        await fails(refused.end(answer), "already-committed", result="receipt")
+    for ending in (None, RETHROW, "another error"):
+        reader = await db.run(idempotency_key=key)
+        await fails(reader.get("a"), "already-committed")
+        await fails(reader.end(ending), "already-committed", result="receipt")
+    equal(await db.get("a"), ["1"], "the row")
 
 
 @scenario()
@@ -79,10 +135,10 @@ async def table_idempotency_key_fits_one_run(stage: Stage) -> None:
     key, body = stage.name, "2 äpples"
     await (await (await db.run(idempotency_key=key, fingerprint=body)).put(order=body)).end()
     equal(claimed_requests(proxy), {(1, change_id(body))}, "the request of a run with a fingerprint")
-    await fails(db.run(idempotency_key=key), "already-committed")
+    await fails(_run_empty(db, idempotency_key=key), "already-committed")
     equal(claimed_requests(proxy), {(0, 0)}, "the request of a run without a fingerprint")
-    await fails(db.run(idempotency_key=key, fingerprint=body), "already-committed")
-    await fails(db.run(idempotency_key=key, fingerprint="3 pears"), "idempotency-key-reused", retryable=False)
+    await fails(_run_empty(db, idempotency_key=key, fingerprint=body), "already-committed")
+    await fails(_run_empty(db, idempotency_key=key, fingerprint="3 pears"), "idempotency-key-reused", retryable=False)
     await fails(db.call("delete", key="order", idempotency_key=key), "idempotency-key-reused", retryable=False)
     equal(await db.get("order"), [body], "the order")
     await fails(db.run(fingerprint=body), "invalid-argument")
@@ -101,11 +157,12 @@ async def table_idempotency_key_fits_one_write(stage: Stage) -> None:
         ({"op": "add", "table": sums, "key": "a", "amount": "5"}, {"amount": "6"}, 2, text(sums) + text("a") + u64(5)),
         ({**put, "time_to_live_ms": 9000}, {"time_to_live_ms": 8000}, 5, text(rows) + text("a") + text("1") + varint(9000)),
         ({"op": "enqueue", "table": queue, "payload": "1"}, {"delay_ms": 9000}, 6, text(queue) + text("1") + varint(0)),
+        ({"op": "append", "topic": "p", "value": "1"}, {"topic": "q"}, 13, text(rows) + text("\x02p\0") + text("1")),
         ({"op": "cancel_job", "table": queue, "id": job}, {"op": "retry_job"}, 12, text(queue) + text(job)),
         ({"op": "retry_job", "table": queue, "id": job}, {"id": f"{job}0"}, 13, text(queue) + text(job)),
     ]
     for write, change, code, fields in cases:
-        keyed = {**write, "idempotency_key": f"{stage.name}-{code}"}
+        keyed = {**write, "idempotency_key": f"{stage.name}-{write['op']}-{code}"}
         proxy.frames.clear()
         await db.call(**keyed)
         equal(claimed_requests(proxy), {(2, change_id(bytes((code,)) + fields))}, f"the request of {write}")

@@ -1,11 +1,15 @@
 //! The operations that a transaction, a snapshot and the client of a table server take.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use seriatim_client::Error;
-use seriatim_client::tables::{Entry, Expected, Page, Read, Scan, Selection, TableKind, Tables, Tx, View};
+use seriatim_client::tables::{
+    Entry, Expected, Page, PendingNumber, Read, Scan, Selection, TableKind, Tables, Tx, View,
+};
 use seriatim_client::tuple::{self, Tuple};
 
 use crate::failure::Failed;
@@ -145,6 +149,11 @@ pub fn in_transaction<'t>(tx: &'t Tx, scan: &mut Option<Scan<'t>>, op: &Step) ->
         "expect_present" => tx.expect(&op.table, &op.key, Expected::Present),
         "add" if let Some(totals) = totals(op)? => tx.add_within(&op.table, &op.key, amount()?, totals),
         "add" => tx.add(&op.table, &op.key, amount()?),
+        "add_and_get" => {
+            let totals = totals(op)?.unwrap_or(i64::MIN..=i64::MAX);
+            tx.add_and_get(&op.table, &op.key, amount()?, totals).map(|total| keep_pending(op, total))
+        }
+        "append" => tx.append(&op.table, (&op.topic[..],), op.repeated_value()).map(|number| keep_pending(op, number)),
         "set_counter" => tx.set_counter(&op.table, &op.key, amount()?),
         "emit" => tx.emit(&op.topic, &op.payload),
         "enqueue" => return Ok(json!({"id": tx.enqueue_job(&op.table, &op.payload, op.delay())?})),
@@ -198,6 +207,12 @@ pub fn on_client(db: &Tables, op: &Step) -> Result<Value, Failed> {
         "insert" => db.insert(&op.table, &op.key, op.repeated_value()),
         "add" if let Some(totals) = totals(op)? => db.add_within(&op.table, &op.key, amount()?, totals),
         "add" => db.add(&op.table, &op.key, amount()?),
+        "add_and_get" => {
+            let totals = totals(op)?.unwrap_or(i64::MIN..=i64::MAX);
+            return Ok(number_field(Some(db.add_and_get(&op.table, &op.key, amount()?, totals)?)));
+        }
+        "append" => return Ok(number_field(Some(db.append(&op.table, (&op.topic[..],), op.repeated_value())?))),
+        "pending_number" => return Ok(number_field(PENDING_NUMBERS.lock().unwrap()[&op.count].get())),
         "scan" => return Ok(KeyForm::of(op).entries(db.scan(&selection(op)?)?)?),
         "create_table" => return Ok(changed(db.create_table(&op.table, table_kind(op)?)?)),
         "empty_table" => return Ok(changed(db.empty_table(&op.table)?)),
@@ -209,6 +224,16 @@ pub fn on_client(db: &Tables, op: &Step) -> Result<Value, Failed> {
         _ => return shared_read!(db, op),
     }?;
     Ok(json!({}))
+}
+
+static PENDING_NUMBERS: Mutex<BTreeMap<u64, PendingNumber>> = Mutex::new(BTreeMap::new());
+
+fn keep_pending(op: &Step, number: PendingNumber) {
+    PENDING_NUMBERS.lock().unwrap().insert(op.count, number);
+}
+
+fn number_field(number: Option<i64>) -> Value {
+    json!({"value": number.map(|number| number.to_string())})
 }
 
 /// The totals that an add may leave, or `None` if it has no bounds.

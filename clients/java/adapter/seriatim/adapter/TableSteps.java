@@ -8,6 +8,7 @@ import seriatim.FailedJob;
 import seriatim.Follower;
 import seriatim.Job;
 import seriatim.Outcome;
+import seriatim.PendingNumber;
 import seriatim.Range;
 import seriatim.SeriatimException;
 import seriatim.TableEntry;
@@ -19,20 +20,25 @@ import seriatim.TableSnapshot;
 import seriatim.TableTransaction;
 import seriatim.TableView;
 import seriatim.Tables;
+import seriatim.Tuple;
 import seriatim.WorkerOptions;
 
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.function.Function;
 
 /** Performs one step on tables, with the operations that it takes. */
 final class TableSteps {
+    private static final Map<Integer, PendingNumber> PENDING_NUMBERS = new ConcurrentHashMap<>();
+
     private final Adapter adapter;
     private final Step step;
     private final Function<String, Tables> clients;
@@ -271,7 +277,11 @@ final class TableSteps {
 
     /** The name of an operation, or "add within" for an add with bounds. */
     private static String withBounds(Step op) {
-        return op.has("at_least") || op.has("at_most") ? "add within" : op.text("op");
+        return op.text("op").equals("add") && hasBounds(op) ? "add within" : op.text("op");
+    }
+
+    private static boolean hasBounds(Step op) {
+        return op.has("at_least") || op.has("at_most");
     }
 
     private static Bounds bounds(Step op) {
@@ -337,6 +347,18 @@ final class TableSteps {
                                     k -> tx.setCounter(table, k, amount),
                                     k -> tx.setCounter(table, k, amount),
                                     k -> tx.setCounter(table, k, amount));
+            case "add_and_get" -> {
+                String key = op.text("key");
+                PENDING_NUMBERS.put(
+                        op.number("count"),
+                        hasBounds(op)
+                                ? tx.addAndGet(table, key, amount, bounds(op))
+                                : tx.addAndGet(table, key, amount));
+            }
+            case "append" ->
+                    PENDING_NUMBERS.put(
+                            op.number("count"),
+                            tx.append(table, Tuple.of(op.text("topic")), value(op)));
             case "emit" -> tx.emit(op.text("topic"), payload(op));
             case "enqueue" -> {
                 return Map.of("id", tx.enqueueJob(table, payload(op), delay(op)));
@@ -403,6 +425,27 @@ final class TableSteps {
             case "put" -> {
                 put(view, op);
                 return Map.of();
+            }
+            case "add_and_get" -> {
+                String key = op.text("key");
+                long amount = Long.parseLong(op.text("amount"));
+                long total =
+                        hasBounds(op)
+                                ? view.addAndGet(table, key, amount, bounds(op))
+                                : view.addAndGet(table, key, amount);
+                return Map.of("value", Long.toString(total));
+            }
+            case "append" -> {
+                long number = view.append(table, Tuple.of(op.text("topic")), value(op));
+                return Map.of("value", Long.toString(number));
+            }
+            case "pending_number" -> {
+                try {
+                    return Map.of(
+                            "value", Long.toString(PENDING_NUMBERS.get(op.number("count")).get()));
+                } catch (IllegalStateException _) {
+                    return Collections.singletonMap("value", null);
+                }
             }
             case "insert" -> {
                 op.key("key")

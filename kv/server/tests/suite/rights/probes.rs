@@ -10,12 +10,12 @@ use seriatim_wire::tables::jobs::{JobAction, JobStep, Policy, Take, WorkerAction
 use seriatim_wire::tables::replies::{Followed, Reply};
 use seriatim_wire::tables::store_calls::{StorePiece, decode_answer};
 use seriatim_wire::tables::{
-    Action, Begin, Call, Claim, Consume, Failure, FailureKind, Filter, Follow, FollowAction, Manage, ManageAction,
-    Part, Selector, TableOp, Target, Watch, Write,
+    Action, Begin, Call, Claim, Consume, Failure, FailureKind, Filter, Fingerprint, Follow, FollowAction, Manage,
+    ManageAction, Part, Selector, TableOp, Target, Watch, Write,
 };
 
 use super::site::{Caller, Consumer, DAMAGED_KEY, SECRET, Shown};
-use crate::support::{Served, ascending, keys, new, once, whole};
+use crate::support::{ANY_TOTAL, Served, ascending, keys, new, once, whole};
 
 /// The result of a request, or `None` if it was refused as a missing right must be. Panics at any other failure.
 #[track_caller]
@@ -42,6 +42,15 @@ pub fn learns_a_value_by_an_insert(caller: &mut Caller<'_>) -> bool {
     let failure = caller.peer.write(&[Write::Insert("sent", b"taken", b"")]).unwrap_err();
     failure.message.contains(SECRET)
         || matches!(failure.kind, FailureKind::ConditionFailed(failed) if failed.found.is_some())
+}
+
+/// Repeats a commit, of the caller or of an admin.
+pub fn learns_a_total(caller: &mut Caller<'_>, is_own: bool) -> bool {
+    let mut admin = caller.site.caller("admin");
+    let owner = if is_own { &mut caller.peer } else { &mut admin.peer };
+    let tx = owner.begin(&[]);
+    granted(owner.numbers(tx, &[Write::AddAndGet("shop.stock", b"k", 0, ANY_TOTAL)])).is_some()
+        && !caller.peer.numbers(tx, &[]).unwrap().is_empty()
 }
 
 pub fn writes(caller: &mut Caller<'_>, write: Write<'_>) -> bool {
@@ -105,6 +114,11 @@ pub fn meets_anothers_idempotency_key(caller: &mut Caller<'_>) -> bool {
 pub fn claims(caller: &mut Caller<'_>) -> bool {
     let claim = Action::Claim(Claim { key: b"never committed", fingerprint: None, result: b"" });
     granted(caller.peer.ask(claim)).is_some()
+}
+
+pub fn claims_among_writes(caller: &mut Caller<'_>) -> bool {
+    let claim = Write::Claim(b"never committed", Fingerprint::AnyRun, b"");
+    granted(caller.peer.extended_step(new(), &[claim], Action::Write)).is_some()
 }
 
 pub fn rebuilds(caller: &mut Caller<'_>, table: &str) -> bool {

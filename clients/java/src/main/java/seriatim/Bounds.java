@@ -8,6 +8,8 @@ package seriatim;
  * @param ceiling the highest total
  */
 public record Bounds(long floor, long ceiling) {
+    static final Bounds NONE = new Bounds(Long.MIN_VALUE, Long.MAX_VALUE);
+
     /** Refuses a floor above the ceiling. */
     public Bounds {
         Arguments.require(floor <= ceiling, "the floor is above the ceiling: swap the two");

@@ -35,12 +35,16 @@ final class HostedTransaction {
     private final int site;
     private final long frameRoom;
     private final Queue<Encoder> unsent = new ArrayDeque<>(4);
+
+    /** Those that the commit returns, in the order of their writes. */
+    private final List<PendingNumber> numbers = new ArrayList<>();
+
     private int unsentBytes;
     private int writtenBytes;
     private long pointer;
     private boolean ended;
 
-    /** The server has writes that were never in the buffer here, such as a claim. */
+    /** The server has writes that were never in the buffer here, as of a range delete. */
     private boolean hasServerWrites;
 
     private boolean hasExtendedWrites;
@@ -82,9 +86,12 @@ final class HostedTransaction {
     private ScanIterator.Written lastWritten;
 
     /** The result of a commit. */
-    private record Receipt(long csn, String position) {
+    private record Receipt(long csn, String position, List<Long> numbers) {
         Receipt(Decoder in, Op op) {
-            this(in.varint(), op.isExtended() ? in.text() : "");
+            this(
+                    in.varint(),
+                    op.isExtended() ? in.text() : "",
+                    op.isExtended() ? in.each(Decoder::u64) : List.of());
         }
     }
 
@@ -198,21 +205,38 @@ final class HostedTransaction {
         }
         Encoder write = Write.encode(kind, name, key, value, number);
         use(() -> {
-            boolean fits = writtenBytes + write.size() <= WRITTEN_BYTES_MAX;
-            checkWork(!fits);
-            Arguments.require(fits, "a transaction may write at most 64 MiB: split it");
+            buffer(write);
             if (lastWritten != null && kind == Write.ENQUEUE) {
                 // The server chooses the key, so it may lie in any scan of the queue.
                 lastWritten = lastWritten.append(name, null, false);
-            } else if (lastWritten != null && key != null && kind != Write.EXPECT) {
+            } else if (lastWritten != null
+                    && key != null
+                    && kind != Write.EXPECT
+                    && kind != Write.APPEND) {
                 lastWritten = lastWritten.append(name, key.clone(), kind == Write.DELETE);
             }
             hasExtendedWrites |= Write.isExtended(kind);
-            unsent.add(write);
-            unsentBytes += write.size();
-            writtenBytes += write.size();
             return null;
         });
+    }
+
+    /** As {@link #write}, for a write whose number the commit returns. */
+    PendingNumber writeForNumber(int kind, String table, byte[] key, byte[] value, Long amount) {
+        return use(() -> {
+            write(kind, table, key, value, amount);
+            numbers.add(new PendingNumber());
+            return numbers.getLast();
+        });
+    }
+
+    /** Needs the lock. */
+    private void buffer(Encoder write) {
+        boolean fits = writtenBytes + write.size() <= WRITTEN_BYTES_MAX;
+        checkWork(!fits);
+        Arguments.require(fits, "a transaction may write at most 64 MiB: split it");
+        unsent.add(write);
+        unsentBytes += write.size();
+        writtenBytes += write.size();
     }
 
     /** The latest write, from which a scan finds the later ones. Needs the lock. */
@@ -323,21 +347,64 @@ final class HostedTransaction {
         });
     }
 
-    /** Claims the idempotency key, if there is one, so that a repeated run fails at once. */
+    /**
+     * Claims the idempotency key, if there is one, so that the first request of a repetition fails.
+     */
     void claimIfKeyed() {
         if (options.idempotencyKey() != null) {
             claim(options.firstResult());
         }
     }
 
-    /** Records the idempotency key with a result. */
+    /** Buffers the idempotency key with a result. */
     void claim(byte[] result) {
         Arguments.require(
                 options.idempotencyKey() != null,
                 "only a transaction with an idempotency key can have a result: pass"
                         + " TableOptions.withIdempotencyKey");
-        Encoder action = options.encodeClaim(new Encoder().u8(StepCall.CLAIM));
-        writeAtServer(action.sized(result), _ -> null);
+        Encoder withoutTable = new Encoder().u8(Write.CLAIM).sized(new byte[0]);
+        Encoder claim = options.encodeClaim(withoutTable).sized(result);
+        use(() -> {
+            buffer(claim);
+            hasExtendedWrites = true;
+            return null;
+        });
+    }
+
+    /**
+     * Fails in a repetition, if the attempt has ended with this error without saying whether its
+     * key has committed before. The function may have failed because of that earlier commit, so its
+     * caller must not conclude that nothing has happened.
+     */
+    void checkClaim(Exception error) {
+        if (options.idempotencyKey() == null || Thread.currentThread().isInterrupted()) {
+            return;
+        }
+        close();
+        if (pointer != 0 || isFromRequest(error)) {
+            return;
+        }
+        HostedTransaction checker =
+                new HostedTransaction(engine, timeout, runDeadline, options, run, site);
+        try {
+            checker.claimIfKeyed();
+            checker.use(checker::sendWrites);
+        } catch (SeriatimException e) {
+            failed = checker.failed;
+            throw e;
+        } finally {
+            checker.close();
+        }
+    }
+
+    /** Whether the error says what has become of the request that has failed. */
+    private boolean isFromRequest(Exception error) {
+        SeriatimException failure = failure();
+        if (failure instanceof AlreadyCommittedException
+                || failure instanceof IdempotencyKeyReusedException) {
+            return error instanceof SeriatimException thrown && failure.isCopyOf(thrown);
+        }
+        return failure != null && (failed.hasEndedTransaction() || failure.retryable());
     }
 
     /** Sends an action that writes to the transaction. */
@@ -370,12 +437,13 @@ final class HostedTransaction {
 
     /** The earliest form of a request that is enough, because more servers have it. */
     private Op opFor(Encoder action) {
-        boolean isOfJobs =
-                action.firstByte() >= StepCall.FINISH && action.firstByte() != StepCall.CLAIM;
-        if (isOfJobs || hasUnsent(Write.ENQUEUE)) {
+        if (action.firstByte() >= StepCall.FINISH || hasUnsent(Write.ENQUEUE)) {
             return Op.TRANSACTION_JOBS;
         }
-        boolean extended = action.firstByte() >= StepCall.QUERY || hasUnsent(Write.PUT_EXPIRING);
+        boolean extended =
+                action.firstByte() >= StepCall.QUERY
+                        || hasUnsent(Write.PUT_EXPIRING)
+                        || hasUnsent(Write.CLAIM);
         return extended ? Op.TRANSACTION_EXTENDED : Op.TRANSACTION;
     }
 
@@ -495,7 +563,8 @@ final class HostedTransaction {
         Encoder action = new Encoder(1).u8(StepCall.COMMIT);
         sendAhead(action);
         Op least = opFor(action);
-        Op op = wantsPosition && least == Op.TRANSACTION ? Op.TRANSACTION_EXTENDED : least;
+        boolean wantsMore = wantsPosition || !numbers.isEmpty();
+        Op op = wantsMore && least == Op.TRANSACTION ? Op.TRANSACTION_EXTENDED : least;
         StepCall<Receipt> call = call(op, action, false, in -> new Receipt(in, op));
         call.commits(pointer);
         if (wantsSpare) {
@@ -505,6 +574,15 @@ final class HostedTransaction {
         committed = receipt.csn != 0;
         position = receipt.position;
         needsNoAbort = true;
+        if (receipt.numbers.size() != numbers.size()) {
+            String why =
+                    "the transaction has committed, but its reply was lost, and the server no"
+                            + " longer has its numbers";
+            throw new UnknownOutcomeException(pointer, new IllegalStateException(why));
+        }
+        for (int i = 0; i < numbers.size(); i++) {
+            numbers.get(i).set(receipt.numbers.get(i));
+        }
     }
 
     /** Called by the thread of the run when the function has returned or failed. */

@@ -24,9 +24,6 @@ final class StepCall<T> extends TableCall<T> {
     static final int RETRY = 13;
     static final int FAILED = 14;
 
-    /** It needs only an extended request. */
-    static final int CLAIM = 15;
-
     private long pointer;
     private boolean isAbort;
     private boolean abortsSpare;

@@ -109,18 +109,27 @@ final class TableRunner {
             boolean wantsPosition)
             throws E {
         tx.claimIfKeyed();
-        T result;
         try {
-            result = function.apply(new TableTransaction(tx));
+            T result = call(tx, function);
+            Arguments.requireNoFuture(result, "wait for it in the function");
+            tx.commit(isRetry, wantsPosition);
+            tx.close();
+            return result;
+        } catch (Exception e) {
+            tx.checkClaim(e);
+            throw e;
+        }
+    }
+
+    private static <T, E extends Exception> T call(
+            HostedTransaction tx, TableFunction<T, E> function) throws E {
+        try {
+            return function.apply(new TableTransaction(tx));
         } catch (SeriatimException e) {
             throw statesForeignOutcome(e, tx) ? new FunctionException(Outcome.NOT_COMMITTED, e) : e;
         } finally {
             tx.noteEndOfFunction();
         }
-        Arguments.requireNoFuture(result, "wait for it in the function");
-        tx.commit(isRetry, wantsPosition);
-        tx.close();
-        return result;
     }
 
     /**

@@ -131,6 +131,55 @@ public final class TableTransaction extends TableView {
                 amount);
     }
 
+    /** Adds to a counter. After the commit, the result has the counter's total after this add. */
+    public PendingNumber addAndGet(String table, String key, long amount) {
+        return addAndGet(table, key, amount, Bounds.NONE);
+    }
+
+    /** As {@link #addAndGet(String, String, long)}. */
+    public PendingNumber addAndGet(String table, Tuple key, long amount) {
+        return addAndGet(table, key, amount, Bounds.NONE);
+    }
+
+    /** As {@link #addAndGet(String, String, long)}. */
+    public PendingNumber addAndGet(String table, byte[] key, long amount) {
+        return addAndGet(table, key, amount, Bounds.NONE);
+    }
+
+    /** As {@link #addAndGet(String, String, long)}, if the total is then within the bounds. */
+    public PendingNumber addAndGet(String table, String key, long amount, Bounds bounds) {
+        return addAndGet(table, Arguments.key(key), amount, bounds);
+    }
+
+    /** As {@link #addAndGet(String, String, long, Bounds)}. */
+    public PendingNumber addAndGet(String table, Tuple key, long amount, Bounds bounds) {
+        return addAndGet(table, Arguments.key(key), amount, bounds);
+    }
+
+    /** As {@link #addAndGet(String, String, long, Bounds)}. */
+    public PendingNumber addAndGet(String table, byte[] key, long amount, Bounds bounds) {
+        byte[] encoded = Objects.requireNonNull(bounds, "the bounds").encoded();
+        return hosted().writeForNumber(
+                        Write.ADD_AND_GET, table, Arguments.key(key), encoded, amount);
+    }
+
+    /**
+     * Puts a value under a new key: the prefix, with a number as a further element. The numbers of
+     * a table grow in the order of commits, with gaps.
+     *
+     * <p>The key exists only from the commit on, so this transaction does not see it. The result
+     * then has the number.
+     */
+    public PendingNumber append(String table, Tuple prefix, String value) {
+        return append(table, prefix, Arguments.utf8("the value", value));
+    }
+
+    /** As {@link #append(String, Tuple, String)}. */
+    public PendingNumber append(String table, Tuple prefix, byte[] value) {
+        Objects.requireNonNull(value, "the value");
+        return hosted().writeForNumber(Write.APPEND, table, Arguments.key(prefix), value, null);
+    }
+
     /**
      * Sets the value of a key that must be absent.
      *
@@ -323,7 +372,7 @@ public final class TableTransaction extends TableView {
     /**
      * Stores a result of at most 64 KiB with the run's {@linkplain
      * TableOptions#withIdempotencyKey(String) idempotency key}. A later run with that key finds the
-     * result in its {@link AlreadyCommittedException}. This call is a round trip.
+     * result in its {@link AlreadyCommittedException}.
      */
     public TableTransaction setResult(String result) {
         return setResult(Arguments.utf8("the result", result));

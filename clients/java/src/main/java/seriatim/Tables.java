@@ -208,9 +208,7 @@ public final class Tables extends TableReader implements AutoCloseable {
         Objects.requireNonNull(value, "the value");
         write(
                 "put",
-                () ->
-                        Write.encode(
-                                Write.PUT, Arguments.table(table), Arguments.key(key), value, null),
+                Write.single(Write.PUT, table, key, value, null),
                 tx -> tx.put(table, key, value));
     }
 
@@ -240,13 +238,7 @@ public final class Tables extends TableReader implements AutoCloseable {
         long millis = Arguments.timeToLiveMillis(timeToLive);
         write(
                 "put",
-                () ->
-                        Write.encode(
-                                Write.PUT_EXPIRING,
-                                Arguments.table(table),
-                                Arguments.key(key),
-                                value,
-                                millis),
+                Write.single(Write.PUT_EXPIRING, table, key, value, millis),
                 tx -> tx.put(table, key, value, timeToLive));
     }
 
@@ -264,13 +256,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     public void delete(String table, byte[] key) {
         write(
                 "delete",
-                () ->
-                        Write.encode(
-                                Write.DELETE,
-                                Arguments.table(table),
-                                Arguments.key(key),
-                                null,
-                                null),
+                Write.single(Write.DELETE, table, key, null, null),
                 tx -> tx.delete(table, key));
     }
 
@@ -288,13 +274,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     public void add(String table, byte[] key, long amount) {
         write(
                 "add",
-                () ->
-                        Write.encode(
-                                Write.ADD,
-                                Arguments.table(table),
-                                Arguments.key(key),
-                                null,
-                                amount),
+                Write.single(Write.ADD, table, key, null, amount),
                 tx -> tx.add(table, key, amount));
     }
 
@@ -312,14 +292,61 @@ public final class Tables extends TableReader implements AutoCloseable {
     public void add(String table, byte[] key, long amount, Bounds bounds) {
         write(
                 "add",
-                () ->
-                        Write.encode(
-                                Write.ADD_WITHIN,
-                                Arguments.table(table),
-                                Arguments.key(key),
-                                Objects.requireNonNull(bounds, "the bounds").encoded(),
-                                amount),
+                Write.single(
+                        Write.ADD_WITHIN,
+                        table,
+                        key,
+                        Objects.requireNonNull(bounds, "the bounds").encoded(),
+                        amount),
                 tx -> tx.add(table, key, amount, bounds));
+    }
+
+    /** Adds to a counter in a transaction of its own, and returns the total. */
+    public long addAndGet(String table, String key, long amount) {
+        return addAndGet(table, key, amount, Bounds.NONE);
+    }
+
+    /** As {@link #addAndGet(String, String, long)}. */
+    public long addAndGet(String table, Tuple key, long amount) {
+        return addAndGet(table, key, amount, Bounds.NONE);
+    }
+
+    /** As {@link #addAndGet(String, String, long)}. */
+    public long addAndGet(String table, byte[] key, long amount) {
+        return addAndGet(table, key, amount, Bounds.NONE);
+    }
+
+    /** As {@link #addAndGet(String, String, long)}, if the total is then within the bounds. */
+    public long addAndGet(String table, String key, long amount, Bounds bounds) {
+        return addAndGet(table, Arguments.key(key), amount, bounds);
+    }
+
+    /** As {@link #addAndGet(String, String, long, Bounds)}. */
+    public long addAndGet(String table, Tuple key, long amount, Bounds bounds) {
+        return addAndGet(table, Arguments.key(key), amount, bounds);
+    }
+
+    /** As {@link #addAndGet(String, String, long, Bounds)}. */
+    public long addAndGet(String table, byte[] key, long amount, Bounds bounds) {
+        byte[] encoded = Objects.requireNonNull(bounds, "the bounds").encoded();
+        Supplier<Encoder> encoding = Write.single(Write.ADD_AND_GET, table, key, encoded, amount);
+        return write("addAndGet", encoding, tx -> tx.addAndGet(table, key, amount, bounds)).get();
+    }
+
+    /**
+     * As {@link TableTransaction#append(String, Tuple, String)}, in a transaction of its own.
+     * Returns the number in the new key.
+     */
+    public long append(String table, Tuple prefix, String value) {
+        return append(table, prefix, Arguments.utf8("the value", value));
+    }
+
+    /** As {@link #append(String, Tuple, String)}. */
+    public long append(String table, Tuple prefix, byte[] value) {
+        Objects.requireNonNull(value, "the value");
+        Supplier<Encoder> encoding =
+                Write.single(Write.APPEND, table, Arguments.key(prefix), value, null);
+        return write("append", encoding, tx -> tx.append(table, prefix, value)).get();
     }
 
     /** Sets the value of a key in a transaction of its own, if the key is absent. */
@@ -346,13 +373,8 @@ public final class Tables extends TableReader implements AutoCloseable {
     public void insert(String table, byte[] key, byte[] value) {
         write(
                 "insert",
-                () ->
-                        Write.encode(
-                                Write.INSERT,
-                                Arguments.table(table),
-                                Arguments.key(key),
-                                Objects.requireNonNull(value, "the value"),
-                                null),
+                Write.single(
+                        Write.INSERT, table, key, Objects.requireNonNull(value, "the value"), null),
                 tx -> tx.insert(table, key, value));
     }
 
@@ -397,7 +419,7 @@ public final class Tables extends TableReader implements AutoCloseable {
 
     /** As {@link #enqueueJob(String, String, Duration)}. */
     public String enqueueJob(String queue, byte[] payload, Duration delay) {
-        // An idempotency key is claimed before the function runs and checks its arguments.
+        // The fingerprint is computed before the function runs and checks its arguments.
         byte[] name = Arguments.table(queue);
         Objects.requireNonNull(payload, "the payload");
         long millis = Arguments.millis("the delay", delay);

@@ -1,5 +1,7 @@
 package seriatim;
 
+import java.util.function.Supplier;
+
 /** The writes of a transaction on tables: see formats/wire/TABLES.md. */
 final class Write {
     static final int PUT = 0;
@@ -18,6 +20,12 @@ final class Write {
     static final int INSERT = 8;
     static final int EXPECT = 9;
     static final int ADD_WITHIN = 10;
+
+    /** It needs an extended request too. */
+    static final int CLAIM = 11;
+
+    static final int ADD_AND_GET = 12;
+    static final int APPEND = 13;
 
     /** What an expect asks of its key. */
     static final long ABSENT = 0;
@@ -39,6 +47,11 @@ final class Write {
                 + (value == null ? 0 : value.length);
     }
 
+    /** The encoding of a single write, which only a call with an idempotency key asks for. */
+    static Supplier<Encoder> single(int kind, String table, byte[] key, byte[] value, Long number) {
+        return () -> encode(kind, Arguments.table(table), Arguments.key(key), value, number);
+    }
+
     /**
      * An emit has no key, and an enqueue has the ID of its job. The number is that of a counter, or
      * in milliseconds a value's time to live or a job's delay, or what an expect asks. The value of
@@ -50,7 +63,7 @@ final class Write {
         if (key != null) {
             write.sized(key);
         }
-        if (kind == ADD_WITHIN) {
+        if (kind == ADD_WITHIN || kind == ADD_AND_GET) {
             return write.u64(number).bytes(value);
         } else if (kind == EXPECT) {
             write.u8(number.intValue());

@@ -1,0 +1,36 @@
+package seriatim;
+
+/**
+ * A number that its transaction gets at the commit. Return it from the function of {@link
+ * Tables#run(TableFunction)}, and read it afterwards.
+ */
+public final class PendingNumber {
+    private volatile Long value;
+
+    PendingNumber() {}
+
+    void set(long number) {
+        value = number;
+    }
+
+    /**
+     * The number.
+     *
+     * @throws IllegalStateException unless the attempt that has asked for it has committed
+     */
+    public long get() {
+        Long number = value;
+        if (number == null) {
+            throw new IllegalStateException(
+                    "the number exists only after the commit: return it from the function, and read"
+                            + " it after the run");
+        }
+        return number;
+    }
+
+    @Override
+    public String toString() {
+        Long number = value;
+        return "PendingNumber[" + (number == null ? "not committed" : number) + "]";
+    }
+}
