@@ -138,19 +138,21 @@ func TestAScanFailsOnlyAtARowWrittenAfterItsCreation(t *testing.T) {
 func TestAClaimIdentifiesItsRequest(t *testing.T) {
 	f, db := fakeAndDB(t)
 	key := IdempotencyKey("k")
-	try := func(kind byte, hash uint64, call func() error) {
+	try := func(op opcode, kind byte, hash uint64, call func() error) {
 		t.Helper()
-		result, request := inBackground(call), f.next(opTransactionExtended)
+		result, request := inBackground(call), f.next(op)
 		sent, _ := afterBegin(request)
-		equal(t, sent, append(appendU64([]byte{15, 1, 'k', kind}, hash), 0))
+		// The claim is the first write, and those of the call follow it.
+		claim := append(appendU64([]byte{actionWrite, writeClaim, 0, 1, 'k', kind}, hash), 0)
+		equal(t, sent[:len(claim)], claim)
 		request.reply(12, 0, 0, 0)
 		err := <-result
 		equal(t, []bool{errors.Is(err, ErrIdempotencyKeyReused), errors.Is(err, ErrAlreadyCommitted)}, []bool{true, false})
 	}
-	try(0, 0, func() error { return db.Run(ctx, putOne, key) })
-	try(1, ChangeID("body"), func() error { return db.Run(ctx, putOne, Fingerprint([]byte("body")), key) })
-	try(2, ChangeID("\x00\x01t\x01a\x01v"), func() error { return db.PutString(ctx, "t", "a", "v", key) })
-	try(2, ChangeID("\x06\x01q\x01p\x05"), func() error { return db.Enqueue(ctx, "q", []byte("p"), Delay(5*time.Millisecond), key) })
+	try(opTransactionExtended, 0, 0, func() error { return db.Run(ctx, putOne, key) })
+	try(opTransactionExtended, 1, ChangeID("body"), func() error { return db.Run(ctx, putOne, Fingerprint([]byte("body")), key) })
+	try(opTransactionExtended, 2, ChangeID("\x00\x01t\x01a\x01v"), func() error { return db.PutString(ctx, "t", "a", "v", key) })
+	try(opJobTransaction, 2, ChangeID("\x06\x01q\x01p\x05"), func() error { return db.Enqueue(ctx, "q", []byte("p"), Delay(5*time.Millisecond), key) })
 }
 
 func TestAnAbandonedConsumeIsAbortedAtItsReply(t *testing.T) {

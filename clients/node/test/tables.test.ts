@@ -39,7 +39,7 @@ test("with a table server", { timeout: 240_000 }, async (t) => {
 
   await t.test("a repetition is reported although its function fails during its first read", async () => {
     const once = { idempotencyKey: "offer" };
-    await db.run(put, once);
+    await db.run((tx) => tx.put("offers", "a", "1"), once);
     const tooLate = (tx: TableTransaction) => Promise.all([tx.get("t", "a"), Promise.reject(new Error("the offer is over"))]);
     await assert.rejects(db.run(tooLate, once), AlreadyCommittedError);
   });
