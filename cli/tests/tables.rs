@@ -1,5 +1,6 @@
 //! `seriatim tables` on embedded databases. `external/tables.rs` has the tests with Redis and PostgreSQL.
 
+mod appends;
 mod damage;
 mod jobs;
 mod kept_backups;

@@ -1,8 +1,10 @@
 //! The database's part of `seriatim tables import` and `export`. Not a stable API.
 
+use seriatim_core::tuple::{self, Element, Tuple};
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
 pub use crate::admin::selection::{Bounds, Keys, Selection};
+use crate::commit::numbers::Append;
 use crate::db::Db;
 use crate::error::Error;
 pub use crate::jobs::loading::{JobTable, LoadedJob, check_job};
@@ -10,7 +12,7 @@ use crate::replication::expiry::INDEX;
 use crate::replication::owners;
 use crate::rows::counter::range;
 pub use crate::rows::expiry::expiry_time;
-use crate::rows::internal::{RECORDS, declares_queue, is_internal_table, mark_key};
+use crate::rows::internal::{ORDER_TABLE, RECORDS, declares_queue, is_internal_table, mark_key};
 use crate::rows::row::{GENERATION_BYTES_MAX, Table};
 use crate::rows::{Entry, envelope};
 use crate::tx::Tx;
@@ -119,6 +121,33 @@ pub fn put(tx: &mut Tx<'_>, table: &Table, key: &[u8], value: &[u8], expires_ms:
         Some(ms) => tx.put_until(table, key, value, WritePointer(ms.saturating_mul(POINTERS_PER_MS))),
         None => tx.put(table, key, value),
     }
+}
+
+/// The last element of a key, if an append of any database could have given it that number.
+pub fn appended_number(key: &[u8]) -> Option<i64> {
+    /// The pointer of the year 2255. A greater number is a program's mark for "last", and would leave no room for appends.
+    const NUMBER_MAX: i64 = 9_000_000_000_000_000_000;
+    const EIGHT_BYTES: u8 = 0x1c;
+    // Few other keys pass this test, and so need decoding.
+    let [EIGHT_BYTES, number @ ..] = *key.last_chunk::<9>()? else { return None };
+    let number = i64::from_be_bytes(number);
+    let is_last = || tuple::unpack::<Tuple>(key).is_ok_and(|it| it.last() == Some(&Element::Int(number.into())));
+    ((Append::SET_TOTAL_MIN..=NUMBER_MAX).contains(&number) && is_last()).then_some(number)
+}
+
+/// Makes all later appends to a table get numbers above this result of [`appended_number`]. The transaction must be serializable: an
+/// append that commits meanwhile may pass that number.
+///
+/// # Errors
+/// As for [`Tx::counter`].
+pub fn append_above(tx: &mut Tx<'_>, table: &Table, number: i64) -> Result<(), Error> {
+    assert!(number >= Append::SET_TOTAL_MIN, "a smaller total would be taken for a count");
+    let counter = table.name().as_bytes();
+    let reached = Append::number(tx.counter(&ORDER_TABLE, counter)?, tx.write_pointer());
+    if reached.is_some_and(|reached| reached < number) {
+        tx.put(&ORDER_TABLE, counter, &number.to_be_bytes())?;
+    }
+    Ok(())
 }
 
 /// Whether a table is a queue.

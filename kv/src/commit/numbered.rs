@@ -3,7 +3,7 @@
 use seriatim_core::WritePointer;
 use seriatim_core::text::quote;
 
-use super::numbers::{Numbering, Undecided};
+use super::numbers::{Append, Numbering, Undecided};
 use super::touched::Touched;
 use crate::error::Error;
 use crate::rows::internal::ORDER;
@@ -29,7 +29,7 @@ impl Touched {
         for Numbering { pending, total, append } in conditions.numberings() {
             let mut number = total.get().expect("a bound that holds has its total");
             if let Some(append) = append {
-                let of_order = number.checked_add_unsigned(judge.0).filter(|_| number > 0);
+                let of_order = Append::number(number, judge).filter(|_| number > 0);
                 number = of_order.ok_or_else(|| damaged_order(&append.table))?;
                 self.writes.insert(&append.table.row(&append.key(number))?, Some(&append.stored));
             }

@@ -6,13 +6,14 @@
 //! the write pointer of the judge. The totals grow in the order of commits. So do the pointers, because a judge has begun after every
 //! earlier append of another round has committed, or its own commits are refused. So no key appears below a key that a reader has seen.
 //!
-//! The pointer is a time. It keeps the numbers growing after an import, which has the rows but not that counter.
+//! The pointer is a time, so the numbers are far above those that programs choose. But an import can bring numbers from a database whose
+//! clock was ahead. It then first sets the counter to the greatest of them, and from then on the total alone is the number.
 
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use seriatim_core::tuple;
+use seriatim_core::{WritePointer, tuple};
 
 use crate::rows::Buffer;
 use crate::rows::row::Table;
@@ -77,6 +78,14 @@ pub(crate) struct Append {
 impl Append {
     /// A number whose row is as long as any can be. It takes all eight bytes, and a row has two bytes for each zero.
     pub const LONGEST: i64 = 1 << 56;
+
+    /// A counter cannot reach this total by counting. One that has it was set by an import.
+    pub const SET_TOTAL_MIN: i64 = 1 << 56;
+
+    /// The number of the append that brings its table's counter to `total`. `None` if it exceeds 64 bits.
+    pub fn number(total: i64, judge: WritePointer) -> Option<i64> {
+        if total >= Append::SET_TOTAL_MIN { Some(total) } else { total.checked_add_unsigned(judge.0) }
+    }
 
     pub fn key(&self, number: i64) -> Vec<u8> {
         [&self.prefix[..], &tuple::pack((number,))].concat()

@@ -16,7 +16,7 @@ pub(crate) const CONSUMERS: &str = "seriatim.consumers";
 pub(crate) const CONSUMER_SUMS: &str = "seriatim.consumer_sums";
 /// The marks of queues, and the records and renewals of their jobs. They share the table above, in which their keys start with `ff`.
 pub(crate) const JOB_RECORDS: &str = CONSUMER_SUMS;
-/// A counter for each table, with the number of its appends.
+/// A counter for each table, from which its appends get their numbers.
 pub const ORDER: &str = "seriatim.order";
 /// The keys that have a time to live, by the time of their expiry.
 pub const EXPIRY: &str = "seriatim.expiry";

@@ -124,6 +124,9 @@ impl Load<'_> {
             Step::Write => "writing",
             Step::Compare(_) => "comparing",
         };
+        if step == Step::Write {
+            self.move_appends_above_rows()?;
+        }
         let look_up = |tx: &mut Tx<'_>, part: &[Item]| self.look_up(tx, step, part);
         let (sorted, progress) = (self.rows.sorted(), Progress::new());
         let pass = Mutex::new(Pass { sorted, progress, done: 0, found: Found::default(), failure: None });
@@ -148,6 +151,17 @@ impl Load<'_> {
         });
         let Pass { found, failure, .. } = pass.into_inner().unwrap_or_else(PoisonError::into_inner);
         failure.map_or(Ok(found), |error| Err(error as _))
+    }
+
+    /// Comes before the first row, so that no append gets a key below a row, even if this command is killed.
+    fn move_appends_above_rows(&self) -> Result<(), Box<dyn Error>> {
+        let has_warned = AtomicBool::new(false);
+        for (at, number) in &self.rows.greatest_numbers {
+            let work = |tx: &mut Tx<'_>| transfer::append_above(tx, &self.tables[*at], *number);
+            self.transact(Isolation::Serializable, RetryPolicy::default(), &has_warned, work)
+                .map_err(|error| error as Box<dyn Error>)?;
+        }
+        Ok(())
     }
 
     /// The first keys that these tables have and the rows lack.
@@ -281,10 +295,12 @@ impl Load<'_> {
         has_warned: &AtomicBool,
         work: &impl Fn(&mut Tx<'_>, &[T]) -> Result<Found, seriatim_kv::Error>,
     ) -> Result<Found, BoxError> {
+        // Each row is decided by its own key, so a batch need not lose to a write of a key that it leaves alone.
+        let isolation = Isolation::Snapshot;
         if self.command == Command::Import || batch.len() == 1 {
-            return self.transact(RetryPolicy::default(), has_warned, |tx| work(tx, batch));
+            return self.transact(isolation, RetryPolicy::default(), has_warned, |tx| work(tx, batch));
         }
-        match self.transact(RetryPolicy::once(), has_warned, |tx| work(tx, batch)) {
+        match self.transact(isolation, RetryPolicy::once(), has_warned, |tx| work(tx, batch)) {
             Err(error) if matches!(error.downcast_ref(), Some(seriatim_kv::Error::RetriesExhausted { .. })) => {}
             result => return result,
         }
@@ -299,6 +315,7 @@ impl Load<'_> {
     /// sequencer overloaded.
     fn transact<T>(
         &self,
+        isolation: Isolation,
         policy: RetryPolicy,
         has_warned: &AtomicBool,
         work: impl Fn(&mut Tx<'_>) -> Result<T, seriatim_kv::Error>,
@@ -308,8 +325,6 @@ impl Load<'_> {
         let db = self.db.with_label(format!("seriatim tables {command}"));
         // The first attempt is alone, so that a wait is reported at once.
         let mut retry = RetryPolicy::once();
-        // Each row is decided by its own key, so a batch need not lose to a write of a key that it leaves alone.
-        let isolation = Isolation::Snapshot;
         loop {
             match db.run_with(RunOptions { isolation, retry, ..RunOptions::default() }, &work) {
                 Err(RetriesExhausted { last, .. }) if let Some(pause) = last.retry_after() => {

@@ -6,12 +6,14 @@
 //! The memory is that of one run while rows arrive, and a buffer and a key for each run while they are merged.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+
+use seriatim_kv::transfer;
 
 const RUN_BYTES: usize = 16 << 20;
 const HEADER_BYTES: usize = 28;
@@ -20,6 +22,8 @@ const BUFFER_BYTES: usize = 16 << 10;
 pub struct Spool {
     /// Whether rows with the same key and origin are one row that was read twice, as in a `SCAN`.
     pub rereads: bool,
+    /// By the index of a table, the greatest [`transfer::appended_number`] of its keys.
+    pub greatest_numbers: BTreeMap<usize, i64>,
     directory: PathBuf,
     file: File,
     runs: Vec<Range<u64>>,
@@ -53,8 +57,9 @@ fn failed(directory: &Path, error: io::Error) -> String {
 impl Spool {
     pub fn new(directory: &Path) -> Result<Spool, String> {
         let file = tempfile::tempfile_in(directory).map_err(|error| failed(directory, error))?;
-        let (runs, pending, starts) = Default::default();
-        Ok(Spool { rereads: false, directory: directory.to_owned(), file, runs, run_bytes: RUN_BYTES, pending, starts })
+        let (greatest_numbers, runs, pending, starts) = Default::default();
+        let directory = directory.to_owned();
+        Ok(Spool { rereads: false, greatest_numbers, directory, file, runs, run_bytes: RUN_BYTES, pending, starts })
     }
 
     pub fn push(
@@ -65,6 +70,10 @@ impl Spool {
         expires_ms: Option<u64>,
         origin: u64,
     ) -> Result<(), String> {
+        if let Some(number) = transfer::appended_number(key) {
+            let greatest = self.greatest_numbers.entry(table).or_default();
+            *greatest = number.max(*greatest);
+        }
         self.starts.push(self.pending.len());
         let numbers = [table, key.len(), value.len()].map(|number| (number as u32).to_ne_bytes());
         let expiry = expires_ms.map_or(0, |ms| ms.max(1)).to_ne_bytes();
