@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 pub use self::messages::Message;
 pub use self::worker::{ClientArgs, Worker};
 
-use seriatim_history::FullRow;
+use seriatim_history::Row;
 use seriatim_kit::Process;
 
 use self::record::HistoryFile;
@@ -235,7 +235,7 @@ fn listen(setup: &ClientSetup, number: u32, output: ChildStdout, events: &Sender
     // The receiver is gone only if the run is over.
     let send = |event| drop(events.send(event));
     let mut opened = None;
-    let add = |row: Option<Box<FullRow>>| {
+    let add = |row: Option<Box<Row>>| {
         if let (Some(row), Some(record)) = (row, &setup.record) {
             record.add(*row);
         }

@@ -8,9 +8,7 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::counter_row::CounterRow;
-use crate::full_row::{FullRow, KeyRange, RangeDelete};
-use crate::row::{CounterUse, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
+use crate::row::{CounterUse, Interval, Isolation, KeyRange, Outcome, RangeDelete, Read, Row, SnapshotPoint};
 
 /// Limit for each of these in one history: transactions, distinct keys, reads and written keys.
 pub const COUNT_MAX: usize = 1 << 31;
@@ -210,40 +208,23 @@ impl History {
     /// # Errors
     /// If the row contradicts itself or exceeds [`COUNT_MAX`]. The history is then unchanged.
     pub fn push(&mut self, row: Row) -> Result<(), RowError> {
-        self.push_full(row.into())
-    }
-
-    /// Like [`History::push`], for a transaction that may have used counters.
-    ///
-    /// # Errors
-    /// As for [`History::push`].
-    pub fn push_with_counters(&mut self, row: CounterRow) -> Result<(), RowError> {
-        self.push_full(row.into())
-    }
-
-    /// Like [`History::push`], for a transaction that may have used counters, ranges or values that expire.
-    ///
-    /// # Errors
-    /// As for [`History::push`].
-    pub fn push_full(&mut self, full: FullRow) -> Result<(), RowError> {
-        self.validate(&full)?;
-        let FullRow { row, counters, scans, range_deletes, clears, expiries, time, lost_to } = full;
+        self.validate(&row)?;
         let number = self.transactions.len() as u32;
-        self.losses.extend(lost_to.map(|csn| (number, csn)));
-        for CounterUse { key, read, set, add } in counters {
+        self.losses.extend(row.lost_to.map(|csn| (number, csn)));
+        for CounterUse { key, read, set, add } in row.counters {
             let key = self.number(key);
             self.counters.push(Counted { by: number, key, read, set, add });
         }
         let reads = self.reads.len() as u32;
         self.push_reads(row.reads);
-        for scan in scans {
+        for scan in row.scans {
             let entries = self.push_reads(scan.entries);
             let (range, is_reverse, is_limited) = (scan.range, scan.reverse, scan.limited);
             self.scans.push(Scanned { by: number, range, is_reverse, is_limited, entries });
         }
-        self.range_deletes.extend(range_deletes.into_iter().map(|delete| (number, delete)));
-        self.clears.extend(clears.into_iter().map(|range| (number, range)));
-        for expiry in expiries {
+        self.range_deletes.extend(row.range_deletes.into_iter().map(|delete| (number, delete)));
+        self.clears.extend(row.clears.into_iter().map(|range| (number, range)));
+        for expiry in row.expiries {
             let key = self.number(expiry.key);
             self.deadlines.insert((number, key), expiry.deadline);
         }
@@ -264,7 +245,7 @@ impl History {
         }
         self.transactions.push(Transaction {
             pointer: row.tx,
-            earliest_time: time.or(row.tx).or(row.snapshot.and_then(|snapshot| snapshot.read_pointer)),
+            earliest_time: row.time.or(row.tx).or(row.snapshot.and_then(|snapshot| snapshot.read_pointer)),
             session: row.session,
             label: row.label.map(String::into_boxed_str),
             isolation: row.isolation,
@@ -289,8 +270,8 @@ impl History {
         start..self.reads.len() as u32
     }
 
-    fn validate(&self, full: &FullRow) -> Result<(), RowError> {
-        let FullRow { row, counters, scans, range_deletes, clears, expiries, .. } = full;
+    fn validate(&self, row: &Row) -> Result<(), RowError> {
+        let Row { counters, scans, range_deletes, clears, expiries, .. } = row;
         let changes_counter = counters.iter().any(|used| used.set.or(used.add).is_some());
         let changes_keys = !(row.writes.is_empty() && row.deletes.is_empty() && range_deletes.is_empty());
         if row.tx.is_none() && (changes_counter || changes_keys || !clears.is_empty()) {

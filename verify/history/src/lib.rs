@@ -43,11 +43,9 @@
 #![forbid(unsafe_code)]
 
 mod anomaly;
-mod counter_row;
 mod counters;
 mod cycles;
 mod findings;
-mod full_row;
 mod graph;
 mod history;
 mod number;
@@ -61,10 +59,10 @@ mod snapshots;
 mod versions;
 
 pub use anomaly::{Anomaly, Kind, Member};
-pub use counter_row::CounterRow;
-pub use full_row::{Expiry, FullRow, KeyRange, RangeDelete, Scan};
 pub use history::{COUNT_MAX, History, RowError};
 pub use ranges::Conflicts;
 pub use reader::{LINE_BYTES_MAX, ReadError};
 pub use report::{Order, Report};
-pub use row::{CounterUse, Interval, Isolation, Outcome, Overwrite, Read, Row, SnapshotPoint};
+pub use row::{
+    CounterUse, Expiry, Interval, Isolation, KeyRange, Outcome, Overwrite, RangeDelete, Read, Row, Scan, SnapshotPoint,
+};

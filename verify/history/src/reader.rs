@@ -6,8 +6,8 @@ use serde::de::Error as _;
 use seriatim_files::secret::redact_serde;
 use seriatim_files::text::{BOM, NOT_UTF8};
 
-use crate::full_row::FullRow;
 use crate::history::{History, RowError};
+use crate::row::Row;
 
 /// Longest line: 64 MiB.
 pub const LINE_BYTES_MAX: u64 = 64 << 20;
@@ -70,7 +70,7 @@ impl History {
                 return Err(ReadError::LineTooLong { line });
             }
             let Some(row) = parse(&bytes).map_err(|source| ReadError::Malformed { line, source })? else { continue };
-            history.push_full(row).map_err(|source| ReadError::Refused { line, source })?;
+            history.push(row).map_err(|source| ReadError::Refused { line, source })?;
             progress(history.len() as u64);
         }
         Ok(history)
@@ -78,7 +78,7 @@ impl History {
 }
 
 /// Parses a line; `None` if it is blank. Errors quote no text, since the file may be a secret that was named by mistake.
-fn parse(line: &[u8]) -> Result<Option<FullRow>, serde_json::Error> {
+fn parse(line: &[u8]) -> Result<Option<Row>, serde_json::Error> {
     let line = str::from_utf8(line).map_err(|_| serde_json::Error::custom(NOT_UTF8))?.trim_start_matches(BOM);
     match line.trim_ascii_start().bytes().next() {
         None => Ok(None),

@@ -49,6 +49,29 @@ pub struct Row {
     /// Times of the commit or abort request and its reply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<Interval>,
+    /// The counters that were read or changed, with at most one entry for each key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub counters: Vec<CounterUse>,
+    /// The reads of ranges.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scans: Vec<Scan>,
+    /// The deletions of ranges, in order. They precede the transaction's writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub range_deletes: Vec<RangeDelete>,
+    /// The ranges that the commit empties at once, such as all keys of a dropped table. The row then has no other reads
+    /// or writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clears: Vec<KeyRange>,
+    /// The deadlines of the written values that expire.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expiries: Vec<Expiry>,
+    /// The time by which values expire for the transaction, if that is not its write pointer. For a row without a write
+    /// pointer it is the earliest possible time, if that is not its read pointer.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
+    pub time: Option<u64>,
+    /// The number of the commit to which the transaction has lost a conflict, if the store reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
+    pub lost_to: Option<u64>,
 }
 
 /// The isolation level of a transaction.
@@ -167,4 +190,55 @@ pub struct CounterUse {
     /// The sum of the amounts added.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::signed")]
     pub add: Option<i64>,
+}
+
+/// A range of keys, which are ordered by their UTF-8 bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyRange {
+    /// The lowest key of the range. Default: the empty key.
+    #[serde(default)]
+    pub from: String,
+    /// The lowest key above the range. Default: the range has no end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+}
+
+/// One read of a range of keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scan {
+    /// The range that was requested.
+    pub range: KeyRange,
+    /// True if descending order was requested.
+    #[serde(default)]
+    pub reverse: bool,
+    /// True if the scan stopped at a limit, so that the range may have more keys after the last entry.
+    #[serde(default)]
+    pub limited: bool,
+    /// The entries, in the order in which the scan returned them. Each needs a `writer`.
+    #[serde(default)]
+    pub entries: Vec<Read>,
+}
+
+/// The deletion of those keys of a range that the transaction's snapshot has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RangeDelete {
+    /// The range that was requested.
+    pub range: KeyRange,
+    /// The number of deleted keys, if the store reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
+    pub count: Option<u64>,
+}
+
+/// The end of a written value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Expiry {
+    /// The key, which the row must have written.
+    pub key: String,
+    /// The latest time of a transaction that still reads the value.
+    #[serde(deserialize_with = "number::required")]
+    pub deadline: u64,
 }

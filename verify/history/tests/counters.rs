@@ -1,6 +1,6 @@
 //! A minimal history for each anomaly of a counter, paired with the closest valid history.
 
-use seriatim_history::{CounterRow, CounterUse, History, Kind, Row, RowError};
+use seriatim_history::{CounterUse, History, Kind, Row, RowError};
 
 /// A transaction: its pointer, its snapshot, its commit number or outcome, and its use of the counter.
 type Step<'a> = (u64, u64, &'a str, &'a str);
@@ -66,12 +66,12 @@ fn in_doubt_changes_may_or_may_not_count() {
 #[test]
 fn rows_round_trip_and_are_validated() {
     let used = CounterUse { key: "c".into(), add: Some(i64::MIN), ..CounterUse::default() };
-    let row = CounterRow { row: Row { tx: Some(1), ..Row::default() }, counters: vec![used.clone()] };
+    let row = Row { tx: Some(1), counters: vec![used.clone()], ..Row::default() };
     let line = serde_json::to_string(&row).unwrap();
-    assert_eq!(serde_json::from_str::<CounterRow>(&line).unwrap(), row);
-    assert!(serde_json::from_str::<CounterRow>(&line.replace("add", "sub")).is_err());
-    let push = |row| History::new().push_with_counters(row);
-    assert_eq!(push(CounterRow { row: Row::default(), ..row.clone() }), Err(RowError::WriterWithoutPointer));
-    let twice = CounterRow { counters: vec![used.clone(), used], ..row };
+    assert_eq!(serde_json::from_str::<Row>(&line).unwrap(), row);
+    assert!(serde_json::from_str::<Row>(&line.replace("add", "sub")).is_err());
+    let push = |row| History::new().push(row);
+    assert_eq!(push(Row { tx: None, ..row.clone() }), Err(RowError::WriterWithoutPointer));
+    let twice = Row { counters: vec![used.clone(), used], ..row };
     assert_eq!(push(twice), Err(RowError::RepeatedCounter { key: "c".into() }));
 }

@@ -1,7 +1,7 @@
 //! A minimal history for each anomaly of ranges and of expiry, paired with the closest valid history.
 
 use serde_json::{Value, json};
-use seriatim_history::{CounterRow, FullRow, History, Kind, RowError};
+use seriatim_history::{History, Kind, Row, RowError};
 
 /// A committed transaction with its write pointer, its snapshot, its commit number and further fields.
 fn commit(tx: u64, snapshot: u64, csn: u64, fields: Value) -> Value {
@@ -266,24 +266,23 @@ fn queue_of_expiring_keys_is_checked_in_linear_time() {
             "writes": [key(step)],
             "expiries": [{"key": key(step), "deadline": step + 1}],
         });
-        history.push_full(serde_json::from_value(serializable(commit(step, step - 1, step, fields))).unwrap()).unwrap();
+        history.push(serde_json::from_value(serializable(commit(step, step - 1, step, fields))).unwrap()).unwrap();
     }
     assert!(!history.check(1).failed);
 }
 
 #[test]
-fn full_row_round_trips_and_is_no_counter_row() {
+fn ranges_and_expiries_round_trip() {
     let fields =
         json!({"writes": ["k"], "expiries": [{"key": "k", "deadline": "50"}], "range_deletes": [{"range": {}}]});
     let line = commit(10, 0, 1, with(scan("ab", json!({"reverse": true})), fields)).to_string();
-    let row: FullRow = serde_json::from_str(&line).unwrap();
-    assert_eq!(serde_json::from_str::<FullRow>(&serde_json::to_string(&row).unwrap()).unwrap(), row);
-    assert!(serde_json::from_str::<CounterRow>(&line).is_err());
+    let row: Row = serde_json::from_str(&line).unwrap();
+    assert_eq!(serde_json::from_str::<Row>(&serde_json::to_string(&row).unwrap()).unwrap(), row);
 }
 
 #[test]
 fn inconsistent_ranges_and_expiries_are_rejected() {
-    let error = |row| History::new().push_full(serde_json::from_value(row).unwrap()).unwrap_err();
+    let error = |row| History::new().push(serde_json::from_value(row).unwrap()).unwrap_err();
     let key = "k".to_owned();
     let unwritten = json!({"expiries": [{"key": key, "deadline": 50}]});
     assert_eq!(error(commit(10, 0, 1, unwritten)), RowError::ExpiryWithoutWrite { key: key.clone() });

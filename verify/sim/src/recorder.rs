@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use rustc_hash::FxHashMap;
 use seriatim_core::{Snapshot, WritePointer};
-use seriatim_history::{CounterRow, CounterUse, History, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
+use seriatim_history::{CounterUse, History, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
 
 use crate::invariants;
 use crate::logged::tables::{ACCOUNTS, COUNTERS, DELETED, ITEMS, readable};
@@ -72,7 +72,7 @@ impl Observed {
         }
     }
 
-    fn with_counter(&self, row: Row, written: &[Write], counters: &[Key]) -> CounterRow {
+    fn with_counter(&self, row: Row, written: &[Write], counters: &[Key]) -> Row {
         let value = |key| written.iter().find(|write| write.key == key).map(|write| write.version.value);
         let counter = |key: Key| {
             let read = self.sums.iter().find(|(counter, _)| *counter == key).map(|(_, sum)| *sum);
@@ -81,7 +81,7 @@ impl Observed {
             let add = value(key + 1);
             read.or(set).or(add).map(|_| CounterUse { key: key.to_string(), read, set, add })
         };
-        CounterRow { row, counters: counters.iter().copied().filter_map(counter).collect() }
+        Row { counters: counters.iter().copied().filter_map(counter).collect(), ..row }
     }
 }
 
@@ -155,9 +155,7 @@ impl Recorder {
         let readers =
             self.readers.iter().map(|observed| observed.with_counter(observed.row(&self.owners), &[], &counters));
         for row in transactions.chain(readers) {
-            history
-                .push_with_counters(row)
-                .map_or_else(|error| violation(invariants::HISTORY, error.to_string()), Ok)?;
+            history.push(row).map_or_else(|error| violation(invariants::HISTORY, error.to_string()), Ok)?;
         }
         let report = history.check(1);
         let found: Vec<String> = report.anomalies.iter().map(ToString::to_string).collect();

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::thread::{self, ThreadId};
 
 use seriatim_core::{CommitError, CommitNumber, Status, WritePointer};
-use seriatim_history::{FullRow, Interval, Outcome, Row};
+use seriatim_history::{Interval, Outcome, Row};
 use seriatim_kv::{Begun, CommitFailure};
 
 use super::messages::Message;
@@ -21,7 +21,7 @@ pub struct HistoryRecorder {
     /// The client's number. Without it nothing is recorded.
     session: Option<u64>,
     begun: Mutex<VecDeque<Row>>,
-    row: Mutex<Option<FullRow>>,
+    row: Mutex<Option<Row>>,
     unseen: Mutex<Option<UnseenCall>>,
 }
 
@@ -29,7 +29,7 @@ pub struct HistoryRecorder {
 struct UnseenCall {
     thread: ThreadId,
     /// What each of these transactions does.
-    row: FullRow,
+    row: Row,
 }
 
 impl HistoryRecorder {
@@ -48,19 +48,18 @@ impl HistoryRecorder {
     }
 
     /// Adds and reports the transaction's reads and intended writes.
-    pub fn moves<R: Into<FullRow>>(&self, tx: WritePointer, touched: impl FnOnce() -> R) {
+    pub fn moves(&self, tx: WritePointer, touched: impl FnOnce() -> Row) {
         if let Some(begun) = lock(&self.begun).iter().find(|row| row.tx == Some(tx.0)) {
-            let mut full = touched().into();
             let Row { tx, session, begin, snapshot, .. } = *begun;
-            full.row = Row { tx, session, begin, snapshot, ..full.row };
-            Message::Opened(Box::new(full.clone())).send();
-            *lock(&self.row) = Some(full);
+            let row = Row { tx, session, begin, snapshot, ..touched() };
+            Message::Opened(Box::new(row.clone())).send();
+            *lock(&self.row) = Some(row);
         }
     }
 
     /// Makes a call that takes no closure, such as the drop of a table. Each commit that this thread requests meanwhile
     /// is recorded as `row`, up to the first commit that succeeds.
-    pub fn records_commits_as<T>(&self, row: FullRow, call: impl FnOnce() -> T) -> T {
+    pub fn records_commits_as<T>(&self, row: Row, call: impl FnOnce() -> T) -> T {
         *lock(&self.unseen) = Some(UnseenCall { thread: thread::current().id(), row });
         let result = call();
         *lock(&self.unseen) = None;
@@ -69,7 +68,7 @@ impl HistoryRecorder {
 
     /// Notes that this thread is about to request a commit.
     pub fn commits(&self, tx: WritePointer) {
-        let is_reported = lock(&self.row).as_ref().is_some_and(|full| full.row.tx == Some(tx.0));
+        let is_reported = lock(&self.row).as_ref().is_some_and(|row| row.tx == Some(tx.0));
         if let Some(call) = lock(&self.unseen).as_ref().filter(|call| call.thread == thread::current().id())
             && !is_reported
         {
@@ -90,9 +89,9 @@ impl HistoryRecorder {
             // The commit number 0 stands for a reservation.
             Err(CommitFailure::Refused(CommitError::Conflict { csn, .. })) if csn.0 > 0 => {
                 // A transfer has no label. Its row leaves out its coupons and counters, and so cannot explain a loss.
-                let is_complete = |full: &&mut FullRow| full.row.tx == Some(tx.0) && full.row.label.is_some();
-                if let Some(full) = lock(&self.row).as_mut().filter(is_complete) {
-                    full.lost_to = Some(csn.0);
+                let is_complete = |row: &&mut Row| row.tx == Some(tx.0) && row.label.is_some();
+                if let Some(row) = lock(&self.row).as_mut().filter(is_complete) {
+                    row.lost_to = Some(csn.0);
                 }
                 self.ended(tx, sent, Outcome::Refused, None);
             }
@@ -100,8 +99,8 @@ impl HistoryRecorder {
             Err(CommitFailure::Transport(_)) => self.ended(tx, sent, Outcome::Aborted, None),
             Err(CommitFailure::Unknown(_)) => {
                 // Keep the time of the commit request for when the outcome is learned.
-                if let Some(full) = lock(&self.row).as_mut().filter(|full| full.row.tx == Some(tx.0)) {
-                    full.row.end = Some(Interval { sent, answered: None });
+                if let Some(row) = lock(&self.row).as_mut().filter(|row| row.tx == Some(tx.0)) {
+                    row.end = Some(Interval { sent, answered: None });
                 }
             }
         }
@@ -116,10 +115,9 @@ impl HistoryRecorder {
     }
 
     fn ended(&self, tx: WritePointer, sent: u64, outcome: Outcome, csn: Option<u64>) {
-        let Some(mut full) = lock(&self.row).take_if(|full| full.row.tx == Some(tx.0)) else { return };
-        let end = record::since(full.row.end.map_or(sent, |end| end.sent));
-        full.row = Row { outcome, csn, end, ..full.row };
-        Message::Closed(Box::new(full)).send();
+        let Some(row) = lock(&self.row).take_if(|row| row.tx == Some(tx.0)) else { return };
+        let end = record::since(row.end.map_or(sent, |end| end.sent));
+        Message::Closed(Box::new(Row { outcome, csn, end, ..row })).send();
         if outcome == Outcome::Committed {
             *lock(&self.unseen) = None;
         }

@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
-use seriatim_history::FullRow;
+use seriatim_history::Row;
 
 /// Write pointers and commit numbers travel as plain numbers.
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,9 +24,9 @@ pub enum Message {
     /// The client has halted between a commit and the writes to the stores, as ordered.
     Halted,
     /// A history row with the reads and intended writes of a transaction, and no outcome yet.
-    Opened(Box<FullRow>),
+    Opened(Box<Row>),
     /// The final history row of the current transaction.
-    Closed(Box<FullRow>),
+    Closed(Box<Row>),
     /// A fatal error.
     Failed(String),
 }

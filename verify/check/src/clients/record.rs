@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use rustix::time::{ClockId, clock_gettime};
 use seriatim_core::{Snapshot, Status, WritePointer};
-use seriatim_history::{Conflicts, FullRow, History, Interval, Outcome, Report, SnapshotPoint};
+use seriatim_history::{Conflicts, History, Interval, Outcome, Report, Row, SnapshotPoint};
 
 use crate::error::{CheckError, doing};
 use crate::harness::threads::lock;
@@ -33,8 +33,8 @@ impl HistoryFile {
     }
 
     /// Appends a row. After a write error nothing more is written, and [`HistoryFile::finish`] returns the error.
-    pub fn add(&self, row: impl Into<FullRow>) {
-        let line = serde_json::to_string(&row.into()).expect("a row is numbers and text");
+    pub fn add(&self, row: Row) {
+        let line = serde_json::to_string(&row).expect("a row is numbers and text");
         let mut written = lock(&self.written);
         if let Ok(file) = written.as_mut()
             && let Err(error) = writeln!(file, "{line}")
@@ -74,11 +74,11 @@ impl HistoryFile {
         let settled = HistoryFile::create(&self.path)?;
         for line in BufReader::new(unsettled).lines() {
             let line = line.map_err(doing("read the history"))?;
-            let mut full: FullRow = serde_json::from_str(&line).expect("`add` has written the line");
-            if let (Outcome::Unknown, Some(tx)) = (full.row.outcome, full.row.tx) {
-                (full.row.outcome, full.row.csn) = outcome_of(settle(WritePointer(tx))?);
+            let mut row: Row = serde_json::from_str(&line).expect("`add` has written the line");
+            if let (Outcome::Unknown, Some(tx)) = (row.outcome, row.tx) {
+                (row.outcome, row.csn) = outcome_of(settle(WritePointer(tx))?);
             }
-            settled.add(full);
+            settled.add(row);
         }
         let history = settled.read()?;
         Ok((history.check(EXAMPLES), history.check_conflicts(EXAMPLES as usize)))

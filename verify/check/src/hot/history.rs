@@ -1,7 +1,7 @@
 //! The ledger as a history. Its checker also finds a forbidden overlap that left the values right.
 
 use seriatim_core::CommitNumber;
-use seriatim_history::{CounterRow, CounterUse, History, Outcome, Row, SnapshotPoint};
+use seriatim_history::{CounterUse, History, Outcome, Row, SnapshotPoint};
 
 use super::ledger::{COMMITS, Debit, Ledger, Reading, Transfer};
 use crate::harness::report::Violations;
@@ -11,7 +11,7 @@ pub fn check(ledger: &Ledger, violations: &Violations) {
     let mut history = History::default();
     let transfers = ledger.committed.iter().map(|(csn, transfer)| of_transfer(*csn, transfer));
     for row in transfers.chain(ledger.readings.iter().map(of_reading)) {
-        if let Err(error) = history.push_with_counters(row) {
+        if let Err(error) = history.push(row) {
             violations.add(format!("the history is not valid: {error}"));
         }
     }
@@ -30,7 +30,7 @@ fn row_at(snapshot: CommitNumber) -> Row {
     Row { snapshot, outcome: Outcome::Committed, ..Row::default() }
 }
 
-fn of_transfer(csn: CommitNumber, transfer: &Transfer) -> CounterRow {
+fn of_transfer(csn: CommitNumber, transfer: &Transfer) -> Row {
     let Transfer { tx, snapshot, debit, from, to, amount, read } = *transfer;
     let taken = match read.filter(|_| debit == Debit::ReadAndWrite) {
         Some(value) => CounterUse { read, set: Some(value - amount), ..unused(from) },
@@ -42,10 +42,10 @@ fn of_transfer(csn: CommitNumber, transfer: &Transfer) -> CounterRow {
     } else {
         counters.push(CounterUse { add: Some(amount), ..unused(to) });
     }
-    CounterRow { row: Row { tx: Some(tx.0), csn: Some(csn.0), ..row_at(snapshot) }, counters }
+    Row { tx: Some(tx.0), csn: Some(csn.0), counters, ..row_at(snapshot) }
 }
 
-fn of_reading(reading: &Reading) -> CounterRow {
+fn of_reading(reading: &Reading) -> Row {
     let counters = vec![CounterUse { read: Some(reading.value), ..unused(reading.counter) }];
-    CounterRow { row: row_at(reading.csn), counters }
+    Row { counters, ..row_at(reading.csn) }
 }

@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use serde::Serialize;
-use seriatim_history::{FullRow, Outcome, Row};
+use seriatim_history::{Outcome, Row};
 use seriatim_kv::{Db, Error};
 
 use self::recording::{Direction, Keys, Recording};
@@ -108,10 +108,10 @@ impl Tally {
     /// A callback that counts into `tally`, and passes every message on.
     pub fn listener(tally: Arc<Mutex<Tally>>, next: OnMessage) -> OnMessage {
         Arc::new(move |client, message| {
-            if let Message::Closed(full) = message
-                && full.row.outcome == Outcome::Committed
+            if let Message::Closed(row) = message
+                && row.outcome == Outcome::Committed
             {
-                lock(&tally).count(full);
+                lock(&tally).count(row);
             }
             next(client, message);
         })
@@ -121,29 +121,29 @@ impl Tally {
         self.calls
     }
 
-    fn count(&mut self, full: &FullRow) {
+    fn count(&mut self, row: &Row) {
         let calls = &mut self.calls;
-        for scan in &full.scans {
+        for scan in &row.scans {
             calls.forward_scans += u64::from(!scan.reverse);
             calls.reverse_scans += u64::from(scan.reverse);
             calls.scans_stopped_at_limit += u64::from(scan.limited);
         }
-        calls.range_deletes += full.range_deletes.iter().filter(|delete| delete.count > Some(0)).count() as u64;
-        calls.expiring_puts += full.expiries.len() as u64;
-        match full.row.label.as_deref().unwrap_or_default() {
+        calls.range_deletes += row.range_deletes.iter().filter(|delete| delete.count > Some(0)).count() as u64;
+        calls.expiring_puts += row.expiries.len() as u64;
+        match row.label.as_deref().unwrap_or_default() {
             label::EMPTY => calls.tables_emptied += 1,
             label::DROP => calls.tables_dropped += 1,
             label::RENEW => calls.leases_renewed += 1,
             label::FOUND_FREE => calls.leases_found_free += 1,
-            label::INSERT_TEXT => self.count_insert(full, false),
-            label::INSERT_TUPLE => self.count_insert(full, true),
+            label::INSERT_TEXT => self.count_insert(row, false),
+            label::INSERT_TUPLE => self.count_insert(row, true),
             _ => {}
         }
     }
 
-    fn count_insert(&mut self, full: &FullRow, is_tuple: bool) {
-        let snapshot = full.row.snapshot.and_then(|snapshot| snapshot.csn);
-        let (Some(scan), Some(snapshot), Some(csn)) = (full.scans.first(), snapshot, full.row.csn) else { return };
+    fn count_insert(&mut self, row: &Row, is_tuple: bool) {
+        let snapshot = row.snapshot.and_then(|snapshot| snapshot.csn);
+        let (Some(scan), Some(snapshot), Some(csn)) = (row.scans.first(), snapshot, row.csn) else { return };
         let insert = Insert { is_tuple, article: scan.range.from.clone(), snapshot, csn };
         if self.recent_inserts.iter().any(|other| insert.is_beside(other)) {
             self.calls.inserts_beside_other_text_prefix += u64::from(!is_tuple);
@@ -155,7 +155,7 @@ impl Tally {
 }
 
 /// Scans every table in both directions, and returns that transaction's row.
-pub fn read_everything(db: &Db) -> Result<FullRow, Error> {
+pub fn read_everything(db: &Db) -> Result<Row, Error> {
     db.run(|tx| {
         let (pointer, snapshot) = (Some(tx.write_pointer().0), Some(record::point(tx.snapshot())));
         let mut recording = Recording::new(tx, "last look");
@@ -164,8 +164,6 @@ pub fn read_everything(db: &Db) -> Result<FullRow, Error> {
                 recording.scan(&Keys::all(table), direction, usize::MAX)?;
             }
         }
-        let mut full = recording.into_row();
-        full.row = Row { tx: pointer, snapshot, outcome: Outcome::Committed, ..full.row };
-        Ok(full)
+        Ok(Row { tx: pointer, snapshot, outcome: Outcome::Committed, ..recording.into_row() })
     })
 }

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use crate::anomaly::Kind;
 use crate::findings::{Findings, member};
-use crate::full_row::KeyRange;
 use crate::history::{History, Scanned};
+use crate::row::KeyRange;
 
 /// The keys of a history, sorted by their bytes. A key's *rank* is its index in that order.
 pub struct KeyOrder {

@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
-use seriatim_history::{self as history, Expiry, FullRow, RangeDelete, Read, Row};
+use seriatim_history::{self as history, Expiry, RangeDelete, Read, Row};
 use seriatim_kv::{Entry, Error, Scan, Table, Tx, View, transfer};
 
 /// The checker uses only the writer of each version, so all values are the same.
@@ -81,28 +81,27 @@ pub fn scan_view(view: &View, keys: &Keys, direction: Direction, limit: usize) -
 /// A transaction, and the row of its calls so far.
 pub struct Recording<'t, 'a> {
     tx: &'t mut Tx<'a>,
-    full: FullRow,
+    row: Row,
 }
 
 impl<'t, 'a> Recording<'t, 'a> {
     pub fn new(tx: &'t mut Tx<'a>, label: &str) -> Recording<'t, 'a> {
-        let mut full = FullRow::from(Row { label: Some(label.into()), ..Row::default() });
-        full.time = Some(transfer::expiry_time(tx.snapshot(), tx.write_pointer()).0);
-        Recording { tx, full }
+        let time = Some(transfer::expiry_time(tx.snapshot(), tx.write_pointer()).0);
+        Recording { tx, row: Row { label: Some(label.into()), time, ..Row::default() } }
     }
 
     pub fn relabel(&mut self, label: &str) {
-        self.full.row.label = Some(label.into());
+        self.row.label = Some(label.into());
     }
 
-    pub fn into_row(self) -> FullRow {
-        self.full
+    pub fn into_row(self) -> Row {
+        self.row
     }
 
     /// Reads a key, and returns whether the key exists.
     pub fn get(&mut self, table: &str, key: &[u8]) -> Result<bool, Error> {
         let entry = self.tx.entry(&Table::new(table), key)?;
-        self.full.row.reads.push(read_of(table, key, entry.as_ref(), Some(self.tx.write_pointer())));
+        self.row.reads.push(read_of(table, key, entry.as_ref(), Some(self.tx.write_pointer())));
         Ok(entry.is_some())
     }
 
@@ -114,31 +113,31 @@ impl<'t, 'a> Recording<'t, 'a> {
         };
         let scan = take(scan, keys, direction, limit, Some(self.tx.write_pointer()))?;
         let count = scan.entries.len();
-        self.full.scans.push(scan);
+        self.row.scans.push(scan);
         Ok(count)
     }
 
     /// Deletes a range. The history format requires that the transaction has not put a key yet.
     pub fn delete_range(&mut self, keys: &Keys) -> Result<(), Error> {
         let count = self.tx.delete_range(&Table::new(keys.table), keys.bounds())?;
-        self.full.range_deletes.push(RangeDelete { range: keys.in_history(), count: Some(count) });
+        self.row.range_deletes.push(RangeDelete { range: keys.in_history(), count: Some(count) });
         Ok(())
     }
 
     /// Puts a key that the transaction has not put before.
     pub fn put(&mut self, table: &str, key: &[u8], time_to_live: Option<Duration>) -> Result<(), Error> {
-        self.full.row.writes.push(key_in_history(table, key));
+        self.row.writes.push(key_in_history(table, key));
         let Some(time_to_live) = time_to_live else { return self.tx.put(&Table::new(table), key, VALUE) };
         let earlier_start = transfer::expiry_start(self.tx);
         self.tx.put_expiring(&Table::new(table), key, VALUE, time_to_live)?;
         let start = transfer::expiry_start(self.tx);
         // All times to live of a transaction count from its last such put.
-        for earlier in &mut self.full.expiries {
+        for earlier in &mut self.row.expiries {
             earlier.deadline += start.0 - earlier_start.0;
         }
         // A write pointer counts nanoseconds.
         let deadline = start.0 + time_to_live.as_nanos() as u64;
-        self.full.expiries.push(Expiry { key: key_in_history(table, key), deadline });
+        self.row.expiries.push(Expiry { key: key_in_history(table, key), deadline });
         Ok(())
     }
 }

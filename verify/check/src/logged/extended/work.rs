@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use fastrand::Rng;
-use seriatim_history::{self as history, FullRow, Outcome, Row};
+use seriatim_history::{self as history, Outcome, Row};
 use seriatim_kv::tuple::pack;
 use seriatim_kv::{Error, Isolation, transfer};
 
@@ -85,11 +85,11 @@ fn transact(
         let pointer = tx.write_pointer();
         let mut recording = Recording::new(tx, label);
         calls(&mut recording)?;
-        let mut full = recording.into_row();
+        let mut row = recording.into_row();
         if isolation == Isolation::Serializable {
-            full.row.isolation = history::Isolation::Serializable;
+            row.isolation = history::Isolation::Serializable;
         }
-        worker.recorder.moves(pointer, || full);
+        worker.recorder.moves(pointer, || row);
         Ok(())
     })?;
     if done.csn.is_none() {
@@ -148,12 +148,11 @@ fn page_in_view(worker: &Worker, random: &mut Rng) -> Result<(), Error> {
     let sent = record::now();
     let view = worker.db.snapshot()?;
     let (begin, snapshot) = (record::since(sent), Some(record::point(view.snapshot())));
-    let row = Row { label: Some("view".into()), begin, snapshot, outcome: Outcome::Committed, ..Row::default() };
-    let mut full = FullRow::from(row);
-    full.time = Some(transfer::expiry_time(view.snapshot(), view.snapshot().read_pointer).0);
+    let mut row = Row { label: Some("view".into()), begin, snapshot, outcome: Outcome::Committed, ..Row::default() };
+    row.time = Some(transfer::expiry_time(view.snapshot(), view.snapshot().read_pointer).0);
     think(random);
-    full.scans.push(scan_view(&view, &most_events(random), any_direction(random), any_limit(random, EVENT_KEYS))?);
-    Message::Closed(Box::new(full)).send();
+    row.scans.push(scan_view(&view, &most_events(random), any_direction(random), any_limit(random, EVENT_KEYS))?);
+    Message::Closed(Box::new(row)).send();
     Ok(())
 }
 
@@ -249,9 +248,9 @@ fn clear(worker: &Worker, isolation: Isolation, random: &mut Rng) -> Result<(), 
 
 fn clear_table(worker: &Worker, table: &'static str, drops: bool) -> Result<(), Error> {
     let label = Some(if drops { label::DROP } else { label::EMPTY }.into());
-    let mut full = FullRow::from(Row { label, isolation: history::Isolation::Serializable, ..Row::default() });
-    full.clears.push(Keys::all(table).in_history());
+    let mut row = Row { label, isolation: history::Isolation::Serializable, ..Row::default() };
+    row.clears.push(Keys::all(table).in_history());
     let db = worker.db.independent();
     let call = || if drops { db.drop_table(table) } else { db.empty_table(table) };
-    worker.recorder.records_commits_as(full, call).map(drop)
+    worker.recorder.records_commits_as(row, call).map(drop)
 }
