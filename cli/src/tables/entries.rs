@@ -39,7 +39,7 @@ pub enum EntriesCommand {
         seriatim tables put visits home 0 --counter\n  seriatim tables put photos alice --value-file a.jpg\n  \
         seriatim tables put orders 17 shipped --if-value paid")]
     Put(PutArgs),
-    /// Add to a counter; exit code 3 if its total would pass a bound
+    /// Add to a counter, and print its total; exit code 3 if that would pass a bound
     #[command(after_help = "Example: seriatim tables add balances alice -30 --at-least 0")]
     Add(AddArgs),
     /// Remove a key, if it exists
@@ -266,6 +266,14 @@ impl TableArgs {
     }
 
     fn report(&self, result: Result<Done<()>, seriatim_client::Error>) -> Outcome {
+        self.report_with_total(result, |()| None)
+    }
+
+    fn report_with_total<T>(
+        &self,
+        result: Result<Done<T>, seriatim_client::Error>,
+        total_of: impl FnOnce(T) -> Option<i64>,
+    ) -> Outcome {
         let done = match result {
             Err(ref error) if let Some(failed) = error.failed_condition() => {
                 note!("{failed}");
@@ -275,10 +283,12 @@ impl TableArgs {
             result => result?,
         };
         let (tx, commit) = (done.tx.map(|tx| tx.0), done.csn.map(|csn| csn.0));
-        let report = serde_json::json!({ "changed": commit.is_some(), "tx": tx, "commit": commit });
-        self.server.output.finish(&report, |_, out| match commit {
-            Some(commit) => writeln!(out, "committed as number {commit}"),
-            None => writeln!(out, "nothing was done: table {} has no such key", quote(&self.name)),
+        let mut report = serde_json::json!({ "changed": commit.is_some(), "tx": tx, "commit": commit });
+        let total = total_of(done.value).inspect(|total| report["total"] = (*total).into());
+        self.server.output.finish(&report, |_, out| match (commit, total) {
+            (Some(commit), Some(total)) => writeln!(out, "committed as number {commit}; the total is {total}"),
+            (Some(commit), None) => writeln!(out, "committed as number {commit}"),
+            (None, _) => writeln!(out, "nothing was done: table {} has no such key", quote(&self.name)),
         })
     }
 }
@@ -388,10 +398,8 @@ fn add(AddArgs { at: KeyArgs { table, key }, amount, at_least, at_most }: &AddAr
     if totals.is_empty() {
         usage_error("--at-least is above --at-most: swap the two");
     }
-    table.report(table.open()?.run_with(RunOptions::default(), |tx| match (at_least, at_most) {
-        (None, None) => tx.add(name, &key, *amount),
-        _ => tx.add_within(name, &key, *amount, totals.clone()),
-    }))
+    let done = table.open()?.run_with(RunOptions::default(), |tx| tx.add_and_get(name, &key, *amount, totals.clone()));
+    table.report_with_total(done, |total| total.get())
 }
 
 fn delete(KeyArgs { table, key }: &KeyArgs) -> Outcome {
