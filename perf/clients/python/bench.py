@@ -8,6 +8,7 @@ import json
 import random
 import sys
 import time
+import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -157,18 +158,19 @@ def readme_example(address: str, warmup: float, seconds: float) -> Load:
     db = seriatim.open_tables(address)
 
     @db.transactional()
-    def pay(tx: seriatim.TableTransaction, payer: str, payee: str, amount: int) -> None:
-        if payer == payee or amount <= 0:
-            raise ValueError("pay a positive amount to another account")
-        has, gets = (int(value or 0) for value in tx.get_many("accounts", [payer, payee]))
-        tx.put("accounts", payer, str(has - amount))
-        tx.put("accounts", payee, str(gets + amount))
+    def pay(tx: seriatim.TableTransaction, payment_id: str, payer: str, payee: str, amount: int) -> None:
+        if amount <= 0:
+            raise ValueError("pay a positive amount")
+        tx.insert("payments", payment_id, f"{payer} pays {payee} {amount}")
+        tx.add("balances", payer, -amount, at_least=0)
+        tx.add("balances", payee, amount)
 
     with db:
-        pay("alice", "bob", 3)
+        db.add("balances", "alice", 10**9)
+        pay(str(uuid.uuid7()), "alice", "bob", 3)
         load = Load(warmup, seconds)
         for _ in load.keys(0):
-            pay("alice", "bob", 3)
+            pay(str(uuid.uuid7()), "alice", "bob", 3)
     return load
 
 
