@@ -268,6 +268,8 @@ def startup(run: Run) -> Iterator[str]:
 
 SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "tables": tables,
+    "ledger": lambda run: run.benchmark("ledger"),
+    "ledger-sustained": lambda run: run.benchmark("ledger", "", "--sustained", *run.size([], ["--secs 1"])),
     "sustained": sustained,
     "sustained-slow": sustained_slow,
     "results": results,
@@ -290,7 +292,7 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "ranges": lambda run: run.benchmark("ranges"),
     "connections": lambda run: run.benchmark("connections"),
 }
-ONLY_PRINTED = {"transfers", "table-server", "startup", "imports", "connections"}
+ONLY_PRINTED = {"ledger", "ledger-sustained", "transfers", "table-server", "startup", "imports", "connections"}
 """The sections for which the page has no table. To record a section, copy its tables into the page, and remove it here."""
 
 

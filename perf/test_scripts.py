@@ -10,13 +10,14 @@ from pathlib import Path
 from unittest import mock
 
 from perf import ROOT, charts, rounds, table_report
-from perf.cells import BENCHMARKS, limits
+from perf.cells import BENCHMARKS, ledger, limits
 from perf.run import LINKS
 from perf.runner import sustained, turns
 
 
 def load_tests(_loader: unittest.TestLoader, tests: unittest.TestSuite, _pattern: str) -> unittest.TestSuite:
-    tests.addTests(doctest.DocTestSuite(module) for module in (charts, limits, rounds, sustained, table_report, turns))
+    modules = charts, ledger, limits, rounds, sustained, table_report, turns
+    tests.addTests(map(doctest.DocTestSuite, modules))
     return tests
 
 

@@ -7,10 +7,11 @@ measure(run)  measures the cells, and prints their tables
 BRIEF         the flags of short runs, which together reach every cell of the file
 """
 
-from perf.cells import backups, clients, connections, imports, jobs, limits, ranges, tables, ycsb
+from perf.cells import backups, clients, connections, imports, jobs, ledger, limits, ranges, tables, ycsb
 
 BENCHMARKS = {
     "tables": tables,
+    "ledger": ledger,
     "ranges": ranges,
     "backups": backups,
     "imports": imports,

@@ -99,6 +99,14 @@ class GoProgram:
     def work_on_jobs(self, kind: str, side: Side, workers: int, seconds: float) -> Figures:
         return self._ask("jobs", "work", kind, side.servers.address, workers, seconds)
 
+    def on_ledger(self, *arguments: object) -> None:
+        """Does an action of ../clients/go/ledger.go that is no load."""
+        self._figures("ledger", *arguments)
+
+    def pay(self, side: Side, pattern: str, callers: int, batch: int, seconds: float) -> dict[str, Any]:
+        """Makes transfers in a ledger. An operation of the result is a call, which has `batch` transfers."""
+        return self._ask("ledger", pattern, side.servers.address, callers, batch, seconds)
+
     def _figures(self, *arguments: object) -> dict[str, Any]:
         assert self.process.stdin and self.process.stdout
         print(*arguments, file=self.process.stdin, flush=True)

@@ -74,7 +74,9 @@ class Run:
     def start(self, setup: str, before: Path | None = None, name_prefix: str = "") -> Side:
         """Starts the servers of a setup of `servers.start`. With `before`, they are those of that earlier program."""
         name = name_prefix + (f"{setup}-before" if before else setup)
-        started = servers.start(self.stack, self.directory / name, before or self.binary, setup)
+        return self.side(name, servers.start(self.stack, self.directory / name, before or self.binary, setup))
+
+    def side(self, name: str, started: servers.Servers) -> Side:
         started.stop_rewrites()
         processes = (f"{kind} pid {' '.join(map(str, ids))}" for kind, ids in started.process_ids().items())
         progress(f"{name}: {', '.join(processes)}")

@@ -1,8 +1,8 @@
 // Command bench measures the Go client, or the usual client of Redis or PostgreSQL on the same loop. See usage,
 // perf/cells/clients.py and perf/cells/tables.py.
 //
-// CI does not check the files for Redis and PostgreSQL, because their clients take long to compile. So those files register
-// themselves in the maps sides, stores and jobQueues.
+// Only the full run of CI checks the files for other systems, because their clients take long to compile. So those files register
+// themselves in the maps sides, stores, jobQueues and ledgers.
 package main
 
 import (
@@ -27,6 +27,7 @@ const usage = `usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMU
        bench tables|redis|postgres ADDRESS CALLERS WARMUP_SECS SECS get|put|transfer|scan|reverse-scan TABLE ROWS VALUE_BYTES [RATE]
        bench pipelined|bare-redis ADDRESS CALLERS WARMUP_SECS SECS transfer TABLE ROWS VALUE_BYTES
        bench jobs enqueue|work|count|start tables|postgres|postgres-leases ADDRESS COUNT SECS
+       bench ledger open KIND ADDRESS ACCOUNTS | check|finish ADDRESS | uniform|hot ADDRESS CALLERS BATCH SECS    (only after bench -)
        bench -    (takes the arguments of one load after another from the lines of standard input)
 With RATE, the figures of each second are printed too. Unless RATE is 0, that many operations a second are due, and the latency of
 each counts from when it was due.`
@@ -90,6 +91,8 @@ func connect(ctx context.Context, side, address string, callers int, more []stri
 func bench(ctx context.Context, arguments []string) error {
 	if len(arguments) > 0 && arguments[0] == "jobs" {
 		return benchJobs(ctx, arguments[1:])
+	} else if len(arguments) > 0 && arguments[0] == "ledger" {
+		return benchLedger(ctx, arguments[1:])
 	}
 	rate, hasRate := 0, len(arguments) == 10
 	if hasRate {
@@ -122,7 +125,11 @@ func bench(ctx context.Context, arguments []string) error {
 
 	measured := newWindow(warmUp, length)
 	measured.isBySecond = hasRate
-	due := newSchedule(measured, rate)
+	return runCallers(client, count, measured, newSchedule(measured, rate))
+}
+
+// runCallers makes the load, and prints its figures.
+func runCallers(client shared, count int, measured window, due *schedule) error {
 	tallies, failures := make([]tally, count), make([]error, count)
 	var callers sync.WaitGroup
 	for i := range count {
