@@ -44,6 +44,12 @@ pub enum Kind {
     PointerBack,
     /// A commit has a smaller number than a commit acknowledged before it was requested.
     CommitBack,
+    /// A transaction has committed although one of its conditions did not hold then, or was told a wrong total.
+    BrokenCondition,
+    /// A transaction was refused for a condition that held at every moment of its call.
+    UntrueRefusal,
+    /// An appended key has a number that is not above that of an earlier commit.
+    AppendOrder,
     /// A cycle of write-write dependencies (G0).
     WriteCycle,
     /// A cycle of write-read and write-write dependencies (G1c).
@@ -61,7 +67,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, in the order in which they are reported.
-    pub const ALL: [Kind; 21] = [
+    pub const ALL: [Kind; 24] = [
         Kind::DuplicatePointer,
         Kind::DuplicateCsn,
         Kind::BadNumbers,
@@ -77,6 +83,9 @@ impl Kind {
         Kind::SnapshotBack,
         Kind::PointerBack,
         Kind::CommitBack,
+        Kind::BrokenCondition,
+        Kind::UntrueRefusal,
+        Kind::AppendOrder,
         Kind::WriteCycle,
         Kind::CircularFlow,
         Kind::LostUpdate,
@@ -103,6 +112,9 @@ impl Kind {
             Kind::SnapshotBack => "snapshot-back",
             Kind::PointerBack => "pointer-back",
             Kind::CommitBack => "commit-back",
+            Kind::BrokenCondition => "broken-condition",
+            Kind::UntrueRefusal => "untrue-refusal",
+            Kind::AppendOrder => "append-order",
             Kind::WriteCycle => "write-cycle",
             Kind::CircularFlow => "circular-flow",
             Kind::LostUpdate => "lost-update",

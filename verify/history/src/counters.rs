@@ -1,6 +1,6 @@
 //! Checks counters by commit numbers: adds pass only each other, and each read returns the sum that its snapshot holds.
 
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::anomaly::Kind;
 use crate::findings::{Findings, member};
@@ -12,9 +12,7 @@ const DOUBTS_TRIED_MAX: usize = 12;
 
 /// Checks every counter.
 pub fn check(history: &History, findings: &mut Findings<'_>) {
-    let mut uses: Vec<&Counted> = history.counters().iter().collect();
-    uses.sort_by_key(|used| (used.key, history.transaction(used.by).csn));
-    for uses in uses.chunk_by(|one, other| one.key == other.key) {
+    for uses in sorted_uses(history).chunk_by(|one, other| one.key == other.key) {
         let counter = Counter::new(history, uses);
         counter.check_conflicts(findings);
         let mut explained = FxHashSet::default();
@@ -22,6 +20,22 @@ pub fn check(history: &History, findings: &mut Findings<'_>) {
             counter.check_read(used, &mut explained, findings);
         }
     }
+}
+
+/// By key, the number of each commit that has changed a counter, with the value after it. `None` if a change is in doubt.
+pub fn values(history: &History) -> FxHashMap<u32, Option<Vec<(u64, i64)>>> {
+    let of_counter = |uses: &[&Counted]| {
+        let Counter { commits, doubts, .. } = Counter::new(history, uses);
+        (uses[0].key, doubts.is_empty().then(|| commits.iter().map(|commit| (commit.csn, commit.value)).collect()))
+    };
+    sorted_uses(history).chunk_by(|one, other| one.key == other.key).map(of_counter).collect()
+}
+
+/// By key, and then in commit order.
+fn sorted_uses(history: &History) -> Vec<&Counted> {
+    let mut uses = Vec::from_iter(history.counters());
+    uses.sort_by_key(|used| (used.key, history.transaction(used.by).csn));
+    uses
 }
 
 /// A change that has a commit number, and the counter's state after it.

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::row::{CounterUse, Interval, Isolation, KeyRange, Outcome, RangeDelete, Read, Row, SnapshotPoint};
+use crate::row::{
+    Condition, CounterUse, Interval, Isolation, KeyRange, Outcome, RangeDelete, Read, Row, SnapshotPoint,
+};
 
 /// Limit for each of these in one history: transactions, distinct keys, reads and written keys.
 pub const COUNT_MAX: usize = 1 << 31;
@@ -21,6 +23,8 @@ pub struct History {
     writes: Vec<Write>,
     overwrites: Vec<Replaced>,
     counters: Vec<Counted>,
+    conditions: Vec<Tested>,
+    appends: Vec<Appended>,
     /// Sorted by transaction, like the next two lists.
     scans: Vec<Scanned>,
     range_deletes: Vec<(u32, RangeDelete)>,
@@ -74,6 +78,14 @@ pub enum RowError {
     /// A key has more than one entry in `counters`.
     #[error("key {key:?} is in `counters` more than once")]
     RepeatedCounter {
+        /// The key.
+        key: String,
+    },
+    /// A condition is about a key's presence or about a counter, and fails only in a refused transaction.
+    #[error(
+        "the condition on {key:?} needs either `absent` or a counter's numbers, and `failed` needs the outcome `refused`"
+    )]
+    BadCondition {
         /// The key.
         key: String,
     },
@@ -152,6 +164,26 @@ pub(crate) struct Counted {
     pub add: Option<i64>,
 }
 
+/// A [`Condition`] of the transaction `by`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tested {
+    pub by: u32,
+    pub key: u32,
+    pub absent: Option<bool>,
+    pub floor: Option<i64>,
+    pub ceiling: Option<i64>,
+    pub total: Option<i64>,
+    pub failed: bool,
+}
+
+/// An [`Append`](crate::Append) of the transaction `by`. The name of its sequence is kept like a key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Appended {
+    pub by: u32,
+    pub sequence: u32,
+    pub number: u64,
+}
+
 /// A scan of the transaction `by`.
 #[derive(Clone, Debug)]
 pub(crate) struct Scanned {
@@ -215,6 +247,14 @@ impl History {
             let key = self.number(key);
             self.counters.push(Counted { by: number, key, read, set, add });
         }
+        for Condition { key, absent, floor, ceiling, total, failed } in row.conditions {
+            let key = self.number(key);
+            self.conditions.push(Tested { by: number, key, absent, floor, ceiling, total, failed });
+        }
+        for append in row.appends {
+            let sequence = self.number(append.sequence);
+            self.appends.push(Appended { by: number, sequence, number: append.number });
+        }
         let reads = self.reads.len() as u32;
         self.push_reads(row.reads);
         for scan in row.scans {
@@ -274,8 +314,16 @@ impl History {
         let Row { counters, scans, range_deletes, clears, expiries, .. } = row;
         let changes_counter = counters.iter().any(|used| used.set.or(used.add).is_some());
         let changes_keys = !(row.writes.is_empty() && row.deletes.is_empty() && range_deletes.is_empty());
-        if row.tx.is_none() && (changes_counter || changes_keys || !clears.is_empty()) {
+        // A client need not learn the pointer of a commit that a condition has refused.
+        let needs_pointer = !row.conditions.iter().any(|condition| condition.failed);
+        if row.tx.is_none() && (changes_counter && needs_pointer || changes_keys || !clears.is_empty()) {
             return Err(RowError::WriterWithoutPointer);
+        }
+        let is_bad = |Condition { absent, floor, ceiling, total, failed, .. }: &&Condition| {
+            absent.is_some() == floor.or(*ceiling).or(*total).is_some() || *failed && row.outcome != Outcome::Refused
+        };
+        if let Some(condition) = row.conditions.iter().find(is_bad) {
+            return Err(RowError::BadCondition { key: condition.key.clone() });
         }
         let has_other_work = changes_keys || !(counters.is_empty() && row.reads.is_empty() && scans.is_empty());
         if has_other_work && !clears.is_empty() {
@@ -321,9 +369,10 @@ impl History {
             return Err(RowError::OverwriteWithoutWrite { key: overwrite.key.clone() });
         }
         let reads = row.reads.len() + entries().count();
+        let named = counters.len() + row.conditions.len() + row.appends.len();
         let counts = [
             ("transactions", self.transactions.len() + 1),
-            ("keys", self.keys.len() + counters.len() + reads + row.writes.len() + row.deletes.len()),
+            ("keys", self.keys.len() + named + reads + row.writes.len() + row.deletes.len()),
             ("reads", self.reads.len() + reads),
             ("written keys", self.writes.len() + row.writes.len() + row.deletes.len()),
         ];
@@ -456,6 +505,14 @@ impl History {
 
     pub(crate) fn counters_of(&self, number: u32) -> &[Counted] {
         items_of(&self.counters, number, |used| used.by)
+    }
+
+    pub(crate) fn conditions(&self) -> &[Tested] {
+        &self.conditions
+    }
+
+    pub(crate) fn appends(&self) -> &[Appended] {
+        &self.appends
     }
 
     pub(crate) fn losses(&self) -> &[(u32, u64)] {

@@ -11,6 +11,7 @@
 //!                                  ├──▶ snapshots   each read matches its snapshot; first committer wins
 //!                                  ├──▶ real_time   numbers agree with the order of replies and requests
 //!                                  ├──▶ counters    adds pass only each other; each read is its snapshot's sum
+//!                                  ├──▶ conditions  each held at its commit, or failed within its call
 //!                                  └──▶ cycles      the dependency graph has no forbidden cycle
 //!                                            └──▶ Report
 //! ```
@@ -43,6 +44,7 @@
 #![forbid(unsafe_code)]
 
 mod anomaly;
+mod conditions;
 mod counters;
 mod cycles;
 mod findings;
@@ -64,5 +66,6 @@ pub use ranges::Conflicts;
 pub use reader::{LINE_BYTES_MAX, ReadError};
 pub use report::{Order, Report};
 pub use row::{
-    CounterUse, Expiry, Interval, Isolation, KeyRange, Outcome, Overwrite, RangeDelete, Read, Row, Scan, SnapshotPoint,
+    Append, Condition, CounterUse, Expiry, Interval, Isolation, KeyRange, Outcome, Overwrite, RangeDelete, Read, Row,
+    Scan, SnapshotPoint,
 };

@@ -10,7 +10,7 @@ use crate::findings::Findings;
 use crate::history::History;
 use crate::row::Outcome;
 use crate::versions::Versions;
-use crate::{counters, cycles, ranges, reads, real_time, snapshots};
+use crate::{conditions, counters, cycles, ranges, reads, real_time, snapshots};
 
 /// The result of a check. The field names are stable JSON keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -64,6 +64,7 @@ impl History {
         reads::check(by_key, &versions, &mut findings);
         snapshots::check(by_key, &versions, &mut findings);
         counters::check(self, &mut findings);
+        conditions::check(self, &mut findings);
         real_time::check(self, &mut findings);
         let phantoms = reduced.as_ref().map_or_else(Vec::new, |reduced| reduced.anti_dependencies(&versions));
         let write_skews_allowed = cycles::check(by_key, &versions, &phantoms, &mut findings);

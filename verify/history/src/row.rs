@@ -52,6 +52,12 @@ pub struct Row {
     /// The counters that were read or changed, with at most one entry for each key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub counters: Vec<CounterUse>,
+    /// What keys had to hold at the commit, or the one condition for which the commit was refused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
+    /// The numbers that the commit has given to appended keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub appends: Vec<Append>,
     /// The reads of ranges.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scans: Vec<Scan>,
@@ -190,6 +196,40 @@ pub struct CounterUse {
     /// The sum of the amounts added.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::signed")]
     pub add: Option<i64>,
+}
+
+/// What one key must hold at a transaction's place in the order of commits. It is either `absent`, or about a counter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Condition {
+    /// The key.
+    pub key: String,
+    /// Whether the key must have no value, or must have one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub absent: Option<bool>,
+    /// The least value of the counter after the transaction's add.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::signed")]
+    pub floor: Option<i64>,
+    /// The greatest such value.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::signed")]
+    pub ceiling: Option<i64>,
+    /// That value, as the store has reported it with the commit or with the refusal.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::signed")]
+    pub total: Option<i64>,
+    /// True if the store has refused the transaction for this condition.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
+}
+
+/// The number of an appended key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Append {
+    /// The name of the keys whose numbers must grow in the order of commits, such as that of a table.
+    pub sequence: String,
+    /// The number.
+    #[serde(deserialize_with = "number::required")]
+    pub number: u64,
 }
 
 /// A range of keys, which are ordered by their UTF-8 bytes.

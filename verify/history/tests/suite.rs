@@ -2,6 +2,7 @@
 
 mod anomalies;
 mod common;
+mod conditions;
 mod counters;
 mod generated;
 mod ranges;

@@ -111,7 +111,7 @@ fn read_only(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
         outcome: Outcome::Committed,
         ..Row::default()
     };
-    Message::Closed(Box::new(row.into())).send();
+    Message::Closed(Box::new(row)).send();
     Ok(())
 }
 
