@@ -266,6 +266,14 @@ hot() {
     for store in memory fjall redis postgres; do "$seriatim" check hot --store "$store" --secs 5 -o json; done
 }
 
+# Conditions, totals and appends on one hot account, through three table servers and through an embedded one. The part `thorough`
+# runs this check against its injected bugs.
+ledger() {
+    "$seriatim" check ledger --secs 10 -o json
+    "$seriatim" check ledger --secs 5 --nodes 3 -o json
+    "$seriatim" check ledger --secs 5 --embedded -o json
+}
+
 # Abusive clients and exhausted limits. Latencies are reported but not enforced, as the machine may be busy.
 hostile() {
     "$seriatim" check hostile --quick --untimed -o json
@@ -326,6 +334,8 @@ page() {
 bench() {
     local data server address admin
     perf/run.py smoke --seriatim "$seriatim"
+    # The part `clients-lint` leaves out the files for other systems, whose clients are compiled by now.
+    go -C perf/clients/go vet .
     serve
     trap "kill $server 2>/dev/null || true; rm -rf '$data'" EXIT
     "$seriatim" bench tx --addr "$address" --connections 16 --depth 64 --writes 4 --secs 3 -o json

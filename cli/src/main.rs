@@ -170,6 +170,10 @@ enum Command {
     )]
     #[cfg(feature = "lab")]
     Check(seriatim_check::CheckCommand),
+    /// Run a command with an injected bug of the tables, for a check
+    #[command(hide = true)]
+    #[cfg(feature = "lab")]
+    WithBug(seriatim_check::WithBugArgs),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
     /// Write the manual pages
@@ -190,8 +194,11 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         entry::log_in_background()?;
     }
     // A server logs its activity; other commands log only problems.
-    if !matches!(command, Command::Serve(_) | Command::Tables(tables::TablesCommand::Serve(_))) {
-        logs::start("warn", LogFormat::Text);
+    match command {
+        Command::Serve(_) | Command::Tables(tables::TablesCommand::Serve(_)) => {}
+        #[cfg(feature = "lab")]
+        Command::WithBug(_) => {}
+        _ => logs::start("warn", LogFormat::Text),
     }
     match command {
         Command::Serve(args) => entry::run_server(&args),
@@ -216,6 +223,8 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Tephra(command) => tephra::run(&command),
         #[cfg(feature = "lab")]
         Command::Check(command) => seriatim_check::run(&command),
+        #[cfg(feature = "lab")]
+        Command::WithBug(args) => run(Arguments::try_parse_from(args.inject())?),
         Command::Completions(args) => completions::completions(&args, Arguments::command()),
         Command::Man(args) => completions::man(&args, Arguments::command()),
         Command::Parse(args) => completions::parse(&args, Arguments::command()),

@@ -7,5 +7,6 @@ mod common;
 mod history;
 mod hot;
 mod kills;
+mod ledger;
 mod mistakes;
 mod outcomes;

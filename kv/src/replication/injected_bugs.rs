@@ -7,7 +7,8 @@
 use std::sync::OnceLock;
 
 use seriatim_core::feed::FeedPosition;
-use seriatim_core::{CommitNumber, StoreName, WritePointer};
+use seriatim_core::feed::validation::Link;
+use seriatim_core::{ChangeId, CommitNumber, StoreName, WritePointer};
 
 use super::feed::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
@@ -123,6 +124,16 @@ pub enum LoggedBug {
     ValidationOverstated,
     /// The sum that replaces a counter's adds lacks the newest of these adds.
     FoldDropsAdd,
+    /// A commit with a bound does not name the adds that it has counted, so the adds of other processes can pass it.
+    BasisOmitted,
+    /// A bound does not count the adds of the earlier members of its round.
+    RoundAddsUncounted,
+    /// A member of a round is refused because of earlier members, which may never commit.
+    RefusalCountsRound,
+    /// An insert takes its key for absent.
+    InsertUntested,
+    /// The number of an append counts from its own transaction's pointer, which does not follow the order of commits.
+    AppendByOwnPointer,
 }
 
 /// The injected bug, if there is one, with a method for each place at which a bug can change the behaviour.
@@ -183,6 +194,30 @@ impl Hooks {
     /// Returns the pointer up to which entries may be applied as overwrites, normally the sequencer's short `bound`.
     pub fn short_bound(self, bound: WritePointer) -> WritePointer {
         if self.has(LoggedBug::OverwritesBeyondBound) { WritePointer::MAX } else { bound }
+    }
+
+    /// Returns the links of a commit's basis. With the bug, the only link is to a counter that nobody adds to.
+    pub fn links(self, links: Vec<Link>) -> Vec<Link> {
+        if self.has(LoggedBug::BasisOmitted) { vec![Link { id: ChangeId::of(b""), after: None }] } else { links }
+    }
+
+    /// Returns the part of the `sum` of a round's earlier adds that a bound counts, normally all of it.
+    pub fn counted_in_round(self, sum: i128) -> i128 {
+        if self.has(LoggedBug::RoundAddsUncounted) { 0 } else { sum }
+    }
+
+    /// Returns the part of that `sum` that may justify a refusal, normally nothing.
+    pub fn counted_in_refusal(self, sum: i128) -> i128 {
+        if self.has(LoggedBug::RefusalCountsRound) { sum } else { 0 }
+    }
+
+    pub fn tests_inserts(self) -> bool {
+        !self.has(LoggedBug::InsertUntested)
+    }
+
+    /// Returns the pointer from which the appends of the transaction `own` count, normally that of their `judge`.
+    pub fn append_base(self, judge: WritePointer, own: WritePointer) -> WritePointer {
+        if self.has(LoggedBug::AppendByOwnPointer) { own } else { judge }
     }
 
     pub fn overwrite_raises_bound(self) -> bool {

@@ -23,6 +23,7 @@ mod hostile;
 mod hot;
 mod idle;
 mod kills;
+mod ledger;
 mod logged;
 mod mistakes;
 mod once;
@@ -32,6 +33,7 @@ mod recovery;
 mod shards;
 mod storm;
 
+pub use self::harness::args::WithBugArgs;
 use self::harness::{child_process, store_host};
 use seriatim_console::output::Outcome;
 
@@ -114,6 +116,11 @@ pub enum CheckCommand {
     /// Starts its own server and store. Exits with 0 if every read equals the commits in its snapshot, and a queue moves
     /// on when its first transaction hangs or dies, and with 3 otherwise.
     Hot(hot::HotArgs),
+    /// Pay from one account through three table servers under kills and lost replies, and verify every condition
+    ///
+    /// Starts its own sequencer, table servers and Redis. Exits with 0 if no balance has passed a bound, no ID was used twice,
+    /// every refusal was true and a reader of the entries has missed none, and with 3 otherwise.
+    Ledger(ledger::LedgerArgs),
     /// Undo a wrong delete, rebuild a wiped store and lose the sequencer under load, and restore to random moments
     ///
     /// Starts its own table server and stores. Exits with 0 if every result equals a model of the acknowledged commits
@@ -174,6 +181,7 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::Feed(args) => feed::run(args),
         CheckCommand::FeedConsumer(args) => feed::consumer::run(args),
         CheckCommand::Hot(args) => hot::run(args),
+        CheckCommand::Ledger(args) => ledger::run(args),
         CheckCommand::Recovery(args) => recovery::run(args),
         CheckCommand::History(args) => history::run(args),
         CheckCommand::BankClient(args) => bank::client::run(args),

@@ -263,15 +263,15 @@ impl<'a> Round<'a, '_> {
 
 /// Tests one member after those whose adds are in `added`. If it passes, it gets its basis, and its own adds are entered.
 fn test(judge: &Judge<'_>, member: &mut Member<'_>, added: &mut FxHashMap<Vec<u8>, Added>) -> Result<Verdict, Error> {
-    let (tx, has_bounds) = (member.tx(), member.has_bounds());
+    let (tx, has_bounds, hooks) = (member.tx(), member.has_bounds(), judge.hooks());
     let ToCommit { snapshot, touched, prepared, .. } = &mut member.commit;
     let Some(conditions) = &touched.conditions else { return Ok(Verdict::Passes) };
     let marks = ExpiryMarks::default();
     let failure = judge.test_each(&conditions.list, Some(Committer { tx, marks: &marks }), |condition, value| {
         let by_others = if condition.is_bound() { added[&condition.row].sum } else { 0 };
-        match condition.failure(value, by_others)? {
+        match condition.failure(value, hooks.counted_in_round(by_others))? {
             None => Ok(ControlFlow::Continue(())),
-            Some(_) => condition.failure(value, 0).map(ControlFlow::Break),
+            Some(_) => condition.failure(value, hooks.counted_in_refusal(by_others)).map(ControlFlow::Break),
         }
     })?;
     if let Some(without_others) = failure {
@@ -283,10 +283,10 @@ fn test(judge: &Judge<'_>, member: &mut Member<'_>, added: &mut FxHashMap<Vec<u8
         // The entry of an earlier round has other numbers.
         *prepared = None;
         touched.start_over();
-        touched.enter_numbers(judge.pointer())?;
+        touched.enter_numbers(hooks.append_base(judge.pointer(), tx))?;
     }
     if has_bounds {
-        let links = link_adds(tx, touched, added)?;
+        let links = hooks.links(link_adds(tx, touched, added)?);
         touched.conditions.as_mut().expect("it has bounds").basis = Basis { read_at: judge.snapshot.csn, links };
     }
     Ok(Verdict::Passes)

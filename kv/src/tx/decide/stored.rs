@@ -15,6 +15,7 @@ use crate::commit::expiry_marks::ExpiryMarks;
 use crate::driver::Driver;
 use crate::driver::source::Stores;
 use crate::error::Error;
+use crate::replication::Hooks;
 use crate::rows::ahead::{Ahead, Planned};
 use crate::rows::row::Table;
 use crate::rows::{Holder, Lifetime, NO_WRITES, Reader};
@@ -60,6 +61,10 @@ impl<'a> Judge<'a> {
             ahead: Stored::default(),
             failed_stores: Vec::new(),
         }
+    }
+
+    pub fn hooks(&self) -> Hooks {
+        self.driver.hooks()
     }
 
     /// The write pointer of the judge's transaction.
@@ -157,7 +162,7 @@ impl<'a> Judge<'a> {
         stored: &Stored,
         committer: Option<Committer<'_>>,
     ) -> Result<Option<Vec<u8>>, Error> {
-        if !condition.needs_value() {
+        if !condition.needs_value() || matches!(test, Test::Insert) && !self.hooks().tests_inserts() {
             return Ok(None);
         }
         let Some(version) = self.ahead.get(row).or(stored.get(row)).expect("the row was read") else { return Ok(None) };

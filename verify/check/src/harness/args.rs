@@ -90,6 +90,34 @@ pub enum InjectedBug {
     SnapshotNotAwaited,
     /// A read of a table accepts a store that lacks commits. For `check kills --embedded` and `check mistakes`
     PositionUnchecked,
+    /// A commit with a bound is not checked against the adds of other table servers. For `check ledger`
+    BasisOmitted,
+    /// A bound does not count the adds that share its sync. For `check ledger`
+    RoundAddsUncounted,
+    /// A payment is refused because of adds that have not committed. For `check ledger`
+    RefusalCountsRound,
+    /// An insert takes its key for absent. For `check ledger`
+    InsertUntested,
+    /// The numbers of appends follow the order of begins. For `check ledger`
+    AppendByOwnPointer,
+}
+
+/// Arguments of the internal command with which a check gives a table server a bug.
+#[derive(Clone, Debug, clap::Args)]
+pub struct WithBugArgs {
+    #[arg(value_enum)]
+    bug: InjectedBug,
+    /// The subcommand and its arguments.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
+    command: Vec<String>,
+}
+
+impl WithBugArgs {
+    /// Gives the bug to this process, and returns the command line that it is to run.
+    pub fn inject(self) -> impl Iterator<Item = String> {
+        self.bug.inject_into_databases();
+        ["seriatim".to_owned()].into_iter().chain(self.command)
+    }
 }
 
 impl InjectedBug {
@@ -130,6 +158,11 @@ impl InjectedBug {
             InjectedBug::SnapshotNotAwaited => LoggedBug::SnapshotNotAwaited,
             InjectedBug::PositionUnchecked => LoggedBug::PositionUnchecked,
             InjectedBug::FoldDropsAdd => LoggedBug::FoldDropsAdd,
+            InjectedBug::BasisOmitted => LoggedBug::BasisOmitted,
+            InjectedBug::RoundAddsUncounted => LoggedBug::RoundAddsUncounted,
+            InjectedBug::RefusalCountsRound => LoggedBug::RefusalCountsRound,
+            InjectedBug::InsertUntested => LoggedBug::InsertUntested,
+            InjectedBug::AppendByOwnPointer => LoggedBug::AppendByOwnPointer,
             _ => return None,
         })
     }

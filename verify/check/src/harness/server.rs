@@ -255,10 +255,16 @@ fn launch(
     flags: &[&str],
 ) -> Result<(Process, Ports), CheckError> {
     let mut command = child_process::command(&setup.restrictions).map_err(doing("start the server"))?;
-    command.args(setup.serves_tables.then_some("tables"));
-    command.args(["serve", "--listen", listen, "--storage", &value_name(setup.storage)]);
-    if setup.storage != StorageKind::Memory {
-        command.arg("--data").arg(&setup.data);
+    if let Some(bug) = setup.bug.filter(|bug| setup.serves_tables && bug.in_database().is_some()) {
+        command.args(["with-bug", &value_name(bug)]);
+    }
+    command.args(setup.serves_tables.then_some("tables")).args(["serve", "--listen", listen]);
+    // A table server with the address of a sequencer has no log.
+    if !setup.arguments.iter().any(|argument| argument == "--addr") {
+        command.args(["--storage", &value_name(setup.storage)]);
+        if setup.storage != StorageKind::Memory {
+            command.arg("--data").arg(&setup.data);
+        }
     }
     if let Some(peers) = peers {
         command.args(["--peers", peers]);
