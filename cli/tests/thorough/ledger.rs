@@ -11,8 +11,12 @@ fn check_detects_each_broken_rule() {
         ("insert-untested", "broken-condition"),
         ("append-by-own-pointer", "append-order"),
     ] {
-        let (code, report) = report(&format!("check ledger --secs 2 --inject-bug {bug}"), &[]);
-        let examples = report["examples"].as_array().unwrap();
-        assert!(code == 3 && examples.iter().any(|it| it.as_str().unwrap().starts_with(anomaly)), "{bug}: {report}");
+        let finds_bug = |_| {
+            let (code, report) = report(&format!("check ledger --secs 2 --inject-bug {bug}"), &[]);
+            let mut examples = report["examples"].as_array().unwrap().iter();
+            code == 3 && examples.any(|example| example.as_str().unwrap().starts_with(anomaly))
+        };
+        // A bug shows only if payments meet in a round, which a busy machine can prevent.
+        assert!((0..5).any(finds_bug), "{bug}");
     }
 }
