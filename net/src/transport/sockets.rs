@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +15,7 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::sockopt;
+use rustix::process::{Resource, getrlimit};
 use seriatim_engine::StartError;
 
 use seriatim_wire::FrameBuffer;
@@ -36,6 +37,9 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 const READ_BYTES_MIN: usize = 4 << 10;
 /// Maximum connections accepted in one go, so that established ones are not starved.
 const ACCEPTED_AT_ONCE: usize = 64;
+/// With at most this many descriptors left, connections are accepted singly. One that is over the limit of connections is closed only
+/// after the poll, so a burst of them would take the descriptors that the log needs for its next file.
+const SCARCE_DESCRIPTORS: u64 = 32;
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// When the kernel closes the connection to a client whose machine no longer answers.
@@ -266,21 +270,32 @@ impl Sockets {
     }
 
     fn accept(&mut self, token: Token, events: &mut Vec<NetworkEvent>) {
+        let scarce_from = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(SCARCE_DESCRIPTORS);
+        let mut is_scarce = false;
         for _ in 0..ACCEPTED_AT_ONCE {
+            // The kernel gives out the lowest free number, so all lower descriptors are in use.
+            let mut note = |descriptor: RawFd| is_scarce = u64::from(descriptor.cast_unsigned()) >= scarce_from;
             let accepted = match token {
                 TCP => match &self.tcp {
-                    Some(listener) => listener.accept().and_then(|(stream, _)| self.prepare(stream)),
+                    Some(listener) => listener
+                        .accept()
+                        .inspect(|(stream, _)| note(stream.as_raw_fd()))
+                        .and_then(|(stream, _)| self.prepare(stream)),
                     None => return,
                 },
                 TEPHRA => match &self.tephra {
                     Some(listener) => listener
                         .accept()
+                        .inspect(|(stream, _)| note(stream.as_raw_fd()))
                         .and_then(|(stream, _)| configure(stream, Keepalive::USUAL))
                         .map(Stream::Tephra),
                     None => return,
                 },
                 _ => match &self.unix {
-                    Some((listener, _)) => listener.accept().map(|(stream, _)| Stream::Unix(stream)),
+                    Some((listener, _)) => listener
+                        .accept()
+                        .inspect(|(stream, _)| note(stream.as_raw_fd()))
+                        .map(|(stream, _)| Stream::Unix(stream)),
                     None => return,
                 },
             };
@@ -293,6 +308,9 @@ impl Sockets {
                     self.accept_again = Some(ACCEPT_AGAIN);
                     return;
                 }
+            }
+            if is_scarce {
+                break;
             }
         }
         self.accept_again = Some(Duration::ZERO);

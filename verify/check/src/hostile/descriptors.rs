@@ -69,6 +69,9 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
     findings.time_at_most("  share of one CPU while idle", share, CPU_MAX);
     clients.check_latency(&impact, SLOWER_MAX, findings);
     findings.at_most("  large commits that failed, of 64 over two segments", f64::from(failed), 0.0);
+    // The log loses to such an accept only if it needs a file at that moment.
+    let exhausted = server.output()?.matches("cannot accept a connection").count();
+    findings.at_most("  accepts that found no descriptor left", exhausted as f64, 0.0);
     findings.at_most("  new clients never accepted afterwards", f64::from(u8::from(!is_in)), 0.0);
     findings.time_at_most("  seconds until a new client was accepted", recovered, RECOVERS_WITHIN.as_secs_f64());
     Ok(())
