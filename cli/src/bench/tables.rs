@@ -96,7 +96,7 @@ enum Cell {
     OverwrittenReverseScan,
     /// 1 024 pipelined transfers on the embedded setup, beside WATCH and MULTI on 64 connections
     Depth,
-    /// The Python example of the README, on the embedded setup
+    /// The example in the README of the Python client, on the embedded setup
     Readme,
 }
 

@@ -8,7 +8,6 @@ import json
 import random
 import sys
 import time
-import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -154,23 +153,22 @@ async def transfer_with_tasks(side: str, address: str, callers: int, load: Load)
 
 
 def readme_example(address: str, warmup: float, seconds: float) -> Load:
-    """The example of the README, in a loop. The clock starts after the first call, because connecting can outlast a short turn."""
+    """The example of the client's README, in a loop. The clock starts after the first call: connecting can outlast a short turn."""
     db = seriatim.open_tables(address)
 
     @db.transactional()
-    def pay(tx: seriatim.TableTransaction, payment_id: str, payer: str, payee: str, amount: int) -> None:
-        if amount <= 0:
-            raise ValueError("pay a positive amount")
-        tx.insert("payments", payment_id, f"{payer} pays {payee} {amount}")
-        tx.add("balances", payer, -amount, at_least=0)
-        tx.add("balances", payee, amount)
+    def pay(tx: seriatim.TableTransaction, payer: str, payee: str, amount: int) -> None:
+        if payer == payee or amount <= 0:
+            raise ValueError("pay a positive amount to another account")
+        has, gets = (int(value or 0) for value in tx.get_many("accounts", [payer, payee]))
+        tx.put("accounts", payer, str(has - amount))
+        tx.put("accounts", payee, str(gets + amount))
 
     with db:
-        db.add("balances", "alice", 10**9)
-        pay(str(uuid.uuid7()), "alice", "bob", 3)
+        pay("alice", "bob", 3)
         load = Load(warmup, seconds)
         for _ in load.keys(0):
-            pay(str(uuid.uuid7()), "alice", "bob", 3)
+            pay("alice", "bob", 3)
     return load
 
 
