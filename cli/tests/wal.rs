@@ -7,6 +7,7 @@ use std::path::Path;
 use crate::common::{Ended, Served, command, commit, run};
 use serde_json::Value;
 use seriatim_core::BeginOptions;
+use seriatim_wal::GROUP_HEADER_BYTES;
 
 /// Commits in each test directory.
 const COMMITS: u64 = 20;
@@ -85,10 +86,12 @@ fn damage_is_named_by_file_and_offset() {
     let data = path.to_str().unwrap().to_owned();
     let _directory = served.kill();
     let (_, groups) = json(&["wal", "inspect", &data]);
-    let offset = groups[3]["offset"].as_u64().unwrap();
+    // A pause in the commits leaves a closing group, which has no record to damage.
+    let damaged = (3..).find(|index| groups[*index]["records"] != 0).unwrap();
+    let offset = groups[damaged]["offset"].as_u64().unwrap();
     let segment = path.join("segment-00000000000000000001");
     let mut file = std::fs::read(&segment).unwrap();
-    file[offset as usize + 160] ^= 1;
+    file[offset as usize + GROUP_HEADER_BYTES] ^= 1;
     std::fs::write(&segment, file).unwrap();
     let (code, verified) = json(&["wal", "verify", &data]);
     let refusal = verified[0]["refusals"][0].as_str().unwrap();
@@ -96,7 +99,7 @@ fn damage_is_named_by_file_and_offset() {
     assert!(refusal.contains("segment-00000000000000000001"), "{refusal}");
     assert!(refusal.contains(&format!("byte {offset}")) && refusal.contains("restore"), "{refusal}");
     // The intact groups before the damage can still be inspected.
-    assert_eq!(json(&["wal", "inspect", &data]).1.len(), 3);
+    assert_eq!(json(&["wal", "inspect", &data]).1.len(), damaged);
     run(&format!("wal tail {data}")).fails(1, "is damaged at byte");
 }
 
