@@ -21,12 +21,19 @@ pub(crate) struct Conditions {
     pub basis: Basis,
     /// Set once a round has entered the transaction's numbers.
     pub undecided: Option<Undecided>,
+    /// How many numbers the transaction leaves out before its appends to each table.
+    pub skipped_numbers: i64,
 }
 
 impl Conditions {
     /// The conditions that lead to a number, in the order of their calls.
     pub fn numberings(&self) -> impl Iterator<Item = &Numbering> {
         self.list.iter().filter_map(|condition| condition.numbering.as_deref())
+    }
+
+    /// Gives the appends greater numbers from now on. The step doubles, so that a long run of taken keys needs few tries.
+    pub fn skip_numbers(&mut self) {
+        self.skipped_numbers = self.skipped_numbers.saturating_mul(2).saturating_add(1);
     }
 
     /// The appends, in the order of their calls.

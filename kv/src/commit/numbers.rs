@@ -8,6 +8,9 @@
 //!
 //! The pointer is a time, so the numbers are far above those that programs choose. But an import can bring numbers from a database whose
 //! clock was ahead. It then first sets the counter to the greatest of them, and from then on the total alone is the number.
+//!
+//! **An append replaces nothing.** A program may have put the key that an append chooses. So the judge tests that key as it does for an
+//! insert. If the key is taken, the transaction skips numbers by adding more to the counter, and is decided again.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -65,7 +65,10 @@ pub(crate) fn alone(
         judge.check_own_snapshot((open.tx(), snapshot), conditions, None)?;
     }
     marks.add_to(touched);
-    touched.enter_numbers(judge.pointer())?;
+    while judge.first_failure(&touched.appended_keys(judge.pointer())?, None)?.is_some() {
+        touched.conditions.as_mut().expect("it has appends").skip_numbers();
+    }
+    touched.enter_numbers(open.tx(), judge.pointer())?;
     touched.conditions = None;
     Ok(())
 }

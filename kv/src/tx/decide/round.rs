@@ -43,6 +43,8 @@ pub struct Member<'a> {
     /// A round should see this commit, or the member would be stale again.
     needs: CommitNumber,
     waits: Waits,
+    /// The keys that this round has chosen for the member's appends, until they are found to be free.
+    appended: Vec<KeyCondition>,
 }
 
 /// The rounds that have left a member undecided.
@@ -55,7 +57,7 @@ struct Waits {
 
 impl<'a> Member<'a> {
     pub(crate) fn new(commit: ToCommit<'a>) -> Member<'a> {
-        Member { commit, needs: CommitNumber(0), waits: Waits::default() }
+        Member { commit, needs: CommitNumber(0), waits: Waits::default(), appended: Vec::new() }
     }
 
     /// The transaction's write pointer.
@@ -151,6 +153,7 @@ impl<'a> Round<'a, '_> {
             Ok((started, _ends_the_judge)) => {
                 let mut judge = Judge::new(self.beginning.driver, &started.snapshot, started.lifetime());
                 let passed = self.test_all(&mut judge, members);
+                let passed = self.test_appended_keys(&mut judge, passed);
                 self.commit(passed, Some(&judge));
             }
             Err(error) => {
@@ -213,6 +216,41 @@ impl<'a> Round<'a, '_> {
         passed
     }
 
+    /// Returns the members that are still to commit. The keys of appends follow from the tests of all earlier members, so they could
+    /// not be read ahead with the other keys.
+    fn test_appended_keys(&mut self, judge: &mut Judge<'_>, members: Vec<Placed<'a>>) -> Vec<Placed<'a>> {
+        if members.iter().all(|(_, member)| member.appended.is_empty()) {
+            return members;
+        }
+        judge.read_ahead(members.iter().flat_map(|(_, member)| &member.appended));
+        let mut passed = Vec::with_capacity(members.len());
+        // Once a member has left, the bounds of the later ones have counted adds that do not take place.
+        let mut has_gap = false;
+        for (index, mut member) in members {
+            let keys = std::mem::take(&mut member.appended);
+            let decided = if has_gap && member.has_bounds() {
+                member.postpone()
+            } else if let Some(error) = judge.failed_store(&keys) {
+                Decided::Failed(error, Lost::default())
+            } else {
+                match judge.first_failure(&keys, None) {
+                    Ok(None) => {
+                        passed.push((index, member));
+                        continue;
+                    }
+                    Ok(Some(_taken)) => {
+                        member.commit.touched.conditions.as_mut().expect("it has appends").skip_numbers();
+                        member.postpone()
+                    }
+                    Err(error) => member.fail(error),
+                }
+            };
+            self.results[index] = Some(decided);
+            has_gap = true;
+        }
+        passed
+    }
+
     /// Sends the commits. Only those that `judge` has tested have a basis.
     fn commit(&mut self, members: Vec<Placed<'a>>, judge: Option<&Judge<'_>>) {
         if members.is_empty() {
@@ -249,7 +287,7 @@ impl<'a> Round<'a, '_> {
         if link.after.is_none() {
             self.beginning.backend.hot_keys.lost(JUDGES, link.id, true);
         }
-        let member = Member { commit, needs: csn, waits };
+        let member = Member { needs: csn, waits, ..Member::new(commit) };
         if waits.stale < STALE_ROUNDS_MAX {
             return member.postpone();
         }
@@ -283,7 +321,9 @@ fn test(judge: &Judge<'_>, member: &mut Member<'_>, added: &mut FxHashMap<Vec<u8
         // The entry of an earlier round has other numbers.
         *prepared = None;
         touched.start_over();
-        touched.enter_numbers(hooks.append_base(judge.pointer(), tx))?;
+        let base = hooks.append_base(judge.pointer(), tx);
+        member.appended = touched.appended_keys(base)?;
+        touched.enter_numbers(tx, base)?;
     }
     if has_bounds {
         let links = hooks.links(link_adds(tx, touched, added)?);
