@@ -35,6 +35,8 @@ pub(crate) struct Cluster {
     lifecycle: Lifecycle,
     /// The removal of a healthy member may be in progress.
     is_removing: bool,
+    /// No leader could report the last change of the members as done yet.
+    is_change_unsaved: bool,
     /// The highest log index that any member has applied, and the membership at that index.
     members: (u64, Members),
 }

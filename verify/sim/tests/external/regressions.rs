@@ -62,3 +62,12 @@ fn torn_copy_that_continues_a_copied_group_is_no_damage() {
     let campaign = Campaign { first_seed: 17_995_246_480_174, seeds: 1, threads: 1, twice: false, until: None, run };
     assert_passes(campaign.run());
 }
+
+/// A leader commits the promotion of the third voter, and no other member learns that. The operator has no answer yet, and the
+/// cluster cannot bear the loss of that leader's directory.
+#[test]
+fn directory_is_not_lost_before_a_promotion_is_done() {
+    let run = RunOptions { nodes: 3, events: 2_000, ..RunOptions::default() };
+    let campaign = Campaign { first_seed: 17_995_530_750_060, seeds: 1, threads: 1, twice: false, until: None, run };
+    assert_passes(campaign.run());
+}

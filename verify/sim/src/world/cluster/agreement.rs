@@ -90,9 +90,12 @@ impl World {
         if applied > member.seen && applied.is_multiple_of(state_every) {
             agreement.check_state(node, applied, xxh3_64(&published.save_image()))?;
         }
-        if applied > self.cluster.members.0 {
+        let (known_at, known) = &self.cluster.members;
+        if applied > *known_at {
+            self.cluster.is_change_unsaved |= *known_at > 0 && raft.members() != known;
             self.cluster.members = (applied, raft.members().clone());
         }
+        self.cluster.is_change_unsaved &= !(raft.has_saved_members() && *raft.members() == self.cluster.members.1);
         let has_mark = agreement.marks.get(&raft.term().0) == Some(&boot);
         self.watch_time_of(node, has_mark);
         for (term, group) in groups {

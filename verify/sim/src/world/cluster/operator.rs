@@ -22,9 +22,11 @@ impl World {
     }
 
     /// Loses a data directory, if the cluster can bear it. Losing two may lose committed entries. With fewer than three
-    /// voters each directory is part of every majority, and only `cluster recover` or a backup helps.
+    /// voters each directory is part of every majority, and only `cluster recover` or a backup helps. That lasts until
+    /// the promotion of the third voter is done, because only the leader may know of it before.
     pub fn lose_directory(&mut self, node: usize) -> CheckResult {
-        if self.cluster.lifecycle.size >= REDUNDANT && self.is_complete() && !self.cluster.is_removing {
+        let is_changing = self.cluster.is_removing || self.cluster.is_change_unsaved;
+        if self.cluster.lifecycle.size >= REDUNDANT && self.is_complete() && !is_changing {
             self.wipe(node)?;
             self.probes.hit(Probe::DirectoryLost);
         }
