@@ -41,6 +41,7 @@
 //! | `maintenance.rs` | when to apply, release and collect: periods, idle and hanging stores, help by committers |
 //! | `owners.rs` | which consumer owns a table, and the refusal of other writers |
 //! | `prepared.rs` | the change set, the ranges and the entry that a transaction's commit carries |
+//! | `tally.rs` | the adds of the earlier transactions of a round, which a bound counts and its basis names |
 //! | `transaction.rs` | how a driver other than `Db`, such as the simulator, collects the writes of a transaction |
 //! | `injected_bugs.rs` | deliberate bugs, with which the simulator and `seriatim check` test their own checks |
 //!
@@ -69,6 +70,7 @@ pub(crate) mod owners;
 pub(crate) mod prepared;
 pub(crate) mod reads;
 pub(crate) mod setup;
+mod tally;
 mod transaction;
 mod validation;
 
@@ -105,6 +107,7 @@ use self::reads::overflow::Summaries;
 use self::reads::totals::Totals;
 pub use self::setup::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
 pub use self::setup::{Report, StoreReport, create, verify};
+pub use self::tally::{Objection, Tally};
 pub use self::transaction::Transaction;
 use crate::error::Error;
 use crate::lock;

@@ -1,14 +1,18 @@
 //! The writes of a transaction, for a driver that cannot block and so cannot use [`Tx`](crate::Tx).
 //!
 //! The simulator builds its commits here. Every decision about a commit's rows and conflicts is made by the code that
-//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs` and `commit/scanned.rs`. This file has none of the limits and
-//! savepoints of `Tx`, and does not compare a table with its stored kind.
+//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs`, `commit/scanned.rs` and `tally.rs`. This file has none of the limits
+//! and savepoints of `Tx`, and does not compare a table with its stored kind.
 
-use seriatim_core::{Snapshot, WritePointer};
+use seriatim_core::feed::validation::Basis;
+use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+use seriatim_wire::tables::Bounds;
 
 use super::expiry::{INDEX, has_indexed_time_to_live};
 use super::prepared::Prepared;
+use super::tally::{Objection, Tally};
 use super::{Clearing, Io, Reader, Replicator, add_row};
+use crate::commit::conditions::{KeyCondition, Test};
 use crate::commit::touched::Touched;
 use crate::error::Error;
 use crate::rows::envelope;
@@ -25,12 +29,13 @@ pub struct Transaction<'a, I> {
     snapshot: &'a Snapshot,
     has_deadlines: bool,
     touched: Touched,
+    basis: Basis,
 }
 
 impl<'a, I: Io> Transaction<'a, I> {
     /// Starts collecting for the open transaction `tx`.
     pub fn new(db: &'a Replicator, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot) -> Self {
-        Transaction { db, io, tx, snapshot, has_deadlines: false, touched: Touched::default() }
+        Transaction { db, io, tx, snapshot, has_deadlines: false, touched: Touched::default(), basis: Basis::default() }
     }
 
     /// Makes the commit conflict with concurrent writes into a scanned range of a table without counters. If the scan has
@@ -77,6 +82,24 @@ impl<'a, I: Io> Transaction<'a, I> {
         Ok(())
     }
 
+    /// Decides the transaction's only write as the next member of a round, which has read `stored` for the key at the commit
+    /// `read_at`. A put is an insert. An add of this `amount` must not take its counter below 0.
+    pub fn decide(
+        &mut self,
+        tally: &mut Tally,
+        (table, key, amount): (&Table, &[u8], i64),
+        (stored, read_at): (Option<&[u8]>, CommitNumber),
+    ) -> Result<Option<Objection>, Error> {
+        let bounds = Bounds { floor: 0, ceiling: i64::MAX };
+        let test = if table.is_counters() { Test::Within { earlier: 0, amount, bounds } } else { Test::Insert };
+        let condition = KeyCondition { table: table.clone(), row: table.row(key)?, test, numbering: None };
+        let objection = tally.test(&condition, stored, self.db.hooks())?;
+        if objection.is_none() && condition.is_bound() {
+            self.basis = Basis { read_at, links: tally.enter(self.tx, &self.touched.writes, self.db.hooks())? };
+        }
+        Ok(objection)
+    }
+
     /// Adds a message for the feed's consumers.
     pub fn emit(&mut self, topic: &str, payload: &[u8]) {
         self.touched.messages.push((topic.to_owned(), payload.to_vec()));
@@ -97,7 +120,7 @@ impl<'a, I: Io> Transaction<'a, I> {
 
     /// Returns the contents of the commit.
     pub async fn prepare(self) -> Result<Prepared, Error> {
-        let Transaction { db, io, tx, snapshot, has_deadlines, mut touched, .. } = self;
+        let Transaction { db, io, tx, snapshot, has_deadlines, mut touched, basis } = self;
         let may_expire = has_deadlines || touched.tables.iter().any(has_indexed_time_to_live);
         if may_expire {
             touched.tables.push(INDEX.clone());
@@ -108,7 +131,9 @@ impl<'a, I: Io> Transaction<'a, I> {
                 new_kinds.push(table.clone());
             }
         }
-        Prepared::new(tx, &mut touched, &new_kinds)
+        let mut prepared = Prepared::new(tx, &mut touched, &new_kinds)?;
+        prepared.set_basis(basis);
+        Ok(prepared)
     }
 
     fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {

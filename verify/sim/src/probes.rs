@@ -266,6 +266,8 @@ probes_of_kind! {
     Expired: "a read skipped an expired value",
     ScannedInReverse: "a reverse scan returned several keys",
     RangeDeleted: "a range delete of several keys committed",
+    ConditionHeld: "a commit with a condition took place",
+    StaleBasis: "the basis of a bound was stale",
     Cleared: "a table was emptied or dropped",
     ClearedAcrossRuns: "a drop began under one server run or leader, and ended under a later one",
     LostToClearing: "a commit was refused because its table was cleared",

@@ -1,12 +1,10 @@
 //! One *round*: decides the conditions of a batch of small transactions at one snapshot, and commits those that pass with one
 //! round trip to the sequencer. Each stays a transaction of its own.
 //!
-//! The *members* of a round are tested in order. A bound sees the stored total plus the adds of the members that have passed before,
-//! and the member's basis names the last of those. If that one does not commit after all, or another process has added to the counter,
-//! the sequencer leaves the member open, and it joins the next round.
-//!
-//! A member that breaks a bound only because of such earlier adds is not refused, since those may never commit. It joins the next
-//! round too, whose snapshot has them. The first member of a round depends on no other, so each round makes progress.
+//! The *members* of a round are tested in order, and each gets a basis that names the adds before it (`replication/tally.rs`). If one of
+//! those does not commit after all, or another process has added to the counter, the sequencer leaves the member open, and it joins
+//! the next round. So does a member whose bound depends on the others. The first member of a round depends on no other, so each round
+//! makes progress.
 //!
 //! **Several table servers** with one hot counter would keep making each other's bases stale. So a server that has met that lets its
 //! judges take turns with those of the others, in a queue of the sequencer. A member that is stale too often loses a conflict, and
@@ -15,8 +13,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use rustc_hash::FxHashMap;
-use seriatim_core::feed::validation::{Basis, LINKS_MAX, Link};
+use seriatim_core::feed::validation::Basis;
 use seriatim_core::feed::{FeedRequest, Follow};
 use seriatim_core::{ChangeId, CommitNumber, WritePointer};
 
@@ -27,7 +24,8 @@ use crate::commit::expiry_marks::ExpiryMarks;
 use crate::commit::touched::Touched;
 use crate::driver::{Postponed, Setback, Stale, ToCommit};
 use crate::error::{Error, Outcome};
-use crate::rows::counter::{self, rows::key_row};
+use crate::replication::{Objection, Tally};
+use crate::rows::counter::rows::key_row;
 use crate::rows::row::{change_id, split};
 use crate::tx::attempt::Beginning;
 use crate::tx::contest::Contest;
@@ -103,13 +101,6 @@ pub enum Decided<'a> {
 /// The reads and writes of a failed member, from which its run chooses the queue of the next attempt.
 #[derive(Default)]
 pub struct Lost(pub(crate) Option<Box<Touched>>);
-
-/// The adds of the members that have passed so far to one counter which has a bound in this round.
-#[derive(Clone, Copy, Default)]
-struct Added {
-    sum: i128,
-    last: Option<WritePointer>,
-}
 
 /// The result of testing one member.
 enum Verdict {
@@ -200,14 +191,14 @@ impl<'a> Round<'a, '_> {
         }
         judge.read_ahead(checked.iter().flat_map(|(_, member)| member.conditions()));
         let bounded = checked.iter().flat_map(|(_, member)| member.commit.touched.bounded_rows());
-        let mut added = FxHashMap::from_iter(bounded.map(|row| (row.to_vec(), Added::default())));
+        let mut tally = Tally::new(bounded);
         let mut passed = Vec::with_capacity(checked.len());
         for (index, mut member) in checked {
             if let Some(error) = judge.failed_store(member.conditions()) {
                 self.results[index] = Some(Decided::Failed(error, Lost::default()));
                 continue;
             }
-            match test(judge, &mut member, &mut added) {
+            match test(judge, &mut member, &mut tally) {
                 Ok(Verdict::Passes) => passed.push((index, member)),
                 Ok(Verdict::DependsOnOthers) => self.results[index] = Some(member.postpone()),
                 Err(error) => self.results[index] = Some(member.fail(error)),
@@ -299,22 +290,19 @@ impl<'a> Round<'a, '_> {
     }
 }
 
-/// Tests one member after those whose adds are in `added`. If it passes, it gets its basis, and its own adds are entered.
-fn test(judge: &Judge<'_>, member: &mut Member<'_>, added: &mut FxHashMap<Vec<u8>, Added>) -> Result<Verdict, Error> {
+/// Tests one member after those whose adds are in `tally`. If it passes, it gets its basis, and its own adds are entered.
+fn test(judge: &Judge<'_>, member: &mut Member<'_>, tally: &mut Tally) -> Result<Verdict, Error> {
     let (tx, has_bounds, hooks) = (member.tx(), member.has_bounds(), judge.hooks());
     let ToCommit { snapshot, touched, prepared, .. } = &mut member.commit;
     let Some(conditions) = &touched.conditions else { return Ok(Verdict::Passes) };
     let marks = ExpiryMarks::default();
-    let failure = judge.test_each(&conditions.list, Some(Committer { tx, marks: &marks }), |condition, value| {
-        let by_others = if condition.is_bound() { added[&condition.row].sum } else { 0 };
-        match condition.failure(value, hooks.counted_in_round(by_others))? {
-            None => Ok(ControlFlow::Continue(())),
-            Some(_) => condition.failure(value, hooks.counted_in_refusal(by_others)).map(ControlFlow::Break),
-        }
+    let objection = judge.test_each(&conditions.list, Some(Committer { tx, marks: &marks }), |condition, value| {
+        Ok(tally.test(condition, value, hooks)?.map_or(ControlFlow::Continue(()), ControlFlow::Break))
     })?;
-    if let Some(without_others) = failure {
-        let Some(failed) = without_others else { return Ok(Verdict::DependsOnOthers) };
-        return Err(judge.refusal((tx, snapshot), conditions, failed));
+    match objection {
+        Some(Objection::Refused(failed)) => return Err(judge.refusal((tx, snapshot), conditions, failed)),
+        Some(Objection::DependsOnOthers) => return Ok(Verdict::DependsOnOthers),
+        None => {}
     }
     marks.add_to(touched);
     if !touched.numbers.is_empty() {
@@ -326,24 +314,10 @@ fn test(judge: &Judge<'_>, member: &mut Member<'_>, added: &mut FxHashMap<Vec<u8
         touched.enter_numbers(tx, base)?;
     }
     if has_bounds {
-        let links = hooks.links(link_adds(tx, touched, added)?);
+        let links = tally.enter(tx, &touched.writes, hooks)?;
         touched.conditions.as_mut().expect("it has bounds").basis = Basis { read_at: judge.snapshot.csn, links };
     }
     Ok(Verdict::Passes)
-}
-
-/// Enters the adds of the transaction `tx` to the counters in `added`, and returns its link for each. An add without a bound needs
-/// a link too, because the bound of a later member may count it.
-fn link_adds(tx: WritePointer, touched: &Touched, added: &mut FxHashMap<Vec<u8>, Added>) -> Result<Vec<Link>, Error> {
-    let mut links = Vec::new();
-    for (row, value) in touched.writes.iter() {
-        let Some(counter) = key_row(row) else { continue };
-        let Some(Added { sum, last }) = added.get_mut(&counter) else { continue };
-        *sum += i128::from(counter::amount(value)?);
-        links.push(Link { id: change_id(&counter).adds(), after: last.replace(tx) });
-    }
-    assert!((1..=LINKS_MAX).contains(&links.len()), "a small transaction with a bound has a few adds");
-    Ok(links)
 }
 
 /// The table and the key of the counter to which a transaction adds, and whose adds have this change ID.

@@ -162,7 +162,7 @@ impl<'a> Judge<'a> {
         stored: &Stored,
         committer: Option<Committer<'_>>,
     ) -> Result<Option<Vec<u8>>, Error> {
-        if !condition.needs_value() || matches!(test, Test::Insert) && !self.hooks().tests_inserts() {
+        if !condition.needs_value() {
             return Ok(None);
         }
         let Some(version) = self.ahead.get(row).or(stored.get(row)).expect("the row was read") else { return Ok(None) };

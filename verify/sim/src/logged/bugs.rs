@@ -107,6 +107,14 @@ logged_bugs! {
         "a validation against the feed overlooks a drop",
     ValidationOverstated, "validation-overstated", core = ValidationOverstated:
         "a validation against the feed counts for later commits too",
+    BasisOmitted, "basis-omitted", core = BasisOmitted:
+        "a commit with a bound does not name the adds that it has counted",
+    RoundAddsUncounted, "round-adds-uncounted", core = RoundAddsUncounted:
+        "a bound does not count the adds of the earlier members of its round",
+    RefusalCountsRound, "refusal-counts-round", core = RefusalCountsRound:
+        "a member of a round is refused because of earlier members, which may never commit",
+    InsertUntested, "insert-untested", core = InsertUntested:
+        "an insert takes its key for absent",
     ReleaseByOldMap, "release-by-old-map", core = ReleaseByOldMap:
         "a client releases for a store without knowing all its partitions",
     ReleasesStand, "releases-stand", core = ReleasesStand:
@@ -158,7 +166,7 @@ impl LoggedBug {
         self.focus().is_some() || matches!(self, LoggedBug::ReverseSkipsRow | LoggedBug::RangeDeleteUnchecked)
     }
 
-    /// The work that exposes the bug, if that work is a drop, a deadline or a serializable scan.
+    /// The work that exposes the bug, if that work is a drop, a deadline, a serializable scan or a condition.
     pub(crate) fn focus(self) -> Option<Work> {
         use LoggedBug::*;
         match self {
@@ -166,6 +174,7 @@ impl LoggedBug {
             ExpiryBySnapshot | ReaperUnchecked | ReaperEarly | ReminderNotRenewed => Some(Work::Renew),
             ScanUnnoted | StoppedScanUnnoted | StoppedScanCoversAll => Some(Work::Comment),
             FeedRangesUnchecked | FeedIdsUnchecked | ValidationOverstated => Some(Work::Comment),
+            BasisOmitted | RoundAddsUncounted | RefusalCountsRound | InsertUntested => Some(Work::Round),
             _ => None,
         }
     }

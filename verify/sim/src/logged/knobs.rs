@@ -173,7 +173,7 @@ impl LoggedKnobs {
         settings
     }
 
-    /// Adds drops, deadlines and serializable scans. A run has few commits, so one of the three gets most of them.
+    /// Adds drops, deadlines, serializable scans and conditions. A run has few commits, so one of the four gets most of them.
     fn add_extended_work(&mut self, seed: u64, bug: Option<LoggedBug>) {
         if self.watches_folds {
             self.work = vec![(Work::Add, 12), (Work::Clear, 1)];
@@ -189,7 +189,9 @@ impl LoggedKnobs {
         } else {
             self.work.extend([(Work::Clear, 1), (Work::Renew, 2), (Work::Comment, 2)]);
         }
-        match bug.and_then(LoggedBug::focus).unwrap_or(by_seed) {
+        let focus = if seed % 20 == 6 { Work::Round } else { by_seed };
+        match bug.and_then(LoggedBug::focus).unwrap_or(focus) {
+            Work::Round => self.work.extend([(Work::Round, 12), (Work::Add, 4), (Work::Put, 2)]),
             Work::Clear => self.work.extend([(Work::Clear, 3), (Work::Comment, 8)]),
             Work::Renew => self.work.extend([(Work::Renew, 12), (Work::Expire, 3)]),
             _ => self.work.push((Work::Comment, 24)),

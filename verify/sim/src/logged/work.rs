@@ -19,6 +19,8 @@ pub(crate) enum Work {
     /// Mostly scans some comments in a serializable transaction, and then writes.
     Comment,
     Add,
+    /// Decides a few transactions with conditions together.
+    Round,
     /// Sets or deletes a counter.
     Set,
     /// Reads and scans one snapshot, sometimes for long.

@@ -1,7 +1,8 @@
 //! A logged database beside the clients with stores of their own: the production core of `seriatim-kv`, on simulated stores.
 //!
 //! Each `Db` is a client whose tasks share one mirror. Its callers run transactions, views and consumers (`callers.rs`), and
-//! build their commits in `commits.rs`. Its background tasks apply, release, collect, and delete expired values (`reaper.rs`).
+//! build their commits in `commits.rs`, or decide them in `rounds.rs`. Its background tasks apply, release, collect, and delete
+//! expired values (`reaper.rs`).
 //! All reach the sequencer and the stores through `io.rs`, where any await may stall.
 //! The stores fail by themselves (`stores.rs`), and a standalone sequencer is restored (`restore.rs`).
 //! In half of the runs, operators add and remove stores (`moves.rs`). In half, the feed has a history, and the stores also
@@ -15,6 +16,7 @@ mod io;
 mod moves;
 mod reaper;
 mod restore;
+mod rounds;
 mod stores;
 
 use std::collections::BTreeMap;

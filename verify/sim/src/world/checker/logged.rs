@@ -163,7 +163,7 @@ impl World {
             Error::Feed(FeedError::TailFull { .. } | FeedError::ReplicasAbsent { .. } | FeedError::Overloaded(_)) => {
                 true
             }
-            Error::Feed(FeedError::OverLimit { .. } | FeedError::Forked { .. }) => true,
+            Error::Feed(FeedError::OverLimit { .. } | FeedError::Forked { .. } | FeedError::StaleBasis { .. }) => true,
             // A collector's transaction may have timed out. The reads of callers are judged by `check_too_old`.
             Error::SnapshotTooOld { .. } => true,
             Error::SnapshotUndone => forks.is_some_and(|forks| forks < self.reference.feed.forks.len()),
@@ -292,6 +292,7 @@ impl World {
             (None, Err(FeedError::NeedsValidation { needs_ids })) => {
                 (true, Some(if *needs_ids { LoggedProbe::IdsForgotten } else { LoggedProbe::RowsForgotten }))
             }
+            (None, Err(FeedError::StaleBasis { .. })) => (true, Some(LoggedProbe::StaleBasis)),
             (_, Err(FeedError::TailFull { bytes_max, .. })) => {
                 (*bytes_max == feed.bytes_max && *bytes_max < 1 << 20, Some(LoggedProbe::TailFull))
             }

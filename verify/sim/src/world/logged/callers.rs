@@ -15,7 +15,7 @@ use seriatim_kv::{Begun, Entry, Error, Table, transfer};
 use super::commits::{Commit, Sent};
 use super::consumer::holder_name;
 use super::io::SimIo;
-use super::reaper;
+use super::{reaper, rounds};
 use crate::invariants;
 use crate::knobs::pick;
 use crate::logged::tables::*;
@@ -30,11 +30,11 @@ use crate::world::tasks::Handle;
 use crate::world::{LIVENESS_US, Phase, World};
 
 /// The reads of one snapshot.
-struct View<'a> {
+pub(super) struct View<'a> {
     io: &'a SimIo,
     db: &'a Replicator,
-    snapshot: Arc<Snapshot>,
-    expected: Rc<Expected>,
+    pub snapshot: Arc<Snapshot>,
+    pub expected: Rc<Expected>,
     observed: Observed,
     /// Whether the program looks up the generations of tables, and scans in reverse.
     has_extended_calls: bool,
@@ -42,7 +42,7 @@ struct View<'a> {
 
 impl<'a> View<'a> {
     /// Takes a snapshot, with a transaction if there is a label.
-    async fn take(
+    pub async fn take(
         io: &'a SimIo,
         db: &'a Replicator,
         label: Option<&'static str>,
@@ -95,7 +95,7 @@ impl<'a> View<'a> {
     }
 
     /// Reads keys, one by one or as a batch.
-    async fn get(&mut self, keys: Vec<Key>, is_batch: bool) -> Result<Option<Vec<i64>>, Violation> {
+    pub async fn get(&mut self, keys: Vec<Key>, is_batch: bool) -> Result<Option<Vec<i64>>, Violation> {
         let owned: Vec<_> = keys.iter().map(|key| (table_of(*key), key_bytes(*key))).collect();
         let read = async {
             let (reader, mut entries) = (self.reader(), Vec::new());
@@ -162,13 +162,13 @@ impl<'a> View<'a> {
     }
 
     /// Ends a transaction that has only read.
-    async fn end(&self) -> CheckResult {
+    pub async fn end(&self) -> CheckResult {
         self.record().await;
         self.io.judge(self.io.abort(self.expected.tx.expect("it has a label")).await).await.map(drop)
     }
 
     /// Hands the reads to the history checker, unless a restore has replaced the history since the snapshot.
-    async fn record(&self) {
+    pub async fn record(&self) {
         let (expected, observed) = (self.expected.clone(), self.observed.clone());
         self.io
             .world
@@ -192,6 +192,7 @@ pub(super) async fn call(world: Handle, client: usize, db: Rc<Replicator>, only:
         match only.unwrap_or(work) {
             Work::View => view(&io, &db, &mut rng).await?,
             Work::Watch => watch(&io, &db, &mut rng).await?,
+            Work::Round => rounds::run(&io, &db, &mut rng).await?,
             work => drop(transact(&io, &db, work, &mut rng).await?),
         }
         io.rest().await;
@@ -232,7 +233,7 @@ async fn view(io: &SimIo, db: &Replicator, rng: &mut fastrand::Rng) -> CheckResu
     Ok(())
 }
 
-fn some_counter(rng: &mut fastrand::Rng) -> Key {
+pub(super) fn some_counter(rng: &mut fastrand::Rng) -> Key {
     COUNTERS.start + 2 * rng.usize(..COUNTERS.len() / 2)
 }
 
@@ -256,9 +257,9 @@ async fn transact(io: &SimIo, db: &Replicator, work: Work, rng: &mut fastrand::R
     io.world.sleep(|world| world.think_us() << world.rng.u32(..3)).await;
     io.stall().await;
     if let Some(writes) = writes {
-        let commit = Commit { io, db, snapshot: &view.snapshot, tx, work, writes: &writes, intent };
+        let commit = Commit { io, db, snapshot: &view.snapshot, tx, work, writes: &writes, intent, judged: None };
         match io.judge_since(Some(view.expected.forks), commit.send().await).await? {
-            Some(Sent::Committed) => {
+            Some(Sent::Committed(_)) => {
                 if work == Work::DeleteRange && writes.len() > 1 {
                     io.world.with(|world| world.probes.hit_logged(LoggedProbe::RangeDeleted, true)).await;
                 }
@@ -271,6 +272,7 @@ async fn transact(io: &SimIo, db: &Replicator, work: Work, rng: &mut fastrand::R
                     format!("{tx} finds no table to clear, but sees some of the keys {table:?}")
                 })?;
             }
+            Some(Sent::Objected(_)) => unreachable!("it has no condition"),
             None => {}
         }
     }
@@ -346,7 +348,7 @@ async fn choose_writes(
             let value = rng.i64(0..1 << 40);
             Some(vec![(counter, if value % 3 == 0 { value } else { DELETED })])
         }
-        Work::View | Work::Watch => unreachable!("it only reads"),
+        Work::View | Work::Watch | Work::Round => unreachable!("it is no single transaction with writes"),
     })
 }
 

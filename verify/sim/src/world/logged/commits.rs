@@ -1,9 +1,11 @@
 //! Builds the commit of a caller's transaction, tells the model what the commit must do, and sends it.
 
+use std::cell::RefCell;
+
 use seriatim_core::feed::FeedError;
-use seriatim_core::{ChangeSet, CommitError, Snapshot, WritePointer};
+use seriatim_core::{ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
 use seriatim_kv::Error;
-use seriatim_kv::replication::{self, Buffer, Change, Clearing, Prepared, Replicator, Transaction};
+use seriatim_kv::replication::{self, Buffer, Change, Clearing, Objection, Prepared, Replicator, Tally, Transaction};
 
 use super::io::SimIo;
 use crate::logged::bugs::LoggedBug;
@@ -23,10 +25,22 @@ pub(super) struct Commit<'a> {
     /// Keys of one table in ascending order, each with its value or amount.
     pub writes: &'a [(Key, i64)],
     pub intent: Intent,
+    /// Set if the only write has a condition.
+    pub judged: Option<Judged<'a>>,
+}
+
+/// What a round knows about the key of its members.
+pub(super) struct Judged<'a> {
+    pub tally: &'a RefCell<Tally>,
+    /// The key's value at the commit `read_at`.
+    pub stored: Option<Vec<u8>>,
+    pub read_at: CommitNumber,
 }
 
 pub(super) enum Sent {
-    Committed,
+    Committed(CommitNumber),
+    /// The transaction's condition has kept it from being sent. It is still open.
+    Objected(Objection),
     /// The transaction was to empty or drop a table, and has found no such table. It is still open.
     NoSuchTable,
 }
@@ -35,8 +49,11 @@ impl Commit<'_> {
     pub async fn send(&self) -> Result<Sent, Error> {
         let Commit { io, db, tx, .. } = *self;
         let has_extended_calls = io.world.with(|world| world.logged().knobs.has_extended_calls).await;
-        let built = if has_extended_calls { self.build().await? } else { Some(self.build_by_hand()?) };
-        let Some(mut prepared) = built else { return Ok(Sent::NoSuchTable) };
+        let built = if has_extended_calls { self.build().await? } else { Ok(self.build_by_hand()?) };
+        let mut prepared = match built {
+            Ok(prepared) => prepared,
+            Err(unsent) => return Ok(unsent),
+        };
         if self.work == Work::DeleteRange && LoggedBug::RangeDeleteUnchecked.is_injected() {
             prepared.changes.writes.truncate(1);
         }
@@ -76,7 +93,7 @@ impl Commit<'_> {
         };
         io.world.with(move |world| world.probes.hit_logged(LoggedProbe::CommittedAfterValidation, has_validated)).await;
         db.note_commit(self.snapshot, tx, csn, &prepared.entry);
-        Ok(Sent::Committed)
+        Ok(Sent::Committed(csn))
     }
 
     /// The topic and the payload of the transaction's message.
@@ -84,16 +101,16 @@ impl Commit<'_> {
         (self.work == Work::Put).then(|| ("put".to_owned(), self.tx.0.to_be_bytes().to_vec()))
     }
 
-    /// Has the product build the change set and the entry. Returns `None` if there is no table to clear.
-    async fn build(&self) -> Result<Option<Prepared>, Error> {
+    /// Has the product build the change set and the entry. The inner error says why there is nothing to send.
+    async fn build(&self) -> Result<Result<Prepared, Sent>, Error> {
         let Commit { io, db, snapshot, tx, writes, ref intent, .. } = *self;
         let mut transaction = Transaction::new(db, io, tx, snapshot);
         let table = &db.resolve(io, snapshot, &table_of(writes[0].0)).await?;
         if let Some(clearing) = intent.clearing {
             if !transaction.clear(table, clearing).await? {
-                return Ok(None);
+                return Ok(Err(Sent::NoSuchTable));
             }
-            return transaction.prepare().await.map(Some);
+            return transaction.prepare().await.map(Ok);
         }
         if !intent.scanned.is_empty() {
             let scanned_table = db.resolve(io, snapshot, &table_of(intent.scanned.start)).await?;
@@ -109,10 +126,16 @@ impl Commit<'_> {
                 None => transaction.delete(table, key)?,
             }
         }
+        if let Some(Judged { tally, stored, read_at }) = &self.judged {
+            let (write, read) = ((table, &key_bytes(writes[0].0)[..], writes[0].1), (stored.as_deref(), *read_at));
+            if let Some(objection) = transaction.decide(&mut tally.borrow_mut(), write, read)? {
+                return Ok(Err(Sent::Objected(objection)));
+            }
+        }
         if let Some((topic, payload)) = self.message() {
             transaction.emit(&topic, &payload);
         }
-        transaction.prepare().await.map(Some)
+        transaction.prepare().await.map(Ok)
     }
 
     /// Builds a change set and an entry without the conflicts of drops, and without reminders.
