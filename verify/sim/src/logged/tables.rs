@@ -42,6 +42,10 @@ pub(crate) fn readable(table: Range<Key>) -> impl Iterator<Item = Key> {
     table.filter(|key| !is_adds(*key))
 }
 
+pub(crate) fn some_counter(rng: &mut fastrand::Rng) -> Key {
+    COUNTERS.start + 2 * rng.usize(..COUNTERS.len() / 2)
+}
+
 pub(crate) fn is_adds(key: Key) -> bool {
     COUNTERS.contains(&key) && (key - COUNTERS.start) % 2 == 1
 }

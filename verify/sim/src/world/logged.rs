@@ -1,10 +1,9 @@
 //! A logged database beside the clients with stores of their own: the production core of `seriatim-kv`, on simulated stores.
 //!
-//! Each `Db` is a client whose tasks share one mirror. Its callers run transactions, views and consumers (`callers.rs`), and
-//! build their commits in `commits.rs`, or decide them in `rounds.rs`. Its background tasks apply, release, collect, and delete
-//! expired values (`reaper.rs`).
-//! All reach the sequencer and the stores through `io.rs`, where any await may stall.
-//! The stores fail by themselves (`stores.rs`), and a standalone sequencer is restored (`restore.rs`).
+//! Each `Db` is a client whose tasks share one mirror. Its callers run transactions, views and consumers (`callers.rs`). They
+//! read in `view.rs`, decide conditions in `rounds.rs`, and build their commits in `commits.rs`. Its background tasks apply, release,
+//! collect, and delete expired values (`reaper.rs`). All reach the sequencer and the stores through `io.rs`, where any await may
+//! stall. The stores fail by themselves (`stores.rs`), and a standalone sequencer is restored (`restore.rs`).
 //! In half of the runs, operators add and remove stores (`moves.rs`). In half, the feed has a history, and the stores also
 //! lose what they have confirmed (`history.rs`).
 
@@ -18,6 +17,7 @@ mod reaper;
 mod restore;
 mod rounds;
 mod stores;
+mod view;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -8,9 +8,9 @@ use std::cell::RefCell;
 use seriatim_core::CommitNumber;
 use seriatim_kv::replication::{self, Objection, Replicator, Tally};
 
-use super::callers::{View, some_counter};
 use super::commits::{Commit, Judged, Sent};
 use super::io::SimIo;
+use super::view::View;
 use crate::invariants;
 use crate::logged::tables::*;
 use crate::logged::work::Work;
