@@ -224,7 +224,7 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         #[cfg(feature = "lab")]
         Command::Check(command) => seriatim_check::run(&command),
         #[cfg(feature = "lab")]
-        Command::WithBug(args) => run(Arguments::try_parse_from(args.inject())?),
+        Command::WithBug(args) => run(Arguments::try_parse_from(args.inject()?)?),
         Command::Completions(args) => completions::completions(&args, Arguments::command()),
         Command::Man(args) => completions::man(&args, Arguments::command()),
         Command::Parse(args) => completions::parse(&args, Arguments::command()),

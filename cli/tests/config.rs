@@ -253,6 +253,11 @@ fn inject_bug_injects_the_bug_and_marks_the_directory() {
 }
 
 #[test]
+fn only_a_check_gives_the_tables_a_bug() {
+    run("with-bug insert-untested config default").fails(1, "only a check");
+}
+
+#[test]
 fn file_and_environment_cannot_inject_a_bug() {
     check("inject-bug = 'lost-update'").fails(3, "there is no setting");
     // If the variable were read, its value would be refused.

@@ -114,9 +114,17 @@ pub struct WithBugArgs {
 
 impl WithBugArgs {
     /// Gives the bug to this process, and returns the command line that it is to run.
-    pub fn inject(self) -> impl Iterator<Item = String> {
+    ///
+    /// # Errors
+    /// Unless the parent process runs this program too, as a check does. A check gives its servers scratch data, whereas a bug in
+    /// any other server would damage real rows.
+    pub fn inject(self) -> Result<impl Iterator<Item = String>, &'static str> {
+        let parent = std::fs::read_link(format!("/proc/{}/exe", std::os::unix::process::parent_id()));
+        if !matches!((parent, std::env::current_exe()), (Ok(parent), Ok(own)) if parent == own) {
+            return Err("only a check may give a table server a bug: run `seriatim check ledger --inject-bug BUG`");
+        }
         self.bug.inject_into_databases();
-        ["seriatim".to_owned()].into_iter().chain(self.command)
+        Ok(["seriatim".to_owned()].into_iter().chain(self.command))
     }
 }
 
