@@ -282,8 +282,8 @@ impl StepRows for Changes<'_> {
         assert!(self.overwritten.is_empty(), "a step overwrites once, or its overwrites would be out of order");
         // The write adds the partition's header and its number of older versions, which should not move the whole list.
         self.overwritten.reserve(overwrites.len() + 2);
-        // `get` needs the order for its binary search. The order also speeds up the write: the memtable is a skip
-        // list, in which neighbouring keys share most of their search path.
+        // `get` needs the order for its binary search. The order also speeds up the write: the memtable is a
+        // B-tree, in which neighbouring keys share most of their search path.
         for put in in_row_order(overwrites) {
             if put.value.is_some() {
                 let value = Some(self.encode_newest(put, self.older_versions > 0));

@@ -25,7 +25,7 @@ pub(super) const BLOCK_BYTES: u32 = 4 << 10;
 /// with a higher level here, the whole indexes of rows that are inserted in order would all stay in memory.
 const FIRST_SPLIT_LEVEL: usize = 1;
 
-/// The size at which a store flushes its memtable. A scan steps over every value that a row has had there.
+/// The size at which a store flushes its memtable.
 const MEMTABLE_BYTES: u64 = 32 << 20;
 /// The most table files that a store keeps open.
 const OPEN_TABLES_MAX: usize = 900;

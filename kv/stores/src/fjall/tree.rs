@@ -20,7 +20,7 @@
 //! | state | changed by | read by |
 //! |---|---|---|
 //! | the view | the worker, and the calls about losses, under `next_number` | readers, without a lock; writers, under `next_number` |
-//! | the active memtable | writers, under `next_number` | readers, without a lock |
+//! | the active memtable | writers, under `next_number` and its own lock | readers, under its own lock |
 //! | [`Requests`] | all threads, under its mutex | all threads, under its mutex |
 //!
 //! A thread that waits checks its condition under the mutex of the requests. A thread that makes such a condition true
@@ -34,7 +34,8 @@
 //! | `requests.rs` | what other threads ask of the worker, and what the worker reports |
 //! | `worker.rs` | the worker's jobs |
 //! | `files.rs` | opening the library's tree, and cleaning up after a failed job |
-//! | `memtable.rs` | what a flush writes, and the room that this takes |
+//! | `memtable.rs` | the unflushed writes |
+//! | `flush_size.rs` | the room that a flush takes |
 //! | `filter.rs` | calling the worker in the middle of a compaction |
 //! | `purge.rs` | freeing space without room for a compaction |
 //! | `scrub.rs` | verifying the tables in the background |
@@ -47,6 +48,7 @@ mod disposal;
 mod failure;
 mod files;
 mod filter;
+mod flush_size;
 mod memtable;
 mod merged;
 mod output;
@@ -66,9 +68,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use lsm_tree::{InternalValue, MemtableId, SeqNo, Slice, TableId, ValueType};
+use lsm_tree::{MemtableId, SeqNo, Slice, TableId};
 
 pub(super) use self::failure::ReadFailure;
+pub(super) use self::memtable::KeyChange;
 use self::requests::Requests;
 use self::schedule::{Admission, admission};
 pub(super) use self::view::{View, value_of};
@@ -86,34 +89,6 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// For how long a thread waits for a flush that lacks room. The purge that frees room reads the whole store. The thread
 /// may be committing, and its client would not learn the outcome after a longer wait.
 const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
-
-/// The new state of one key.
-pub(super) struct KeyChange {
-    pub key: Slice,
-    /// `None` means that the key is removed.
-    pub value: Option<Slice>,
-}
-
-impl KeyChange {
-    pub fn insert(key: impl Into<Slice>, value: impl Into<Slice>) -> KeyChange {
-        KeyChange { key: key.into(), value: Some(value.into()) }
-    }
-
-    pub fn remove(key: impl Into<Slice>) -> KeyChange {
-        KeyChange { key: key.into(), value: None }
-    }
-
-    pub fn bytes(&self) -> u64 {
-        (self.key.len() + self.value.as_ref().map_or(0, |value| value.len())) as u64
-    }
-
-    fn numbered(self, number: SeqNo) -> InternalValue {
-        match self.value {
-            Some(value) => InternalValue::from_components(self.key, value, number, ValueType::Value),
-            None => InternalValue::new_tombstone(self.key, number),
-        }
-    }
-}
 
 pub(super) struct Tree {
     shared: Arc<Shared>,
@@ -251,9 +226,7 @@ impl Tree {
     fn insert(&self, batch: impl IntoIterator<Item = KeyChange>) -> MemtableId {
         let mut next_number = lock(&self.shared.next_number);
         let view = self.view();
-        for change in batch {
-            view.active.insert(change.numbered(*next_number));
-        }
+        view.active.insert(*next_number, batch);
         *next_number += 1;
         view.active.id()
     }

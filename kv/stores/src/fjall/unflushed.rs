@@ -1,6 +1,6 @@
 //! Lets a point lookup skip the memtables if its key cannot be in them.
 //!
-//! A memtable is a skip list without a Bloom filter, so a search misses the processor's cache at nearly every node.
+//! A memtable has no Bloom filter, and a search there misses the processor's cache at nearly every node.
 //! Most rows of a large table were not written lately, and are searched there in vain. So each key has a *slot*, chosen
 //! by its hash, which names the last memtable that any key of that slot was written to. Memtables are numbered
 //! in the order of their flushes. A key whose slot names a flushed memtable is therefore only in the tables.

@@ -9,10 +9,11 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::ops::Bound;
 
-use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, Table, ValueType};
+use lsm_tree::{InternalValue, Slice, Table};
 
 use super::super::rows::KeyBounds;
 use super::failure::ReadFailure;
+use super::memtable::Memtable;
 use crate::partitions::Order;
 
 /// The entries of a memtable or a run, in the order of the merge. A key may have several entries.
@@ -40,34 +41,16 @@ impl<'a> Merged<'a> {
     pub fn new(
         memtables: impl Iterator<Item = &'a Memtable>,
         runs: &'a [Vec<Table>],
-        (lower, upper): KeyBounds<'_>,
+        bounds @ (lower, upper): KeyBounds<'_>,
         order: Order,
     ) -> Merged<'a> {
         let (lower, upper) = (lower.map(Slice::from), upper.map(Slice::from));
         let mut merged = Merged { order, lower, upper, unread: Vec::new(), heads: BinaryHeap::new() };
-        let of_memtables = memtables.map(|memtable| merged.entries_of_memtable(memtable));
+        let of_memtables = memtables.map(|memtable| Box::new(memtable.range(bounds, order).map(Ok)) as Source<'a>);
         let of_runs = runs.iter().filter_map(|run| merged.entries_of_run(run));
         merged.unread = of_memtables.chain(of_runs).collect();
         merged.heads.reserve(merged.unread.len());
         merged
-    }
-
-    fn entries_of_memtable(&self, memtable: &'a Memtable) -> Source<'a> {
-        // A memtable has the entries of a key from new to old. No key is empty, and the library panics at an empty key.
-        let numbered = |key: &Slice, number| InternalValue::from_components(key.clone(), [], number, ValueType::Value);
-        let lower = match &self.lower {
-            Bound::Included(key) if !key.is_empty() => Bound::Included(numbered(key, SeqNo::MAX).key),
-            Bound::Excluded(key) if !key.is_empty() => Bound::Excluded(numbered(key, 0).key),
-            _ => Bound::Unbounded,
-        };
-        let upper = match &self.upper {
-            Bound::Included(key) | Bound::Excluded(key) if key.is_empty() => return Box::new(std::iter::empty()),
-            Bound::Included(key) => Bound::Included(numbered(key, 0).key),
-            Bound::Excluded(key) => Bound::Excluded(numbered(key, SeqNo::MAX).key),
-            Bound::Unbounded => Bound::Unbounded,
-        };
-        let entries = self.order.arrange(memtable.items.range((lower, upper)));
-        Box::new(entries.map(|entry| Ok(InternalValue { key: entry.key().clone(), value: entry.value().clone() })))
     }
 
     /// An ascending source may go on beyond the range. `None` if no table of the run has keys in the range.

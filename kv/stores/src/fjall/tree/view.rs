@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lsm_tree::{AbstractTree, InternalValue, Memtable, MemtableId, SeqNo, Slice, Table, TableId};
+use lsm_tree::{AbstractTree, InternalValue, MemtableId, SeqNo, Slice, Table, TableId};
 
 use super::super::damage::loss::{Barrier, Losses};
 use super::super::rows::{Entries, KeyBounds};
 use super::super::table_file::key_hash;
 use super::failure::ReadFailure;
+use super::memtable::Memtable;
 use super::merged::Merged;
 use crate::partitions::Order;
 
@@ -144,7 +145,7 @@ impl View {
 
     /// The newest entry of a key, which may be a removal, and may be older than a lost entry.
     pub fn entry(&self, key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
-        match self.memtables().find_map(|memtable| memtable.get(key, SeqNo::MAX)) {
+        match self.memtables().find_map(|memtable| memtable.get(key)) {
             Some(entry) => Ok(Some(entry)),
             None => self.tables.entry(key, key_hash(key)),
         }

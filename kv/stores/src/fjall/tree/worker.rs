@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use lsm_tree::compaction::Choice;
-use lsm_tree::{AbstractTree, AnyTree, InternalValue, Memtable, SeqNo, TableId};
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, TableId};
 
 use super::super::damage::loss::{Loss, Losses};
 use super::super::damage::salvage::Salvage;
@@ -31,7 +31,8 @@ use super::disposal::Disposal;
 use super::failure::{ReadFailure, suspects_in};
 use super::files::Files;
 use super::filter::Filters;
-use super::memtable::{FlushSize, newest_entries};
+use super::flush_size::FlushSize;
+use super::memtable::Memtable;
 use super::output::Output;
 use super::pace::Pace;
 use super::purge::{self, Copied, Group, Standstill};
@@ -191,14 +192,14 @@ impl Worker {
             self.check_room(&memtable).inspect_err(|_| lock(&self.purge_clock).note_blocked_flush())?;
             lock(&self.shared.requests).does_flush_lack_room = false;
             assert!(
-                memtable.get_highest_seqno() >= self.tables().position().checked_sub(1),
+                memtable.highest_number() >= self.tables().position().checked_sub(1),
                 "memtables are flushed in order"
             );
             let vital_entries = self.write_table(&memtable).map_err(to_io)?;
             lock(&self.purge_clock).note_flush(memtable.size());
             // Reading the keys from the tables takes many blocks of each, which large values can make gigabytes.
             let position = Tables::of(&self.files.tree()).position();
-            assert!(memtable.get_highest_seqno() < Some(position), "the tables reach the end of a flushed memtable");
+            assert!(memtable.highest_number() < Some(position), "the tables reach the end of a flushed memtable");
             let spare = lock(&self.spare_keys).take().map(|spare| spare.after_flush(vital_entries, position));
             drop(memtable);
             self.publish_tables(|view| view.sealed = None);
@@ -225,7 +226,7 @@ impl Worker {
     /// Returns the sealed memtable, after sealing the active memtable if there is none. `None` if nothing is unflushed.
     fn seal(&self) -> Option<Arc<Memtable>> {
         self.shared.change_view(|view| {
-            if view.sealed.is_none() && !view.active.is_empty() {
+            if view.sealed.is_none() && view.active.highest_number().is_some() {
                 let next = Arc::new(Memtable::new(view.active.id() + 1));
                 view.sealed = Some(std::mem::replace(&mut view.active, next));
             }
@@ -236,7 +237,7 @@ impl Worker {
     /// Returns the entries with [vital](is_vital) keys, which saves their spare a second pass over the memtable.
     fn write_table(&self, memtable: &Memtable) -> lsm_tree::Result<Vec<InternalValue>> {
         let (mut output, mut vital_entries) = (self.new_output(), Vec::new());
-        let entries = newest_entries(memtable).map(|entry| {
+        let entries = memtable.iter().map(|entry| {
             if is_vital(&entry.key.user_key) {
                 vital_entries.push(entry.clone());
             }
