@@ -11,7 +11,8 @@
 //! 2. A read merges the versions in a partition with the newer versions in the mirror (`reads/`).
 //! 3. Any process *applies* the entry to the partitions, in commit order, in atomic writes called *steps* (`applier/`).
 //!    That waits for about a second, until no reader needs the values that the
-//!    entry replaces. The step then *overwrites* them. Otherwise the step adds versions.
+//!    entry replaces. The step then *overwrites* them. Otherwise the step adds versions. An embedded store
+//!    gets the sums of counters in place of their adds (`garbage/prompt_fold.rs`).
 //! 4. Once a store has the entry durably, a process *releases* the entry for that store (`applier/`). When all stores
 //!    have released the entry, it leaves the sequencer's memory, the *tail*. It may stay in the *history* on disk.
 //! 5. When no snapshot needs the versions that the entry has hidden, they are removed (`garbage/`).
@@ -47,7 +48,7 @@
 //!
 //! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Each
 //! part of the state in [`Replicator`] has its own mutex, which is never held across an `await` or together with another.
-//! Only the catalog's lock is taken under the mirror's. The atomics are hints, and relaxed, except for the count of changes to the map that `moves/routes.rs` explains.
+//! Only the catalog's lock is taken under the mirror's. The atomics are hints, and relaxed, except for `is_folding`, and for the count of changes to the map that `moves/routes.rs` explains.
 //!
 //! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. Entries are
 //! released only up to positions that the store's primary has synced. The sequencer's history covers what a replica
@@ -75,13 +76,14 @@ mod transaction;
 mod validation;
 
 use std::ops::ControlFlow;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedInfo, FeedPosition, FeedWrites, HolderKind, PIECE_BYTES_MAX};
 use seriatim_core::{CommitNumber, Snapshot, StoreName, WritePointer};
 
+use self::applier::folded::FoldRounds;
 use self::applier::repair::Repairs;
 use self::applier::standing::Examiner;
 use self::applier::{Applied, Applier, PartitionCopy};
@@ -151,6 +153,10 @@ pub struct Settings {
     /// The longest time that an entry waits until it can be applied as overwrites. While the sequencer's short bound is
     /// further behind, the stores get all entries at once, as versions. Default 2 s.
     pub hold_back_max: Duration,
+    /// How often the adds that wait for an embedded store are folded, so that the store need not take them. Default 200 ms.
+    pub fold_every: Duration,
+    /// Fewer adds than this in one such period are stored, which costs little. Default 50.
+    pub fold_adds_min: usize,
     /// If the process has not followed the feed for this long, it skips the entries that it has missed, and starts its
     /// mirror again at the end of the feed. Default 5 s.
     pub idle_after: Duration,
@@ -180,6 +186,8 @@ impl Default for Settings {
             backlog_bytes: 2 << 20,
             trim_after: Duration::from_millis(100),
             hold_back_max: Duration::from_secs(2),
+            fold_every: Duration::from_millis(200),
+            fold_adds_min: 50,
             idle_after: Duration::from_secs(5),
             release_every: Duration::from_secs(1),
             collect_every: Duration::from_secs(2),
@@ -209,6 +217,10 @@ pub struct Replicator {
     repairs: Repairs,
     /// The progress of garbage collection that is remembered from one call to the next.
     collector: Collector,
+    /// The prompt folds that spare the stores their adds.
+    fold_rounds: Mutex<FoldRounds>,
+    /// Whether a task is in a round of prompt folds. It is acquired and released like a lock.
+    is_folding: AtomicBool,
     /// The partition that answered the last read of reserved rows, such as the settings of tables. Every partition has
     /// a copy of these rows, and the next read tries this partition first.
     answering: AtomicUsize,
@@ -242,6 +254,8 @@ impl Replicator {
             maintenance: Maintenance::new(),
             repairs: Repairs::default(),
             collector: Collector::default(),
+            fold_rounds: Mutex::default(),
+            is_folding: AtomicBool::new(false),
             answering: AtomicUsize::new(0),
         }
     }

@@ -9,7 +9,8 @@
 //! position may then be *partial*: some of their writes are there, and others are not.
 //!
 //! The rows of a store's partitions with the same position are read together, as a *group*. Each group is read with its
-//! own copy of the tables' kinds and of the counters' horizons, which are right for exactly that position.
+//! own copy of the tables' kinds and of the counters' horizons, which are right for exactly that position. The adds that a
+//! partition has left out for a later fold come from their lists (`replication/garbage/left_out.rs`).
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,9 @@ use crate::error::Error;
 use crate::error::Mismatch;
 use crate::replication::Manifest;
 use crate::replication::garbage::dependency;
+use crate::replication::garbage::left_out::Unfolded;
 use crate::replication::generations::{Generation, former_expiry};
+use crate::replication::reads::pages::merge;
 use crate::replication::{expiry, owners};
 use crate::rows::catalog::{all_tables, is_current};
 use crate::rows::counter::horizon::Horizon;
@@ -335,7 +338,10 @@ impl Group<'_> {
     /// Whether `table` has the generation that is current at the group's position.
     fn has_generation_of(&self, table: &Table) -> Result<bool, SalvageError> {
         let snapshot = &Snapshot { read_pointer: WritePointer::MAX, ..Snapshot::default() };
-        let reader = Reader { source: GroupSource { group: self, horizon: WritePointer(0) }, snapshot };
+        let reader = Reader {
+            source: GroupSource { group: self, horizon: WritePointer(0), unfolded: &Unfolded::default() },
+            snapshot,
+        };
         ready(is_current(reader, table)).map_err(|error| self.explain(error))
     }
 
@@ -344,7 +350,11 @@ impl Group<'_> {
     fn read(&self, stored: Vec<Table>, newest: &Group<'_>, each: EachRow<'_>) -> Result<(), BoxError> {
         let explain = |error| self.explain(error);
         let snapshot = &Snapshot { read_pointer: WritePointer::MAX, ..Snapshot::default() };
-        let reader = |horizon| Reader { source: GroupSource { group: self, horizon }, snapshot };
+        let mut unfolded = Unfolded::default();
+        for &partition in &self.partitions {
+            unfolded.read(self.header.position.csn, |query| self.ask(partition, query)).map_err(explain)?;
+        }
+        let reader = |horizon| Reader { source: GroupSource { group: self, horizon, unfolded: &unfolded }, snapshot };
         let (tables, _) = ready(all_tables(reader(WritePointer(0)), stored)).map_err(explain)?;
         for found in tables {
             if !newest.has_generation_of(&found.table)? {
@@ -370,6 +380,7 @@ struct GroupSource<'a> {
     group: &'a Group<'a>,
     /// The table's horizon.
     horizon: WritePointer,
+    unfolded: &'a Unfolded,
 }
 
 impl Source for GroupSource<'_> {
@@ -385,7 +396,7 @@ impl Source for GroupSource<'_> {
         let (order, bytes) = (Order::Ascending, PAGE_BYTES_MAX);
         let scanned = store.scan_partitions(&StoreScan { partitions, start, end, order, at_most, limits, bytes })?;
         scanned.headers.into_iter().try_for_each(|header| self.group.check(header))?;
-        Ok(scanned.page)
+        Ok(merge(vec![scanned.page, self.unfolded.page(start, end, at_most, limits.rows)], limits.rows.max(1), order))
     }
 
     async fn keep_total(&self, _row: &[u8], _pointer: WritePointer, _value: &[u8]) {}

@@ -465,6 +465,14 @@ impl Io for Blocking {
         files.is_some_and(|files| files.crowding() > Crowding::None)
     }
 
+    fn is_embedded(&self, store: usize) -> bool {
+        self.stores().get(store).is_some_and(|store| store.local_files().is_some())
+    }
+
+    fn folds_promptly(&self, store: usize) -> bool {
+        self.is_embedded(store) && !self.stores()[store].driver().is_remote()
+    }
+
     fn reclaim_space(&self, store: usize, is_stopping: &mut dyn FnMut() -> bool) {
         let reclaim = |partitions: &dyn Store| {
             partitions.reclaim_space(is_stopping);

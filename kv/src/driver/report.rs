@@ -14,6 +14,7 @@ use crate::driver::store_set::StoreSet;
 use crate::error::Error;
 use crate::error::Mismatch;
 use crate::replication;
+use crate::replication::garbage::dependency;
 use crate::replication::moves::change::StoreChange;
 use crate::replication::{Io, Replicator, Report};
 use crate::rows::ready;
@@ -209,7 +210,7 @@ pub(super) struct Glance {
     pub looks_sound: bool,
 }
 
-/// Finds out whether each partition's position lies between the feed's start and end, with one call to each store. A
+/// Finds out whether the feed has each partition's position, and the entries on which it relies, with one call to each store. A
 /// store that does not answer is skipped. Returns `None` if the sequencer does not know the database's feed.
 pub(super) fn glance(io: &Blocking, core: &Replicator) -> Result<Option<Glance>, Error> {
     let feed_info = || match ready(core.learn_map(io)) {
@@ -218,8 +219,11 @@ pub(super) fn glance(io: &Blocking, core: &Replicator) -> Result<Option<Glance>,
         Err(error) => Err(error),
     };
     let headers = |store| {
-        let reads = core.partitions_in(store).into_iter().map(|partition| Read { partition, query: Query::Header });
-        let reads: Vec<_> = reads.collect();
+        let reads_of = |partition| {
+            let [of_removals, of_adds] = dependency::queries();
+            [Query::Header, of_removals, of_adds].map(|query| Read { partition, query })
+        };
+        let reads = Vec::from_iter(core.partitions_in(store).into_iter().flat_map(reads_of));
         if reads.is_empty() { Vec::new() } else { ready(io.read(store, &reads)).unwrap_or_default() }
     };
     // The feed moves on while the stores are read. A healthy partition lies between the feed's start before the reads
@@ -228,9 +232,11 @@ pub(super) fn glance(io: &Blocking, core: &Replicator) -> Result<Option<Glance>,
     let answers: Vec<_> = core.members().into_iter().flat_map(headers).collect();
     let after = feed_info()?;
     let (Some(before), Some(after)) = (before, after) else { return Ok(None) };
-    let is_within = |answer: &Answer| {
+    let is_within = |[answer, dependencies @ ..]: &[Answer; 3]| {
         let Some(header) = answer.header else { return false };
-        header.timeline == after.timeline && (before.start..=after.last).contains(&header.position.csn)
+        header.timeline == after.timeline
+            && (before.start..=after.last).contains(&header.position.csn)
+            && dependency::in_answers(dependencies).is_none_or(|entry| entry <= after.last)
     };
-    Ok(Some(Glance { timeline: after.timeline, looks_sound: answers.iter().all(is_within) }))
+    Ok(Some(Glance { timeline: after.timeline, looks_sound: answers.as_chunks().0.iter().all(is_within) }))
 }

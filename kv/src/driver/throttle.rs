@@ -13,6 +13,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use seriatim_core::ChangeSet;
+
 use crate::lock;
 use crate::replication::feed::entry::Decoded;
 use crate::replication::prepared::Prepared;
@@ -20,6 +22,8 @@ use crate::store::partitions::{Crowding, Intake};
 
 /// The time for which an entry is held back, with a margin.
 const HELD_BACK_FOR: Duration = Duration::from_secs(2);
+/// An entry with adds is held back for longer, and its folds take room too.
+const WEIGHT_WITH_ADDS: usize = 2;
 /// With this much memory for held entries, the limit of their rate would keep a fast machine from using its processors.
 const AMPLE_ROOM_BYTES: u64 = 64 << 20;
 /// A store that is behind gets this much more time than it needs, and so catches up.
@@ -40,7 +44,10 @@ pub(super) struct Committed {
 impl Committed {
     #[inline]
     pub fn with(self, commit: &Prepared) -> Committed {
-        let held_bytes = Decoded::bytes_of(commit.entry.len(), commit.changes.writes.len());
+        let ChangeSet { writes, marks, .. } = &commit.changes;
+        // Most marks are those of adds.
+        let weight = if marks.is_empty() { 1 } else { WEIGHT_WITH_ADDS };
+        let held_bytes = weight * Decoded::bytes_of(commit.entry.len(), writes.len() + marks.len());
         Committed { entry_bytes: self.entry_bytes + commit.entry.len(), held_bytes: self.held_bytes + held_bytes }
     }
 }

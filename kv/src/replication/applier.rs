@@ -20,6 +20,7 @@
 //! |---|---|
 //! | `applier.rs` | brings the partitions of a store up to date |
 //! | `applier/steps.rs` | builds steps, and decides which writes become versions and which overwrite |
+//! | `applier/folded.rs` | knows which adds to counters have a fold already, so that steps leave them out |
 //! | `applier/release.rs` | makes a store's progress durable, waits for its replicas, and releases entries |
 //! | `applier/standing.rs` | examines partitions that look wrong, and removes the writes that a restore has undone |
 //! | `applier/unrecorded.rs` | searches a partition for versions that a restore could not undo |
@@ -30,6 +31,7 @@
 //! position may write versions again that were already removed as garbage. That is harmless: the step also writes the
 //! versions that hid them, and a garbage record for all of them.
 
+pub(crate) mod folded;
 pub(crate) mod release;
 pub(crate) mod repair;
 pub(crate) mod standing;
@@ -49,6 +51,7 @@ use super::garbage::Encoded;
 use super::io::Io;
 use super::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::error::Error;
+use crate::lock;
 use crate::store::partitions::{Header, Partition, Query, Read, Step};
 
 /// For checks: a function that is called with the steps of each write of entries that a store has accepted whole.
@@ -236,7 +239,12 @@ impl<'a, I: Io> Applier<'a, I> {
             Some(bound) => {
                 // The entries after `end` are held back, or have come since. They can be overwrites in a later call.
                 entries.truncate(entries.partition_point(|entry| entry.csn < end) + 1);
-                Terms::overwriting(self.io, catch_up.store, catch_up.partitions, reached, &entries, bound).await?
+                let mut terms =
+                    Terms::overwriting(self.io, catch_up.store, catch_up.partitions, reached, &entries, bound).await?;
+                if self.io.folds_promptly(catch_up.store) {
+                    terms.folded = lock(&self.db.fold_rounds).passed(reached, self.db.hooks().bound_of_folds(bound));
+                }
+                terms
             }
             None => Terms::versions_only(),
         };

@@ -26,10 +26,13 @@
 //! | `garbage/early.rs` | removes old versions after a second, where they crowd a volume |
 //! | `garbage/cleared.rs` | removes the rows of a table that was emptied or dropped |
 //! | `garbage/fold.rs` | replaces the adds to a counter by their sum |
+//! | `garbage/prompt_fold.rs` | does that before an embedded store gets the adds |
+//! | `garbage/superseded.rs` | finds the folds that a prompt fold has overtaken |
 //! | `garbage/deleted.rs` | removes the empty values that deleted counters leave |
 //! | `garbage/retired.rs` | makes the adds that are left in a former table of counters harmless |
 //! | `garbage/room.rs` | frees space in a full store, by removing deleted rows before the store has their deletes |
 //! | `garbage/dependency.rs` | records in a partition that it has made such an early removal |
+//! | `garbage/left_out.rs` | what a step records of the adds that it leaves out |
 //! | `garbage/leftovers.rs` | a regular search for the obsolete rows whose record a failover has let go too early |
 //! | `garbage/sweep.rs` | a pass over all rows, or over all counters, which also finds what no record lists |
 //! | `garbage/cleaned.rs` | the result of a cleaning pass, and the extra name under which a pass can report |
@@ -64,10 +67,13 @@ mod deleted;
 pub(crate) mod dependency;
 mod early;
 pub(crate) mod fold;
+pub(crate) mod left_out;
 mod leftovers;
 mod outlook;
+pub(crate) mod prompt_fold;
 pub(crate) mod retired;
 pub(crate) mod room;
+mod superseded;
 pub(crate) mod sweep;
 
 use std::collections::BTreeMap;
@@ -129,6 +135,14 @@ pub(crate) struct Item {
     pub is_deletion: bool,
 }
 
+impl Item {
+    /// Whether a partition that goes on after the entry `last_kept` must take this version back. A list of left-out adds has the
+    /// commit number of its last fold, which the partition may not have reached yet.
+    pub fn is_undone_after(&self, last_kept: CommitNumber) -> bool {
+        self.csn > last_kept && left_out::fold_of(&self.row).is_none()
+    }
+}
+
 /// A garbage record that was read from a partition: the list of the versions that one atomic write has stored.
 pub(crate) struct Record {
     /// The reserved row in which the record itself is stored.
@@ -166,7 +180,7 @@ impl Record {
         for item in &self.items {
             let Item { version, is_deletion, .. } = *item;
             let relisted = |kind| ItemFields { kind, csn: CommitNumber(0), version, writer: version, is_deletion };
-            if item.csn <= csn {
+            if !item.is_undone_after(csn) {
                 let fields = ItemFields { kind: item.kind, csn: item.csn, version, writer: item.writer, is_deletion };
                 put_item(&mut value, &item.row, fields);
             } else if deleted::is_restatement(item) {
@@ -252,6 +266,12 @@ impl<'a> Garbage<'a> {
         }
     }
 
+    /// Has a version of a reserved row removed once every snapshot sees that pointer, and the partition has the entry `csn`.
+    fn list_for_removal(&mut self, row: &[u8], version: WritePointer, csn: CommitNumber) {
+        let fields = ItemFields { kind: Listed::Tombstone, csn, version, writer: version, is_deletion: false };
+        self.list_in(None, row, fields, version);
+    }
+
     fn list_in(&mut self, table: Option<&'a [u8]>, row: &[u8], fields: ItemFields, sorts_at: WritePointer) {
         let record = self.records.entry(table).or_default();
         record.due = record.due.max(fields.writer);
@@ -274,10 +294,14 @@ impl<'a> Garbage<'a> {
 /// replace each other.
 fn record_row(table: Option<&[u8]>, due: WritePointer, from: Position, to: Position) -> Vec<u8> {
     let mut row = range(table, due).end;
+    put_positions(&mut row, from, to);
+    row
+}
+
+fn put_positions(row: &mut Vec<u8>, from: Position, to: Position) {
     for position in [from, to] {
         row.extend(position.csn.0.to_be_bytes().into_iter().chain(position.writes.to_be_bytes()));
     }
-    row
 }
 
 /// The fields of an [`Item`] besides its row, so that an item can be encoded without a copy of the row.

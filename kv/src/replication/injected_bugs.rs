@@ -10,7 +10,7 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_core::feed::validation::Link;
 use seriatim_core::{ChangeId, CommitNumber, StoreName, WritePointer};
 
-use super::feed::entry::{Decoded, Write};
+use super::feed::entry::{Decoded, Stamp, Write};
 use super::garbage::{Item, Listed};
 use crate::commit::scanned::ScanNote;
 use crate::store::partitions::{Confirmation, Header, Order, Partition, Position, Reach};
@@ -124,6 +124,16 @@ pub enum LoggedBug {
     ValidationOverstated,
     /// The sum that replaces a counter's adds lacks the newest of these adds.
     FoldDropsAdd,
+    /// An applier leaves out adds as soon as their fold has committed, even if an open transaction does not see the fold.
+    AddsLeftOutEarly,
+    /// A step leaves out adds, and does not record that it depends on the later entry with their fold.
+    LeftOutUnrecorded,
+    /// An old snapshot accepts the adds of a partition that has left some out for a later fold.
+    ReaderIgnoresLeftOut,
+    /// An old snapshot takes a fold from the feed, although it does not see all adds of that fold.
+    OldSnapshotTakesFold,
+    /// A prompt fold overwrites its row, even if a put has committed since the fold's snapshot.
+    FoldOverwritesPut,
     /// A commit with a bound does not name the adds that it has counted, so the adds of other processes can pass it.
     BasisOmitted,
     /// A bound does not count the adds of the earlier members of its round.
@@ -325,6 +335,28 @@ impl Hooks {
     /// With the bug, returns the pointer at which the sum of a fold ends, just below the fold's `newest` add.
     pub fn early_end_of_fold(self, newest: WritePointer) -> Option<WritePointer> {
         self.has(LoggedBug::FoldDropsAdd).then(|| WritePointer(newest.0 - 1))
+    }
+
+    /// Returns the pointer up to which the transactions of prompt folds count as seen by all, normally the short `bound`.
+    pub fn bound_of_folds(self, bound: WritePointer) -> WritePointer {
+        if self.has(LoggedBug::AddsLeftOutEarly) { WritePointer::MAX } else { bound }
+    }
+
+    pub fn records_left_out_adds(self) -> bool {
+        !self.has(LoggedBug::LeftOutUnrecorded)
+    }
+
+    pub fn minds_left_out_adds(self) -> bool {
+        !self.has(LoggedBug::ReaderIgnoresLeftOut)
+    }
+
+    /// Returns the stamp by which a reader judges a write in the mirror. The bug hides that the write is a fold.
+    pub fn stamp(self, stamp: Stamp) -> Stamp {
+        Stamp { is_fold: stamp.is_fold && !self.has(LoggedBug::OldSnapshotTakesFold), ..stamp }
+    }
+
+    pub fn folds_mind_other_writes(self) -> bool {
+        !self.has(LoggedBug::FoldOverwritesPut)
     }
 
     pub fn fold_uses_mirror(self) -> bool {

@@ -171,6 +171,14 @@ pub trait Io {
     fn is_short_of_room_for_versions(&self, _store: usize) -> bool {
         false
     }
+    /// Whether a store is an embedded one, in this process or behind a table server. Only such a store gets prompt folds.
+    fn is_embedded(&self, _store: usize) -> bool {
+        false
+    }
+    /// Whether this process has the files of an embedded store, and so commits the prompt folds (`garbage/prompt_fold.rs`).
+    fn folds_promptly(&self, _store: usize) -> bool {
+        false
+    }
 
     /// The time on a monotonic clock. The clock's origin is arbitrary, so only differences have a meaning.
     fn now(&self) -> Duration;

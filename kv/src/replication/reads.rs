@@ -22,6 +22,7 @@
 //! |---|---|
 //! | `merged.rs` | the path of a read, through all the stages above |
 //! | `rounds.rs`, `merged/together.rs` | many reads of one snapshot that run side by side, and share their calls to the stores |
+//! | `merged/unstored.rs` | the sums for prompt folds, whose adds are only in the mirror |
 //! | `stores.rs` | the division of reads and scans among the stores |
 //! | `pages.rs` | the merging of the stores' pages with each other and with the feed's versions |
 //! | `gather.rs` | the reading of many readers' rows with one call to each store |
@@ -39,7 +40,7 @@ pub(crate) mod gather;
 pub(crate) mod merged;
 pub(crate) mod overflow;
 mod overwritten;
-mod pages;
+pub(crate) mod pages;
 mod rounds;
 pub(crate) mod spans;
 mod stores;

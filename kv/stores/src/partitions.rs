@@ -291,9 +291,9 @@ pub enum Reach {
     Below,
 }
 
-/// The bytes after [`RESERVED`](crate::RESERVED) in the rows of garbage records, in ascending order. Unlike other
-/// reserved rows, these rows may be many, and a database can do without them.
-pub const GARBAGE_TAGS: [u8; 2] = *b"eg";
+/// The bytes after [`RESERVED`](crate::RESERVED) in the rows of garbage records and of left-out adds, in ascending order.
+/// Unlike other reserved rows, these rows may be many, and a database can do without them.
+pub const GARBAGE_TAGS: [u8; 3] = *b"egk";
 
 /// One atomic change of a partition.
 ///

@@ -38,6 +38,10 @@ pub struct Observer<S = Node> {
     pub expires_before_commit: Cell<bool>,
     /// The time from which this process is ending.
     pub ends_at: Cell<Duration>,
+    /// At first no commit has passed this bound, so every write becomes a version.
+    pub short_bound: Cell<WritePointer>,
+    /// Whether the store counts as an embedded store of this process.
+    pub is_embedded: Cell<bool>,
     /// The time at which this process has last begun a transaction.
     began: Cell<Duration>,
     /// The reads of each call to the store. This sequencer keeps no history, so the store's replicas are counted all
@@ -70,6 +74,8 @@ impl<S: Store + Clone> Observer<S> {
             timeout: Cell::new(Duration::MAX),
             expires_before_commit: Cell::default(),
             ends_at: Cell::new(Duration::MAX),
+            short_bound: Cell::default(),
+            is_embedded: Cell::default(),
             began: Cell::default(),
             calls: RefCell::default(),
             fetched: Cell::default(),
@@ -124,9 +130,16 @@ impl<S: Store + Clone> Io for Observer<S> {
         Coordinator::clean_bound(&*self.sequencer).map_err(Error::Transport)
     }
 
-    /// No commit has passed this bound, so every write becomes a version.
     async fn short_bound(&self) -> Result<WritePointer, Error> {
-        Ok(WritePointer(0))
+        Ok(self.short_bound.get())
+    }
+
+    fn is_embedded(&self, _: usize) -> bool {
+        self.is_embedded.get()
+    }
+
+    fn folds_promptly(&self, _: usize) -> bool {
+        self.is_embedded.get()
     }
 
     async fn is_open(&self, _: WritePointer) -> Result<bool, Error> {

@@ -68,6 +68,8 @@ mod phantoms;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod programs;
 #[cfg(all(feature = "client", feature = "embedded"))]
+mod prompt_folds;
+#[cfg(all(feature = "client", feature = "embedded"))]
 mod queues;
 mod ranges;
 #[cfg(all(feature = "client", feature = "embedded"))]

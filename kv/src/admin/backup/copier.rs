@@ -15,8 +15,8 @@
 //! So the copy may get a fold that committed after the snapshot. That fold's entry precedes the end, and writes the
 //! same version again.
 //!
-//! **Removed adds.** The adds of a table are read before its keys. An add is removed only after the fold or the put
-//! that covers it is stored. So if the copy misses an add, the copy or its entries have the cover.
+//! **Removed adds.** The adds of a table are read before its keys. An add is removed or left out only after the fold
+//! or the put that covers it has committed. So if the copy misses an add, the copy or its entries have the cover.
 //!
 //! **Tombstones.** A copy has no tombstones. In a table that has stopped having counters, a tombstone may be all that
 //! hides an old add (`replication/garbage/retired.rs`). Such an add is left out together with its tombstone. If the

@@ -152,14 +152,11 @@ impl<'a, I: Io> Examiner<'a, I> {
         let partition = self.copy.partition;
         let store = self.db.name_of(self.copy.store);
         let feed_before = self.db.end(self.io).await?;
-        // The answer to the second query has the header too. The first query is sent because a query for the header
-        // alone makes the store's driver check that it still talks to the primary.
-        let reads = [Query::Header, dependency::query()].map(|query| Read { partition, query });
-        let answer = self.io.read(self.copy.store, &reads).await?.pop().expect("an answer for each read");
-        let Some(stored) = answer.header.filter(|header| !header.is_draft()) else {
+        // A query for the header alone makes the store's driver check that it still talks to the primary.
+        let (header, dependency) = self.read_dependency([Query::Header]).await?;
+        let Some(stored) = header.filter(|header| !header.is_draft()) else {
             return Err(Mismatch::PartitionMissing { store, partition }.into());
         };
-        let dependency = dependency::in_page(&answer.page);
         let mut current = stored;
         if stored.timeline != feed_before.timeline {
             self.check_dependency(&stored, dependency).await?;
@@ -243,11 +240,11 @@ impl<'a, I: Io> Examiner<'a, I> {
         // A delayed write from before the restore may have removed rows because of an entry that is now undone. It
         // records that entry in a row (the dependency), and leaves no trace of it in the header. The header's random
         // timeline now keeps such writes out, so the row is read once more, and the call fails if its entry was undone.
-        let answer = self.read(dependency::query()).await?;
-        if !answer.header.is_some_and(|found| has_reached(&found, header.timeline, header.position)) {
-            return Ok(answer.header);
+        let (found, dependency) = self.read_dependency([]).await?;
+        if !found.is_some_and(|found| has_reached(&found, header.timeline, header.position)) {
+            return Ok(found);
         }
-        self.check_dependency(&header, dependency::in_page(&answer.page)).await?;
+        self.check_dependency(&header, dependency).await?;
         self.remove_undone(header, goal, undone).await
     }
 
@@ -270,7 +267,7 @@ impl<'a, I: Io> Examiner<'a, I> {
             };
             let RecordPage { mut records, next } = garbage::decode(answer.page, self.db.settings.step_rows)?;
             next_start = next;
-            records.retain(|record| !record.is_up_to(last_kept));
+            records.retain(|record| record.items.iter().any(|item| item.is_undone_after(last_kept)));
             if records.is_empty() {
                 continue;
             }
@@ -319,6 +316,19 @@ impl<'a, I: Io> Examiner<'a, I> {
         Ok(())
     }
 
+    /// Reads the partition's header and its dependency, in one call that begins with the queries `before`.
+    async fn read_dependency<const N: usize>(
+        &self,
+        before: [Query; N],
+    ) -> Result<(Option<Header>, Option<CommitNumber>), Error> {
+        let PartitionCopy { store, partition } = self.copy;
+        let reads =
+            Vec::from_iter(before.into_iter().chain(dependency::queries()).map(|query| Read { partition, query }));
+        let answers = self.io.read(store, &reads).await?;
+        let last = answers.last_chunk().expect("an answer for each read");
+        Ok((last[0].header, dependency::in_answers(last)))
+    }
+
     async fn read(&self, query: Query) -> Result<Answer, Error> {
         let mut answers = self.io.read(self.copy.store, &[Read { partition: self.copy.partition, query }]).await?;
         Ok(answers.pop().expect("an answer for each read"))
@@ -336,6 +346,6 @@ fn has_reached(header: &Header, timeline: Timeline, position: Position) -> bool 
 /// unless the restore has kept those. And a fold that was not undone may have written the same version.
 fn undone_versions(records: &[Record], last_kept: CommitNumber) -> Vec<Removal<'_>> {
     let items = records.iter().flat_map(|record| &record.items);
-    let undone = items.filter(|item| item.csn > last_kept && item.kind != Listed::Fold);
+    let undone = items.filter(|item| item.is_undone_after(last_kept) && item.kind != Listed::Fold);
     undone.map(|item| Removal { row: &item.row, version: item.version, reach: Reach::Only }).collect()
 }

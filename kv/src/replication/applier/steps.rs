@@ -8,8 +8,8 @@
 //!   header's bound to that transaction, so an older snapshot notices (`reads/overwritten.rs`), and so does a
 //!   restore of the sequencer (`standing.rs`).
 //! - **It is an ordinary put or delete.** These commit in the order of their versions, so the store's version is never
-//!   newer. Counters and values with a time to live need their garbage records. Reserved rows are read without a
-//!   transaction.
+//!   newer. The same holds for most prompt folds (`folded.rs`). Other writes of counters, and values with a time to live, need
+//!   their garbage records. Reserved rows are read without a transaction.
 //! - **The step completes its entry.** A restore may undo a partly applied entry without lowering the partition's
 //!   commit number, and then relies on the garbage records alone.
 //! - **The step writes no version of the same row.** If it does, the row's last overwrite becomes a version too.
@@ -34,8 +34,10 @@ use foldhash::{HashMap, HashMapExt};
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
+use super::folded::Folded;
 use crate::error::Error;
 use crate::replication::feed::entry::{Decoded, Kind, Write};
+use crate::replication::garbage::left_out::LeftOut;
 use crate::replication::garbage::{Encoded, Garbage};
 use crate::replication::injected_bugs::Hooks;
 use crate::replication::io::Io;
@@ -52,7 +54,8 @@ const KIND_VERSIONS_MAX: usize = 64;
 /// bytes, so the caller must keep the records somewhere and add them itself.
 pub(crate) struct NextStep<'a> {
     pub step: Step<'a>,
-    /// The records that list the versions which the step writes, so that old versions can be found and removed later.
+    /// The records that list the versions which the step writes, so that old versions can be found and removed later,
+    /// and the record of the adds that it leaves out.
     pub garbage: Vec<Encoded>,
 }
 
@@ -62,11 +65,13 @@ pub(crate) struct Terms {
     bound: Option<WritePointer>,
     /// The prefixes of the tables whose deletes may be overwrites, in ascending order.
     plain_tables: Vec<Vec<u8>>,
+    /// The folds for which adds may be left out.
+    pub folded: Folded,
 }
 
 impl Terms {
     pub fn versions_only() -> Terms {
-        Terms { bound: None, plain_tables: Vec::new() }
+        Terms { bound: None, plain_tables: Vec::new(), folded: Folded::default() }
     }
 
     /// The terms for these partitions of a store. `entries` follow `after`, the lowest position of
@@ -79,7 +84,7 @@ impl Terms {
         entries: &[Decoded],
         bound: WritePointer,
     ) -> Result<Terms, Error> {
-        let mut terms = Terms { bound: Some(bound), plain_tables: Vec::new() };
+        let mut terms = Terms { bound: Some(bound), ..Terms::versions_only() };
         let mut deleting = BTreeMap::<&[u8], BTreeSet<Partition>>::new();
         let mut reserved = Vec::new();
         for write in entries.iter().flat_map(Decoded::writes) {
@@ -138,7 +143,10 @@ impl Terms {
     }
 
     /// Whether a write of an entry up to the bound may be an overwrite.
-    fn allow(&self, write: Write<'_>) -> bool {
+    fn allow(&self, entry: &Decoded, write: Write<'_>) -> bool {
+        if matches!(write.kind, Kind::Fold(_)) {
+            return self.folded.is_newest(entry.csn, write);
+        }
         let is_in_plain_table = || {
             let prefix = table_prefix(write.row);
             self.plain_tables.binary_search_by(|known| known[..].cmp(prefix)).is_ok()
@@ -167,7 +175,7 @@ impl Size {
 
     /// Whether a step of this size takes no further rows.
     fn fills_step(self, settings: &Settings) -> bool {
-        self.rows > 0 && (self.rows >= settings.step_rows || self.bytes >= settings.step_bytes)
+        self.bytes > 0 && (self.rows >= settings.step_rows || self.bytes >= settings.step_bytes)
     }
 }
 
@@ -224,6 +232,7 @@ struct Builder<'e> {
     overwrites: Vec<Option<Written<'e>>>,
     /// The index of each row in `overwrites`.
     overwritten_rows: HashMap<&'e [u8], usize>,
+    left_out: LeftOut,
     hooks: Hooks,
 }
 
@@ -248,6 +257,7 @@ impl<'e> Builder<'e> {
             garbage: Garbage::default(),
             overwrites: Vec::with_capacity(overwrites),
             overwritten_rows: HashMap::with_capacity(overwrites),
+            left_out: LeftOut::default(),
             hooks,
         }
     }
@@ -271,8 +281,10 @@ impl<'e> Builder<'e> {
             return true;
         }
         self.last_entry = entry.csn;
-        if is_overwriting && terms.allow(write) {
-            debug_assert!(write.is_ordinary(), "only ordinary puts and deletes commit in the order of their versions");
+        if terms.folded.covers(write) {
+            self.size.bytes += write.bytes();
+            self.left_out.push(write);
+        } else if is_overwriting && terms.allow(entry, write) {
             self.add_overwrite(Written { entry, write });
         } else {
             self.size.add(write);
@@ -308,7 +320,7 @@ impl<'e> Builder<'e> {
     }
 
     /// Completes the step, which has been offered all writes up to the entry `last` unless it is closed.
-    fn finish(mut self, last: CommitNumber) -> NextStep<'e> {
+    fn finish(mut self, last: CommitNumber, terms: &Terms) -> NextStep<'e> {
         if !self.is_closed && last > self.step.from.csn {
             self.step.to = Position { csn: last, writes: 0 };
         }
@@ -319,7 +331,7 @@ impl<'e> Builder<'e> {
                 self.add_version(written);
             }
         }
-        let Builder { mut step, garbage, overwrites, .. } = self;
+        let Builder { mut step, mut garbage, overwrites, left_out, hooks, .. } = self;
         step.overwrites.reserve_exact(overwrites.len());
         step.overwrites.extend(overwrites.into_iter().flatten().map(|written| written.write.to_put()));
         assert!(step.from <= step.to, "a step takes its partition back");
@@ -328,7 +340,13 @@ impl<'e> Builder<'e> {
             step.from < step.to || (step.puts.is_empty() && step.overwrites.is_empty()),
             "a step writes rows without advancing"
         );
-        let garbage = garbage.encode(step.from, step.to);
+        let mut list_of_adds = None;
+        if !left_out.is_empty() {
+            let last_fold = terms.folded.last().expect("a fold has covered the adds");
+            list_of_adds = left_out.record(last_fold, &mut step, &mut garbage, hooks);
+        }
+        let mut garbage = garbage.encode(step.from, step.to);
+        garbage.extend(list_of_adds);
         NextStep { step, garbage }
     }
 }
@@ -377,7 +395,7 @@ pub(crate) fn next_steps<'e>(
         }
         start = Position { csn: entry.csn, writes: 0 };
     }
-    builders.into_iter().map(|builder| builder.finish(last)).collect()
+    builders.into_iter().map(|builder| builder.finish(last, terms)).collect()
 }
 
 #[cfg(test)]
@@ -416,7 +434,7 @@ mod tests {
         let manifest = Manifest::new(FeedId(1), None, vec![StoreName::new("a").unwrap()], 1).unwrap();
         let db = Replicator::new(manifest, Settings { step_rows, ..Settings::default() });
         let plain_tables = vec![table_prefix(A).to_vec()];
-        let terms = Terms { bound: Some(WritePointer(bound)), plain_tables };
+        let terms = Terms { bound: Some(WritePointer(bound)), plain_tables, folded: Folded::default() };
         let header = Header { timeline: Timeline(1), position: from, bound: WritePointer(0), undoing: None };
         next_steps(&db, &terms, &[0], &[header], entries).remove(0)
     }

@@ -25,7 +25,7 @@ use seriatim_core::feed::rows::{
     ChangedRow, ENTRY_FORMAT as FORMAT, TAG_COUNTER as COUNTER, TAG_EXPIRING as EXPIRING, TAG_FOLD as FOLD,
     TAG_MESSAGE as MESSAGE,
 };
-use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 use seriatim_wire::{Writes, put_write};
 use smallvec::SmallVec;
 
@@ -368,7 +368,34 @@ impl VersionRef<'_> {
     }
 }
 
+/// The facts about a write that decide which snapshots take it from the feed.
+#[derive(Clone, Copy)]
+pub(crate) struct Stamp {
+    pub version: WritePointer,
+    pub is_fold: bool,
+}
+
+impl Stamp {
+    /// A fold includes all adds up to its version, so it is only for a snapshot that sees all of them.
+    #[inline]
+    pub fn is_seen_by(self, snapshot: &Snapshot) -> bool {
+        snapshot.is_visible(self.version) && (!self.is_fold || self.version <= snapshot.settled())
+    }
+}
+
 impl<'a> Write<'a> {
+    pub fn stamp(self) -> Stamp {
+        Stamp { version: self.version, is_fold: matches!(self.kind, Kind::Fold(_)) }
+    }
+
+    /// If this is an add, the row of its counter.
+    #[inline]
+    pub fn counter_of_add(self) -> Option<ShortRow> {
+        let mut counter = ShortRow::from(rows::counter_prefix(self.row)?);
+        rows::unshift(&mut counter);
+        Some(counter)
+    }
+
     pub fn version(self) -> VersionRef<'a> {
         VersionRef { pointer: self.version, value: self.value }
     }

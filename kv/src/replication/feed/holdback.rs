@@ -2,7 +2,8 @@
 //!
 //! An entry can be applied as overwrites once the sequencer's short bound has reached its transaction, which normally
 //! takes a little over a second. Until then the entry waits in the mirror, where reads find it. Stores take entries in
-//! their order, so the entries behind it wait too.
+//! their order, so the entries behind it wait too. Adds to counters wait another second, for their prompt folds
+//! (`garbage/prompt_fold.rs`).
 //!
 //! A long transaction stops the bound, and so does a sequencer that is set to keep old versions. While the bound has
 //! not reached an entry that arrived too long ago, waiting is futile, and all entries are due at once. The oldest
@@ -20,8 +21,10 @@ use super::recent::Recent;
 /// The conditions under which an entry stops waiting.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
-    /// The short bound. An entry whose transaction is at or below it has nothing to wait for.
+    /// The short bound. An entry whose transaction is above it waits.
     pub bound: WritePointer,
+    /// An entry whose transaction is above this pointer waits, even if the bound has reached it, for the folds of adds.
+    pub folded_to: WritePointer,
     /// No entry waits while the bound is further behind than this.
     pub time_max: Duration,
     /// The most memory of all waiting entries together.
@@ -58,6 +61,11 @@ impl Holdback {
     /// The state of a mirror that is empty, and starts after the entry `start`.
     pub fn after(start: CommitNumber) -> Holdback {
         Holdback { due: start, followed_from: start, ..Holdback::default() }
+    }
+
+    /// The last entry that is due.
+    pub fn due(&self) -> CommitNumber {
+        self.due
     }
 
     /// Makes an entry wait that is new in the mirror.
@@ -107,7 +115,7 @@ impl Holdback {
         }
         let is_bound_near = self.overdue.highest_tx <= limits.bound;
         for entry in recent.after(self.due) {
-            if is_bound_near && entry.tx > limits.bound && self.bytes <= limits.bytes_max {
+            if is_bound_near && entry.tx > limits.bound.min(limits.folded_to) && self.bytes <= limits.bytes_max {
                 break;
             }
             self.let_go(entry);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedPage, FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
-use super::entry::{Decoded, Kind, VersionRef, Write};
+use super::entry::{Decoded, Kind, Stamp, VersionRef, Write};
 use super::holdback::{Holdback, Limits};
 use super::loss;
 use super::recent::{Found, Recent};
@@ -423,6 +423,34 @@ impl Mirror {
         self.holdback.advance(&self.recent, Limits { bytes_max, ..limits }, now)
     }
 
+    /// Whether an entry with an add to a counter is held back.
+    pub fn has_waiting_adds(&self) -> bool {
+        self.recent.last_with_add > self.holdback.due()
+    }
+
+    /// The entries that are held back, and whose transactions are above `above` and up to `up_to`. `None` if the mirror is on
+    /// another timeline, or a store is failing.
+    pub fn waiting_between(
+        &self,
+        timeline: Timeline,
+        above: WritePointer,
+        up_to: WritePointer,
+    ) -> Option<Vec<Decoded>> {
+        let waiting = self.recent.after(self.holdback.due()).filter(|entry| above < entry.tx && entry.tx <= up_to);
+        let is_sound = self.timeline == Some(timeline) && self.partitions.iter().all(|known| known.position.is_some());
+        is_sound.then(|| waiting.cloned().collect())
+    }
+
+    /// See [`Recent::adds_between`].
+    pub fn adds_between(
+        &self,
+        counter: &[u8],
+        above: WritePointer,
+        up_to: WritePointer,
+    ) -> impl Iterator<Item = Write<'_>> {
+        self.recent.adds_between(counter, above, up_to)
+    }
+
     /// Stops holding back the entries that were committed before the mirror began to follow the feed.
     pub fn make_older_due(&mut self) {
         self.holdback.let_older_go(&self.recent);
@@ -440,7 +468,7 @@ impl Mirror {
             return Vec::new();
         }
         let later = self.recent.after(after.csn);
-        let expected_count = later.clone().next().map_or(0, |first| bytes / first.bytes() + 1);
+        let expected_count = later.clone().next().map_or(0, |first| (bytes / first.bytes()).saturating_add(1));
         let mut taken = Vec::with_capacity(later.len().min(expected_count));
         let mut taken_bytes = 0;
         for entry in later {
@@ -456,7 +484,7 @@ impl Mirror {
     /// Searches the mirror's entries for the newest version of `row` that is at most `at_most` and that the snapshot
     /// sees.
     pub fn version(&self, row: &[u8], at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
-        let found = self.recent.newest(row, at_most, |version| snapshot.is_visible(version))?;
+        let found = self.recent.newest(row, at_most, |stamp| self.hooks.stamp(stamp).is_seen_by(snapshot))?;
         Some(found.write.to_version())
     }
 
@@ -472,7 +500,7 @@ impl Mirror {
         // The cached version may be too new for this snapshot, but the entries may still have the right version.
         // Ordinary puts and deletes of one row conflict with each other, so they commit in the order of their versions.
         // If the entries have such a write that is visible, no store can therefore have a newer visible version.
-        let write = self.recent.newest(row, snapshot.read_pointer, |version| snapshot.is_visible(version))?.write;
+        let write = self.recent.newest(row, snapshot.read_pointer, |stamp| snapshot.is_visible(stamp.version))?.write;
         (write.kind == Kind::Plain).then(|| Some(write.version()))
     }
 
@@ -571,11 +599,12 @@ impl Mirror {
         limit: usize,
         snapshot: &Snapshot,
     ) -> Page {
-        let is_visible = |version| snapshot.is_visible(version);
+        let hooks = self.hooks;
+        let is_visible = |stamp: Stamp| hooks.stamp(stamp).is_seen_by(snapshot);
         let counter = counter_of_range(rows.clone());
         if let Some(mut adds) = counter.and_then(|counter| self.recent.adds(&counter, self.start, SORTED_ADDS_MAX)) {
             adds.retain(|Found { write, .. }| {
-                rows.contains(&write.row) && write.version <= at_most && is_visible(write.version)
+                rows.contains(&write.row) && write.version <= at_most && is_visible(write.stamp())
             });
             adds.sort_unstable_by_key(|add| add.write.row);
             return page_of(adds.into_iter().map(|add| (add.write.row, Some(add))), order, limit);

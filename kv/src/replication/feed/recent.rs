@@ -17,7 +17,7 @@ use std::ops::Bound;
 use rustc_hash::FxHashMap;
 use seriatim_core::{ChangeId, CommitNumber, WritePointer};
 
-use super::entry::{Decoded, ShortRow, Write};
+use super::entry::{Decoded, ShortRow, Stamp, Write};
 use crate::rows::counter::rows::{beside, counter_prefix};
 use crate::store::is_reserved;
 
@@ -34,13 +34,20 @@ struct Link {
     /// The number of the write's entry.
     entry: usize,
     /// The place of the write in its entry.
-    place: usize,
+    place: u32,
+    is_fold: bool,
     version: WritePointer,
     /// The number of the previous write whose row has the same hash. That write may have been dropped since.
     previous: Option<usize>,
     /// The highest version among all earlier writes with this hash. Writes of a row nearly always arrive in the order
     /// of their versions, so a search can stop at its first find.
     earlier_max: WritePointer,
+}
+
+impl Link {
+    fn stamp(&self) -> Stamp {
+        Stamp { version: self.version, is_fold: self.is_fold }
+    }
 }
 
 /// A write that a search of the entries has found.
@@ -66,6 +73,8 @@ pub(crate) struct Recent {
     /// has all written reserved rows, because garbage collection reads a range of those every few seconds.
     ordered: BTreeMap<ShortRow, usize>,
     ordered_to: usize,
+    /// The last entry with an add to a counter, even if it has been dropped.
+    pub last_with_add: CommitNumber,
 }
 
 impl Recent {
@@ -80,11 +89,16 @@ impl Recent {
 
     pub fn push_back(&mut self, decoded: Decoded) {
         let entry = self.first_entry + self.entries.len();
-        for (place, write) in decoded.writes().enumerate() {
-            let (hash, number) = (chain_of(write.row), self.first_link + self.links.len());
+        for (place, write) in (0..).zip(decoded.writes()) {
+            let counter = counter_prefix(write.row);
+            if counter.is_some() {
+                self.last_with_add = decoded.csn;
+            }
+            let (hash, number) = (ChangeId::of(counter.unwrap_or(write.row)), self.first_link + self.links.len());
             let previous = self.latest.insert(hash, number);
             let earlier_max = self.link(previous).map_or(WritePointer(0), |link| link.version.max(link.earlier_max));
-            self.links.push_back(Link { hash, entry, place, version: write.version, previous, earlier_max });
+            let Stamp { version, is_fold } = write.stamp();
+            self.links.push_back(Link { hash, entry, place, is_fold, version, previous, earlier_max });
             if write.partition.is_none() {
                 self.ordered.insert(ShortRow::from(write.row), number);
             }
@@ -130,7 +144,7 @@ impl Recent {
     #[inline]
     fn found(&self, link: &Link) -> Found<'_> {
         let entry = &self.entries[link.entry - self.first_entry];
-        Found { csn: entry.csn, write: entry.write(link.place) }
+        Found { csn: entry.csn, write: entry.write(link.place as usize) }
     }
 
     /// The writes of the chain with this hash, the latest first. Some may be of other rows.
@@ -152,7 +166,21 @@ impl Recent {
         Some(adds)
     }
 
-    /// Those adds, and the writes to the counter's own row after `csn`, in the order of their commits.
+    /// The adds to the counter with this row whose versions are above `above` and up to `up_to`, the latest first.
+    pub fn adds_between(
+        &self,
+        counter: &[u8],
+        above: WritePointer,
+        up_to: WritePointer,
+    ) -> impl Iterator<Item = Write<'_>> {
+        let prefix = beside(counter);
+        let latest = self.link(self.latest.get(&ChangeId::of(&prefix)).copied());
+        let links = iter::successors(latest, move |link| self.link(link.previous.filter(|_| link.earlier_max > above)));
+        let wanted = links.filter(move |link| above < link.version && link.version <= up_to);
+        wanted.map(|link| self.found(link).write).filter(move |write| write.row.starts_with(&prefix))
+    }
+
+    /// The [adds](Recent::adds) and the writes to the counter's own row after `csn`, in the order of their commits.
     pub fn counter_writes(&self, counter: &[u8], csn: CommitNumber, adds_max: usize) -> Option<Vec<Found<'_>>> {
         let mut writes = self.adds(counter, csn, adds_max)?;
         let later = self.chain(ChangeId::of(counter)).take_while(|found| found.csn > csn);
@@ -163,17 +191,12 @@ impl Recent {
 
     /// Finds the newest write of `row` whose version is at most `at_most` and is accepted by `is_wanted`. Of two writes
     /// with the same version, it finds the later.
-    pub fn newest(
-        &self,
-        row: &[u8],
-        at_most: WritePointer,
-        is_wanted: impl Fn(WritePointer) -> bool,
-    ) -> Option<Found<'_>> {
+    pub fn newest(&self, row: &[u8], at_most: WritePointer, is_wanted: impl Fn(Stamp) -> bool) -> Option<Found<'_>> {
         let mut best: Option<Found<'_>> = None;
         let mut next = self.latest.get(&chain_of(row)).copied();
         while let Some(link) = self.link(next) {
             let is_better = link.version <= at_most && best.is_none_or(|best| best.write.version < link.version);
-            if is_better && is_wanted(link.version) {
+            if is_better && is_wanted(link.stamp()) {
                 best = Some(self.found(link)).filter(|found| found.write.row == row).or(best);
             }
             if best.is_some_and(|best| best.write.version >= link.earlier_max) {
@@ -191,7 +214,7 @@ impl Recent {
         start: &[u8],
         end: &[u8],
         at_most: WritePointer,
-        is_wanted: impl Fn(WritePointer) -> bool,
+        is_wanted: impl Fn(Stamp) -> bool,
     ) -> impl DoubleEndedIterator<Item = (&[u8], Option<Found<'_>>)> {
         if !is_reserved(start) {
             let end = self.first_link + self.links.len();
@@ -209,7 +232,7 @@ impl Recent {
             }
             // An add is the only write of its row, and a search would pass all later adds to its counter.
             let add = recent.link(Some(*number)).expect("a dropped write has left the order");
-            (&row[..], (add.version <= at_most && is_wanted(add.version)).then(|| recent.found(add)))
+            (&row[..], (add.version <= at_most && is_wanted(add.stamp())).then(|| recent.found(add)))
         })
     }
 }
@@ -239,9 +262,11 @@ mod tests {
             Some(Vec::from_iter(writes.iter().map(|found| found.write.version.0)))
         };
         assert_eq!([after_first(3), after_first(2)], [Some(vec![30, 20, 40, 50]), None]);
+        let between = recent.adds_between(&counter, WritePointer(10), WritePointer(40));
+        assert_eq!(Vec::from_iter(between.map(|add| add.version.0)), [20, 30]);
         let all = rows::all_of(&counter);
         for expected in [&[None, Some(30), None, Some(10)][..], &[None, Some(30), None], &[None, None]] {
-            let adds = recent.range(&all.start, &all.end, WritePointer(40), |version| version.0 != 20);
+            let adds = recent.range(&all.start, &all.end, WritePointer(40), |stamp| stamp.version.0 != 20);
             assert_eq!(Vec::from_iter(adds.map(|(_, found)| found.map(|found| found.write.version.0))), expected);
             recent.pop_front();
         }
@@ -268,9 +293,9 @@ mod tests {
             }
             let row = [random.u8(..30)];
             let at_most = WritePointer(random.u64(..500));
-            let is_wanted = |version: WritePointer| !version.0.is_multiple_of(3);
+            let is_wanted = |stamp: Stamp| !stamp.version.0.is_multiple_of(3);
             let all = recent.entries.iter().filter(|entry| entry.writes().any(|write| *write.row == row));
-            let wanted = all.filter(|entry| entry.tx <= at_most && is_wanted(entry.tx));
+            let wanted = all.filter(|entry| entry.tx <= at_most && is_wanted(entry.write(0).stamp()));
             let expected = wanted.map(|entry| (entry.tx, entry.csn)).max();
             let found = recent.newest(&row, at_most, is_wanted).map(|found| (found.write.version, found.csn));
             assert_eq!(found, expected, "entry {csn}");

@@ -18,8 +18,9 @@ use super::basis::{Basis, removals_max};
 use super::cleared::{Ended, Purge, Targets};
 use super::deleted::{DeletedCounters, Horizons, is_restatement};
 use super::dependency;
-use super::fold::fold_counters;
+use super::fold::fold_listed;
 use super::retired::{Cover, Covers};
+use super::superseded::Superseding;
 use super::{Item, Listed, Record, RecordPage};
 use crate::error::Error;
 use crate::replication::garbage::cleaned::Cleaned;
@@ -87,6 +88,8 @@ struct Job {
     purpose: Purpose,
     /// The position that the partition must have for the removals to be safe. The store refuses them below it.
     from: Position,
+    /// The bound in the partition's header when the records were read.
+    stored_bound: WritePointer,
     records: Vec<Record>,
     /// An entry of the feed that the removals rely on although the partition has not applied it, if there is any.
     dependency: Option<CommitNumber>,
@@ -94,6 +97,8 @@ struct Job {
     horizons: Horizons,
     /// The newest writer of the horizons that let the tombstones and expired values in `records` go.
     covers_bound: WritePointer,
+    /// The versions below which the folds in `records` remove all others, where that is not the fold's own version.
+    superseding: Superseding,
 }
 
 impl Job {
@@ -262,7 +267,8 @@ impl<'a, I: Io> Collection<'a, I> {
             }
             if extent != Extent::Sweep && folded.is_ok() {
                 let counters = jobs.iter().flat_map(Job::items).filter_map(counter_to_fold).collect();
-                folded = fold_counters(self.db, self.io, &counters, self.basis.bounds.visible).await;
+                let stored_bound = jobs.iter().map(|job| job.stored_bound).max().unwrap_or_default();
+                folded = fold_listed(self.db, self.io, &counters, self.basis.bounds.visible, stored_bound).await;
             }
             // Replacing a counter's adds by their sum (folding) needs a commit, and the sequencer refuses commits once
             // a full store has held up the feed for long. The other removals must go on then, to make room. Only the
@@ -290,6 +296,9 @@ impl<'a, I: Io> Collection<'a, I> {
                     records.retain(|record| !record.items.iter().any(|item| self.must_wait(item, horizons)));
                 }
                 jobs.retain(|job| !job.records.is_empty());
+            }
+            if self.io.is_embedded(self.store) {
+                self.note_superseding(&mut jobs).await?;
             }
             // Small calls give the store a pause for readers between them. A collection that has further records
             // waiting cannot afford so many round trips.
@@ -392,10 +401,12 @@ impl<'a, I: Io> Collection<'a, I> {
                     partition,
                     purpose,
                     from,
+                    stored_bound: header.bound,
                     records,
                     dependency: None,
                     horizons: Horizons::default(),
                     covers_bound: WritePointer(0),
+                    superseding: Superseding::default(),
                 });
             }
             if let Some(start) = next {
@@ -465,6 +476,25 @@ impl<'a, I: Io> Collection<'a, I> {
         Ok(())
     }
 
+    /// Gives each job the versions that have overtaken its folds, or takes it out of `jobs` if it has to wait (`superseded.rs`).
+    async fn note_superseding(&self, jobs: &mut Vec<Job>) -> Result<(), Error> {
+        for job in jobs.iter_mut() {
+            let folds = Vec::from_iter(job.items().filter(|item| item.kind == Listed::Fold));
+            if folds.is_empty() {
+                continue;
+            }
+            match Superseding::read(self.db, self.io, self.basis, job.partition, &folds).await? {
+                Some(superseding) => {
+                    job.from.csn = job.from.csn.max(superseding.reached);
+                    job.superseding = superseding;
+                }
+                None => job.records.clear(),
+            }
+        }
+        jobs.retain(|job| !job.records.is_empty());
+        Ok(())
+    }
+
     /// Whether `item` lists the deletion of a counter that needs another round before it may be removed.
     fn must_wait(&self, item: &Item, horizons: &Horizons) -> bool {
         item.is_deletion && horizons.releasing(item).is_none() && self.db.hooks().restates_deletions()
@@ -518,7 +548,8 @@ impl<'a, I: Io> Collection<'a, I> {
                             bound = bound.max(horizon_writer);
                             Reach::UpTo
                         }
-                        None => self.db.hooks().reach(item, Reach::Hidden),
+                        // An overwrite may have replaced this version too.
+                        None => self.db.hooks().reach(item, Reach::Below),
                     },
                     Purpose::Expired { .. } => Reach::UpTo,
                     Purpose::OnlyRecords => break,
@@ -531,9 +562,15 @@ impl<'a, I: Io> Collection<'a, I> {
                 Purpose::Hidden | Purpose::OnlyRecords => record.due,
             });
         }
+        for (row, &version) in &job.superseding.versions {
+            removals.push(Removal { row, version, reach: Reach::Below });
+            bound = bound.max(version);
+        }
         // A store finds rows faster in their order. And the removal of everything below a row's newest value makes the
         // removals for the row's older versions unnecessary.
-        removals.sort_unstable_by_key(|removal| (removal.row, cmp::Reverse(removal.version)));
+        removals.sort_unstable_by_key(|removal| {
+            (removal.row, cmp::Reverse(removal.version), removal.reach == Reach::Below)
+        });
         removals.dedup_by(|older, newer| older.row == newer.row && newer.reach == Reach::Below);
         let mut step = self.basis.removal_step(job.partition, job.from, removals, bound);
         if let Some(entry) = job.dependency {

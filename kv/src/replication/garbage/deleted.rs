@@ -47,7 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use seriatim_core::{ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
 
 use super::basis::Basis;
-use super::fold::{Attempts, Folds, abort_unless_committed, fold_counters, folds_per_commit};
+use super::fold::{Attempts, COUNTERS_PER_FOLD, Folds, abort_unless_committed, fold_counters, folds_per_commit};
 use super::{Item, Listed};
 use crate::error::Error;
 use crate::replication::feed::entry::encode_put;
@@ -167,7 +167,9 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
 
     /// Commits these deletions again, under their own versions. Every snapshot must see them already.
     pub async fn restate(&self, deletions: &Deletions) -> Result<(), Error> {
-        for batch in Vec::from_iter(deletions).chunks(folds_per_commit(deletions.keys())) {
+        for batch in
+            Vec::from_iter(deletions).chunks(folds_per_commit(deletions.keys().map(Vec::as_slice), COUNTERS_PER_FOLD))
+        {
             let mut attempts = Attempts::default();
             loop {
                 let begun = self.io.begin().await?;
@@ -193,7 +195,7 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
                 folds.push(table, row, Version { pointer, value: Some(Vec::new()) });
             }
         }
-        folds.commit(self.db, self.io, begun).await
+        Ok(folds.commit(self.db, self.io, begun).await?.is_some())
     }
 
     /// Moves a table's horizon towards its newest waiting deletion, as far as the table's adds are gone.

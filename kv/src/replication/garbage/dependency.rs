@@ -7,6 +7,8 @@
 //! partition's *dependency*. `applier/standing.rs` refuses a partition whose dependency is not in the feed. The entry
 //! that has changed a time to live is not known, so the feed's last entry is recorded in its place.
 //!
+//! A step that leaves out adds depends on their folds in the same way, and records that in other rows (`left_out.rs`).
+//!
 //! ```text
 //! FF×8 'd'   an empty value, whose version is the commit number
 //! ```
@@ -15,8 +17,9 @@ use std::sync::LazyLock;
 
 use seriatim_core::{CommitNumber, WritePointer};
 
+use super::left_out;
 use crate::rows::reserved;
-use crate::store::partitions::{Put, Query, Reach, Removal, Step};
+use crate::store::partitions::{Answer, Put, Query, Reach, Removal, Step};
 use crate::store::{Page, PageLimits};
 
 const TAG: u8 = b'd';
@@ -45,4 +48,14 @@ pub(crate) fn query() -> Query {
 pub(crate) fn in_page(page: &Page) -> Option<CommitNumber> {
     let newest = page.rows.first()?.versions.newest.first()?;
     Some(CommitNumber(newest.pointer.0))
+}
+
+/// The queries for both kinds of dependency.
+pub(crate) fn queries() -> [Query; 2] {
+    [query(), left_out::query()]
+}
+
+/// Decodes the answers to [`queries`]: the newest entry on which the partition may rely ahead of its position.
+pub(crate) fn in_answers([of_removals, of_adds]: &[Answer; 2]) -> Option<CommitNumber> {
+    in_page(&of_removals.page).max(left_out::last_fold_in(of_adds))
 }

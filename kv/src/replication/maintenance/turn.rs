@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use seriatim_core::WritePointer;
+
 use super::{Advice, Cause, Duty, Goal, IdleCheck, Maintenance, Times};
 use crate::error::Error;
 use crate::lock;
@@ -12,6 +14,7 @@ use crate::replication::applier::release::Releaser;
 use crate::replication::feed::holdback::Limits;
 use crate::replication::garbage::cleaned::Cleaned;
 use crate::replication::garbage::collect::Extent;
+use crate::replication::garbage::prompt_fold;
 use crate::replication::io::Io;
 
 /// A background thread reports its progress in cleaning to the sequencer once in this many periods of garbage
@@ -72,7 +75,7 @@ impl<'a, I: Io> Turn<'a, I> {
     /// Writes new entries to the stores, lets the sequencer drop the durable ones, and collects garbage. Returns
     /// what [`Turn::apply`] returns. If the sequencer does not answer in the first part, the rest is skipped.
     pub async fn do_all(&self) -> Result<bool, Error> {
-        let applied = self.apply().await;
+        let applied = self.fold_and_apply(false).await;
         if matches!(applied, Err(Error::Transport(_))) {
             return applied;
         }
@@ -100,13 +103,33 @@ impl<'a, I: Io> Turn<'a, I> {
     /// Writes the entries that are not held back to the stores. Returns whether the next turn should follow soon,
     /// because the end of the feed has changed since this process last applied, or because entries are held back.
     pub async fn apply(&self) -> Result<bool, Error> {
+        self.fold_and_apply(true).await
+    }
+
+    /// [`prompt_fold::take_turn`] explains `is_hurried`.
+    async fn fold_and_apply(&self, is_hurried: bool) -> Result<bool, Error> {
         let _applying = self.maintenance.begin_applying();
         let goal = self.choose_goal().await?;
         let has_new_entries = lock(&self.maintenance.schedule).note_end(goal.end, self.io.now());
+        if let Some(bound) =
+            goal.short_bound.filter(|_| self.cause == Cause::Clock && self.db.mirror().has_waiting_adds())
+        {
+            // The box keeps this large future out of the futures of all callers.
+            Box::pin(prompt_fold::take_turn(self.db, self.io, goal.end.timeline, bound, is_hurried)).await;
+        }
         let applied = self.for_each_store(Duty::Apply(goal)).await;
-        self.db.mirror().trim(self.io.now(), self.db.settings.trim_after);
+        self.trim();
         applied?;
         Ok(has_new_entries || goal.due < goal.end.csn)
+    }
+
+    /// Frees the memory of the entries and the folds that the stores have.
+    fn trim(&self) {
+        let mut mirror = self.db.mirror();
+        mirror.trim(self.io.now(), self.db.settings.trim_after);
+        let start = mirror.start;
+        drop(mirror);
+        lock(&self.db.fold_rounds).forget_up_to(start);
     }
 
     /// Brings the mirror up to the end of the feed, and decides which of its entries the stores are to get now.
@@ -125,9 +148,12 @@ impl<'a, I: Io> Turn<'a, I> {
         let Some(bound) = short_bound else { return Ok(Goal { end, due: end.csn, short_bound }) };
         let room = if cause.may_hold_back() { maintenance.tail_share() } else { 0 };
         let bytes_max = room.try_into().unwrap_or(usize::MAX);
-        let limits = Limits { bound, time_max: db.settings.hold_back_max, bytes_max };
+        let time_max = db.settings.hold_back_max;
+        let recently = io.now().saturating_sub(time_max);
+        let folded_to = lock(&db.fold_rounds).folded_to(end.timeline, db.hooks().bound_of_folds(bound), recently);
         let mut mirror = db.mirror();
-        let due = mirror.due(limits, io.now());
+        let folded_to = if mirror.has_waiting_adds() { folded_to } else { WritePointer::MAX };
+        let due = mirror.due(Limits { bound, folded_to, time_max, bytes_max }, io.now());
         let holds_back = cause.may_hold_back() && mirror.timeline == Some(end.timeline);
         Ok(Goal { end, due: if holds_back { due.min(end.csn) } else { end.csn }, short_bound })
     }

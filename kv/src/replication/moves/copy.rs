@@ -22,7 +22,7 @@ use crate::replication::applier::release::Releaser;
 use crate::replication::applier::steps::{NextStep, Terms, next_steps};
 use crate::replication::applier::{Applier, PartitionCopy};
 use crate::replication::draft::{Draft, END, MOVE_CALLS_MAX, Purpose, Takeover, Target, range};
-use crate::replication::garbage::Encoded;
+use crate::replication::garbage::{Encoded, left_out};
 use crate::replication::io::Io;
 use crate::replication::{ATTEMPTS_MAX, Replicator, unsteady};
 use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Read};
@@ -218,7 +218,8 @@ impl<'a, I: Io> Mover<'a, I> {
                 queries.push(range(next, end, limits));
             }
             let mut puts = Vec::new();
-            for found in &page.rows {
+            // The copy will have the folds for which the source has left out adds, so it needs no list of these adds.
+            for found in page.rows.iter().filter(|found| left_out::fold_of(&found.row).is_none()) {
                 let versions = found.versions.newest.iter();
                 puts.extend(versions.map(|version| Put {
                     row: &found.row,

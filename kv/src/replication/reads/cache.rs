@@ -21,7 +21,6 @@ use super::sums::Sums;
 use crate::replication::feed::entry::{Decoded, Kind, ShortRow, VersionRef, Write};
 use crate::replication::feed::recent::Found;
 use crate::replication::injected_bugs::Hooks;
-use crate::rows::counter::rows::{counter_prefix, unshift};
 use crate::store::partitions::Order;
 use crate::store::{Row, Version};
 
@@ -212,9 +211,7 @@ impl Cache {
 
     fn update_rows(&mut self, entry: &Decoded) {
         for write @ Write { row, value, .. } in entry.writes() {
-            if let Some(prefix) = counter_prefix(row) {
-                let mut counter = ShortRow::from(prefix);
-                unshift(&mut counter);
+            if let Some(counter) = write.counter_of_add() {
                 self.update_counter(&counter, entry.csn, write);
                 continue;
             }

@@ -9,6 +9,7 @@
 //! An answer is also refused if the partition may have overwritten values of the snapshot (`overwritten.rs`).
 
 mod together;
+mod unstored;
 
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
@@ -525,7 +526,7 @@ impl<I: Io> Merged<'_, I> {
             answers.iter().filter_map(|answer| answer.header).all(|header| header.timeline == timeline),
             "an answer from another timeline was accepted"
         );
-        if let Some(bound) = overwritten::suspect_bound(self.snapshot, answers)
+        if let Some(bound) = overwritten::suspect_bound(self.snapshot, reads, answers, self.replicator.hooks())
             && !self.is_vouched_for
             && !self.accepts_overwrites
             && self.replicator.hooks().reader_checks_bound()

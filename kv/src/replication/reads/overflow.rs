@@ -162,7 +162,7 @@ impl<'a> Found<'a> {
         let range = self.range.as_ref().filter(|range| &range.start[..] <= row && row < &range.end[..]);
         let Some(at_most) = range.map(|range| range.at_most).or_else(|| self.wanted.get(row).copied()) else { return };
         let is_newest = self.versions.get(row).is_none_or(|known| known.pointer <= write.version);
-        if write.version > at_most || !self.snapshot.is_visible(write.version) || !is_newest {
+        if write.version > at_most || !write.stamp().is_seen_by(self.snapshot) || !is_newest {
             return;
         }
         self.bytes += write.bytes();

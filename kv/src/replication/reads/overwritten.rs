@@ -6,6 +6,9 @@
 //! No clock is involved. A suspect answer fails the read before anything of it reaches the cache. Reserved rows are
 //! never overwritten, so the readers of table kinds, catalogs and horizons need no transaction.
 //!
+//! A partition may leave out adds before it has their fold (`applier/folded.rs`). So an answer with the rows of adds is suspect
+//! by its bound alone.
+//!
 //! A bound can also be that high for harmless reasons: a restore takes the sequencer's pointers back and leaves the
 //! bounds, and a mover may add 1 to a bound. A reader therefore asks the sequencer before it gives up. Nothing that the
 //! reader needs was overwritten before the answer if its transaction is still open. The same is true if the short bound
@@ -18,7 +21,9 @@ use seriatim_core::feed::FeedId;
 use seriatim_core::{POINTERS_PER_MS, Snapshot, WritePointer};
 
 use crate::error::Error;
+use crate::replication::injected_bugs::Hooks;
 use crate::replication::io::Io;
+use crate::rows::counter::rows::is_beside;
 use crate::store::is_reserved;
 use crate::store::partitions::{Answer, Query, Read};
 
@@ -27,9 +32,21 @@ const UNHELD_AGE_MS: u64 = 1_000;
 
 /// The bound of an answer whose partition may have overwritten values that the snapshot sees, if there is such an
 /// answer. All headers must be of the snapshot's timeline.
-pub(super) fn suspect_bound(snapshot: &Snapshot, answers: &[Answer]) -> Option<WritePointer> {
+pub(super) fn suspect_bound(
+    snapshot: &Snapshot,
+    reads: &[Read],
+    answers: &[Answer],
+    hooks: Hooks,
+) -> Option<WritePointer> {
+    let reads_adds = || match &reads[0].query {
+        Query::Range { start, .. } | Query::ReverseRange { start, .. } => {
+            is_beside(start) && hooks.minds_left_out_adds()
+        }
+        Query::Header | Query::Row { .. } => false,
+    };
     let mut headers = answers.iter().filter_map(|answer| answer.header);
-    let suspect = headers.find(|header| header.position.csn > snapshot.csn && header.bound > snapshot.settled())?;
+    let suspect = headers
+        .find(|header| header.bound > snapshot.settled() && (header.position.csn > snapshot.csn || reads_adds()))?;
     Some(suspect.bound)
 }
 

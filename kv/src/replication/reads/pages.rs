@@ -31,7 +31,7 @@ pub(super) fn insert(versions: &mut Versions, version: Version) {
 /// Merges several pages of one range, which are all in this order, into one page of at most `rows_max` rows. The result
 /// ends where the shortest page ends, because rows beyond that point may be missing. In `pages`, the stores' pages must
 /// come before the page of rows from the feed.
-pub(super) fn merge(pages: Vec<Page>, rows_max: usize, order: Order) -> Page {
+pub(crate) fn merge(pages: Vec<Page>, rows_max: usize, order: Order) -> Page {
     let mut next = order.nearest(pages.iter().filter_map(|page| page.next.as_ref())).cloned();
     // Usually one store has all the rows, and the feed has none of them. That store's page is then taken as it is.
     let mut rows: Vec<Row> = Vec::new();

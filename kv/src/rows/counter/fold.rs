@@ -13,7 +13,7 @@ use super::rows::{self, Kind};
 use super::{Plain, ROWS_FIRST, ROWS_MORE, amount, decode};
 use crate::error::Error;
 use crate::rows::{Reader, Source};
-use crate::store::{PageLimits, Version};
+use crate::store::{PageLimits, StoreError, Version};
 
 /// The result of summing up the adds of a counter in a limited time.
 pub(crate) enum Summed {
@@ -24,25 +24,65 @@ pub(crate) enum Summed {
     Interrupted { reached: WritePointer },
 }
 
+/// The sum of a counter's value and of some adds.
+pub(crate) struct Folding {
+    sum: i128,
+    base: WritePointer,
+    newest: WritePointer,
+}
+
+impl Folding {
+    /// Starts with `value`, which is the counter's value at `base`. Returns `None` if that is not a number. Such a counter is
+    /// left as it is. Its readers get the error, and failing here would keep the rest of the store from being cleaned.
+    pub fn onto(row: &[u8], base: WritePointer, value: Option<&[u8]>) -> Option<Folding> {
+        Some(Folding { sum: decode(row, value).ok()?.unwrap_or(0), base, newest: base })
+    }
+
+    /// Takes the value in the row of an add.
+    pub fn add(&mut self, pointer: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
+        debug_assert!(pointer > self.base, "the counter's value includes this add");
+        self.sum += i128::from(amount(value)?);
+        self.newest = self.newest.max(pointer);
+        Ok(())
+    }
+
+    /// The sum as a version under the pointer of the newest add, or `None` if there was no add.
+    pub fn finish(self) -> Option<Version> {
+        (self.newest > self.base).then(|| Version { pointer: self.newest, value: Some(super::range::encode(self.sum)) })
+    }
+}
+
 impl<S: Source> Reader<'_, S> {
+    /// Sums a counter's adds up to `up_to` into a plain version, as [`Reader::restate`] does, but repeats no version.
+    pub(crate) async fn fold(
+        &self,
+        row: &[u8],
+        up_to: WritePointer,
+        is_time_over: impl Fn() -> bool,
+    ) -> Result<Summed, Error> {
+        let plain = self.plain(row, self.snapshot.read_pointer).await?;
+        self.add_up(row, &plain, up_to, is_time_over).await
+    }
+
     /// Computes the plain version (a value for the key's own row) that the garbage collector
     /// commits, so that a counter's adds up to `visible` can be removed. `is_time_over` is asked between pages of adds.
     ///
-    /// If a plain version at or below `visible` already hides stored adds, the result repeats that version. The call runs
-    /// in a transaction, whose open
-    /// snapshot keeps everything that it reads from being removed.
+    /// If a plain version at or below `visible` already hides stored adds, the result repeats that version. So it does with a
+    /// number up to `unlisted`, which no garbage record may list. The call runs in a transaction, whose open snapshot keeps
+    /// everything that it reads from being removed.
     pub(crate) async fn restate(
         &self,
         row: &[u8],
         visible: WritePointer,
+        unlisted: WritePointer,
         is_time_over: impl Fn() -> bool,
     ) -> Result<Summed, Error> {
-        let Plain { pointer: base, value } = self.plain(row, self.snapshot.read_pointer).await?;
-        let horizon = self.source.horizon(row).await?;
-        let summed = self.add_up(row, base.max(horizon), value.as_deref(), visible, is_time_over).await?;
-        // If the newest version in the row of the counter's key is above `visible`, it need not be repeated. The adds
-        // below that version are removed when the version itself becomes due for collection.
-        if !matches!(summed, Summed::Complete(None)) || value.is_none() || base > visible {
+        let plain = self.plain(row, self.snapshot.read_pointer).await?;
+        let summed = self.add_up(row, &plain, visible, is_time_over).await?;
+        let Plain { pointer: base, value } = plain;
+        // A later version need not be repeated. The adds below it are removed when its own garbage record is due.
+        let has_later_record = base > visible && (base > unlisted || value.as_ref().is_none_or(Vec::is_empty));
+        if !matches!(summed, Summed::Complete(None)) || value.is_none() || has_later_record {
             return Ok(summed);
         }
         let start = rows::of(row, base, Kind::Total);
@@ -52,40 +92,34 @@ impl<S: Source> Reader<'_, S> {
         Ok(Summed::Complete(has_adds.then_some(Version { pointer: base, value })))
     }
 
-    /// Sums the visible adds above `base` and up to `visible` onto `value`, which is the counter's value at
-    /// `base`. A complete result has the sum as a version under the pointer of the newest add, or `None` if there is
-    /// no such add.
+    /// Sums the visible adds above the counter's `plain` version and up to `visible` onto that version.
     async fn add_up(
         &self,
         row: &[u8],
-        base: WritePointer,
-        value: Option<&[u8]>,
+        plain: &Plain,
         visible: WritePointer,
         is_time_over: impl Fn() -> bool,
     ) -> Result<Summed, Error> {
-        // A counter whose value is not a number is left as it is. Its readers get the error, and failing here would
-        // keep the rest of the store from being cleaned.
-        let Ok(value) = decode(row, value) else { return Ok(Summed::Complete(None)) };
-        let mut sum = value.unwrap_or(0);
-        let mut newest = base;
+        let base = plain.pointer.max(self.source.horizon(row).await?);
+        let Some(mut folding) = Folding::onto(row, base, plain.value.as_deref()) else {
+            return Ok(Summed::Complete(None));
+        };
         let mut oldest = WritePointer::MAX;
         let mut next = Some(rows::of(row, visible, Kind::Total));
         let end = rows::of(row, base, Kind::Total);
         while let Some(start) = next.filter(|start| *start < end) {
-            if oldest < newest && is_time_over() {
+            if oldest < folding.newest && is_time_over() {
                 return Ok(Summed::Interrupted { reached: oldest });
             }
             let page = self.source.scan(&start, &end, visible, PageLimits { rows: ROWS_MORE, versions: 1 }).await?;
             let adds =
                 page.rows.iter().filter(|add| rows::kind(&add.row) == Kind::Add).flat_map(|add| &add.versions.newest);
             for add in adds.filter(|add| self.snapshot.is_visible(add.pointer)) {
-                sum += i128::from(amount(add.value.as_deref())?);
-                newest = newest.max(add.pointer);
+                folding.add(add.pointer, add.value.as_deref())?;
                 oldest = oldest.min(add.pointer);
             }
             next = page.next;
         }
-        let folded = (newest > base).then(|| Version { pointer: newest, value: Some(super::range::encode(sum)) });
-        Ok(Summed::Complete(folded))
+        Ok(Summed::Complete(folding.finish()))
     }
 }

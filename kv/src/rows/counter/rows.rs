@@ -56,6 +56,12 @@ pub(crate) fn counter_of_range(rows: Range<&[u8]>) -> Option<Vec<u8>> {
     key_row(rows.start).filter(|counter| rows.end <= &all_of(counter).end[..])
 }
 
+/// The pointer in the row of an add or a running total.
+pub(crate) fn pointer(row: &[u8]) -> WritePointer {
+    let inverted = row[row.len() - SUFFIX_BYTES..].first_chunk().expect("the suffix starts with the pointer");
+    WritePointer(!u64::from_be_bytes(*inverted))
+}
+
 /// Tells an add from a running total. `row` must be the row of one of the two.
 pub(crate) fn kind(row: &[u8]) -> Kind {
     if row.last() == Some(&(Kind::Total as u8)) { Kind::Total } else { Kind::Add }

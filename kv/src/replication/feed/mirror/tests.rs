@@ -8,6 +8,10 @@ use crate::store::partitions::Position;
 const FIRST: Timeline = Timeline(1);
 const BOOT: u64 = 5;
 
+fn limits_of(bound: u64, time_max: Duration) -> Limits {
+    Limits { bound: WritePointer(bound), folded_to: WritePointer::MAX, time_max, bytes_max: usize::MAX }
+}
+
 /// An entry that writes the row `r`. The write's version is ten times the commit number.
 fn entry(csn: u64) -> Decoded {
     let tx = WritePointer(10 * csn);
@@ -39,7 +43,7 @@ fn header(csn: u64) -> Option<Header> {
 
 /// The mirror's `start`, its `complete_to`, and all versions of the row `r` that a search of its entries finds.
 fn shape(mirror: &mut Mirror) -> (u64, u64, Vec<u64>) {
-    let has = |tx: &u64| mirror.recent.newest(b"r", WritePointer::MAX, |version| version.0 == *tx).is_some();
+    let has = |tx: &u64| mirror.recent.newest(b"r", WritePointer::MAX, |stamp| stamp.version.0 == *tx).is_some();
     let versions = (0..100).filter(has).collect();
     (mirror.start.0, mirror.complete_to.0, versions)
 }
@@ -108,7 +112,7 @@ fn reader_drops_old_entries_that_no_read_has_needed() {
 #[test]
 fn entries_wait_for_the_bound_within_limits() {
     let second = Duration::from_secs(1);
-    let limits = |bound| Limits { bound: WritePointer(bound), time_max: 2 * second, bytes_max: usize::MAX };
+    let limits = |bound| limits_of(bound, 2 * second);
     let mut mirror = mirror(1, 10 * entry(1).bytes());
     append(&mut mirror, 1, 4);
     assert_eq!([0, 25].map(|bound| mirror.due(limits(bound), Duration::ZERO).0), [1, 2]);
@@ -124,7 +128,7 @@ fn entries_wait_for_the_bound_within_limits() {
 #[test]
 fn new_process_holds_back_the_entries_that_it_finds() {
     let second = Duration::from_secs(1);
-    let limits = Limits { bound: WritePointer(30), time_max: 2 * second, bytes_max: usize::MAX };
+    let limits = limits_of(30, 2 * second);
     let mut mirror = mirror(5, 1 << 20);
     mirror.prepend(CommitNumber(2), (3..=5).map(entry).collect());
     assert_eq!(mirror.due(limits, Duration::ZERO).0, 3);
@@ -134,7 +138,7 @@ fn new_process_holds_back_the_entries_that_it_finds() {
 
 #[test]
 fn entries_before_a_due_entry_do_not_wait() {
-    let limits = |bound| Limits { bound: WritePointer(bound), time_max: Duration::MAX, bytes_max: usize::MAX };
+    let limits = |bound| limits_of(bound, Duration::MAX);
     let mut mirror = mirror(5, 1 << 20);
     mirror.prepend(CommitNumber(2), (3..=5).map(entry).collect());
     mirror.make_older_due();
