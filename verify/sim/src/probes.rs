@@ -296,6 +296,7 @@ probes_of_kind! {
     RepairReported: "a store that had lost released entries was repaired",
     StoreFull: "a full store refused a step",
     Overwritten: "a step overwrote rows",
+    AddsLeftOut: "a step left out adds for a later fold",
     ReadOverwritten: "a read was refused because its values may have been overwritten",
     RemovedAhead: "a store removed rows for an entry that it lacked",
     ReplicaReplaced: "a replica was replaced by a new one",

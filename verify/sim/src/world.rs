@@ -28,7 +28,7 @@ use crate::injected_bugs::{inject, slice_small_commits};
 use crate::invariants;
 use crate::job::{Job, Role};
 use crate::knobs::{JobKind, Knobs};
-use crate::logged::knobs::{EVENTS_FACTOR, LoggedKnobs};
+use crate::logged::knobs::LoggedKnobs;
 use crate::mutex::lock;
 use crate::probes::{ExtraProbe, Probe, Probes};
 use crate::queue::{Event, Queue};
@@ -178,7 +178,7 @@ impl World {
             self.heal();
             self.check_stalls()?;
         } else {
-            let events = events * if self.logged.is_some() { EVENTS_FACTOR } else { 1 };
+            let events = events * self.logged.as_ref().map_or(1, |logged| logged.knobs.events_factor());
             while self.events < events || (self.events < 2 * events && self.is_restoring()) {
                 self.advance_restores()?;
                 self.step()?;

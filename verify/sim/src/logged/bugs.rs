@@ -63,6 +63,16 @@ logged_bugs! {
         "a step overwrites rows without raising the header's bound",
     ReaderIgnoresBound, "reader-ignores-bound", core = ReaderIgnoresBound:
         "a read accepts an answer whose bound is above its snapshot",
+    AddsLeftOutEarly, "adds-left-out-early", core = AddsLeftOutEarly:
+        "an applier leaves out adds whose fold the short bound has not reached",
+    LeftOutUnrecorded, "left-out-unrecorded", core = LeftOutUnrecorded:
+        "a step leaves out adds for a later fold, and does not record that",
+    ReaderIgnoresLeftOut, "reader-ignores-left-out", core = ReaderIgnoresLeftOut:
+        "an old snapshot reads the adds of a partition that has left some out",
+    OldSnapshotTakesFold, "old-snapshot-takes-fold", core = OldSnapshotTakesFold:
+        "an old snapshot takes a fold with adds that it does not see",
+    FoldOverwritesPut, "fold-overwrites-put", core = FoldOverwritesPut:
+        "a prompt fold overwrites a put that has committed before it",
     DeleteKeepsOlder, "delete-keeps-older": "an overwriting delete leaves the row's older versions",
     LateOverwrite, "late-overwrite": "the overwrites of a step are made in a partition that is beyond its end",
     CacheIgnoresMirror, "cache-ignores-mirror", core = CacheIgnoresMirror:
@@ -190,6 +200,14 @@ impl LoggedBug {
         is_of_stores || matches!(self, OverwritesBeyondBound | OverwriteKeepsBound | ReaderIgnoresBound)
     }
 
+    pub(crate) fn needs_prompt_folds(self) -> bool {
+        use LoggedBug::*;
+        matches!(
+            self,
+            AddsLeftOutEarly | LeftOutUnrecorded | ReaderIgnoresLeftOut | OldSnapshotTakesFold | FoldOverwritesPut
+        )
+    }
+
     pub(crate) fn needs_history(self) -> bool {
         use LoggedBug::*;
         let is_of_files = matches!(self, HistoryBlockLost | HistoryGapHidden | HistoryDamageServed | HistoryUnsynced);
@@ -204,6 +222,7 @@ impl LoggedBug {
 
     /// Whether only a restore exposes it. Clusters are not restored.
     pub fn needs_restore(self) -> bool {
-        matches!(self, LoggedBug::TimelineIgnored | LoggedBug::BoundUnrecorded | LoggedBug::DependencyUnrecorded)
+        use LoggedBug::*;
+        matches!(self, TimelineIgnored | BoundUnrecorded | DependencyUnrecorded | LeftOutUnrecorded)
     }
 }

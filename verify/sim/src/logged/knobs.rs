@@ -16,9 +16,6 @@ use crate::knobs::{Fault, JobKind, Knobs, weigh};
 use crate::run_options::RunOptions;
 use crate::store::Key;
 
-/// The safety phase of a standalone server has this many times the usual events, since a read now takes several.
-pub(crate) const EVENTS_FACTOR: u64 = 6;
-
 /// The parameters of a logged database. Times are in µs.
 pub(crate) struct LoggedKnobs {
     pub dbs: usize,
@@ -59,6 +56,8 @@ pub(crate) struct LoggedKnobs {
     pub has_reaper: bool,
     /// Entries can usually wait for the short bound, and some views outlast it.
     pub mostly_overwrites: bool,
+    /// The stores count as embedded, so the `Db`s fold counters promptly. Unlike real embedded stores, they still fail over.
+    pub folds_promptly: bool,
     /// Old versions are removed at the short bound, as on a small volume.
     pub collects_early: bool,
     /// The programs scan in reverse and delete ranges, and the product builds their commits. In the other runs the simulator builds
@@ -119,11 +118,15 @@ impl LoggedKnobs {
             watches_folds: false,
             restores: if is_restored { 1 + rng.u32(..3) / 2 } else { 0 },
             restores_late: bug.map_or(rng.u8(..4) == 0, |bug| {
-                matches!(bug, LoggedBug::BoundUnrecorded | LoggedBug::DependencyUnrecorded)
+                matches!(
+                    bug,
+                    LoggedBug::BoundUnrecorded | LoggedBug::DependencyUnrecorded | LoggedBug::LeftOutUnrecorded
+                )
             }),
             stores_fill: bug.map_or(seed % 5 == 2, |bug| bug == LoggedBug::DependencyUnrecorded),
             has_reaper: false,
             mostly_overwrites: false,
+            folds_promptly: false,
             collects_early: bug.is_none() && seed % 7 < 3,
             // The second condition selects half of the runs that have a logged database without being forced to.
             has_extended_calls: bug.map_or(seed.is_multiple_of(2) || seed % 64 == 39, LoggedBug::needs_extended_calls),
@@ -137,6 +140,8 @@ impl LoggedKnobs {
             logged.focus_on_counters(rng);
         } else if bug.map_or(seed % 9 == 4, |bug| bug == LoggedBug::DeletionRemovedEarly) {
             logged.focus_on_deleted_counters();
+        } else if bug.map_or(seed % 11 < 3, LoggedBug::needs_prompt_folds) {
+            logged.focus_on_prompt_folds(rng);
         } else if bug.map_or(!seed.is_multiple_of(3), LoggedBug::needs_overwrites) {
             logged.focus_on_overwrites();
         }
@@ -159,6 +164,12 @@ impl LoggedKnobs {
             logged.consumer_limits = HolderLimits::NONE;
         }
         Some(logged)
+    }
+
+    /// The safety phase of a standalone server has this many times the usual events, since a read now takes several. An add that is
+    /// left out waits twice as long as an overwrite.
+    pub fn events_factor(&self) -> u64 {
+        if self.folds_promptly { 12 } else { 6 }
     }
 
     /// The settings of every sequencer.
@@ -214,6 +225,28 @@ impl LoggedKnobs {
         }
     }
 
+    /// An add is left out only after it has waited for the short bound twice.
+    fn focus_on_prompt_folds(&mut self, rng: &mut fastrand::Rng) {
+        self.focus_on_overwrites();
+        self.folds_promptly = true;
+        self.think_us = 30_000 << rng.u32(..2);
+        // A committing process would store the adds that another process is about to fold.
+        self.settings.backlog_bytes = 1 << 20;
+        self.settings.fold_every = Duration::from_micros(self.think_us << rng.u32(..3));
+        self.settings.fold_adds_min = rng.usize(1..=2);
+        // Few calls fail, or most adds would be stored after all.
+        self.unlucky_one_in = self.unlucky_one_in.max(40) * 4;
+        if LoggedBug::injected().is_some() {
+            self.work.clear();
+        }
+        self.work.extend([(Work::Add, 24), (Work::Set, 1 << rng.u32(..3)), (Work::View, 6)]);
+        if LoggedBug::FoldOverwritesPut.is_injected() {
+            // A step that has both the put and the fold writes them as versions.
+            self.settings.step_rows = 1;
+            self.work.push((Work::Set, 8));
+        }
+    }
+
     /// A fold can go wrong only if nodes that are far apart answer in turn, which few runs of mixed work would reach.
     fn focus_on_counters(&mut self, rng: &mut fastrand::Rng) {
         (self.watches_folds, self.work) = (true, vec![(Work::Add, 1)]);
@@ -246,6 +279,10 @@ impl LoggedKnobs {
         let Knobs { options, limits, work, faults, behavior, net, .. } = knobs;
         let short_ms = self.think_us / 80;
         options.snapshot_age_ms = 100 << rng.u32(..4);
+        if self.folds_promptly && rng.u8(..4) > 0 {
+            // Views then outlast the short bound, and the collector folds long after a round.
+            options.snapshot_age_ms = 4_000;
+        }
         limits.connections_max += self.dbs;
         (work.clients, work.workers) = (work.clients.min(2), work.workers.min(2));
         work.think_us.1 = work.think_us.1.max(self.think_us);
@@ -273,7 +310,7 @@ impl LoggedKnobs {
             faults.weights.extend(LoggedBug::HistoryUnsynced.is_injected().then_some((Fault::Crash, 1)));
         }
         // In the other runs the sequencer fails as often as ever, and its open transactions hold the bound back.
-        if LoggedBug::injected().is_some() || rng.u8(..3) > 0 {
+        if LoggedBug::injected().is_some() || self.folds_promptly || rng.u8(..3) > 0 {
             work.jobs.retain(|(kind, _)| !matches!(kind, JobKind::Batch | JobKind::Bulk));
             (work.timeout_ms, options.limits.short_timeout_ms) = ((short_ms, 2 * short_ms), 4 * short_ms);
             limits.grace_ms = limits.grace_ms.min(short_ms);

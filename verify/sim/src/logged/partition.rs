@@ -51,6 +51,11 @@ impl SentStep {
         !self.puts.is_empty()
     }
 
+    /// Whether it has a list of the adds that it leaves out.
+    pub fn leaves_out_adds(&self) -> bool {
+        self.from < self.to && self.puts.iter().any(|(row, ..)| row.starts_with(b"\xff\xff\xff\xff\xff\xff\xff\xffk"))
+    }
+
     pub fn has_overwrites(&self) -> bool {
         !self.overwrites.is_empty()
     }

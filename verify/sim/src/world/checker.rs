@@ -567,7 +567,8 @@ impl World {
 
     /// The age of the short bound in this run.
     pub fn short_age_ms(&self) -> u32 {
-        self.knobs.options.snapshot_age_ms / 2
+        let folds_promptly = self.logged.as_ref().is_some_and(|logged| logged.knobs.folds_promptly);
+        if folds_promptly { 50 } else { self.knobs.options.snapshot_age_ms / 2 }
     }
 
     /// The short bound must not pass an open transaction, or a snapshot within the short age.

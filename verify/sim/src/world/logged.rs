@@ -176,7 +176,9 @@ impl World {
             self.tasks.spawn(Owner::Callers(client), |world| callers::call(world, client, db.clone(), None));
         }
         // Nothing may depend on a background thread, and any number of them may run.
-        for _ in 0..self.rng.usize(usize::from(place == 0)..=2) {
+        // The other processes would store most adds before the first has folded them, so they seldom have such a thread.
+        let is_guest = place > 0 && self.logged().knobs.folds_promptly && !self.once_in(8);
+        for _ in 0..self.rng.usize(usize::from(place == 0)..=if is_guest { 0 } else { 2 }) {
             self.tasks.spawn(Owner::Background(client), |world| maintain(world, client, db.clone()));
         }
         if self.logged().knobs.has_reaper && !self.logged().knobs.watches_folds {
@@ -260,7 +262,7 @@ async fn maintain(world: Handle, client: usize, db: Rc<Replicator>) -> CheckResu
             // Applying on request holds no entry back, so it has to be rare if entries are to be overwritten.
             let draw = |world: &mut World| {
                 let choices = if world.logged().knobs.mostly_overwrites { 255 } else { 16 };
-                world.rng.u8(..choices)
+                if world.logged().knobs.folds_promptly && !world.once_in(8) { u8::MAX } else { world.rng.u8(..choices) }
             };
             match io.world.with(draw).await {
                 0..=3 => db.apply(&io).await,

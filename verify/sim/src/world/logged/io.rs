@@ -38,6 +38,9 @@ pub(super) struct SimIo {
     clock: SimClock,
     rng: RefCell<fastrand::Rng>,
     collects_early: bool,
+    has_embedded_stores: bool,
+    /// As with a real embedded store, one process has it, and the others reach it through that process.
+    folds_promptly: bool,
 }
 
 /// The error for a call that got no answer, or was turned away whole.
@@ -52,9 +55,14 @@ fn registration(name: &StoreName) -> &'static str {
 
 impl SimIo {
     pub async fn new(world: Handle, client: usize) -> SimIo {
-        let parts_of = |world: &mut World| (world.clock.clone(), world.rng.fork(), world.logged().knobs.collects_early);
-        let (clock, rng, collects_early) = world.with(parts_of).await;
-        SimIo { world, client, clock, rng: RefCell::new(rng), collects_early }
+        let parts_of = move |world: &mut World| {
+            let (clock, rng, logged) = (world.clock.clone(), world.rng.fork(), world.logged());
+            let is_first = logged.dbs.keys().next() == Some(&client);
+            (clock, rng, logged.knobs.collects_early, logged.knobs.folds_promptly, is_first)
+        };
+        let (clock, rng, collects_early, has_embedded_stores, is_first) = world.with(parts_of).await;
+        let folds_promptly = has_embedded_stores && is_first;
+        SimIo { world, client, clock, rng: RefCell::new(rng), collects_early, has_embedded_stores, folds_promptly }
     }
 
     /// A process may lose its processor at any await.
@@ -281,6 +289,14 @@ impl Io for SimIo {
 
     fn is_short_of_room_for_versions(&self, _store: usize) -> bool {
         self.collects_early
+    }
+
+    fn is_embedded(&self, _store: usize) -> bool {
+        self.has_embedded_stores
+    }
+
+    fn folds_promptly(&self, _store: usize) -> bool {
+        self.folds_promptly
     }
 
     /// The model answers in the sequencer's place. Other checks compare the sequencer's statuses with the model.

@@ -222,6 +222,7 @@ impl World {
         self.probes.hit_logged(LoggedProbe::StepWithinEntry, contents.header.position.writes > 0);
         self.probes.hit_logged(LoggedProbe::RemovedAhead, step.from == step.to && step.has_puts());
         self.probes.hit_logged(LoggedProbe::Overwritten, step.has_overwrites() && before.position < step.to);
+        self.probes.hit_logged(LoggedProbe::AddsLeftOut, step.leaves_out_adds() && before.position < step.to);
         let header = contents.header;
         // The new primary never gets the entries that a deposed one takes.
         let logged = self.logged();
