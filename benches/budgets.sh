@@ -30,7 +30,7 @@ count_tables() {
         (($? == 75 && attempt < 3)) || exit 1
     done
     transfer=$(sed -n 's/^transfer //p' <<<"$counts")
-    hold "a transfer in the table server, with its applying" "$transfer" 35000
+    hold "a transfer in the table server, with its applying" "$transfer" 30500
     hold "the same transfer if it is serializable" "$(sed -n 's/^serializable //p' <<<"$counts")" $((transfer * 115 / 100))
     hold "a cached get in the table server" "$(sed -n 's/^get //p' <<<"$counts")" 3000
 }
