@@ -18,7 +18,7 @@
 //!   plain version that it has seen.
 //! - **Sums.** A process caches the sums that it has read, and the feed keeps them up to date (`replication/reads/sums.rs`). So only
 //!   the first read of a counter, and a read at an old snapshot, fetches adds.
-//! - **Totals.** Folds wait for old transactions, and in a store on a server also for the maximum snapshot age. To keep reads short
+//! - **Totals.** Folds wait for old transactions, and once adds are stored, also for the maximum snapshot age. To keep reads short
 //!   meanwhile, readers leave running totals between the adds, and later readers start from such a total.
 //! - **Deletion** writes an empty value instead of a tombstone. Any cleaner may remove a tombstone, and the adds below
 //!   the tombstone would then count again. A database can remove the empty value once the table's *horizon*

@@ -11,7 +11,7 @@
 //! its kind since the snapshot, and a fold in a table without counters also fails if its key was written since.
 //!
 //! **Failovers.** A fold is a transaction so that no failover can undo a fold whose adds are gone. The price is that
-//! adds stay for twice the snapshot age.
+//! stored adds stay for twice the snapshot age.
 //!
 //! **Prompt folds** (`prompt_fold.rs`) are computed in the same way, but may have no garbage record. So where a prompt fold may
 //! hide stored adds, the collector commits the same version again, and removes the adds by the record of that commit.

@@ -45,7 +45,7 @@ impl Drop for Running<'_> {
 /// Folds the waiting adds up to the short `bound`, if a round is due. The bound must be that of `timeline`.
 ///
 /// A counter may have a long backlog of stored adds, which its fold has to read once. The thread that only applies entries has no time
-/// for that, and `is_hurried`.
+/// for that. It sets `is_hurried`, and its rounds skip such a counter.
 pub(crate) async fn take_turn(
     db: &Replicator,
     io: &impl Io,

@@ -67,9 +67,10 @@ impl<S: Source> Reader<'_, S> {
     /// Computes the plain version (a value for the key's own row) that the garbage collector
     /// commits, so that a counter's adds up to `visible` can be removed. `is_time_over` is asked between pages of adds.
     ///
-    /// If a plain version at or below `visible` already hides stored adds, the result repeats that version. So it does with a
-    /// number up to `unlisted`, which no garbage record may list. The call runs in a transaction, whose open snapshot keeps
-    /// everything that it reads from being removed.
+    /// If a plain version at or below `visible` already hides stored adds, the result repeats that version. A later version up to
+    /// `unlisted` is repeated too, unless it is a deletion. It may be an overwrite, which has no garbage record to remove the adds.
+    ///
+    /// The call runs in a transaction, whose open snapshot keeps everything that it reads from being removed.
     pub(crate) async fn restate(
         &self,
         row: &[u8],
