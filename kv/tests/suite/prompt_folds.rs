@@ -114,12 +114,15 @@ fn few_adds_are_stored_and_go_once_a_later_fold_hides_them() {
     assert_eq!(owner.versions(), 6);
     // The adds are due for collection, and the fold that hides them is not.
     owner.observer.pass_at_sequencer(120);
+    let reader = Coordinator::snapshot(&*owner.observer.sequencer).unwrap();
+    owner.observer.sequencer.add_reader(&reader);
     owner.add(30);
     owner.leave_out_adds();
     owner.take_turn();
     assert_eq!(owner.versions(), 8);
     owner.assert_sums(33);
     ready(owner.db.collect(&owner.observer)).unwrap();
+    owner.observer.sequencer.remove_reader(&reader);
     owner.collect_all();
     assert_eq!(owner.versions(), 2);
     owner.assert_sums(33);
