@@ -91,6 +91,7 @@ use self::read_only::{ReadOnlyIds, is_read_only};
 pub use self::run::{Run, Turn};
 pub use self::single::SingleRead;
 pub use self::sizes::{Accuracy, QueueSize, TableContent, TableSize};
+pub use self::spare::Spares;
 use self::timeout_margin::TimeoutMargin;
 pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::admin::transfer;
@@ -108,7 +109,7 @@ use crate::identity::served_id;
 pub use crate::rows::internal::{ORDER, is_internal_table};
 use crate::rows::row::Table;
 use crate::sequencer::{BeginFailure, TransportError};
-use crate::sequencer::{ChainedBegin, Coordinator, DEFERRED};
+use crate::sequencer::{Coordinator, DEFERRED};
 pub use crate::store::calls::encoding::Unreadable;
 use crate::tx::attempt::Beginning;
 use crate::tx::decide;
@@ -150,14 +151,6 @@ pub struct Committed<'h> {
     pub outcomes: Vec<Result<CommitNumber, Error>>,
     /// The commits that need [`Host::commit_postponed`], each with its index. Their outcomes above have no meaning.
     pub postponed: Vec<(usize, Box<Postponed<'h>>)>,
-}
-
-/// The results of [`Host::commit_all_and_begin`].
-pub struct Chained<'h> {
-    /// As from [`Host::commit_all`].
-    pub committed: Committed<'h>,
-    /// The new transaction. `None` if it has not begun, and the caller then begins it in the usual way.
-    pub next: Option<Box<Held<'h>>>,
 }
 
 /// Whether an error says that the sequencer has an older state than it has already shown to this process, as after a
@@ -439,49 +432,15 @@ impl Host {
     ///
     /// If every transaction [can share](Held::can_share_commit) a round trip to the sequencer and has no conditions, all go in
     /// one round trip. Otherwise they commit one after the other. This call does not wait to resolve a commit in doubt: use
-    /// [`Host::settle`] for that.
-    pub fn commit_all<'h>(&'h self, all: Vec<(Box<Held<'h>>, &mut Run)>) -> Committed<'h> {
-        self.commit_all_before(all, None)
-    }
-
-    /// As [`Host::commit_all`], and begins a transaction in the same round trip to the sequencer.
-    ///
-    /// The new snapshot may include commits of other processes. This call does not fetch those, because the outcomes
-    /// would wait for that. The caller fetches them later, with [`Held::prepare_reads`].
-    pub fn commit_all_and_begin<'h>(&'h self, all: Vec<(Box<Held<'h>>, &mut Run)>, start: &Start) -> Chained<'h> {
-        let beginning = self.beginning(start);
-        let mut chained = ChainedBegin { options: beginning.options, label: start.label.clone(), begun: None };
-        let sent_at = Instant::now();
-        let committed = self.commit_all_before(all, Some(&mut chained));
-        let next = chained.begun.and_then(|begun| {
-            // The first snapshot after a restart of the sequencer is checked against the stores. The outcomes of the
-            // commits must not wait for a store.
-            if !self.driver().has_admitted(&begun.snapshot) {
-                self.db.backend().coordinator.abandon(begun.tx);
-                return None;
-            }
-            let is_queued = false;
-            let begun = beginning.start(begun, sent_at, is_queued).ok()?;
-            let mut held = Box::new(Held::new(self, begun, start.isolation));
-            held.prepare_reads_at_once();
-            Some(held)
-        });
-        Chained { committed, next }
-    }
-
-    /// Does the work of [`Host::commit_all`]. The begin in `next` is made only if the commits share a round trip.
-    fn commit_all_before<'h>(
-        &'h self,
-        all: Vec<(Box<Held<'h>>, &mut Run)>,
-        next: Option<&mut ChainedBegin>,
-    ) -> Committed<'h> {
+    /// [`Host::settle`] for that. The `spares` begin only in a shared round trip.
+    pub fn commit_all<'h>(&'h self, all: Vec<(Box<Held<'h>>, &mut Run)>, spares: &mut Spares) -> Committed<'h> {
         let can_share = all.iter().all(|(held, _)| held.can_share_commit() && !held.has_conditions());
         let mut postponed = Vec::new();
         let ends: Vec<Result<End, Error>> = if can_share && !all.is_empty() {
             let (all, mut runs): (Vec<_>, Vec<_>) = all.into_iter().unzip();
             let commits = all.into_iter().zip(&mut runs).map(|(held, run)| run.prepare_commit(held));
             let mut lost = Vec::new();
-            let ends = self.driver().commit_all(commits, next, |index, setback| match setback {
+            let ends = self.driver().commit_all(commits, &mut spares.chained, |index, setback| match setback {
                 Setback::Lost(touched) => lost.push((index, touched)),
                 Setback::Postponed(commit) => postponed.push((index, commit)),
                 Setback::Stale(_) => unreachable!("these commits have no basis"),
@@ -511,8 +470,8 @@ impl Host {
 
     /// Decides the conditions of transactions together, and commits those that pass. Returns the results in the same order. A
     /// transaction becomes a member by [`Run::member`]. May wait for the stores.
-    pub fn decide_all<'h>(&'h self, members: Vec<Member<'h>>) -> Vec<Decided<'h>> {
-        decide::round::run(self.beginning(&Start::default()), members)
+    pub fn decide_all<'h>(&'h self, members: Vec<Member<'h>>, spares: &mut Spares) -> Vec<Decided<'h>> {
+        decide::round::run(self.beginning(&Start::default()), members, &mut spares.chained)
     }
 
     /// Finishes a commit that [`Host::commit_all`] has postponed. It may read all of the feed since the transaction's snapshot.

@@ -107,7 +107,7 @@ pub use identity::{Identity, StoreIdentity};
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub use sequencer::embedded_service::EmbeddedService;
 pub use sequencer::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure,
+    BeginFailure, Begun, ChainedBegins, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure,
     TransportError, WritesFailure,
 };
 #[cfg(feature = "fjall")]

@@ -94,12 +94,12 @@ pub trait Coordinator: Send + Sync + 'static {
     ) -> Result<CommitNumber, WritesFailure>;
 
     /// Commits several transactions with their writes, in one round trip and one sync. The writes of each transaction
-    /// must be small enough to travel with its commit, since nothing is sent ahead. The begin in `next` shares the
+    /// must be small enough to travel with its commit, since nothing is sent ahead. The begins in `next` share the
     /// round trip.
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
-        next: Option<&mut ChainedBegin>,
+        next: &mut ChainedBegins,
     ) -> Vec<Result<CommitNumber, WritesFailure>>;
 
     /// Commits a transaction that changes nothing, which succeeds only if the transaction is still open.
@@ -175,13 +175,14 @@ pub trait Coordinator: Send + Sync + 'static {
     }
 }
 
-/// A begin that travels with commits, and is decided after them.
+/// Begins that travel with commits, and are decided after them.
 #[doc(hidden)]
-pub struct ChainedBegin {
-    pub options: BeginOptions,
-    pub label: Option<Arc<str>>,
-    /// The new transaction, which the caller has to end. It stays `None` if the begin fails.
-    pub begun: Option<Begun>,
+#[derive(Default)]
+pub struct ChainedBegins {
+    /// The options and the label of each.
+    pub wanted: Vec<(BeginOptions, Option<Arc<str>>)>,
+    /// The results in the same order, once the begins have been sent. The caller has to end these transactions.
+    pub begun: Vec<Result<Begun, BeginFailure>>,
 }
 
 /// A transaction that has begun.
@@ -336,7 +337,7 @@ impl<C: Coordinator> Coordinator for Arc<C> {
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
-        next: Option<&mut ChainedBegin>,
+        next: &mut ChainedBegins,
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
         (**self).commit_all(all, next)
     }

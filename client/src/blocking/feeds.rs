@@ -49,39 +49,28 @@ impl Client {
         poll_once(feed_calls::commit(self.link(), tx, changes.into(), feed, writes, Some(validation), deadline))
     }
 
-    /// Several commits of one piece each, in one round trip. Not a stable API.
-    #[doc(hidden)]
-    pub fn commit_all_with_writes(
-        &self,
-        commits: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
-    ) -> Vec<Result<CommitNumber, Error>> {
-        self.commit_all_and_begin(commits, None).committed
-    }
-
-    /// As [`Client::commit_all_with_writes`]. With the options and label in `next`, the same round trip has a chained
-    /// begin. That begin is never repeated, because the outcomes of the commits must not wait for it. Not a stable API.
+    /// Several commits of one piece each, in one round trip. For each pair of options and label in `next`, that round trip has a chained
+    /// begin. No such begin is repeated, because the outcomes of the commits must not wait for it. Not a stable API.
     #[doc(hidden)]
     pub fn commit_all_and_begin(
         &self,
         commits: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
-        next: Option<(BeginOptions, Option<&Arc<str>>)>,
+        next: &[(BeginOptions, Option<Arc<str>>)],
     ) -> Pipelined<Tx> {
         let (link, deadline) = (self.link(), self.connection().deadline());
         let asked = Instant::now();
-        let mut calls = Vec::with_capacity(commits.len() + 1);
+        let mut calls = Vec::with_capacity(commits.len() + next.len());
         for (tx, changes, writes) in commits {
             calls.push(Call::CommitWithWrites(*tx, (*changes).into(), writes));
         }
-        if let Some((options, label)) = next {
-            calls.push(Call::ChainedBegin(self.connection().declare(options), label));
+        for (options, label) in next {
+            calls.push(Call::ChainedBegin(self.connection().declare(*options), label.as_ref()));
         }
         let mut answers = link.call_all(&calls, deadline);
-        let mut begun = Vec::new();
-        if let Some((options, label)) = next {
-            let answer = answers.pop().expect("an answer for each call");
-            let reply = answer.map_err(|failure| call_retry::error_of(link, failure, deadline));
-            begun.push(reply.and_then(|reply| Tx::from_reply(reply, self.connection(), options, label, asked)));
-        }
+        let begun = Vec::from_iter(answers.drain(commits.len()..).zip(next).map(|(answer, (options, label))| {
+            let reply = answer.map_err(|failure| call_retry::error_of(link, failure, deadline))?;
+            Tx::from_reply(reply, self.connection(), *options, label.as_ref(), asked)
+        }));
         let outcomes = commits.iter().zip(answers).map(|((tx, changes, writes), first)| {
             poll_once(call_retry::commit(link, *tx, (*changes).into(), Some(writes), None, deadline, Some(first)))
         });

@@ -16,6 +16,7 @@ use seriatim_wire::{
     MembersRefusal, Op, Queue, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
 };
 
+use crate::connection::spares::SpareOptions;
 use crate::error::{Cause, Error, ServerError};
 use crate::protocol::requests::AnswerPlace;
 use crate::protocol::session::{ProtocolError, Session};
@@ -56,6 +57,8 @@ pub(crate) enum Call<'c> {
     Batch(&'c BatchRequest<'c>),
     Feed(&'c FeedRequest),
     Table(&'c tables::Call<'c>),
+    /// A commit at a table server that asks for a spare.
+    CommitForSpare(&'c tables::Call<'c>, &'c SpareOptions),
     Worker(&'c WorkerCall<'c>),
     StorePiece(&'c StorePiece<'c>),
     Overview,
@@ -114,6 +117,7 @@ impl Call<'_> {
             Call::Batch(batch) => session.batch(batch),
             Call::Feed(request) => session.feed(request)?,
             Call::Table(call) => session.table(call),
+            Call::CommitForSpare(call, spare) => session.commit_for_spare(call, &spare.begin()),
             Call::Worker(call) => session.worker(call),
             Call::StorePiece(piece) => session.store_piece(piece),
             Call::Overview => session.overview(),

@@ -445,7 +445,11 @@ impl Link {
         }
         // The caller will see to a write of all calls, unless it is a task that holds them again.
         state.tasks.is_output_held = false;
-        call.put(&mut state.session).map_err(Failure::Refused)
+        let place = call.put(&mut state.session).map_err(Failure::Refused)?;
+        if let Call::CommitForSpare(_, options) = call {
+            self.expect_spare(state, place.request, options);
+        }
+        Ok(place)
     }
 
     pub(crate) fn lock(&self) -> Guard<'_> {

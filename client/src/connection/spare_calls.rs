@@ -1,35 +1,19 @@
-//! The requests that begin and abort spares, which are transactions at a table server that a client begins in advance.
+//! The end of unused spares, which are transactions at a table server that a client begins in advance.
 //! [`super::spares`] has their pool.
 
 use std::time::{Duration, Instant};
 
-use seriatim_wire::tables::{self, Action, Begin, Step, Target, Writes};
-
 use crate::connection::call::Call;
-use crate::connection::link::{Guard, Link};
+use crate::connection::link::{Guard, Link, State};
 use crate::connection::spares::{AGE, SpareOptions};
 use crate::connection::table_calls::abort_call;
 use crate::util::clock::Deadline;
 
-const SPARES_MAX: usize = 256;
 const CLOSE_WAIT: Duration = Duration::from_millis(250);
 
 impl Link {
-    /// Queues the begin of a spare. The commit that follows writes both requests to the socket.
-    pub fn ask_for_spare(&self, options: &SpareOptions) {
-        let mut state = self.lock();
-        if state.stream.is_none() || state.waiters.spares.count() >= SPARES_MAX {
-            return;
-        }
-        let begin = Begin {
-            is_serializable: options.is_serializable,
-            timeout_ms: options.timeout_ms,
-            label: options.label.as_deref().unwrap_or_default(),
-            ..Begin::default()
-        };
-        let step = Step::new(Target::New(begin), Writes::default(), Action::Write);
-        let call = tables::Call::Transaction(step);
-        let Some(request) = self.queue_unawaited(&mut state, Call::Table(&call)) else { return };
+    /// Notes that a commit has asked for a spare.
+    pub(super) fn expect_spare(&self, state: &mut State, request: u64, options: &SpareOptions) {
         state.waiters.spares.asked.insert(request, options.clone());
         if state.waiters.spares.check_at.is_none() {
             state.waiters.spares.check_at = Some(Instant::now() + AGE);
@@ -39,7 +23,7 @@ impl Link {
 
     /// For the keeper: aborts the spares that are too old.
     pub fn expire_spares<'l>(&'l self, mut state: Guard<'l>, now: Instant) -> Guard<'l> {
-        // Without a caller, nothing else would read the reply to a begin.
+        // Without a caller, nothing else would read the reply to a commit whose caller has given up.
         if !state.waiters.spares.asked.is_empty() && state.waiters.len() == 0 && !state.reading {
             state = self.read(state, Duration::ZERO);
         }
@@ -58,7 +42,7 @@ impl Link {
         let mut state = self.lock();
         // Callers that are still running must not ask for more.
         state.waiters.spares.skips = u32::MAX;
-        // A further round is for the spares whose begins had no reply yet.
+        // A further round is for the spares whose commits had no reply yet.
         while state.waiters.spares.count() > 0 && Instant::now() < deadline.at {
             self.abort_spares(&mut state, Instant::now() + AGE);
             drop(state);

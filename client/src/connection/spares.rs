@@ -1,7 +1,7 @@
-//! Spares: transactions at a table server that are begun beside a commit, for a later transaction that only writes.
+//! Spares: transactions at a table server that begin with a commit, for a later transaction that only writes.
 //!
-//! "Spares" in `formats/wire/TABLES.md` has the rules. The link's lock guards the pool. Whichever caller reads a
-//! spare's reply puts the spare in, a lost connection empties the pool, and the [`super::keeper`] aborts the spares
+//! "Spares" in `formats/wire/TABLES.md` has the rules. The link's lock guards the pool. Whichever caller reads the
+//! commit's reply puts the spare in, a lost connection empties the pool, and the [`super::keeper`] aborts the spares
 //! that stay unused.
 
 use std::collections::VecDeque;
@@ -16,6 +16,7 @@ use seriatim_wire::tables::Begin;
 /// A spare is aborted when it has been unused for this long.
 pub(super) const AGE: Duration = Duration::from_millis(100);
 const TIMEOUTS_MS: RangeInclusive<u64> = 1000..=30_000;
+const READY_MAX: usize = 4096;
 const OPTIONS_MAX: usize = 64;
 const PAUSE_MIN: u32 = 4;
 const PAUSE_MAX: u32 = 4096;
@@ -23,9 +24,9 @@ const PAUSE_MAX: u32 = 4096;
 /// The options that a spare must share with the transaction that uses it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct SpareOptions {
-    pub(super) is_serializable: bool,
-    pub(super) timeout_ms: u64,
-    pub(super) label: Option<Arc<str>>,
+    is_serializable: bool,
+    timeout_ms: u64,
+    label: Option<Arc<str>>,
 }
 
 impl SpareOptions {
@@ -35,6 +36,12 @@ impl SpareOptions {
         let has_usual_timeout = timeout_ms == 0 || TIMEOUTS_MS.contains(&timeout_ms);
         has_usual_timeout.then(|| SpareOptions { is_serializable, timeout_ms, label: label.cloned() })
     }
+
+    /// The begin of such a spare.
+    pub fn begin(&self) -> Begin<'_> {
+        let SpareOptions { is_serializable, timeout_ms, .. } = *self;
+        Begin { is_serializable, timeout_ms, label: self.label.as_deref().unwrap_or_default(), ..Begin::default() }
+    }
 }
 
 /// How one transaction commits.
@@ -42,7 +49,7 @@ impl SpareOptions {
 pub(crate) struct Plan {
     /// The spare to commit in.
     pub spare: Option<WritePointer>,
-    /// Whether the commit should have a begin beside it.
+    /// Whether the commit should ask for a spare.
     pub wants_next: bool,
 }
 
@@ -58,7 +65,7 @@ pub(super) struct Spare {
 pub(crate) struct Spares {
     /// Oldest first.
     pub(super) ready: VecDeque<Spare>,
-    /// The begins without a reply, by request ID.
+    /// The commits that have asked for a spare and have no reply yet, by request ID.
     pub(super) asked: FxHashMap<u64, SpareOptions>,
     /// The time of the last commit with each set of options.
     committed_at: FxHashMap<SpareOptions, Instant>,
@@ -80,22 +87,20 @@ impl Spares {
         let newest = self.ready.iter().rposition(|spare| spare.options == *options && now < spare.expires_at);
         let spare = newest.and_then(|index| self.ready.remove(index)).map(|spare| spare.tx);
         let follows_closely = self.committed_at.get(options).is_some_and(|at| now < *at + AGE);
-        Plan { spare, wants_next: spare.is_some() || follows_closely }
+        Plan { spare, wants_next: (spare.is_some() || follows_closely) && self.ready.len() < READY_MAX }
     }
 
-    pub fn awaits(&self, request: u64) -> bool {
-        self.asked.contains_key(&request)
-    }
-
-    /// Takes the reply to the begin of a spare. `tx` is `None` if the begin has failed.
+    /// Is told of each reply, with the spare that it has brought.
+    #[inline]
     pub fn arrived(&mut self, request: u64, tx: Option<WritePointer>) {
-        match self.asked.remove(&request).zip(tx) {
-            Some((options, tx)) => self.ready.push_back(Spare { options, tx, expires_at: Instant::now() + AGE }),
-            None => self.note_miss(),
+        if !self.asked.is_empty()
+            && let Some((options, tx)) = self.asked.remove(&request).zip(tx)
+        {
+            self.ready.push_back(Spare { options, tx, expires_at: Instant::now() + AGE });
         }
     }
 
-    /// Records the commit of a transaction that could have used a spare.
+    /// Records the commit, or the failed condition, of a transaction that could have used a spare.
     pub fn note_commit(&mut self, options: SpareOptions, used_spare: bool, now: Instant) {
         if self.committed_at.len() >= OPTIONS_MAX {
             self.committed_at.clear();
@@ -106,7 +111,7 @@ impl Spares {
         }
     }
 
-    /// Records that the begin or the commit of a spare has failed.
+    /// Records that the commit of a spare has failed.
     pub fn note_miss(&mut self) {
         self.pause = (4 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX);
         self.skips = self.pause;

@@ -12,6 +12,7 @@ use seriatim_wire::{DecodeError, ErrorCode};
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::call_retry::{Attempts, error_of};
 use crate::connection::link::Link;
+use crate::connection::spares::SpareOptions;
 use crate::error::{Cause, Error};
 use crate::protocol::session::ProtocolError;
 use crate::util::clock::Deadline;
@@ -24,10 +25,22 @@ pub(crate) fn ask<T>(
     link: &Link,
     call: &tables::Call<'_>,
     deadline: Deadline,
+    take: impl FnMut(Reply<'_>) -> Taken<T>,
+) -> Result<T, Error> {
+    ask_with_spare(link, call, None, deadline, take)
+}
+
+/// As [`ask`]. With `spare`, the request is a commit, and its first copy asks for a spare.
+fn ask_with_spare<T>(
+    link: &Link,
+    call: &tables::Call<'_>,
+    mut spare: Option<&SpareOptions>,
+    deadline: Deadline,
     mut take: impl FnMut(Reply<'_>) -> Taken<T>,
 ) -> Result<T, Error> {
     repeat(link, call, deadline, |call, newer_cursor| {
-        let done = link.call(Call::Table(call), deadline)?;
+        let request = spare.take().map_or(Call::Table(call), |spare| Call::CommitForSpare(call, spare));
+        let done = link.call(request, deadline)?;
         let Done::Table(_, body) = done else { return Ok(Round::Other(done)) };
         let reply = Reply::decode(call, &body);
         if let Ok(Reply::Follow(cursor @ [_, ..], Err(_))) = &reply {
@@ -168,10 +181,15 @@ fn cause_of_doubt(error: Error) -> Cause {
     }
 }
 
-/// Makes one step of a transaction, and returns its pointer with the result.
-pub(crate) fn step(link: &Link, step: Step<'_>, deadline: Deadline) -> Result<(WritePointer, Found), Error> {
+/// Makes one step of a transaction, and returns its pointer with the result. Only a commit can ask for a `spare`.
+pub(crate) fn step(
+    link: &Link,
+    step: Step<'_>,
+    spare: Option<&SpareOptions>,
+    deadline: Deadline,
+) -> Result<(WritePointer, Found), Error> {
     let target = step.target;
-    ask(link, &tables::Call::Transaction(step), deadline, |reply| {
+    ask_with_spare(link, &tables::Call::Transaction(step), spare, deadline, |reply| {
         let Reply::Transaction(result) = reply else { other_reply() };
         if let Ok((_, Found::CommittedAt(csn, position, _))) = &result
             && csn.0 != 0

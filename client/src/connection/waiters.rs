@@ -179,18 +179,15 @@ impl Waiters {
 
     /// Dispatches a reply to its waiters.
     pub fn answer(&mut self, request: u64, answer: AnyAnswer<'_>) {
+        let spare = if let AnyAnswer::Table(_, _, spare) = answer { spare } else { None };
+        self.spares.arrived(request, spare);
         let Some(waiting) = self.by_request.remove(&request) else { return };
-        if self.spares.awaits(request) {
-            let begun =
-                if let AnyAnswer::Table(op, body) = answer { Done::Table(op, body.to_vec()).orphan() } else { None };
-            return self.spares.arrived(request, begun.filter(|tx| tx.0 != 0));
-        }
         let answer = match answer {
             AnyAnswer::Plain(answer) => answer,
             AnyAnswer::CommittedWithWrites(outcomes) => {
                 return self.in_order(waiting, outcomes, Done::of_commit_with_writes);
             }
-            AnyAnswer::Table(op, body) => return self.each(waiting, |_| Done::Table(op, body.to_vec())),
+            AnyAnswer::Table(op, body, _) => return self.each(waiting, |_| Done::Table(op, body.to_vec())),
             // It has one caller, so a page needs no copy.
             AnyAnswer::Feed(reply) => {
                 return self.in_order(waiting, once(reply), |reply| reply.map_or_else(Done::FeedRefused, Done::Feed));

@@ -21,10 +21,10 @@ use seriatim_wire::feed::FeedOp;
 use seriatim_wire::tables::store_calls::StorePiece;
 use seriatim_wire::tables::{self, TableOp};
 use seriatim_wire::{
-    BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_MORE,
-    Features, Fenced, FrameBuffer, Hello, HelloLimits, HelloReply, ImagePage, ImageRequest, ListRequest, Listing,
-    Members, MembersChange, MembersRefusal, Op, Outcomes, Queue, Reply, Results, SequencerId, SnapshotBytes, State,
-    Statuses, StoreReply, StoreRequest, Truncated, commit_item_bytes, request,
+    BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_CHAINED,
+    FLAG_MORE, Features, Fenced, FrameBuffer, Hello, HelloLimits, HelloReply, ImagePage, ImageRequest, ListRequest,
+    Listing, Members, MembersChange, MembersRefusal, Op, Outcomes, Queue, Reply, Results, SequencerId, SnapshotBytes,
+    State, Statuses, StoreReply, StoreRequest, Truncated, commit_item_bytes, request,
 };
 
 use self::feeds::AnyAnswer;
@@ -485,6 +485,11 @@ impl Session {
         self.table_request(call.op(), |body| call.put(body))
     }
 
+    /// Sends a commit to a table server, and asks for a spare with this begin.
+    pub(crate) fn commit_for_spare(&mut self, commit: &tables::Call<'_>, spare: &tables::Begin<'_>) -> AnswerPlace {
+        self.requests.alone(AnyOp::Table(commit.op()), |out, id| tables::spare::put_request(out, id, spare, commit))
+    }
+
     pub(crate) fn worker(&mut self, call: &tables::jobs::WorkerCall<'_>) -> AnswerPlace {
         self.table_request(TableOp::Worker, |body| call.put(body))
     }
@@ -588,6 +593,14 @@ impl Session {
             Some((_, id)) => return Err(ProtocolError::BrokenParts { id }),
         };
         let (id, op) = (frame.id, frame.op);
+        if let Some(answered) = TableOp::from_u8(op ^ Op::REPLY).filter(|_| frame.flags & !FLAG_CHAINED == 0) {
+            check_op(id, requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?.op, op)?;
+            if frame.flags == 0 {
+                return Ok(Some((id, AnyAnswer::Table(answered, body, None))));
+            }
+            let (body, spare) = tables::spare::split_reply(body)?;
+            return Ok(Some((id, AnyAnswer::Table(answered, body, Some(spare)))));
+        }
         if frame.flags != 0 {
             return Err(DecodeError::UnknownFlags { what: "reply", flags: u32::from(frame.flags) }.into());
         }
@@ -595,10 +608,6 @@ impl Session {
             let request = requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?;
             check_op(id, request.op, op)?;
             return Ok(Some((id, feeds::decode(id, answered, body, request.items, &mut requests.greatest_commit)?)));
-        }
-        if let Some(answered) = TableOp::from_u8(op ^ Op::REPLY) {
-            check_op(id, requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?.op, op)?;
-            return Ok(Some((id, AnyAnswer::Table(answered, body))));
         }
         let reply = Reply::decode_body(op, body)?;
         let request = match requests.answered(id) {

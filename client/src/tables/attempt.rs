@@ -63,6 +63,8 @@ pub(super) struct State {
     pub retried_queues: Vec<String>,
     /// The commit that is under way is that of a spare.
     is_in_spare: bool,
+    /// The spare that the commit is to ask for.
+    next_spare: Option<SpareOptions>,
     /// The idempotency key that the transaction has claimed, and the request that the key stands for.
     claimed: Option<(Vec<u8>, Fingerprint)>,
     /// The limits of the run that this is an attempt of.
@@ -148,6 +150,7 @@ impl Attempt {
             range_deletes: 0,
             retried_queues: Vec::new(),
             is_in_spare: false,
+            next_spare: None,
             claimed: None,
             budget,
             history: History::default(),
@@ -431,7 +434,7 @@ impl State {
             self.connection.link().lock().waiters.spares.note_miss();
             result = self.send_commit(None, wants_position, deadline);
         }
-        if result.is_ok() {
+        if result.as_ref().err().is_none_or(|error| error.failed_condition().is_some()) {
             let used_spare = spare.is_some() && !has_missed;
             self.connection.link().lock().waiters.spares.note_commit(options, used_spare, Instant::now());
         }
@@ -444,7 +447,7 @@ impl State {
         self.is_in_spare && matches!(error, Error::Table(_)) && error.failed_condition().is_none()
     }
 
-    /// Sends the remaining writes and the commit, and beside it the begin of a spare with the options `next`.
+    /// Sends the remaining writes and the commit, which asks for a spare with the options `next`.
     fn send_commit(
         &mut self,
         next: Option<&SpareOptions>,
@@ -454,9 +457,7 @@ impl State {
         if self.tx.is_none() {
             self.act_until(Action::Write, false, deadline)?;
         }
-        if let Some(options) = next {
-            self.connection.link().ask_for_spare(options);
-        }
+        self.next_spare = next.cloned();
         let (csn, position, numbers) = match self.act_until(Action::Commit, wants_position, deadline)? {
             Found::Committed(csn) => (csn, None, Vec::new()),
             Found::CommittedAt(csn, position, numbers) => (csn, position.parse().ok(), numbers),
@@ -518,11 +519,12 @@ impl State {
         if let Some(Err(error)) = self.budget.as_ref().map(Budget::check_deadline) {
             return Err(self.fail(error));
         }
+        let spare = self.next_spare.take_if(|_| matches!(action, Action::Commit));
         let target = self.tx.map_or(Target::New(self.labelled_begin()), Target::Open);
         let mut step = Step::new(target, Writes(&self.writes[self.sent..end]), action);
         step.is_extended |= wants_position || self.sent < self.extended_end;
-        let (tx, found) =
-            table_calls::step(self.connection.link(), step, deadline).map_err(|error| self.fail(error))?;
+        let (tx, found) = table_calls::step(self.connection.link(), step, spare.as_ref(), deadline)
+            .map_err(|error| self.fail(error))?;
         (self.tx, self.sent) = (Some(tx), end);
         self.history.tx = Some(tx);
         Ok(found)

@@ -206,7 +206,7 @@ impl Tables {
             return Err(Error::InvalidArgument(DecodeError::OutOfRange { what: "the transaction", value: 0 }));
         }
         let step = Step::new(Target::Open(tx), Writes::default(), Action::Settle);
-        match table_calls::step(self.connection.link(), step, self.connection.deadline()) {
+        match table_calls::step(self.connection.link(), step, None, self.connection.deadline()) {
             Ok((_, Found::Committed(csn))) => Ok(Some(csn)),
             Ok(_) => other_reply(),
             Err(Error::Table(failure)) if failure.kind == FailureKind::Lost => Ok(None),

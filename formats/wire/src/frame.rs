@@ -18,7 +18,7 @@ pub const FLAG_MORE: u8 = 1;
 /// Request flag: the reply is not urgent. The change is logged with the next urgent record, or after a short delay.
 pub const FLAG_DEFER_SYNC: u8 = 1;
 /// Request flag of a begin: it is decided once the commits before it on its connection are durable, and sees them.
-/// Requires [`Features::CHAINED_BEGIN`](crate::Features::CHAINED_BEGIN).
+/// Requires [`Features::CHAINED_BEGIN`](crate::Features::CHAINED_BEGIN). At a table server it marks a [spare](crate::tables::spare).
 pub const FLAG_CHAINED: u8 = 2;
 /// Request flag of a begin: its body starts with a [`Queue`](crate::Queue), in which it waits. Requires
 /// [`Features::QUEUED_BEGIN`](crate::Features::QUEUED_BEGIN).
@@ -289,6 +289,13 @@ impl<'o> FrameWriter<'o> {
         let [i0, i1, i2, i3, i4, i5, i6, i7] = id.to_le_bytes();
         out.extend_from_slice(&[0, 0, 0, 0, op, 0, 0, 0, i0, i1, i2, i3, i4, i5, i6, i7]);
         FrameWriter { out, start }
+    }
+
+    /// Opens the only frame in `out` again, so that its body can grow.
+    pub(crate) fn reopen(out: &'o mut Vec<u8>) -> FrameWriter<'o> {
+        let len = out.first_chunk().map(|len| u32::from_le_bytes(*len) as usize);
+        assert_eq!(len, out.len().checked_sub(HEADER_BYTES), "the buffer has more than one frame");
+        FrameWriter { out, start: 0 }
     }
 
     /// The output buffer. The caller may only append to it.

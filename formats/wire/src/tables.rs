@@ -8,6 +8,7 @@
 //! | `operands.rs`, `results.rs` | what several kinds of request, or of reply, have in common |
 //! | `follow.rs`, `filter.rs` | the requests of the feed's readers |
 //! | `replies.rs`, `failure.rs` | the replies to a call |
+//! | `spare.rs` | the transaction that a commit begins for the next one |
 //! | `jobs.rs` | the actions on a job queue, and the requests of its workers |
 //! | `store_calls.rs` | an operator's calls to the stores |
 
@@ -23,6 +24,7 @@ mod query;
 pub mod replies;
 mod requests;
 mod results;
+pub mod spare;
 #[doc(hidden)]
 pub mod store_calls;
 mod writes;

@@ -5,22 +5,26 @@
 //! goes on as `step.rs` describes. Afterwards the job either has its reply, or names the work queue (lane) in which it
 //! goes on.
 
-use std::mem;
+use std::time::{Duration, Instant};
+use std::{mem, slice};
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{BeginError, CommitNumber, Full, Status, WritePointer};
-use seriatim_kv::hosted::{Chained, Committed, Decided, Held, Host, Member, ReadContext, Run, SingleRead};
+use seriatim_kv::hosted::{Committed, Decided, Held, Host, Member, ReadContext, Run, SingleRead, Spares};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
 use seriatim_wire::tables::store_calls::begin_answer;
 use seriatim_wire::tables::{Action, Call, Failure, FailureKind, FollowAction, SpareKeys, Step, TableOp, Target};
 
 use crate::failure::{self, again, lost};
-use crate::job::{ClientRun, Job, Request, Work};
+use crate::job::{ClientRun, Job, Request, Spare, Work};
 use crate::lanes::Lane;
 use crate::rights::{Limited, RightsCheck};
 use crate::step::{self, Progress, Stepper};
 use crate::{consume, follow, waiting, workers};
+
+/// A commit that has waited longer than this for its batch gets no spare.
+const SPARE_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Works on the requests of one batch, which was taken from the work queue `lane`.
 pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mut ReadContext) {
@@ -38,18 +42,7 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
             }
         }
         Lane::StoreCall => jobs.iter_mut().for_each(|job| call_store(host, job)),
-        Lane::Commit => {
-            let has_spare = jobs.first().is_some_and(|first| first.work.is_spare);
-            let (spare, commits) = jobs.split_at_mut(usize::from(has_spare));
-            let commits = commits.iter_mut().map(|job| &mut **job).collect();
-            commit(host, commits, spare.first_mut().map(|job| &mut job.work));
-            // A spare that has to fetch other processes' commits returns to its own work queue, so that the reply to
-            // the commit does not wait.
-            let held = spare.first().and_then(|job| job.work.held.as_deref());
-            if held.is_some_and(Held::can_read_from_memory) {
-                go_on(host, Lane::Begin, spare, context);
-            }
-        }
+        Lane::Commit => commit(host, jobs),
         Lane::Decide => decide(host, jobs),
         Lane::Fetch(store) => {
             fetch(host, store, jobs);
@@ -61,7 +54,7 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
             }
         }
         Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) | Lane::LargeScan => {
-            prepare_returned_spares(jobs);
+            prepare_spares(jobs);
             let shared_snapshot = begin(host, lane, jobs);
             give_snapshot(host, shared_snapshot, jobs);
             go_on(host, lane, jobs, context);
@@ -69,10 +62,10 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
     }
 }
 
-/// Fetches the missing commits for the spares that have begun in the batch of a commit.
-fn prepare_returned_spares(jobs: &mut [Box<Job<'_>>]) {
-    let spares = jobs.iter_mut().filter(|job| job.work.is_spare);
-    Held::prepare_reads(spares.filter_map(|job| job.work.held.as_deref_mut()));
+/// Fetches the commits of other processes that the snapshots of spares include.
+fn prepare_spares(jobs: &mut [Box<Job<'_>>]) {
+    let transactions = jobs.iter_mut().filter_map(|job| job.work.held.as_deref_mut());
+    Held::prepare_reads(transactions.filter(|held| held.needs_preparation()));
 }
 
 /// Begins the transactions of all requests that ask for a new transaction, in one round trip to the sequencer. A
@@ -85,13 +78,7 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
     for job in jobs.iter_mut().filter(|job| !job.work.is_single) {
         if let Some(start) = job.work.start.take() {
             // A single read that needs a transaction after all has no run (series of attempts) yet.
-            let new_run = || ClientRun {
-                number: 0,
-                attempts: Run::default(),
-                label: start.label.clone(),
-                is_patient: false,
-                half_time: None,
-            };
+            let new_run = || ClientRun::without_retries(Run::default(), start.label.clone());
             job.work.run.get_or_insert_with(|| Box::new(new_run()));
             starts.push(start);
             beginning_jobs.push(job);
@@ -176,47 +163,67 @@ fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mu
         work.reply = reply;
         spare_keys.reclaim(call);
         if progress == Progress::MayCommit {
-            commit(host, vec![&mut **job], None);
+            commit(host, slice::from_mut(job));
         }
     }
 }
 
 /// Commits the transactions of these requests together, and gives each request its reply, unless its commit is
-/// postponed. The same round trip begins the transaction of `spare`. If that begin fails, the spare stays as it is, and
-/// returns to its own work queue.
-fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Work<'h>>) {
-    let Some(counts) = jobs.first().map(|job| job.request.counts) else { return };
-    counts.commit_batch.note(jobs.len() as u64);
+/// postponed. The same round trip begins their spares.
+fn commit<'h>(host: &'h Host, jobs: &mut [Box<Job<'h>>]) {
+    let Some(first) = jobs.first() else { return };
+    first.request.counts.commit_batch.note(jobs.len() as u64);
+    let mut spares = ask_for_spares(host, jobs);
     let mut pointers = Vec::with_capacity(jobs.len());
     let mut transactions = Vec::with_capacity(jobs.len());
-    for Job { request, work } in &mut jobs {
+    for job in jobs.iter_mut() {
+        let Job { request, work } = &mut **job;
         let held = take_to_commit(request, work);
         let run = work.run.as_mut().expect("a commit has its transaction");
         pointers.push(held.tx());
         transactions.push((held, &mut run.attempts));
     }
-    let Committed { outcomes, postponed } = match spare {
-        Some(spare) => {
-            let start = spare.start.as_ref().expect("a waiting spare has not begun");
-            let Chained { committed, next } = host.commit_all_and_begin(transactions, start);
-            if next.is_some() {
-                counts.begun.add(1);
-                spare.start = None;
-                spare.held = next;
-            }
-            committed
-        }
-        None => host.commit_all(transactions),
-    };
+    let Committed { outcomes, postponed } = host.commit_all(transactions, &mut spares);
+    take_spares(host, spares, jobs);
     assert_eq!(outcomes.len(), jobs.len(), "each commit needs its outcome");
     for (index, commit) in postponed {
         jobs[index].work.postponed = Some(commit);
         jobs[index].work.lane = Lane::Alone;
     }
-    for ((job, tx), outcome) in jobs.into_iter().zip(pointers).zip(outcomes) {
+    for ((job, tx), outcome) in jobs.iter_mut().zip(pointers).zip(outcomes) {
         if job.work.postponed.is_none() {
             answer_commit(host, job, tx, outcome);
         }
+    }
+}
+
+/// Collects the spares that these commits want. Commits that have waited for long show an overload, and get none.
+fn ask_for_spares(host: &Host, jobs: &mut [Box<Job<'_>>]) -> Spares {
+    let (mut spares, now) = (Spares::default(), Instant::now());
+    for job in jobs {
+        match &job.work.spare {
+            Spare::Wanted(_) if now > job.request.arrived + SPARE_WAIT_MAX => job.work.spare = Spare::None,
+            Spare::Wanted(start) => host.ask_for_spare(&mut spares, start),
+            Spare::None | Spare::Begun(..) => {}
+        }
+    }
+    spares
+}
+
+/// Gives each commit the spare that [`ask_for_spares`] has asked for, if that spare has begun.
+fn take_spares<'h>(host: &'h Host, spares: Spares, jobs: &mut [Box<Job<'h>>]) {
+    let starts =
+        jobs.iter().filter_map(|job| if let Spare::Wanted(start) = &job.work.spare { Some(start) } else { None });
+    let mut begun = host.take_spares(spares, starts).into_iter();
+    for job in jobs {
+        let Spare::Wanted(start) = &mut job.work.spare else { continue };
+        job.work.spare = match begun.next().expect("each spare has its result") {
+            Some(held) => {
+                job.request.counts.begun.add(1);
+                Spare::Begun(held, start.label.take())
+            }
+            None => Spare::None,
+        };
     }
 }
 
@@ -245,7 +252,10 @@ fn decide<'h>(host: &'h Host, jobs: &mut [Box<Job<'h>>]) {
     };
     let members = Vec::from_iter(jobs.iter_mut().map(|job| member_of(job)));
     let pointers = Vec::from_iter(members.iter().map(Member::tx));
-    for ((job, tx), decided) in jobs.iter_mut().zip(pointers).zip(host.decide_all(members)) {
+    let mut spares = ask_for_spares(host, jobs);
+    let results = host.decide_all(members, &mut spares);
+    take_spares(host, spares, jobs);
+    for ((job, tx), decided) in jobs.iter_mut().zip(pointers).zip(results) {
         let work = &mut job.work;
         match decided {
             Decided::Committed(csn) => answer_commit(host, job, tx, Ok(csn)),

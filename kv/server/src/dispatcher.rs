@@ -11,6 +11,7 @@ mod hot_keys;
 mod overload;
 mod overview;
 mod periodic;
+mod spares;
 mod store_calls;
 mod waits;
 mod watch;
@@ -26,8 +27,10 @@ use seriatim_kv::hosted::{Held, Host, ReadContext, Run};
 use seriatim_net::port::{Port, Service};
 use seriatim_net::{ConnectionId, Grant, Histogram};
 use seriatim_wire::tables::replies::{Found, Reply};
-use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, TableOp, Target};
-use seriatim_wire::{DecodeError, Frame, Hello, Role};
+use seriatim_wire::tables::{
+    Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, TableOp, Target, spare,
+};
+use seriatim_wire::{DecodeError, FLAG_CHAINED, Frame, Hello, Role};
 
 use self::overload::WaitingBegins;
 use self::waits::Waits;
@@ -210,11 +213,15 @@ impl Service for Dispatcher<'_> {
             }
             Some(op) => op,
         };
-        let (call, writes) = Call::decode_counting(frame, &mut self.spare_keys)?;
+        let (spare, frame) = spare::split_request(frame)?;
+        let (call, writes) = Call::decode_counting(&frame, &mut self.spare_keys)?;
+        if spare.is_some() && !matches!(call, Call::Transaction(Step { action: Action::Commit, .. })) {
+            return Err(DecodeError::UnknownFlags { what: "request that is no commit", flags: FLAG_CHAINED.into() });
+        }
         let time = self.counts.time_of(&call);
         let mut request = self.new_request(Sender { connection, role, grant }, frame.id, op, time);
         request.bytes = memory_for(&call, writes, frame.body.len());
-        self.dispatch(request, &call, frame.body, out);
+        self.dispatch(request, &call, spare.as_ref(), frame.body, out);
         self.spare_keys.reclaim(call);
         Ok(())
     }
@@ -290,8 +297,15 @@ impl<'h> Dispatcher<'h> {
         self.clients.get_mut(&id).expect("only an open connection sends requests")
     }
 
-    /// Writes the reply to a new request to `out`, or else queues the request.
-    fn dispatch(&mut self, mut request: Request<'h>, call: &Call<'_>, body: &[u8], out: &mut Vec<u8>) {
+    /// Writes the reply to a new request to `out`, or else queues the request. `spare` is the begin that a commit asks for.
+    fn dispatch(
+        &mut self,
+        mut request: Request<'h>,
+        call: &Call<'_>,
+        spare: Option<&Begin<'_>>,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) {
         let connection = request.connection;
         // A client's abort is answered at once. The sequencer is told afterwards.
         if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = *call
@@ -326,6 +340,9 @@ impl<'h> Dispatcher<'h> {
             && self.answer_at_once(&request, step, &mut work, out)
         {
             return self.take_back(&request, &mut work);
+        }
+        if let Some(begin) = spare {
+            self.admit_spare(&request, begin, &mut work);
         }
         self.count_pending(&request, &work);
         let needed_body = if matches!(work.lane, Lane::Commit | Lane::Decide) { &[] } else { body };
@@ -391,7 +408,7 @@ impl<'h> Dispatcher<'h> {
                     self.check_waiting_begins(request)?;
                 }
                 let only_begins = matches!(action, Action::Write) && writes.0.is_empty() && !is_extended;
-                work.is_spare = only_begins && begin.run == 0 && begin.site == 0;
+                work.only_begins = only_begins && begin.run == 0 && begin.site == 0;
                 self.begin(request, begin, action, work)
             }
             // A consumer makes its first copy of the tables in a transaction, which counts against the same limits as
@@ -565,31 +582,10 @@ impl<'h> Dispatcher<'h> {
     /// requests that must wait for memory are postponed, so the batch may be empty.
     pub fn take(&mut self, port: &mut Port) -> Option<(Running, Vec<Task<'h>>)> {
         let now = Instant::now();
-        let (batch, mut tasks) = self.lanes.take(now)?;
+        let (batch, tasks) = self.lanes.take(now)?;
         self.release_begins(now);
-        if batch.lane == Lane::Commit
-            && let Some(spare) = self.take_lone_spare(&tasks)
-        {
-            // The spare goes first, so that the client has it when the reply to the commit wakes its caller.
-            tasks.insert(0, spare);
-        }
         let runnable = tasks.into_iter().filter_map(|task| self.keep_if_runnable(task, port)).collect();
         Some((batch, runnable))
-    }
-
-    /// If the server's only requests are one client's commit and its spare, takes the spare out of its work queue. In a
-    /// batch of its own, the spare would wake a second worker, the sequencer and the client, all during the commit.
-    fn take_lone_spare(&mut self, commits: &[Task<'h>]) -> Option<Task<'h>> {
-        let [Task::Request(commit)] = commits else { return None };
-        if self.pending != 2 {
-            return None;
-        }
-        let connection = commit.request.connection;
-        self.lanes.take_first_if(Lane::Begin, |task| {
-            let Task::Request(job) = task else { return false };
-            // A spare that has returned from the batch of an earlier commit already has its transaction.
-            job.work.is_spare && job.work.start.is_some() && job.request.connection == connection
-        })
     }
 
     /// Returns the task if a thread should work on it now. Otherwise fails the request if its connection has ended, or
@@ -641,6 +637,7 @@ impl<'h> Dispatcher<'h> {
     fn reply(&mut self, mut job: Box<Job<'h>>, port: &mut Port) {
         let Job { request, work } = &mut *job;
         let connection = request.connection;
+        self.hand_out_spare(request, work);
         match work.store_failure.take() {
             Some(why) if self.begin_detour(connection) => {
                 let why = request.limited().map_or(why.as_str(), |limited| limited.redact_store_failure(&why));
@@ -668,18 +665,12 @@ impl<'h> Dispatcher<'h> {
             Some(tx) => self.remove(connection, tx),
             None => Some(self.watch.origin_of(request, work.lane, run.as_deref_mut())),
         };
-        if let Some(client) = self.clients.get_mut(&connection) {
+        if self.clients.contains_key(&connection) {
             if work.stays_open
                 && let Some(origin) = origin_if_wanted
                 && let Some(held) = held.take()
             {
-                let tx = held.tx();
-                let bytes = held.bytes();
-                let deadline = held.deadline();
-                let slot = Slot { held: Some(held), run, bytes, deadline, is_committing: false, origin };
-                client.transactions.insert(tx, slot);
-                self.open += 1;
-                self.add_bytes(connection, bytes);
+                self.keep_open(connection, held, run, origin);
             } else if let Some(run) = run {
                 self.keep_for_retry(connection, *run);
             }
@@ -687,6 +678,21 @@ impl<'h> Dispatcher<'h> {
         if let Some(held) = held {
             self.abort_later(held);
         }
+    }
+
+    /// Enters a transaction that waits for its client's next request.
+    fn keep_open(
+        &mut self,
+        connection: ConnectionId,
+        held: Box<Held<'h>>,
+        run: Option<Box<ClientRun>>,
+        origin: Origin,
+    ) {
+        let (tx, bytes, deadline) = (held.tx(), held.bytes(), held.deadline());
+        let slot = Slot { held: Some(held), run, bytes, deadline, is_committing: false, origin };
+        self.client(connection).transactions.insert(tx, slot);
+        self.open += 1;
+        self.add_bytes(connection, bytes);
     }
 
     /// Decides whether a client whose request has failed at a store is sent to another table server, and records the

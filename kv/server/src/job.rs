@@ -87,9 +87,10 @@ pub(crate) struct Work<'h> {
     /// Whether the request is a single read that may do without the transaction that `start` describes. It is
     /// cleared if the read needs that transaction after all.
     pub is_single: bool,
-    /// Whether the request has the form of a *spare*: a begin that a client sends beside a commit, for a later
-    /// transaction. The begin of a read-only snapshot has the same form, and its caller does wait for the reply.
-    pub is_spare: bool,
+    /// Whether the request only begins a transaction, which belongs to no run.
+    pub only_begins: bool,
+    /// The transaction that a commit has asked for.
+    pub spare: Spare<'h>,
     /// The snapshot of a single read, once it has one.
     pub single: Option<SingleRead<'h>>,
     /// The rows that the request's read has not found in the cache.
@@ -123,6 +124,16 @@ pub(crate) struct Work<'h> {
     pub store_failure: Option<String>,
 }
 
+/// A *spare*: a transaction that begins with a commit, for the client's next commit.
+#[derive(Default)]
+pub(crate) enum Spare<'h> {
+    #[default]
+    None,
+    Wanted(Start),
+    /// The transaction and its label.
+    Begun(Box<Held<'h>>, Option<Arc<str>>),
+}
+
 /// A *run*: the attempts that a client makes at one transaction, until an attempt commits or the client gives up.
 pub(crate) struct ClientRun {
     /// The number that the client sends with each attempt of the run, or 0 if the client will not retry.
@@ -136,6 +147,13 @@ pub(crate) struct ClientRun {
     pub is_patient: bool,
     /// If the current attempt waits for a hot key and its caller may have a deadline, the middle of the time that this leaves.
     pub half_time: Option<Instant>,
+}
+
+impl ClientRun {
+    /// The run of a transaction whose client does not try again.
+    pub fn without_retries(attempts: Run, label: Option<Arc<str>>) -> ClientRun {
+        ClientRun { number: 0, attempts, label, is_patient: false, half_time: None }
+    }
 }
 
 /// What a request may wait for, for as long as its client likes.

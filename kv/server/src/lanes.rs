@@ -43,7 +43,6 @@ const HANGS_AFTER: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum Lane {
     /// Small commits. A batch of them shares one round trip to the sequencer.
-    /// The commit of a lone client also takes that client's spare along.
     Commit,
     /// Small commits with conditions. A batch of them is one round, which shares its reads from the stores and its sync.
     Decide,
@@ -275,14 +274,6 @@ impl<J: Queued> Lanes<J> {
         let batch = Running { lane, hot_key, since: now, jobs: jobs.len() as u32 };
         queue.running.push(batch);
         Some((batch, jobs))
-    }
-
-    /// Removes and returns the first waiting job of the work queue `lane`, if `is_wanted` holds for that job.
-    pub fn take_first_if(&mut self, lane: Lane, is_wanted: impl Fn(&J) -> bool) -> Option<J> {
-        let queue = self.queue_of(lane);
-        let first = queue.waiting.pop_front_if(|first| is_wanted(first))?;
-        queue.note_taken(&first);
-        Some(first)
     }
 
     /// Ends a batch, so that its work queue may start another.

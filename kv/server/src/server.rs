@@ -39,7 +39,6 @@ use seriatim_wire::SequencerId;
 use crate::counts::TableCounts;
 use crate::dispatcher::{Dispatcher, TableLimits};
 use crate::job::Task;
-use crate::lanes::Lane;
 use crate::rights::RightsCheck;
 use crate::{batch, lock, sequencer};
 
@@ -428,11 +427,7 @@ impl<'h> Shared<'h> {
                 batch::run(self.host, running.lane, &mut jobs, &mut context);
                 state = self.lock();
                 locked_at = Instant::now();
-                is_alone = match &jobs[..] {
-                    [_] => true,
-                    [first, _] => running.lane == Lane::Commit && first.work.is_spare,
-                    _ => false,
-                };
+                is_alone = jobs.len() == 1;
                 let State { port, dispatcher, .. } = &mut *state;
                 dispatcher.finish(running, jobs, port);
             }

@@ -106,8 +106,11 @@ impl<'h> Stepper<'_, 'h> {
 
     /// Adds a request's writes to its transaction, unless an earlier call has, and then does its action.
     fn transact(&mut self, step: &Step<'_>, work: &mut Work<'h>) -> Result<Outcome, Error> {
-        let Work { held, has_written, misses, is_spare, .. } = work;
+        let Work { held, has_written, misses, only_begins, .. } = work;
         let held: &mut Held<'h> = held.as_mut().expect("the caller has checked");
+        if held.needs_preparation() {
+            return Ok(Outcome::GoesOn(Lane::Begin));
+        }
         let tx = held.tx();
         if !*has_written
             && step.is_extended
@@ -119,7 +122,7 @@ impl<'h> Stepper<'_, 'h> {
             return Ok(Outcome::GoesOn(Lane::Alone));
         }
         *has_written = true;
-        held.check_spare(step, *is_spare)?;
+        held.check_spare(step, *only_begins)?;
         let found = match &step.action {
             Action::Commit if held.joins_round() => return Ok(Outcome::GoesOn(Lane::Decide)),
             Action::Commit if self.patience() == Patience::Full => return Ok(Outcome::MayCommit),

@@ -32,7 +32,7 @@ use crate::rows::counter::rows::key_row;
 use crate::rows::kinds;
 use crate::rows::row::{Table, split};
 use crate::rows::{Buffer, Reader, Source, ready};
-use crate::sequencer::{ChainedBegin, CommitFailure, WritesFailure};
+use crate::sequencer::{ChainedBegins, CommitFailure, WritesFailure};
 
 /// Every type of store can hold a row whose encoded table name and key have at most this many bytes. Only longer rows
 /// are checked against the limits of the actual stores.
@@ -158,7 +158,7 @@ impl Driver {
     }
 
     /// Commits small transactions in one round trip to the sequencer, and returns their results in the same order.
-    /// The begin in `next` shares the round trip.
+    /// The begins in `next` share the round trip.
     ///
     /// No transaction may delay the others. So unlike [`Driver::commit`], this call does not resolve a commit in doubt,
     /// and does not make room and try again if the sequencer's buffer of unapplied writes (the tail) is full. It
@@ -166,7 +166,7 @@ impl Driver {
     pub fn commit_all<'a>(
         &self,
         all: impl Iterator<Item = ToCommit<'a>>,
-        next: Option<&mut ChainedBegin>,
+        next: &mut ChainedBegins,
         mut note: impl FnMut(usize, Setback<'a>),
     ) -> Vec<Result<End, Error>> {
         let Process { core, io, .. } = self.process();

@@ -79,8 +79,9 @@ pub struct Held<'h> {
     counted: BTreeSet<Box<str>>,
     /// The name of the client's token, which the commit records.
     token_name: Option<TokenName>,
-    /// Whether the transaction may be a [spare](super::spare): its only request so far was a begin of that form.
+    /// Whether the transaction may be a [spare](super::spare), because it has done nothing but begin.
     pub(super) is_spare: bool,
+    pub(super) needs_preparation: bool,
     /// Whether the transaction creates, empties or drops a table, and so may write nothing else.
     pub(super) is_managing: bool,
     /// Whether the transaction takes the effects of a consumer.
@@ -104,6 +105,7 @@ impl<'h> Held<'h> {
             counted: BTreeSet::new(),
             token_name: None,
             is_spare: false,
+            needs_preparation: false,
             is_managing: false,
             is_of_consumer: false,
             rebuilt: None,
@@ -112,31 +114,36 @@ impl<'h> Held<'h> {
 
     /// Lets transactions that have just begun read from memory. May wait for the sequencer, to fetch the commits that
     /// their snapshots include and this process lacks.
-    pub fn prepare_reads<'a>(all: impl DoubleEndedIterator<Item = &'a mut Held<'h>>)
+    pub fn prepare_reads<'a>(all: impl Iterator<Item = &'a mut Held<'h>>)
     where
         'h: 'a,
     {
-        // The last snapshot is the newest, so one fetch serves all the transactions.
-        for (index, held) in all.rev().enumerate() {
-            let driver = held.driver;
+        let all = SmallVec::<_, 1>::from_iter(all);
+        // One fetch for the newest snapshot serves all the transactions.
+        let Some(newest) = all.iter().max_by_key(|held| held.tx.started().snapshot.csn) else { return };
+        newest.driver.prepare_reads(&newest.tx.started().snapshot);
+        Held::look_up_memory(all.into_iter());
+    }
+
+    /// Like [`Held::prepare_reads`], but does nothing if this process lacks commits of a snapshot. Waits only for the
+    /// lock of the cache.
+    pub(super) fn look_up_memory<'a>(all: impl Iterator<Item = &'a mut Held<'h>>)
+    where
+        'h: 'a,
+    {
+        let mut previous: Option<&Memory<'h>> = None;
+        for held in all {
             let snapshot = &held.tx.started().snapshot;
-            if index == 0 {
-                driver.prepare_reads(snapshot);
-            }
-            held.memory = Memory::at(driver, Arc::clone(snapshot), true);
+            let shared = previous.filter(|memory| Arc::ptr_eq(&memory.snapshot, snapshot)).cloned();
+            held.memory = shared.or_else(|| Memory::at(held.driver, Arc::clone(snapshot), true));
+            held.needs_preparation = false;
+            previous = held.memory.as_ref();
         }
     }
 
-    /// Like [`Held::prepare_reads`], but does nothing if this process lacks commits of the snapshot. Waits only for the
-    /// lock of the cache.
-    pub(super) fn prepare_reads_at_once(&mut self) {
-        let driver = self.driver;
-        self.memory = Memory::at(driver, Arc::clone(&self.tx.started().snapshot), true);
-    }
-
-    /// Whether the transaction can look up rows and table kinds in memory.
-    pub fn can_read_from_memory(&self) -> bool {
-        self.memory.is_some()
+    /// Whether this is a spare that should get [`Held::prepare_reads`] before its first request.
+    pub fn needs_preparation(&self) -> bool {
+        self.needs_preparation
     }
 
     /// This transaction's snapshot, for single reads whose requests arrived before the transaction began.

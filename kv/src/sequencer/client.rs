@@ -15,7 +15,7 @@ use seriatim_wire::SequencerId;
 
 use super::registry;
 use super::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
+    BeginFailure, Begun, ChainedBegins, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
     WritesFailure,
 };
 
@@ -144,18 +144,11 @@ impl Coordinator for Client {
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
-        next: Option<&mut ChainedBegin>,
+        next: &mut ChainedBegins,
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
-        let committed = match next {
-            None => self.commit_all_with_writes(all),
-            Some(next) => {
-                let begin = (next.options, next.label.as_ref());
-                let mut answers = self.with_registered_stores().commit_all_and_begin(all, Some(begin));
-                next.begun = answers.begun.pop().and_then(|answer| begun(answer).ok());
-                answers.committed
-            }
-        };
-        committed.into_iter().map(|outcome| outcome.map_err(writes_failure_of)).collect()
+        let answers = self.with_registered_stores().commit_all_and_begin(all, &next.wanted);
+        next.begun = answers.begun.into_iter().map(begun).collect();
+        answers.committed.into_iter().map(|outcome| outcome.map_err(writes_failure_of)).collect()
     }
 
     fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {

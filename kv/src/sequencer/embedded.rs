@@ -14,7 +14,7 @@ use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::SequencerId;
 
 use super::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
+    BeginFailure, Begun, ChainedBegins, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
     WritesFailure,
 };
 
@@ -185,16 +185,14 @@ impl Coordinator for Embedded {
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
-        next: Option<&mut ChainedBegin>,
+        next: &mut ChainedBegins,
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
         thread_local! {
             /// The lists of the thread's last call, whose memory the next call uses again.
             static SCRATCH: RefCell<Scratch> = RefCell::default();
         }
         let committed = SCRATCH.with_borrow_mut(|scratch| self.commit_many_with_writes(all.iter().copied(), scratch));
-        if let Some(next) = next {
-            next.begun = begun(self.begin_registered(&next.options, next.label.as_deref(), None)).ok();
-        }
+        next.begun = self.begin_all(&next.wanted);
         match committed {
             Ok(outcomes) => outcomes.into_iter().map(|outcome| Ok(outcome?)).collect(),
             Err(failure) => {

@@ -12,7 +12,7 @@ use seriatim_core::{
 use seriatim_wire::SequencerId;
 
 use crate::sequencer::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
+    BeginFailure, Begun, ChainedBegins, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError,
     WritesFailure,
 };
 
@@ -125,7 +125,7 @@ impl<C: Coordinator, I: CoordinatorInterceptor> Coordinator for InterceptedCoord
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
-        next: Option<&mut ChainedBegin>,
+        next: &mut ChainedBegins,
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
         self.inner.commit_all(all, next)
     }

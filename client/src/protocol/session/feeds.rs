@@ -22,9 +22,10 @@ pub enum AnyAnswer<'a> {
     CommittedWithWrites(Outcomes<'a>),
     /// The reply to [`Session::feed`].
     Feed(Result<FeedReply, FeedError>),
-    /// The body of a table server's reply. Its layout depends on the request, so the caller decodes it.
+    /// The body of a table server's reply. Its layout depends on the request, so the caller decodes it. The reply to a commit
+    /// may bring a spare.
     #[doc(hidden)]
-    Table(TableOp, &'a [u8]),
+    Table(TableOp, &'a [u8], Option<WritePointer>),
 }
 
 impl Session {

@@ -30,28 +30,14 @@ impl<'h> Dispatcher<'h> {
         work: &mut Work<'h>,
     ) -> Result<(), Failure> {
         self.check_memory(request, 0)?;
-        let client = &self.clients[&request.connection];
-        let max = self.limits.open_max;
-        // Both counts are upper bounds. Any unanswered request may be about to open a transaction, and a
-        // transaction whose abort waits is still open at the sequencer.
-        let open_in_server = self.open + self.pending + self.lanes.waiting_in(Lane::Abort);
-        let open_in_connection = client.transactions.len() + client.pending;
-        if open_in_server >= max || open_in_connection >= max.div_ceil(2) {
-            return Err(again(format!(
-                "too many transactions are open: the limit is {max}, and half of it for a connection"
-            )));
-        }
-        work.start = Some(Start {
-            isolation: if begin.is_serializable { Isolation::Serializable } else { Isolation::Snapshot },
-            timeout_ms: Some(begin.timeout_ms).filter(|ms| *ms > 0),
-            label: label(begin.label).or_else(|| client.label.clone()),
-        });
+        self.check_open(request)?;
+        work.start = Some(self.start_of(request, begin));
         if work.is_single {
             return Ok(());
         }
         // Each client numbers its own transaction functions (call sites), so the session tells those of two clients
         // apart.
-        let site = begin.site ^ client.session;
+        let site = begin.site ^ self.clients[&request.connection].session;
         let run_id = RunId { connection: request.connection, number: begin.run };
         let failed_run = if self.failed_runs.is_empty() { None } else { self.failed_runs.remove(&run_id) };
         let is_patient = (!self.sent_back.is_empty() && self.sent_back.remove(&run_id).is_some())
@@ -78,5 +64,32 @@ impl<'h> Dispatcher<'h> {
         let label = work.start.as_ref().and_then(|start| start.label.clone());
         work.run = Some(Box::new(ClientRun { number: begin.run, attempts, label, is_patient, half_time: None }));
         Ok(())
+    }
+
+    /// Fails if the server or the request's connection has no room for another transaction.
+    #[inline]
+    pub(super) fn check_open(&self, request: &Request<'_>) -> Result<(), Failure> {
+        let client = &self.clients[&request.connection];
+        let max = self.limits.open_max;
+        // Both counts are upper bounds. Any unanswered request may be about to open a transaction, and a
+        // transaction whose abort waits is still open at the sequencer.
+        let open_in_server = self.open + self.pending + self.lanes.waiting_in(Lane::Abort);
+        let open_in_connection = client.transactions.len() + client.pending;
+        if open_in_server >= max || open_in_connection >= max.div_ceil(2) {
+            return Err(again(format!(
+                "too many transactions are open: the limit is {max}, and half of it for a connection"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The options of a begin, with the label of its connection unless it has its own.
+    #[inline]
+    pub(super) fn start_of(&self, request: &Request<'_>, begin: &Begin<'_>) -> Start {
+        Start {
+            isolation: if begin.is_serializable { Isolation::Serializable } else { Isolation::Snapshot },
+            timeout_ms: Some(begin.timeout_ms).filter(|ms| *ms > 0),
+            label: label(begin.label).or_else(|| self.clients[&request.connection].label.clone()),
+        }
     }
 }

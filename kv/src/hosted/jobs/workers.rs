@@ -8,6 +8,7 @@ use seriatim_core::{CommitError, CommitNumber, Status, WritePointer};
 
 use super::{JobRows, check_tables};
 use crate::error::Error;
+use crate::hosted::Spares;
 use crate::hosted::{Held, Host, Run, Start};
 use crate::jobs::{JobKey, Pass, Report, TakenJob, Taker, WorkerAnswer, sweep};
 use crate::lock;
@@ -184,7 +185,7 @@ impl Host {
             held.record_token(token);
         }
         let mut run = Run::default();
-        let mut committed = self.commit_all(vec![(Box::new(held), &mut run)]);
+        let mut committed = self.commit_all(vec![(Box::new(held), &mut run)], &mut Spares::default());
         let outcome = match committed.postponed.pop() {
             Some((_, postponed)) => self.commit_postponed(postponed, &mut run),
             None => committed.outcomes.swap_remove(0),

@@ -27,6 +27,7 @@ use crate::error::{Error, Outcome};
 use crate::replication::{Objection, Tally};
 use crate::rows::counter::rows::key_row;
 use crate::rows::row::{change_id, split};
+use crate::sequencer::ChainedBegins;
 use crate::tx::attempt::Beginning;
 use crate::tx::contest::Contest;
 
@@ -109,9 +110,14 @@ enum Verdict {
 }
 
 /// Decides and commits transactions that [can share](crate::hosted::Held::can_share_commit) a round trip. Returns their results
-/// in the same order. A transaction without conditions may take part, and then commits after the others.
-pub(crate) fn run<'a>(beginning: Beginning<'a, '_>, members: Vec<Member<'a>>) -> Vec<Decided<'a>> {
-    let mut round = Round { beginning, results: Vec::from_iter(members.iter().map(|_| None)) };
+/// in the same order. A transaction without conditions may take part, and then commits after the others. The begins in `next` follow
+/// the commits.
+pub(crate) fn run<'a>(
+    beginning: Beginning<'a, '_>,
+    members: Vec<Member<'a>>,
+    next: &mut ChainedBegins,
+) -> Vec<Decided<'a>> {
+    let mut round = Round { beginning, next, results: Vec::from_iter(members.iter().map(|_| None)) };
     let mut members = Vec::from_iter(members.into_iter().enumerate());
     // Those that have waited longest come first, so none starves. An add without a bound comes last, where it makes no basis stale.
     members.sort_by_key(|(_, member)| (!member.has_bounds(), u32::MAX - member.waits.rounds));
@@ -124,6 +130,7 @@ type Placed<'a> = (usize, Member<'a>);
 
 struct Round<'a, 'l> {
     beginning: Beginning<'a, 'l>,
+    next: &'l mut ChainedBegins,
     results: Vec<Option<Decided<'a>>>,
 }
 
@@ -244,13 +251,14 @@ impl<'a> Round<'a, '_> {
 
     /// Sends the commits. Only those that `judge` has tested have a basis.
     fn commit(&mut self, members: Vec<Placed<'a>>, judge: Option<&Judge<'_>>) {
-        if members.is_empty() {
+        // Without a judge the sequencer has just failed, and the errors must not wait for it again.
+        if members.is_empty() && (judge.is_none() || self.next.wanted.is_empty()) {
             return;
         }
         let places = Vec::from_iter(members.iter().map(|(index, member)| (*index, member.waits)));
         let mut setbacks = Vec::from_iter(members.iter().map(|_| None));
         let commits = members.into_iter().map(|(_, member)| member.commit);
-        let ends = self.beginning.driver.commit_all(commits, None, |at, setback| setbacks[at] = Some(setback));
+        let ends = self.beginning.driver.commit_all(commits, self.next, |at, setback| setbacks[at] = Some(setback));
         // A commit in doubt may still arrive, and its link would hold if a member before it committed in a later round, with
         // another total.
         let has_doubt = ends.iter().any(|end| end.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown));

@@ -13,7 +13,7 @@ use seriatim_kv::core::{
     Status, StoreName, WritePointer,
 };
 use seriatim_kv::{
-    BeginFailure, Begun, ChainedBegin, CommitFailure, Coordinator, FeedFailure, StoreFailure, Table, TransportError,
+    BeginFailure, Begun, ChainedBegins, CommitFailure, Coordinator, FeedFailure, StoreFailure, Table, TransportError,
     WritesFailure,
 };
 use seriatim_wire::SequencerId;
@@ -230,7 +230,7 @@ impl Coordinator for Sequencer {
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
-        _: Option<&mut ChainedBegin>,
+        _: &mut ChainedBegins,
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
         all.iter()
             .map(|(tx, changes, writes)| self.commit_to_feed(*tx, changes, writes.feed, writes.bytes, None))
