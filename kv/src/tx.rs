@@ -65,7 +65,6 @@ use crate::replication::expiry::has_indexed_time_to_live;
 use crate::rows::counter;
 use crate::rows::counter::range;
 use crate::rows::counter::rows;
-use crate::rows::counter::rows::Kind;
 use crate::rows::envelope;
 use crate::rows::expiry::expiry_time;
 use crate::rows::key_range::KeyRange;
@@ -407,11 +406,11 @@ impl<'a> Tx<'a> {
             return Err(Error::NoAdds { table: table.name().to_owned() });
         }
         let table = &*self.resolve(table)?;
-        let mut row = table.row(key)?;
+        let mut row = table.short_row(key)?;
         // If the transaction has already put or deleted this key, the amount is added to that buffered value. Otherwise
         // the add gets a separate row, so that it does not conflict with other transactions' adds.
         if !self.writes.contains(&row) {
-            row = rows::of(&row, self.write_pointer(), Kind::Add);
+            row = rows::of_add(&row, self.write_pointer());
         }
         let before = counter::decode(&row, self.writes.get(&row).flatten())?.unwrap_or(0);
         let sum = range::narrow(table.name(), key, before + i128::from(amount))?;

@@ -6,7 +6,7 @@ use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError};
 
 use super::touched::Reads;
 use crate::error::Error;
-use crate::rows::counter::rows::key_row;
+use crate::rows::counter::rows::counter_of;
 use crate::rows::{Buffer, row};
 
 /// Builds the change set of a transaction: the change IDs (hashes) of its writes, its reads and its `marks`, which the
@@ -20,7 +20,7 @@ pub(crate) fn changes_of(writes: &Buffer, marks: &BTreeSet<ChangeId>, reads: &Re
         changes.marks.extend(marks.iter().copied());
     }
     for row in writes.rows() {
-        match key_row(row) {
+        match counter_of(row) {
             Some(counter) => changes.add(row::change_id(&counter)),
             None => changes.writes.push(row::change_id(row)),
         }

@@ -5,16 +5,17 @@
 
 use seriatim_core::feed::validation::Basis;
 use seriatim_wire::tables::{Bounds, Condition, FOUND_BYTES_MAX, FailedCondition};
+use smallvec::SmallVec;
 
 use super::numbers::{Append, Numbering, Undecided};
 use crate::error::Error;
 use crate::rows::counter;
-use crate::rows::row::Table;
+use crate::rows::row::{ShortRow, Table};
 
 /// All conditions of one transaction, in the order of their calls.
 #[derive(Default)]
 pub(crate) struct Conditions {
-    pub list: Vec<KeyCondition>,
+    pub list: SmallVec<KeyCondition, 2>,
     /// Whether the transaction has also read, and so depends on its own snapshot.
     pub has_read: bool,
     /// The totals with which the bounds were last found to hold, until the commit takes them to the sequencer.
@@ -46,7 +47,7 @@ impl Conditions {
 pub(crate) struct KeyCondition {
     /// The table, in the generation that the transaction sees.
     pub table: Table,
-    pub row: Vec<u8>,
+    pub row: ShortRow,
     pub test: Test,
     /// Set if the transaction needs the total that this bound finds.
     pub numbering: Option<Box<Numbering>>,

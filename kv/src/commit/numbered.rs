@@ -10,10 +10,7 @@ use super::conditions::{Conditions, KeyCondition, Test};
 use super::numbers::{Append, Numbering, Undecided};
 use super::touched::Touched;
 use crate::error::Error;
-use crate::rows::counter::{
-    self,
-    rows::{self, Kind},
-};
+use crate::rows::counter::{self, rows};
 use crate::rows::internal::ORDER;
 use crate::rows::row::Table;
 
@@ -37,7 +34,7 @@ impl Touched {
         let mut keys = Vec::new();
         for numbering in conditions.numberings() {
             let Some(append @ Append { table, .. }) = &numbering.append else { continue };
-            let row = table.row(&append.key(conditions.number(numbering, judge)?))?;
+            let row = table.short_row(&append.key(conditions.number(numbering, judge)?))?;
             let mut key = KeyCondition { table: table.clone(), row, test: Test::Insert, numbering: None };
             if self.writes.contains(&key.row) {
                 key.test = Test::Broken(key.failed(Condition::Insert, true, None)?);
@@ -68,7 +65,7 @@ impl Touched {
         let counters = BTreeMap::from_iter(conditions.list.iter().filter_map(|it| Some((&it.row, it.append()?))));
         for (counter, append) in counters {
             // As in `Tx::add`, a put of the counter takes the place of the transaction's add.
-            let row = if self.writes.contains(counter) { counter.clone() } else { rows::of(counter, tx, Kind::Add) };
+            let row = if self.writes.contains(counter) { counter.clone() } else { rows::of_add(counter, tx) };
             let amount = counter::amount(self.writes.get(&row).expect("an append adds to its counter"))?;
             let amount = amount.checked_add(conditions.skipped_numbers).ok_or_else(|| damaged_order(&append.table))?;
             self.writes.insert(&row, Some(&amount.to_be_bytes()));

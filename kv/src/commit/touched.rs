@@ -20,8 +20,8 @@ use crate::rows::row::{Table, split};
 /// read 64 MiB of keys.
 pub const TX_BYTES_MAX: usize = 64 << 20;
 
-/// The tables that a transaction has written. Most transactions write one table, which takes no allocation.
-pub(crate) type WrittenTables = SmallVec<Table, 1>;
+/// The tables that a transaction has written. Most transactions write one or two, which takes no allocation.
+pub(crate) type WrittenTables = SmallVec<Table, 2>;
 
 /// The reads that a commit has to check for conflicts. Keys and ranges are noted only by serializable transactions, and
 /// counters at every isolation level.

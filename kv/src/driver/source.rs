@@ -64,14 +64,16 @@ impl<'a> Stores<'a> {
         Stores { envelopes: Envelopes::Kept, ..self }
     }
 
-    /// Makes reads ahead of their turn, with shared calls to the stores.
+    /// Makes reads ahead of their turn, with shared calls to the stores. The cache learns that a row is absent only with
+    /// `keeps_absent_rows`.
     pub fn read_together(
         driver: &'a Driver,
         snapshot: &'a Snapshot,
         lifetime: Lifetime<'a>,
         planned: &[Planned],
+        keeps_absent_rows: bool,
     ) -> Result<Vec<Ahead>, Error> {
-        let merged = Stores::new(driver, snapshot, lifetime).merged();
+        let merged = Stores::new(driver, snapshot, lifetime).merged().keeping_absent_rows(keeps_absent_rows);
         let found = ready(merged.read_together(planned, || lifetime.check()))?;
         // Some reads may have been answered by the cache, after the last call to a store.
         lifetime.check()?;

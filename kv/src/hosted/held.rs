@@ -256,7 +256,10 @@ impl<'h> Held<'h> {
                     | Write::AddAndGet(table, ..),
                     _,
                 ) => {
-                    self.note_counted(table);
+                    // A table with a stored kind cannot become anything else.
+                    if !(self.note_written(write, Patience::None)? && self.has_written_stored(table)) {
+                        self.note_counted(table);
+                    }
                     true
                 }
                 (Write::Put(queue, ..), Some(Timing::DueAfter(_))) => self.prepare_enqueue(queue, patience)?,
@@ -279,6 +282,10 @@ impl<'h> Held<'h> {
             self.buffer(write, timing)?;
         }
         Ok(true)
+    }
+
+    fn has_written_stored(&self, table: &str) -> bool {
+        place_of(&self.written, table).is_ok_and(|place| self.written[place].is_stored)
     }
 
     /// Returns false if an enqueue would take more patience than the caller has.

@@ -63,6 +63,8 @@ pub enum LoggedBug {
     CachedSumIgnoresPuts,
     /// A counter in the cache gives its newest sum to older snapshots too.
     CachedSumSeenEarly,
+    /// A sum in the cache is taken for a fold, although it lacks an earlier add that has committed later.
+    CachedFoldLacksLateAdd,
     /// A page of a reverse scan ends at the first row that it lacks, as a page of a forward scan does. The next page
     /// begins below that row.
     ReversePageSkipsRow,
@@ -244,6 +246,10 @@ impl Hooks {
 
     pub fn sums_take_puts(self) -> bool {
         !self.has(LoggedBug::CachedSumIgnoresPuts)
+    }
+
+    pub fn sums_mind_late_adds(self) -> bool {
+        !self.has(LoggedBug::CachedFoldLacksLateAdd)
     }
 
     /// Returns the commit from which on a counter has a new sum, normally the `csn` of its change. The bug returns the commit

@@ -12,11 +12,11 @@ use super::Hooks;
 use crate::commit::conditions::{KeyCondition, Test};
 use crate::error::Error;
 use crate::rows::Buffer;
-use crate::rows::counter::{self, rows::key_row};
-use crate::rows::row::change_id;
+use crate::rows::counter::{self, rows::counter_of};
+use crate::rows::row::{ShortRow, change_id};
 
 /// The adds of the members that have passed so far, for each counter that has a bound in the round.
-pub struct Tally(FxHashMap<Vec<u8>, Added>);
+pub struct Tally(FxHashMap<ShortRow, Added>);
 
 #[derive(Clone, Copy, Default)]
 struct Added {
@@ -35,7 +35,9 @@ pub enum Objection {
 impl Tally {
     /// Starts a round in which the counters with these rows have bounds.
     pub fn new<'r>(bounded: impl Iterator<Item = &'r [u8]>) -> Tally {
-        Tally(bounded.map(|row| (row.to_vec(), Added::default())).collect())
+        // Collecting from a list allocates the table once.
+        let bounded = Vec::from_iter(bounded);
+        Tally(bounded.into_iter().map(|row| (ShortRow::from(row), Added::default())).collect())
     }
 
     /// Tests a condition of the next member. `stored` is the key's value at the round's snapshot.
@@ -59,7 +61,7 @@ impl Tally {
     pub(crate) fn enter(&mut self, tx: WritePointer, writes: &Buffer, hooks: Hooks) -> Result<Vec<Link>, Error> {
         let mut links = Vec::new();
         for (row, value) in writes.iter() {
-            let Some(counter) = key_row(row) else { continue };
+            let Some(counter) = counter_of(row) else { continue };
             let Some(Added { sum, last }) = self.0.get_mut(&counter) else { continue };
             *sum += i128::from(counter::amount(value)?);
             links.push(Link { id: change_id(&counter).adds(), after: last.replace(tx) });

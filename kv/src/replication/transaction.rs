@@ -92,7 +92,7 @@ impl<'a, I: Io> Transaction<'a, I> {
     ) -> Result<Option<Objection>, Error> {
         let bounds = Bounds { floor: 0, ceiling: i64::MAX };
         let test = if table.is_counters() { Test::Within { earlier: 0, amount, bounds } } else { Test::Insert };
-        let condition = KeyCondition { table: table.clone(), row: table.row(key)?, test, numbering: None };
+        let condition = KeyCondition { table: table.clone(), row: table.short_row(key)?, test, numbering: None };
         let objection = tally.test(&condition, stored, self.db.hooks())?;
         if objection.is_none() && condition.is_bound() {
             self.basis = Basis { read_at, links: tally.enter(self.tx, &self.touched.writes, self.db.hooks())? };

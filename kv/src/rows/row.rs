@@ -18,6 +18,7 @@ use std::time::Duration;
 use seriatim_core::{ChangeId, POINTERS_PER_MS, WritePointer};
 use seriatim_stores::ZERO;
 pub(crate) use seriatim_stores::table_end;
+use smallvec::SmallVec;
 
 pub(crate) use self::generation::GENERATION_BYTES_MAX;
 pub use self::generation::split_generation;
@@ -41,6 +42,10 @@ const PREFIX: [u8; 2] = [0x00, 0x03];
 // The longest row must fit into a key of fjall, which has less than 64 KiB. Escaping can double the name and the key.
 // The two terminators take 4 bytes, a generation 12, the row of an add 9 more, and the store appends 8 for the version.
 const _: () = assert!(2 * (TABLE_BYTES_MAX + KEY_BYTES_MAX) + 4 + 12 + 9 + 8 < 1 << 16);
+
+/// The bytes of a row, stored inline if there are at most 32. A short row thus needs no allocation, and comparing it
+/// causes no further CPU cache miss.
+pub(crate) type ShortRow = SmallVec<u8, 32>;
 
 /// A named table. The value is cheap to clone, holds no connection, and may be used with every [`Db`](crate::Db).
 #[derive(Clone, Debug)]
@@ -324,6 +329,13 @@ pub fn split(row: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
     if rest.is_empty() { Ok((table, key)) } else { Err(corrupt()) }
 }
 
+/// Whether [`split`] would succeed. This allocates nothing for a usual table's name.
+pub(crate) fn is_well_formed(row: &[u8]) -> bool {
+    let mut name = ShortRow::new();
+    let key = unescape_with(split_generation(row).1, |piece| name.extend_from_slice_copy(piece));
+    key.and_then(|key| unescape_with(key, |_| {})).is_some_and(<[u8]>::is_empty) && str::from_utf8(&name).is_ok()
+}
+
 fn corrupt(row: &[u8]) -> StoreError {
     StoreError::Corrupt { what: "row", bytes: row.to_vec() }
 }
@@ -363,12 +375,18 @@ fn unescape(row: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 
 /// Like [`unescape`], but appends the bytes to `bytes`, and returns only the rest of the row.
 fn unescape_into<'r>(row: &'r [u8], bytes: &mut Vec<u8>) -> Option<&'r [u8]> {
+    unescape_with(row, |piece| bytes.extend_from_slice(piece))
+}
+
+/// Like [`unescape_into`], but passes the bytes to `append`, piece by piece.
+#[inline]
+fn unescape_with(row: &[u8], mut append: impl FnMut(&[u8])) -> Option<&[u8]> {
     let mut rest = row;
     loop {
         let zero = rest.iter().position(|byte| *byte == 0)?;
-        bytes.extend_from_slice(&rest[..zero]);
+        append(&rest[..zero]);
         match rest.get(zero..zero + 2)? {
-            [0, 0xff] => bytes.push(0),
+            [0, 0xff] => append(&[0]),
             [0, 0x01] => return Some(&rest[zero + 2..]),
             _ => return None,
         }

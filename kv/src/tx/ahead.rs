@@ -18,7 +18,7 @@ impl Tx<'_> {
 
     /// Makes reads ahead, with shared calls to the stores. Notes nothing for conflicts.
     pub(crate) fn read_together(&self, planned: &[Planned]) -> Result<Vec<Ahead>, Error> {
-        Stores::read_together(self.driver, self.snapshot(), self.started().lifetime(), planned)
+        Stores::read_together(self.driver, self.snapshot(), self.started().lifetime(), planned, true)
     }
 
     /// Does the work of [`Tx::get`] for a key whose `stored` version was read ahead.

@@ -9,7 +9,7 @@ use crate::commit::conditions::{KeyCondition, Test};
 use crate::commit::numbers::Numbering;
 use crate::error::Error;
 use crate::rows::counter;
-use crate::rows::counter::rows::{self, Kind};
+use crate::rows::counter::rows;
 use crate::rows::envelope;
 use crate::rows::row::Table;
 
@@ -125,7 +125,7 @@ impl Tx<'_> {
         numbering: Option<Box<Numbering>>,
     ) -> Result<Option<KeyCondition>, Error> {
         let table = self.resolve(table)?.into_owned();
-        let mut condition = KeyCondition { row: table.row(key)?, table, test, numbering };
+        let mut condition = KeyCondition { row: table.short_row(key)?, table, test, numbering };
         let failure = if let Some(written) = self.writes.get(&condition.row) {
             let own = match condition.table.is_counters() {
                 // A deleted counter has an empty value.
@@ -155,7 +155,7 @@ impl Tx<'_> {
         if !table.is_counters() {
             return Ok(None);
         }
-        let own = self.writes.get(&rows::of(row, self.write_pointer(), Kind::Add));
+        let own = self.writes.get(&rows::of_add(row, self.write_pointer()));
         Ok(own.map(counter::amount).transpose()?)
     }
 

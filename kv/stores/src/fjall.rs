@@ -201,8 +201,8 @@ fn key(row: &[u8], pointer: WritePointer) -> Vec<u8> {
 /// Like [`key`], without an allocation if the row is short.
 fn short_key(row: &[u8], pointer: WritePointer) -> ShortBytes {
     let mut key = ShortBytes::with_capacity(row.len() + POINTER_BYTES);
-    key.extend(row);
-    key.extend(&(!pointer.0).to_be_bytes());
+    key.extend_from_slice_copy(row);
+    key.extend_from_slice_copy(&(!pointer.0).to_be_bytes());
     key
 }
 

@@ -19,9 +19,10 @@ use foldhash::HashMap;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};
 
-use crate::replication::feed::entry::{Decoded, Kind, ShortRow, Write};
+use crate::replication::feed::entry::{Decoded, Kind, Write};
 use crate::replication::garbage::left_out::LastFold;
 use crate::replication::injected_bugs::Hooks;
+use crate::rows::row::ShortRow;
 
 /// The last fold of one counter in a round.
 struct Fold {
@@ -58,7 +59,7 @@ impl FoldRound {
             self.last_tx = self.last_tx.max(entry.tx);
             for Write { kind, row, version, .. } in entry.writes() {
                 assert_eq!(kind, Kind::Fold(version), "a round commits only folds");
-                self.folds.insert(row.into(), Fold { version, csn: entry.csn, is_newest: true });
+                self.folds.insert(ShortRow::from(row), Fold { version, csn: entry.csn, is_newest: true });
             }
         }
         for write in others.into_iter().flat_map(Decoded::writes) {

@@ -39,7 +39,7 @@ use crate::rows::counter::rows::key_row;
 use crate::rows::generation_record::Generation;
 use crate::rows::internal::ORDER_TABLE;
 use crate::rows::kinds;
-use crate::rows::row::{Table, split};
+use crate::rows::row::{ShortRow, Table, is_well_formed, split};
 use crate::rows::{Buffer, envelope};
 use crate::store::partitions::{Partition, Put};
 use crate::store::{StoreError, Version, is_reserved};
@@ -125,12 +125,13 @@ pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)])
     // The two lengths and the tag of a write take at most 8 bytes.
     let mut out = Vec::with_capacity(1 + writes.bytes() + 8 * writes.len());
     out.push(FORMAT);
-    let mut tags = Vec::from_iter(tables.iter().filter_map(|table| Some((table.prefix(), tag_of(table)?))));
+    let mut tags =
+        SmallVec::<_, 2>::from_iter(tables.iter().filter_map(|table| Some((table.prefix(), tag_of(table)?))));
     tags.sort_unstable();
     for (row, value) in writes.iter() {
         // If the transaction has added to a counter and then put it, both writes have the same version, and the put
         // hides the add. So the add is left out.
-        if key_row(row).is_some_and(|counter| writes.contains(&counter)) {
+        if rows::counter_of(row).is_some_and(|counter| writes.contains(&counter)) {
             continue;
         }
         // No table's prefix starts with another table's prefix, so only the nearest prefix below the row can match.
@@ -161,9 +162,12 @@ fn tag_of(table: &Table) -> Option<u8> {
 /// Encodes the entry of a transaction that folds counters, that is, replaces their accumulated adds with one value.
 /// Each element of `folds` is a counter's row and the version that holds this value.
 pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
-    let mut out = vec![FORMAT];
+    let (mut out, mut key) = (vec![FORMAT], vec![FOLD]);
     for (row, Version { pointer, value }) in folds {
-        put_write(&mut out, &[&[FOLD][..], &pointer.0.to_be_bytes(), *row].concat(), value.as_deref());
+        key.truncate(1);
+        key.extend_from_slice(&pointer.0.to_be_bytes());
+        key.extend_from_slice(row);
+        put_write(&mut out, &key, value.as_deref());
     }
     out
 }
@@ -297,7 +301,7 @@ fn untag(key: &[u8]) -> Option<(Kind, &[u8])> {
         (0xf8..COUNTER, _) => return None,
         _ => return Some((Kind::Plain, key)),
     };
-    split(row).is_ok().then_some((kind, row))
+    is_well_formed(row).then_some((kind, row))
 }
 
 /// Decodes an entry into the changes that a consumer of the feed sees. Folds of counters and writes of reserved rows
@@ -334,10 +338,6 @@ pub fn changes(bytes: &[u8]) -> Result<Vec<Change>, Error> {
     }
     Ok(changes)
 }
-
-/// The bytes of a row, stored inline if there are at most 32. A short row thus needs no allocation, and comparing it
-/// causes no further CPU cache miss.
-pub(crate) type ShortRow = SmallVec<u8, 32>;
 
 /// One write of an entry, which gives a row a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -391,9 +391,7 @@ impl<'a> Write<'a> {
     /// If this is an add, the row of its counter.
     #[inline]
     pub fn counter_of_add(self) -> Option<ShortRow> {
-        let mut counter = ShortRow::from(rows::counter_prefix(self.row)?);
-        rows::unshift(&mut counter);
-        Some(counter)
+        rows::counter_of(self.row)
     }
 
     pub fn version(self) -> VersionRef<'a> {

@@ -17,8 +17,9 @@ use std::ops::Bound;
 use rustc_hash::FxHashMap;
 use seriatim_core::{ChangeId, CommitNumber, WritePointer};
 
-use super::entry::{Decoded, ShortRow, Stamp, Write};
+use super::entry::{Decoded, Stamp, Write};
 use crate::rows::counter::rows::{beside, counter_prefix};
+use crate::rows::row::ShortRow;
 use crate::store::is_reserved;
 
 /// The hash that leads to the chain with the writes of a row.
@@ -50,6 +51,15 @@ impl Link {
     }
 }
 
+/// The start of a chain of links.
+#[derive(Clone, Copy)]
+struct Head {
+    /// The number of the latest write.
+    number: usize,
+    /// The highest version in the chain. It is kept here, because a look at the latest link would miss the processor's cache.
+    version_max: WritePointer,
+}
+
 /// A write that a search of the entries has found.
 #[derive(Clone, Copy)]
 pub(crate) struct Found<'a> {
@@ -67,8 +77,8 @@ pub(crate) struct Recent {
     /// The numbers of the first entry and of the first write.
     first_entry: usize,
     first_link: usize,
-    /// For the hash of each written row, the number of the latest write with that hash.
-    latest: FxHashMap<ChangeId, usize>,
+    /// The head of the chain for the hash of each written row.
+    latest: FxHashMap<ChangeId, Head>,
     /// The rows of the writes before the number `ordered_to`, each with the number of the last of these writes to it. It also
     /// has all written reserved rows, because garbage collection reads a range of those every few seconds.
     ordered: BTreeMap<ShortRow, usize>,
@@ -95,9 +105,10 @@ impl Recent {
                 self.last_with_add = decoded.csn;
             }
             let (hash, number) = (ChangeId::of(counter.unwrap_or(write.row)), self.first_link + self.links.len());
-            let previous = self.latest.insert(hash, number);
-            let earlier_max = self.link(previous).map_or(WritePointer(0), |link| link.version.max(link.earlier_max));
             let Stamp { version, is_fold } = write.stamp();
+            let head = self.latest.entry(hash).or_insert(Head { number, version_max: WritePointer(0) });
+            let (previous, earlier_max) = (Some(head.number).filter(|previous| *previous != number), head.version_max);
+            *head = Head { number, version_max: version.max(earlier_max) };
             self.links.push_back(Link { hash, entry, place, is_fold, version, previous, earlier_max });
             if write.partition.is_none() {
                 self.ordered.insert(ShortRow::from(write.row), number);
@@ -123,7 +134,7 @@ impl Recent {
         for write in entry.writes() {
             let link = self.links.pop_front().expect("every write has a link");
             if let Entry::Occupied(latest) = self.latest.entry(link.hash)
-                && *latest.get() == self.first_link
+                && latest.get().number == self.first_link
             {
                 latest.remove();
             }
@@ -134,6 +145,12 @@ impl Recent {
             self.first_link += 1;
         }
         Some(entry)
+    }
+
+    /// The number of the latest write with this hash.
+    #[inline]
+    fn latest_of(&self, hash: ChangeId) -> Option<usize> {
+        self.latest.get(&hash).map(|head| head.number)
     }
 
     /// The write with this number, unless it has been dropped.
@@ -149,7 +166,7 @@ impl Recent {
 
     /// The writes of the chain with this hash, the latest first. Some may be of other rows.
     fn chain(&self, hash: ChangeId) -> impl Iterator<Item = Found<'_>> {
-        let latest = self.link(self.latest.get(&hash).copied());
+        let latest = self.link(self.latest_of(hash));
         iter::successors(latest, |link| self.link(link.previous)).map(|link| self.found(link))
     }
 
@@ -174,7 +191,7 @@ impl Recent {
         up_to: WritePointer,
     ) -> impl Iterator<Item = Write<'_>> {
         let prefix = beside(counter);
-        let latest = self.link(self.latest.get(&ChangeId::of(&prefix)).copied());
+        let latest = self.link(self.latest_of(ChangeId::of(&prefix)));
         let links = iter::successors(latest, move |link| self.link(link.previous.filter(|_| link.earlier_max > above)));
         let wanted = links.filter(move |link| above < link.version && link.version <= up_to);
         wanted.map(|link| self.found(link).write).filter(move |write| write.row.starts_with(&prefix))
@@ -193,7 +210,7 @@ impl Recent {
     /// with the same version, it finds the later.
     pub fn newest(&self, row: &[u8], at_most: WritePointer, is_wanted: impl Fn(Stamp) -> bool) -> Option<Found<'_>> {
         let mut best: Option<Found<'_>> = None;
-        let mut next = self.latest.get(&chain_of(row)).copied();
+        let mut next = self.latest_of(chain_of(row));
         while let Some(link) = self.link(next) {
             let is_better = link.version <= at_most && best.is_none_or(|best| best.write.version < link.version);
             if is_better && is_wanted(link.stamp()) {

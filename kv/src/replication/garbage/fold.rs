@@ -27,12 +27,12 @@ use seriatim_core::feed::PIECE_BYTES_MAX;
 use seriatim_core::{ChangeIds, CommitError, CommitNumber, InvalidCause, Snapshot, Status, WritePointer};
 
 use crate::error::Error;
-use crate::replication::feed::entry::{ShortRow, encode_folds};
+use crate::replication::feed::entry::encode_folds;
 use crate::replication::generations::Generation;
 use crate::replication::io::Io;
 use crate::replication::{ATTEMPTS_MAX, Replicator, kind_conflicts, unsteady};
 use crate::rows::counter::fold::Summed;
-use crate::rows::row::{Table, change_id};
+use crate::rows::row::{ShortRow, Table, change_id};
 use crate::rows::{Reader, Source};
 use crate::sequencer::{Begun, TransportError};
 use crate::store::Version;

@@ -27,8 +27,9 @@ use crate::error::Error;
 use crate::lock;
 use crate::replication::Replicator;
 use crate::replication::applier::folded::FoldRound;
-use crate::replication::feed::entry::{Decoded, ShortRow};
+use crate::replication::feed::entry::Decoded;
 use crate::replication::io::Io;
+use crate::rows::row::ShortRow;
 
 /// After a failure, this many rounds are skipped.
 const ROUNDS_OF_REST: u32 = 10;

@@ -14,13 +14,14 @@ use std::ops::Range;
 use foldhash::fast::RandomState;
 use quick_cache::Weighter;
 use quick_cache::unsync::{self, DefaultLifecycle};
-use seriatim_core::{CommitNumber, Snapshot};
+use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::spans::{Item, Spans};
 use super::sums::Sums;
-use crate::replication::feed::entry::{Decoded, Kind, ShortRow, VersionRef, Write};
+use crate::replication::feed::entry::{Decoded, Kind, VersionRef, Write};
 use crate::replication::feed::recent::Found;
 use crate::replication::injected_bugs::Hooks;
+use crate::rows::row::ShortRow;
 use crate::store::partitions::Order;
 use crate::store::{Row, Version};
 
@@ -116,6 +117,12 @@ impl Cache {
         sums.at(csn)
     }
 
+    /// The fold of the counter with this row, as from [`Sums::fold`]. A fold does not count as a use of the counter.
+    pub fn fold(&self, row: &[u8], up_to: WritePointer) -> Option<Version> {
+        let Kept::Counter(sums) = self.rows.peek(row)? else { return None };
+        sums.fold(up_to, self.hooks)
+    }
+
     /// Whether the cache would take the sum of a counter that was read at the commit number `csn`.
     pub fn wants_sum(&self, row: &[u8], csn: CommitNumber) -> bool {
         csn >= self.floor && self.fits(row, None) && !matches!(self.rows.peek(row), Some(Kept::Counter(_)))
@@ -124,7 +131,7 @@ impl Cache {
     /// Caches a counter that the cache [wants](Cache::wants_sum). The arguments are those of [`Sums::from_read`].
     pub fn insert_sum(&mut self, row: &[u8], snapshot: &Snapshot, version: Option<&Version>, later: Vec<Found<'_>>) {
         if let Some(sums) = Sums::from_read(snapshot, version, later, self.bytes_max / SHARE_MAX, self.hooks) {
-            self.rows.insert(row.into(), Kept::Counter(sums));
+            self.rows.insert(ShortRow::from(row), Kept::Counter(sums));
             self.share_memory();
         }
     }
@@ -134,7 +141,7 @@ impl Cache {
     /// the feed) has no later version of the row, and has not dropped an entry that could have a later version.
     pub fn insert(&mut self, row: &[u8], since: CommitNumber, version: Option<&Version>) {
         if since >= self.floor && self.fits(row, version.and_then(|version| version.value.as_deref())) {
-            self.rows.insert(row.into(), Kept::Row(Cached { since, version: version.cloned() }));
+            self.rows.insert(ShortRow::from(row), Kept::Row(Cached { since, version: version.cloned() }));
             self.share_memory();
         }
     }
@@ -236,7 +243,7 @@ impl Cache {
             if is_newest && self.fits(row, value) {
                 let updated = Kept::Row(Cached { since: entry.csn, version: Some(write.to_version()) });
                 let keeps_eviction_order = true;
-                let _ = self.rows.replace(row.into(), updated, keeps_eviction_order);
+                let _ = self.rows.replace(ShortRow::from(row), updated, keeps_eviction_order);
             } else {
                 self.rows.remove(row);
             }

@@ -73,6 +73,8 @@ pub struct Merged<'a, I> {
     /// Whether `holder` was found open after the answers that are being checked had arrived.
     is_vouched_for: bool,
     accepts_overwrites: bool,
+    /// Whether the cache learns of the absent rows among many that are read together.
+    keeps_absent_rows: bool,
     envelopes: Envelopes,
     /// Set if this read shares its calls to the stores with other reads.
     rounds: Option<&'a Rounds>,
@@ -115,6 +117,7 @@ impl Replicator {
             holder: None,
             is_vouched_for: false,
             accepts_overwrites: false,
+            keeps_absent_rows: true,
             envelopes: Envelopes::Ignored,
             rounds: None,
         }
@@ -264,7 +267,7 @@ impl<I: Io> Merged<'_, I> {
                 // in favour of a newer version. Caching the wrong result does no harm: the cache serves it only to
                 // snapshots that lack the newer version, and all such snapshots have expired too.
                 let mut mirror = replicator.mirror();
-                for &at in batch {
+                for &at in batch.iter().filter(|at| self.keeps_absent_rows || found[**at].is_some()) {
                     mirror.keep(rows[at], snapshot, found[at].as_ref());
                 }
             }

@@ -9,6 +9,7 @@
 //! read that waits for anything but a round holds up the others. So when an error ends all reads, none of them is in the
 //! middle of other work, such as the repair of a store.
 
+use std::borrow::Cow;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::pin;
@@ -180,12 +181,10 @@ async fn send(replicator: &Replicator, io: &impl Io, requests: &[Request]) -> Re
     let partitions = Vec::from_iter(0..replicator.manifest.places.len() as Partition);
     let scans = Vec::from_iter(requests.iter().filter_map(|request| request.as_scan(&partitions, bytes_max)));
     let others = requests.iter().filter(|request| request.scan_bytes.is_none());
-    let mut reads = Vec::from_iter(others.flat_map(|request| request.reads.iter().cloned()));
-    for read in &mut reads {
-        if let Query::Range { share: share @ None, .. } = &mut read.query {
-            *share = Some(bytes_max).filter(|bytes| *bytes < PAGE_BYTES_MAX);
-        }
-    }
+    let reads = match requests {
+        [only] if only.reads.iter().all(|read| matches!(read.query, Query::Row { .. })) => Cow::Borrowed(&only.reads),
+        _ => Cow::Owned(others.flat_map(|request| &request.reads).map(|read| with_share(read, bytes_max)).collect()),
+    };
     let mut answers_to_reads = replicator.read_all(io, &reads).await?.into_iter();
     let mut answers_to_scans = replicator.scan_all_together(io, &scans).await?.into_iter();
     let answers_to = |request: &Request| match request.scan_bytes {
@@ -193,4 +192,13 @@ async fn send(replicator: &Replicator, io: &impl Io, requests: &[Request]) -> Re
         None => answers_to_reads.by_ref().take(request.reads.len()).collect(),
     };
     Ok(requests.iter().map(answers_to).collect())
+}
+
+/// A copy of the read. If it is of a range without a limit of its own, the copy accepts at most `bytes_max`.
+fn with_share(read: &Read, bytes_max: usize) -> Read {
+    let mut read = read.clone();
+    if let Query::Range { share: share @ None, .. } = &mut read.query {
+        *share = Some(bytes_max).filter(|bytes| *bytes < PAGE_BYTES_MAX);
+    }
+    read
 }

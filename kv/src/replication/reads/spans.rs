@@ -21,7 +21,8 @@ use std::ops::{ControlFlow, Range};
 
 use seriatim_core::{ChangeId, CommitNumber, WritePointer};
 
-use crate::replication::feed::entry::{ShortRow, VersionRef};
+use crate::replication::feed::entry::VersionRef;
+use crate::rows::row::ShortRow;
 use crate::store::partitions::Order;
 
 /// The *load* of a span is the bytes of its current rows and values, plus this much for each row. The load thus limits

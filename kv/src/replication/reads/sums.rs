@@ -8,12 +8,15 @@
 //! - **A put or a delete** replaces the sum, because its transaction has seen all earlier adds.
 //! - **A fold** changes nothing.
 //!
+//! **Folds from sums.** The adds to a quiet counter commit in the order of their pointers. One of its sums then has exactly the adds up to
+//! a bound, and is the counter's [fold](Sums::fold) without a read of the store. So a few sums are kept until they are folded.
+//!
 //! A wrong first sum would stay wrong for every later snapshot. So it must not come from a read whose snapshot has lost adds to a
 //! fold. A store that has applied such a fold refuses the read (`overwritten.rs`), and [`Sums::from_read`] looks for one in the mirror.
 
 use std::collections::VecDeque;
 
-use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{CommitNumber, POINTERS_PER_MS, Snapshot, WritePointer};
 
 use crate::replication::feed::entry::{Kind, Write};
 use crate::replication::feed::recent::Found;
@@ -23,6 +26,9 @@ use crate::store::Version;
 
 /// A sum is kept until the feed is this many commits beyond the change that has replaced it.
 const KEPT_COMMITS: u64 = 8_192;
+/// Older sums are kept for a prompt fold, if there are no more than these and they are no older than this.
+const UNFOLDED_SUMS_MAX: usize = 16;
+const UNFOLDED_POINTERS_MAX: u64 = 3_000 * POINTERS_PER_MS;
 /// The room for sums with which a counter starts: its present sum, and the one before.
 const SUMS_MIN: usize = 2;
 
@@ -48,8 +54,13 @@ impl Sum {
     }
 }
 
-/// The latest sums of a counter, oldest first. There is always one.
-pub(crate) struct Sums(VecDeque<Sum>);
+/// The latest sums of a counter.
+pub(crate) struct Sums {
+    /// Oldest first. There is always one.
+    list: VecDeque<Sum>,
+    /// The counter's own row has no value with a higher version. So a sum above this version comes from an add that was followed.
+    plain_max: WritePointer,
+}
 
 impl Sums {
     /// The sums of a counter that a read at `snapshot` has found as `version`. `later` must be the counter's writes after the snapshot, in
@@ -62,8 +73,9 @@ impl Sums {
         hooks: Hooks,
     ) -> Option<Sums> {
         let value = version.and_then(|version| version.value.as_deref()).unwrap_or_default();
-        let mut sums = Sums(VecDeque::with_capacity(SUMS_MIN));
-        sums.0.push_back(Sum::of_value(snapshot.csn, version.map_or(ABSENT, |version| version.pointer), value)?);
+        let pointer = version.map_or(ABSENT, |version| version.pointer);
+        let mut sums = Sums { list: VecDeque::with_capacity(SUMS_MIN), plain_max: pointer };
+        sums.list.push_back(Sum::of_value(snapshot.csn, pointer, value)?);
         for Found { csn, write } in later {
             let hides_adds = matches!(write.kind, Kind::Fold(newest) if newest > snapshot.settled());
             if hides_adds || !sums.follow(csn, write, bytes_max, hooks) {
@@ -76,15 +88,31 @@ impl Sums {
     /// The counter at the snapshot with this commit number, as a version whose value is the sum. `Some(None)` is an absent counter,
     /// and `None` says that the snapshot is too old for the cache.
     pub fn at(&self, csn: CommitNumber) -> Option<Option<Version>> {
-        let sum = self.0[self.0.partition_point(|sum| sum.since <= csn).checked_sub(1)?];
+        let sum = self.list[self.list.partition_point(|sum| sum.since <= csn).checked_sub(1)?];
         Some((sum.version != ABSENT).then(|| Version { pointer: sum.version, value: Some(range::encode(sum.value)) }))
+    }
+
+    /// The version with all adds up to the pointer `up_to`, whose transactions must all have ended within the followed entries. `None` if the sums
+    /// do not show that version, or the counter's own row may have it or a later one.
+    pub fn fold(&self, up_to: WritePointer, hooks: Hooks) -> Option<Version> {
+        let place = self.list.iter().rposition(|sum| sum.version <= up_to)?;
+        let sum = self.list[place];
+        // An add that has not raised the version has committed after one with a higher pointer, and may belong to the fold.
+        let is_in_order = self.list.range(place..).is_sorted_by(|earlier, later| earlier.version < later.version);
+        ((is_in_order || !hooks.sums_mind_late_adds()) && sum.version > self.plain_max)
+            .then(|| Version { pointer: sum.version, value: Some(range::encode(sum.value)) })
     }
 
     /// Takes a write of the commit `csn` to the counter's own row, or an add to the counter. Returns false if the sums are no longer known.
     pub fn follow(&mut self, csn: CommitNumber, write: Write<'_>, bytes_max: usize, hooks: Hooks) -> bool {
-        let newest = *self.0.back().expect("a counter has a sum");
+        if write.kind != Kind::Plain {
+            self.plain_max = self.plain_max.max(write.version);
+        }
+        if let Kind::Fold(_) = write.kind {
+            return true;
+        }
+        let newest = *self.list.back().expect("a counter has a sum");
         let next = match write.kind {
-            Kind::Fold(_) => return true,
             Kind::Counter if !hooks.sums_take_puts() => return true,
             Kind::Counter if write.version > newest.version => {
                 write.value.and_then(|value| Sum::of_value(csn, write.version, value))
@@ -99,26 +127,33 @@ impl Sums {
         };
         let Some(next) = next else { return false };
         assert!(newest.since <= csn, "a counter gets its changes out of order");
-        self.forget_old(csn, bytes_max);
-        self.0.push_back(Sum { since: hooks.sum_since(csn, newest.since), ..next });
+        self.forget_old(csn, write.version, bytes_max);
+        self.list.push_back(Sum { since: hooks.sum_since(csn, newest.since), ..next });
         true
     }
 
-    /// Makes room for the sum of the commit `csn`.
-    fn forget_old(&mut self, csn: CommitNumber, bytes_max: usize) {
+    /// Makes room for the sum of the commit `csn`, which the transaction `tx` has made.
+    fn forget_old(&mut self, csn: CommitNumber, tx: WritePointer, bytes_max: usize) {
         // The queue may have room for twice its sums.
         let len_max = (bytes_max / 2 / size_of::<Sum>()).max(SUMS_MIN);
-        while self.0.get(1).is_some_and(|next| self.0.len() >= len_max || next.since.0 + KEPT_COMMITS < csn.0) {
-            self.0.pop_front();
+        while let Some(next) = self.list.get(1) {
+            let oldest = self.list[0].version;
+            let awaits_fold = oldest > self.plain_max
+                && self.list.len() < UNFOLDED_SUMS_MAX
+                && tx.0.saturating_sub(next.version.0) < UNFOLDED_POINTERS_MAX;
+            if self.list.len() < len_max && (csn.0 <= next.since.0 + KEPT_COMMITS || awaits_fold) {
+                break;
+            }
+            self.list.pop_front();
         }
-        if self.0.capacity() > 4 * self.0.len() {
-            self.0.shrink_to(2 * self.0.len());
+        if self.list.capacity() > 4 * self.list.len() {
+            self.list.shrink_to(2 * self.list.len());
         }
     }
 
     /// The memory that the sums take.
     pub fn bytes(&self) -> usize {
-        self.0.capacity() * size_of::<Sum>()
+        self.list.capacity() * size_of::<Sum>()
     }
 }
 
@@ -171,12 +206,38 @@ mod tests {
         assert!(!follow(&mut sums, 9, (Kind::Plain, 70), (&row(), b"no counter")));
     }
 
+    /// The version and the value of the fold up to a pointer.
+    fn fold(sums: &Sums, up_to: u64) -> Option<(u64, i128)> {
+        let version = sums.fold(WritePointer(up_to), Hooks::default())?;
+        Some((version.pointer.0, range::decode(&version.value.unwrap()).unwrap()))
+    }
+
+    #[test]
+    fn sum_is_a_fold_only_with_all_adds_up_to_the_bound() {
+        let mut sums = absent();
+        add(&mut sums, 2, 10, 1);
+        add(&mut sums, 20_000, 30, 2);
+        add(&mut sums, 40_000, 50, 4);
+        assert_eq!(
+            [5, 20, 40, 60].map(|up_to| fold(&sums, up_to)),
+            [None, Some((10, 1)), Some((30, 3)), Some((50, 7))]
+        );
+        add(&mut sums, 40_001, 35, 8);
+        assert_eq!([40, 60].map(|up_to| fold(&sums, up_to)), [None, Some((50, 15))]);
+        assert!(follow(&mut sums, 40_002, (Kind::Fold(WritePointer(50)), 50), (&row(), &15_i64.to_be_bytes())));
+        assert_eq!(fold(&sums, 60), None, "it is folded");
+        add(&mut sums, 40_003, 70, 1);
+        assert!(follow(&mut sums, 40_004, (Kind::Counter, 90), (&row(), b"")));
+        add(&mut sums, 40_005, 95, 3);
+        assert_eq!([80, 92, 99].map(|up_to| fold(&sums, up_to)), [None, None, Some((95, 3))]);
+    }
+
     #[test]
     fn counter_that_cools_down_frees_its_old_sums() {
         let mut sums = absent();
         (2..20_000).for_each(|csn| add(&mut sums, csn, csn, 1));
         assert_eq!([at(&sums, 11_000), at(&sums, 12_000)], [None, Some(Some((12_000, 11_999)))]);
-        add(&mut sums, 50_000, 50_000, 1);
+        add(&mut sums, 50_000, 50_000 + UNFOLDED_POINTERS_MAX, 1);
         assert_eq!((at(&sums, 49_999), sums.bytes()), (Some(Some((19_999, 19_998))), SUMS_MIN * size_of::<Sum>()));
     }
 

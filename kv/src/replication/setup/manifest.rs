@@ -15,7 +15,7 @@ use seriatim_wire::{SequencerId, Writes, put_write};
 
 use crate::error::Error;
 use crate::identity::{Identity, StoreIdentity};
-use crate::rows::counter::rows::key_row;
+use crate::rows::counter::rows::counter_of;
 use crate::store::StoreError;
 use crate::store::is_reserved;
 use crate::store::partitions::{Header, Partition, Position};
@@ -41,7 +41,7 @@ pub struct Manifest {
 /// The hash that decides where a row is stored. The row's partition is this hash modulo the number of partitions. The
 /// row of an add has the hash of its counter's row, so that a fold stays within one partition.
 fn placement(row: &[u8]) -> u64 {
-    ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0
+    ChangeId::of(counter_of(row).as_deref().unwrap_or(row)).0
 }
 
 impl Manifest {

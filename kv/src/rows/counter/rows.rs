@@ -13,7 +13,7 @@ use std::ops::Range;
 use seriatim_core::WritePointer;
 
 use crate::rows::row;
-use crate::rows::row::{Table, table_end};
+use crate::rows::row::{ShortRow, Table, table_end};
 
 /// Whether a row holds a running total or an add. The value is the last byte of the row. A total includes the add with
 /// the same pointer, so the total sorts first, and a reader that stops at the total does not count that add twice.
@@ -41,9 +41,22 @@ pub(crate) fn beside(row: &[u8]) -> Vec<u8> {
 /// Builds the row of the add or the running total with this pointer, for the counter whose key has the row `row`.
 pub(crate) fn of(row: &[u8], pointer: WritePointer, kind: Kind) -> Vec<u8> {
     let mut encoded = beside(row);
-    encoded.extend_from_slice(&(!pointer.0).to_be_bytes());
-    encoded.push(kind as u8);
+    encoded.extend_from_slice(&suffix(pointer, kind));
     encoded
+}
+
+/// The row of a transaction's add, as from [`of`]. A short result needs no allocation.
+pub(crate) fn of_add(row: &[u8], tx: WritePointer) -> ShortRow {
+    let mut encoded = ShortRow::from(row);
+    encoded[table_end(row).expect("a row of a table")] += SHIFT;
+    encoded.extend_from_slice_copy(&suffix(tx, Kind::Add));
+    encoded
+}
+
+fn suffix(pointer: WritePointer, kind: Kind) -> [u8; SUFFIX_BYTES] {
+    let mut suffix = [kind as u8; SUFFIX_BYTES];
+    suffix[..size_of::<u64>()].copy_from_slice(&(!pointer.0).to_be_bytes());
+    suffix
 }
 
 /// The range of rows that holds all adds and running totals of the counter whose key has the row `row`.
@@ -81,9 +94,13 @@ pub(crate) fn counter_prefix(row: &[u8]) -> Option<&[u8]> {
     (matches!(prefix, [.., 0, 1]) && is_beside(prefix)).then_some(prefix)
 }
 
-/// The inverse of [`beside`], in place.
-pub(crate) fn unshift(prefix: &mut [u8]) {
-    prefix[table_end(prefix).expect("a row of a table")] -= SHIFT;
+/// As [`key_row`], for a row that is known to be well-formed. A short result needs no allocation.
+#[inline]
+pub(crate) fn counter_of(row: &[u8]) -> Option<ShortRow> {
+    let mut counter = ShortRow::from(counter_prefix(row)?);
+    let end = table_end(&counter).expect("a row of a table");
+    counter[end] -= SHIFT;
+    Some(counter)
 }
 
 /// Maps the row of an add or a running total to the row of its counter's key. Returns `None` for any other row.
@@ -99,7 +116,7 @@ pub fn key_row(row: &[u8]) -> Option<Vec<u8>> {
 fn unshifted(row: &[u8], at: usize) -> Option<Vec<u8>> {
     let mut key_row = row.get(..row.len().checked_sub(SUFFIX_BYTES)?)?.to_vec();
     *key_row.get_mut(at)? -= SHIFT;
-    row::split(&key_row).is_ok().then_some(key_row)
+    row::is_well_formed(&key_row).then_some(key_row)
 }
 
 /// Whether a row is that of a key of `table`, or of an add or a running total of such a key.
@@ -121,6 +138,8 @@ mod tests {
             for (pointer, kind) in [(256, Kind::Total), (256, Kind::Add), (1, Kind::Add)] {
                 let add = of(&row, WritePointer(pointer), kind);
                 assert!(all_of(&row).contains(&add) && key_row(&add) == Some(row.clone()) && key_row(&row).is_none());
+                assert_eq!((counter_of(&add).as_deref(), counter_of(&row)), (Some(&row[..]), None));
+                assert_eq!(*of_add(&row, WritePointer(pointer)) == *add, kind == Kind::Add);
                 assert_eq!((counter_prefix(&add), counter_prefix(&row)), (Some(&beside(&row)[..]), None));
                 assert!(
                     tables

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use seriatim_core::ChangeId;
 
-use super::{AFTER, END, KEY_BYTES_MAX, PREFIX, Table, change_id, escape};
+use super::{AFTER, END, KEY_BYTES_MAX, PREFIX, ShortRow, Table, change_id, escape};
 use crate::error::Error;
 use crate::rows::key_range::KeyRange;
 
@@ -82,16 +82,35 @@ impl Table {
         self.encode_key(key, END, row)
     }
 
+    /// As [`Table::row`]. A short result needs no allocation.
+    pub(crate) fn short_row(&self, key: &[u8]) -> Result<ShortRow, Error> {
+        self.check_key(key)?;
+        let mut row = ShortRow::new();
+        self.encode_with(key, END, |piece| row.extend_from_slice_copy(piece));
+        Ok(row)
+    }
+
     fn encode_key(&self, key: &[u8], ending: [u8; 2], row: &mut Vec<u8>) -> Result<(), Error> {
+        self.check_key(key)?;
+        row.clear();
+        row.reserve_exact(self.row_capacity(key));
+        self.encode_with(key, ending, |piece| row.extend_from_slice(piece));
+        Ok(())
+    }
+
+    #[inline]
+    fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         if key.len() > KEY_BYTES_MAX {
             return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
         }
-        row.clear();
-        row.reserve_exact(self.row_capacity(key));
-        row.extend_from_slice(&self.prefix);
-        escape(key, |piece| row.extend_from_slice(piece));
-        row.extend_from_slice(&ending);
         Ok(())
+    }
+
+    #[inline]
+    fn encode_with(&self, key: &[u8], ending: [u8; 2], mut append: impl FnMut(&[u8])) {
+        append(&self.prefix);
+        escape(key, &mut append);
+        append(&ending);
     }
 
     /// The bytes that the row of a key probably takes. Escaping turns each zero byte into two bytes. Keys that are

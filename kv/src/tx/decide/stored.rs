@@ -1,5 +1,6 @@
 //! Reads the keys of many conditions with shared calls to the stores, and tests the values.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 use seriatim_core::{Snapshot, WritePointer};
 use seriatim_wire::tables::FailedCondition;
+use smallvec::SmallVec;
 
 use super::by_precedence;
 use crate::commit::conditions::{KeyCondition, Test};
@@ -28,6 +30,7 @@ const AHEAD_BYTES_MAX: usize = 8 << 20;
 
 /// The version that a snapshot sees of each row that was read.
 type Stored = FxHashMap<Vec<u8>, Option<Version>>;
+type StoredList = Vec<(Vec<u8>, Option<Version>)>;
 
 /// The transaction that will commit if its conditions hold.
 #[derive(Clone, Copy)]
@@ -100,10 +103,15 @@ impl<'a> Judge<'a> {
         conditions.for_each(|it| by_store.entry(self.driver.store_of(&it.row)).or_default().push(it));
         let mut bytes = 0;
         for (store, conditions) in by_store {
+            self.ahead.reserve(conditions.len());
             for some in in_reads(&conditions) {
                 match self.read(some.iter().copied()) {
                     Ok(stored) => {
-                        bytes += stored.values().flatten().flat_map(|it| &it.value).map(Vec::len).sum::<usize>();
+                        bytes += stored
+                            .iter()
+                            .filter_map(|(_, it)| it.as_ref()?.value.as_ref())
+                            .map(Vec::len)
+                            .sum::<usize>();
                         self.ahead.extend(stored);
                     }
                     // One bad row must fail only the transaction that needs it.
@@ -127,10 +135,13 @@ impl<'a> Judge<'a> {
     }
 
     /// Reads the keys of these conditions, each once, as far as they were not read ahead.
-    fn read<'c>(&self, conditions: impl Iterator<Item = &'c KeyCondition>) -> Result<Stored, Error> {
-        let is_unread = |it: &&KeyCondition| it.needs_value() && !self.ahead.contains_key(&it.row);
+    fn read<'c>(&self, conditions: impl Iterator<Item = &'c KeyCondition>) -> Result<StoredList, Error> {
+        let is_unread = |it: &&KeyCondition| it.needs_value() && !self.ahead.contains_key(&it.row[..]);
         let mut by_table: Vec<(&Table, Vec<&[u8]>)> = Vec::new();
-        for KeyCondition { table, row, .. } in conditions.filter(is_unread) {
+        // The key of an insert is new and hardly ever asked for again. It would only push other rows out of the cache.
+        let mut keeps_absent_rows = false;
+        for KeyCondition { table, row, test, .. } in conditions.filter(is_unread) {
+            keeps_absent_rows |= matches!(test, Test::Absent);
             let is_same = |known: &Table| known.holds(row) && known.identity() == table.identity();
             match by_table.iter_mut().find(|(known, _)| is_same(known)) {
                 Some((_, rows)) => rows.push(row),
@@ -138,15 +149,15 @@ impl<'a> Judge<'a> {
             }
         }
         if by_table.is_empty() {
-            return Ok(Stored::default());
+            return Ok(StoredList::new());
         }
         let planned = Vec::from_iter(by_table.into_iter().map(|(table, mut rows)| {
             rows.sort_unstable();
             rows.dedup();
             Planned::Rows(table.clone(), rows.into_iter().map(<[u8]>::to_vec).collect())
         }));
-        let found = Stores::read_together(self.driver, self.snapshot, self.lifetime, &planned)?;
-        let mut stored = Stored::default();
+        let found = Stores::read_together(self.driver, self.snapshot, self.lifetime, &planned, keeps_absent_rows)?;
+        let mut stored = StoredList::new();
         for read in planned.into_iter().zip(found) {
             let (Planned::Rows(_, rows), Ahead::Rows(versions)) = read else { unreachable!("no scan was planned") };
             assert_eq!(rows.len(), versions.len(), "each row needs its result");
@@ -156,16 +167,22 @@ impl<'a> Judge<'a> {
     }
 
     /// The value of a condition's key, which was read ahead or into `stored`.
-    fn value(
-        &self,
+    fn value<'s>(
+        &'s self,
         condition @ KeyCondition { table, row, test, .. }: &KeyCondition,
-        stored: &Stored,
+        stored: &'s Stored,
         committer: Option<Committer<'_>>,
-    ) -> Result<Option<Vec<u8>>, Error> {
+    ) -> Result<Option<Cow<'s, [u8]>>, Error> {
         if !condition.needs_value() {
             return Ok(None);
         }
-        let Some(version) = self.ahead.get(row).or(stored.get(row)).expect("the row was read") else { return Ok(None) };
+        let Some(version) = self.ahead.get(&row[..]).or_else(|| stored.get(&row[..])).expect("the row was read") else {
+            return Ok(None);
+        };
+        if table.is_counters() {
+            // A counter has no envelope and no time to live. A deleted one has an empty value.
+            return Ok(version.value.as_deref().filter(|sum| !sum.is_empty()).map(Cow::Borrowed));
+        }
         let key = table.key(row)?;
         let alive_value = |lifetime: Lifetime<'_>, marks: Option<&ExpiryMarks>| {
             let source = Stores::new(self.driver, self.snapshot, lifetime).marking_expiries(marks);
@@ -183,7 +200,7 @@ impl<'a> Judge<'a> {
                 return Err(self.conflict(tx, table.name().to_owned(), key));
             }
         }
-        Ok(value)
+        Ok(value.map(Cow::Owned))
     }
 
     /// Passes each condition of one transaction to `test`, with the value of its key, until that breaks.
@@ -193,8 +210,8 @@ impl<'a> Judge<'a> {
         committer: Option<Committer<'_>>,
         mut test: impl FnMut(&KeyCondition, Option<&[u8]>) -> Result<ControlFlow<B>, Error>,
     ) -> Result<Option<B>, Error> {
-        for some in in_reads(&Vec::from_iter(by_precedence(conditions))) {
-            let stored = self.read(some.iter().copied())?;
+        for some in in_reads(&SmallVec::<_, 4>::from_iter(by_precedence(conditions))) {
+            let stored = Stored::from_iter(self.read(some.iter().copied())?);
             for condition in some {
                 let value = self.value(condition, &stored, committer)?;
                 if let ControlFlow::Break(result) = test(condition, value.as_deref())? {

@@ -78,7 +78,7 @@ pub(super) fn has_newest_key(row: &[u8]) -> bool {
 pub(super) fn newest_key(row: &[u8]) -> ShortBytes {
     let mut key = ShortBytes::with_capacity(1 + row.len());
     key.push(NEWEST);
-    key.extend(row);
+    key.extend_from_slice_copy(row);
     key
 }
 
@@ -87,7 +87,7 @@ pub(super) fn stored_row(partition: Partition, row: &[u8]) -> ShortBytes {
     let mut stored = ShortBytes::with_capacity(PREFIX_BYTES + row.len());
     stored.push(VERSIONS);
     stored.extend(&partition.to_be_bytes());
-    stored.extend(row);
+    stored.extend_from_slice_copy(row);
     stored
 }
 

@@ -73,6 +73,8 @@ logged_bugs! {
         "an old snapshot takes a fold with adds that it does not see",
     FoldOverwritesPut, "fold-overwrites-put", core = FoldOverwritesPut:
         "a prompt fold overwrites a put that has committed before it",
+    FoldLacksLateAdd, "fold-lacks-late-add", core = CachedFoldLacksLateAdd:
+        "a fold from the cache lacks an add that has committed out of order",
     DeleteKeepsOlder, "delete-keeps-older": "an overwriting delete leaves the row's older versions",
     LateOverwrite, "late-overwrite": "the overwrites of a step are made in a partition that is beyond its end",
     CacheIgnoresMirror, "cache-ignores-mirror", core = CacheIgnoresMirror:
@@ -204,7 +206,12 @@ impl LoggedBug {
         use LoggedBug::*;
         matches!(
             self,
-            AddsLeftOutEarly | LeftOutUnrecorded | ReaderIgnoresLeftOut | OldSnapshotTakesFold | FoldOverwritesPut
+            AddsLeftOutEarly
+                | LeftOutUnrecorded
+                | ReaderIgnoresLeftOut
+                | OldSnapshotTakesFold
+                | FoldOverwritesPut
+                | FoldLacksLateAdd
         )
     }
 

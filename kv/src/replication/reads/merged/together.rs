@@ -9,6 +9,12 @@ use crate::rows::ahead::{Ahead, Planned};
 use crate::store::Version;
 
 impl<I: Io> Merged<'_, I> {
+    /// Says whether [`Merged::read_together`] caches that a row is absent.
+    #[must_use]
+    pub(crate) fn keeping_absent_rows(self, keeps_absent_rows: bool) -> Self {
+        Merged { keeps_absent_rows, ..self }
+    }
+
     /// Does the work of [`Source::sums`](crate::rows::Source::sums). `check` fails once the snapshot has outlived its
     /// lifetime.
     pub(crate) async fn sum_together(

@@ -1,6 +1,6 @@
 //! Folds many counters whose adds are all in the mirror, without a search of the stores for each counter.
 //!
-//! One scan of the stores shows which counters have stored adds. An add that a partition has applied, and that this scan
+//! A cached counter usually has its fold among its sums (`sums.rs`). For the others, one scan of the stores shows which counters have stored adds. An add that a partition has applied, and that this scan
 //! lacks, is covered by a version that every open transaction sees. So all other adds above the counter's plain version are after
 //! the partition's position, where the mirror has them.
 
@@ -52,6 +52,39 @@ impl<I: Io> Merged<'_, I> {
     ) -> Result<Vec<Option<Summed>>, Error> {
         assert!(table.is_counters() && rows.is_sorted() && up_to <= self.snapshot.settled());
         let horizon = self.horizon(table.prefix()).await?;
+        let mut results = self.fold_cached(rows, horizon, up_to);
+        let uncached = rows.iter().zip(&results).filter(|(_, result)| result.is_none());
+        let uncached = Vec::from_iter(uncached.map(|(row, _)| *row));
+        let of_uncached = self.fold_from_mirror(table, &uncached, horizon, up_to).await?;
+        for (result, summed) in results.iter_mut().filter(|result| result.is_none()).zip(of_uncached) {
+            *result = summed;
+        }
+        Ok(results)
+    }
+
+    /// The folds that the cache has. It has followed every transaction up to `up_to`, because the mirror has the whole snapshot.
+    fn fold_cached(&self, rows: &[&[u8]], horizon: WritePointer, up_to: WritePointer) -> Vec<Option<Summed>> {
+        let mut results = Vec::with_capacity(rows.len());
+        for some in rows.chunks(COUNTERS_PER_LOCK) {
+            let mirror = self.replicator.mirror();
+            if mirror.covers(self.snapshot.id.boot, self.snapshot.csn).is_err() {
+                break;
+            }
+            let folds = some.iter().map(|row| mirror.cache.fold(row, up_to).filter(|fold| fold.pointer > horizon));
+            results.extend(folds.map(|fold| Some(Summed::Complete(Some(fold?)))));
+        }
+        results.resize_with(rows.len(), || None);
+        results
+    }
+
+    /// Adds the adds in the mirror to the plain versions in the stores. The result may end before `rows` does.
+    async fn fold_from_mirror(
+        &self,
+        table: &Table,
+        rows: &[&[u8]],
+        horizon: WritePointer,
+        up_to: WritePointer,
+    ) -> Result<Vec<Option<Summed>>, Error> {
         let mut plain_versions = self.read_visible(table, rows).await?.into_iter();
         let mut results = Vec::with_capacity(rows.len());
         if let Some(stored) = self.scan_stored_adds(rows, up_to).await? {
@@ -74,7 +107,6 @@ impl<I: Io> Merged<'_, I> {
                 }
             }
         }
-        results.resize_with(rows.len(), || None);
         Ok(results)
     }
 
