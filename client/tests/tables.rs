@@ -9,7 +9,7 @@ use std::time::Duration;
 use seriatim_client::tables::{Entry, Failure, FailureKind, FollowOptions, RunOptions, Selection, Tables};
 use seriatim_client::{BoxError, Cause, ClientOptions, CommitNumber, Error, Isolation, StoreName, WritePointer};
 use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
-use seriatim_wire::tables::{Action, Call, Follow, FollowAction, Step, Target};
+use seriatim_wire::tables::{Action, Call, Follow, FollowAction, Step, Target, spare};
 use seriatim_wire::{Features, FrameBuffer, HelloLimits, HelloReply, Op, SequencerId, VERSION};
 
 const TX: WritePointer = WritePointer(7);
@@ -33,8 +33,9 @@ fn open(
                     hello.encode_with(&mut out, frame.id, Features::TABLES);
                     continue;
                 }
-                let call = Call::decode(&frame).unwrap();
-                let mut reply = call.op().reply(&mut out, frame.id);
+                let (wanted_spare, frame) = spare::split_request(&frame).unwrap();
+                let (call, mut bytes) = (Call::decode(&frame).unwrap(), Vec::new());
+                let mut reply = call.op().reply(&mut bytes, frame.id);
                 if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = call {
                     _ = aborted.send(tx);
                     usual_reply(&call).put(reply.body());
@@ -42,6 +43,10 @@ fn open(
                     script(&call).unwrap_or_else(|| usual_reply(&call)).put(reply.body());
                 }
                 reply.finish();
+                if wanted_spare.is_some() {
+                    spare::add_to_reply(&mut bytes, TX);
+                }
+                out.append(&mut bytes);
             }
             _ = stream.write_all(&out);
         }
@@ -214,7 +219,7 @@ fn lost_spare_is_replaced_within_the_attempt() {
     });
     let sent = sent.expect("a transaction has used a spare");
     assert_eq!(sent, [(true, sent[0].1.clone()), (false, sent[0].1.clone())]);
-    // The spare that was begun beside the failed commit stays unused.
+    // The spare that has come with the failed commit stays unused.
     assert_aborted(&aborts);
 }
 
@@ -262,7 +267,6 @@ fn call_beside_a_transaction_needs_independent() {
 fn runs_and_single_writes_are_serializable_by_default() {
     let (begun, begins) = mpsc::channel();
     let (db, _aborts) = open(move |call| {
-        // A spare has no run.
         if let Call::Transaction(Step { target: Target::New(begin), .. }) = call
             && begin.run != 0
         {

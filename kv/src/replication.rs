@@ -110,7 +110,7 @@ use self::reads::totals::Totals;
 pub use self::setup::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
 pub use self::setup::{Report, StoreReport, create, verify};
 pub use self::tally::{Objection, Tally};
-pub use self::transaction::Transaction;
+pub use self::transaction::{Asked, Judgement, Passed, Transaction};
 use crate::error::Error;
 use crate::lock;
 use crate::replication::garbage::cleaned::Cleaned;

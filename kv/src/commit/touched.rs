@@ -176,6 +176,12 @@ impl NotedReads {
         Ok(())
     }
 
+    /// Makes the commit lose to a change of a key that it expects, at any isolation level. A new table may yet get counters.
+    pub fn note_expected(&mut self, row: &[u8]) -> Result<(), Error> {
+        self.note_row(row)?;
+        self.check_adds(row)
+    }
+
     /// Makes the commit conflict with every concurrent add to the counter with this row.
     pub fn check_adds(&mut self, row: &[u8]) -> Result<(), Error> {
         if !self.adds.contains(row) {

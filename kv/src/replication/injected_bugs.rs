@@ -144,6 +144,8 @@ pub enum LoggedBug {
     RefusalCountsRound,
     /// An insert takes its key for absent.
     InsertUntested,
+    /// A commit does not lose to a change of a key that it expects.
+    ExpectUndeclared,
     /// The number of an append counts from its own transaction's pointer, which does not follow the order of commits.
     AppendByOwnPointer,
 }
@@ -221,6 +223,10 @@ impl Hooks {
     /// Returns the part of that `sum` that may justify a refusal, normally nothing.
     pub fn counted_in_refusal(self, sum: i128) -> i128 {
         if self.has(LoggedBug::RefusalCountsRound) { sum } else { 0 }
+    }
+
+    pub fn declares_expects(self) -> bool {
+        !self.has(LoggedBug::ExpectUndeclared)
     }
 
     pub fn tests_inserts(self) -> bool {

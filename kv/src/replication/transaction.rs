@@ -13,12 +13,47 @@ use super::prepared::Prepared;
 use super::tally::{Objection, Tally};
 use super::{Clearing, Io, Reader, Replicator, add_row};
 use crate::commit::conditions::{KeyCondition, Test};
+use crate::commit::numbers::Numbering;
 use crate::commit::touched::Touched;
 use crate::error::Error;
 use crate::rows::envelope;
 use crate::rows::key_range::KeyRange;
 use crate::rows::row::Table;
 use crate::store::partitions::Order;
+
+/// What a condition asks of its key.
+#[derive(Clone, Copy, Debug)]
+pub enum Asked<'a> {
+    /// The key is absent, and the transaction puts it.
+    Insert,
+    /// The key has this value, or is absent.
+    Expect(Option<&'a [u8]>),
+    /// The transaction's add does not take the counter below 0.
+    AtLeastZero {
+        /// That of the add.
+        amount: i64,
+    },
+}
+
+/// What the judge of a round has read.
+#[derive(Clone, Copy)]
+pub struct Judgement<'a> {
+    /// The judge's transaction.
+    pub judge: WritePointer,
+    /// The last commit in the judge's snapshot.
+    pub read_at: CommitNumber,
+    /// The value of the condition's key in that snapshot.
+    pub stored: Option<&'a [u8]>,
+}
+
+/// The numbers of a condition that holds.
+#[derive(Clone, Copy, Debug)]
+pub struct Passed {
+    /// The counter after the transaction's add.
+    pub total: Option<i64>,
+    /// The pointer from which the number of an append would count.
+    pub append_base: WritePointer,
+}
 
 /// Collects the writes and the scanned ranges of one transaction. Each table must have the generation that
 /// [`Replicator::resolve`] returns for the transaction's snapshot, and each key may be written once.
@@ -82,22 +117,35 @@ impl<'a, I: Io> Transaction<'a, I> {
         Ok(())
     }
 
-    /// Decides the transaction's only write as the next member of a round, which has read `stored` for the key at the commit
-    /// `read_at`. A put is an insert. An add of this `amount` must not take its counter below 0.
+    /// Decides the transaction's only condition, which is on `key`, as the next member of a round.
     pub fn decide(
         &mut self,
         tally: &mut Tally,
-        (table, key, amount): (&Table, &[u8], i64),
-        (stored, read_at): (Option<&[u8]>, CommitNumber),
-    ) -> Result<Option<Objection>, Error> {
-        let bounds = Bounds { floor: 0, ceiling: i64::MAX };
-        let test = if table.is_counters() { Test::Within { earlier: 0, amount, bounds } } else { Test::Insert };
-        let condition = KeyCondition { table: table.clone(), row: table.short_row(key)?, test, numbering: None };
-        let objection = tally.test(&condition, stored, self.db.hooks())?;
-        if objection.is_none() && condition.is_bound() {
-            self.basis = Basis { read_at, links: tally.enter(self.tx, &self.touched.writes, self.db.hooks())? };
+        (table, key, asked): (&Table, &[u8], Asked<'_>),
+        judgement: Judgement<'_>,
+    ) -> Result<Result<Passed, Objection>, Error> {
+        let (row, hooks) = (table.short_row(key)?, self.db.hooks());
+        let (test, numbering) = match asked {
+            Asked::Insert => (Test::Insert, None),
+            Asked::Expect(value) => (value.map_or(Test::Absent, |value| Test::Value(value.to_vec())), None),
+            Asked::AtLeastZero { amount } => {
+                let bounds = Bounds { floor: 0, ceiling: i64::MAX };
+                (Test::Within { earlier: 0, amount, bounds }, Some(Numbering::new(None)))
+            }
+        };
+        if matches!(asked, Asked::Expect(_)) && hooks.declares_expects() {
+            self.touched.reads.note_expected(&row)?;
         }
-        Ok(objection)
+        let condition = KeyCondition { table: table.clone(), row, test, numbering };
+        if let Some(objection) = tally.test(&condition, judgement.stored, hooks)? {
+            return Ok(Err(objection));
+        }
+        if condition.is_bound() {
+            self.basis =
+                Basis { read_at: judgement.read_at, links: tally.enter(self.tx, &self.touched.writes, hooks)? };
+        }
+        let total = condition.numbering.and_then(|numbering| numbering.total.get());
+        Ok(Ok(Passed { total, append_base: hooks.append_base(judgement.judge, self.tx) }))
     }
 
     /// Adds a message for the feed's consumers.

@@ -60,10 +60,7 @@ impl Tx<'_> {
             Expected::Value(value) => Test::Value(value.to_vec()),
         };
         let Some(condition) = self.condition(table, key, test, None)? else { return Ok(()) };
-        // At any isolation level, the commit must lose to a change of the key. A new table may yet get counters.
-        let reads = self.reads.get_mut();
-        reads.note_row(&condition.row)?;
-        reads.check_adds(&condition.row)?;
+        self.reads.get_mut().note_expected(&condition.row)?;
         self.write_with(Some(condition), |_| Ok(()))
     }
 

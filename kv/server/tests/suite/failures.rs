@@ -91,7 +91,7 @@ fn withholding_proxy(sequencer: SocketAddr, withheld: Arc<Mutex<Option<Vec<u8>>>
 }
 
 #[test]
-fn commit_is_answered_while_its_spare_waits_for_the_feed() {
+fn commit_does_not_wait_for_the_feed_of_its_spare() {
     let sequencer = Server::start(options()).unwrap();
     let address = sequencer.address();
     let _running = Running::new(sequencer.stop_handle(), move || sequencer.run().unwrap());
@@ -109,13 +109,13 @@ fn commit_is_answered_while_its_spare_waits_for_the_feed() {
     // The spare's snapshot includes the other server's commit, which this server cannot fetch for now.
     *withheld.lock().unwrap() = Some(Vec::new());
     other.write(&[Put("t", b"b", b"2")]).unwrap();
-    peer.send_together(&[bare(new(), Action::Write), bare(Target::Open(tx), Commit)]);
-    assert_eq!(peer.answer(Commit).unwrap().0, tx);
+    let (answer, spare) = peer.commit_for_spare(tx, &[]);
+    assert_eq!(answer.unwrap().0, tx);
 
     let mut buffer = withheld.lock().unwrap();
     proxy.links()[0].send(Way::Request, &buffer.take().unwrap()).unwrap();
     drop(buffer);
-    let spare = peer.answer(Action::Write).unwrap().0;
+    let spare = spare.expect("the spare has begun with the commit");
     let (_, found) = peer.step(Target::Open(spare), &[], Get(keys("t", &["a", "b"]))).unwrap();
     assert_eq!(found, values(&[Some("1"), Some("2")]));
 }

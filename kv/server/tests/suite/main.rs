@@ -17,6 +17,7 @@ mod rights;
 mod rust_workers;
 mod sequencer;
 mod shared_calls;
+mod spares;
 mod store_calls;
 mod support;
 mod transactions;

@@ -16,7 +16,7 @@ use seriatim_wire::tables::jobs::{WorkerAnswer, WorkerCall};
 use seriatim_wire::tables::replies::{Found, Reply};
 use seriatim_wire::tables::{
     Action, Begin, Bounds, Call, Failure, Keys, Part, PartResult, Range, Selection, Step, TableOp, Target, Write,
-    Writes,
+    Writes, spare,
 };
 use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, Frame, FrameBuffer, Hello};
 
@@ -182,10 +182,14 @@ impl Peer {
 
     /// The body of the next reply, or the code of an error frame.
     pub fn receive(&mut self) -> Result<Vec<u8>, ErrorCode> {
+        self.receive_with_flags().map(|(_, body)| body)
+    }
+
+    fn receive_with_flags(&mut self) -> Result<(u8, Vec<u8>), ErrorCode> {
         loop {
             match self.input.next_frame().unwrap() {
                 Some(Frame { op: 0xff, body, .. }) => return Err(ErrorCode::from_u16(body[0].into())),
-                Some(frame) => return Ok(frame.body.to_vec()),
+                Some(frame) => return Ok((frame.flags, frame.body.to_vec())),
                 None => assert!(self.input.read_from(&mut self.stream).unwrap() > 0, "the server has closed"),
             }
         }
@@ -250,6 +254,29 @@ impl Peer {
 
     pub fn commit(&mut self, tx: WritePointer, writes: &[Write<'_>]) -> Answer {
         self.step(Target::Open(tx), writes, Action::Commit)
+    }
+
+    /// Sends a step that asks for a spare.
+    pub fn send_for_spare(&mut self, tx: WritePointer, writes: &[Write<'_>], action: Action<'_>) {
+        let (mut bytes, mut out) = (Vec::new(), Vec::new());
+        writes.iter().for_each(|write| write.put(&mut bytes));
+        let call = Call::Transaction(Step::new(Target::Open(tx), Writes(&bytes), action));
+        spare::put_request(&mut out, 2, &Begin::default(), &call);
+        self.stream.write_all(&out).unwrap();
+    }
+
+    /// Commits, and returns the answer with the spare that it has brought.
+    pub fn commit_for_spare(&mut self, tx: WritePointer, writes: &[Write<'_>]) -> (Answer, Option<WritePointer>) {
+        self.send_for_spare(tx, writes, Action::Commit);
+        let (flags, body) = self.receive_with_flags().unwrap();
+        let (body, spare) = match flags {
+            0 => (&body[..], None),
+            _ => spare::split_reply(&body).map(|(body, spare)| (body, Some(spare))).unwrap(),
+        };
+        let Ok(Reply::Transaction(answer)) = Reply::decode(&bare(Target::Open(tx), Action::Commit), body) else {
+            panic!("no reply to the commit of {tx}")
+        };
+        (answer, spare)
     }
 
     pub fn write(&mut self, writes: &[Write<'_>]) -> Answer {

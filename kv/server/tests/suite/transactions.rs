@@ -44,28 +44,6 @@ fn server_creates_the_database_in_an_empty_store() {
 }
 
 #[test]
-fn lone_clients_spare_begins_after_its_commit() {
-    let server = Server::start(options()).unwrap();
-    let address = server.address();
-    let _running = Running::new(server.stop_handle(), move || server.run().unwrap());
-    let remote = Client::connect(address, ClientOptions::default()).unwrap();
-    for db in [logged(MemoryStore::new(), remote), logged(MemoryStore::new(), sequencer())] {
-        let served = Served::of(db);
-        let mut peer = served.connect();
-        peer.write(&[Put("t", b"a", b"0")]).unwrap();
-        let mut tx = peer.begin(&[]);
-        // A spare that began before the commit beside it would lose the conflict over the key.
-        for _ in 0..3 {
-            peer.step(Target::Open(tx), &[Put("t", b"a", b"1")], Action::Write).unwrap();
-            peer.send_together(&[bare(new(), Action::Write), bare(Target::Open(tx), Action::Commit)]);
-            let spare = peer.answer(Action::Write).unwrap().0;
-            assert_eq!(peer.answer(Action::Commit).unwrap().0, tx);
-            tx = spare;
-        }
-    }
-}
-
-#[test]
 fn refused_write_ends_the_transaction() {
     let (served, long) = (Served::start(), "x".repeat(20_000));
     let mut peer = served.connect();

@@ -127,6 +127,10 @@ logged_bugs! {
         "a member of a round is refused because of earlier members, which may never commit",
     InsertUntested, "insert-untested", core = InsertUntested:
         "an insert takes its key for absent",
+    ExpectUndeclared, "expect-undeclared", core = ExpectUndeclared:
+        "a commit does not lose to a change of a key that it expects",
+    AppendByOwnPointer, "append-by-own-pointer", core = AppendByOwnPointer:
+        "the number of an append counts from its own transaction's pointer",
     ReleaseByOldMap, "release-by-old-map", core = ReleaseByOldMap:
         "a client releases for a store without knowing all its partitions",
     ReleasesStand, "releases-stand", core = ReleasesStand:
@@ -171,7 +175,8 @@ impl LoggedBug {
 
     pub(crate) fn needs_cache(self) -> bool {
         use LoggedBug::*;
-        matches!(self, CacheIgnoresMirror | CacheFromOld | RangeKeepsDeleted | SumIgnoresPuts | SumSeenEarly)
+        let is_of_sums = matches!(self, SumIgnoresPuts | SumSeenEarly | FoldLacksLateAdd);
+        is_of_sums || matches!(self, CacheIgnoresMirror | CacheFromOld | RangeKeepsDeleted)
     }
 
     pub(crate) fn needs_extended_calls(self) -> bool {
@@ -187,6 +192,7 @@ impl LoggedBug {
             ScanUnnoted | StoppedScanUnnoted | StoppedScanCoversAll => Some(Work::Comment),
             FeedRangesUnchecked | FeedIdsUnchecked | ValidationOverstated => Some(Work::Comment),
             BasisOmitted | RoundAddsUncounted | RefusalCountsRound | InsertUntested => Some(Work::Round),
+            ExpectUndeclared | AppendByOwnPointer => Some(Work::Round),
             _ => None,
         }
     }

@@ -27,6 +27,8 @@ pub(crate) struct Intent {
     pub stop: Option<(Key, Order)>,
     /// The keys that the scan has covered.
     pub scanned: Range<Key>,
+    /// The key that the transaction expects to have some value.
+    pub expected: Option<Key>,
     /// The last time at which the written values are alive.
     pub deadline: Option<WritePointer>,
     /// Set if the writes stand for emptying or dropping their table.
@@ -101,7 +103,10 @@ impl Reference {
         let winner = self.commits.get(csn as usize - 1).and_then(|winner| self.tables.intents.get(winner));
         let sets_reminder = intent.deadline.is_some() || written.iter().any(|key| EXPIRING.contains(key));
         let is_over_reminder = sets_reminder && winner.is_none_or(|winner| winner.is_reaper);
-        let is_real = written.iter().any(is_rival) || self.is_phantom(tx, csn) || is_cleared || is_over_reminder;
+        let is_real = written.iter().chain(&intent.expected).any(is_rival)
+            || self.is_phantom(tx, csn)
+            || is_cleared
+            || is_over_reminder;
         ensure(is_real && csn > known.snapshot, invariants::REAL_CONFLICT, || {
             format!(
                 "{tx} on {} wrote {written:?} and scanned {:?}, and lost to commit {csn}",

@@ -52,6 +52,7 @@ pub(crate) struct LoggedWorld {
     is_created: bool,
     /// What consumers must get of each transaction.
     changes: FxHashMap<WritePointer, Vec<Change>>,
+    append_bases: rounds::AppendBases,
     /// By holder, the last entry that its consumer has acted on since it was told of a gap or a restore. A restore leaves this.
     consumed: BTreeMap<StoreName, FeedPosition>,
     backup: Option<restore::Backup>,
@@ -77,6 +78,7 @@ impl LoggedWorld {
             dbs: BTreeMap::new(),
             is_created: false,
             changes: FxHashMap::default(),
+            append_bases: rounds::AppendBases::new(),
             consumed: BTreeMap::new(),
             backup: None,
             restore_due: restore::EVENTS_BETWEEN,

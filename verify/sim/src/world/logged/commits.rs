@@ -1,11 +1,13 @@
 //! Builds the commit of a caller's transaction, tells the model what the commit must do, and sends it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use seriatim_core::feed::FeedError;
 use seriatim_core::{ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
 use seriatim_kv::Error;
-use seriatim_kv::replication::{self, Buffer, Change, Clearing, Objection, Prepared, Replicator, Tally, Transaction};
+use seriatim_kv::replication::{
+    self, Asked, Buffer, Change, Clearing, Judgement, Objection, Passed, Prepared, Replicator, Tally, Transaction,
+};
 
 use super::io::SimIo;
 use crate::logged::bugs::LoggedBug;
@@ -25,16 +27,19 @@ pub(super) struct Commit<'a> {
     /// Keys of one table in ascending order, each with its value or amount.
     pub writes: &'a [(Key, i64)],
     pub intent: Intent,
-    /// Set if the only write has a condition.
+    /// Set if the transaction has a condition.
     pub judged: Option<Judged<'a>>,
 }
 
-/// What a round knows about the key of its members.
+/// The condition of a member of a round.
 pub(super) struct Judged<'a> {
     pub tally: &'a RefCell<Tally>,
-    /// The key's value at the commit `read_at`.
-    pub stored: Option<Vec<u8>>,
-    pub read_at: CommitNumber,
+    /// A key of the written table.
+    pub key: Key,
+    pub asked: Asked<'a>,
+    pub judgement: Judgement<'a>,
+    /// Gets the numbers if the condition holds.
+    pub passed: &'a Cell<Option<Passed>>,
 }
 
 pub(super) enum Sent {
@@ -126,10 +131,10 @@ impl Commit<'_> {
                 None => transaction.delete(table, key)?,
             }
         }
-        if let Some(Judged { tally, stored, read_at }) = &self.judged {
-            let (write, read) = ((table, &key_bytes(writes[0].0)[..], writes[0].1), (stored.as_deref(), *read_at));
-            if let Some(objection) = transaction.decide(&mut tally.borrow_mut(), write, read)? {
-                return Ok(Err(Sent::Objected(objection)));
+        if let Some(Judged { tally, key, asked, judgement, passed }) = self.judged {
+            match transaction.decide(&mut tally.borrow_mut(), (table, &key_bytes(key), asked), judgement)? {
+                Ok(numbers) => passed.set(Some(numbers)),
+                Err(objection) => return Ok(Err(Sent::Objected(objection))),
             }
         }
         if let Some((topic, payload)) = self.message() {
