@@ -19,6 +19,7 @@ type Client struct {
 	settings settings
 	tables   bool   // it belongs to a DB, and its servers are table servers
 	id       uint64 // of the session
+	clock    clock
 	route    *route
 	session  session
 	hotKeys  hotKeys
@@ -74,7 +75,8 @@ func startClient(ctx context.Context, given []address, settings settings, tables
 	}
 	c := &Client{settings: settings, tables: tables, id: le.Uint64(id[:]), route: newRoute(given, &settings)}
 	c.wakeUp, c.search, c.postponed = make(chan struct{}, 1), newSearch(), map[ending]lifetime{}
-	c.openTxs.origin = time.Now()
+	c.clock.origin = time.Now()
+	c.openTxs.origin = c.clock.origin
 	c.life, c.endLife = context.WithCancel(context.Background())
 	k := &keeper{Client: c, expected: settings.sequencer}
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline && !settings.patient {

@@ -19,8 +19,7 @@ type conn struct {
 	stream  net.Conn // the socket, or TLS over it
 	frames  *frameReader
 	server  welcome
-	opened  time.Time
-	heardAt atomic.Int64 // when the last bytes arrived, since opened
+	heardAt atomic.Int64 // the instant at which the last bytes arrived
 	broken  atomic.Bool
 	failed  chan struct{} // closed after broken and why are set
 	why     error
@@ -41,9 +40,10 @@ type conn struct {
 }
 
 func newConn(client *Client, address string, socket, stream net.Conn) *conn {
-	c := &conn{client: client, address: address, socket: socket, stream: stream, opened: time.Now(), failed: make(chan struct{})}
+	c := &conn{client: client, address: address, socket: socket, stream: stream, failed: make(chan struct{})}
 	c.frames, c.work.L, c.pending, c.lastID = newFrameReader(c), &c.mu, map[uint64]*request{}, 1
-	c.spares.conn = c
+	c.noteHeard()
+	c.spares.init(c)
 	c.watchdog = time.AfterFunc(time.Hour, c.watch)
 	c.watchdog.Stop()
 	c.alarm.timer = time.AfterFunc(time.Hour, c.ringAlarm)
@@ -159,9 +159,14 @@ func (c *conn) fail(why error) {
 // Read notes that the server is alive, also in the middle of a long reply.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.stream.Read(p)
-	c.heardAt.Store(int64(time.Since(c.opened)))
+	c.noteHeard()
 	return n, err
 }
+
+func (c *conn) noteHeard() { c.heardAt.Store(int64(c.client.clock.now())) }
+
+// heard saves a reading of the clock where a reply has just arrived.
+func (c *conn) heard() instant { return instant(c.heardAt.Load()) }
 
 func (c *conn) readReplies() {
 	for {
@@ -187,9 +192,13 @@ func (c *conn) deliver(reply frame) error {
 	}
 	d := decoder{rest: reply.body}
 	switch {
+	case req == nil && reply.hasSpare:
+		return errSpareUnasked
 	case req == nil: // late or repeated
 	case reply.op != req.op+opReply:
 		req.finish(errorf(ErrProtocol, "op %#x answers a request with op %#x", reply.op, req.op))
+	case reply.hasSpare:
+		req.finish(req.readWithSpare(reply.body))
 	case req.op == opBegin:
 		var err error
 		req.firstPointer, req.view, err = c.client.session.readBegin(&d, uint64(req.count), req.before)
@@ -203,7 +212,7 @@ func (c *conn) deliver(reply frame) error {
 		req.view, err = c.client.session.readView(&d, req.before)
 		req.finish(err)
 	default:
-		req.reply = append(req.short[:0], reply.body...)
+		req.keepReply(reply.body)
 		req.finish(nil)
 	}
 	return nil
@@ -261,7 +270,7 @@ func (c *conn) heartbeat(now time.Time) time.Duration {
 	return limit
 }
 
-func (c *conn) lastHeard() time.Time { return c.opened.Add(time.Duration(c.heardAt.Load())) }
+func (c *conn) lastHeard() time.Time { return c.client.clock.timeOf(c.heard()) }
 
 // probe queues a ping that the watchdog times. The caller holds mu.
 func (c *conn) probe(now time.Time) {

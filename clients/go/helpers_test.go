@@ -167,7 +167,7 @@ func (f *fake) serve(socket net.Conn) {
 	}
 	for header := make([]byte, headerBytes); errOf(io.ReadFull(socket, header)) == nil; {
 		f.deaf.RLock()
-		a := asked{frame{opcode(header[4]), le.Uint64(header[8:]), make([]byte, le.Uint32(header))}, header[5], socket}
+		a := asked{frame{op: opcode(header[4]), id: le.Uint64(header[8:]), body: make([]byte, le.Uint32(header))}, header[5], socket}
 		_, err := io.ReadFull(socket, a.body)
 		f.deaf.RUnlock()
 		switch {

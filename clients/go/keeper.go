@@ -44,9 +44,12 @@ func (k *keeper) run() {
 }
 
 // wake makes the keeper look again. Call it after the change that it is to see.
-func (c *Client) wake() {
+func (c *Client) wake() { hint(c.wakeUp) }
+
+// hint fills a channel of capacity 1, unless it is full.
+func hint(to chan<- struct{}) {
 	select {
-	case c.wakeUp <- struct{}{}:
+	case to <- struct{}{}:
 	default:
 	}
 }

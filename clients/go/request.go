@@ -28,7 +28,6 @@ type request struct {
 	deadline   time.Time     // the earliest of its callers, or zero if it has none
 	wakeUp     chan struct{} // closed when it is finished, or earlier by the alarm; nil if nobody waits
 	lateWakeUp chan struct{} // made before the alarm closes wakeUp, and then closed when it is finished
-	onFinish   func()        // called before the wake-up, if it is not nil
 	isFinished atomic.Bool
 
 	// Set by the writer.
@@ -39,6 +38,7 @@ type request struct {
 	// The results.
 	err          error
 	reply        []byte
+	sparePointer uint64         // of a commit at a table server; 0 if it has brought no spare
 	firstPointer uint64         // of a begin
 	origin       *txOrigin      // of a begin
 	view         *view          // of a begin or a snapshot
@@ -58,6 +58,10 @@ type question struct {
 	body    []byte       // of all but begins and snapshots, which the writer encodes with the newest base
 	options beginOptions // of a begin, or of the one that a commit chains
 	cleanup *cleanup     // the job that it does, if nobody waits for it
+
+	// A commit at a table server may ask for a spare. That goes to the pool of whichever connection has carried the request.
+	wantsSpare   bool
+	spareOptions spareOptions
 }
 
 // A seat is one caller's part of a request.
@@ -106,6 +110,9 @@ func (r *request) item(seat int) []byte {
 	return r.body[start:r.seats[seat].itemEnd]
 }
 
+// keepReply copies a body out of the reader's buffer.
+func (r *request) keepReply(body []byte) { r.reply = append(r.short[:0], body...) }
+
 // finish publishes the results, and aborts the transactions that were begun for callers who have left.
 func (r *request) finish(err error) {
 	r.err = err
@@ -120,8 +127,8 @@ func (r *request) finish(err error) {
 			ticket{r, i}.abortUnused()
 		}
 	}
-	if r.onFinish != nil {
-		r.onFinish()
+	if r.wantsSpare && !r.sentAt.IsZero() { // before the wake-up, so that the caller's next transaction finds the spare
+		r.conn.spares.receive(r.spareOptions, r.sparePointer)
 	}
 	if !r.deadline.IsZero() { // Its callers are in call.attempt.
 		r.conn.waking.Add(int64(r.callers))

@@ -106,7 +106,7 @@ func (db *DB) Settle(ctx context.Context, id uint64) (Outcome, error) {
 		return Unknown, errorf(ErrInvalidArgument, "no transaction has the ID 0")
 	}
 	call := db.client.newCall(ctx)
-	_, err := call.decideTables(opTransaction, append(appendU64(nil, id), actionSettle), id)
+	_, err := call.decideTables(question{op: opTransaction, body: append(appendU64(nil, id), actionSettle)}, id)
 	if errors.Is(err, ErrLost) {
 		return NotCommitted, nil
 	} else if OutcomeOf(err) == NotCommitted { // That is about the request, and not about the transaction.

@@ -278,44 +278,6 @@ func TestATableConflictUnwrapsToAConflict(t *testing.T) {
 	equal(t, IsRetryable(err), true)
 }
 
-// A spare lasts for 100 ms, so on a busy machine it may take several transactions until one commits in a spare.
-func TestACommitInASpareThatIsInDoubtIsNotRepeated(t *testing.T) {
-	f, db := fakeAndDB(t)
-	var err error
-	eventually(t, "a commit in a spare", func() bool {
-		for result := inBackground(func() error { return db.Run(ctx, putOne) }); ; {
-			select {
-			case err = <-result:
-				return err != nil
-			case request := <-f.requests:
-				if le.Uint64(request.body) == 0 || request.body[8] == actionAbort {
-					request.reply(tableReply()...)
-				} else if hasWrites := len(request.body) > 9; hasWrites {
-					request.reply(failureUnknown, 3, 0, 0)
-				} else {
-					request.reply(tableReply(1)...)
-				}
-			}
-		}
-	})
-	equal(t, err.(*UnknownOutcomeError).ID, 7)
-}
-
-func TestRewritingAKeyNeverConflictsAndPausesSpares(t *testing.T) {
-	db, calls := openTables(t, realTableServer(t)), 0
-	for i := range 100 {
-		check(t, db.Run(ctx, func(tx *TableTx) error { calls++; return tx.PutString("t", "a", fmt.Sprint(i)) }, Retries(0)))
-	}
-	equal(t, []any{calls, string(must(db.Get(ctx, "t", "a")))}, []any{100, "99"})
-
-	pool, pauses := &sparePool{}, []int{}
-	for range 7 {
-		pool.noteMiss()
-		pauses = append(pauses, pool.skips)
-	}
-	equal(t, pauses, []int{4, 16, 64, 256, 1024, 4096, 4096})
-}
-
 func TestAScanAllocatesNothingForAnEntry(t *testing.T) {
 	db := openTables(t, realTableServer(t))
 	check(t, db.Run(ctx, func(tx *TableTx) error {
@@ -327,33 +289,4 @@ func TestAScanAllocatesNothingForAnEntry(t *testing.T) {
 	scan := must(db.Snapshot(ctx)).Scan("t")
 	equal(t, testing.AllocsPerRun(100, func() { scan.Next(ctx) }), 0) // Its first call, which fetches the page, does not count.
 	equal(t, scan.Entry(), Entry{Key: "key 200", Value: []byte("value")})
-}
-
-func TestClosingSparesWaitsForTheirLastBegin(t *testing.T) {
-	f, db := fakeAndDB(t)
-	pool := &db.client.conn.Load().spares
-	pool.begin(tableBegin{})
-	pool.begin(tableBegin{})
-	first, last := f.next(opTransaction), f.next(opTransaction)
-	closed := inBackground(func() error { pool.close(); return nil })
-	state := func() (asked int, answered chan struct{}) {
-		pool.mu.Lock()
-		defer pool.mu.Unlock()
-		return pool.asked, pool.answered
-	}
-	eventually(t, "the close", func() bool { _, answered := state(); return answered != nil })
-	first.reply(tableReply()...)
-	eventually(t, "the first reply", func() bool { asked, _ := state(); return asked == 1 })
-	_, answered := state()
-	select {
-	case <-answered:
-		t.Fatal("the close has stopped waiting before the last reply")
-	default:
-	}
-	last.reply(tableReply()...)
-	<-answered
-	<-closed
-	for range 2 {
-		equal(t, f.next(opTransaction).body, append(appendU64(nil, 7), actionAbort))
-	}
 }

@@ -210,25 +210,24 @@ func (tx *TableTx) commit(ctx context.Context) error {
 	call := tx.client.newCall(ctx)
 	isOneRequest := tx.pointer == 0 && len(tx.writes.full) == 0 && len(tx.writes.last.encoded) <= pageBytes
 	// A retry needs a begin of its own, which the server puts into the queue of a hot key.
-	if options, ok := tx.begin.spareOptions(); ok && isOneRequest && !tx.isRetry {
-		return tx.fail(&call, tx.commitOnlyWrites(&call, options))
+	if isOneRequest && !tx.isRetry && tx.begin.allowsSpare() {
+		return tx.fail(&call, tx.commitOnlyWrites(&call))
 	}
 	return tx.fail(&call, tx.sendCommit(&call, false))
 }
 
 // commitOnlyWrites commits a transaction that has made no request, in a spare if there is one.
-func (tx *TableTx) commitOnlyWrites(call *call, options tableBegin) error {
+func (tx *TableTx) commitOnlyWrites(call *call) error {
 	spares := &tx.client.conn.Load().spares
-	pointer, wantsNext := spares.take(options)
+	pointer, wantsNext := spares.take(tx.begin.spareOptions(), tx.client.clock.now())
 	if pointer != 0 {
 		writes := tx.writes
 		tx.conn, tx.pointer, tx.id = spares.conn, pointer, pointer
 		err := tx.sendCommit(call, wantsNext)
-		if err == nil {
-			spares.noteCommit(options, true)
-		}
-		// A condition is decided against the newest state, whatever the age of the spare.
-		if !call.advice.ended || errors.Is(err, ErrConditionFailed) {
+		if isDecision(err) {
+			call.conn.spares.noteDecision(tx.begin.spareOptions(), err == nil)
+			return err
+		} else if !call.advice.ended {
 			return err
 		}
 		// The spare has certainly not committed, and its age may be the only reason.
@@ -236,13 +235,17 @@ func (tx *TableTx) commitOnlyWrites(call *call, options tableBegin) error {
 		tx.pointer, tx.id, tx.writes, wantsNext = 0, 0, writes, false
 	}
 	err := tx.sendCommit(call, wantsNext)
-	if err == nil {
-		tx.conn.spares.noteCommit(options, false)
+	if isDecision(err) {
+		call.conn.spares.noteDecision(tx.begin.spareOptions(), false)
 	}
 	return err
 }
 
-// sendCommit sends the remaining writes and the commit, and with wantsSpare the begin of a spare beside it.
+// isDecision reports whether a commit has succeeded or failed a condition. A condition is decided against the newest state, whatever
+// the age of the transaction.
+func isDecision(err error) bool { return err == nil || errors.Is(err, ErrConditionFailed) }
+
+// sendCommit sends the remaining writes and the commit.
 func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
 	space := pageBytes
 	if tx.pointer == 0 && len(tx.writes.full) == 0 { // A commit cannot carry the begin.
@@ -252,16 +255,12 @@ func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
 	if err != nil {
 		return err
 	}
-	body := tx.body(actionCommit, nil, writes.encoded)
-	if wantsSpare {
-		options, _ := tx.begin.spareOptions()
-		tx.conn.spares.begin(options)
-	}
-	op := max(opTransaction, writes.op)
+	q := question{op: max(opTransaction, writes.op), body: tx.body(actionCommit, nil, writes.encoded)}
+	q.wantsSpare, q.spareOptions = wantsSpare, tx.begin.spareOptions()
 	if tx.run.wantsPosition || len(tx.numbers) > 0 {
-		op = max(op, opTransactionExtended)
+		q.op = max(q.op, opTransactionExtended)
 	}
-	if tx.receipt, err = call.decideTables(op, body, tx.pointer); err != nil {
+	if tx.receipt, err = call.decideTables(q, tx.pointer); err != nil {
 		return err
 	}
 	tx.pointer = 0

@@ -223,12 +223,12 @@ type receipt struct {
 }
 
 // decideTables sends a Commit or a Settle, and returns nil if the transaction has committed.
-func (c *call) decideTables(op opcode, body []byte, pointer uint64) (receipt, error) {
-	d, inDoubt, err := c.askTables(question{op: op, body: body}, pointer)
+func (c *call) decideTables(q question, pointer uint64) (receipt, error) {
+	d, inDoubt, err := c.askTables(q, pointer)
 	if err == nil {
 		d.tablePointer(pointer)
 		committed := receipt{hasWrites: d.varint() != 0}
-		if op != opTransaction {
+		if q.op != opTransaction {
 			committed.position = d.text()
 			for len(d.rest) >= 8 {
 				committed.numbers = append(committed.numbers, int64(d.u64()))

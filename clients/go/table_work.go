@@ -363,10 +363,7 @@ func (w *worker) nextJob() *lease {
 func (w *worker) countTakes(change int64) {
 	w.takes.Add(change)
 	if w.db.takes.Add(change) == 0 {
-		select {
-		case w.db.takesEnded <- struct{}{}:
-		default:
-		}
+		hint(w.db.takesEnded)
 	}
 }
 

@@ -44,7 +44,7 @@ const (
 
 const (
 	flagMore       = 1  // of a reply
-	flagChained    = 2  // of a begin
+	flagChained    = 2  // of a begin; at a table server, of a commit and its reply
 	flagQueued     = 4  // of a begin
 	flagRegistered = 16 // of a begin
 	flagPriority   = 32 // of a queued begin
@@ -83,9 +83,10 @@ func appendFrame(b []byte, op opcode, flags byte, id uint64, body []byte) []byte
 
 // A frame is a whole reply. Its body is valid until the next is read.
 type frame struct {
-	op   opcode
-	id   uint64
-	body []byte
+	op       opcode
+	id       uint64
+	body     []byte
+	hasSpare bool // the flag CHAINED
 }
 
 type frameReader struct {
@@ -96,6 +97,15 @@ type frameReader struct {
 
 func newFrameReader(in io.Reader) *frameReader {
 	return &frameReader{in: bufio.NewReaderSize(in, bufferBytes)}
+}
+
+// replyFlags returns the flags that a frame with this op may have.
+func replyFlags(op opcode) byte {
+	switch op - opReply {
+	case opTransaction, opTransactionExtended, opJobTransaction:
+		return flagMore | flagChained
+	}
+	return flagMore
 }
 
 // next reads one reply, and joins its frames.
@@ -114,7 +124,7 @@ func (r *frameReader) next() (frame, error) {
 		case string(r.header[:5]) == "HTTP/":
 			const remedy = "use the port for clients, by default 7650 for tables and 7600 for a sequencer"
 			return frame{}, errorf(ErrProtocol, "the server speaks HTTP, as an admin port does: %s", remedy)
-		case op < opReply || flags&^flagMore != 0 || le.Uint16(r.header[6:]) != 0:
+		case op < opReply || flags&^replyFlags(op) != 0 || le.Uint16(r.header[6:]) != 0:
 			return frame{}, errorf(ErrProtocol, "invalid frame header: check that the address is that of a Seriatim server")
 		case size > bodyBytesMax || len(r.body)+int(size) > replyBytesMax:
 			return frame{}, errorf(ErrProtocol, "a frame of %d bytes makes the reply too long", size)
@@ -122,6 +132,7 @@ func (r *frameReader) next() (frame, error) {
 			return frame{}, errorf(ErrProtocol, "another reply interrupts a split one")
 		}
 		reply.op, reply.id, more = op, id, flags&flagMore != 0
+		reply.hasSpare = reply.hasSpare || flags&flagChained != 0
 		if first && !more && int(size) <= r.in.Buffered() { // The usual reply is whole in the buffer, and needs no copy.
 			reply.body, _ = r.in.Peek(int(size))
 			_, err := r.in.Discard(int(size))

@@ -25,7 +25,7 @@ func (c *conn) writeRequests() {
 			return
 		}
 		if w.out = w.out[:0]; cap(w.out) > 4*bufferBytes {
-			w.out = nil
+			w.out, w.body = nil, nil
 		}
 	}
 }
@@ -82,6 +82,10 @@ func (w *writer) encode(req *request, flags byte) {
 	} else if int(req.count) < len(req.seats) {
 		w.encodeRemainingItems(req)
 		body = w.body
+	} else if req.wantsSpare {
+		w.spares.due.Add(1)
+		w.body = append(req.spareOptions.appendBegin(w.body[:0]), body...)
+		flags, body = flagChained, w.body
 	}
 	w.lastID++
 	w.pending[w.lastID] = req
