@@ -19,14 +19,15 @@ const alarmHorizon = 2 * alarmLead
 // finished. That one wakes its callers without waiting for the server.
 type alarm struct {
 	timer *time.Timer
-	at    time.Time // no watched request has an earlier deadline; zero if the timer is not set
+	clock *clock
+	at    instant // no watched request has an earlier deadline; zero if the timer is not set
 }
 
 // watch makes the alarm ring by this deadline.
-func (a *alarm) watch(deadline time.Time) {
-	if a.at.IsZero() || deadline.Before(a.at) {
+func (a *alarm) watch(deadline instant) {
+	if a.at == 0 || deadline < a.at {
 		a.at = deadline
-		a.timer.Reset(time.Until(deadline))
+		a.timer.Reset(a.clock.until(deadline))
 	}
 }
 
@@ -34,12 +35,12 @@ func (a *alarm) watch(deadline time.Time) {
 func (c *conn) ringAlarm() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.alarm.at = time.Time{}
-	soon := time.Now().Add(alarmLead)
+	c.alarm.at = 0
+	soon := c.client.clock.now().add(alarmLead)
 	check := func(req *request) {
 		switch {
-		case req.deadline.IsZero() || req.lateWakeUp != nil:
-		case req.deadline.After(soon):
+		case req.deadline == 0 || req.lateWakeUp != nil:
+		case req.deadline > soon:
 			c.alarm.watch(req.deadline)
 		default:
 			c.queue.close(req)
@@ -56,9 +57,9 @@ func (c *conn) ringAlarm() {
 }
 
 // await reports whether a request has finished before the caller's deadline and the end of its context.
-func (r *request) await(ctx context.Context, deadline time.Time, hasAlarm bool) bool {
+func (r *request) await(ctx context.Context, deadline instant, hasAlarm bool) bool {
 	if !hasAlarm {
-		if !r.conn.client.wait(ctx, r.wakeUp, deadline) {
+		if !r.conn.client.waitUntil(ctx, r.wakeUp, deadline) {
 			return false
 		}
 	} else if ended := ctx.Done(); ended == nil {
@@ -70,5 +71,5 @@ func (r *request) await(ctx context.Context, deadline time.Time, hasAlarm bool) 
 			return false
 		}
 	}
-	return r.isFinished.Load() || r.conn.client.wait(ctx, r.lateWakeUp, deadline)
+	return r.isFinished.Load() || r.conn.client.waitUntil(ctx, r.lateWakeUp, deadline)
 }

@@ -14,14 +14,14 @@ const contextLag = 100 * time.Millisecond
 type call struct {
 	client   *Client
 	ctx      context.Context
-	deadline time.Time
+	started  instant
+	deadline instant
 	pauses   backoff
 	conn     *conn  // of the previous attempt
 	last     error  // why that failed
 	advice   advice // of the table server, if it has failed that attempt
 	searched bool   // it has had to wait for a connection
-
-	hasFullTime bool // the client's timeout has just started, so the first attempt need not read the clock again
+	isNew    bool   // it has just started, so the first attempt need not read the clock again
 }
 
 func (c *Client) newCall(ctx context.Context) call {
@@ -30,21 +30,27 @@ func (c *Client) newCall(ctx context.Context) call {
 	return started
 }
 
-// start is newCall without a copy, for begins and commits. The stack of a caller leaves the processor's cache while many other
+// start is newCall without a copy, for the frequent calls. The stack of a caller leaves the processor's cache while many other
 // callers run, so each further byte of it costs time after every wake-up.
-func (c *call) start(ctx context.Context, client *Client) {
-	deadline, hasDeadline := ctx.Deadline()
-	if !hasDeadline {
-		deadline = time.Now().Add(client.settings.timeout)
+func (c *call) start(ctx context.Context, client *Client) { c.startAt(ctx, client, client.clock.now()) }
+
+// startAt is for a caller that has just read the clock.
+func (c *call) startAt(ctx context.Context, client *Client, now instant) {
+	c.client, c.ctx, c.started, c.isNew = client, ctx, now, true
+	if deadline, ok := ctx.Deadline(); ok {
+		c.deadline = client.clock.instantOf(deadline)
+	} else {
+		c.deadline = now.add(client.settings.timeout)
 	}
-	c.client, c.ctx, c.deadline, c.hasFullTime = client, ctx, deadline, !hasDeadline
 }
 
-// endBy makes sure that the deadline is no later than the given one.
-func (c *call) endBy(deadline time.Time) {
-	if deadline.Before(c.deadline) {
-		c.deadline, c.hasFullTime = deadline, false
+// timeLeft is for an attempt that is about to begin.
+func (c *call) timeLeft() time.Duration {
+	if c.isNew {
+		c.isNew = false
+		return c.deadline.since(c.started)
 	}
+	return c.client.clock.until(c.deadline)
 }
 
 // ask returns the reply to a request that is safe to repeat.
@@ -104,14 +110,10 @@ func (c *call) end(op opcode, pointer uint64, life lifetime) (decoder, error) {
 // attempt sends a request once, and waits for it. The ticket is zero if the request reached no connection, or was withdrawn.
 func (c *call) attempt(q *question) (ticket, error) {
 	c.advice = advice{}
-	timeLeft := c.client.settings.timeout
-	if !c.hasFullTime {
-		timeLeft = time.Until(c.deadline)
-	}
-	if c.ctx.Err() != nil || timeLeft <= 0 && !c.hasFullTime {
+	timeLeft := c.timeLeft()
+	if c.ctx.Err() != nil || timeLeft <= 0 {
 		return ticket{}, c.stopped()
 	}
-	c.hasFullTime = false
 	conn, search := c.client.connection()
 	if search != nil {
 		if err := c.await(search); err != nil {
@@ -142,7 +144,7 @@ func (c *call) await(s *search) error {
 	s.callers.Add(1)
 	defer s.callers.Add(-1)
 	c.client.wake()
-	if !c.client.wait(c.ctx, s.done, c.deadline) {
+	if !c.client.waitUntil(c.ctx, s.done, c.deadline) {
 		return c.stopped()
 	}
 	return s.err
@@ -157,11 +159,8 @@ func (c *call) retry(err error) error {
 	if c.conn.broken.Load() && !c.conn.served.Load() {
 		return nil // The keeper's backoff goes on.
 	}
-	until := time.Now().Add(max(c.pauses.next(), c.advice.pause))
-	if until.After(c.deadline) {
-		until = c.deadline
-	}
-	if c.client.wait(c.ctx, c.client.life.Done(), until) {
+	until := c.client.clock.now().add(max(c.pauses.next(), c.advice.pause))
+	if c.client.waitUntil(c.ctx, c.client.life.Done(), min(until, c.deadline)) {
 		return errClientClosed
 	}
 	return nil
@@ -180,7 +179,7 @@ func isTransient(err error) bool {
 // stopped returns the error of a call that was cancelled or has reached its deadline.
 func (c *call) stopped() error {
 	if _, ok := c.ctx.Deadline(); ok && c.ctx.Done() != nil {
-		c.client.wait(c.ctx, nil, time.Now().Add(contextLag)) // The call's timer can fire before the context's.
+		c.client.waitFor(c.ctx, nil, contextLag) // The call's timer can fire before the context's.
 	}
 	why := interruptionOf(c.ctx)
 	if why.err == context.Canceled {
@@ -209,12 +208,21 @@ func (b *backoff) next() time.Duration {
 }
 
 // wait reports whether done was ready before the deadline and the end of the context.
-func (c *Client) wait(ctx context.Context, done <-chan struct{}, deadline time.Time) (ok bool) {
+func (c *Client) wait(ctx context.Context, done <-chan struct{}, deadline time.Time) bool {
+	return c.waitFor(ctx, done, time.Until(deadline))
+}
+
+// waitUntil is wait for the deadline of a call.
+func (c *Client) waitUntil(ctx context.Context, done <-chan struct{}, deadline instant) bool {
+	return c.waitFor(ctx, done, c.clock.until(deadline))
+}
+
+func (c *Client) waitFor(ctx context.Context, done <-chan struct{}, limit time.Duration) (ok bool) {
 	timer, _ := c.timers.Get().(*time.Timer)
 	if timer == nil {
-		timer = time.NewTimer(time.Until(deadline))
+		timer = time.NewTimer(limit)
 	} else {
-		timer.Reset(time.Until(deadline))
+		timer.Reset(limit)
 	}
 	select {
 	case <-done:

@@ -27,5 +27,16 @@ type clock struct{ origin time.Time }
 
 func (c *clock) now() instant { return instant(time.Since(c.origin)) }
 
+// instantOf takes the deadline of a context. The result is at least 0, so that its distance from now cannot overflow.
+func (c *clock) instantOf(t time.Time) instant {
+	if isMonotonic := t != t.Round(0); isMonotonic {
+		return max(instant(t.Sub(c.origin)), 0)
+	}
+	left := time.Until(t)
+	return max(c.now().add(left), 0)
+}
+
+func (c *clock) until(i instant) time.Duration { return i.since(c.now()) }
+
 // timeOf returns a time that is fit for comparisons with time.Now, but not for display: the wall clock may have been set since the origin.
 func (c *clock) timeOf(i instant) time.Time { return c.origin.Add(time.Duration(i)) }

@@ -46,13 +46,13 @@ func newConn(client *Client, address string, socket, stream net.Conn) *conn {
 	c.spares.init(c)
 	c.watchdog = time.AfterFunc(time.Hour, c.watch)
 	c.watchdog.Stop()
-	c.alarm.timer = time.AfterFunc(time.Hour, c.ringAlarm)
+	c.alarm = alarm{timer: time.AfterFunc(time.Hour, c.ringAlarm), clock: &client.clock}
 	c.alarm.timer.Stop()
 	return c
 }
 
 // submitCall gives a caller a seat in a queued request. After an error nothing was sent.
-func (c *conn) submitCall(q *question, deadline time.Time, hasAlarm bool) (ticket, error) {
+func (c *conn) submitCall(q *question, deadline instant, hasAlarm bool) (ticket, error) {
 	if err := c.checkSize(q); err != nil {
 		return ticket{}, err
 	}
@@ -68,7 +68,7 @@ func (c *conn) submitCall(q *question, deadline time.Time, hasAlarm bool) (ticke
 	if c.isWriteDue() {
 		c.work.Signal()
 	}
-	if t.deadline.IsZero() || deadline.Before(t.deadline) {
+	if t.deadline == 0 || deadline < t.deadline {
 		t.deadline = deadline
 	}
 	if hasAlarm {

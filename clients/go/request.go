@@ -25,7 +25,7 @@ type request struct {
 	callers  int      // the seats that have not been given up
 	spares   *request // the chained begin that follows these commits; its seats correspond to theirs
 
-	deadline   time.Time     // the earliest of its callers, or zero if it has none
+	deadline   instant       // the earliest of its callers, or zero if it has none
 	wakeUp     chan struct{} // closed when it is finished, or earlier by the alarm; nil if nobody waits
 	lateWakeUp chan struct{} // made before the alarm closes wakeUp, and then closed when it is finished
 	isFinished atomic.Bool
@@ -130,7 +130,7 @@ func (r *request) finish(err error) {
 	if r.wantsSpare && !r.sentAt.IsZero() { // before the wake-up, so that the caller's next transaction finds the spare
 		r.conn.spares.receive(r.spareOptions, r.sparePointer)
 	}
-	if !r.deadline.IsZero() { // Its callers are in call.attempt.
+	if r.deadline != 0 { // Its callers are in call.attempt.
 		r.conn.waking.Add(int64(r.callers))
 	}
 	if r.lateWakeUp != nil {

@@ -187,7 +187,7 @@ func TestEachCallerOfAFrameHasItsOwnDeadline(t *testing.T) {
 func TestANearDeadlineDoesNotSetTheAlarm(t *testing.T) {
 	f, client := fakeAndClient(t)
 	f.begin(client)
-	alarmTime := func() time.Time {
+	alarmTime := func() instant {
 		conn := client.conn.Load()
 		conn.mu.Lock()
 		defer conn.mu.Unlock()

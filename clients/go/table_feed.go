@@ -225,7 +225,7 @@ func (f *Follower) poll(ctx context.Context, wait time.Duration, most int) ([]Co
 func (c *Client) newWaitingCall(ctx context.Context, wait time.Duration) (_ call, timeLeft func() []byte) {
 	call, until := c.newCall(ctx), time.Now().Add(wait)
 	if _, ok := ctx.Deadline(); !ok {
-		call.deadline = call.deadline.Add(wait)
+		call.deadline = call.deadline.add(wait)
 	}
 	return call, func() []byte { return appendVarint(nil, milliseconds(time.Until(until))) }
 }

@@ -48,7 +48,7 @@ type attempts struct {
 
 	made             int
 	uncounted        int       // those of a consumer's attempts whose failures do not count against the retries
-	start            time.Time // of the latest attempt
+	start            instant   // of the latest attempt
 	last             error     // of the latest attempt that was followed by another
 	slow             int       // how many attempts had a function that outlasted the lifetime
 	unavailableSince time.Time // the first of the latest failures, if all of them are ErrUnavailable
@@ -58,7 +58,7 @@ func newAttempts(client *Client, o txOptions) attempts {
 	return attempts{client: client, retries: o.retries, lifetime: lifetimeOrDefault(o.lifetime), pauses: backoff(-1)} // pauses from 1 ms
 }
 
-func (a *attempts) begin() { a.made, a.start = a.made+1, time.Now() }
+func (a *attempts) begin() { a.made, a.start = a.made+1, a.client.clock.now() }
 
 // forgive stops counting the failures so far against any limit.
 func (a *attempts) forgive() { a.uncounted, a.slow = a.made, 0 }
@@ -71,8 +71,7 @@ func (a *attempts) pause(ctx context.Context, advised advice) {
 
 // afterRunFailure takes the failure of a run's own transaction. If no attempt follows, the error that it returns is that of the run.
 func (a *attempts) afterRunFailure(tx *TableTx, err error) (retries bool, _ error) {
-	hasDeadline := !tx.deadline.IsZero()
-	isLate := hasDeadline && time.Until(tx.deadline) <= 0
+	isLate := tx.run.hasDeadline && a.client.clock.until(tx.run.deadline) <= 0
 	hasTimedOut := errors.Is(err, ErrUnavailable) && errors.Is(err, context.DeadlineExceeded)
 	switch {
 	case isLate && hasTimedOut:
@@ -83,7 +82,7 @@ func (a *attempts) afterRunFailure(tx *TableTx, err error) (retries bool, _ erro
 		return false, a.giveUp(LimitClientTimeout, err)
 	case !tx.advice.retry:
 		return false, err
-	case !hasDeadline && a.staysUnavailable(err):
+	case !tx.run.hasDeadline && a.staysUnavailable(err):
 		return false, a.giveUp(LimitClientTimeout, err)
 	}
 	return a.afterPassingFailure(tx, err)
@@ -91,7 +90,7 @@ func (a *attempts) afterRunFailure(tx *TableTx, err error) (retries bool, _ erro
 
 // afterPassingFailure applies the limits that runs and consumers share.
 func (a *attempts) afterPassingFailure(tx *TableTx, err error) (retries bool, _ error) {
-	if tx.deadline.IsZero() && tx.run.functionEnd.Sub(a.start) >= a.lifetime {
+	if !tx.run.hasDeadline && tx.run.functionEnd.since(a.start) >= a.lifetime {
 		a.slow++
 	}
 	if a.slow >= slowAttemptsMax {

@@ -18,8 +18,7 @@ var errTableTxDone error = errorf(ErrTxDone, "use a transaction only inside its 
 type TableReader struct {
 	client   *Client
 	writable bool
-	isRetry  bool      // an earlier attempt of its run has failed
-	deadline time.Time // of its run, or zero
+	isRetry  bool // an earlier attempt of its run has failed
 	run      runState
 	failure  atomic.Pointer[error] // atomic, because a caller that gives up waiting for its turn sets it
 	calls    atomic.Int32          // those that have the turn or wait for it
@@ -50,11 +49,13 @@ type runState struct {
 	ctx           context.Context
 	nesting       *nesting
 	claim         claim
+	deadline      instant
+	hasDeadline   bool
 	wantsPosition bool
 	isLoneRead    bool          // a read without a function of the program, which the observer of attempts does not see
 	hasReturned   atomic.Bool   // the function has
 	callNumber    atomic.Uint64 // increases after each call of a consumer's function, which shares the transaction with its batch
-	functionEnd   time.Time
+	functionEnd   instant
 	interrupted   context.Context // of the worker whose save this is, or nil: see contextOfCall
 	work          *assignment     // nil unless the transaction is a consumer's
 }
@@ -140,8 +141,8 @@ func appendKeys(b []byte, table string, keys []string) []byte {
 // newCall returns a call that ends with the deadline of the run, even if the function has passed another context.
 func (r *TableReader) newCall(ctx context.Context) call {
 	call := r.client.newCall(r.contextOfCall(ctx))
-	if !r.deadline.IsZero() {
-		call.endBy(r.deadline)
+	if r.run.hasDeadline {
+		call.deadline = min(call.deadline, r.run.deadline)
 	}
 	return call
 }
@@ -266,10 +267,10 @@ func (r *TableReader) step(call *call, action byte, fields []byte, writes writeP
 // lifetime: it is committed at once, and could otherwise serve no later run.
 func (r *TableReader) beginWithinDeadline() tableBegin {
 	begin := r.begin
-	if r.deadline.IsZero() || r.outlivesRun {
+	if !r.run.hasDeadline || r.outlivesRun {
 		return begin
 	}
-	if left := max(time.Until(r.deadline), time.Millisecond); left < lifetimeOrDefault(begin.lifetime) {
+	if left := max(r.client.clock.until(r.run.deadline), time.Millisecond); left < lifetimeOrDefault(begin.lifetime) {
 		begin.lifetime = left
 	}
 	return begin

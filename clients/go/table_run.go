@@ -83,7 +83,6 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 		return Done{}, errorf(ErrInvalidArgument, "the function is nil")
 	}
 	c, begin, tries := db.client, db.newBegin(site, o), newAttempts(db.client, o)
-	deadline, _ := ctx.Deadline()
 	for {
 		if c.life.Err() != nil {
 			return Done{}, errClientClosed
@@ -91,12 +90,13 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 			return Done{}, tries.interrupted(ctx)
 		}
 		tx := db.newTx(ctx, begin, o)
-		tx.deadline, tx.isRetry = deadline, tries.made > 0
+		tx.takeDeadline()
+		tx.isRetry = tries.made > 0
 		tries.begin()
 		own, err := db.runAttempt(tx, fn, &tries)
 		if err != nil && tx.mayHideRepetition(own, err) {
 			checker := db.newTx(ctx, begin, o)
-			checker.deadline = deadline
+			checker.takeDeadline()
 			if failure := checker.sendOnlyClaim(); failure != nil {
 				tx, own, err = checker, true, failure
 			}
@@ -130,6 +130,13 @@ func (db *DB) newTx(ctx context.Context, begin tableBegin, o txOptions) *TableTx
 	tx := &TableTx{TableReader{client: db.client, begin: begin, writable: true}}
 	tx.run = runState{ctx: ctx, nesting: db.nesting, claim: o.claim, wantsPosition: o.wantsPosition, isLoneRead: o.isLoneRead}
 	return tx
+}
+
+// takeDeadline makes the deadline of the run's context that of all calls of the transaction.
+func (tx *TableTx) takeDeadline() {
+	if deadline, ok := tx.run.ctx.Deadline(); ok {
+		tx.run.deadline, tx.run.hasDeadline = tx.client.clock.instantOf(deadline), true
+	}
 }
 
 var errPanicked = errors.New("seriatim: the function has panicked, or has ended its goroutine")
@@ -179,8 +186,9 @@ func (db *DB) observe(tx *TableTx, tries *attempts, err error, retries bool) {
 			s.log().WarnContext(tx.run.ctx, "seriatim: the observer of attempts has panicked", "panic", cause)
 		}
 	}()
+	duration := db.client.clock.now().since(tries.start)
 	attempt := Attempt{
-		Label: tx.begin.label, Number: tries.made, ID: tx.id, Start: tries.start, Duration: time.Since(tries.start),
+		Label: tx.begin.label, Number: tries.made, ID: tx.id, Start: time.Now().Add(-duration), Duration: duration,
 		Err: err, Committed: tx.receipt.hasWrites, WillRetry: retries,
 	}
 	if attempt.Label == "" {

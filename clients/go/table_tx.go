@@ -181,7 +181,7 @@ func (tx *TableTx) runOnce(fn func(*TableTx) error) (own bool, _ error) {
 	} else {
 		err = tx.run.nesting.call(tx, fn)
 	}
-	if tx.run.functionEnd = time.Now(); err != nil {
+	if tx.run.functionEnd = tx.client.clock.now(); err != nil {
 		own = errors.Is(err, tx.err()) && !errors.Is(err, ErrUnknownOutcome)
 		if errors.Is(err, ErrAlreadyCommitted) && !errors.Is(tx.err(), ErrAlreadyCommitted) {
 			return own, withoutRepetition(err)
@@ -207,7 +207,8 @@ func (tx *TableTx) commit(ctx context.Context) error {
 	if !tx.writes.used {
 		return nil
 	}
-	call := tx.client.newCall(ctx)
+	var call call
+	call.startAt(ctx, tx.client, tx.run.functionEnd)
 	isOneRequest := tx.pointer == 0 && len(tx.writes.full) == 0 && len(tx.writes.last.encoded) <= pageBytes
 	// A retry needs a begin of its own, which the server puts into the queue of a hot key.
 	if isOneRequest && !tx.isRetry && tx.begin.allowsSpare() {
@@ -219,7 +220,7 @@ func (tx *TableTx) commit(ctx context.Context) error {
 // commitOnlyWrites commits a transaction that has made no request, in a spare if there is one.
 func (tx *TableTx) commitOnlyWrites(call *call) error {
 	spares := &tx.client.conn.Load().spares
-	pointer, wantsNext := spares.take(tx.begin.spareOptions(), tx.client.clock.now())
+	pointer, wantsNext := spares.take(tx.begin.spareOptions(), call.started)
 	if pointer != 0 {
 		writes := tx.writes
 		tx.conn, tx.pointer, tx.id = spares.conn, pointer, pointer

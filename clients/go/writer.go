@@ -130,7 +130,7 @@ func (w *writer) encodeRemainingItems(req *request) {
 
 // queueWait ends well before the request or the transaction would time out.
 func (w *writer) queueWait(req *request) time.Duration {
-	wait := min(queueWaitMax, req.deadline.Sub(w.now)/2, w.client.settings.replyTimeout/2)
+	wait := min(queueWaitMax, w.client.clock.until(req.deadline)/2, w.client.settings.replyTimeout/2)
 	if req.options.lifetime > 0 {
 		wait = min(wait, req.options.lifetime/2)
 	}
