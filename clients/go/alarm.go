@@ -73,3 +73,13 @@ func (r *request) await(ctx context.Context, deadline instant, hasAlarm bool) bo
 	}
 	return r.isFinished.Load() || r.conn.client.waitUntil(ctx, r.lateWakeUp, deadline)
 }
+
+// awaitFinish is for a caller that wanted to give up when the request was being finished. The wake-up is then imminent. It must not be
+// left for the next user of a recycled request.
+func (r *request) awaitFinish() {
+	if r.lateWakeUp != nil {
+		<-r.lateWakeUp
+	} else {
+		<-r.wakeUp
+	}
+}

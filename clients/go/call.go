@@ -134,6 +134,7 @@ func (c *call) attempt(q *question) (ticket, error) {
 		case seatAbandoned:
 			return t, c.stopped()
 		}
+		t.awaitFinish()
 	}
 	conn.noteAwake()
 	return t, t.err

@@ -31,8 +31,9 @@ type Client struct {
 	conn atomic.Pointer[conn]
 	boot atomic.Uint64 // of the latest connection
 
-	openTxs openTxs
-	timers  sync.Pool // not shared between clients: a timer belongs to its bubble of testing/synctest
+	openTxs  openTxs
+	requests requestPool
+	timers   sync.Pool // not shared between clients: a timer belongs to its bubble of testing/synctest
 
 	life       context.Context // ends at Close
 	endLife    context.CancelFunc

@@ -56,18 +56,20 @@ func (c *conn) submitCall(q *question, deadline instant, hasAlarm bool) (ticket,
 	if err := c.checkSize(q); err != nil {
 		return ticket{}, err
 	}
+	var pooled *request
+	if c.client.tables {
+		pooled = c.client.requests.get()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failure != nil {
 		return ticket{}, c.failure
 	}
-	t := c.queue.seat(q, &c.server)
+	t := c.queue.seat(q, &c.server, pooled)
 	if t.seat == 0 {
 		t.conn = c
 	}
-	if c.isWriteDue() {
-		c.work.Signal()
-	}
+	c.wakeWriterIfDue()
 	if t.deadline == 0 || deadline < t.deadline {
 		t.deadline = deadline
 	}
@@ -83,14 +85,19 @@ func (c *conn) isWriteDue() bool {
 	return len(c.queue.requests) > 0 && (c.waking.Load() <= 0 || c.queue.newSeats >= writeSeats)
 }
 
+// wakeWriterIfDue is for a caller that holds mu.
+func (c *conn) wakeWriterIfDue() {
+	if c.isWriteDue() {
+		c.work.Signal()
+	}
+}
+
 // noteAwake is for a caller whose request has finished. The last of them tells the writer, which reads waking under mu.
 func (c *conn) noteAwake() {
 	if c.waking.Add(-1) == 0 {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.isWriteDue() {
-			c.work.Signal()
-		}
+		c.wakeWriterIfDue()
 	}
 }
 
@@ -111,7 +118,7 @@ func (c *conn) submit(req *request) error {
 func (c *conn) enqueue(req *request) {
 	req.conn = c
 	c.queue.requests = append(c.queue.requests, req)
-	c.work.Signal()
+	c.wakeWriterIfDue()
 }
 
 func (c *conn) checkSize(q *question) error {

@@ -175,11 +175,7 @@ func (f *fake) serve(socket net.Conn) {
 			return
 		case a.op == opHello:
 			f.hello.Store(&a.body)
-			b := append([]byte{1, 0}, make([]byte, 32)...)
-			for _, limit := range []uint32{bodyBytesMax, 1 << 20, 1024, 60_000, 5000} {
-				b = le.AppendUint32(b, limit)
-			}
-			a.reply(appendU64(b, sequencerFeatures|uint64(bit(f.tables.Load(), featureTables)))...)
+			a.reply(welcomeBody(uint64(bit(f.tables.Load(), featureTables)))...)
 		case a.op == opPing:
 			a.reply(a.body...)
 		case a.op == opRegisterStore && string(a.body[1:]) == placeholderStore:
@@ -188,6 +184,14 @@ func (f *fake) serve(socket net.Conn) {
 			f.requests <- a
 		}
 	}
+}
+
+func welcomeBody(features uint64) []byte {
+	b := append([]byte{1, 0}, make([]byte, 32)...)
+	for _, limit := range []uint32{bodyBytesMax, 1 << 20, 1024, 60_000, 5000} {
+		b = le.AppendUint32(b, limit)
+	}
+	return appendU64(b, sequencerFeatures|features)
 }
 
 func (a asked) reply(body ...byte) { a.socket.Write(appendFrame(nil, a.op+opReply, 0, a.id, body)) }

@@ -22,10 +22,11 @@ func (q *question) mayShare() bool {
 	return !q.alone && (q.op == opCommit || q.op == opBegin && !q.options.hasQueue)
 }
 
-// seat adds a caller to an open request that has space for its question, or else to a new one.
-func (s *sendQueue) seat(q *question, server *welcome) ticket {
+// seat adds a caller to an open request that has space for its question, or else to a new one. A caller that brings a
+// request from the pool gets that.
+func (s *sendQueue) seat(q *question, server *welcome, pooled *request) ticket {
 	bytesMax := min(sharedBytesMax, server.bodyBytesMax)
-	shares := q.mayShare() && len(q.body) < int(bytesMax)
+	shares := pooled == nil && q.mayShare() && len(q.body) < int(bytesMax)
 	var req *request
 	if shares {
 		req = s.openFor(q, bytesMax, server.beginsMax)
@@ -36,7 +37,10 @@ func (s *sendQueue) seat(q *question, server *welcome) ticket {
 		}
 		req.body = append(req.body, q.body...)
 	} else {
-		req = &request{question: *q, wakeUp: make(chan struct{})}
+		if req = pooled; req == nil {
+			req = &request{wakeUp: make(chan struct{})}
+		}
+		req.question = *q
 		req.body = slices.Clip(q.body) // The call keeps its body for the next attempt, so the next item must make a copy.
 		req.seats = req.firstSeat[:0]
 		if s.requests = append(s.requests, req); shares {

@@ -2,6 +2,7 @@ package seriatim
 
 import (
 	"math"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -17,7 +18,7 @@ import (
 //   - A caller gives up its seat under conn.mu, and only before isFinished. So exactly one side cleans up after a seat: the
 //     caller if it has stayed, and otherwise finish.
 //
-// Once isFinished is set, nothing changes, and callers read without a lock.
+// Once isFinished is set, nothing changes until the request is recycled, and callers read without a lock.
 type request struct {
 	question // The body holds the items of all seats, in order.
 	conn     *conn
@@ -26,9 +27,10 @@ type request struct {
 	spares   *request // the chained begin that follows these commits; its seats correspond to theirs
 
 	deadline   instant       // the earliest of its callers, or zero if it has none
-	wakeUp     chan struct{} // closed when it is finished, or earlier by the alarm; nil if nobody waits
+	wakeUp     chan struct{} // ready when it is finished, or closed earlier by the alarm; nil if nobody waits
 	lateWakeUp chan struct{} // made before the alarm closes wakeUp, and then closed when it is finished
 	isFinished atomic.Bool
+	isPooled   bool // it has at most one seat, and its wakeUp gets one message instead of being closed
 
 	// Set by the writer.
 	count  uint32 // of the seats that were sent
@@ -44,8 +46,7 @@ type request struct {
 	view         *view          // of a begin or a snapshot
 	outcomes     commitOutcomes // of a commit
 
-	firstSeat [1]seat  // saves a lone caller one allocation
-	short     [16]byte // holds a short reply
+	firstSeat [1]seat // saves a lone caller one allocation
 }
 
 // A question is the part of a request that a call repeats.
@@ -110,8 +111,11 @@ func (r *request) item(seat int) []byte {
 	return r.body[start:r.seats[seat].itemEnd]
 }
 
-// keepReply copies a body out of the reader's buffer.
-func (r *request) keepReply(body []byte) { r.reply = append(r.short[:0], body...) }
+// keepReply copies a body out of the reader's buffer. The copy is never reused, because the program gets parts of it as values.
+func (r *request) keepReply(body []byte) {
+	r.reply = make([]byte, len(body))
+	copy(r.reply, body)
+}
 
 // finish publishes the results, and aborts the transactions that were begun for callers who have left.
 func (r *request) finish(err error) {
@@ -133,10 +137,36 @@ func (r *request) finish(err error) {
 	if r.deadline != 0 { // Its callers are in call.attempt.
 		r.conn.waking.Add(int64(r.callers))
 	}
-	if r.lateWakeUp != nil {
+	switch { // This comes last, because the caller may then recycle the request.
+	case r.lateWakeUp != nil:
 		close(r.lateWakeUp)
-	} else if r.wakeUp != nil {
+	case r.isPooled && len(r.seats) == 0: // A caller that has given up may still hold its ticket.
+		r.recycle()
+	case r.isPooled:
+		r.wakeUp <- struct{}{}
+	case r.wakeUp != nil:
 		close(r.wakeUp)
+	}
+}
+
+// A requestPool has the requests of a client of tables. No callers share these, so each call would otherwise allocate a request and
+// a channel. The pool is not shared between clients: a channel belongs to its bubble of testing/synctest.
+type requestPool struct{ pool sync.Pool }
+
+func (p *requestPool) get() *request {
+	if req, ok := p.pool.Get().(*request); ok {
+		return req
+	}
+	return &request{wakeUp: make(chan struct{}, 1), isPooled: true}
+}
+
+// recycle is for the last user of a finished request. It is optional.
+func (r *request) recycle() {
+	if r.isPooled && r.lateWakeUp == nil { // Otherwise the alarm has closed its channel.
+		client, wakeUp := r.conn.client, r.wakeUp
+		*r = request{}
+		r.wakeUp, r.isPooled = wakeUp, true
+		client.requests.pool.Put(r)
 	}
 }
 

@@ -3,7 +3,6 @@ package seriatim
 import (
 	"context"
 	"errors"
-	"reflect"
 	"sync"
 	"time"
 )
@@ -31,8 +30,7 @@ func (c *Client) run(ctx context.Context, chain *Chain, fn func(*Tx) error, o *t
 	if fn == nil {
 		return errorf(ErrInvalidArgument, "the function is nil")
 	}
-	// The closures of one function literal share their code. Value.Pointer would move each closure to the heap.
-	code := uintptr(reflect.ValueOf(fn).UnsafePointer())
+	code := siteOf(fn)
 	hot, isHot := c.hotKeys.get(code)
 	next := o.beginOptions
 	if !o.hasQueue && hot.commits >= hotCommitsMin {

@@ -248,7 +248,7 @@ func TestSharedFramesKeepToTheLimits(t *testing.T) {
 	} {
 		var queue sendQueue
 		for i := range c.questions {
-			queue.seat(&c.questions[i], &welcome{bodyBytesMax: c.bodyBytesMax, beginsMax: 2})
+			queue.seat(&c.questions[i], &welcome{bodyBytesMax: c.bodyBytesMax, beginsMax: 2}, nil)
 		}
 		var seats []int
 		for _, req := range queue.requests {

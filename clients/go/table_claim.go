@@ -62,7 +62,7 @@ func (c *claim) identifyWrite(method string, encode func() []byte) error {
 // [AlreadyCommittedError], and can so answer a repeated request as the first was answered. Like a write, it does no I/O.
 func (tx *TableTx) SetResult(_ context.Context, result []byte) error {
 	c := tx.run.claim
-	if c.key == "" {
+	if c == nil {
 		return tx.refuse(errorf(ErrInvalidArgument, "SetResult needs an idempotency key: pass the option IdempotencyKey to Run"))
 	} else if len(result) > resultBytesMax {
 		const format = "the result has %d bytes; the limit is %d: put it into a table, and pass its key"
@@ -75,7 +75,7 @@ func (tx *TableTx) SetResult(_ context.Context, result []byte) error {
 // may have failed because of that earlier commit, so its caller must not conclude that nothing has happened.
 func (tx *TableTx) mayHideRepetition(own bool, err error) bool {
 	isFromRequest := own && (tx.advice.ended || IsRetryable(err))
-	return tx.run.claim.key != "" && tx.id == 0 && !isFromRequest && tx.run.ctx.Err() == nil
+	return tx.run.claim != nil && tx.id == 0 && !isFromRequest && tx.run.ctx.Err() == nil
 }
 
 // sendOnlyClaim is all that its transaction does.

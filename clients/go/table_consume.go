@@ -191,7 +191,7 @@ func (db *DB) Consume(ctx context.Context, name string, fn func(tx *TableTx, com
 	} else if err := db.refuseNested(ctx, "Consume", c.options.independent); err != nil {
 		return err
 	}
-	begin, tries := db.newBegin(c.site, c.options), newAttempts(db.client, c.options)
+	begin, tries := db.newBegin(c.site, &c.options), newAttempts(db.client, &c.options)
 	outage := backoff(-1)
 	var lastStart batchStart
 	for lastWork := time.Now(); ; {
@@ -200,13 +200,13 @@ func (db *DB) Consume(ctx context.Context, name string, fn func(tx *TableTx, com
 		} else if ctx.Err() != nil {
 			return db.client.stopped(ctx, nil)
 		}
-		tx, wait := db.newTx(ctx, begin, c.options), min(max(c.idle-time.Since(lastWork), 0), pollWaitMax)
+		tx, wait := db.newTx(ctx, &begin, &c.options), min(max(c.idle-time.Since(lastWork), 0), pollWaitMax)
 		commits, err := c.receive(tx, wait)
 		if err == nil && tx.pointer == 0 {
 			if time.Since(lastWork) >= c.idle {
 				return nil
 			}
-			tries = newAttempts(db.client, c.options) // Another process has done the work that failed here, if any did.
+			tries = newAttempts(db.client, &c.options) // Another process has done the work that failed here, if any did.
 			continue
 		} else if isUnanswered(tx, err) {
 			db.client.wait(ctx, db.client.life.Done(), time.Now().Add(outage.next()))
@@ -227,7 +227,7 @@ func (db *DB) Consume(ctx context.Context, name string, fn func(tx *TableTx, com
 			lastWork = time.Now()
 		}
 		if outage = backoff(-1); hasCommitted {
-			begin, tries = db.newBegin(c.site, c.options), newAttempts(db.client, c.options)
+			begin, tries = db.newBegin(c.site, &c.options), newAttempts(db.client, &c.options)
 		}
 	}
 }

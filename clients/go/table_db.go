@@ -84,14 +84,14 @@ func (db *DB) Snapshot(ctx context.Context, options ...TxOption) (*TableSnapshot
 		tx.pointer = 0 // so that the run does not abort it
 		return nil
 	}
-	if _, err = db.run(ctx, siteOf(begin), begin, o); snapshot == nil {
+	if _, err = db.run(ctx, siteOf(begin), begin, &o); snapshot == nil {
 		return nil, err
 	}
 	return snapshot, nil // even if the context has ended since: the caller has to close it
 }
 
 func newTableSnapshot(over *conn, pointer uint64) *TableSnapshot {
-	return &TableSnapshot{TableReader{client: over.client, conn: over, pointer: pointer}}
+	return &TableSnapshot{TableReader{client: over.client, workspace: newWorkspace(), conn: over, pointer: pointer}}
 }
 
 // Close ends the snapshot and its scans, after a read that is in progress. It always returns nil.
@@ -106,7 +106,7 @@ func (db *DB) Settle(ctx context.Context, id uint64) (Outcome, error) {
 		return Unknown, errorf(ErrInvalidArgument, "no transaction has the ID 0")
 	}
 	call := db.client.newCall(ctx)
-	_, err := call.decideTables(question{op: opTransaction, body: append(appendU64(nil, id), actionSettle)}, id)
+	_, err := call.decideTables(&question{op: opTransaction, body: append(appendU64(nil, id), actionSettle)}, id)
 	if errors.Is(err, ErrLost) {
 		return NotCommitted, nil
 	} else if OutcomeOf(err) == NotCommitted { // That is about the request, and not about the transaction.
@@ -128,7 +128,7 @@ func (db *DB) Tables(ctx context.Context) (tables []TableInfo, err error) {
 		return nil, err
 	}
 	call := db.client.newCall(ctx)
-	d, _, err := call.askTables(question{op: opTables}, 0)
+	d, _, err := call.askTables(&question{op: opTables}, 0)
 	for ; err == nil && len(d.rest) > 0; err = d.err {
 		table := TableInfo{Name: d.text(), Counters: d.flag()}
 		if d.flag() {

@@ -199,7 +199,7 @@ func (l *lease) finish(db *DB, save func(*TableTx) error) error {
 		hasOwnDeadline := errors.Is(own, context.DeadlineExceeded) && !tx.hadClientTimeout && !w.isInterrupted()
 		isFaultOfSave = err != nil && !errors.Is(err, own) || hasOwnDeadline
 		return err
-	}, w.options)
+	}, &w.options)
 	wasInterrupted := errors.Is(err, context.Canceled) && w.isInterrupted() // The next transaction ignores that.
 	if !isFaultOfSave && (isOutage(err) || wasInterrupted) {
 		l.mayBeFinished = true

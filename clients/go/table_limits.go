@@ -54,7 +54,7 @@ type attempts struct {
 	unavailableSince time.Time // the first of the latest failures, if all of them are ErrUnavailable
 }
 
-func newAttempts(client *Client, o txOptions) attempts {
+func newAttempts(client *Client, o *txOptions) attempts {
 	return attempts{client: client, retries: o.retries, lifetime: lifetimeOrDefault(o.lifetime), pauses: backoff(-1)} // pauses from 1 ms
 }
 

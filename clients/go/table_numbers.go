@@ -70,12 +70,12 @@ func (p *PendingNumber) valueUnless(err error) (int64, error) {
 var errNumbersGone = errors.New("the transaction has committed, but its reply was lost, and the server no longer has its numbers")
 
 // handOutNumbers follows the commit.
-func (tx *TableTx) handOutNumbers() error {
-	if len(tx.receipt.numbers) != len(tx.numbers) {
+func (tx *TableTx) handOutNumbers(values []int64) error {
+	if len(values) != len(tx.numbers) {
 		return &UnknownOutcomeError{ID: tx.id, cause: errNumbersGone}
 	}
 	for i, number := range tx.numbers {
-		number.value.Store(&tx.receipt.numbers[i])
+		number.value.Store(&values[i])
 	}
 	return nil
 }

@@ -102,7 +102,7 @@ func (db *DB) enqueue(ctx context.Context, method, queue string, payload []byte,
 	}
 	encode := func() []byte { return appendWrite(nil, writeEnqueueWithoutID, queue, "", payload, e.delay) }
 	err = db.writeOnce(ctx, method, e.txOptions, encode, func(tx *TableTx) (err error) {
-		if id, err = tx.EnqueueJob(queue, payload, Delay(e.delay)); err != nil || tx.run.claim.key == "" {
+		if id, err = tx.EnqueueJob(queue, payload, Delay(e.delay)); err != nil || tx.run.claim == nil {
 			return err
 		}
 		return tx.SetResult(ctx, []byte(id))
@@ -133,7 +133,7 @@ func (tx *TableTx) changeJob(ctx context.Context, action byte, queue, job string
 		return false, tx.refuse(errorf(ErrInvalidArgument, "the ID of a job is malformed: pass what EnqueueJob has returned"))
 	}
 	err := tx.writeNow(ctx, action, appendText(appendText(nil, queue), job), func(d *decoder) {
-		if found = d.flag(); found && len(tx.scans) > 0 {
+		if found = d.flag(); found && tx.scans.Load() != nil {
 			tx.noteRangeWrite(queue)
 			tx.noteRangeWrite(queue + failedJobsSuffix)
 		}

@@ -2,7 +2,7 @@ package seriatim
 
 import (
 	"context"
-	"sync"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -16,39 +16,34 @@ var errTableTxDone error = errorf(ErrTxDone, "use a transaction only inside its 
 // that the client itself refuses, with [ErrInvalidArgument], has no such effect in a read. If that read is a [Scan], the function
 // must have asked for its error.
 type TableReader struct {
+	// Each attempt allocates this, so what few transactions need is behind pointers.
 	client   *Client
+	run      runState
+	failure  atomic.Pointer[error]     // atomic, because a caller that gives up waiting for its turn sets it
+	scans    atomic.Pointer[scanState] // nil before the first scan
+	calls    atomic.Int32              // those that have the turn or wait for it
 	writable bool
 	isRetry  bool // an earlier attempt of its run has failed
-	run      runState
-	failure  atomic.Pointer[error] // atomic, because a caller that gives up waiting for its turn sets it
-	calls    atomic.Int32          // those that have the turn or wait for it
 
-	// A scan steps within its page without the turn. This guards the ranges of the scans between such a step and a write, and the
-	// two fields below.
-	stepping     sync.Mutex
-	written      map[string]*writtenKeys // for each table that has had a scan
-	refusedScans []*Scan
+	turn       gate // guards all that follows, and the scans
+	*workspace      // nil after the end
+	begin      tableBegin
+	conn       *conn  // to which the transaction belongs
+	pointer    uint64 // 0 unless the server has it open
+	id         uint64 // the pointer, also after the end
+	advice     advice // of the failure
+	position   string // of its commit in the feed, if that was asked for
 
-	turn    gate // guards all that follows, and the scans
-	begin   tableBegin
-	conn    *conn  // to which the transaction belongs
-	pointer uint64 // 0 unless the server has it open
-	id      uint64 // the pointer, also after the end
-	advice  advice // of the failure
-	receipt receipt
-	writes  writeBuffer
-	numbers []*PendingNumber // in the order of their writes
-	scans   []*scanRange     // those whose pages a write could make stale
-
-	outlivesRun      bool // it becomes a snapshot, whose lifetime the deadline of its run does not shorten
-	hadClientTimeout bool // the call that has failed had no other deadline than the client's timeout
+	hasCommittedWrites bool
+	outlivesRun        bool // it becomes a snapshot, whose lifetime the deadline of its run does not shorten
+	hadClientTimeout   bool // the call that has failed had no other deadline than the client's timeout
 }
 
 // A runState is what a transaction knows of the run that it is an attempt of.
 type runState struct {
 	ctx           context.Context
 	nesting       *nesting
-	claim         claim
+	claim         *claim // nil without an idempotency key
 	deadline      instant
 	hasDeadline   bool
 	wantsPosition bool
@@ -67,29 +62,29 @@ type tableBegin struct {
 	label              string
 }
 
-func (o tableBegin) append(b []byte) []byte {
+func (o *tableBegin) append(b []byte) []byte {
 	b = appendVarint(append(b, bit(o.serializable, 1)|bit(o.once, 2)), milliseconds(o.lifetime))
 	return appendText(appendVarint(appendVarint(b, o.run), o.site), o.label)
 }
 
 // Get returns the value of a key, or nil if it is absent. An empty value is not nil. For text, use string(value).
 func (r *TableReader) Get(ctx context.Context, table, key string) ([]byte, error) {
-	return only(r.GetMany(ctx, table, key))
+	return only(readKeys(ctx, r, make([][]byte, 0, 1), table, key))
 }
 
 // GetMany is [TableReader.Get] for any number of keys, which share their round trips. The values are in the order of the keys.
 func (r *TableReader) GetMany(ctx context.Context, table string, keys ...string) ([][]byte, error) {
-	return readKeys(ctx, r, actionGet, table, keys, (*decoder).optionalBytes)
+	return readKeys(ctx, r, make([][]byte, 0, len(keys)), table, keys...)
 }
 
 // Counter returns the value of a counter, or 0 if it is absent.
 func (r *TableReader) Counter(ctx context.Context, table, key string) (int64, error) {
-	return only(r.Counters(ctx, table, key))
+	return only(readKeys(ctx, r, make([]int64, 0, 1), table, key))
 }
 
 // Counters is [TableReader.Counter] for any number of keys, which share their round trips. The values are in the order of the keys.
 func (r *TableReader) Counters(ctx context.Context, table string, keys ...string) ([]int64, error) {
-	return readKeys(ctx, r, actionCount, table, keys, (*decoder).counter)
+	return readKeys(ctx, r, make([]int64, 0, len(keys)), table, keys...)
 }
 
 func only[T any](values []T, err error) (value T, _ error) {
@@ -99,7 +94,8 @@ func only[T any](values []T, err error) (value T, _ error) {
 	return value, err
 }
 
-func readKeys[T any](ctx context.Context, r *TableReader, action byte, table string, keys []string, read func(*decoder) T) ([]T, error) {
+// readKeys appends values or counters to an empty slice. That of a single key can so stay on its caller's stack.
+func readKeys[T []byte | int64](ctx context.Context, r *TableReader, values []T, table string, keys ...string) ([]T, error) {
 	if err := checkKeys(table, keys...); err != nil {
 		return nil, err
 	}
@@ -107,7 +103,11 @@ func readKeys[T any](ctx context.Context, r *TableReader, action byte, table str
 		return nil, err
 	}
 	defer r.leave()
-	call, values, fields := r.newCall(ctx), make([]T, 0, len(keys)), make([]byte, 0, 128)
+	action := byte(actionGet)
+	if _, areCounters := any(values).([]int64); areCounters {
+		action = actionCount
+	}
+	call, fields := r.newCall(ctx), make([]byte, 0, 128)
 	for len(values) < len(keys) {
 		before := len(values)
 		asked := firstKeys(keys[before:], min(pageBytes, r.capacity())-len(table)-4)
@@ -116,7 +116,7 @@ func readKeys[T any](ctx context.Context, r *TableReader, action byte, table str
 		d, err := r.read(&call, action, fields)
 		if err == nil {
 			for more := true; more; more = len(d.rest) > 0 && len(values) < before+len(asked) {
-				values = append(values, read(&d))
+				values = append(values, readValue[T](&d))
 			}
 			err = d.end()
 		}
@@ -130,6 +130,17 @@ func readKeys[T any](ctx context.Context, r *TableReader, action byte, table str
 	return values, nil
 }
 
+// readValue switches on the type, because a function as an argument would move the decoder to the heap.
+func readValue[T []byte | int64](d *decoder) (value T) {
+	switch to := any(&value).(type) {
+	case *[]byte:
+		*to = d.optionalBytes()
+	case *int64:
+		*to = d.counter()
+	}
+	return value
+}
+
 func appendKeys(b []byte, table string, keys []string) []byte {
 	b = appendVarint(appendText(b, table), uint64(len(keys)))
 	for _, key := range keys {
@@ -139,8 +150,8 @@ func appendKeys(b []byte, table string, keys []string) []byte {
 }
 
 // newCall returns a call that ends with the deadline of the run, even if the function has passed another context.
-func (r *TableReader) newCall(ctx context.Context) call {
-	call := r.client.newCall(r.contextOfCall(ctx))
+func (r *TableReader) newCall(ctx context.Context) (call call) {
+	call.start(r.contextOfCall(ctx), r.client)
 	if r.run.hasDeadline {
 		call.deadline = min(call.deadline, r.run.deadline)
 	}
@@ -220,7 +231,13 @@ func (r *TableReader) end() {
 	defer r.turn.unlock()
 	r.failure.Store(&errTableTxDone)
 	r.conn.abortTableTx(r.pointer)
-	r.pointer, r.writes, r.scans = 0, writeBuffer{}, nil
+	if r.pointer = 0; r.workspace != nil { // A snapshot may be closed twice.
+		r.workspace.release()
+		r.workspace = nil
+	}
+	if scans := r.scans.Load(); scans != nil {
+		scans.current = nil
+	}
 }
 
 // read sends the new writes and an action, and returns its result after the pointer.
@@ -234,17 +251,16 @@ func (r *TableReader) read(call *call, action byte, fields []byte) (decoder, err
 
 // sendAhead empties the buffer. It returns the last writes if they fit into space bytes, and sends all others.
 func (r *TableReader) sendAhead(call *call, space int) (writePage, error) {
-	if len(r.writes.last.encoded) > max(space, 0) {
-		r.writes.turnPage()
-	}
-	taken := r.writes
-	r.writes = writeBuffer{bytes: taken.bytes, used: taken.used}
-	for _, page := range taken.full {
+	full, last := r.writes.takePages()
+	for _, page := range full {
 		if err := r.sendWrites(call, page); err != nil {
 			return writePage{}, err
 		}
 	}
-	return taken.last, nil
+	if len(last.encoded) > max(space, 0) {
+		return writePage{}, r.sendWrites(call, last)
+	}
+	return last, nil
 }
 
 func (r *TableReader) sendWrites(call *call, writes writePage) error {
@@ -254,7 +270,7 @@ func (r *TableReader) sendWrites(call *call, writes writePage) error {
 
 func (r *TableReader) step(call *call, action byte, fields []byte, writes writePage) (decoder, error) {
 	op := max(opOfAction(action), writes.op)
-	d, _, err := call.askTables(question{op: op, body: r.body(action, fields, writes.encoded), begins: r.pointer == 0}, r.pointer)
+	d, _, err := call.askTables(&question{op: op, body: r.encode(action, fields, writes.encoded), begins: r.pointer == 0}, r.pointer)
 	if err != nil {
 		return decoder{}, err
 	}
@@ -283,12 +299,13 @@ func lifetimeOrDefault(lifetime time.Duration) time.Duration {
 	return lifetime
 }
 
-func (r *TableReader) body(action byte, fields, writes []byte) []byte {
-	head := appendU64(make([]byte, 0, headBytesMax), r.pointer) // on the stack, so that the body has no unused space
+// encode returns the body of a request, which is valid until the next.
+func (r *TableReader) encode(action byte, fields, writes []byte) []byte {
+	body := appendU64(slices.Grow(r.body[:0], headBytesMax+len(fields)+len(writes)), r.pointer)
 	if r.pointer == 0 {
-		head = r.beginWithinDeadline().append(head)
+		begin := r.beginWithinDeadline()
+		body = begin.append(body)
 	}
-	head = append(head, action)
-	body := make([]byte, 0, len(head)+len(fields)+len(writes))
-	return append(append(append(body, head...), fields...), writes...)
+	r.body = append(append(append(body, action), fields...), writes...)
+	return r.body
 }

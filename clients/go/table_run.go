@@ -18,9 +18,10 @@ import (
 // The transaction is serializable. The options are [SnapshotIsolation], [Lifetime], [Label], [Retries], [IdempotencyKey], [Fingerprint]
 // and [Independent].
 func (db *DB) Run(ctx context.Context, fn func(tx *TableTx) error, options ...TxOption) error {
-	o, err := db.prepareRun(ctx, options)
+	var o txOptions
+	err := db.prepareRun(ctx, &o, options)
 	if err == nil {
-		_, err = db.run(ctx, siteOf(fn), fn, o)
+		_, err = db.run(ctx, siteOf(fn), fn, &o)
 	}
 	return err
 }
@@ -40,12 +41,12 @@ type Done struct {
 
 // Commit is [DB.Run], and also returns the commit's position in the feed.
 func (db *DB) Commit(ctx context.Context, fn func(tx *TableTx) error, options ...TxOption) (Done, error) {
-	o, err := db.prepareRun(ctx, options)
-	if err != nil {
+	var o txOptions
+	if err := db.prepareRun(ctx, &o, options); err != nil {
 		return Done{}, err
 	}
 	o.wantsPosition = true
-	return db.run(ctx, siteOf(fn), fn, o)
+	return db.run(ctx, siteOf(fn), fn, &o)
 }
 
 // CommitValue is [DB.Commit] for a function with a result, like [RunValue].
@@ -55,30 +56,30 @@ func CommitValue[T any](ctx context.Context, db *DB, fn func(tx *TableTx) (T, er
 
 func runValue[T any](ctx context.Context, db *DB, fn func(*TableTx) (T, error), options []TxOption, wantsPosition bool) (T, Done, error) {
 	var value, zero T
-	o, err := db.prepareRun(ctx, options)
-	if err != nil {
+	var o txOptions
+	if err := db.prepareRun(ctx, &o, options); err != nil {
 		return zero, Done{}, err
 	}
 	o.wantsPosition = wantsPosition
-	done, err := db.run(ctx, siteOf(fn), func(tx *TableTx) (err error) { value, err = fn(tx); return err }, o)
+	done, err := db.run(ctx, siteOf(fn), func(tx *TableTx) (err error) { value, err = fn(tx); return err }, &o)
 	if err != nil {
 		return zero, Done{}, err
 	}
 	return value, done, nil
 }
 
-func (db *DB) prepareRun(ctx context.Context, options []TxOption) (txOptions, error) {
-	o, err := newTableOptions(options)
-	if err == nil {
-		err = db.refuseNested(ctx, "Run", o.independent)
+func (db *DB) prepareRun(ctx context.Context, o *txOptions, options []TxOption) (err error) {
+	if *o, err = newTableOptions(options); err != nil {
+		return err
 	}
-	return o, err
+	return db.refuseNested(ctx, "Run", o.independent)
 }
 
-// siteOf returns the address of a function's code, by which the server remembers hot keys. It is 0 for nil.
-func siteOf(fn any) uintptr { return reflect.ValueOf(fn).Pointer() }
+// siteOf returns the address of a function's code, by which the server remembers hot keys. It is 0 for nil. The closures of one
+// function literal share their code. Value.Pointer would move each closure to the heap.
+func siteOf(fn any) uintptr { return uintptr(reflect.ValueOf(fn).UnsafePointer()) }
 
-func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o txOptions) (Done, error) {
+func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o *txOptions) (Done, error) {
 	if site == 0 {
 		return Done{}, errorf(ErrInvalidArgument, "the function is nil")
 	}
@@ -89,13 +90,13 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 		} else if ctx.Err() != nil {
 			return Done{}, tries.interrupted(ctx)
 		}
-		tx := db.newTx(ctx, begin, o)
+		tx := db.newTx(ctx, &begin, o)
 		tx.takeDeadline()
 		tx.isRetry = tries.made > 0
 		tries.begin()
 		own, err := db.runAttempt(tx, fn, &tries)
 		if err != nil && tx.mayHideRepetition(own, err) {
-			checker := db.newTx(ctx, begin, o)
+			checker := db.newTx(ctx, &begin, o)
 			checker.takeDeadline()
 			if failure := checker.sendOnlyClaim(); failure != nil {
 				tx, own, err = checker, true, failure
@@ -107,7 +108,7 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 		}
 		db.observe(tx, &tries, err, retries)
 		if err == nil {
-			return Done{Position: tx.receipt.position, ID: tx.id, Attempts: tries.made}, nil
+			return Done{Position: tx.position, ID: tx.id, Attempts: tries.made}, nil
 		} else if !retries {
 			return Done{}, err
 		}
@@ -115,7 +116,7 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 	}
 }
 
-func (db *DB) newBegin(site uintptr, o txOptions) tableBegin {
+func (db *DB) newBegin(site uintptr, o *txOptions) tableBegin {
 	if o.isLoneRead {
 		return tableBegin{once: true}
 	}
@@ -126,9 +127,13 @@ func (db *DB) newBegin(site uintptr, o txOptions) tableBegin {
 	return begin
 }
 
-func (db *DB) newTx(ctx context.Context, begin tableBegin, o txOptions) *TableTx {
-	tx := &TableTx{TableReader{client: db.client, begin: begin, writable: true}}
-	tx.run = runState{ctx: ctx, nesting: db.nesting, claim: o.claim, wantsPosition: o.wantsPosition, isLoneRead: o.isLoneRead}
+func (db *DB) newTx(ctx context.Context, begin *tableBegin, o *txOptions) *TableTx {
+	tx := new(TableTx)
+	tx.client, tx.workspace, tx.begin, tx.writable = db.client, newWorkspace(), *begin, true
+	tx.run.ctx, tx.run.nesting, tx.run.wantsPosition, tx.run.isLoneRead = ctx, db.nesting, o.wantsPosition, o.isLoneRead
+	if o.claim.key != "" {
+		tx.run.claim = new(o.claim)
+	}
 	return tx
 }
 
@@ -177,10 +182,13 @@ func WithAttemptObserver(observe func(ctx context.Context, attempt Attempt)) Opt
 }
 
 func (db *DB) observe(tx *TableTx, tries *attempts, err error, retries bool) {
-	s := &db.client.settings
-	if s.observeAttempt == nil || tx.run.isLoneRead {
-		return
+	if db.client.settings.observeAttempt != nil && !tx.run.isLoneRead {
+		db.callObserver(tx, tries, err, retries)
 	}
+}
+
+func (db *DB) callObserver(tx *TableTx, tries *attempts, err error, retries bool) {
+	s := &db.client.settings
 	defer func() {
 		if cause := recover(); cause != nil {
 			s.log().WarnContext(tx.run.ctx, "seriatim: the observer of attempts has panicked", "panic", cause)
@@ -189,7 +197,7 @@ func (db *DB) observe(tx *TableTx, tries *attempts, err error, retries bool) {
 	duration := db.client.clock.now().since(tries.start)
 	attempt := Attempt{
 		Label: tx.begin.label, Number: tries.made, ID: tx.id, Start: time.Now().Add(-duration), Duration: duration,
-		Err: err, Committed: tx.receipt.hasWrites, WillRetry: retries,
+		Err: err, Committed: tx.hasCommittedWrites, WillRetry: retries,
 	}
 	if attempt.Label == "" {
 		attempt.Label = s.label

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"iter"
+	"slices"
 	"strings"
 	"sync/atomic"
 )
@@ -131,6 +132,7 @@ func (r *scanRange) noteRangeWrite(table string) bool {
 // A Scan reads a range page by page, for one goroutine. It needs no closing. Check [Scan.Err] after the loop, or use [Scan.All].
 type Scan struct {
 	reader   *TableReader
+	shared   *scanState // the reader's
 	rest     *scanRange
 	page     decoder
 	keys     string // those of the page's remaining entries, joined, so that an entry allocates nothing
@@ -153,9 +155,9 @@ func (r *TableReader) Scan(table string, options ...ScanOption) *Scan {
 	if err != nil {
 		return r.refuseScan(err)
 	}
-	scan := &Scan{reader: r, rest: rest, err: r.err()}
+	scan := &Scan{reader: r, shared: r.ownScanState(), rest: rest, err: r.err()}
 	if r.writable {
-		scan.written, scan.writesBefore = r.watchWrites(table)
+		scan.written, scan.writesBefore = scan.shared.watchWrites(table)
 	}
 	return scan
 }
@@ -164,22 +166,21 @@ func (r *TableReader) Scan(table string, options ...ScanOption) *Scan {
 func (r *TableReader) refuseScan(err error) *Scan {
 	scan := &Scan{err: err}
 	if r.writable {
-		r.stepping.Lock()
-		defer r.stepping.Unlock()
-		r.refusedScans = append(r.refusedScans, scan)
+		shared := r.ownScanState()
+		shared.stepping.Lock()
+		defer shared.stepping.Unlock()
+		shared.refused = append(shared.refused, scan)
 	}
 	return scan
 }
 
-func (r *TableReader) uncheckedScanError() error {
-	r.stepping.Lock()
-	defer r.stepping.Unlock()
-	for _, scan := range r.refusedScans {
-		if !scan.isChecked.Load() {
-			return scan.err
+func (r *TableReader) uncheckedScanError() (err error) {
+	r.withScans(func(s *scanState) {
+		if i := slices.IndexFunc(s.refused, func(scan *Scan) bool { return !scan.isChecked.Load() }); i >= 0 {
+			err = s.refused[i].err
 		}
-	}
-	return nil
+	})
+	return err
 }
 
 // Next moves to the next entry. It returns false at the end, and after an error.
@@ -209,8 +210,8 @@ func (s *Scan) Next(ctx context.Context) bool {
 // step moves to the next entry of the page. It returns false if there is none, if a write has made the page stale, or if the
 // step has failed the transaction.
 func (s *Scan) step() bool {
-	s.reader.stepping.Lock()
-	defer s.reader.stepping.Unlock()
+	s.shared.stepping.Lock()
+	defer s.shared.stepping.Unlock()
 	rest := s.rest
 	if rest.limit > 0 && s.written != nil && s.written.lastJob > s.writesBefore {
 		s.meetsOwnWrite("a job")
@@ -237,7 +238,7 @@ func (s *Scan) fetch(call *call) (err error) {
 	if s.pageSize = min(4*s.pageSize, itemsMax); !rest.current {
 		s.pageSize, rest.current = firstPageEntries, true // also after a stale page, since the next write may drop this one too
 		if r.writable {
-			r.scans = append(r.scans, rest)
+			s.shared.current = append(s.shared.current, rest)
 		}
 	}
 	most := min(s.pageSize, rest.limit)

@@ -12,50 +12,37 @@ func (db *DB) readOnce(ctx context.Context, method string, read func(*TableTx) e
 	if err := db.refuseNested(ctx, method, false); err != nil {
 		return err
 	}
-	_, err := db.run(ctx, siteOfLoneReads, read, txOptions{retries: tableRetries, isLoneRead: true})
+	_, err := db.run(ctx, siteOf(read), read, &txOptions{retries: tableRetries, isLoneRead: true})
 	return err
 }
 
-// siteOfLoneReads only has to differ from 0, because the begin of such a read has no site. Asking siteOf would move the closure of
-// each read to the heap.
-const siteOfLoneReads = 1
+// readValueOnce is readOnce for a read with a result.
+func readValueOnce[T any](ctx context.Context, db *DB, method string, read func(*TableTx) (T, error)) (T, error) {
+	var value, zero T
+	if err := db.readOnce(ctx, method, func(tx *TableTx) (err error) { value, err = read(tx); return err }); err != nil {
+		return zero, err
+	}
+	return value, nil
+}
 
 // Get is [TableReader.Get] on a new snapshot. It takes one round trip.
 func (db *DB) Get(ctx context.Context, table, key string) ([]byte, error) {
-	return only(db.getMany(ctx, "Get", table, key))
+	return readValueOnce(ctx, db, "Get", func(tx *TableTx) ([]byte, error) { return tx.Get(ctx, table, key) })
 }
 
 // GetMany is [TableReader.GetMany] on a new snapshot. It takes one round trip for up to 4 096 keys and about 1 MiB.
 func (db *DB) GetMany(ctx context.Context, table string, keys ...string) ([][]byte, error) {
-	return db.getMany(ctx, "GetMany", table, keys...)
-}
-
-func (db *DB) getMany(ctx context.Context, method, table string, keys ...string) ([][]byte, error) {
-	var values [][]byte
-	err := db.readOnce(ctx, method, func(tx *TableTx) (err error) { values, err = tx.GetMany(ctx, table, keys...); return err })
-	if err != nil {
-		return nil, err
-	}
-	return values, nil
+	return readValueOnce(ctx, db, "GetMany", func(tx *TableTx) ([][]byte, error) { return tx.GetMany(ctx, table, keys...) })
 }
 
 // Counter is [TableReader.Counter] on a new snapshot.
 func (db *DB) Counter(ctx context.Context, table, key string) (int64, error) {
-	return only(db.counters(ctx, "Counter", table, key))
+	return readValueOnce(ctx, db, "Counter", func(tx *TableTx) (int64, error) { return tx.Counter(ctx, table, key) })
 }
 
 // Counters is [TableReader.Counters] on a new snapshot.
 func (db *DB) Counters(ctx context.Context, table string, keys ...string) ([]int64, error) {
-	return db.counters(ctx, "Counters", table, keys...)
-}
-
-func (db *DB) counters(ctx context.Context, method, table string, keys ...string) ([]int64, error) {
-	var values []int64
-	err := db.readOnce(ctx, method, func(tx *TableTx) (err error) { values, err = tx.Counters(ctx, table, keys...); return err })
-	if err != nil {
-		return nil, err
-	}
-	return values, nil
+	return readValueOnce(ctx, db, "Counters", func(tx *TableTx) ([]int64, error) { return tx.Counters(ctx, table, keys...) })
 }
 
 // Read is [TableReader.Read] on a new snapshot.
@@ -129,7 +116,7 @@ func (db *DB) writeOnce(ctx context.Context, method string, options []TxOption, 
 	} else if err := o.claim.identifyWrite(method, encode); err != nil {
 		return err
 	}
-	_, err = db.run(ctx, siteOf(write), write, o)
+	_, err = db.run(ctx, siteOf(write), write, &o)
 	return err
 }
 
@@ -169,6 +156,6 @@ func (db *DB) manage(ctx context.Context, method string, operation byte, table s
 	send := func(tx *TableTx) error {
 		return tx.writeNow(ctx, actionManage, fields, func(d *decoder) { answer = d.flag() })
 	}
-	_, err = db.run(ctx, siteOf(send), send, o)
+	_, err = db.run(ctx, siteOf(send), send, &o)
 	return answer && err == nil, err
 }

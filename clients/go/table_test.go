@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func openTables(t *testing.T, address string, options ...Option) *DB {
+func openTables(t testing.TB, address string, options ...Option) *DB {
 	db := must(OpenTables(ctx, address, append(options, WithTimeout(time.Minute), WithReplyTimeout(time.Minute))...))
 	t.Cleanup(func() { db.Close() })
 	return db

@@ -3,6 +3,7 @@ package seriatim
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -71,23 +72,6 @@ func (tx *TableTx) refuse(err error) error {
 	return err
 }
 
-// A writePage is the writes of one request.
-type writePage struct {
-	encoded []byte
-	op      opcode // that the writes need, or 0 if any will do
-}
-
-// A writeBuffer holds the writes that have not been sent.
-type writeBuffer struct {
-	full  []writePage
-	last  writePage
-	count int  // of the writes in last
-	bytes int  // of the arguments of all writes, sent or not
-	used  bool // the transaction must end with a Commit
-}
-
-func (w *writeBuffer) turnPage() { w.full, w.last, w.count = append(w.full, w.last), writePage{}, 0 }
-
 // buffer adds a write. The duration is the time to live of a put that expires, or the delay of a job. A job's key is its ID.
 func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T, duration time.Duration) error {
 	return bufferNumbered(tx, nil, kind, table, key, value, duration)
@@ -124,9 +108,7 @@ func bufferNumbered[T string | []byte](tx *TableTx, number *PendingNumber, kind 
 	case w.count == itemsMax || w.count > 0 && len(w.last.encoded)+size > min(pageBytes-framing, limit):
 		w.turnPage()
 	}
-	if w.last.encoded == nil {
-		w.last.encoded = make([]byte, 0, max(size+framing, 128))
-	}
+	w.last.encoded = slices.Grow(w.last.encoded, size+framing)
 	switch kind {
 	case writeEmit, writeExpect, writeAppend:
 	case writeClaim:
@@ -170,7 +152,7 @@ func appendWrite[T string | []byte](b []byte, kind byte, table, key string, valu
 // runOnce also reports whether an error is this transaction's own failure, with no doubt about another joined to it.
 func (tx *TableTx) runOnce(fn func(*TableTx) error) (own bool, _ error) {
 	defer tx.end()
-	if tx.run.claim.key != "" {
+	if tx.run.claim != nil {
 		if err := tx.SetResult(tx.run.ctx, nil); err != nil {
 			return true, err
 		}
@@ -222,7 +204,7 @@ func (tx *TableTx) commitOnlyWrites(call *call) error {
 	spares := &tx.client.conn.Load().spares
 	pointer, wantsNext := spares.take(tx.begin.spareOptions(), call.started)
 	if pointer != 0 {
-		writes := tx.writes
+		writes := tx.writes.last
 		tx.conn, tx.pointer, tx.id = spares.conn, pointer, pointer
 		err := tx.sendCommit(call, wantsNext)
 		if isDecision(err) {
@@ -233,7 +215,7 @@ func (tx *TableTx) commitOnlyWrites(call *call) error {
 		}
 		// The spare has certainly not committed, and its age may be the only reason.
 		spares.noteMiss()
-		tx.pointer, tx.id, tx.writes, wantsNext = 0, 0, writes, false
+		tx.pointer, tx.id, tx.writes.last, wantsNext = 0, 0, writes, false
 	}
 	err := tx.sendCommit(call, wantsNext)
 	if isDecision(err) {
@@ -256,14 +238,15 @@ func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
 	if err != nil {
 		return err
 	}
-	q := question{op: max(opTransaction, writes.op), body: tx.body(actionCommit, nil, writes.encoded)}
+	q := question{op: max(opTransaction, writes.op), body: tx.encode(actionCommit, nil, writes.encoded)}
 	q.wantsSpare, q.spareOptions = wantsSpare, tx.begin.spareOptions()
 	if tx.run.wantsPosition || len(tx.numbers) > 0 {
 		q.op = max(q.op, opTransactionExtended)
 	}
-	if tx.receipt, err = call.decideTables(q, tx.pointer); err != nil {
+	committed, err := call.decideTables(&q, tx.pointer)
+	if err != nil {
 		return err
 	}
-	tx.pointer = 0
-	return tx.handOutNumbers()
+	tx.pointer, tx.position, tx.hasCommittedWrites = 0, committed.position, committed.hasWrites
+	return tx.handOutNumbers(committed.numbers)
 }

@@ -127,11 +127,15 @@ type advice struct {
 }
 
 // tableResult reads the start of a reply. After nil, the result follows. The pointer is for an unknown outcome.
-func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
-	kind := d.u8()
-	if kind == 0 {
-		return d.err
+func (c *call) tableResult(d *decoder, pointer uint64) error {
+	if kind := d.u8(); kind != 0 {
+		return c.tableFailure(kind, d, pointer)
 	}
+	return d.err
+}
+
+// tableFailure is a function of its own, so that a success does not touch its large stack frame.
+func (c *call) tableFailure(kind byte, d *decoder, pointer uint64) (err error) {
 	flags, pause, message := d.u8(), d.duration(), d.text()
 	ended := kind != failureAgain && kind != failureUnknown
 	advised := advice{ended: ended, retry: ended && flags&1 != 0, atOnce: flags&2 != 0, pause: pause}
@@ -179,22 +183,23 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 }
 
 // askTables repeats a request until it has a result or has failed. inDoubt says whether one that failed may have had its effect.
-func (c *call) askTables(q question, pointer uint64) (d decoder, inDoubt bool, err error) {
+func (c *call) askTables(q *question, pointer uint64) (d decoder, inDoubt bool, err error) {
 	return c.askTablesAnew(q, pointer, nil)
 }
 
 // askTablesAnew is askTables, and takes the body of each copy from newBody unless that is nil.
-func (c *call) askTablesAnew(q question, pointer uint64, newBody func() []byte) (d decoder, inDoubt bool, err error) {
+func (c *call) askTablesAnew(q *question, pointer uint64, newBody func() []byte) (d decoder, inDoubt bool, err error) {
 	for {
 		if newBody != nil {
 			q.body = newBody()
 		}
-		req, err := c.attempt(&q)
+		req, err := c.attempt(q)
 		if refusal, ok := err.(*ServerError); req.wasSent() && !(ok && refusal.hadNoEffect()) {
 			inDoubt = true
 		}
 		if err == nil {
 			d = decoder{rest: req.reply}
+			req.recycle()
 			if err = c.tableResult(&d, pointer); err == nil || c.advice.ended {
 				return d, false, err
 			}
@@ -223,7 +228,7 @@ type receipt struct {
 }
 
 // decideTables sends a Commit or a Settle, and returns nil if the transaction has committed.
-func (c *call) decideTables(q question, pointer uint64) (receipt, error) {
+func (c *call) decideTables(q *question, pointer uint64) (receipt, error) {
 	d, inDoubt, err := c.askTables(q, pointer)
 	if err == nil {
 		d.tablePointer(pointer)
@@ -272,7 +277,9 @@ func begunBy(r *request) uint64 {
 // abortTableTx does not wait, and is never repeated: the end of the connection aborts the transaction too.
 func (c *conn) abortTableTx(pointer uint64) {
 	if pointer != 0 {
-		c.submit(&request{op: opTransaction, body: append(appendU64(nil, pointer), actionAbort)})
+		req := c.client.requests.get()
+		req.op, req.body = opTransaction, append(appendU64(make([]byte, 0, 9), pointer), actionAbort)
+		c.submit(req)
 	}
 }
 

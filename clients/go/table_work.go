@@ -374,7 +374,7 @@ func (w *worker) take() (*lease, error) {
 		return nil, nil
 	}
 	call, timeLeft := w.db.client.newWaitingCall(w.taking, min(max(w.idleLeft(), 0), pollWaitMax))
-	d, _, err := call.askTablesAnew(question{op: opWorker}, 0, func() []byte {
+	d, _, err := call.askTablesAnew(&question{op: opWorker}, 0, func() []byte {
 		body := append(appendU64(appendU64(w.newRequest(workerTake), w.number), processNumber), w.policy...)
 		if w.stopped.Err() != nil { // This copy may go to another server than the Leave.
 			return appendVarint(body, 0)
@@ -411,7 +411,7 @@ func (w *worker) newRequest(action byte) []byte {
 
 func (w *worker) ask(ctx context.Context, db *DB, action byte, fields []byte) (decoder, error) {
 	call := db.client.newCall(ctx)
-	d, _, err := call.askTables(question{op: opWorker, body: append(w.newRequest(action), fields...)}, 0)
+	d, _, err := call.askTables(&question{op: opWorker, body: append(w.newRequest(action), fields...)}, 0)
 	return d, err
 }
 

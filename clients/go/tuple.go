@@ -72,7 +72,9 @@ func checkPacked[T string | []byte](argument T) error {
 	if len(argument) <= keyBytesMax || string(argument[:len(unpackableMark)]) != unpackableMark {
 		return nil
 	}
-	return errorf(ErrInvalidArgument, "%s", strings.TrimSpace(string(argument[len(unpackableMark):keyBytesMax])))
+	// Without the copy, every key and value of every call would have to be on the heap.
+	reason := strings.Clone(string(argument[len(unpackableMark):keyBytesMax]))
+	return errorf(ErrInvalidArgument, "%s", strings.TrimSpace(reason))
 }
 
 func appendElements(b []byte, elements []any, depth int) (_ []byte, err error) {
