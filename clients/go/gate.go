@@ -4,15 +4,16 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // A gate is a mutex for which a caller can stop waiting. Callers get it in the order of their arrival. The zero value is unlocked.
 //
 // A channel of capacity 1 would do the same. But each table transaction has a gate and hardly any has a second caller, so only a
-// caller that must wait makes a channel.
+// caller that must wait takes the mutex and makes a channel.
 type gate struct {
+	callers atomic.Int32 // the holder and the waiters; only a change between 0 and 1 may happen without mu
 	mu      sync.Mutex
-	isHeld  bool
 	waiters []chan struct{} // oldest first; unlock passes the gate to a waiter by closing its channel
 }
 
@@ -23,6 +24,10 @@ func (g *gate) lockWithin(ctx context.Context) bool {
 	if ctx.Err() != nil {
 		return false
 	}
+	return g.callers.CompareAndSwap(0, 1) || g.await(ctx)
+}
+
+func (g *gate) await(ctx context.Context) bool {
 	granted := g.lockOrQueue()
 	if granted == nil {
 		return true
@@ -42,11 +47,10 @@ func (g *gate) lockWithin(ctx context.Context) bool {
 func (g *gate) lockOrQueue() (granted chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.isHeld {
+	if g.callers.Add(1) > 1 {
 		granted = make(chan struct{})
 		g.waiters = append(g.waiters, granted)
 	}
-	g.isHeld = true
 	return granted
 }
 
@@ -57,14 +61,18 @@ func (g *gate) leaveQueue(granted chan struct{}) bool {
 	i := slices.Index(g.waiters, granted)
 	if i >= 0 {
 		g.waiters = slices.Delete(g.waiters, i, i+1)
+		g.callers.Add(-1)
 	}
 	return i >= 0
 }
 
 func (g *gate) unlock() {
+	if g.callers.CompareAndSwap(1, 0) {
+		return
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.isHeld = len(g.waiters) > 0; g.isHeld {
+	if g.callers.Add(-1) > 0 {
 		close(g.waiters[0])
 		g.waiters = g.waiters[1:]
 	}

@@ -2,7 +2,11 @@ package seriatim
 
 import (
 	"context"
+	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // queuedAt starts a caller of a locked gate, and returns once that caller waits.
@@ -33,7 +37,7 @@ func TestAGateKeepsOrderAndSkipsCancelledWaiters(t *testing.T) {
 	g.unlock()
 	equal(t, <-third, true)
 	g.unlock()
-	equal(t, g.isHeld, false)
+	equal(t, g.callers.Load(), 0)
 }
 
 // An unlockingContext has ended by the time that a waiter asks for its channel, and the waiter has got the gate at the same moment.
@@ -52,6 +56,30 @@ func TestAWaiterCancelledAtItsTurnFreesTheGate(t *testing.T) {
 		var g gate
 		g.lock()
 		hasLock := g.lockWithin(unlockingContext{ctx, &g})
-		equal(t, g.isHeld, hasLock)
+		equal(t, g.callers.Load() == 1, hasLock)
 	}
+}
+
+func TestAGateAdmitsOneCallerAtATime(t *testing.T) {
+	var g gate
+	var callers sync.WaitGroup
+	var admitted atomic.Int64
+	guarded := int64(0)
+	for caller := range 8 {
+		callers.Go(func() {
+			for range 500 {
+				patience, cancel := context.WithTimeout(ctx, time.Duration(caller*caller)*10*time.Microsecond)
+				if g.lockWithin(patience) {
+					before := guarded
+					runtime.Gosched()
+					guarded = before + 1
+					g.unlock()
+					admitted.Add(1)
+				}
+				cancel()
+			}
+		})
+	}
+	callers.Wait()
+	equal(t, []int64{guarded, int64(g.callers.Load())}, []int64{admitted.Load(), 0})
 }

@@ -20,11 +20,11 @@ import (
 //
 // Once isFinished is set, nothing changes until the request is recycled, and callers read without a lock.
 type request struct {
-	question // The body holds the items of all seats, in order.
-	conn     *conn
-	seats    []seat   // none if no caller waits for it
-	callers  int      // the seats that have not been given up
-	spares   *request // the chained begin that follows these commits; its seats correspond to theirs
+	question  // The body holds the items of all seats, in order.
+	conn      *conn
+	seats     []seat  // none if no caller waits for it
+	firstSeat [1]seat // saves a lone caller one allocation
+	callers   int     // the seats that have not been given up
 
 	deadline   instant       // the earliest of its callers, or zero if it has none
 	wakeUp     chan struct{} // ready when it is finished, or closed earlier by the alarm; nil if nobody waits
@@ -35,18 +35,19 @@ type request struct {
 	// Set by the writer.
 	count  uint32 // of the seats that were sent
 	sentAt time.Time
-	before knowledge
 
 	// The results.
 	err          error
 	reply        []byte
-	sparePointer uint64         // of a commit at a table server; 0 if it has brought no spare
-	firstPointer uint64         // of a begin
+	sparePointer uint64 // of a commit at a table server; 0 if it has brought no spare
+
+	// Only for a sequencer. These come last, so that a request for tables takes fewer lines of the processor's cache.
+	spares       *request // the chained begin that follows these commits; its seats correspond to theirs
+	before       knowledge
+	firstPointer uint64         // the result of a begin
 	origin       *txOrigin      // of a begin
 	view         *view          // of a begin or a snapshot
 	outcomes     commitOutcomes // of a commit
-
-	firstSeat [1]seat // saves a lone caller one allocation
 }
 
 // A question is the part of a request that a call repeats.

@@ -22,33 +22,46 @@ type nesting struct {
 	shards  [32]goroutineSet // so that concurrent callers seldom share a lock
 }
 
+// A goroutineSet counts how often each goroutine was added, since an independent transaction adds that of the outer function again.
 type goroutineSet struct {
-	mu      sync.Mutex
-	members map[goroutine.ID]struct{}
+	first  atomic.Uint64 // a member or 0. Functions that only write seldom overlap, and then need neither the lock nor the map.
+	mu     sync.Mutex
+	others map[goroutine.ID]int
 }
 
-func (s *goroutineSet) add(id goroutine.ID) (isNew bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.members == nil {
-		s.members = map[goroutine.ID]struct{}{}
+// add returns the argument for remove.
+func (s *goroutineSet) add(id goroutine.ID) (isFirst bool) {
+	if s.first.CompareAndSwap(0, uint64(id)) {
+		return true
 	}
-	before := len(s.members)
-	s.members[id] = struct{}{}
-	return len(s.members) > before
-}
-
-func (s *goroutineSet) remove(id goroutine.ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.members, id)
+	if s.others == nil {
+		s.others = map[goroutine.ID]int{}
+	}
+	s.others[id]++
+	return false
+}
+
+func (s *goroutineSet) remove(id goroutine.ID, isFirst bool) {
+	if isFirst {
+		s.first.Store(0)
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.others[id]--; s.others[id] == 0 {
+		delete(s.others, id)
+	}
 }
 
 func (s *goroutineSet) contains(id goroutine.ID) bool {
+	if s.first.Load() == uint64(id) {
+		return true
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_, found := s.members[id]
-	return found
+	return s.others[id] > 0
 }
 
 func nestingOf(database SequencerID) *nesting {
@@ -66,9 +79,9 @@ func (n *nesting) call(tx *TableTx, fn func(*TableTx) error) error {
 	defer n.running.Add(-1)
 	defer tx.run.hasReturned.Store(true)
 	id := goroutine.Current()
-	if shard := n.shardOf(id); shard.add(id) { // After an independent transaction, the goroutine is still inside the outer function.
-		defer shard.remove(id)
-	}
+	shard := n.shardOf(id)
+	isFirst := shard.add(id)
+	defer shard.remove(id, isFirst)
 	return fn(tx)
 }
 

@@ -53,6 +53,17 @@ func TestAWriteOfTheDBIsRefusedOnlyInsideItsFunction(t *testing.T) {
 	}
 }
 
+func TestAGoroutineStaysInASetUntilItsOutermostFunctionReturns(t *testing.T) {
+	var set goroutineSet
+	other, outer, inner := set.add(1), set.add(2), set.add(2)
+	set.remove(2, inner)
+	set.remove(1, other)
+	set.remove(2, set.add(2))
+	equal(t, []bool{set.contains(1), set.contains(2)}, []bool{false, true})
+	set.remove(2, outer)
+	equal(t, []any{set.contains(2), len(set.others)}, []any{false, 0})
+}
+
 func TestAContextOfAConsumersEarlierCallIsOutside(t *testing.T) {
 	db := openTables(t, realTableServer(t))
 	put := func(ctx context.Context) error {

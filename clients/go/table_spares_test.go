@@ -112,6 +112,13 @@ func TestAFailedConditionMakesTheNextCommitAsk(t *testing.T) {
 	eventually(t, "two commits within 100 ms", func() bool { return flagsOfCommit() == flagChained })
 }
 
+func TestAnotherTransactionsConditionIsNoDecision(t *testing.T) {
+	_, db := fakeAndDB(t)
+	ended, cancel := context.WithCancelCause(ctx)
+	cancel(&ConditionError{})
+	equal(t, isDecision(db.client.stopped(ended, nil)), false)
+}
+
 func TestAMalformedSpareLeavesItsCommitInDoubt(t *testing.T) {
 	f, db := fakeAndDB(t)
 	for _, body := range [][]byte{nil, {0}, appendU64(nil, 8), appendU64(tableReply(1), 0)} {

@@ -226,7 +226,10 @@ func (tx *TableTx) commitOnlyWrites(call *call) error {
 
 // isDecision reports whether a commit has succeeded or failed a condition. A condition is decided against the newest state, whatever
 // the age of the transaction.
-func isDecision(err error) bool { return err == nil || errors.Is(err, ErrConditionFailed) }
+func isDecision(err error) bool {
+	_, isCondition := err.(*ConditionError) // not errors.Is: the cause of a cancellation may be another transaction's condition
+	return err == nil || isCondition
+}
 
 // sendCommit sends the remaining writes and the commit.
 func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
