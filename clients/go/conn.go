@@ -19,8 +19,7 @@ type conn struct {
 	stream  net.Conn // the socket, or TLS over it
 	frames  *frameReader
 	server  welcome
-	opened  time.Time
-	heardAt atomic.Int64 // when the last bytes arrived, since opened
+	heardAt atomic.Int64 // the instant at which the last bytes arrived
 	broken  atomic.Bool
 	failed  chan struct{} // closed after broken and why are set
 	why     error
@@ -41,34 +40,37 @@ type conn struct {
 }
 
 func newConn(client *Client, address string, socket, stream net.Conn) *conn {
-	c := &conn{client: client, address: address, socket: socket, stream: stream, opened: time.Now(), failed: make(chan struct{})}
+	c := &conn{client: client, address: address, socket: socket, stream: stream, failed: make(chan struct{})}
 	c.frames, c.work.L, c.pending, c.lastID = newFrameReader(c), &c.mu, map[uint64]*request{}, 1
-	c.spares.conn = c
+	c.noteHeard()
+	c.spares.init(c)
 	c.watchdog = time.AfterFunc(time.Hour, c.watch)
 	c.watchdog.Stop()
-	c.alarm.timer = time.AfterFunc(time.Hour, c.ringAlarm)
+	c.alarm = alarm{timer: time.AfterFunc(time.Hour, c.ringAlarm), clock: &client.clock}
 	c.alarm.timer.Stop()
 	return c
 }
 
 // submitCall gives a caller a seat in a queued request. After an error nothing was sent.
-func (c *conn) submitCall(q *question, deadline time.Time, hasAlarm bool) (ticket, error) {
+func (c *conn) submitCall(q *question, deadline instant, hasAlarm bool) (ticket, error) {
 	if err := c.checkSize(q); err != nil {
 		return ticket{}, err
+	}
+	var pooled *request
+	if c.client.tables {
+		pooled = c.client.requests.get()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failure != nil {
 		return ticket{}, c.failure
 	}
-	t := c.queue.seat(q, &c.server)
+	t := c.queue.seat(q, &c.server, pooled)
 	if t.seat == 0 {
 		t.conn = c
 	}
-	if c.isWriteDue() {
-		c.work.Signal()
-	}
-	if t.deadline.IsZero() || deadline.Before(t.deadline) {
+	c.wakeWriterIfDue()
+	if t.deadline == 0 || deadline < t.deadline {
 		t.deadline = deadline
 	}
 	if hasAlarm {
@@ -83,14 +85,19 @@ func (c *conn) isWriteDue() bool {
 	return len(c.queue.requests) > 0 && (c.waking.Load() <= 0 || c.queue.newSeats >= writeSeats)
 }
 
+// wakeWriterIfDue is for a caller that holds mu.
+func (c *conn) wakeWriterIfDue() {
+	if c.isWriteDue() {
+		c.work.Signal()
+	}
+}
+
 // noteAwake is for a caller whose request has finished. The last of them tells the writer, which reads waking under mu.
 func (c *conn) noteAwake() {
 	if c.waking.Add(-1) == 0 {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.isWriteDue() {
-			c.work.Signal()
-		}
+		c.wakeWriterIfDue()
 	}
 }
 
@@ -111,7 +118,7 @@ func (c *conn) submit(req *request) error {
 func (c *conn) enqueue(req *request) {
 	req.conn = c
 	c.queue.requests = append(c.queue.requests, req)
-	c.work.Signal()
+	c.wakeWriterIfDue()
 }
 
 func (c *conn) checkSize(q *question) error {
@@ -159,9 +166,14 @@ func (c *conn) fail(why error) {
 // Read notes that the server is alive, also in the middle of a long reply.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.stream.Read(p)
-	c.heardAt.Store(int64(time.Since(c.opened)))
+	c.noteHeard()
 	return n, err
 }
+
+func (c *conn) noteHeard() { c.heardAt.Store(int64(c.client.clock.now())) }
+
+// heard saves a reading of the clock where a reply has just arrived.
+func (c *conn) heard() instant { return instant(c.heardAt.Load()) }
 
 func (c *conn) readReplies() {
 	for {
@@ -187,9 +199,13 @@ func (c *conn) deliver(reply frame) error {
 	}
 	d := decoder{rest: reply.body}
 	switch {
+	case req == nil && reply.hasSpare:
+		return errSpareUnasked
 	case req == nil: // late or repeated
 	case reply.op != req.op+opReply:
 		req.finish(errorf(ErrProtocol, "op %#x answers a request with op %#x", reply.op, req.op))
+	case reply.hasSpare:
+		req.finish(req.readWithSpare(reply.body))
 	case req.op == opBegin:
 		var err error
 		req.firstPointer, req.view, err = c.client.session.readBegin(&d, uint64(req.count), req.before)
@@ -203,7 +219,7 @@ func (c *conn) deliver(reply frame) error {
 		req.view, err = c.client.session.readView(&d, req.before)
 		req.finish(err)
 	default:
-		req.reply = append(req.short[:0], reply.body...)
+		req.keepReply(reply.body)
 		req.finish(nil)
 	}
 	return nil
@@ -261,7 +277,7 @@ func (c *conn) heartbeat(now time.Time) time.Duration {
 	return limit
 }
 
-func (c *conn) lastHeard() time.Time { return c.opened.Add(time.Duration(c.heardAt.Load())) }
+func (c *conn) lastHeard() time.Time { return c.client.clock.timeOf(c.heard()) }
 
 // probe queues a ping that the watchdog times. The caller holds mu.
 func (c *conn) probe(now time.Time) {

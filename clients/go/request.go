@@ -2,6 +2,7 @@ package seriatim
 
 import (
 	"math"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -17,35 +18,36 @@ import (
 //   - A caller gives up its seat under conn.mu, and only before isFinished. So exactly one side cleans up after a seat: the
 //     caller if it has stayed, and otherwise finish.
 //
-// Once isFinished is set, nothing changes, and callers read without a lock.
+// Once isFinished is set, nothing changes until the request is recycled, and callers read without a lock.
 type request struct {
-	question // The body holds the items of all seats, in order.
-	conn     *conn
-	seats    []seat   // none if no caller waits for it
-	callers  int      // the seats that have not been given up
-	spares   *request // the chained begin that follows these commits; its seats correspond to theirs
+	question  // The body holds the items of all seats, in order.
+	conn      *conn
+	seats     []seat  // none if no caller waits for it
+	firstSeat [1]seat // saves a lone caller one allocation
+	callers   int     // the seats that have not been given up
 
-	deadline   time.Time     // the earliest of its callers, or zero if it has none
-	wakeUp     chan struct{} // closed when it is finished, or earlier by the alarm; nil if nobody waits
+	deadline   instant       // the earliest of its callers, or zero if it has none
+	wakeUp     chan struct{} // ready when it is finished, or closed earlier by the alarm; nil if nobody waits
 	lateWakeUp chan struct{} // made before the alarm closes wakeUp, and then closed when it is finished
-	onFinish   func()        // called before the wake-up, if it is not nil
 	isFinished atomic.Bool
+	isPooled   bool // it has at most one seat, and its wakeUp gets one message instead of being closed
 
 	// Set by the writer.
 	count  uint32 // of the seats that were sent
 	sentAt time.Time
-	before knowledge
 
 	// The results.
 	err          error
 	reply        []byte
-	firstPointer uint64         // of a begin
+	sparePointer uint64 // of a commit at a table server; 0 if it has brought no spare
+
+	// Only for a sequencer. These come last, so that a request for tables takes fewer lines of the processor's cache.
+	spares       *request // the chained begin that follows these commits; its seats correspond to theirs
+	before       knowledge
+	firstPointer uint64         // the result of a begin
 	origin       *txOrigin      // of a begin
 	view         *view          // of a begin or a snapshot
 	outcomes     commitOutcomes // of a commit
-
-	firstSeat [1]seat  // saves a lone caller one allocation
-	short     [16]byte // holds a short reply
 }
 
 // A question is the part of a request that a call repeats.
@@ -58,6 +60,10 @@ type question struct {
 	body    []byte       // of all but begins and snapshots, which the writer encodes with the newest base
 	options beginOptions // of a begin, or of the one that a commit chains
 	cleanup *cleanup     // the job that it does, if nobody waits for it
+
+	// A commit at a table server may ask for a spare. That goes to the pool of whichever connection has carried the request.
+	wantsSpare   bool
+	spareOptions spareOptions
 }
 
 // A seat is one caller's part of a request.
@@ -106,6 +112,12 @@ func (r *request) item(seat int) []byte {
 	return r.body[start:r.seats[seat].itemEnd]
 }
 
+// keepReply copies a body out of the reader's buffer. The copy is never reused, because the program gets parts of it as values.
+func (r *request) keepReply(body []byte) {
+	r.reply = make([]byte, len(body))
+	copy(r.reply, body)
+}
+
 // finish publishes the results, and aborts the transactions that were begun for callers who have left.
 func (r *request) finish(err error) {
 	r.err = err
@@ -120,16 +132,42 @@ func (r *request) finish(err error) {
 			ticket{r, i}.abortUnused()
 		}
 	}
-	if r.onFinish != nil {
-		r.onFinish()
+	if r.wantsSpare && !r.sentAt.IsZero() { // before the wake-up, so that the caller's next transaction finds the spare
+		r.conn.spares.receive(r.spareOptions, r.sparePointer)
 	}
-	if !r.deadline.IsZero() { // Its callers are in call.attempt.
+	if r.deadline != 0 { // Its callers are in call.attempt.
 		r.conn.waking.Add(int64(r.callers))
 	}
-	if r.lateWakeUp != nil {
+	switch { // This comes last, because the caller may then recycle the request.
+	case r.lateWakeUp != nil:
 		close(r.lateWakeUp)
-	} else if r.wakeUp != nil {
+	case r.isPooled && len(r.seats) == 0: // A caller that has given up may still hold its ticket.
+		r.recycle()
+	case r.isPooled:
+		r.wakeUp <- struct{}{}
+	case r.wakeUp != nil:
 		close(r.wakeUp)
+	}
+}
+
+// A requestPool has the requests of a client of tables. No callers share these, so each call would otherwise allocate a request and
+// a channel. The pool is not shared between clients: a channel belongs to its bubble of testing/synctest.
+type requestPool struct{ pool sync.Pool }
+
+func (p *requestPool) get() *request {
+	if req, ok := p.pool.Get().(*request); ok {
+		return req
+	}
+	return &request{wakeUp: make(chan struct{}, 1), isPooled: true}
+}
+
+// recycle is for the last user of a finished request. It is optional.
+func (r *request) recycle() {
+	if r.isPooled && r.lateWakeUp == nil { // Otherwise the alarm has closed its channel.
+		client, wakeUp := r.conn.client, r.wakeUp
+		*r = request{}
+		r.wakeUp, r.isPooled = wakeUp, true
+		client.requests.pool.Put(r)
 	}
 }
 

@@ -187,7 +187,7 @@ func TestEachCallerOfAFrameHasItsOwnDeadline(t *testing.T) {
 func TestANearDeadlineDoesNotSetTheAlarm(t *testing.T) {
 	f, client := fakeAndClient(t)
 	f.begin(client)
-	alarmTime := func() time.Time {
+	alarmTime := func() instant {
 		conn := client.conn.Load()
 		conn.mu.Lock()
 		defer conn.mu.Unlock()
@@ -248,7 +248,7 @@ func TestSharedFramesKeepToTheLimits(t *testing.T) {
 	} {
 		var queue sendQueue
 		for i := range c.questions {
-			queue.seat(&c.questions[i], &welcome{bodyBytesMax: c.bodyBytesMax, beginsMax: 2})
+			queue.seat(&c.questions[i], &welcome{bodyBytesMax: c.bodyBytesMax, beginsMax: 2}, nil)
 		}
 		var seats []int
 		for _, req := range queue.requests {

@@ -3,6 +3,7 @@ package seriatim
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -71,23 +72,6 @@ func (tx *TableTx) refuse(err error) error {
 	return err
 }
 
-// A writePage is the writes of one request.
-type writePage struct {
-	encoded []byte
-	op      opcode // that the writes need, or 0 if any will do
-}
-
-// A writeBuffer holds the writes that have not been sent.
-type writeBuffer struct {
-	full  []writePage
-	last  writePage
-	count int  // of the writes in last
-	bytes int  // of the arguments of all writes, sent or not
-	used  bool // the transaction must end with a Commit
-}
-
-func (w *writeBuffer) turnPage() { w.full, w.last, w.count = append(w.full, w.last), writePage{}, 0 }
-
 // buffer adds a write. The duration is the time to live of a put that expires, or the delay of a job. A job's key is its ID.
 func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T, duration time.Duration) error {
 	return bufferNumbered(tx, nil, kind, table, key, value, duration)
@@ -124,9 +108,7 @@ func bufferNumbered[T string | []byte](tx *TableTx, number *PendingNumber, kind 
 	case w.count == itemsMax || w.count > 0 && len(w.last.encoded)+size > min(pageBytes-framing, limit):
 		w.turnPage()
 	}
-	if w.last.encoded == nil {
-		w.last.encoded = make([]byte, 0, max(size+framing, 128))
-	}
+	w.last.encoded = slices.Grow(w.last.encoded, size+framing)
 	switch kind {
 	case writeEmit, writeExpect, writeAppend:
 	case writeClaim:
@@ -170,7 +152,7 @@ func appendWrite[T string | []byte](b []byte, kind byte, table, key string, valu
 // runOnce also reports whether an error is this transaction's own failure, with no doubt about another joined to it.
 func (tx *TableTx) runOnce(fn func(*TableTx) error) (own bool, _ error) {
 	defer tx.end()
-	if tx.run.claim.key != "" {
+	if tx.run.claim != nil {
 		if err := tx.SetResult(tx.run.ctx, nil); err != nil {
 			return true, err
 		}
@@ -181,7 +163,7 @@ func (tx *TableTx) runOnce(fn func(*TableTx) error) (own bool, _ error) {
 	} else {
 		err = tx.run.nesting.call(tx, fn)
 	}
-	if tx.run.functionEnd = time.Now(); err != nil {
+	if tx.run.functionEnd = tx.client.clock.now(); err != nil {
 		own = errors.Is(err, tx.err()) && !errors.Is(err, ErrUnknownOutcome)
 		if errors.Is(err, ErrAlreadyCommitted) && !errors.Is(tx.err(), ErrAlreadyCommitted) {
 			return own, withoutRepetition(err)
@@ -207,42 +189,49 @@ func (tx *TableTx) commit(ctx context.Context) error {
 	if !tx.writes.used {
 		return nil
 	}
-	call := tx.client.newCall(ctx)
+	var call call
+	call.startAt(ctx, tx.client, tx.run.functionEnd)
 	isOneRequest := tx.pointer == 0 && len(tx.writes.full) == 0 && len(tx.writes.last.encoded) <= pageBytes
 	// A retry needs a begin of its own, which the server puts into the queue of a hot key.
-	if options, ok := tx.begin.spareOptions(); ok && isOneRequest && !tx.isRetry {
-		return tx.fail(&call, tx.commitOnlyWrites(&call, options))
+	if isOneRequest && !tx.isRetry && tx.begin.allowsSpare() {
+		return tx.fail(&call, tx.commitOnlyWrites(&call))
 	}
 	return tx.fail(&call, tx.sendCommit(&call, false))
 }
 
 // commitOnlyWrites commits a transaction that has made no request, in a spare if there is one.
-func (tx *TableTx) commitOnlyWrites(call *call, options tableBegin) error {
+func (tx *TableTx) commitOnlyWrites(call *call) error {
 	spares := &tx.client.conn.Load().spares
-	pointer, wantsNext := spares.take(options)
+	pointer, wantsNext := spares.take(tx.begin.spareOptions(), call.started)
 	if pointer != 0 {
-		writes := tx.writes
+		writes := tx.writes.last
 		tx.conn, tx.pointer, tx.id = spares.conn, pointer, pointer
 		err := tx.sendCommit(call, wantsNext)
-		if err == nil {
-			spares.noteCommit(options, true)
-		}
-		// A condition is decided against the newest state, whatever the age of the spare.
-		if !call.advice.ended || errors.Is(err, ErrConditionFailed) {
+		if isDecision(err) {
+			call.conn.spares.noteDecision(tx.begin.spareOptions(), err == nil)
+			return err
+		} else if !call.advice.ended {
 			return err
 		}
 		// The spare has certainly not committed, and its age may be the only reason.
 		spares.noteMiss()
-		tx.pointer, tx.id, tx.writes, wantsNext = 0, 0, writes, false
+		tx.pointer, tx.id, tx.writes.last, wantsNext = 0, 0, writes, false
 	}
 	err := tx.sendCommit(call, wantsNext)
-	if err == nil {
-		tx.conn.spares.noteCommit(options, false)
+	if isDecision(err) {
+		call.conn.spares.noteDecision(tx.begin.spareOptions(), false)
 	}
 	return err
 }
 
-// sendCommit sends the remaining writes and the commit, and with wantsSpare the begin of a spare beside it.
+// isDecision reports whether a commit has succeeded or failed a condition. A condition is decided against the newest state, whatever
+// the age of the transaction.
+func isDecision(err error) bool {
+	_, isCondition := err.(*ConditionError) // not errors.Is: the cause of a cancellation may be another transaction's condition
+	return err == nil || isCondition
+}
+
+// sendCommit sends the remaining writes and the commit.
 func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
 	space := pageBytes
 	if tx.pointer == 0 && len(tx.writes.full) == 0 { // A commit cannot carry the begin.
@@ -252,18 +241,15 @@ func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
 	if err != nil {
 		return err
 	}
-	body := tx.body(actionCommit, nil, writes.encoded)
-	if wantsSpare {
-		options, _ := tx.begin.spareOptions()
-		tx.conn.spares.begin(options)
-	}
-	op := max(opTransaction, writes.op)
+	q := question{op: max(opTransaction, writes.op), body: tx.encode(actionCommit, nil, writes.encoded)}
+	q.wantsSpare, q.spareOptions = wantsSpare, tx.begin.spareOptions()
 	if tx.run.wantsPosition || len(tx.numbers) > 0 {
-		op = max(op, opTransactionExtended)
+		q.op = max(q.op, opTransactionExtended)
 	}
-	if tx.receipt, err = call.decideTables(op, body, tx.pointer); err != nil {
+	committed, err := call.decideTables(&q, tx.pointer)
+	if err != nil {
 		return err
 	}
-	tx.pointer = 0
-	return tx.handOutNumbers()
+	tx.pointer, tx.position, tx.hasCommittedWrites = 0, committed.position, committed.hasWrites
+	return tx.handOutNumbers(committed.numbers)
 }

@@ -25,7 +25,7 @@ func (c *conn) writeRequests() {
 			return
 		}
 		if w.out = w.out[:0]; cap(w.out) > 4*bufferBytes {
-			w.out = nil
+			w.out, w.body = nil, nil
 		}
 	}
 }
@@ -82,6 +82,10 @@ func (w *writer) encode(req *request, flags byte) {
 	} else if int(req.count) < len(req.seats) {
 		w.encodeRemainingItems(req)
 		body = w.body
+	} else if req.wantsSpare {
+		w.spares.due.Add(1)
+		w.body = append(req.spareOptions.appendBegin(w.body[:0]), body...)
+		flags, body = flagChained, w.body
 	}
 	w.lastID++
 	w.pending[w.lastID] = req
@@ -126,7 +130,7 @@ func (w *writer) encodeRemainingItems(req *request) {
 
 // queueWait ends well before the request or the transaction would time out.
 func (w *writer) queueWait(req *request) time.Duration {
-	wait := min(queueWaitMax, req.deadline.Sub(w.now)/2, w.client.settings.replyTimeout/2)
+	wait := min(queueWaitMax, w.client.clock.until(req.deadline)/2, w.client.settings.replyTimeout/2)
 	if req.options.lifetime > 0 {
 		wait = min(wait, req.options.lifetime/2)
 	}
