@@ -267,9 +267,7 @@ fn call_beside_a_transaction_needs_independent() {
 fn runs_and_single_writes_are_serializable_by_default() {
     let (begun, begins) = mpsc::channel();
     let (db, _aborts) = open(move |call| {
-        if let Call::Transaction(Step { target: Target::New(begin), .. }) = call
-            && begin.run != 0
-        {
+        if let Call::Transaction(Step { target: Target::New(begin), .. }) = call {
             begun.send(begin.is_serializable).unwrap();
         }
         None

@@ -13,13 +13,13 @@ use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall};
 use seriatim_kv::{MemoryStore, StoreError};
 use seriatim_net::{Authenticator, Server, ServerOptions, Tokens};
 use seriatim_wire::feed::FeedOp;
-use seriatim_wire::tables::Action::{self, Abort, Commit, Count, Get, Settle};
+use seriatim_wire::tables::Action::{Abort, Commit, Count, Get, Settle};
 use seriatim_wire::tables::Write::{Add, Put};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{FailureKind, Target};
 use seriatim_wire::{ErrorCode, Hello, Role};
 
-use crate::support::{Running, Served, bare, keys, logged, new, options, sequencer, values, with_log_that_can_hang};
+use crate::support::{Running, Served, keys, logged, new, options, sequencer, values, with_log_that_can_hang};
 
 #[test]
 fn commit_that_is_sent_to_two_servers_has_one_outcome() {

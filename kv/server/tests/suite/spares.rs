@@ -44,7 +44,7 @@ fn refused_condition_brings_a_spare_too() {
         let spare = (0..100).find_map(|_| {
             let tx = peer.begin(&[]);
             let (answer, spare) = peer.commit_for_spare(tx, &add(-2));
-            assert!(matches!(answer.unwrap_err().kind, FailureKind::Condition(_)));
+            assert!(matches!(answer.unwrap_err().kind, FailureKind::ConditionFailed(_)));
             spare
         });
         peer.commit(spare.expect("a refusal has brought a spare"), &add(-1)).unwrap();

@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use seriatim_client::{Client, ClientOptions};
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{ChangeSet, CommitNumber, WritePointer};
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent, Restoration, new_identity};
 use seriatim_kv::store::Version;
 use seriatim_kv::{BoxError, Db, MemoryStore, Table};
-use seriatim_net::Server;
 use seriatim_wire::tables::Action::{self, Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Emit, Put, Set};
 use seriatim_wire::tables::replies::{Followed, Found, Reply};
 use seriatim_wire::tables::{Begin, Call, FailureKind, Follow, FollowAction, Range, Target};
 
-use crate::support::{Running, Served, bare, keys, logged, new, options, sequencer, values, whole};
+use crate::support::{Served, keys, new, sequencer, values, whole};
 
 #[test]
 fn remote_and_local_programs_share_tables_of_every_kind() {
