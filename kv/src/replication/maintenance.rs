@@ -4,7 +4,7 @@
 //! *release* the entries that the store has durably so that the sequencer can drop them (both in `applier/`), and to
 //! *collect* old versions (`garbage/`). This file has only their schedule: periods, pauses after failures, and the
 //! backlog at which a committing thread helps. `maintenance/turn.rs` follows that schedule, and the threads themselves
-//! are in `blocking/`.
+//! are in `driver/`.
 //!
 //! A background thread does the duties by the clock. A committing thread does them when the bytes that its process has
 //! committed show that no background thread keeps up, but collects only in a process without such threads. Each store
@@ -26,7 +26,7 @@
 //! It waits for that thread instead, which slows a fast writer just as well (`maintenance/pace.rs`), and stops waiting
 //! once the store is silent (`maintenance/attendance.rs`). From then on the store is left to the background threads
 //! until it works again. While an embedded store is slow, commits pause in step with that store instead of waiting for its
-//! backlog (`blocking/throttle.rs`). These rules do not hold in a process that has no background threads, or has not started
+//! backlog (`driver/throttle.rs`), unless that backlog nearly fills the mirror. These rules do not hold in a process that has no background threads, or has not started
 //! them yet.
 
 mod attendance;

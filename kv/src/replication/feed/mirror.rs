@@ -149,6 +149,11 @@ impl Mirror {
         self.bytes_max.saturating_sub(self.bytes)
     }
 
+    /// Whether less than a quarter of the memory is free. The entries that are held back take at most half, so a store is then far behind.
+    pub fn is_nearly_full(&self) -> bool {
+        self.room() < self.bytes_max / 4
+    }
+
     /// Checks whether a read at a snapshot with the commit number `csn` can use the mirror. `boot` identifies the start
     /// or election of the sequencer after which the snapshot was made. Returns the snapshot's timeline if the mirror is
     /// on that timeline and has received all entries up to `csn`. Otherwise the error says what the caller must first

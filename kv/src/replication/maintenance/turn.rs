@@ -252,7 +252,8 @@ impl<'a, I: Io> Turn<'a, I> {
         // This thread has reset the backlog, although it may apply nothing. The applying thread must not take the load for
         // light, or it would make a long pause.
         maintenance.unapplied.fetch_max(db.settings.backlog_bytes / 2, Ordering::Relaxed);
-        if io.throttles_commits(store) {
+        // The throttle works by an estimate. If the backlog outgrew the mirror, each read of the store would wait for all of it.
+        if io.throttles_commits(store) && !db.mirror().is_nearly_full() {
             return None;
         }
         let wait = lock(&maintenance.schedule).of(store).pace.begin_wait(found_bytes);

@@ -61,10 +61,13 @@ pub(super) struct TimedStep {
     pub time: Duration,
 }
 
+/// The writes of a step to the rows of tables.
 fn writes_of<'s>(step: &'s Step<'_>) -> impl Iterator<Item = &'s Put<'s>> {
-    step.overwrites.iter().chain(&step.puts)
+    step.overwrites.iter().chain(&step.puts).filter(|put| !crate::is_reserved(put.row))
 }
 
+/// The bytes that commits have written into a step. Its garbage records do not count, because no commit is charged for their bytes. With
+/// small rows they are half of the step, and commits would go on faster than the store takes them.
 pub(super) fn bytes_of(step: &Step<'_>) -> u64 {
     writes_of(step).map(|put| (put.row.len() + put.value.map_or(0, <[u8]>::len)) as u64).sum()
 }
@@ -120,8 +123,7 @@ impl IntakeGauge {
         }
         (state.unsampled_rows, state.unsampled_bytes) = (0, 0);
         // The largest write stands for most of the step's bytes.
-        let of_tables = writes_of(step).filter(|put| !crate::is_reserved(put.row));
-        of_tables.max_by_key(|put| put.value.map_or(0, <[u8]>::len)).map(|put| put.row)
+        writes_of(step).max_by_key(|put| put.value.map_or(0, <[u8]>::len)).map(|put| put.row)
     }
 
     pub fn note_sample(&self, was_found: bool) {
@@ -139,7 +141,11 @@ impl IntakeGauge {
 
 #[cfg(test)]
 mod tests {
+    use seriatim_core::WritePointer;
+    use seriatim_core::feed::Timeline;
+
     use super::*;
+    use crate::partitions::Position;
 
     /// Notes a call whose steps have these bytes and milliseconds.
     fn note_call(gauge: &IntakeGauge, steps: &[(u64, u64)], now: Instant) {
@@ -161,6 +167,23 @@ mod tests {
         note_call(&gauge, &[(1_000_000, 10); 2], at(200));
         assert!(gauge.seconds_per_byte_at(at(2_000)) < 0.2e-6);
         assert_eq!(gauge.seconds_per_byte_at(at(2_120)), 0.0);
+    }
+
+    #[test]
+    fn garbage_records_are_no_bytes_of_commits() {
+        let put = |row| Put { row, version: WritePointer(1), value: Some(b"1234") };
+        let record = [&crate::RESERVED[..], b"g"].concat();
+        let step = Step {
+            partition: 0,
+            timeline: Timeline(1),
+            from: Position::default(),
+            to: Position::default(),
+            puts: vec![put(b"row"), put(&record)],
+            overwrites: vec![put(b"other")],
+            removals: Vec::new(),
+            bound: WritePointer(0),
+        };
+        assert_eq!(bytes_of(&step), 16);
     }
 
     #[test]
