@@ -16,7 +16,7 @@ from .errors import Interrupted, Late, Lost, Released, SeriatimError
 from .interrupts import reraise_interrupt
 from .messages import Op, read_error
 from .session import Ask, Session
-from .table_spares import Spares
+from .table_spares import AGE_SECONDS, Spares
 from .wire import ERROR, Frame, Frames, Reader, frame
 
 BLOCKED_SECONDS = 0.1
@@ -118,7 +118,6 @@ class Link(asyncio.BufferedProtocol):
     def close(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
-        self.spares.is_lost = True
         self._session.requeue_cleanups(self.cleanups)
         if self._session.inherited() or self._loop.is_closed():  # A child shares the selector of the parent's loop.
             return
@@ -220,6 +219,7 @@ class Link(asyncio.BufferedProtocol):
             raise
 
     def _deliver(self, reply: Frame) -> None:
+        self.spares.receive(reply)
         self.of_workers.discard(reply.id)
         caller = self._callers.get(reply.id)
         if caller is not None and not caller.done():
@@ -249,6 +249,11 @@ class Link(asyncio.BufferedProtocol):
         """Sends a request whose reply is ignored."""
         if self.lost is None:
             self._send(frame(ask.op, next(self._ids), ask.body), self._loop.time())
+
+    def _expire_spares(self) -> None:
+        """A timer that runs while the connection has spares, or awaits one."""
+        if self.lost is None and (seconds := self.spares.expire(self.post)) is not None:
+            self._loop.call_later(seconds, self._expire_spares)
 
     def _send(self, data: bytes, now: float) -> None:
         """Requests of one turn of the loop leave together. An overdue flush may have been lost to an interrupt."""
@@ -298,6 +303,8 @@ class Link(asyncio.BufferedProtocol):
             self._abandoned[request_id] = ask.late
         if ask.op is Op.WORKER:
             self.of_workers.add(request_id)
+        if ask.spare is not None and self.spares.expect(request_id, ask.spare):
+            self._loop.call_later(AGE_SECONDS, self._expire_spares)
         self._deadlines[caller] = now, now + seconds
         if seconds > self._reply_timeout:
             seconds = self._reply_timeout
@@ -338,10 +345,9 @@ class Link(asyncio.BufferedProtocol):
             elif caller.done() and not caller.cancelled() and caller.exception() is None:
                 # The reply came in the very turn in which its task was cancelled.
                 self._follow_up(caller.result())
-        if reply.op == ERROR:
-            raise read_error(Reader(reply.body))
+        body = ask.reader(reply)
         self.replied.add(ask.op)
-        return Reader(reply.body)
+        return body
 
 
 def _time_out(caller: asyncio.Future[Frame]) -> None:

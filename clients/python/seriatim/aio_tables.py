@@ -11,7 +11,6 @@ from typing import Any, Self, cast
 from . import aio_calls, arguments, parts, table_feed, table_nesting, table_requests, table_single
 from . import table_messages as fields
 from .aio_driver import Driver
-from .aio_link import Link
 from .aio_tasks import AsyncCall
 from .aio_worker import TaskWorker
 from .aio_worker import awaitable as _awaitable
@@ -260,12 +259,6 @@ class Follower(table_feed.Following):
             return self._place.unread
 
 
-def _expire_spares(link: Link) -> None:
-    """A timer that runs while the connection has spares."""
-    if link.lost is None and (seconds := link.spares.expire(link.post)) is not None:
-        asyncio.get_running_loop().call_later(seconds, _expire_spares, link)
-
-
 class Tables(Driver):
     """A database behind one or more table servers. The tasks of an event loop share one connection."""
 
@@ -336,12 +329,7 @@ class Tables(Driver):
     def _commit(self, tx: TableTransaction, run: Run) -> Steps[None]:
         link = self._link
         spares = link.spares if link is not None and link.lost is None else None
-
-        def expire_later() -> None:
-            if link is not None:
-                _expire_spares(link)
-
-        return tx._commit(run.spare_begin, spares, expire_later)
+        return tx._commit(run.spare_begin, spares)
 
     async def close(self) -> None:
         link, until = self._link, time.monotonic() + CLOSE_SECONDS

@@ -33,7 +33,7 @@ from .errors import Interrupted, Late, Lost, Released, SeriatimError
 from .interrupts import reraise_interrupt, start_thread
 from .messages import Op, read_error
 from .session import Ask, Session
-from .table_spares import Spares
+from .table_spares import AGE_SECONDS, Spares
 from .tls import Cipher
 from .wire import ERROR, Frame, Frames, Reader, frame
 
@@ -153,7 +153,6 @@ class Link:
     def _give_up(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
-        self.spares.is_lost = True
         self._session.requeue_cleanups(self.cleanups)
         for call in self._calls.copy().values():
             call.wake()
@@ -185,6 +184,8 @@ class Link:
                 self._queue.extend(self._session.cleanup_frames(self._ids, self.cleanups))
             if ask.op is Op.WORKER:
                 self.of_workers.add(request_id)
+            if ask.spare is not None and self.spares.expect(request_id, ask.spare):
+                start_thread(self._expire_spares)
             data = ask.own_frame(request_id, until - call.active_at)
             self._queue.append(data + ask.chained_frame(self._ids, self._abandoned) if ask.then else data)
             reply = self._wait(call, until, ask.op in _WAITING_OPS)
@@ -202,10 +203,9 @@ class Link:
             if ask.late is not None and self.lost is None:
                 start_thread(self._watch, request_id)  # Without a thread, later calls clean up.
             raise
-        if reply.op == ERROR:
-            raise read_error(Reader(reply.body))
+        body = ask.reader(reply)
         self.replied.add(ask.op)
-        return Reader(reply.body)
+        return body
 
     def post(self, ask: Ask) -> None:
         """Sends a request whose reply is ignored."""
@@ -217,6 +217,14 @@ class Link:
                 self._send(call)
         finally:
             self._leave(call_id, call)
+
+    def _expire_spares(self) -> None:
+        """A thread that runs while the connection has spares, or awaits one."""
+        seconds: float | None = AGE_SECONDS
+        while seconds is not None and self.lost is None:
+            time.sleep(seconds)
+            self.read_if_idle()  # Nothing else would read the reply to a commit whose caller has given up.
+            seconds = self.spares.expire(self.post)
 
     def _watch(self, request_id: int) -> None:
         """Aborts the transaction of an abandoned begin, which may hold up a queue, even if no other call follows.
@@ -351,6 +359,7 @@ class Link:
                 return
 
     def _deliver(self, reply: Frame) -> None:
+        self.spares.receive(reply)  # First, so that the caller's next transaction finds the spare.
         call = self._calls.get(reply.id)
         if call is not None:
             if call.alarm is not None:

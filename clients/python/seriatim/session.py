@@ -36,7 +36,7 @@ from .interrupts import reraise_interrupt
 from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Pointers
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
-from .wire import CHAINED, PRIORITY, QUEUED, READS, REGISTERED, Reader, frame, text, u64, varint
+from .wire import CHAINED, ERROR, PRIORITY, QUEUED, READS, REGISTERED, Frame, Reader, frame, text, u64, varint
 
 _LEASE_STORES_MAX = 1024
 _FIRST_PAUSES = tuple(0.002 * 2**doublings for doublings in range(7))
@@ -51,19 +51,23 @@ class Ask(NamedTuple):
     late: Callable[[Reader], Ask | None] | None = None
     """Makes a cleanup request from a reply that arrives after the caller has given up."""
     then: Ask | None = None
-    """A begin for the same write: a spare, or a chained one. Its reply goes to its `late`."""
+    """A chained begin for the same write. Its reply goes to its `late`."""
     queued: Begin | None = None
     """The options of a begin that waits in a queue."""
     until: float | None = None
     """The deadline of the transaction that a cleanup ends. After it, the cleanup is not repeated."""
     registered: bool = False
     """Whether it is a begin with the promise of `Begin.registered`."""
+    spare: bytes | None = None
+    """The begin of the spare that a table's commit asks for. The connection that carries the request keeps that spare."""
 
     def _flags(self) -> int:
         return REGISTERED if self.registered else 0
 
     def own_frame(self, request_id: int, seconds: float) -> bytes:
         """The frame of this request, whose caller waits `seconds` for the reply."""
+        if self.spare is not None:
+            return frame(self.op, request_id, self.spare + self.body, CHAINED)
         flags = self._flags()
         if self.queued is None:
             return frame(self.op, request_id, self.body, flags)
@@ -81,7 +85,17 @@ class Ask(NamedTuple):
             return b""
         request_id = next(ids)
         abandoned[request_id] = begin.late
-        return frame(begin.op, request_id, begin.body, (CHAINED if begin.op is Op.BEGIN else 0) | begin._flags())
+        return frame(begin.op, request_id, begin.body, CHAINED | begin._flags())
+
+    def reader(self, reply: Frame) -> Reader:
+        """The body of the reply to this request. Raises the error of an error frame."""
+        if reply.op == ERROR:
+            raise messages.read_error(Reader(reply.body))
+        if reply.spare is not None and self.spare is None:
+            raise ProtocolError("the reply has a spare that was not asked for")
+        if reply.spare == 0:
+            raise ProtocolError("the reply has a spare without a pointer")
+        return Reader(reply.body)
 
     def __repr__(self) -> str:
         return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.

@@ -30,23 +30,19 @@ def exchange(
     read_failure: Callable[[Reader, int], Failure | None] = fields.read_failure,
     deciding: int = 0,
     sent: bool = False,
-    then: Ask | None = None,
     read_decision: Callable[[Reader], object] = Reader.varint,
 ) -> Steps[Reader | Failure]:
     """The result, or a failure other than Again. A function as `ask` makes each copy of the request anew.
 
-    `deciding` is the pointer of a commit. Once a copy was `sent`, every error leaves its outcome unknown. `then` goes beside
-    the first copy only. `read_decision` reads the commit's result after its pointer.
+    `deciding` is the pointer of a commit. Once a copy was `sent`, every error leaves its outcome unknown.
+    `read_decision` reads the commit's result after its pointer.
     """
     try:
         for longest in pauses():
             least = 0.0
             why: SeriatimError
             try:
-                copy = ask if isinstance(ask, Ask) else ask()
-                if then is not None:
-                    copy, then = copy._replace(then=then), None
-                reply = yield copy
+                reply = yield ask if isinstance(ask, Ask) else ask()
             except Lost as lost:
                 reraise_interrupt(lost)
                 sent, why = sent or lost.sent, lost

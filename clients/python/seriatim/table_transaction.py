@@ -153,10 +153,10 @@ class View:
         self,
         action: bytes,
         read: Callable[[Reader], T],
-        beside: Callable[[], Ask | None] | None = None,
+        spare: bytes | None = None,
         op: Op = Op.TRANSACTION,
     ) -> Steps[T]:
-        """Sends the action with the new writes. Those that do not fit go ahead. `beside` makes a request to go with it."""
+        """Sends the action with the new writes. Those that do not fit go ahead. A commit asks for a spare with the begin `spare`."""
         commits = action is fields.COMMIT
         if commits and self._wants_position:
             op = Op.EXTENDED_TRANSACTION
@@ -171,12 +171,11 @@ class View:
                 needed = max([needed, *map(_op_of, writes)])
             self._sent += len(writes)
             body = b"".join((u64(pointer), b"" if pointer else self._begin, action if is_last else fields.WRITE, *writes))
-            ask = Ask(needed, body, None if pointer else abort_late)
             deciding = pointer if commits and is_last else 0
-            then = beside() if beside is not None and is_last else None
+            ask = Ask(needed, body, None if pointer else abort_late, spare=spare if deciding else None)
             if deciding:
                 self._outcome = Outcome.UNKNOWN
-            reply = yield from exchange(ask, deciding=deciding, then=then, read_decision=self._read_decision)
+            reply = yield from exchange(ask, deciding=deciding, read_decision=self._read_decision)
             if isinstance(reply, Failure):
                 self._failure, self._needs_abort = reply, False
                 raise reply.error
@@ -451,8 +450,8 @@ class Writes(View):
         if self._ended:  # In another thread, whose commit may lack this write.
             self._check()
 
-    def _commit(self, spare_begin: bytes | None, spares: Spares | None, start_timer: Callable[[], object]) -> Steps[None]:
-        """`start_timer` has the unused `spares` of the current connection aborted in time."""
+    def _commit(self, spare_begin: bytes | None, spares: Spares | None) -> Steps[None]:
+        """`spares` are those of the current connection."""
         self._check()
         self._ended = True
         if self._reads or self._unawaited:
@@ -462,7 +461,7 @@ class Writes(View):
                 if self._result is not None:
                     self._claim()
                 if spare_begin is not None and spares is not None and self._is_one_request():
-                    yield from self._commit_only_writes(spare_begin, spares, start_timer)
+                    yield from self._commit_only_writes(spare_begin, spares)
                 else:
                     yield from self._request(fields.COMMIT, Reader.rest)
                 if self._wants_position:
@@ -487,34 +486,30 @@ class Writes(View):
         room = min(self._room - len(fields.COMMIT), REQUEST_BYTES)
         return not self._pointer and len(self._writes) <= ITEMS_MAX and self._written_bytes <= room
 
-    def _commit_only_writes(self, begin: bytes, spares: Spares, start_timer: Callable[[], object]) -> Steps[None]:
+    def _commit_only_writes(self, begin: bytes, spares: Spares) -> Steps[None]:
         """Commits a transaction that has made no request, in a spare if there is one."""
-
-        def ask_for_next() -> Ask | None:
-            ask = spares.ask(begin)
-            if spares.claim_timer():
-                start_timer()
-            return ask
-
         pointer, wants_next = spares.take(begin)
         if pointer:
             self._begun(pointer)
-        try:
-            yield from self._request(fields.COMMIT, Reader.rest, ask_for_next if wants_next else None)
-        except SeriatimError as error:
-            reraise_interrupt(error)
-            # A condition is decided against the newest state, whatever the age of the spare.
-            if not pointer or self._failure is None or isinstance(error, UnknownOutcome | ConditionFailed):
-                raise
-        else:
-            spares.note_commit(begin, used_spare=bool(pointer))
-            return
-        # The spare has certainly not committed, and its age may be the only reason.
-        self._outcome = Outcome.NOT_COMMITTED
-        self._pointer, self._sent, self._failure = 0, 0, None
-        spares.note_miss()
-        yield from self._request(fields.COMMIT, Reader.rest)
-        spares.note_commit(begin, used_spare=False)
+        while True:
+            try:
+                yield from self._request(fields.COMMIT, Reader.rest, begin if wants_next else None)
+            except SeriatimError as error:
+                reraise_interrupt(error)
+                # A condition is decided against the newest state, whatever the age of the spare.
+                if isinstance(error, ConditionFailed):
+                    spares.note_commit(begin, used_spare=False)
+                    raise
+                if not pointer or self._failure is None or isinstance(error, UnknownOutcome):
+                    raise
+            else:
+                spares.note_commit(begin, used_spare=bool(pointer))
+                return
+            # The spare has certainly not committed, and its age may be the only reason.
+            self._outcome = Outcome.NOT_COMMITTED
+            self._pointer, self._sent, self._failure = 0, 0, None
+            pointer, wants_next = 0, False
+            spares.note_miss()
 
 
 class Lazy:

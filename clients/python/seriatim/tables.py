@@ -15,8 +15,7 @@ from .driver import Driver
 from .errors import SeriatimError, WrongType
 from .fork import process
 from .hot_keys import bind, transaction_place
-from .interrupts import reraise_interrupt, start_thread
-from .link import Link
+from .interrupts import reraise_interrupt
 from .messages import Op
 from .parts import Part, _typed
 from .session import Ask, Steps
@@ -26,7 +25,7 @@ from .table_jobs import FAILED_JOBS, FailedJob, FailedJobs, Job
 from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_text, begin
 from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished, check_on_attempt
-from .table_spares import AGE_SECONDS, CLOSE_SECONDS
+from .table_spares import CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Lazy, Pages, View, Writes
 from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Settings, has_pending_requests, stop_workers
 from .thread_worker import ThreadWorker
@@ -259,15 +258,6 @@ class Follower(table_feed.Following):
             return self._place.unread
 
 
-def _expire_spares(link: Link) -> None:
-    """A thread that runs while the connection has spares."""
-    seconds: float | None = AGE_SECONDS
-    while seconds is not None and link.lost is None:
-        time.sleep(seconds)
-        link.read_if_idle()  # Without a caller, nothing else would read the reply to a begin.
-        seconds = link.spares.expire(link.post)
-
-
 class Tables(Driver):
     """A database behind one or more table servers. Threads share its connection. The arguments are those of `Client`."""
 
@@ -349,14 +339,14 @@ class Tables(Driver):
     def _commit(self, tx: TableTransaction, run: Run) -> Steps[None]:
         link = self._keeper().link
         spares = link.spares if link is not None and link.lost is None else None
-        return tx._commit(run.spare_begin, spares, lambda: start_thread(_expire_spares, link))
+        return tx._commit(run.spare_begin, spares)
 
     def close(self) -> None:
         """Closes the connection, which aborts its open transactions."""
         link, until = self._keeper().link, time.monotonic() + CLOSE_SECONDS
         try:
             stop_workers(self)
-            # The server would count spares as abandoned. A further round is for those whose begins had no reply yet.
+            # The server would count spares as abandoned. A further round is for those whose commits had no reply yet.
             while link is not None and (link.spares or has_pending_requests(self, link.of_workers, link.cleanups)):
                 link.spares.close(link.post)
                 link.ask(Ask(Op.PING, b""), until)

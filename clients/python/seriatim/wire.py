@@ -142,6 +142,8 @@ class Frame(NamedTuple):
     op: int
     id: int
     body: bytes
+    spare: int | None = None
+    """The pointer that has ended the body of a reply with the flag CHAINED, or 0 if the body was too short for one."""
 
 
 def frame(op: int, request_id: int, body: bytes, flags: int = 0) -> bytes:
@@ -164,7 +166,7 @@ class Frames:
         replies, at, length = [], 0, len(buffer)
         while (start := at + _HEADER_BYTES) <= length:
             size, op, flags, zero, request_id = _HEADER.unpack_from(buffer, at)
-            if size > BODY_BYTES_MAX or flags & ~_MORE or zero or op < 0x80:
+            if size > BODY_BYTES_MAX or flags & ~(_MORE if op == ERROR else _MORE | CHAINED) or zero or op < 0x80:
                 if buffer.startswith(b"HTTP/", at):
                     raise ProtocolError(
                         "the server speaks HTTP: this may be the admin port; the client port is usually one lower"
@@ -176,12 +178,15 @@ class Frames:
             if self._parts and self._expected != (op, request_id):
                 raise ProtocolError("the frames of two replies are interleaved")
             body, at = bytes(buffer[start:end]), end
-            if flags:
+            if flags & _MORE:
                 self._parts.append(body)
                 self._expected = (op, request_id)
                 continue
             if self._parts:
                 body, self._parts = b"".join([*self._parts, body]), []
-            replies.append(Frame(op, request_id, body))
+            spare = None
+            if flags:
+                body, spare = body[:-8], _u64.unpack(body[-8:])[0] if len(body) >= 8 else 0
+            replies.append(Frame(op, request_id, body, spare))
         del buffer[:at]
         return replies

@@ -9,7 +9,7 @@ from typing import Any
 from seriatim import errors, messages
 from seriatim.messages import Begin, HotId, Op, State, Status
 from seriatim.snapshot import Mismatch, Snapshot, read_snapshot
-from seriatim.wire import Frames, Reader, frame, text, u64, varint
+from seriatim.wire import CHAINED, Frames, Reader, frame, text, u64, varint
 from seriatim.xxh3 import adds_id, change_id
 
 PAGE = (Path(__file__).parents[3] / "formats/wire/PROTOCOL.md").read_text()
@@ -146,7 +146,12 @@ class Bytes(unittest.TestCase):
         more[5] = 1
         data, frames = bytes(more) + frame(0x88, 7, b"last") + frame(0x8D, 8, b""), Frames()
         replies = [reply for byte in data for reply in frames.feed(bytes((byte,)))]
-        self.assertEqual(replies, [(0x88, 7, b"first, last"), (0x8D, 8, b"")])
+        self.assertEqual(replies, [(0x88, 7, b"first, last", None), (0x8D, 8, b"", None)])
+
+    def test_spare_is_taken_off_the_end_of_a_reply(self) -> None:
+        replies = Frames().feed(frame(0xA4, 7, b"body" + u64(9), CHAINED) + frame(0xA4, 8, b"short", CHAINED))
+        self.assertEqual(replies, [(0xA4, 7, b"body", 9), (0xA4, 8, b"", 0)])
+        self.assertRaises(errors.ProtocolError, Frames().feed, frame(0xFF, 9, bytes(16), CHAINED))
 
     def test_interleaved_replies_are_refused(self) -> None:
         more = bytearray(frame(0x88, 7, b"first"))

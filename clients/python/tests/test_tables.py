@@ -120,20 +120,14 @@ class Tables(WithTables):
         self.assertRaises(InvalidArgument, self.db.follow, holder="")
         self.assertRaises(WrongType, self.db.remove_holder, None)
 
-    def test_rewriting_a_key_costs_no_attempt_and_few_spares(self) -> None:
+    def test_rewriting_a_key_costs_no_attempt_and_no_second_commit(self) -> None:
         between = self.server.proxy(self)
         db, values = self.open(between.address), itertools.count(1)
         for _ in range(100):
             db.run(lambda tx: tx.put(self.table, "k", str(next(values))), attempts=1)
         self.assertEqual(self.db.get_text(self.table, "k"), "100")
-        commits = [frame for frame in between.seen(Op.TRANSACTION) if any(frame.body[:8]) and frame.body[8:9] == COMMIT]
-        self.assertLess(len(commits), 150)
-
-    def test_lost_connection_asks_for_no_spare(self) -> None:
-        link = self.db._keeper().link
-        assert link is not None
-        link.close()
-        self.assertIsNone(link.spares.ask(b""))
+        commits = [frame for frame in between.seen(Op.TRANSACTION) if frame.flags or frame.body[8:] == COMMIT]
+        self.assertEqual(len(commits), 100)
 
     def test_use_after_the_end_is_refused(self) -> None:
         self.put("a"), self.put("b")
