@@ -104,6 +104,9 @@ export function pause(dispatcher: Dispatcher, ms: number, signal: AbortSignal | 
 
 /** A request that is safe to repeat. `read` may throw the call's error; after an overload the call is retried. */
 export class SimpleCall<T> extends Call<T> implements Request {
+  /** Those of its frame. */
+  protected flags = 0;
+
   constructor(
     dispatcher: Dispatcher,
     readonly op: number,
@@ -114,7 +117,7 @@ export class SimpleCall<T> extends Call<T> implements Request {
   }
 
   send(connection: Connection): void {
-    this.write(connection.start(this));
+    this.write(connection.start(this, this.flags));
     connection.out.endFrame();
   }
 

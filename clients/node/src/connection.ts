@@ -16,9 +16,13 @@ const MISSING = ["ECONNREFUSED", "ENOENT", "EADDRNOTAVAIL", "ENETUNREACH", "EAFN
 /** All connections share it: `Frames` has copied its content when a read returns. */
 const received = Buffer.allocUnsafeSlow(64 << 10);
 
+export type KeepSpare = (pointer: bigint, connection: Connection) => void;
+
 /** A request in flight. At most one of the methods is called, except that `failed` follows a `replied` that throws. */
 export interface Request {
   readonly op: number;
+  /** Set if it asks a table server for a spare. It gets the spare before `replied` is called. */
+  readonly keepSpare?: KeepSpare | undefined;
   replied(reader: Reader): void;
   refused(refusal: Refusal): void;
   /** The reply is malformed, breaks an invariant, or is a final error. */
@@ -73,7 +77,7 @@ export class Connection {
   shared: Request | undefined;
   readonly #owner: ConnectionOwner;
   readonly #socket: net.Socket;
-  readonly #frames = new Frames((op, id, body) => this.#deliver(op, id, body));
+  readonly #frames = new Frames((op, id, body, hasSpare) => this.#deliver(op, id, body, hasSpare));
   readonly #requests = new Map<number, { readonly request: Request; readonly sentAt: number }>();
   #nextId = HELLO_ID + 1;
   #open = false;
@@ -125,6 +129,11 @@ export class Connection {
 
   get inFlight(): number {
     return this.#requests.size;
+  }
+
+  /** Whether a request in flight has asked for a spare. */
+  get awaitsSpare(): boolean {
+    return this.#requests.values().some(({ request }) => request.keepSpare !== undefined);
   }
 
   /** When `watch` has something to do, if the server stays silent. */
@@ -229,7 +238,7 @@ export class Connection {
     return true;
   }
 
-  #deliver(op: number, id: number, body: Reader): void {
+  #deliver(op: number, id: number, body: Reader, hasSpare: boolean): void {
     if (this.#ended) return;
     const request = this.#requests.get(id)?.request;
     if (op === ERROR) {
@@ -240,7 +249,7 @@ export class Connection {
       if (refusal.closes || id === 0 || greeting)
         this.end({ error: refusal.error, kind: greeting && !refusal.transient ? "refused" : undefined, leader: refusal.leader });
     } else if (this.server === undefined) {
-      if (op !== Op.hello + REPLY || id !== HELLO_ID) throw malformed("something else in place of the hello");
+      if (op !== Op.hello + REPLY || id !== HELLO_ID || hasSpare) throw malformed("something else in place of the hello");
       const server = readWelcome(body);
       this.#owner.session.welcomed(server);
       this.server = server;
@@ -249,12 +258,19 @@ export class Connection {
       this.#requests.delete(id);
       try {
         if (op !== request.op + REPLY) throw malformed(`the op ${op} for a request with the op ${request.op}`);
+        if (hasSpare) this.#handOverSpare(request, body.lastU64());
         request.replied(body);
         this.served ||= op !== Op.ping + REPLY;
       } catch (thrown) {
         request.failed(typed(thrown));
       }
     }
+  }
+
+  #handOverSpare(request: Request, pointer: bigint): void {
+    if (request.keepSpare === undefined) throw malformed("a spare that was not asked for");
+    if (pointer === 0n) throw malformed("a spare without a pointer");
+    request.keepSpare(pointer, this);
   }
 
   #explain(cause: NodeJS.ErrnoException): Loss {

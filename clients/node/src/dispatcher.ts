@@ -372,7 +372,7 @@ export class Dispatcher implements ConnectionOwner {
     this.#route.close();
     // A table server ends the transactions of a closed connection at once.
     const server = this.#connection?.server;
-    if (server !== undefined && (!server.tables || lingers) && !this.#isDrained()) {
+    if (server !== undefined && (!server.tables || lingers || this.#connection?.awaitsSpare) && !this.#isDrained()) {
       let timer: NodeJS.Timeout | undefined;
       await new Promise<void>((resolve) => {
         this.#drained = resolve;

@@ -195,7 +195,7 @@ export class Writer {
 /** Decodes a body. It is valid only while its reply is delivered, because the receive buffer is reused. */
 export class Reader {
   readonly #view: DataView;
-  readonly #end: number;
+  #end: number;
   #at: number;
 
   constructor(view: DataView, start = 0, end = view.byteLength) {
@@ -228,6 +228,13 @@ export class Reader {
 
   u64(): bigint {
     return this.#view.getBigUint64(this.skip(8), true);
+  }
+
+  /** Takes a u64 off the end. */
+  lastU64(): bigint {
+    if (this.remaining < 8) throw malformed("too few bytes");
+    this.#end -= 8;
+    return this.#view.getBigUint64(this.#end, true);
   }
 
   i64(): bigint {
@@ -314,16 +321,19 @@ function invalidHeader(header: Buffer): ProtocolError {
   );
 }
 
+/** @param hasSpare The body ends with the pointer of a spare. */
+type Deliver = (op: number, id: number, body: Reader, hasSpare: boolean) => void;
+
 /** Splits a byte stream into replies, and joins those that continue over several frames. */
 export class Frames {
-  readonly #deliver: (op: number, id: number, body: Reader) => void;
+  readonly #deliver: Deliver;
   /** Received bytes that are not parsed yet are at its start. It grows with the bytes received, never with a claimed length. */
   #bytes = Buffer.allocUnsafeSlow(SLAB_BYTES);
   #view = viewOf(this.#bytes);
   #size = 0;
   #continued: { op: number; id: number; size: number; parts: Buffer[] } | undefined;
 
-  constructor(deliver: (op: number, id: number, body: Reader) => void) {
+  constructor(deliver: Deliver) {
     this.#deliver = deliver;
   }
 
@@ -342,13 +352,14 @@ export class Frames {
       const length = view.getUint32(at, true);
       const op = view.getUint8(at + 4);
       const flags = view.getUint32(at + 4, true) >>> 8;
-      if (length > BODY_BYTES_MAX || op < REPLY || flags > MORE) throw invalidHeader(this.#bytes.subarray(at, at + HEADER_BYTES));
+      const flagsMax = op === ERROR ? MORE : MORE | CHAINED;
+      if (length > BODY_BYTES_MAX || op < REPLY || flags > flagsMax) throw invalidHeader(this.#bytes.subarray(at, at + HEADER_BYTES));
       const end = at + HEADER_BYTES + length;
       if (end > this.#size) break;
       const id = view.getUint32(at + 8, true) + view.getUint32(at + 12, true) * TWO_32;
       const body = new Reader(view, at + HEADER_BYTES, end);
-      if (flags === 0 && this.#continued === undefined) this.#deliver(op, id, body);
-      else this.#join(op, id, body, flags === MORE);
+      if ((flags & MORE) === 0 && this.#continued === undefined) this.#deliver(op, id, body, flags === CHAINED);
+      else this.#join(op, id, body, flags);
       at = end;
     }
     if (at > 0 && at < this.#size) this.#bytes.copyWithin(0, at, this.#size);
@@ -356,16 +367,16 @@ export class Frames {
     if (this.#size === 0 && this.#bytes.length > 4 * SLAB_BYTES) this.#resize(SLAB_BYTES);
   }
 
-  #join(op: number, id: number, body: Reader, more: boolean): void {
+  #join(op: number, id: number, body: Reader, flags: number): void {
     this.#continued ??= { op, id, size: 0, parts: [] };
     const reply = this.#continued;
     if (reply.op !== op || reply.id !== id) throw malformed("another frame in place of its continuation");
     reply.size += body.remaining;
     if (reply.size > REPLY_BYTES_MAX) throw malformed("more than 1 GiB");
     if (body.remaining > 0) reply.parts.push(body.bytes(body.remaining));
-    if (more) return;
+    if ((flags & MORE) !== 0) return;
     this.#continued = undefined;
-    this.#deliver(op, id, new Reader(viewOf(Buffer.concat(reply.parts))));
+    this.#deliver(op, id, new Reader(viewOf(Buffer.concat(reply.parts))), flags === CHAINED);
   }
 
   #resize(capacity: number): void {

@@ -26,8 +26,8 @@ export class Received {
     readonly body: Buffer,
   ) {}
 
-  reply(body: Body, op = this.op + REPLY): void {
-    const out = new Writer(256).startFrame(op, this.id);
+  reply(body: Body, op = this.op + REPLY, flags = 0): void {
+    const out = new Writer(256).startFrame(op, this.id, flags);
     body(out);
     out.endFrame();
     this.socket.write(out.take());

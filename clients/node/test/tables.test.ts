@@ -12,7 +12,7 @@ import {
   ProtocolError,
   type TableTransaction,
 } from "../src/index.js";
-import { Action, Op, type Writer } from "../src/wire.js";
+import { Action, CHAINED, Op, REPLY, type Writer } from "../src/wire.js";
 import { type Received, Scripted } from "./scripted.js";
 import { seeded, startServer } from "./support.js";
 
@@ -133,7 +133,10 @@ test("with a table server", { timeout: 240_000 }, async (t) => {
       tx.put("spares", "same", `${++calls}`);
       tx.add("spare counts", "n", 1);
     };
-    for (let made = 0; made < 30; made++) await db.run(work, { attempts: 1 });
+    for (let made = 0; made < 30; made++) {
+      await db.put("spares", "same", "rival", { label: "has spares of its own" });
+      await db.run(work, { attempts: 1 });
+    }
     assert.deepEqual([await db.get("spares", "same"), await db.run((tx) => tx.counter("spare counts", "n"))], ["30", 30n]);
   });
 
@@ -326,5 +329,28 @@ test("the requests of a call share its deadline", async (t) => {
     }
     await expectAction(server, Action.abort);
     await failed;
+  }
+});
+
+test("a close waits for a commit's reply, to abort its spare", async () => {
+  // A stall of the machine keeps the second commit from asking, or ends the wait of the close.
+  for (let hasAborted = false, round = 0; !hasAborted; round++) {
+    assert.ok(round < 20);
+    await using server = await Scripted.startTables();
+    const first = server.db.run(put);
+    (await server.next(Op.transaction)).reply(ok);
+    (await expectAction(server, Action.commit)).reply((out) => ok(out).varint(1));
+    await first;
+    const second = assert.rejects(server.db.run(put), { name: "UnknownOutcomeError" });
+    (await server.next(Op.transaction)).reply(ok);
+    const commit = await server.next(Op.transaction);
+    const closed = server.db.close();
+    await second;
+    if (commit.flags === CHAINED) commit.reply((out) => ok(out).varint(2).u64(78n), Op.transaction + REPLY, CHAINED);
+    const abort = await Promise.race([server.next(Op.transaction), closed]);
+    if (abort === undefined) continue;
+    assert.deepEqual([abort.body.readBigUInt64LE(), abort.body[8]], [78n, Action.abort]);
+    abort.reply((out) => out.u8(0).u64(78n));
+    hasAborted = true;
   }
 });

@@ -125,7 +125,13 @@ test("replies are found at any split of the stream", () => {
 test("invalid frames are refused by their header", () => {
   const huge = frame(1, "");
   huge.writeUInt32LE((16 << 20) + 1);
-  for (const stream of [huge, frame(1, "", 2), example("abort"), Buffer.concat([frame(1, "a", 1), frame(2, "b")])]) {
+  for (const stream of [
+    huge,
+    frame(1, "", 4),
+    encoded(0x2ff, 1, () => {}),
+    example("abort"),
+    Buffer.concat([frame(1, "a", 1), frame(2, "b")]),
+  ]) {
     assert.throws(() => split(stream, 64), ProtocolError);
   }
 });

@@ -282,33 +282,37 @@ export class Attempt {
   /** Commits a transaction that has made no request, in a spare if there is one. */
   async #commitOnlyWrites(spares: Spares, withPosition: boolean): Promise<void> {
     const { pointer, wantsNext } = spares.take(this.#begin);
-    let usedSpare = pointer !== 0n;
     this.pointer = pointer;
-    this.#open = usedSpare;
-    try {
-      await this.#sendCommit(withPosition, wantsNext ? spares : undefined);
-    } catch (error) {
-      // A condition is decided against the newest state, whatever the age of the spare.
-      if (!usedSpare || this.failure === undefined || error instanceof ConditionFailedError) throw error;
+    this.#open = pointer !== 0n;
+    for (let isInSpare = this.#open, asks = wantsNext; ; isInSpare = asks = false) {
+      try {
+        await this.#sendCommit(withPosition, asks ? spares : undefined);
+        return spares.noteCommit(this.#begin, isInSpare);
+      } catch (error) {
+        // A condition is decided against the newest state, whatever the age of the spare.
+        const isCondition = error instanceof ConditionFailedError;
+        if (isCondition) spares.noteCommit(this.#begin, false);
+        if (!isInSpare || this.failure === undefined || isCondition) throw error;
+      }
       // The spare has certainly not committed, and its age may be the only reason.
       spares.noteMiss();
-      usedSpare = false;
       this.pointer = 0n;
       this.error = undefined;
       this.failure = undefined;
-      await this.#sendCommit(withPosition);
     }
-    spares.noteCommit(this.#begin, usedSpare);
   }
 
-  /** Sends the remaining writes and the commit. With `spares`, the begin of a spare goes beside the commit. */
+  /** Sends the remaining writes and the commit. With `spares`, the commit asks for a spare. */
   async #sendCommit(withPosition: boolean, spares?: Spares): Promise<void> {
     const written = this.writes.length;
     while (this.pointer === 0n || this.#pageEnd(written) < written) await this.#writeAhead(written);
-    const write = (out: Writer) => this.#putWrites(out.u64(this.pointer).u8(Action.commit), written);
+    const write = (out: Writer): void => {
+      if (spares !== undefined) writeBegin(out, { ...this.#begin, run: 0, site: 0 });
+      this.#putWrites(out.u64(this.pointer).u8(Action.commit), written);
+    };
     const op = this.#opFor(written, withPosition || this.#numbers.length > 0 ? Op.extendedTransaction : Op.transaction);
     const call = new OutcomeCall(this.#dispatcher, this.pointer, false, write, op);
-    if (spares !== undefined) call.sendBeside = (connection) => spares.begin(connection, this.#begin);
+    if (spares !== undefined) call.askForSpare((pointer, connection) => spares.add(this.#begin, pointer, connection));
     const { hasWrites, position, numbers } = await this.#submit(call);
     this.#open = false;
     this.committed = hasWrites;

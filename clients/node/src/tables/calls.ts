@@ -1,7 +1,7 @@
 // The calls to a table server, and the failures in their replies.
 
 import { SimpleCall } from "../call.js";
-import type { Connection } from "../connection.js";
+import type { Connection, KeepSpare } from "../connection.js";
 import type { Dispatcher } from "../dispatcher.js";
 import {
   AlreadyCommittedError,
@@ -21,7 +21,7 @@ import {
   UnsupportedError,
 } from "../errors.js";
 import type { Refusal } from "../replies.js";
-import { malformed, Op, printable, type Reader, type Writer } from "../wire.js";
+import { CHAINED, malformed, Op, printable, type Reader, type Writer } from "../wire.js";
 import { type Filter, writeFilter } from "./filter.js";
 import { textOrBytes } from "./records.js";
 
@@ -157,8 +157,7 @@ export class OutcomeCall extends TableCall<Committed> {
   readonly #pointer: bigint;
   /** The number of requests that may have committed the transaction. */
   #copies: number;
-  /** Adds a request to the write of the first copy. */
-  sendBeside: ((connection: Connection) => void) | undefined;
+  keepSpare: KeepSpare | undefined;
 
   constructor(dispatcher: Dispatcher, pointer: bigint, sentBefore: boolean, write: (out: Writer) => void, op: number = Op.transaction) {
     super(dispatcher, op, write, (reader) => {
@@ -173,9 +172,13 @@ export class OutcomeCall extends TableCall<Committed> {
     this.#copies = sentBefore ? 1 : 0;
   }
 
+  /** For a Commit whose body starts with the begin of a spare. */
+  askForSpare(keep: KeepSpare): void {
+    this.flags = CHAINED;
+    this.keepSpare = keep;
+  }
+
   override send(connection: Connection): void {
-    this.sendBeside?.(connection);
-    this.sendBeside = undefined;
     this.#copies++;
     super.send(connection);
   }

@@ -1,25 +1,22 @@
-// Spares: transactions that are begun beside a commit, for a later transaction that only writes. See "Spares" in TABLES.md.
+// Spares: transactions that a commit begins, for a later transaction that only writes. See "Spares" in TABLES.md.
 
 import { performance } from "node:perf_hooks";
 import { setTimeout } from "node:timers";
 import type { Connection } from "../connection.js";
 import type { Dispatcher } from "../dispatcher.js";
-import { Action, Op } from "../wire.js";
-import { abort, readPointer } from "./calls.js";
-import { type Begin, writeBegin } from "./records.js";
+import { abort } from "./calls.js";
+import type { Begin } from "./records.js";
 
 const AGE_MS = 100;
 const LIFETIME_MS_MIN = 1000;
 const LIFETIME_MS_MAX = 30_000;
-const SPARES_MAX = 256;
+const SPARES_MAX = 4096;
 const OPTIONS_MAX = 64;
 const PAUSE_MIN = 4;
 const PAUSE_MAX = 4096;
 
 interface Spare {
-  readonly options: string;
   readonly pointer: bigint;
-  readonly connection: Connection;
   readonly arrivedAt: number;
 }
 
@@ -27,7 +24,7 @@ interface Spare {
 export interface Plan {
   /** The spare to commit in, or 0. */
   readonly pointer: bigint;
-  /** Whether the commit should have a begin beside it. */
+  /** Whether the commit should ask for the next spare. */
   readonly wantsNext: boolean;
 }
 
@@ -41,10 +38,11 @@ export function allowsSpare({ lifetimeMs }: Begin): boolean {
 
 export class Spares {
   readonly #dispatcher: Dispatcher;
-  /** Oldest first. */
-  readonly #ready: Spare[] = [];
-  /** The number of begins without a reply. */
-  #asked = 0;
+  /** For each set of options, oldest first. */
+  readonly #ready = new Map<string, Spare[]>();
+  #count = 0;
+  /** The one to which the spares belong. */
+  #connection: Connection | undefined;
   /** The time of the last commit with each set of options. */
   readonly #committedAt = new Map<string, number>();
   /** The length of the next pause follows from it. */
@@ -65,49 +63,38 @@ export class Spares {
     }
     const options = optionsOf(begin);
     const oldest = performance.now() - AGE_MS;
-    for (let at = this.#ready.length - 1; at >= 0; at--) {
-      const spare = this.#ready[at] as Spare;
-      if (spare.options === options && spare.arrivedAt > oldest && !spare.connection.ended) {
-        this.#ready.splice(at, 1);
-        return { pointer: spare.pointer, wantsNext: true };
-      }
+    this.#forgetLost();
+    const spares = this.#ready.get(options);
+    const newest = spares?.at(-1);
+    if (newest !== undefined && newest.arrivedAt > oldest) {
+      spares?.pop();
+      return { pointer: newest.pointer, wantsNext: --this.#count < SPARES_MAX };
     }
-    return { pointer: 0n, wantsNext: (this.#committedAt.get(options) ?? -Infinity) > oldest };
+    return { pointer: 0n, wantsNext: this.#count < SPARES_MAX && (this.#committedAt.get(options) ?? -Infinity) > oldest };
   }
 
-  /** Asks for a spare. The request is no call, so it is never repeated and does not keep the process alive. */
-  begin(connection: Connection, begin: Begin): void {
-    if (this.#ready.length + this.#asked >= SPARES_MAX) return;
-    const refused = (): void => {
-      this.#asked--;
-      this.noteMiss();
-    };
-    const out = connection.start({
-      op: Op.transaction,
-      replied: (reader) => {
-        if (reader.u8() !== 0) return refused();
-        this.#ready.push({ options: optionsOf(begin), pointer: readPointer(reader, 0n), connection, arrivedAt: performance.now() });
-        this.#asked--;
-        if (this.#dispatcher.closed) this.#abortOlder(Infinity);
-        else if (!this.#hasTimer) this.#expire();
-      },
-      refused,
-      failed: refused,
-      lost: refused,
-    });
-    writeBegin(out.u64(0n), { ...begin, run: 0, site: 0 });
-    out.u8(Action.write).endFrame();
-    this.#asked++;
+  /** Takes the spare of a reply, whether or not a caller still waits for that reply. */
+  add(begin: Begin, pointer: bigint, connection: Connection): void {
+    this.#forgetLost();
+    this.#connection = connection;
+    const options = optionsOf(begin);
+    const spare = { pointer, arrivedAt: performance.now() };
+    const spares = this.#ready.get(options);
+    if (spares === undefined) this.#ready.set(options, [spare]);
+    else spares.push(spare);
+    this.#count++;
+    if (this.#dispatcher.closed) this.#abortOlder(Infinity);
+    else if (!this.#hasTimer) this.#expire();
   }
 
-  /** Records the commit of a transaction that could have used a spare. */
+  /** Records that a transaction that could have used a spare has committed, or has failed a condition. */
   noteCommit(begin: Begin, usedSpare: boolean): void {
     if (this.#committedAt.size >= OPTIONS_MAX) this.#committedAt.clear();
     this.#committedAt.set(optionsOf(begin), performance.now());
     if (usedSpare) this.#pause >>= 1;
   }
 
-  /** Records that the begin or the commit of a spare has failed. */
+  /** Records that the commit of a spare has failed. */
   noteMiss(): void {
     this.#pause = Math.min(Math.max(4 * this.#pause, PAUSE_MIN), PAUSE_MAX);
     this.#skips = this.#pause;
@@ -115,20 +102,39 @@ export class Spares {
 
   /** Aborts all spares. True if the close has to wait for replies, or the server would count spares as abandoned. */
   close(): boolean {
-    const hasAny = this.#ready.length + this.#asked > 0;
+    this.#forgetLost();
+    const hasAny = this.#count > 0;
     this.#abortOlder(Infinity);
     return hasAny;
   }
 
-  #expire(): void {
-    const now = performance.now();
-    this.#abortOlder(now - AGE_MS);
-    const oldest = this.#ready[0];
-    this.#hasTimer = oldest !== undefined;
-    if (oldest !== undefined) setTimeout(() => this.#expire(), Math.ceil(oldest.arrivedAt + AGE_MS - now)).unref();
+  /** Spares end with their connection. */
+  #forgetLost(): void {
+    if (!this.#connection?.ended) return;
+    this.#connection = undefined;
+    this.#ready.clear();
+    this.#count = 0;
   }
 
-  #abortOlder(time: number): void {
-    while ((this.#ready[0]?.arrivedAt ?? Infinity) < time) abort(this.#dispatcher, (this.#ready.shift() as Spare).pointer);
+  #expire(): void {
+    this.#forgetLost();
+    const now = performance.now();
+    const oldest = this.#abortOlder(now - AGE_MS);
+    this.#hasTimer = oldest < Infinity;
+    if (this.#hasTimer) setTimeout(() => this.#expire(), Math.ceil(oldest + AGE_MS - now)).unref();
+  }
+
+  /** Returns when the oldest of the other spares has arrived. */
+  #abortOlder(time: number): number {
+    let oldest = Infinity;
+    for (const [options, spares] of this.#ready) {
+      const kept = spares.findIndex((spare) => spare.arrivedAt >= time);
+      const expired = spares.splice(0, kept < 0 ? spares.length : kept);
+      for (const { pointer } of expired) abort(this.#dispatcher, pointer);
+      this.#count -= expired.length;
+      if (spares[0] === undefined) this.#ready.delete(options);
+      else oldest = Math.min(oldest, spares[0].arrivedAt);
+    }
+    return oldest;
   }
 }
