@@ -4,7 +4,6 @@ import java.util.List;
 
 /** Begins a transaction. Begins with equal options that are sent together share one request. */
 final class BeginCall extends Call<BeginCall.Begun> {
-    private static final int CHAINED = 2;
     private static final int QUEUED = 4;
     private static final int REGISTERED = 16;
     private static final int PRIORITY = 32;
@@ -37,7 +36,7 @@ final class BeginCall extends Call<BeginCall.Begun> {
     /** The flags that say when the server begins it. */
     private int orderFlags() {
         if (chained) {
-            return CHAINED;
+            return Frames.CHAINED;
         }
         if (options.queue() == null) {
             return 0;

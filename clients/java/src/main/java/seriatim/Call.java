@@ -53,6 +53,11 @@ abstract class Call<T> extends Calls.Node {
         return null;
     }
 
+    /** The options of the spare that it asks a table server for, or null. */
+    TableOptions spareOptions() {
+        return null;
+    }
+
     /** Its request is in a connection's buffer, and from now on may be executed. */
     void sent() {}
 
@@ -162,11 +167,6 @@ abstract class Call<T> extends Calls.Node {
     /** Whether it goes on when its caller leaves, and briefly when the client closes. */
     boolean isCleanup() {
         return false;
-    }
-
-    /** False if no thread or listener will ever wait for it, so that its end need wake none. */
-    boolean mayBeAwaited() {
-        return true;
     }
 
     final boolean isDone() {

@@ -60,6 +60,14 @@ final class Decoder {
         return need(8).getLong();
     }
 
+    /** Takes a u64 off the end. */
+    long lastU64() {
+        int at = need(8).limit() - 8;
+        long value = buffer.getLong(at);
+        buffer.limit(at);
+        return value;
+    }
+
     long varint() {
         long value = 0;
         for (int shift = 0; ; shift += 7) {

@@ -163,12 +163,12 @@ final class Engine {
         return spares;
     }
 
-    /** Takes a spare whose begin has just been answered. Needs the lock. */
+    /** Takes the spare of a reply, whether or not a caller still waits for it. Needs the lock. */
     void keepSpare(TableOptions begun, long pointer) {
-        if (!closed && spares.add(begun, pointer)) {
-            dueAt(spares.nextExpiry());
-        } else {
+        if (closed) {
             StepCall.abortSpare(this, pointer);
+        } else {
+            dueAt(spares.add(begun, pointer));
         }
     }
 
@@ -308,8 +308,7 @@ final class Engine {
     /** Once the I/O thread has stopped, a call ends before its submit returns. */
     void ended(Call<?> call) {
         if (!stopped) {
-            boolean endsElsewhere = call.caller() != Thread.currentThread() || call.hasListener();
-            boolean tells = endsElsewhere && call.mayBeAwaited();
+            boolean tells = call.caller() != Thread.currentThread() || call.hasListener();
             mustWake |= tells || closed;
             calls.end(call, tells);
         }
@@ -502,9 +501,13 @@ final class Engine {
     private boolean isCleaningUp() {
         return !inbox.isEmpty()
                 || waiting.stream().anyMatch(Call::isCleanup)
-                || link.awaited().stream()
-                        .anyMatch(exchange ->
-                                exchange.op() == Op.BEGIN || exchange.calls().get(0).isCleanup());
+                || link.awaited().stream().anyMatch(Engine::delaysClose);
+    }
+
+    /** Whether the request ends a transaction, or its reply may bring one to end. */
+    private static boolean delaysClose(Exchange exchange) {
+        Call<?> call = exchange.calls().get(0);
+        return exchange.op() == Op.BEGIN || call.isCleanup() || call.spareOptions() != null;
     }
 
     private void stop() {

@@ -12,6 +12,7 @@ final class Frames {
     static final int HEADER = 16;
     static final int BODY_MAX = 16 << 20;
     static final int ERROR = 0xFF;
+    static final int CHAINED = 2;
 
     private static final int MORE = 1;
     private static final int REPLY_MAX = 512 << 20;
@@ -24,10 +25,12 @@ final class Frames {
     static final class Reply {
         private final int op;
         private final long id;
+        private final int flags;
         private final Decoder body;
 
-        private Reply(int op, long id, Decoder body) {
+        private Reply(int op, int flags, long id, Decoder body) {
             this.op = op;
+            this.flags = flags;
             this.id = id;
             this.body = body;
         }
@@ -42,6 +45,21 @@ final class Frames {
 
         Decoder error() {
             return body;
+        }
+
+        /** Takes the pointer of a spare off the end of the body. Returns 0 if there is none. */
+        long takeSpare(boolean wasAskedFor) {
+            if (flags != CHAINED) {
+                return 0;
+            }
+            if (!wasAskedFor) {
+                throw Decoder.malformed("a spare that was not asked for");
+            }
+            long pointer = body.lastU64();
+            if (pointer == 0) {
+                throw Decoder.malformed("a spare without a pointer");
+            }
+            return pointer;
         }
 
         Decoder bodyFor(Op request) {
@@ -90,7 +108,7 @@ final class Frames {
             if (length < 0
                     || length > BODY_MAX
                     || op < 0x80
-                    || flags > MORE
+                    || flags > (op == ERROR || op == Op.HELLO.replyCode() ? MORE : MORE | CHAINED)
                     || buffer.getShort(start + 6) != 0) {
                 throw Decoder.malformed("an invalid header");
             }
@@ -99,14 +117,15 @@ final class Frames {
                 return null;
             }
             start = body + length;
-            if (joined == null && flags != MORE) {
-                return new Reply(op, id, new Decoder(buffer.array(), body, length));
+            boolean isLast = (flags & MORE) == 0;
+            if (joined == null && isLast) {
+                return new Reply(op, flags, id, new Decoder(buffer.array(), body, length));
             }
             join(op, id, body, length);
-            if (flags != MORE) {
+            if (isLast) {
                 byte[] whole = joined.toByteArray();
                 joined = null;
-                return new Reply(op, id, new Decoder(whole, 0, whole.length));
+                return new Reply(op, flags, id, new Decoder(whole, 0, whole.length));
             }
         }
         return null;

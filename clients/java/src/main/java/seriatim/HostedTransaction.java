@@ -530,32 +530,39 @@ final class HostedTransaction {
     private void commitOnlyWrites(Spares spares, boolean wantsPosition) {
         List<Encoder> writes = new ArrayList<>(unsent);
         Spares.Plan plan = spares.take(options);
-        boolean usedSpare = plan.pointer() != 0;
         pointer = plan.pointer();
-        try {
-            sendCommit(plan.wantsNext(), wantsPosition);
-        } catch (ConditionFailedException e) {
-            // A condition is decided against the newest state, whatever the age of the spare.
-            throw e;
-        } catch (SeriatimException e) {
-            if (!usedSpare || failed == null || !failed.hasEndedTransaction()) {
-                throw e;
-            }
-            // The spare has certainly not committed, and its age may be the only reason.
+        if (!tryCommit(spares, plan, wantsPosition)) {
             spares.noteMiss();
-            usedSpare = false;
             deadline = failed.deadline();
             pointer = 0;
             failed = null;
             needsNoAbort = false;
             unsent.addAll(writes);
             unsentBytes = writtenBytes;
-            sendCommit(false, wantsPosition);
+            tryCommit(spares, Spares.Plan.NONE, wantsPosition);
         }
-        spares.noteCommit(options, usedSpare);
     }
 
-    /** Sends the remaining writes and the commit, and with {@code wantsSpare} a begin beside it. */
+    /** False if a spare has certainly not committed, and its age may be the only reason. */
+    private boolean tryCommit(Spares spares, Spares.Plan plan, boolean wantsPosition) {
+        boolean isInSpare = plan.pointer() != 0;
+        try {
+            sendCommit(plan.wantsNext(), wantsPosition);
+        } catch (ConditionFailedException e) {
+            // A condition is decided against the newest state, whatever the age of the spare.
+            spares.noteCommit(options, false);
+            throw e;
+        } catch (SeriatimException e) {
+            if (!isInSpare || failed == null || !failed.hasEndedTransaction()) {
+                throw e;
+            }
+            return false;
+        }
+        spares.noteCommit(options, isInSpare);
+        return true;
+    }
+
+    /** Sends the remaining writes and the commit, which may ask for a spare. */
     private void sendCommit(boolean wantsSpare, boolean wantsPosition) {
         if (pointer == 0) {
             sendWrites();
@@ -568,7 +575,7 @@ final class HostedTransaction {
         StepCall<Receipt> call = call(op, action, false, in -> new Receipt(in, op));
         call.commits(pointer);
         if (wantsSpare) {
-            call.sendBeside(new SpareCall(engine, options));
+            call.askForSpare(options);
         }
         Receipt receipt = perform(call);
         committed = receipt.csn != 0;

@@ -185,7 +185,13 @@ final class Link {
             return false; // repeated, or the reply to a probe
         }
         try {
-            exchange.calls().get(0).reply(reply.bodyFor(exchange.op()), exchange);
+            Call<?> first = exchange.calls().get(0);
+            Decoder body = reply.bodyFor(exchange.op());
+            long spare = reply.takeSpare(first.spareOptions() != null);
+            if (spare != 0) {
+                first.engine().keepSpare(first.spareOptions(), spare);
+            }
+            first.reply(body, exchange);
         } catch (SeriatimException e) {
             exchange.calls().forEach(call -> call.giveUp(e));
         }

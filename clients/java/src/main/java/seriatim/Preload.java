@@ -21,6 +21,7 @@ final class Preload {
                         Refusals.class,
                         ServerException.class,
                         ServerState.class,
+                        Spares.Plan.class,
                         Status.Cause.class,
                         Status.State.class,
                         TableOptions.class,

@@ -27,7 +27,7 @@ final class StepCall<T> extends TableCall<T> {
     private long pointer;
     private boolean isAbort;
     private boolean abortsSpare;
-    private SpareCall follower;
+    private TableOptions spareOptions;
 
     /** {@code pointer} is 0 if the body starts with a begin. */
     StepCall(
@@ -78,16 +78,27 @@ final class StepCall<T> extends TableCall<T> {
         return pointer;
     }
 
-    /** Has the begin of a spare sent beside its first copy. */
-    void sendBeside(SpareCall begin) {
-        follower = begin;
+    /** Makes a commit ask for a spare with these options. */
+    void askForSpare(TableOptions options) {
+        spareOptions = options;
     }
 
     @Override
-    Call<?> takeFollower() {
-        SpareCall begin = follower;
-        follower = null;
-        return begin;
+    TableOptions spareOptions() {
+        return spareOptions;
+    }
+
+    @Override
+    int frameFlags() {
+        return spareOptions == null ? 0 : Frames.CHAINED;
+    }
+
+    @Override
+    void encode(Encoder out, Exchange exchange) {
+        if (spareOptions != null) {
+            spareOptions.encodeBegin(out, false, 0, 0);
+        }
+        super.encode(out, exchange);
     }
 
     @Override

@@ -67,13 +67,16 @@ public final class TablesTest {
         assertThrows(IllegalArgumentException.class, call);
     }
 
-    /** Rewriting one key makes a spare lose its conflict, which the caller must not notice. */
+    /** The rival makes a spare lose its conflict, which the caller must not notice. */
     @Test
     public void sparesThatLoseCostNoAttemptAndRepeatNoWrite() {
         TableOptions once = TableOptions.defaults().withAttempts(1);
         int[] calls = {0};
-        for (int made = 0; made < 30; made++) {
-            db.run(once, tx -> tx.put("spares", "same", "" + ++calls[0]).add("sums", "n", 1));
+        try (Tables rival = Tables.open(SERVER.address(), Peer.PATIENT)) {
+            for (int made = 0; made < 30; made++) {
+                rival.run(tx -> tx.put("spares", "same", "rival"));
+                db.run(once, tx -> tx.put("spares", "same", "" + ++calls[0]).add("sums", "n", 1));
+            }
         }
         assertEquals(Optional.of("30"), db.get("spares", "same"));
         assertEquals(30, (long) db.run(tx -> tx.counter("sums", "n")));
