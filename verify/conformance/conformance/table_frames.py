@@ -2,14 +2,15 @@
 
 from typing import NamedTuple
 
-from proxy import Action, Proxy, answer
+from proxy import REPLY, Action, Frame, Proxy, answer
 
-from seriatim.wire import Reader, text, varint
+from seriatim.wire import CHAINED, Reader, text, varint
 
 from .servers import Server, until
 
 TRANSACTION, FOLLOW, EXTENDED_TRANSACTION, EXTENDED_FOLLOW = 36, 37, 42, 43
 JOB_TRANSACTION, WORKER = 44, 45
+TRANSACTIONS = TRANSACTION, EXTENDED_TRANSACTION, JOB_TRANSACTION
 TAKE = 0
 SERIALIZABLE, ONCE = 1, 2
 AGAIN, LOST, UNAVAILABLE, STORE, UNKNOWN = 1, 3, 5, 6, 7
@@ -37,10 +38,18 @@ class Request(NamedTuple):
     asked: int
     """The number of keys or entries."""
     writes: int
+    spare: Begin | None
+    """The begin of the spare that it asks for."""
 
 
 def _begin(reader: Reader) -> Begin:
     return Begin(reader.u8(), reader.varint(), reader.varint(), reader.varint(), reader.text())
+
+
+def _open(request: Frame) -> tuple[Begin | None, Reader]:
+    """The begin of the spare that a request asks for, and its usual body."""
+    reader = Reader(request.body)
+    return _begin(reader) if request.flags & CHAINED else None, reader
 
 
 def _head(reader: Reader) -> tuple[int, Begin | None, str]:
@@ -50,8 +59,8 @@ def _head(reader: Reader) -> tuple[int, Begin | None, str]:
     return pointer, begin, _ACTIONS[reader.u8()]
 
 
-def _request(body: bytes) -> Request:
-    reader, asked, writes = Reader(body), 0, 0
+def _request(frame: Frame) -> Request:
+    (spare, reader), asked, writes = _open(frame), 0, 0
     pointer, begin, action = _head(reader)
     if action in ("get", "count"):
         reader.text()
@@ -66,15 +75,15 @@ def _request(body: bytes) -> Request:
         kind, _, _ = reader.u8(), reader.text(), reader.text()
         reader.take(reader.varint() if kind in (0, 8) else 8 if kind in (2, 3) else 0)
         writes += 1
-    return Request(pointer, begin, action, asked, writes)
+    return Request(pointer, begin, action, asked, writes, spare)
 
 
 def requests(proxy: Proxy[Server]) -> list[Request]:
-    return [_request(frame.body) for frame in proxy.seen(TRANSACTION)]
+    return [_request(frame) for frame in proxy.seen(TRANSACTION)]
 
 
 def _heads(proxy: Proxy[Server]) -> list[tuple[int, Begin | None, str]]:
-    return [_head(Reader(frame.body)) for frame in proxy.frames if frame.op in (TRANSACTION, EXTENDED_TRANSACTION)]
+    return [_head(_open(frame)[1]) for frame in proxy.frames if frame.op in (TRANSACTION, EXTENDED_TRANSACTION)]
 
 
 def actions(proxy: Proxy[Server]) -> list[str]:
@@ -90,7 +99,7 @@ def claimed_requests(proxy: Proxy[Server]) -> set[tuple[int, int]]:
     A claim is the first write of its transaction. It follows an action without fields, or that on a job.
     """
     found = set()
-    for reader in (Reader(frame.body) for frame in proxy.frames if frame.op in (EXTENDED_TRANSACTION, JOB_TRANSACTION)):
+    for reader in (_open(frame)[1] for frame in proxy.frames if frame.op in (EXTENDED_TRANSACTION, JOB_TRANSACTION)):
         if not reader.u64():
             _begin(reader)
         if reader.u8() in (_CANCEL_JOB, _RETRY_JOB):
@@ -105,6 +114,20 @@ def claimed_requests(proxy: Proxy[Server]) -> set[tuple[int, int]]:
 def committed_pointers(proxy: Proxy[Server]) -> set[int]:
     """The transactions for which the client has sent a commit."""
     return {pointer for pointer, _, action in _heads(proxy) if action == "commit"}
+
+
+def asked_spares(proxy: Proxy[Server]) -> list[Begin]:
+    """The begins of the spares that the client has asked for, in any form of a request."""
+    return [begin for frame in proxy.frames if frame.op in TRANSACTIONS and (begin := _open(frame)[0])]
+
+
+def spare_of(reply: Frame) -> int | None:
+    return Reader(reply.body[-8:]).u64() if reply.flags & CHAINED else None
+
+
+def given_spares(proxy: Proxy[Server]) -> set[int]:
+    """The spares that the server has begun."""
+    return {pointer for frame in proxy.frames if frame.op - REPLY in TRANSACTIONS and (pointer := spare_of(frame))}
 
 
 def last_actions(proxy: Proxy[Server]) -> list[str]:

@@ -62,7 +62,8 @@ async def table_single_write_has_default_flags(stage: Stage) -> None:
     proxy, db, _ = await stage.proxied_tables()
     await db.call("put", keys=["a"], value="")
     await db.put(a="")
-    equal({request.begin.flags for request in requests(proxy) if request.begin}, {SERIALIZABLE}, "the flags")
+    begins = [begin for request in requests(proxy) for begin in (request.begin, request.spare) if begin]
+    equal({begin.flags for begin in begins}, {SERIALIZABLE}, "the flags")
 
 
 @scenario()
