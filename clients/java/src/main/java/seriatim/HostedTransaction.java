@@ -492,7 +492,7 @@ final class HostedTransaction {
             return result;
         } catch (SeriatimException e) {
             failed = call;
-            needsNoAbort = call.allowsAttempt() || e.outcome() == Outcome.UNKNOWN;
+            needsNoAbort = call.hasEndedTransaction() || e.outcome() == Outcome.UNKNOWN;
             throw e;
         } finally {
             pointer = call.pointer();
