@@ -346,10 +346,15 @@ test("a close waits for a commit's reply, to abort its spare", async () => {
     const commit = await server.next(Op.transaction);
     const closed = server.db.close();
     await second;
-    if (commit.flags === CHAINED) commit.reply((out) => ok(out).varint(2).u64(78n), Op.transaction + REPLY, CHAINED);
-    const abort = await Promise.race([server.next(Op.transaction), closed]);
+    const next = () => Promise.race([server.next(Op.transaction), closed]);
+    // The first abort is that of the commit which the close has cut short.
+    const own = await next();
+    if (own === undefined) continue;
+    commit.reply((out) => ok(out).varint(2).u64(78n), Op.transaction + REPLY, CHAINED);
+    own.reply(ok);
+    const abort = await next();
     if (abort === undefined) continue;
-    assert.deepEqual([abort.body.readBigUInt64LE(), abort.body[8]], [78n, Action.abort]);
+    assert.deepEqual([commit.flags, abort.body.readBigUInt64LE(), abort.body[8]], [CHAINED, 78n, Action.abort]);
     abort.reply((out) => out.u8(0).u64(78n));
     hasAborted = true;
   }

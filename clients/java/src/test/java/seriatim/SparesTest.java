@@ -24,6 +24,7 @@ public final class SparesTest {
         return reply(Op.TRANSACTION.replyCode(), Frames.CHAINED, body);
     }
 
+    /** The call reads only the usual body. */
     @Test
     public void spareIsTakenOffTheEndOfAReply() {
         Frames.Reply reply = chained(new Encoder().u8(0).u64(7));
@@ -31,6 +32,7 @@ public final class SparesTest {
         assertEquals(1, reply.bodyFor(Op.TRANSACTION).remaining());
     }
 
+    /** Not asked for, without a pointer, too short, and in an error frame. */
     @Test
     public void malformedSparesAreRefused() {
         Class<MalformedReplyException> type = MalformedReplyException.class;
@@ -40,6 +42,7 @@ public final class SparesTest {
         assertThrows(type, () -> reply(Frames.ERROR, Frames.CHAINED, new Encoder().u64(7)));
     }
 
+    /** One timer serves all options. */
     @Test
     public void sparesOfAllOptionsExpireInTheirOrder() {
         long first = spares.add(LABELLED, 1);
@@ -50,6 +53,7 @@ public final class SparesTest {
         assertEquals(Time.NEVER, spares.nextExpiry());
     }
 
+    /** The limit counts the spares of other options too. */
     @Test
     public void fullPoolAsksForNoMore() {
         for (long pointer = 1; pointer <= 4096; pointer++) {

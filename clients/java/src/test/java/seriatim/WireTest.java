@@ -179,7 +179,7 @@ public final class WireTest {
                 List.of(
                         Checkout.unhex("ffffffff8d0000000100000000000000"),
                         Checkout.unhex("010000018d0000000100000000000000"),
-                        Peer.frame(0x8D, 2, 1, new byte[0]),
+                        Peer.frame(0x8D, 4, 1, new byte[0]),
                         "HTTP/1.1 400 Bad Request".getBytes(StandardCharsets.US_ASCII),
                         interleaved)) {
             Frames frames = new Frames();
