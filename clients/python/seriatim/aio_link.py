@@ -313,7 +313,7 @@ class Link(asyncio.BufferedProtocol):
         if not now <= at <= now + seconds or silence is not None and at > self._silent_since + silence:
             self._set_timer(now + seconds, now)
         data = ask.own_frame(request_id, seconds)
-        self._send(data + ask.chained_frame(self._ids, self._abandoned), now)
+        self._send(data + ask.chained_frame(self._ids, self._abandoned) if ask.then else data, now)
         return request_id, caller
 
     async def begin(self, ask: Ask, seconds: float) -> Reader:

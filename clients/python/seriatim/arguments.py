@@ -94,6 +94,8 @@ def _is_buffer(value: Any) -> bool:
 
 def key(value: Any, name: str = "key") -> bytes:
     """The bytes of a key, or of what is stored under it."""
+    if type(value) is bytes:
+        return value
     if type(value) is str and value.isascii():
         return value.encode()
     if isinstance(value, str):

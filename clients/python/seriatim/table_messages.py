@@ -2,7 +2,8 @@
 
 import functools
 import math
-from collections.abc import Iterable
+import struct
+from collections.abc import Callable, Iterable
 from typing import Any, Literal, NamedTuple, get_args
 
 from . import arguments, errors, tuples
@@ -25,6 +26,7 @@ CREATE, EMPTY, DROP = (bytes((code,)) for code in range(3))
 SNAPSHOT_POINTER = 1
 """The pointer in a reply for which the server has begun no transaction."""
 
+_i64: Callable[[int], bytes] = struct.Struct("<q").pack
 _NAME_BYTES_MAX = 255
 KEY_BYTES_MAX = 16 << 10
 _CURSOR_BYTES_MAX = 2 * KEY_BYTES_MAX
@@ -138,10 +140,10 @@ def create(table: str, counters: bool, seconds: float | None) -> bytes:
 
 
 def i64(what: str, value: int) -> bytes:
-    number = arguments.integer(what, value)
+    number = value if type(value) is int else arguments.integer(what, value)
     if not -(2**63) <= number < 2**63:
         raise InvalidArgument(f"{what} must be between {-(2**63)} and {2**63 - 1}")
-    return number.to_bytes(8, "little", signed=True)
+    return _i64(number)
 
 
 def write(kind: bytes, table: str, row: Key, rest: bytes = b"") -> bytes:
@@ -197,9 +199,15 @@ def lifetime(timeout: float | None) -> bytes:
 
 
 def begin(timeout: float | None, serializable: bool = False, label: str | None = None, run: int = 0, site: int = 0) -> bytes:
+    return begins(timeout, serializable, label, run, site)[0]
+
+
+def begins(timeout: float | None, serializable: bool, label: str | None, run: int, site: int) -> tuple[bytes, bytes]:
+    """The begin of a run's attempt, and that of a spare with the same options."""
     flags = b"\1" if arguments.flag("serializable", serializable, default=True) else b"\0"
     named = b"\0" if label is None else sized(arguments.label(label).encode())
-    return flags + lifetime(timeout) + varint(run) + _site(site) + named
+    head = flags + lifetime(timeout)
+    return b"".join((head, varint(run), _site(site), named)), head + b"\0\0" + named
 
 
 def once(begin: bytes) -> bytes:

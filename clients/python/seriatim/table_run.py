@@ -176,8 +176,8 @@ class Run:
             self._until = time.monotonic() + arguments.seconds("deadline", deadline)
         self._id = next(_runs) if attempts > 1 else 0
         self._site = id(code_of(function)) >> 4 & 0xFFF_FFFF  # The bits of an address that differ.
-        self.begin = fields.begin(timeout, serializable, label, self._id, self._site)
-        self.spare_begin = fields.begin(timeout, serializable, label) if allows_spare(timeout) else None
+        self.begin, spare_begin = fields.begins(timeout, serializable, label, self._id, self._site)
+        self.spare_begin = spare_begin if allows_spare(timeout) else None
         """The begin of a spare in which the attempt may commit."""
         self._timeout = _TIMEOUT_SECONDS_DEFAULT if timeout is None else float(timeout)
 

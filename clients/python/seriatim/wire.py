@@ -58,7 +58,8 @@ class Reader:
         return taken
 
     def rest(self) -> bytes:
-        return self.take(len(self._body) - self._at)
+        taken, self._at = self._body[self._at :], len(self._body)
+        return taken
 
     def from_start(self) -> Reader:
         return Reader(self._body)
