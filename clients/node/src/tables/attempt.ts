@@ -267,16 +267,16 @@ export class Attempt {
    * Commits the writes, if there are any. `close` must follow.
    * @param spares Absent for a retry, which needs a begin of its own: the server puts that into the queue of a hot key.
    */
-  async commit(spares: Spares | undefined, withPosition: boolean): Promise<void> {
+  commit(spares: Spares | undefined, withPosition: boolean): Promise<void> | undefined {
     this.checkSettled();
     if (this.#claim !== undefined && this.#result !== undefined) this.claim(this.#claim, this.#result);
     this.#ended = true;
     const written = this.writes.length;
-    if (written === 0 && !this.hasServerWrites) return;
+    if (written === 0 && !this.hasServerWrites) return undefined;
     this.#deadline = undefined;
     const isOneRequest = this.pointer === 0n && this.#pageEnd(written) === written;
     const maySpare = spares !== undefined && isOneRequest && allowsSpare(this.#begin);
-    await (maySpare ? this.#commitOnlyWrites(spares, withPosition) : this.#sendCommit(withPosition));
+    return maySpare ? this.#commitOnlyWrites(spares, withPosition) : this.#sendCommit(withPosition);
   }
 
   /** Commits a transaction that has made no request, in a spare if there is one. */
@@ -307,7 +307,7 @@ export class Attempt {
     const written = this.writes.length;
     while (this.pointer === 0n || this.#pageEnd(written) < written) await this.#writeAhead(written);
     const write = (out: Writer): void => {
-      if (spares !== undefined) writeBegin(out, { ...this.#begin, run: 0, site: 0 });
+      if (spares !== undefined) writeBegin(out, this.#begin, 0, 0);
       this.#putWrites(out.u64(this.pointer).u8(Action.commit), written);
     };
     const op = this.#opFor(written, withPosition || this.#numbers.length > 0 ? Op.extendedTransaction : Op.transaction);

@@ -253,6 +253,6 @@ export interface Begin {
   readonly label: string;
 }
 
-export function writeBegin(out: Writer, { flags, lifetimeMs, run, site, label }: Begin): void {
-  out.u8(flags).varint(lifetimeMs).varint(run).varint(site).text(label);
+export function writeBegin(out: Writer, begin: Begin, run = begin.run, site = begin.site): void {
+  out.u8(begin.flags).varint(begin.lifetimeMs).varint(run).varint(site).text(begin.label);
 }

@@ -28,8 +28,12 @@ export interface Plan {
   readonly wantsNext: boolean;
 }
 
-function optionsOf({ flags, lifetimeMs, label }: Begin): string {
-  return `${flags} ${lifetimeMs} ${label}`;
+/** A number is the much cheaper key, and most transactions have no label. */
+type Options = number | string;
+
+function optionsOf({ flags, lifetimeMs, label }: Begin): Options {
+  const numbers = (lifetimeMs << 8) | flags;
+  return label === "" ? numbers : `${numbers} ${label}`;
 }
 
 export function allowsSpare({ lifetimeMs }: Begin): boolean {
@@ -39,12 +43,12 @@ export function allowsSpare({ lifetimeMs }: Begin): boolean {
 export class Spares {
   readonly #dispatcher: Dispatcher;
   /** For each set of options, oldest first. */
-  readonly #ready = new Map<string, Spare[]>();
+  readonly #ready = new Map<Options, Spare[]>();
   #count = 0;
   /** The one to which the spares belong. */
   #connection: Connection | undefined;
   /** The time of the last commit with each set of options. */
-  readonly #committedAt = new Map<string, number>();
+  readonly #committedAt = new Map<Options, number>();
   /** The length of the next pause follows from it. */
   #pause = 0;
   /** The number of transactions that the current pause has left. */
