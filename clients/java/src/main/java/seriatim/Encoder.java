@@ -1,33 +1,50 @@
 package seriatim;
 
 import java.nio.ByteBuffer;
-import java.nio.ByteOrder;
 import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 
-/** A growing buffer that takes the protocol's encodings. */
+/**
+ * A growing buffer that takes the protocol's encodings. Every write has one, and a {@link
+ * ByteBuffer} would be larger than most writes.
+ */
 final class Encoder {
-    private ByteBuffer buffer;
+    private byte[] bytes;
+    private int size;
 
     Encoder() {
         this(64);
     }
 
     Encoder(int capacity) {
-        buffer = ByteBuffer.allocate(capacity).order(ByteOrder.LITTLE_ENDIAN);
+        bytes = new byte[capacity];
     }
 
-    private ByteBuffer room(int bytes) {
-        if (buffer.remaining() < bytes) {
-            int capacity = Math.max(Math.addExact(buffer.position(), bytes), 2 * buffer.capacity());
-            buffer =
-                    ByteBuffer.allocate(capacity).order(ByteOrder.LITTLE_ENDIAN).put(buffer.flip());
+    /** Adds this many bytes, and returns their offset. It may replace the array. */
+    private int reserve(int count) {
+        if (bytes.length - size < count) {
+            bytes = Arrays.copyOf(bytes, Math.max(Math.addExact(size, count), 2 * bytes.length));
         }
-        return buffer;
+        size += count;
+        return size - count;
+    }
+
+    private void putInt(int at, int value) {
+        bytes[at] = (byte) value;
+        bytes[at + 1] = (byte) (value >> 8);
+        bytes[at + 2] = (byte) (value >> 16);
+        bytes[at + 3] = (byte) (value >> 24);
+    }
+
+    private Encoder copy(byte[] source, int count) {
+        int at = reserve(count);
+        System.arraycopy(source, 0, bytes, at, count);
+        return this;
     }
 
     Encoder u8(int value) {
-        room(1).put((byte) value);
+        int at = reserve(1);
+        bytes[at] = (byte) value;
         return this;
     }
 
@@ -36,7 +53,9 @@ final class Encoder {
     }
 
     Encoder u64(long value) {
-        room(8).putLong(value);
+        int at = reserve(8);
+        putInt(at, (int) value);
+        putInt(at + 4, (int) (value >> 32));
         return this;
     }
 
@@ -50,8 +69,7 @@ final class Encoder {
     }
 
     Encoder bytes(byte[] value) {
-        room(value.length).put(value);
-        return this;
+        return copy(value, value.length);
     }
 
     Encoder text(String value) {
@@ -69,47 +87,41 @@ final class Encoder {
     }
 
     Encoder append(Encoder other) {
-        room(other.size()).put(other.buffer.array(), 0, other.size());
-        return this;
+        return copy(other.bytes, other.size);
     }
 
     /** Writes a frame's header, and returns the argument for {@link #endFrame}. */
     int startFrame(Op op, int flags, long id) {
-        int start = size();
-        room(Frames.HEADER)
-                .putInt(0)
-                .put((byte) op.code())
-                .put((byte) flags)
-                .putShort((short) 0)
-                .putLong(id);
+        int start = reserve(Integer.BYTES);
+        u8(op.code()).u8(flags).u16(0).u64(id);
         return start;
     }
 
     /** Fills in the length of the body, and returns it. */
     int endFrame(int start) {
         int length = size() - start - Frames.HEADER;
-        buffer.putInt(start, length);
+        putInt(start, length);
         return length;
     }
 
     int size() {
-        return buffer.position();
+        return size;
     }
 
     int firstByte() {
-        return buffer.get(0) & 0xFF;
+        return bytes[0] & 0xFF;
     }
 
-    void truncate(int size) {
-        buffer.position(size);
+    void truncate(int kept) {
+        size = kept;
     }
 
     /** A view of the bytes from this offset on. */
     ByteBuffer from(int offset) {
-        return ByteBuffer.wrap(buffer.array(), offset, size() - offset);
+        return ByteBuffer.wrap(bytes, offset, size - offset);
     }
 
     byte[] toArray() {
-        return Arrays.copyOf(buffer.array(), size());
+        return Arrays.copyOf(bytes, size);
     }
 }

@@ -22,12 +22,12 @@ final class Spares {
     private static final int PAUSE_MAX = 4096;
 
     /** For each set of options, oldest first. */
-    private final Map<List<?>, ArrayDeque<Spare>> ready = new HashMap<>();
+    private final Map<String, ArrayDeque<Spare>> ready = new HashMap<>();
 
     private int count;
 
     /** The time of the last commit with each set of options. */
-    private final Map<List<?>, Long> committedAt = new HashMap<>();
+    private final Map<String, Long> committedAt = new HashMap<>();
 
     /** The length of the next pause follows from it. */
     private int pause;
@@ -58,7 +58,7 @@ final class Spares {
             skips--;
             return Plan.NONE;
         }
-        List<?> wanted = options.ofBegin();
+        String wanted = options.ofBegin();
         long now = Time.now();
         ArrayDeque<Spare> spares = ready.get(wanted);
         if (spares != null && !spares.isEmpty() && spares.getLast().expiresAt > now) {

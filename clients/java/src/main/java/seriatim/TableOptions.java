@@ -1,7 +1,6 @@
 package seriatim;
 
 import java.time.Duration;
-import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
@@ -36,8 +35,12 @@ public final class TableOptions {
 
     private final Values values;
 
+    /** A text, which keeps its hash: a commit looks it up three times. */
+    private final String ofBegin;
+
     private TableOptions(Values values) {
         this.values = values;
+        ofBegin = values.serializable + " " + values.lifetimeMillis + " " + values.label;
     }
 
     /** Serializable, with a lifetime of 30 s, the client's label, and 32 attempts. */
@@ -251,8 +254,8 @@ public final class TableOptions {
     }
 
     /** The options that a spare must share with the transaction that uses it. */
-    List<?> ofBegin() {
-        return List.of(values.serializable, values.lifetimeMillis, values.label);
+    String ofBegin() {
+        return ofBegin;
     }
 
     void encodeBegin(Encoder out, boolean once, long run, int site) {
