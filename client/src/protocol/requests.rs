@@ -37,6 +37,8 @@ pub(crate) enum AnyOp {
     Plain(Op),
     Feed(FeedOp),
     Table(TableOp),
+    /// A commit at a table server, whose reply may bring a spare.
+    CommitForSpare(TableOp),
 }
 
 impl From<Op> for AnyOp {
@@ -355,7 +357,7 @@ impl Requests {
             AnyOp::Plain(op) if kind.defers_sync => request::patient_with_body(&mut self.out, op, open.id, &open.body),
             AnyOp::Plain(op) => request::with_body(&mut self.out, op, open.id, &open.body),
             AnyOp::Feed(op) => feed::with_body(&mut self.out, op, open.id, &open.body),
-            AnyOp::Table(_) => unreachable!("a request about tables has a frame of its own"),
+            AnyOp::Table(_) | AnyOp::CommitForSpare(_) => unreachable!("a request about tables has a frame of its own"),
         }
         self.closed.push(open.id);
         if open.body.capacity() <= KEEP_BYTES && self.spare.len() < 8 {

@@ -487,7 +487,7 @@ impl Session {
 
     /// Sends a commit to a table server, and asks for a spare with this begin.
     pub(crate) fn commit_for_spare(&mut self, commit: &tables::Call<'_>, spare: &tables::Begin<'_>) -> AnswerPlace {
-        self.requests.alone(AnyOp::Table(commit.op()), |out, id| tables::spare::put_request(out, id, spare, commit))
+        self.requests.alone(AnyOp::CommitForSpare(commit.op()), |out, id| tables::spare::put_request(out, id, spare, commit))
     }
 
     pub(crate) fn worker(&mut self, call: &tables::jobs::WorkerCall<'_>) -> AnswerPlace {
@@ -593,16 +593,21 @@ impl Session {
             Some((_, id)) => return Err(ProtocolError::BrokenParts { id }),
         };
         let (id, op) = (frame.id, frame.op);
-        if let Some(answered) = TableOp::from_u8(op ^ Op::REPLY).filter(|_| frame.flags & !FLAG_CHAINED == 0) {
-            check_op(id, requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?.op, op)?;
-            if frame.flags == 0 {
-                return Ok(Some((id, AnyAnswer::Table(answered, body, None))));
-            }
-            let (body, spare) = tables::spare::split_reply(body)?;
-            return Ok(Some((id, AnyAnswer::Table(answered, body, Some(spare)))));
+        let unknown_flags = || DecodeError::UnknownFlags { what: "reply", flags: u32::from(frame.flags) }.into();
+        if let Some(answered) = TableOp::from_u8(op ^ Op::REPLY) {
+            let asked = requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?.op;
+            check_op(id, asked, op)?;
+            let (body, spare) = match (frame.flags, asked) {
+                (0, _) => (body, None),
+                (FLAG_CHAINED, AnyOp::CommitForSpare(_)) => {
+                    tables::spare::split_reply(body).map(|(body, spare)| (body, Some(spare)))?
+                }
+                _ => return Err(unknown_flags()),
+            };
+            return Ok(Some((id, AnyAnswer::Table(answered, body, spare))));
         }
         if frame.flags != 0 {
-            return Err(DecodeError::UnknownFlags { what: "reply", flags: u32::from(frame.flags) }.into());
+            return Err(unknown_flags());
         }
         if let Some(answered) = FeedOp::of_reply(op) {
             let request = requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?;
@@ -722,7 +727,7 @@ fn check_op(id: u64, asked: AnyOp, op: u8) -> Result<(), ProtocolError> {
         _ if op == Op::ERROR => Ok(()),
         AnyOp::Plain(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongReply { id, asked, op }),
         AnyOp::Feed(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongFeedReply { id, op }),
-        AnyOp::Table(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongTableReply { id, op }),
+        AnyOp::Table(asked) | AnyOp::CommitForSpare(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongTableReply { id, op }),
         _ => Ok(()),
     }
 }
