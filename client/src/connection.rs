@@ -2,7 +2,8 @@
 //!
 //! A call goes from a [`handle`] of the [`shared`] connection through [`call_retry`] to the [`link`], which
 //! multiplexes callers on one [`stream`]. The [`keeper`] connects it to the server that [`route`] selects, and
-//! [`waiters`] returns each reply to its caller. [`table_calls`] has the requests to a table server, [`spares`] the
+//! [`waiters`] returns each reply to its caller. [`many_calls`] share a round trip.
+//! [`table_calls`] has the requests to a table server, [`spares`] the
 //! transactions that are begun there in advance, and [`spare_calls`] the requests for those. A table server passes
 //! requests on to its sequencer over a [`relay`] connection. [`store_calls`] has an admin's calls to the
 //! stores of a table server, and [`overview`] an admin's request for its reports. Async callers add the [`io_threads`],
@@ -18,6 +19,7 @@ pub(crate) mod handshake;
 pub(crate) mod io_threads;
 pub(crate) mod keeper;
 pub(crate) mod link;
+mod many_calls;
 pub(crate) mod open_transactions;
 pub(crate) mod overview;
 pub(crate) mod relay;

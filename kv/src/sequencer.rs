@@ -28,7 +28,7 @@ pub(crate) mod registry;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
@@ -183,6 +183,8 @@ pub struct ChainedBegins {
     pub wanted: Vec<(BeginOptions, Option<Arc<str>>)>,
     /// The results in the same order, once the begins have been sent. The caller has to end these transactions.
     pub begun: Vec<Result<Begun, BeginFailure>>,
+    /// A time before the begins, as late as it is known.
+    pub asked_at: Option<Instant>,
 }
 
 /// A transaction that has begun.

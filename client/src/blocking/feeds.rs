@@ -50,7 +50,7 @@ impl Client {
     }
 
     /// Several commits of one piece each, in one round trip. For each pair of options and label in `next`, that round trip has a chained
-    /// begin. No such begin is repeated, because the outcomes of the commits must not wait for it. Not a stable API.
+    /// begin. No such begin is repeated or awaited for long, because the outcomes of the commits wait for it. Not a stable API.
     #[doc(hidden)]
     pub fn commit_all_and_begin(
         &self,
@@ -66,7 +66,7 @@ impl Client {
         for (options, label) in next {
             calls.push(Call::ChainedBegin(self.connection().declare(*options), label.as_ref()));
         }
-        let mut answers = link.call_all(&calls, deadline);
+        let mut answers = link.call_some_optionally(&calls, commits.len(), deadline);
         let begun = Vec::from_iter(answers.drain(commits.len()..).zip(next).map(|(answer, (options, label))| {
             let reply = answer.map_err(|failure| call_retry::error_of(link, failure, deadline))?;
             Tx::from_reply(reply, self.connection(), *options, label.as_ref(), asked)

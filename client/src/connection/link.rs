@@ -363,52 +363,45 @@ impl Link {
         drop(self.notify(state));
     }
 
-    /// Makes many calls at once and waits for all answers.
-    pub fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> Vec<Result<Done, Failure>> {
-        let mut state = match self.ready(deadline) {
-            Ok(state) => state,
-            Err(failure) => return calls.iter().map(|_| Err(failure.clone())).collect(),
-        };
-        let asked = Instant::now();
-        let callers: Vec<_> = calls.iter().map(|call| self.put(&mut state, *call, asked)).collect();
-        let mut answers = Vec::with_capacity(callers.len());
-        for caller in callers {
-            let answer;
-            match caller {
-                Ok(me) => (state, answer) = self.wait(state, me, asked, deadline),
-                Err(failure) => answer = Err(failure),
-            }
-            answers.push(answer);
-        }
-        self.leave(state);
-        answers
-    }
-
     /// Does socket I/O or sleeps until the caller has its reply or times out.
     pub(crate) fn wait<'l>(
         &'l self,
-        mut state: Guard<'l>,
+        state: Guard<'l>,
         me: u64,
         asked: Instant,
         deadline: Deadline,
     ) -> (Guard<'l>, Result<Done, Failure>) {
+        match self.wait_until(state, me, deadline.at) {
+            (state, Some(done)) => (state, done),
+            (state, None) => self.give_up(state, me, asked, deadline),
+        }
+    }
+
+    /// As [`Link::wait`]. At `end` it returns `None`, and the caller still waits for its reply.
+    #[inline]
+    pub(super) fn wait_until<'l>(
+        &'l self,
+        mut state: Guard<'l>,
+        me: u64,
+        end: Instant,
+    ) -> (Guard<'l>, Option<Result<Done, Failure>>) {
         let mut may_yield = true;
         loop {
             if let Some(done) = state.waiters.take_done(me) {
-                return (state, done);
+                return (state, Some(done));
             }
             let now = Instant::now();
-            if now >= deadline.at {
-                return self.give_up(state, me, asked, deadline);
+            if now >= end {
+                return (state, None);
             }
             if state.is_write_due() {
                 state = self.write(state);
             } else if !state.reading {
-                state = self.read(state, deadline.at - now);
+                state = self.read(state, end - now);
             } else if take(&mut may_yield) {
                 state = self.yield_to_callers(state, me, now);
             } else if let Some(signal) = state.waiters.rest(me, Sleep::Asleep) {
-                state = signal.asleep.wait_timeout(state, deadline.at - now).unwrap_or_else(PoisonError::into_inner).0;
+                state = signal.asleep.wait_timeout(state, end - now).unwrap_or_else(PoisonError::into_inner).0;
                 state.waiters.wake_up(me);
             }
         }

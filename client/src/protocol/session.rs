@@ -487,7 +487,8 @@ impl Session {
 
     /// Sends a commit to a table server, and asks for a spare with this begin.
     pub(crate) fn commit_for_spare(&mut self, commit: &tables::Call<'_>, spare: &tables::Begin<'_>) -> AnswerPlace {
-        self.requests.alone(AnyOp::CommitForSpare(commit.op()), |out, id| tables::spare::put_request(out, id, spare, commit))
+        self.requests
+            .alone(AnyOp::CommitForSpare(commit.op()), |out, id| tables::spare::put_request(out, id, spare, commit))
     }
 
     pub(crate) fn worker(&mut self, call: &tables::jobs::WorkerCall<'_>) -> AnswerPlace {
@@ -727,7 +728,9 @@ fn check_op(id: u64, asked: AnyOp, op: u8) -> Result<(), ProtocolError> {
         _ if op == Op::ERROR => Ok(()),
         AnyOp::Plain(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongReply { id, asked, op }),
         AnyOp::Feed(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongFeedReply { id, op }),
-        AnyOp::Table(asked) | AnyOp::CommitForSpare(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongTableReply { id, op }),
+        AnyOp::Table(asked) | AnyOp::CommitForSpare(asked) if op != asked as u8 | Op::REPLY => {
+            Err(ProtocolError::WrongTableReply { id, op })
+        }
         _ => Ok(()),
     }
 }

@@ -187,7 +187,7 @@ pub(crate) struct SpareJobs<'h> {
 
 impl<'h> SpareJobs<'h> {
     const JOBS_MAX: usize = 1024;
-    /// A larger buffer for a request's body or its reply is freed. The server's limit on memory does not count spares.
+    /// A larger buffer for a request's body or its reply is freed. The server's limit on memory does not count kept jobs.
     const BUFFER_BYTES_MAX: usize = 1 << 10;
 
     /// Makes a job of a request that has no reply yet, with a copy of `body`.
@@ -207,7 +207,7 @@ impl<'h> SpareJobs<'h> {
 
     /// Takes a job whose reply has been sent, and whose transaction has been taken out.
     pub fn keep(&mut self, mut job: Box<Job<'h>>) {
-        debug_assert!(job.work.held.is_none(), "a spare job keeps a transaction open");
+        debug_assert!(job.work.held.is_none(), "an answered job keeps a transaction open");
         if self.jobs.len() >= Self::JOBS_MAX {
             return;
         }
@@ -217,7 +217,7 @@ impl<'h> SpareJobs<'h> {
                 *buffer = Vec::new();
             }
         }
-        // A spare must keep no snapshot and no fetched rows.
+        // A kept job must have no snapshot and no fetched rows.
         job.work.single = None;
         job.work.misses = Misses::default();
         self.jobs.push(job);

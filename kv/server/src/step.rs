@@ -108,7 +108,7 @@ impl<'h> Stepper<'_, 'h> {
     fn transact(&mut self, step: &Step<'_>, work: &mut Work<'h>) -> Result<Outcome, Error> {
         let Work { held, has_written, misses, only_begins, .. } = work;
         let held: &mut Held<'h> = held.as_mut().expect("the caller has checked");
-        if held.needs_preparation() {
+        if held.needs_preparation() && !held.prepare_reads_at_once() {
             return Ok(Outcome::GoesOn(Lane::Begin));
         }
         let tx = held.tx();

@@ -146,6 +146,14 @@ impl<'h> Held<'h> {
         self.needs_preparation
     }
 
+    /// Does what [`Held::prepare_reads`] does, if that takes no waiting. Returns whether it has.
+    #[cold]
+    pub fn prepare_reads_at_once(&mut self) -> bool {
+        self.memory = Memory::at(self.driver, Arc::clone(&self.tx.started().snapshot), false);
+        self.needs_preparation = self.memory.is_none();
+        !self.needs_preparation
+    }
+
     /// This transaction's snapshot, for single reads whose requests arrived before the transaction began.
     pub fn share_snapshot(&self) -> Option<SingleRead<'h>> {
         let lifetime = self.tx.started().lifetime();

@@ -22,14 +22,12 @@ const LOSS_DIVISOR: u32 = 100;
 #[derive(Default)]
 pub struct Spares {
     pub(super) chained: ChainedBegins,
-    /// A time before the begins were sent.
-    asked_at: Option<Instant>,
 }
 
 impl Host {
     /// Adds a spare with these options.
     pub fn ask_for_spare(&self, spares: &mut Spares, start: &Start) {
-        spares.asked_at.get_or_insert_with(Instant::now);
+        spares.chained.asked_at.get_or_insert_with(Instant::now);
         spares.chained.wanted.push((self.beginning(start).options, start.label.clone()));
     }
 
@@ -42,7 +40,7 @@ impl Host {
         spares: Spares,
         starts: impl Iterator<Item = &'s Start>,
     ) -> Vec<Option<Box<Held<'_>>>> {
-        let Some(asked_at) = spares.asked_at else { return Vec::new() };
+        let Some(asked_at) = spares.chained.asked_at else { return Vec::new() };
         let mut answers = spares.chained.begun.into_iter();
         let mut all = Vec::from_iter(starts.map(|start| self.take_spare(answers.next()?.ok()?, start, asked_at)));
         assert!(answers.next().is_none(), "a spare is left over, and would stay open");

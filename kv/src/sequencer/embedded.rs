@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedLimit, FeedReply, FeedRequest, FeedWrites, PIECE_BYTES_MAX};
@@ -192,7 +192,10 @@ impl Coordinator for Embedded {
             static SCRATCH: RefCell<Scratch> = RefCell::default();
         }
         let committed = SCRATCH.with_borrow_mut(|scratch| self.commit_many_with_writes(all.iter().copied(), scratch));
-        next.begun = self.begin_all(&next.wanted);
+        if !next.wanted.is_empty() {
+            next.asked_at = Some(Instant::now());
+            next.begun = self.begin_all(&next.wanted);
+        }
         match committed {
             Ok(outcomes) => outcomes.into_iter().map(|outcome| Ok(outcome?)).collect(),
             Err(failure) => {

@@ -17,7 +17,7 @@ use seriatim_wire::tables::Action::{Abort, Commit, Count, Get, Settle};
 use seriatim_wire::tables::Write::{Add, Put};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{FailureKind, Target};
-use seriatim_wire::{ErrorCode, Hello, Role};
+use seriatim_wire::{ErrorCode, FLAG_CHAINED, Frame, Hello, Op, Role};
 
 use crate::support::{Running, Served, keys, logged, new, options, sequencer, values, with_log_that_can_hang};
 
@@ -70,8 +70,12 @@ fn server_without_its_sequencer_sends_clients_away() {
     until("it is ready again", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
 }
 
-/// A proxy to a sequencer. While `withheld` has a buffer, the requests that read the feed go there and not on.
-fn withholding_proxy(sequencer: SocketAddr, withheld: Arc<Mutex<Option<Vec<u8>>>>) -> Proxy {
+/// A proxy to a sequencer. While `withheld` has a buffer, the requests that `is_held` accepts go there and not on.
+fn withholding_proxy(
+    sequencer: SocketAddr,
+    withheld: Arc<Mutex<Option<Vec<u8>>>>,
+    is_held: fn(&Frame<'_>) -> bool,
+) -> Proxy {
     let route = move || {
         let withheld = Arc::clone(&withheld);
         let filter = move |link: &Link, way: Way, bytes: &[u8]| {
@@ -79,7 +83,7 @@ fn withholding_proxy(sequencer: SocketAddr, withheld: Arc<Mutex<Option<Vec<u8>>>
             let mut passed = Vec::new();
             for (frame, encoded) in frames(bytes) {
                 match withheld.as_mut() {
-                    Some(buffer) if frame.op == FeedOp::Request as u8 => buffer.extend_from_slice(encoded),
+                    Some(buffer) if is_held(&frame) => buffer.extend_from_slice(encoded),
                     _ => passed.extend_from_slice(encoded),
                 }
             }
@@ -96,7 +100,7 @@ fn commit_does_not_wait_for_the_feed_of_its_spare() {
     let address = sequencer.address();
     let _running = Running::new(sequencer.stop_handle(), move || sequencer.run().unwrap());
     let withheld = Arc::new(Mutex::new(None));
-    let proxy = withholding_proxy(address, Arc::clone(&withheld));
+    let proxy = withholding_proxy(address, Arc::clone(&withheld), |frame| frame.op == FeedOp::Request as u8);
     let store = Arc::new(MemoryStore::new());
     let servers = [proxy.address(), address].map(|address| {
         let client = Client::connect(address, ClientOptions::default()).unwrap();
@@ -118,6 +122,25 @@ fn commit_does_not_wait_for_the_feed_of_its_spare() {
     let spare = spare.expect("the spare has begun with the commit");
     let (_, found) = peer.step(Target::Open(spare), &[], Get(keys("t", &["a", "b"]))).unwrap();
     assert_eq!(found, values(&[Some("1"), Some("2")]));
+}
+
+/// A saturated sequencer keeps begins back for up to two seconds.
+#[test]
+fn commit_does_not_wait_for_the_begin_of_its_spare() {
+    let sequencer = Server::start(options()).unwrap();
+    let withheld = Arc::new(Mutex::new(Some(Vec::new())));
+    let is_chained_begin = |frame: &Frame<'_>| frame.op == Op::Begin as u8 && frame.flags & FLAG_CHAINED != 0;
+    let proxy = withholding_proxy(sequencer.address(), Arc::clone(&withheld), is_chained_begin);
+    let _running = Running::new(sequencer.stop_handle(), move || sequencer.run().unwrap());
+    let for_ever = ClientOptions { request_timeout: Duration::from_secs(3600), ..ClientOptions::default() };
+    let served = Served::of(logged(MemoryStore::new(), Client::connect(proxy.address(), for_ever).unwrap()));
+    let mut peer = served.connect();
+    until("a commit has asked the sequencer for a spare", || {
+        let tx = peer.begin(&[]);
+        let (answer, spare) = peer.commit_for_spare(tx, &[Put("t", b"a", b"1")]);
+        assert_eq!((answer.unwrap().0, spare), (tx, None));
+        withheld.lock().unwrap().as_ref().is_some_and(|begins| !begins.is_empty()).then_some(())
+    });
 }
 
 /// Reads of a row wait while the lock is held.
