@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import math
+import operator
 import os
 import select
 import socket
@@ -24,6 +25,10 @@ BLOCKED_SECONDS = 0.1
 _READ_BYTES = 1 << 16
 _FLUSH_SECONDS_MAX = 0.001
 _TIMER_SECONDS_MIN = 0.001
+_LATE_SECONDS_MAX = 0.05
+"""How long after its deadline a call may wait for other calls, before it fails."""
+_TURNS_FOR_REPLY = 2
+"""The turns of the loop that a caller needs from its reply until its next request has left."""
 _CONSUMED = b"\xfe" + os.urandom(15)
 """Starts the receive buffer once its content is processed. If it is missing before a read, an interrupt has lost bytes."""
 
@@ -60,6 +65,9 @@ class Link(asyncio.BufferedProtocol):
         self._callers: dict[int, asyncio.Future[Frame]] = {}
         self._deadlines: dict[asyncio.Future[Frame], tuple[float, float]] = {}
         """When each request was sent, and the deadline of its call."""
+        self._late: dict[asyncio.Future[Frame], float] = {}
+        """The callers whose deadline has passed, and that have yet to be failed, with that deadline. The earliest is last."""
+        self._turns_for_replies = 0
         self._abandoned: dict[int, Callable[[Reader], Ask | None]] = {}
         self.cleanups: dict[int, Ask] = {}
         self.of_workers: set[int] = set()
@@ -179,23 +187,45 @@ class Link(asyncio.BufferedProtocol):
     def _check_deadlines(self, now: float) -> None:
         """Fails late requests, pings a silent server, and closes a dead connection."""
         deadlines = self._deadlines.copy()  # The garbage collector may end an abandoned call meanwhile.
-        for caller, (_, deadline) in deadlines.items():
-            if deadline <= now:
-                _time_out(caller)
-        waiting = [
-            min(at + self._reply_timeout, deadline) for caller, (at, deadline) in deadlines.items() if not caller.done()
-        ]
+        late = [(caller, deadline) for caller, (_, deadline) in deadlines.items() if deadline <= now]
+        self._late = dict(sorted(late, key=operator.itemgetter(1), reverse=True))
+        self._fail_late(self._late)
+        waiting = [times for caller, times in deadlines.items() if times[1] > now and not caller.done()]
         # Only a waiting caller would reconnect, and a session without connections loses its transactions.
         if self.lost is not None or not waiting:
             return
         silent = self.silence is not None and now >= self._silent_since + self.silence
-        if now >= min(self._dead_at, *waiting) or silent and self._pinged:
+        sent, ends = zip(*waiting)
+        next_check = min(min(sent) + self._reply_timeout, min(ends))
+        if now >= min(self._dead_at, next_check) or silent and self._pinged:
             self.close(TimeoutError("the server stopped responding"))
             return
         if silent:
             self._silent_since, self._pinged = now, True
             self._send(frame(Op.PING, next(self._ids), b""), now)
-        self._set_timer(min(waiting), now)
+        # Further late callers would only wait behind these, and each check passes over all callers.
+        self._set_timer(max(next_check, now + _LATE_SECONDS_MAX / 10) if self._late else next_check, now)
+
+    def _fail_late(self, late: dict[asyncio.Future[Frame], float]) -> None:
+        """Fails these callers, one in each turn of the loop in which no other caller goes on with its reply.
+
+        Hundreds at once would keep the loop from the callers that are in time, one of which may hold a hot key.
+        """
+        try:
+            # A later check has found the rest again, and fails them itself.
+            if not late or late is not self._late:
+                return
+            if self._turns_for_replies:
+                self._turns_for_replies -= 1
+            else:
+                _time_out(late.popitem()[0])
+            overdue = self._loop.time() - _LATE_SECONDS_MAX
+            while late and next(reversed(late.values())) <= overdue:
+                _time_out(late.popitem()[0])
+            self._loop.call_soon(self._fail_late, late)
+        except BaseException:
+            self.close(Interrupted())
+            raise
 
     def get_buffer(self, sizehint: int) -> bytearray:
         if not self._buffer.startswith(_CONSUMED):
@@ -222,8 +252,11 @@ class Link(asyncio.BufferedProtocol):
         self.spares.receive(reply)
         self.of_workers.discard(reply.id)
         caller = self._callers.get(reply.id)
-        if caller is not None and not caller.done():
+        if self._late and reply.id in self._abandoned and caller in self._late:
+            self._follow_up(reply)  # Its caller is about to fail, and needs no transaction any more.
+        elif caller is not None and not caller.done():
             caller.set_result(reply)
+            self._turns_for_replies = _TURNS_FOR_REPLY
         elif caller is None or caller.cancelled() or caller.exception() is not None:  # Else the reply is a repetition.
             self._follow_up(reply)
         cleanup = self.cleanups.pop(reply.id, None)

@@ -5,6 +5,7 @@ An `except` clause that took it for the result of the interrupted operation woul
 """
 
 import _thread
+import inspect
 import signal
 import sys
 from collections.abc import Callable
@@ -12,6 +13,8 @@ from collections.abc import Callable
 _native_id: Callable[[], int] = getattr(_thread, "get_native_id", int)
 _SIGNALS = signal.valid_signals() - {signal.SIGSEGV, signal.SIGFPE, signal.SIGILL, getattr(signal, "SIGBUS", signal.SIGSEGV)}
 """Without those of a thread's own faults, which `faulthandler` reports."""
+_RESUMABLE = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+"""The flags of code that does not run when it is called, and so is no handler."""
 
 
 def from_handler(error: BaseException) -> bool:
@@ -19,6 +22,8 @@ def from_handler(error: BaseException) -> bool:
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         caller, trace = trace.tb_frame, trace.tb_next
+        if trace.tb_frame.f_code.co_flags & _RESUMABLE:
+            continue
         for value in list(trace.tb_frame.f_locals.values()):
             if value is caller or type(value) is tuple and value and value[-1] is caller:
                 return True

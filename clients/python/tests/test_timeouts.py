@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import select
 import socket
 import threading
@@ -13,10 +14,11 @@ from unittest import mock
 from proxy import ALWAYS, REPLIES, REPLY, Connection, Frame
 
 import seriatim
-from seriatim import aio
+from seriatim import aio, wire
 from seriatim.keeper import Alarm
 from seriatim.link import _RECEIVE
 from seriatim.messages import Op
+from seriatim.session import Ask
 
 from .fixtures import WithServer
 
@@ -95,3 +97,33 @@ class Timeouts(WithServer):
         # The other thread leaves its section and returns while this one examines it.
         link._sections[_RECEIVE] = mock.Mock(stalled=lambda _: link._sections.pop(_RECEIVE))
         self.assertTrue(link.usable())
+
+
+class LateCallers(WithServer):
+    def test_reply_passes_a_crowd_of_late_callers(self) -> None:
+        """All deadlines pass in one turn of the loop, and the reply to the last caller arrives in the next."""
+        proxy, ended = self.server.proxy(self), []
+
+        async def ping(link: Any, seconds: float) -> None:
+            try:
+                await link.ask(Ask(Op.PING, b""), seconds)
+                ended.append("answered")
+            except seriatim.Unavailable:
+                ended.append("late")
+
+        async def main() -> None:
+            async with aio.connect(proxy.address) as client:
+                proxy.trap(REPLIES, lambda *_: None, ALWAYS)
+                link = client._link
+                tasks = [asyncio.create_task(ping(link, seconds)) for seconds in [100] * 50 + [1000]]
+                await asyncio.sleep(0)
+                self.patch(link, "_dead_at", math.inf)
+                self.patch(link, "_reply_timeout", math.inf)
+                link._check_deadlines(link._loop.time() + 200)
+                await asyncio.sleep(0)
+                link._deliver(wire.Frame(Op.PING + REPLY, max(link._callers), b""))
+                await asyncio.gather(*tasks)
+
+        asyncio.run(asyncio.wait_for(main(), 20))
+        self.assertEqual(ended.count("late"), 50)
+        self.assertLess(ended.index("answered"), 5)

@@ -535,7 +535,7 @@ impl<'h> Dispatcher<'h> {
         }
         self.watch.note_queued(&job);
         match job.work.lane {
-            Lane::Queue => self.lanes.push_for_turn(hot_keys::prepare_wait(&mut job), Task::Request(job)),
+            Lane::Queue => self.push_for_turn(job),
             lane => self.lanes.push(lane, Task::Request(job)),
         }
     }

@@ -231,6 +231,11 @@ impl<J: Queued> Lanes<J> {
         self.hot_keys.push(wish, job);
     }
 
+    /// Whether begins wait in [`Lane::Queue`] for this key.
+    pub fn has_waiters(&self, key: ChangeId) -> bool {
+        self.hot_keys.has_waiters(key)
+    }
+
     /// The first work queue (lane) that may start a batch now.
     fn next(&self, now: Instant) -> Option<Lane> {
         let may_start = |queue: &&Queue<J>| {

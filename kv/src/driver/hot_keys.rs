@@ -14,7 +14,8 @@ use rustc_hash::FxHashMap;
 use seriatim_core::ChangeId;
 
 /// How long a key counts as hot after a conflict. Transactions that wait in the key's queue have no conflicts, which
-/// hides whether the key is still contended. So after this time they try again without the queue.
+/// hides whether the key is still contended. So after this time they try again without the queue, unless a table server
+/// sees them wait for each other.
 const HOT_FOR: Duration = Duration::from_secs(1);
 /// At most this many keys are remembered. When the limit is reached, all of them are forgotten.
 const KEYS_MAX: usize = 1024;
@@ -81,6 +82,15 @@ impl Guess {
         let keys = self.hot_keys.lock();
         keys.is_none_or(|keys| keys.get(&(self.site, self.id)).is_none_or(|key| key.score > 0))
     }
+
+    /// Keeps the key hot as a conflict would, because the attempt has found others in the key's queue.
+    pub fn note_contention(&self) {
+        if let Some(mut keys) = self.hot_keys.lock()
+            && let Some(key) = keys.get_mut(&(self.site, self.id))
+        {
+            key.last_conflict = Instant::now();
+        }
+    }
 }
 
 impl Drop for Guess {
@@ -140,5 +150,24 @@ impl HotKeys {
             }
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_stays_hot_while_its_users_wait_for_each_other() {
+        let (hot_keys, site, id) = (Arc::new(HotKeys::default()), CallSite::Remote(1), ChangeId(7));
+        let guess = || hot_keys.guess(site, [id].into_iter());
+        let let_time_pass = || hot_keys.lock().unwrap().values_mut().for_each(|key| key.last_conflict -= HOT_FOR);
+        hot_keys.lost(site, id, true);
+        let waiting = Guess { is_right: None, hot_keys: Arc::clone(&hot_keys), site, id };
+        let_time_pass();
+        waiting.note_contention();
+        guess().expect("the key is hot").is_right = None;
+        let_time_pass();
+        assert!(guess().is_none());
     }
 }

@@ -72,6 +72,13 @@ impl Run {
         }
     }
 
+    /// Notes that other attempts wait for the same key as the next one, which must therefore stay hot.
+    pub fn note_contention(&self) {
+        if let Some(guess) = &self.contest.guess {
+            guess.note_contention();
+        }
+    }
+
     /// Notes that the next attempt has begun outside its queue, in the shared turn of another run.
     pub fn note_shared_begin(&mut self) {
         let now = Instant::now();

@@ -13,17 +13,6 @@ use crate::failure::again;
 use crate::job::{ClientRun, Job, Task};
 use crate::lanes::Wish;
 
-/// Prepares a begin that is to wait for a hot key, and returns its wish.
-pub(super) fn prepare_wait(Job { request, work }: &mut Job<'_>) -> Wish {
-    let run = work.run.as_mut().expect("only an attempt of a run waits for a hot key");
-    let timeout_ms = work.start.as_ref().and_then(|start| start.timeout_ms).filter(|_| !run.is_patient);
-    // The sequencer refuses an absurd timeout later, and until then it must not overflow a point in time.
-    let patience = timeout_ms.map(|ms| Duration::from_millis(ms.min(u32::MAX.into())));
-    run.half_time = patience.map(|patience| request.arrived + patience / 2);
-    let turn = run.attempts.turn().expect("the attempt has lost a key, or guesses one");
-    Wish { turn, arrived: request.arrived, patience }
-}
-
 /// Is told of each attempt that ends without a commit request. Such an attempt usually has only read its key, and a few
 /// readers make first attempts skip the key's queue. Callers that give up must not do that, just when the queue is needed most.
 #[inline]
@@ -33,7 +22,23 @@ pub(super) fn note_abort(run: &mut ClientRun) {
     }
 }
 
-impl Dispatcher<'_> {
+impl<'h> Dispatcher<'h> {
+    /// Queues a begin that is to wait for a hot key.
+    pub(super) fn push_for_turn(&mut self, mut job: Box<Job<'h>>) {
+        let Job { request, work } = &mut *job;
+        let run = work.run.as_mut().expect("only an attempt of a run waits for a hot key");
+        let timeout_ms = work.start.as_ref().and_then(|start| start.timeout_ms).filter(|_| !run.is_patient);
+        // The sequencer refuses an absurd timeout later, and until then it must not overflow a point in time.
+        let patience = timeout_ms.map(|ms| Duration::from_millis(ms.min(u32::MAX.into())));
+        run.half_time = patience.map(|patience| request.arrived + patience / 2);
+        let turn = run.attempts.turn().expect("the attempt has lost a key, or guesses one");
+        // If the key cooled down, callers that give up together would all begin at once, and might never get as far as a conflict.
+        if self.lanes.has_waiters(turn.queue) {
+            run.attempts.note_contention();
+        }
+        self.lanes.push_for_turn(Wish { turn, arrived: request.arrived, patience }, Task::Request(job));
+    }
+
     /// Answers the begins whose timeout has passed while they waited for a hot key.
     pub(super) fn return_outwaited_begins(&mut self, now: Instant, port: &mut Port) {
         for task in self.lanes.take_outwaited(now) {

@@ -103,6 +103,11 @@ impl<J> HotKeys<J> {
         }
     }
 
+    /// Whether a begin for this key would have to wait behind another.
+    pub fn has_waiters(&self, key: ChangeId) -> bool {
+        self.by_key.get(&key).is_some_and(|waiters| !waiters.is_empty())
+    }
+
     pub fn has_batch(&self) -> bool {
         !self.ready.is_empty()
     }
