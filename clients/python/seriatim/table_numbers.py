@@ -16,6 +16,22 @@ class PendingNumber:
             raise RuntimeError("the number exists only after the commit: return it from the function, and read it after `run`")
         return self._value
 
+    # The defaults of these would let a function decide on a number that it does not have, or store a placeholder.
+    def __bool__(self) -> bool:
+        return bool(self.value)
+
+    def __eq__(self, other: object) -> bool:
+        return self.value == other
+
+    def __hash__(self) -> int:
+        return hash(self.value)
+
+    def __str__(self) -> str:
+        return str(self.value)
+
+    def __format__(self, specification: str) -> str:
+        return format(self.value, specification)
+
     def __repr__(self) -> str:
         return f"PendingNumber({'not committed' if self._value is None else self._value})"
 

@@ -12,6 +12,16 @@ export class PendingNumber {
     throw new InvalidStateError("the number exists only after the commit: return it from the function, and read it after the run");
   }
 
+  /** As `value`. The default would let a function compare a number that it does not have, or store a placeholder. */
+  [Symbol.toPrimitive](): bigint {
+    return this.value;
+  }
+
+  /** The `value` in decimal, because JSON's numbers are not exact beyond 53 bits. */
+  toJSON(): string {
+    return this.value.toString();
+  }
+
   /** @internal */
   set(value: bigint): void {
     this.#value = value;

@@ -28,9 +28,13 @@ public final class PendingNumber {
         return number;
     }
 
+    /**
+     * The number in decimal.
+     *
+     * @throws IllegalStateException as {@link #get}, so that no function stores a placeholder
+     */
     @Override
     public String toString() {
-        Long number = value;
-        return "PendingNumber[" + (number == null ? "not committed" : number) + "]";
+        return Long.toString(get());
     }
 }

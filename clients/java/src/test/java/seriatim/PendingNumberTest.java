@@ -1,0 +1,17 @@
+package seriatim;
+
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertThrows;
+
+import org.junit.Test;
+
+/** A pending number never stands in for a value that it does not have. */
+public final class PendingNumberTest {
+    @Test
+    public void textNeedsTheCommit() {
+        PendingNumber number = new PendingNumber();
+        assertThrows(IllegalStateException.class, () -> String.valueOf(number));
+        number.set(-5);
+        assertEquals("no -5", "no " + number);
+    }
+}
