@@ -32,8 +32,9 @@
 //! | `hosted/consumer.rs` | consumers whose position commits with their effects, and their first copy |
 //! | `hosted/rebuilt.rs` | refuses the writes of a consumer that its rebuild would repeat |
 //! | `hosted/single.rs` | reads without a transaction |
-//! | `hosted/spare.rs` | refuses the commit of a transaction that was begun in advance, if its age would shorten a time to live |
+//! | `hosted/spare.rs` | begins a transaction with a commit, for the next one, and keeps its age from shortening a time to live |
 //! | `hosted/read_only.rs` | transactions that can only read, while the sequencer's log has no space |
+//! | `hosted/preparation.rs` | fetches the commits that a new transaction needs for reads from memory |
 //! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
 //! | `hosted/counters.rs` | answers reads of counters from memory |
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
@@ -54,6 +55,7 @@ mod manage;
 mod memory;
 mod numbers;
 mod part_ahead;
+mod preparation;
 mod query;
 mod read_only;
 mod rebuilt;
