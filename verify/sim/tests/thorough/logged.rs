@@ -11,7 +11,7 @@ fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
 
 #[test]
 fn logged_database_keeps_every_invariant() {
-    let missed = assert_passes(campaign(1, 16, 0).run_logged(None)).probes.missed_logged();
+    let missed = assert_passes(campaign(1, 26, 0).run_logged(None)).probes.missed_logged();
     let is_essential = |state: &&str| {
         let of_stores = ["took a partition back", "fold", "went on", "overwrote", "left out adds", "with a condition"];
         let of_ranges = ["reverse", "range delete", "under another prefix"];
