@@ -124,6 +124,14 @@ def sequencer() -> Iterator[tuple[str, list[Bar]]]:
         yield title, [ours, *(Bar(row[0], [rate(row[3])]) for row in rows)]
 
 
+def ledger() -> Iterator[tuple[str, list[Bar]]]:
+    """A group of bars for each number of callers, with the columns "any account" and "one hot account"."""
+    rates = {(callers, system): rate(cell) for callers, system, cell, *_ in table("| callers | system |")}
+    for callers in "64", "1 024":
+        systems = "Seriatim", "TigerBeetle", "Valkey", "Tarantool", "PostgreSQL"
+        yield f"{callers} callers", [Bar(name, [rates[callers, name], rates[f"{callers}, hot", name]]) for name in systems]
+
+
 class Axis(NamedTuple):
     """The horizontal axis of a panel. It starts at 0, and has a mark at each whole number."""
 
@@ -239,6 +247,8 @@ def drawn() -> Iterator[tuple[Path, str]]:
     columns = ["10 000 rows, cached", "500 000 rows, mostly not cached"]
     yield IMAGES / "tables-1.svg", bar_chart("Operations a second, one caller", columns, tables(1))
     yield IMAGES / "tables-64.svg", bar_chart("Operations a second, 64 callers", columns, tables(64))
+    columns = ["any account pays", "one account pays all"]
+    yield IMAGES / "ledger.svg", bar_chart("Durable transfers a second in a ledger", columns, ledger())
     yield IMAGES / "sequencer.svg", bar_chart("Commits a second", [""], sequencer())
     yield IMAGES / "overload.svg", overload_chart()
     title = "Each benchmark divided by its baseline"
