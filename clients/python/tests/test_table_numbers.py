@@ -4,7 +4,13 @@ import unittest
 
 from seriatim import PendingNumber
 
-USES = [(bool, False), (lambda it: it == 0, True), (lambda it: it != 0, False), (str, "0"), (lambda it: f"no {it:03}", "no 000")]
+USES = [
+    (bool, False),
+    (lambda it: it == 0, True),
+    (lambda it: it != 0, False),
+    (str, "0"),
+    (lambda it: f"no {it:03}", "no 000"),
+]
 
 
 class Pending(unittest.TestCase):

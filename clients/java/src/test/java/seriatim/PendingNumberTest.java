@@ -7,6 +7,7 @@ import org.junit.Test;
 
 /** A pending number never stands in for a value that it does not have. */
 public final class PendingNumberTest {
+    /** A placeholder in a text could be stored or shown as if it were the number. */
     @Test
     public void textNeedsTheCommit() {
         PendingNumber number = new PendingNumber();
