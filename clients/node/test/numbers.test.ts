@@ -1,4 +1,4 @@
-// A pending number never stands in for a value that it does not have.
+// Using a pending number before the commit is an error.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -5,7 +5,7 @@ import static org.junit.Assert.assertThrows;
 
 import org.junit.Test;
 
-/** A pending number never stands in for a value that it does not have. */
+/** Using a pending number before the commit is an error. */
 public final class PendingNumberTest {
     /** A placeholder in a text could be stored or shown as if it were the number. */
     @Test
