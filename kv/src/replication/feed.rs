@@ -22,6 +22,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `entry.rs` | encoding and decoding an entry, and joining the pieces of a large entry |
+//! | `entry/decoded.rs` | the form of an entry in memory |
 //! | `follow.rs` | the requests to the sequencer that fill the mirror |
 //! | `holdback.rs` | which entries wait in the mirror, so that a store can later take them as overwrites |
 //! | `loss.rs` | the entry which says that an operator has accepted the loss of rows |

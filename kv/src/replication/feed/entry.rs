@@ -18,7 +18,7 @@
 //! form of a fold without a value, whose version is below every transaction, and whose key has the name. That fold comes last,
 //! and is written to no store. Folds of the same form have the commit's *numbers*, for a client that has lost its reply.
 
-use std::sync::Arc;
+mod decoded;
 
 use seriatim_core::feed::FeedPiece;
 use seriatim_core::feed::rows::{
@@ -29,10 +29,10 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 use seriatim_wire::{Writes, put_write};
 use smallvec::SmallVec;
 
+pub(crate) use self::decoded::Decoded;
 use crate::commit::numbers::PendingNumber;
 use crate::commit::touched::TokenName;
 use crate::error::Error;
-use crate::replication::setup::manifest::Manifest;
 use crate::rows::counter::amount;
 use crate::rows::counter::rows;
 use crate::rows::counter::rows::key_row;
@@ -51,12 +51,6 @@ const NUMBERS_KEY: &[u8] = b"\xffnumbers\xff";
 const NUMBERS_PER_KEY: usize = 128;
 /// The version of a fold that has a token's name or numbers. It is below every transaction, so it raises no bound in a store.
 const NOTE_VERSION: WritePointer = WritePointer(1);
-
-/// An estimate of the memory that an entry takes in the mirror besides its own bytes: its place in the queue, and the
-/// bookkeeping of its allocation.
-const ENTRY_OVERHEAD_BYTES: usize = 72;
-/// An estimate of the memory that each write takes in the mirror's index.
-const WRITE_OVERHEAD_BYTES: usize = 88;
 
 /// One effect of a committed transaction, as a consumer of the feed sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -424,138 +418,6 @@ impl<'a> Write<'a> {
     }
 }
 
-/// The size of a write's *slot* in a [`Decoded`]. The numbers are in the processor's byte order.
-///
-/// ```text
-/// start of the row u32 · end of the row u32 · end of the value u32 · partition u16 · tag u8 · flags u8
-/// ```
-const SLOT_BYTES: usize = 16;
-const HAS_VALUE: u8 = 1;
-const HAS_PARTITION: u8 = 2;
-
-/// Allocates shared bytes. Collecting them from an iterator would take seconds for megabytes in a debug build.
-fn zeroed(size: usize) -> Arc<[u8]> {
-    static ZEROS: [u8; 4 << 10] = [0; _];
-    ZEROS.get(..size).map_or_else(|| vec![0; size].into(), Arc::from)
-}
-
-/// A decoded entry of the feed, without its messages. Clones share their bytes. A partition that has applied only a
-/// part of a large entry records its progress as a count of the entry's [writes](Decoded::writes).
-///
-/// The mirror holds seconds of entries, so an entry takes only one allocation.
-#[derive(Clone)]
-pub(crate) struct Decoded {
-    pub csn: CommitNumber,
-    pub tx: WritePointer,
-    write_count: usize,
-    /// A slot for each write, and then each write's row and value. The row of a fold is preceded by its version.
-    packed: Arc<[u8]>,
-}
-
-impl Decoded {
-    pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Decoded, Error> {
-        let mut writes = SmallVec::<Write<'_>, 8>::new();
-        for item in items(bytes)? {
-            let Item { kind, row, value } = item?;
-            let version = match kind {
-                Kind::Message => continue,
-                Kind::Fold(NOTE_VERSION) if value.is_none() => continue,
-                Kind::Fold(version) => version,
-                _ => tx,
-            };
-            let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
-            writes.push(Write { kind, row, version, value, partition });
-        }
-        Decoded::of(csn, tx, &writes).ok_or_else(|| corrupt(bytes))
-    }
-
-    /// Packs the writes of the transaction `tx`. Returns `None` if they take 4 GiB, which no transaction may write.
-    pub fn of(csn: CommitNumber, tx: WritePointer, writes: &[Write<'_>]) -> Option<Decoded> {
-        let slots_end = SLOT_BYTES * writes.len();
-        let size = slots_end + writes.iter().map(|write| write.packed_bytes()).sum::<usize>();
-        u32::try_from(size).ok()?;
-        let mut packed = zeroed(size);
-        let out = Arc::get_mut(&mut packed).expect("it has no clone yet");
-        let mut end = slots_end;
-        for (place, write) in writes.iter().enumerate() {
-            let mut append = |bytes: &[u8]| {
-                out[end..end + bytes.len()].copy_from_slice(bytes);
-                end += bytes.len();
-                end as u32
-            };
-            let tag = match write.kind {
-                Kind::Plain | Kind::Message => 0,
-                Kind::Counter => COUNTER,
-                Kind::Expiring => EXPIRING,
-                Kind::Fold(version) => {
-                    append(&version.0.to_ne_bytes());
-                    FOLD
-                }
-            };
-            let row_end = append(write.row);
-            let value_end = append(write.value.unwrap_or_default());
-            let slot = &mut out[SLOT_BYTES * place..][..SLOT_BYTES];
-            slot[..4].copy_from_slice(&(row_end - write.row.len() as u32).to_ne_bytes());
-            slot[4..8].copy_from_slice(&row_end.to_ne_bytes());
-            slot[8..12].copy_from_slice(&value_end.to_ne_bytes());
-            slot[12..14].copy_from_slice(&write.partition.unwrap_or(0).to_ne_bytes());
-            slot[14] = tag;
-            slot[15] = write.value.map_or(0, |_| HAS_VALUE) | write.partition.map_or(0, |_| HAS_PARTITION);
-        }
-        Some(Decoded { csn, tx, write_count: writes.len(), packed })
-    }
-
-    pub fn write_count(&self) -> usize {
-        self.write_count
-    }
-
-    /// The write at this place among the entry's writes.
-    #[inline(always)]
-    pub fn write(&self, place: usize) -> Write<'_> {
-        let packed = &*self.packed;
-        let slot: &[u8; SLOT_BYTES] = packed[SLOT_BYTES * place..].first_chunk().expect("each write has a slot");
-        let offset = |at: usize| u32::from_ne_bytes([slot[at], slot[at + 1], slot[at + 2], slot[at + 3]]) as usize;
-        let [row_start, row_end, value_end] = [offset(0), offset(4), offset(8)];
-        let (kind, version) = match slot[14] {
-            COUNTER => (Kind::Counter, self.tx),
-            EXPIRING => (Kind::Expiring, self.tx),
-            FOLD => {
-                let bytes = packed[..row_start].last_chunk().expect("a fold has its version");
-                let version = WritePointer(u64::from_ne_bytes(*bytes));
-                (Kind::Fold(version), version)
-            }
-            _ => (Kind::Plain, self.tx),
-        };
-        let flags = slot[15];
-        Write {
-            kind,
-            row: &packed[row_start..row_end],
-            version,
-            value: (flags & HAS_VALUE != 0).then(|| &packed[row_end..value_end]),
-            partition: (flags & HAS_PARTITION != 0).then_some(u16::from_ne_bytes([slot[12], slot[13]])),
-        }
-    }
-
-    pub fn writes(&self) -> impl Iterator<Item = Write<'_>> + Clone {
-        (0..self.write_count).map(move |place| self.write(place))
-    }
-
-    /// The bytes of all rows and values, and of the version of each fold.
-    pub fn written_bytes(&self) -> usize {
-        self.packed.len() - SLOT_BYTES * self.write_count
-    }
-
-    /// An estimate of the memory that this entry takes in the mirror, the in-memory copy of the feed.
-    pub fn bytes(&self) -> usize {
-        Decoded::bytes_of(self.packed.len(), self.write_count)
-    }
-
-    /// The same estimate for an entry of this length, with this many writes.
-    pub fn bytes_of(entry_bytes: usize, write_count: usize) -> usize {
-        ENTRY_OVERHEAD_BYTES + entry_bytes + WRITE_OVERHEAD_BYTES * write_count
-    }
-}
-
 /// Reassembles entries from their pieces. The sequencer sends a large entry in several pieces, which may arrive in
 /// different pages of the feed.
 #[derive(Debug, Default)]
@@ -593,6 +455,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::replication::Manifest;
 
     const TX: WritePointer = WritePointer(9);
 
@@ -647,32 +510,6 @@ mod tests {
         let stores = vec![seriatim_core::StoreName::new("a").unwrap()];
         let manifest = Manifest::new(seriatim_core::feed::FeedId(1), None, stores, 1).unwrap();
         assert_eq!(Decoded::new(&manifest, CommitNumber(1), TX, &named).unwrap().write_count(), 1);
-    }
-
-    #[test]
-    fn decoded_entry_returns_the_writes_that_it_was_given() {
-        let write = |kind, value, partition| Write { kind, row: b"row", version: TX, value, partition };
-        let folded = WritePointer(3);
-        let writes = [
-            write(Kind::Plain, None, Some(0)),
-            write(Kind::Plain, Some(&b""[..]), None),
-            Write { version: folded, ..write(Kind::Fold(folded), Some(&b"sum"[..]), Some(300)) },
-            write(Kind::Counter, Some(&b"counter"[..]), Some(1)),
-            write(Kind::Expiring, Some(&b"expiring"[..]), Some(2)),
-        ];
-        let entry = Decoded::of(CommitNumber(1), TX, &writes).unwrap();
-        assert_eq!(Vec::from_iter(entry.writes()), writes);
-    }
-
-    #[test]
-    fn mirror_holds_two_seconds_of_a_fast_load() {
-        let bytes_of = |writes, value: &[u8]| {
-            let write = Write { kind: Kind::Plain, row: &[1; 32], version: TX, value: Some(value), partition: Some(0) };
-            Decoded::of(CommitNumber(1), TX, &vec![write; writes]).unwrap().bytes()
-        };
-        let mirror_bytes = crate::replication::Settings::default().mirror_bytes;
-        assert!(2 * 100_000 * bytes_of(2, &[0; 8]) <= mirror_bytes);
-        assert!(2 * 40_000 * bytes_of(1, &[0; 400]) <= mirror_bytes);
     }
 
     #[test]
