@@ -71,6 +71,8 @@ pub use image::ImageError;
 pub use invalid::{InvalidTransaction, StillWriting, WRITES_WITHOUT_DEADLINE_MS};
 pub use label_id::{LABEL_BYTES_MAX, LABELS_MAX, LabelId, LabelRetention};
 pub use limits::{Limits, LimitsError};
+#[doc(hidden)]
+pub use memory::{prefetch, prefetch_all};
 pub use outcomes::{OUTCOMES_MAX_DEFAULT, Outcomes};
 #[doc(hidden)]
 pub use owner_note::{OwnedBlock, OwnerNote};

@@ -102,15 +102,30 @@ impl<T> Deref for ZeroedArray<T> {
 
 /// Prefetches the cache line of `item`. Has no other effect.
 #[inline]
-pub(crate) fn prefetch<T>(item: &T) {
+pub fn prefetch<T>(item: &T) {
+    prefetch_line(std::ptr::from_ref(item).cast());
+}
+
+/// Prefetches all cache lines of `item`, which should have only a few.
+#[inline]
+pub fn prefetch_all<T>(item: &T) {
+    const LINE_BYTES: usize = 64;
+    let start: *const u8 = std::ptr::from_ref(item).cast();
+    for offset in (0..size_of::<T>()).step_by(LINE_BYTES).chain(size_of::<T>().checked_sub(1)) {
+        prefetch_line(start.wrapping_add(offset));
+    }
+}
+
+#[inline]
+fn prefetch_line(address: *const u8) {
     #[cfg(all(target_arch = "x86_64", not(loom)))]
     // SAFETY: a prefetch reads nothing and cannot fault; the instruction is part of every x86_64.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(item).cast());
+        _mm_prefetch::<_MM_HINT_T0>(address.cast());
     }
     #[cfg(not(all(target_arch = "x86_64", not(loom))))]
-    let _ = item;
+    let _ = address;
 }
 
 #[cfg(all(test, not(loom)))]

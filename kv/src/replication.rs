@@ -88,9 +88,9 @@ use self::applier::repair::Repairs;
 use self::applier::standing::Examiner;
 use self::applier::{Applied, Applier, PartitionCopy};
 pub use self::expiry::reaper::Reaper;
-use self::feed::entry::Decoded;
 pub use self::feed::entry::{Change, Pieces, add_row, changes, encode, kind_write, row};
-use self::feed::mirror::Mirror;
+use self::feed::entry::{Decoded, Parsed};
+use self::feed::mirror::{ENTRIES_PER_BATCH, Mirror};
 use self::garbage::collector::Collector;
 pub use self::generations::clearing::Clearing;
 pub(crate) use self::injected_bugs::Hooks;
@@ -198,6 +198,15 @@ impl Default for Settings {
     }
 }
 
+/// A commit of this process, with its entry.
+pub(crate) struct OwnCommit<'a> {
+    /// The run of the sequencer that has issued the transaction's snapshot.
+    pub boot: u64,
+    pub tx: WritePointer,
+    pub csn: CommitNumber,
+    pub bytes: &'a [u8],
+}
+
 /// One process's state of a database. All of it can be rebuilt from the sequencer and the stores, so a crash of
 /// the process loses no data.
 pub struct Replicator {
@@ -299,11 +308,22 @@ impl Replicator {
     /// Notes that this process has committed the entry `bytes`, so that it need not fetch the entry from the sequencer
     /// again. `snapshot` is the snapshot at which the transaction `tx` has read.
     pub fn note_commit(&self, snapshot: &Snapshot, tx: WritePointer, csn: CommitNumber, bytes: &[u8]) {
-        self.maintenance.add_backlog(bytes.len());
-        if bytes.len() <= NOTED_BYTES_MAX
-            && let Ok(entry) = Decoded::new(&self.manifest, csn, tx, bytes)
-        {
-            self.mirror().note(snapshot.id.boot, entry);
+        self.note_commits(&[OwnCommit { boot: snapshot.id.boot, tx, csn, bytes }]);
+    }
+
+    /// Does the same for the commits of a batch, which should be in the order of their numbers.
+    pub(crate) fn note_commits(&self, commits: &[OwnCommit<'_>]) {
+        self.maintenance.add_backlog(commits.iter().map(|commit| commit.bytes.len()));
+        let count_max = commits.len().min(ENTRIES_PER_BATCH);
+        let (mut parsed, mut entries) = (Vec::with_capacity(count_max), Vec::with_capacity(count_max));
+        for some in commits.chunk_by(|one, next| one.boot == next.boot).flat_map(|all| all.chunks(ENTRIES_PER_BATCH)) {
+            let small = some.iter().filter(|commit| commit.bytes.len() <= NOTED_BYTES_MAX);
+            parsed.clear();
+            parsed.extend(small.filter_map(|it| Parsed::new(&self.manifest, it.csn, it.tx, it.bytes).ok()));
+            entries.extend(Decoded::in_one_block(&parsed));
+            let mut mirror = self.mirror();
+            mirror.prefetch(&entries);
+            entries.drain(..).for_each(|entry| mirror.note(some[0].boot, entry));
         }
     }
 

@@ -23,6 +23,7 @@ use crate::commit::touched::{Touched, WrittenTables};
 use crate::driver::finish::{End, Open, conclude, refused};
 use crate::error::Error;
 use crate::error::Mismatch;
+use crate::replication::OwnCommit;
 use crate::replication::generations::clearing::{Clearing, ClearingCommit};
 use crate::replication::generations::former_expiry;
 use crate::replication::io::Io;
@@ -191,7 +192,7 @@ impl Driver {
         let under_way = io.own_commits.enter();
         let mut outcomes = self.sequencer().commit_all(&requests, next).into_iter();
         let mut committed = Committed::default();
-        let mut ends = Vec::with_capacity(batch.len());
+        let (mut ends, mut own) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         ends.extend(batch.into_iter().zip(&mut preparations).enumerate().map(|(index, (commit, preparation))| {
             let Some(Ok(prepared)) = &*preparation else {
                 return Err(preparation.take().and_then(Result::err).expect("the preparation has failed"));
@@ -233,8 +234,9 @@ impl Driver {
             let end = conclude(open, answer, &touched.writes, &touched.reads, &RetryPolicy::default());
             match &end {
                 Ok(End { csn: Some(csn), .. }) => {
-                    core.note_commit(&snapshot, tx, *csn, &prepared.entry);
                     committed = committed.with(prepared);
+                    let bytes = preparation.iter().flatten().map(|it| &it.entry[..]).next().expect("it was sent");
+                    own.push(OwnCommit { boot: snapshot.id.boot, tx, csn: *csn, bytes });
                 }
                 Ok(_) => {}
                 Err(_) => note(index, Setback::Lost(touched)),
@@ -242,6 +244,7 @@ impl Driver {
             end
         }));
         assert!(outcomes.next().is_none(), "an outcome is left over, so others have gone to the wrong commits");
+        core.note_commits(&own);
         drop(under_way);
         self.keep_up();
         self.spare_store(committed);

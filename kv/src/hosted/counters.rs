@@ -31,7 +31,7 @@ impl Memory<'_> {
         let (row, own) = (&mut context.scratch, tx.map_or(&NO_WRITES, Tx::writes));
         for key in keys {
             table.encode_row(key, row)?;
-            let stored = if own.contains(row) { Some(None) } else { mirror.cache.sum(row, self.snapshot.csn) };
+            let stored = if own.contains(row) { Some(None) } else { mirror.cache.counters.sum(row, self.snapshot.csn) };
             let Some(stored) = stored else { return Ok(Recalled::NeedsThread) };
             if let Some(tx) = tx {
                 tx.note_read(table, row)?;

@@ -24,6 +24,7 @@
 //! | `entry.rs` | encoding and decoding an entry, and joining the pieces of a large entry |
 //! | `entry/decoded.rs` | the form of an entry in memory |
 //! | `follow.rs` | the requests to the sequencer that fill the mirror |
+//! | `hashed_queue.rs`, `row_hash.rs` | the queue with an index in which writes and cached counters are found, and its hash |
 //! | `holdback.rs` | which entries wait in the mirror, so that a store can later take them as overwrites |
 //! | `loss.rs` | the entry which says that an operator has accepted the loss of rows |
 //! | `mirror.rs` | the mirror's state: which entries it has, its memory limit, and when it drops entries |
@@ -31,7 +32,9 @@
 
 pub(crate) mod entry;
 pub(crate) mod follow;
+pub(crate) mod hashed_queue;
 pub(crate) mod holdback;
 pub(crate) mod loss;
 pub(crate) mod mirror;
 pub(crate) mod recent;
+pub(crate) mod row_hash;

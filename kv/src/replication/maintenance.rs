@@ -383,9 +383,9 @@ impl Maintenance {
         schedule.recheck = IdleCheck::default();
     }
 
-    /// Counts a commit of this process, whose entry has this size, as neither written to the stores nor synced there.
-    pub fn add_backlog(&self, bytes: usize) {
-        let bytes = (bytes + PIECE_OVERHEAD_BYTES) as u64;
+    /// Counts commits of this process, whose entries have these sizes, as neither written to the stores nor synced there.
+    pub fn add_backlog(&self, sizes: impl IntoIterator<Item = usize>) {
+        let bytes = sizes.into_iter().map(|bytes| (bytes + PIECE_OVERHEAD_BYTES) as u64).sum();
         self.unapplied.fetch_add(bytes, Ordering::Relaxed);
         self.unreleased.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -556,7 +556,7 @@ mod tests {
     fn turn_beside_a_long_turn_keeps_the_backlog() {
         let maintenance = Maintenance::new();
         let long_turn = maintenance.begin_applying();
-        maintenance.add_backlog(1_000);
+        maintenance.add_backlog([1_000]);
         drop(maintenance.begin_applying());
         assert!(maintenance.unapplied_bytes() >= 1_000);
         drop(long_turn);

@@ -22,13 +22,13 @@
 //! |---|---|
 //! | `merged.rs` | the path of a read, through all the stages above |
 //! | `rounds.rs`, `merged/together.rs` | many reads of one snapshot that run side by side, and share their calls to the stores |
-//! | `merged/unstored.rs` | the sums for prompt folds, whose adds are only in the mirror |
+//! | `merged/unstored.rs` | the sums and folds of many counters whose adds are only in the mirror |
 //! | `stores.rs` | the division of reads and scans among the stores |
 //! | `pages.rs` | the merging of the stores' pages with each other and with the feed's versions |
 //! | `gather.rs` | the reading of many readers' rows with one call to each store |
 //! | `cache.rs` | the cache, which the mirror keeps up to date; its single rows, and its memory limit |
 //! | `spans.rs` | the ranges of rows in the cache, which answer scans |
-//! | `sums.rs` | the sums of a counter in the cache |
+//! | `counters.rs`, `sums.rs` | the counters in the cache, and the latest sums of each |
 //! | `catalog.rs` | a table server's copy of the kinds of all tables, which the mirror also keeps up to date |
 //! | `overflow.rs` | the search of the feed for a store that lacks more entries than the mirror can hold |
 //! | `overwritten.rs` | the check that a store has not overwritten the values of a snapshot |
@@ -36,6 +36,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod catalog;
+mod counters;
 pub(crate) mod gather;
 pub(crate) mod merged;
 pub(crate) mod overflow;

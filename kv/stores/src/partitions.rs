@@ -26,6 +26,7 @@
 //! | `order.rs` | the direction of a scan, and where its pages end |
 //! | `scan.rs` | a scan of all partitions of a store, and its form for a store that keeps each partition apart |
 //! | `shared.rs` | a store behind an `Arc` |
+//! | `sorting.rs` | a fast sort of many rows |
 //! | `in_memory.rs` | a partition in memory, for `MemoryStore` and for tests |
 //!
 //! A change belongs here if it concerns what all drivers must do. How one driver does it belongs to that driver's
@@ -41,6 +42,7 @@ pub(super) mod replicas;
 mod rules;
 mod scan;
 mod shared;
+mod sorting;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -53,6 +55,7 @@ pub use self::local::{Crowding, FileDamage, Intake, LocalFiles, LostRange, Volum
 pub use self::order::{Arranged, Order};
 pub(super) use self::rules::{StepRows, check_steps};
 pub use self::scan::{Scanned, StoreScan, scan_each_partition};
+pub use self::sorting::in_row_order;
 use super::{Location, Page, PageLimits, Row, StoreError, Versions};
 
 // The names of the operations, as they appear in the message of a `StoreError`.

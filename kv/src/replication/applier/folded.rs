@@ -9,64 +9,91 @@
 //! - **A fold is an overwrite** if no other commit has written the counter's own row since the fold's snapshot. The fold is then
 //!   the row's newest version. No garbage record lists it, so the collector repeats the fold if it hides stored adds (`garbage/fold.rs`).
 //!
+//! Nearly all adds and folds of a round meet these conditions, so the round lists only the exceptions. It lists them by their hashes:
+//! a counter that is taken for an exception merely has its adds or its fold stored as versions.
+//!
 //! All of this is in the memory of one process. An applier without it stores the adds and the folds as versions.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use foldhash::HashMap;
+use rustc_hash::FxHashSet;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};
 
 use crate::replication::feed::entry::{Decoded, Kind, Write};
+use crate::replication::feed::row_hash::RowHash;
 use crate::replication::garbage::left_out::LastFold;
 use crate::replication::injected_bugs::Hooks;
+use crate::rows::counter::rows::counter_prefix;
 use crate::rows::row::ShortRow;
 
-/// The last fold of one counter in a round.
-struct Fold {
-    version: WritePointer,
-    csn: CommitNumber,
-    /// Whether the counter's own row has no higher version up to this commit.
-    is_newest: bool,
+/// A counter that a round is to fold.
+pub(crate) struct ToFold {
+    /// The counter's own row.
+    pub row: ShortRow,
+    /// The highest pointer among the counter's adds in the round.
+    pub newest: WritePointer,
 }
 
-/// One round. It is for the adds with a pointer above `above` and up to `up_to`.
+/// One round. It is for the adds in the `examined` entries with a pointer above `above` and up to `up_to`.
 pub(crate) struct FoldRound {
     above: WritePointer,
     up_to: WritePointer,
-    /// The last commit with folds of this round, and the highest transaction with such folds.
-    last_csn: CommitNumber,
+    examined: RangeInclusive<CommitNumber>,
+    /// The commits with the round's folds, in their order.
+    commits: Vec<CommitNumber>,
+    /// The highest transaction of these commits.
     last_tx: WritePointer,
-    /// By the counter's own row.
-    folds: HashMap<ShortRow, Fold>,
+    /// The counters that have an add above their last fold.
+    unfolded: FxHashSet<RowHash>,
+    /// The rows that may have a higher version than a fold of this round.
+    rewritten: FxHashSet<RowHash>,
 }
 
 impl FoldRound {
-    pub fn new(above: WritePointer, up_to: WritePointer) -> FoldRound {
-        let (last_csn, last_tx) = (CommitNumber(0), WritePointer(0));
-        FoldRound { above, up_to, last_csn, last_tx, folds: HashMap::default() }
+    pub fn new(above: WritePointer, up_to: WritePointer, examined: RangeInclusive<CommitNumber>) -> FoldRound {
+        let (unfolded, rewritten) = (FxHashSet::default(), FxHashSet::default());
+        FoldRound { above, up_to, examined, commits: Vec::new(), last_tx: WritePointer(0), unfolded, rewritten }
     }
 
     /// Takes the folds from the entries that `is_own` accepts. `entries` must be consecutive, and start at or before the
-    /// snapshots of these folds.
-    pub fn note_folds(&mut self, entries: &[Decoded], is_own: impl Fn(CommitNumber) -> bool, hooks: Hooks) {
+    /// snapshots of these folds. `counters` must have each counter of the round's adds, in ascending order.
+    pub fn note_folds(
+        &mut self,
+        counters: &[ToFold],
+        entries: &[Decoded],
+        is_own: impl Fn(CommitNumber) -> bool,
+        hooks: Hooks,
+    ) {
         let (own, others): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| is_own(entry.csn));
-        self.folds.reserve(own.iter().map(|entry| entry.write_count()).sum());
-        for entry in own {
-            self.last_csn = entry.csn;
-            self.last_tx = self.last_tx.max(entry.tx);
-            for Write { kind, row, version, .. } in entry.writes() {
+        self.commits.extend(own.iter().map(|entry| entry.csn));
+        self.last_tx = own.iter().map(|entry| entry.tx).max().unwrap_or_default();
+        let mut folds = own.into_iter().flat_map(Decoded::writes).peekable();
+        for ToFold { row, newest } in counters {
+            let mut folded_to = None;
+            while let Some(Write { kind, version, .. }) = folds.next_if(|fold| *fold.row == **row) {
                 assert_eq!(kind, Kind::Fold(version), "a round commits only folds");
-                self.folds.insert(ShortRow::from(row), Fold { version, csn: entry.csn, is_newest: true });
+                // A long backlog of adds is folded in several portions.
+                if folded_to.replace(version).is_some() {
+                    self.rewritten.insert(RowHash::of_key(row));
+                }
+            }
+            if folded_to < Some(*newest) {
+                self.unfolded.insert(RowHash::of_key(row));
             }
         }
-        for write in others.into_iter().flat_map(Decoded::writes) {
-            if let Some(fold) = self.folds.get_mut(write.row) {
-                fold.is_newest &= !hooks.folds_mind_other_writes();
-            }
+        assert!(folds.next().is_none(), "a round folds only its counters, and in their order");
+        if hooks.folds_mind_other_writes() {
+            self.rewritten.extend(others.into_iter().flat_map(Decoded::hashes).filter(|hash| !hash.is_add()));
         }
+    }
+
+    /// The last commit with folds of this round.
+    fn last_csn(&self) -> CommitNumber {
+        self.commits.last().copied().unwrap_or_default()
     }
 }
 
@@ -102,7 +129,7 @@ impl FoldRounds {
         assert!(self.timeline == Some(timeline) && self.examined_to == round.above, "two rounds have overlapped");
         self.examined_to = self.examined_to.max(round.up_to);
         self.ended_at = Some(now);
-        if !round.folds.is_empty() {
+        if !round.commits.is_empty() {
             self.rounds.push_back(Arc::new(round));
         }
     }
@@ -115,7 +142,7 @@ impl FoldRounds {
 
     /// Forgets the rounds whose entries are all at or before the start of the mirror.
     pub fn forget_up_to(&mut self, start: CommitNumber) {
-        while self.rounds.pop_front_if(|round| round.last_csn <= start).is_some() {}
+        while self.rounds.pop_front_if(|round| round.last_csn() <= start).is_some() {}
     }
 
     /// The pointer up to which adds have nothing to wait for, at this short `bound`. No add waits unless a round has ended
@@ -130,7 +157,7 @@ impl FoldRounds {
     /// The rounds that the short `bound` has passed, for steps that start at `reached` or later.
     pub fn passed(&self, reached: FeedPosition, bound: WritePointer) -> Folded {
         let is_of_use = |round: &&Arc<FoldRound>| {
-            self.timeline == Some(reached.timeline) && round.last_tx <= bound && round.last_csn > reached.csn
+            self.timeline == Some(reached.timeline) && round.last_tx <= bound && round.last_csn() > reached.csn
         };
         Folded(self.rounds.iter().filter(is_of_use).cloned().collect())
     }
@@ -141,23 +168,25 @@ impl FoldRounds {
 pub(crate) struct Folded(Vec<Arc<FoldRound>>);
 
 impl Folded {
-    /// Whether a write is an add that may be left out.
+    /// Whether a write of the entry `csn` is an add that may be left out.
     #[inline]
-    pub fn covers(&self, write: Write<'_>) -> bool {
+    pub fn covers(&self, csn: CommitNumber, write: Write<'_>) -> bool {
         let Some(round) = self.0.iter().find(|round| write.version <= round.up_to) else { return false };
-        let fold = write.counter_of_add().and_then(|counter| round.folds.get(&counter[..]));
-        fold.is_some_and(|fold| fold.version >= write.version)
+        write.version > round.above
+            && round.examined.contains(&csn)
+            && counter_prefix(write.row).is_some()
+            && (round.unfolded.is_empty() || !round.unfolded.contains(&RowHash::of(write.row).key()))
     }
 
     /// Whether a write of the entry `csn` is a fold that may be an overwrite.
     pub fn is_newest(&self, csn: CommitNumber, write: Write<'_>) -> bool {
-        let round = self.0.iter().find(|round| csn <= round.last_csn);
-        round.and_then(|round| round.folds.get(write.row)).is_some_and(|fold| fold.csn == csn && fold.is_newest)
+        let round = self.0.iter().find(|round| csn <= round.last_csn());
+        round.is_some_and(|round| round.commits.contains(&csn) && !round.rewritten.contains(&RowHash::of_key(write.row)))
     }
 
     /// The last of the folds. `None` if there is no round.
     pub fn last(&self) -> Option<LastFold> {
-        Some(LastFold { csn: self.0.last()?.last_csn, tx: self.0.iter().map(|round| round.last_tx).max()? })
+        Some(LastFold { csn: self.0.last()?.last_csn(), tx: self.0.iter().map(|round| round.last_tx).max()? })
     }
 }
 
@@ -182,15 +211,19 @@ mod tests {
         write(Kind::Fold(WritePointer(version)), row, version)
     }
 
-    /// One round for the adds up to 50. Its transaction 90 folds `a` and `b` in the entry 9, after a put of `b`.
+    /// One round for the adds up to 50 in the entries 2 to 7. Its transaction 90 folds in the entry 9, after a put of `b`. It leaves `c`
+    /// out, folds `d` only in part, and `e` in two portions.
     fn one_round() -> FoldRounds {
-        let (a, b) = (row(b"a"), row(b"b"));
-        let put = Decoded::of(CommitNumber(8), WritePointer(80), &[write(Kind::Counter, &b, 80)]).unwrap();
-        let folds = Decoded::of(CommitNumber(9), WritePointer(90), &[fold(&a, 40), fold(&b, 50)]).unwrap();
+        let rows @ [a, b, _, d, e] = &[b"a", b"b", b"c", b"d", b"e"].map(|key| row(key));
+        let to_fold = |(row, newest): (&Vec<u8>, u64)| ToFold { row: row[..].into(), newest: WritePointer(newest) };
+        let counters = Vec::from_iter(rows.iter().zip([40, 50, 30, 45, 45]).map(to_fold));
+        let put = Decoded::of(CommitNumber(8), WritePointer(80), &[write(Kind::Counter, b, 80)]).unwrap();
+        let folds = [fold(a, 40), fold(b, 50), fold(d, 20), fold(e, 20), fold(e, 45)];
+        let folds = Decoded::of(CommitNumber(9), WritePointer(90), &folds).unwrap();
         let mut rounds = FoldRounds::default();
         let above = rounds.begin(TIMELINE, SECOND, SECOND).unwrap();
-        let mut round = FoldRound::new(above, WritePointer(50));
-        round.note_folds(&[put, folds], |csn| csn.0 == 9, Hooks::default());
+        let mut round = FoldRound::new(above, WritePointer(50), CommitNumber(2)..=CommitNumber(7));
+        round.note_folds(&counters, &[put, folds], |csn| csn.0 == 9, Hooks::default());
         rounds.end(TIMELINE, round, SECOND);
         rounds
     }
@@ -201,16 +234,18 @@ mod tests {
 
     fn covers(folded: &Folded, key: &[u8], version: u64) -> bool {
         let add = rows::of(&row(key), WritePointer(version), rows::Kind::Add);
-        folded.covers(write(Kind::Plain, &add, version))
+        folded.covers(CommitNumber(2), write(Kind::Plain, &add, version))
     }
 
     #[test]
     fn add_is_left_out_only_below_a_fold_that_every_snapshot_sees() {
         let folded = passed(TIMELINE, 90);
-        assert!(covers(&folded, b"a", 40) && covers(&folded, b"b", 45));
-        assert!(!covers(&folded, b"a", 45), "it is above the fold");
+        assert!(covers(&folded, b"a", 40) && covers(&folded, b"b", 45) && covers(&folded, b"e", 45));
+        assert!(!covers(&folded, b"d", 45) && !covers(&folded, b"a", 55), "they are above their folds");
+        let unexamined = rows::of_add(&row(b"z"), WritePointer(30));
+        assert!([1, 8].iter().all(|csn| !folded.covers(CommitNumber(*csn), write(Kind::Plain, &unexamined, 30))));
         assert!(!covers(&folded, b"c", 30), "its counter has no fold");
-        assert!(!folded.covers(write(Kind::Counter, &row(b"a"), 30)), "it is a put");
+        assert!(!folded.covers(CommitNumber(2), write(Kind::Counter, &row(b"a"), 30)), "it is a put");
         assert!(!covers(&passed(TIMELINE, 89), b"a", 40));
         assert!(!covers(&passed(Timeline(2), 90), b"a", 40));
     }
@@ -220,6 +255,7 @@ mod tests {
         let folded = passed(TIMELINE, 90);
         assert!(folded.is_newest(CommitNumber(9), fold(&row(b"a"), 40)));
         assert!(!folded.is_newest(CommitNumber(9), fold(&row(b"b"), 50)));
+        assert!(!folded.is_newest(CommitNumber(9), fold(&row(b"e"), 20)), "a later portion follows");
         assert!(!folded.is_newest(CommitNumber(7), fold(&row(b"a"), 20)), "it is a collector's fold");
     }
 

@@ -281,7 +281,7 @@ impl<'e> Builder<'e> {
             return true;
         }
         self.last_entry = entry.csn;
-        if terms.folded.covers(write) {
+        if terms.folded.covers(entry.csn, write) {
             self.size.bytes += write.bytes();
             self.left_out.push(write);
         } else if is_overwriting && terms.allow(entry, write) {

@@ -25,11 +25,11 @@ use seriatim_core::feed::rows::{
     ChangedRow, ENTRY_FORMAT as FORMAT, TAG_COUNTER as COUNTER, TAG_EXPIRING as EXPIRING, TAG_FOLD as FOLD,
     TAG_MESSAGE as MESSAGE,
 };
-use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{Snapshot, WritePointer};
 use seriatim_wire::{Writes, put_write};
 use smallvec::SmallVec;
 
-pub(crate) use self::decoded::Decoded;
+pub(crate) use self::decoded::{Decoded, Parsed};
 use crate::commit::numbers::PendingNumber;
 use crate::commit::touched::TokenName;
 use crate::error::Error;
@@ -388,6 +388,11 @@ impl<'a> Write<'a> {
         rows::counter_of(self.row)
     }
 
+    /// Whether this is an add to the counter with this row.
+    pub fn adds_to(self, counter: &[u8]) -> bool {
+        self.counter_of_add().is_some_and(|own| *own == *counter)
+    }
+
     pub fn version(self) -> VersionRef<'a> {
         VersionRef { pointer: self.version, value: self.value }
     }
@@ -409,12 +414,6 @@ impl<'a> Write<'a> {
     /// order of their versions.
     pub fn is_ordinary(self) -> bool {
         self.kind == Kind::Plain && self.partition.is_some() && !rows::is_beside(self.row)
-    }
-
-    /// The bytes that the write takes in a [`Decoded`], besides its slot.
-    fn packed_bytes(self) -> usize {
-        let own_version = if matches!(self.kind, Kind::Fold(_)) { size_of::<u64>() } else { 0 };
-        own_version + self.bytes()
     }
 }
 
@@ -453,6 +452,8 @@ impl Pieces {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use seriatim_core::CommitNumber;
 
     use super::*;
     use crate::replication::Manifest;

@@ -9,7 +9,7 @@
 //! dropped.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use super::entry::{Decoded, Kind, Stamp, VersionRef, Write};
 use super::holdback::{Holdback, Limits};
 use super::loss;
 use super::recent::{Found, Recent};
+use super::row_hash::RowHash;
 use crate::replication::Settings;
 use crate::replication::generations::{Generation, Generations, KnownGenerations};
 use crate::replication::injected_bugs::Hooks;
@@ -38,6 +39,8 @@ const BOOTS_MAX: usize = 16;
 /// At most this many of the process's own commits are kept while the mirror waits for commits with lower numbers.
 /// Further commits are not kept, and are fetched from the sequencer later.
 const WAITING_MAX: usize = 256;
+/// New entries are [prefetched](Mirror::prefetch) and taken this many at a time.
+pub(crate) const ENTRIES_PER_BATCH: usize = 64;
 /// The number of entries that [`Mirror::trim`] drops at once, of those that it has just found to be unneeded.
 const POPS_PER_TRIM: usize = 64;
 /// The number of unneeded entries that the mirror drops for each new entry that it takes.
@@ -214,13 +217,27 @@ impl Mirror {
             return;
         }
         let complete_before = self.complete_to;
-        for entry in entries {
-            if entry.csn > complete_before {
+        let mut entries = entries.into_iter();
+        while entries.len() > 0 {
+            self.prefetch(&entries.as_slice()[..entries.len().min(ENTRIES_PER_BATCH)]);
+            for entry in entries.by_ref().take(ENTRIES_PER_BATCH).filter(|entry| entry.csn > complete_before) {
                 self.push(entry);
             }
         }
         self.complete_to = complete_before.max(complete_to);
         self.take_waiting();
+    }
+
+    /// Starts to load the memory that taking these entries needs. Their misses of the processor's cache then overlap.
+    pub fn prefetch(&self, entries: &[Decoded]) {
+        let hashes = entries.iter().flat_map(Decoded::hashes);
+        hashes.clone().for_each(|hash| self.recent.prefetch(hash));
+        self.cache.counters.prefetch(hashes);
+    }
+
+    /// Does the same for a search of the entries for this row.
+    pub fn prefetch_row(&self, row: &[u8]) {
+        self.recent.prefetch(RowHash::of(row));
     }
 
     /// Adds older entries at the front. `entries` must have every entry after `after` and up to the mirror's `start`.
@@ -274,7 +291,9 @@ impl Mirror {
         self.pop_unneeded(POPS_PER_PUSH);
         self.make_room(entry.bytes());
         self.bytes += entry.bytes();
-        self.note_reserved_rows(&entry);
+        if entry.has_reserved_row() {
+            self.note_reserved_rows(&entry);
+        }
         if let Some(catalog) = &self.catalog {
             catalog.note_marks(&entry);
         }
@@ -433,17 +452,16 @@ impl Mirror {
         self.recent.last_with_add > self.holdback.due()
     }
 
-    /// The entries that are held back, and whose transactions are above `above` and up to `up_to`. `None` if the mirror is on
-    /// another timeline, or a store is failing.
-    pub fn waiting_between(
-        &self,
-        timeline: Timeline,
-        above: WritePointer,
-        up_to: WritePointer,
-    ) -> Option<Vec<Decoded>> {
-        let waiting = self.recent.after(self.holdback.due()).filter(|entry| above < entry.tx && entry.tx <= up_to);
+    /// The commit numbers of the entries that are held back. `None` if the mirror is on another timeline, or a store is failing.
+    pub fn waiting(&self, timeline: Timeline) -> Option<RangeInclusive<CommitNumber>> {
         let is_sound = self.timeline == Some(timeline) && self.partitions.iter().all(|known| known.position.is_some());
-        is_sound.then(|| waiting.cloned().collect())
+        is_sound.then(|| CommitNumber(self.holdback.due().0 + 1)..=self.last())
+    }
+
+    /// The entries that are held back, and whose transactions are above `above` and up to `up_to`.
+    pub fn waiting_between(&self, above: WritePointer, up_to: WritePointer) -> Vec<Decoded> {
+        let waiting = self.recent.after(self.holdback.due());
+        waiting.filter(|entry| above < entry.tx && entry.tx <= up_to).cloned().collect()
     }
 
     /// See [`Recent::adds_between`].

@@ -1,47 +1,40 @@
 //! The queue of feed entries that a process keeps in memory (its *mirror*), and the search for a row's versions among
 //! these entries.
 //!
-//! Every read that misses the cache searches the entries, so each write is indexed as it arrives. The index is a hash
-//! table that leads to the row's latest write, and each write links to the row's previous write. Neither adding nor
-//! dropping a write allocates. An index in the order of the rows costs ten times as much, and is brought up to date only
-//! when a range is read.
+//! Every read that misses the cache searches the entries, so each write is indexed as it arrives. The index (`hashed_queue.rs`)
+//! leads to the row's latest write, and each write links to the row's previous write. Dropping a write costs nothing. An index
+//! in the order of the rows costs ten times as much, and is brought up to date only when a range is read.
 //!
 //! Each add to a counter has a row of its own, but all adds to one counter share a chain of links. So they are found without
 //! that order.
 
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, VecDeque, vec_deque};
 use std::iter;
+use std::num::NonZeroU32;
 use std::ops::Bound;
 
-use rustc_hash::FxHashMap;
-use seriatim_core::{ChangeId, CommitNumber, WritePointer};
+use seriatim_core::{CommitNumber, WritePointer};
 
 use super::entry::{Decoded, Stamp, Write};
-use crate::rows::counter::rows::{beside, counter_prefix};
+use super::hashed_queue::HashedQueue;
+use super::row_hash::RowHash;
+use crate::rows::counter::rows::counter_prefix;
 use crate::rows::row::ShortRow;
 use crate::store::is_reserved;
 
-/// The hash that leads to the chain with the writes of a row.
-#[inline]
-fn chain_of(row: &[u8]) -> ChangeId {
-    ChangeId::of(counter_prefix(row).unwrap_or(row))
-}
-
 /// One write in the index. Entries and writes are numbered in the order in which they were added.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Link {
-    hash: ChangeId,
-    /// The number of the write's entry.
-    entry: usize,
+    /// The lowest bits of the number of the write's entry.
+    entry: u32,
     /// The place of the write in its entry.
     place: u32,
     is_fold: bool,
     version: WritePointer,
-    /// The number of the previous write whose row has the same hash. That write may have been dropped since.
-    previous: Option<usize>,
-    /// The highest version among all earlier writes with this hash. Writes of a row nearly always arrive in the order
-    /// of their versions, so a search can stop at its first find.
+    /// How far back the previous write with the same hash is. That write may have been dropped since.
+    previous: Option<NonZeroU32>,
+    /// The highest version among all earlier writes, of any row. Writes arrive nearly in the order of their versions, so a search
+    /// can stop soon after its first find.
     earlier_max: WritePointer,
 }
 
@@ -49,15 +42,6 @@ impl Link {
     fn stamp(&self) -> Stamp {
         Stamp { version: self.version, is_fold: self.is_fold }
     }
-}
-
-/// The start of a chain of links.
-#[derive(Clone, Copy)]
-struct Head {
-    /// The number of the latest write.
-    number: usize,
-    /// The highest version in the chain. It is kept here, because a look at the latest link would miss the processor's cache.
-    version_max: WritePointer,
 }
 
 /// A write that a search of the entries has found.
@@ -73,12 +57,11 @@ pub(crate) struct Found<'a> {
 pub(crate) struct Recent {
     entries: VecDeque<Decoded>,
     /// The writes of `entries`, in their order.
-    links: VecDeque<Link>,
-    /// The numbers of the first entry and of the first write.
-    first_entry: usize,
-    first_link: usize,
-    /// The head of the chain for the hash of each written row.
-    latest: FxHashMap<ChangeId, Head>,
+    links: HashedQueue<Link>,
+    /// The lowest bits of the number of the first entry.
+    first_entry: u32,
+    /// The highest version of all writes so far.
+    version_max: WritePointer,
     /// The rows of the writes before the number `ordered_to`, each with the number of the last of these writes to it. It also
     /// has all written reserved rows, because garbage collection reads a range of those every few seconds.
     ordered: BTreeMap<ShortRow, usize>,
@@ -97,19 +80,25 @@ impl Recent {
         self.entries.range(self.entries.partition_point(|entry| entry.csn <= csn)..)
     }
 
+    /// Starts to load the part of the index that a search or a write of a row needs.
+    #[inline]
+    pub fn prefetch(&self, hash: RowHash) {
+        self.links.prefetch_index(hash);
+    }
+
     pub fn push_back(&mut self, decoded: Decoded) {
-        let entry = self.first_entry + self.entries.len();
-        for (place, write) in (0..).zip(decoded.writes()) {
-            let counter = counter_prefix(write.row);
-            if counter.is_some() {
+        let entry = self.first_entry.wrapping_add(self.entries.len() as u32);
+        for ((place, write), hash) in (0..).zip(decoded.writes()).zip(decoded.hashes()) {
+            if hash.is_add() {
                 self.last_with_add = decoded.csn;
             }
-            let (hash, number) = (ChangeId::of(counter.unwrap_or(write.row)), self.first_link + self.links.len());
+            let (number, earlier_max) = (self.links.end(), self.version_max);
             let Stamp { version, is_fold } = write.stamp();
-            let head = self.latest.entry(hash).or_insert(Head { number, version_max: WritePointer(0) });
-            let (previous, earlier_max) = (Some(head.number).filter(|previous| *previous != number), head.version_max);
-            *head = Head { number, version_max: version.max(earlier_max) };
-            self.links.push_back(Link { hash, entry, place, is_fold, version, previous, earlier_max });
+            self.version_max = earlier_max.max(version);
+            self.links.push_back(hash, |previous| {
+                let previous = previous.and_then(|previous| NonZeroU32::new((number - previous) as u32));
+                Link { entry, place, is_fold, version, previous, earlier_max }
+            });
             if write.partition.is_none() {
                 self.ordered.insert(ShortRow::from(write.row), number);
             }
@@ -130,56 +119,49 @@ impl Recent {
 
     pub fn pop_front(&mut self) -> Option<Decoded> {
         let entry = self.entries.pop_front()?;
-        self.first_entry += 1;
-        for write in entry.writes() {
-            let link = self.links.pop_front().expect("every write has a link");
-            if let Entry::Occupied(latest) = self.latest.entry(link.hash)
-                && latest.get().number == self.first_link
-            {
-                latest.remove();
+        self.first_entry = self.first_entry.wrapping_add(1);
+        if self.links.first() < self.ordered_to || entry.has_reserved_row() {
+            for (number, write) in (self.links.first()..).zip(entry.writes()) {
+                if self.ordered.get(write.row) == Some(&number) {
+                    self.ordered.remove(write.row);
+                }
             }
-            let may_be_ordered = self.first_link < self.ordered_to || write.partition.is_none();
-            if may_be_ordered && self.ordered.get(write.row) == Some(&self.first_link) {
-                self.ordered.remove(write.row);
-            }
-            self.first_link += 1;
         }
+        self.links.drop_front(entry.write_count());
         Some(entry)
-    }
-
-    /// The number of the latest write with this hash.
-    #[inline]
-    fn latest_of(&self, hash: ChangeId) -> Option<usize> {
-        self.latest.get(&hash).map(|head| head.number)
-    }
-
-    /// The write with this number, unless it has been dropped.
-    fn link(&self, number: Option<usize>) -> Option<&Link> {
-        self.links.get(number?.checked_sub(self.first_link)?)
     }
 
     #[inline]
     fn found(&self, link: &Link) -> Found<'_> {
-        let entry = &self.entries[link.entry - self.first_entry];
+        let entry = &self.entries[link.entry.wrapping_sub(self.first_entry) as usize];
         Found { csn: entry.csn, write: entry.write(link.place as usize) }
     }
 
-    /// The writes of the chain with this hash, the latest first. Some may be of other rows.
-    fn chain(&self, hash: ChangeId) -> impl Iterator<Item = Found<'_>> {
-        let latest = self.link(self.latest_of(hash));
-        iter::successors(latest, |link| self.link(link.previous)).map(|link| self.found(link))
+    /// The links with this hash, the latest first. Some may be of other rows. A link is read only when the iterator reaches it.
+    #[inline]
+    fn chain(&self, hash: RowHash) -> impl Iterator<Item = &Link> {
+        let mut next = self.links.newest(hash);
+        iter::from_fn(move || {
+            let (number, link) = next.and_then(|number| Some((number, self.links.get(number)?)))?;
+            next = link.previous.map(|distance| number - distance.get() as usize);
+            Some(link)
+        })
+    }
+
+    /// The writes with this hash that have committed after `csn`, the latest first.
+    fn chain_after(&self, hash: RowHash, csn: CommitNumber) -> impl Iterator<Item = Found<'_>> {
+        self.chain(hash).map(|link| self.found(link)).take_while(move |found| found.csn > csn)
     }
 
     /// The adds to the counter with this row that have committed after `csn`, the latest first. `None` if the search would pass
     /// more than `count_max` writes.
     pub fn adds(&self, counter: &[u8], csn: CommitNumber, count_max: usize) -> Option<Vec<Found<'_>>> {
-        let prefix = beside(counter);
-        let later = self.chain(ChangeId::of(&prefix)).take_while(|found| found.csn > csn);
+        let later = self.chain_after(RowHash::of_key(counter).adds(), csn);
         let mut adds = Vec::from_iter(later.take(count_max + 1));
         if adds.len() > count_max {
             return None;
         }
-        adds.retain(|found| found.write.row.starts_with(&prefix));
+        adds.retain(|found| found.write.adds_to(counter));
         Some(adds)
     }
 
@@ -190,17 +172,16 @@ impl Recent {
         above: WritePointer,
         up_to: WritePointer,
     ) -> impl Iterator<Item = Write<'_>> {
-        let prefix = beside(counter);
-        let latest = self.link(self.latest_of(ChangeId::of(&prefix)));
-        let links = iter::successors(latest, move |link| self.link(link.previous.filter(|_| link.earlier_max > above)));
+        let links = self.chain(RowHash::of_key(counter).adds());
+        let links = links.take_while(move |link| link.version.max(link.earlier_max) > above);
         let wanted = links.filter(move |link| above < link.version && link.version <= up_to);
-        wanted.map(|link| self.found(link).write).filter(move |write| write.row.starts_with(&prefix))
+        wanted.map(|link| self.found(link).write).filter(|write| write.adds_to(counter))
     }
 
     /// The [adds](Recent::adds) and the writes to the counter's own row after `csn`, in the order of their commits.
     pub fn counter_writes(&self, counter: &[u8], csn: CommitNumber, adds_max: usize) -> Option<Vec<Found<'_>>> {
         let mut writes = self.adds(counter, csn, adds_max)?;
-        let later = self.chain(ChangeId::of(counter)).take_while(|found| found.csn > csn);
+        let later = self.chain_after(RowHash::of_key(counter), csn);
         writes.extend(later.filter(|found| found.write.row == counter));
         writes.sort_by_key(|found| (found.csn, found.write.row));
         Some(writes)
@@ -210,8 +191,7 @@ impl Recent {
     /// with the same version, it finds the later.
     pub fn newest(&self, row: &[u8], at_most: WritePointer, is_wanted: impl Fn(Stamp) -> bool) -> Option<Found<'_>> {
         let mut best: Option<Found<'_>> = None;
-        let mut next = self.latest_of(chain_of(row));
-        while let Some(link) = self.link(next) {
+        for link in self.chain(RowHash::of(row)) {
             let is_better = link.version <= at_most && best.is_none_or(|best| best.write.version < link.version);
             if is_better && is_wanted(link.stamp()) {
                 best = Some(self.found(link)).filter(|found| found.write.row == row).or(best);
@@ -219,7 +199,6 @@ impl Recent {
             if best.is_some_and(|best| best.write.version >= link.earlier_max) {
                 break;
             }
-            next = link.previous;
         }
         best
     }
@@ -234,9 +213,9 @@ impl Recent {
         is_wanted: impl Fn(Stamp) -> bool,
     ) -> impl DoubleEndedIterator<Item = (&[u8], Option<Found<'_>>)> {
         if !is_reserved(start) {
-            let end = self.first_link + self.links.len();
-            for number in self.ordered_to.max(self.first_link)..end {
-                let row = self.found(&self.links[number - self.first_link]).write.row.into();
+            let end = self.links.end();
+            for number in self.ordered_to.max(self.links.first())..end {
+                let row = self.found(self.links.get(number).expect("it is in the queue")).write.row.into();
                 self.ordered.insert(row, number);
             }
             self.ordered_to = end;
@@ -248,7 +227,7 @@ impl Recent {
                 return (&row[..], recent.newest(row, at_most, &is_wanted));
             }
             // An add is the only write of its row, and a search would pass all later adds to its counter.
-            let add = recent.link(Some(*number)).expect("a dropped write has left the order");
+            let add = recent.links.get(*number).expect("a dropped write has left the order");
             (&row[..], (add.version <= at_most && is_wanted(add.stamp())).then(|| recent.found(add)))
         })
     }
@@ -323,6 +302,6 @@ mod tests {
             }
         }
         while recent.pop_front().is_some() {}
-        assert!(recent.latest.is_empty() && recent.ordered.is_empty());
+        assert!(recent.links.len() == 0 && recent.ordered.is_empty());
     }
 }

@@ -32,7 +32,7 @@ use crate::replication::generations::Generation;
 use crate::replication::io::Io;
 use crate::replication::{ATTEMPTS_MAX, Replicator, kind_conflicts, unsteady};
 use crate::rows::counter::fold::Summed;
-use crate::rows::row::{ShortRow, Table, change_id};
+use crate::rows::row::{Table, change_id};
 use crate::rows::{Reader, Source};
 use crate::sequencer::{Begun, TransportError};
 use crate::store::Version;
@@ -71,17 +71,17 @@ pub(super) async fn fold_listed(
 
 /// Does the same up to the short `bound`, for counters in ascending order whose adds are mostly not stored. `commits` gets the
 /// transactions that have committed, even if the call fails. A hurried call leaves out the counters that it has no time for.
-pub(super) async fn fold_promptly(
+pub(super) async fn fold_promptly<'r>(
     db: &Replicator,
     io: &impl Io,
-    counters: &[ShortRow],
+    counters: impl DoubleEndedIterator<Item = &'r [u8]> + Clone,
     bound: WritePointer,
     is_hurried: bool,
     commits: &mut Vec<FoldCommit>,
 ) -> Result<(), Error> {
     let counters_max = db.settings.step_rows * (db.manifest.places.len() / STEP_SHARE).max(1);
     let folder = Folder { db, io, purpose: Purpose::Prompt { is_hurried }, time_max: db.settings.fold_every, commits };
-    fold_in_portions(folder, counters.iter().map(|row| &row[..]), bound, counters_max).await
+    fold_in_portions(folder, counters, bound, counters_max).await
 }
 
 #[derive(Clone, Copy)]

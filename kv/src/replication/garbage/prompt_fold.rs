@@ -18,18 +18,18 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use foldhash::HashSet;
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPosition, Timeline};
+use seriatim_stores::partitions::in_row_order;
 
 use super::fold::{FoldCommit, fold_promptly};
 use crate::error::Error;
 use crate::lock;
 use crate::replication::Replicator;
-use crate::replication::applier::folded::FoldRound;
+use crate::replication::applier::folded::{FoldRound, ToFold};
 use crate::replication::feed::entry::Decoded;
 use crate::replication::io::Io;
-use crate::rows::row::ShortRow;
+use crate::rows::counter::rows::{counter_of, counter_prefix};
 
 /// After a failure, this many rounds are skipped.
 const ROUNDS_OF_REST: u32 = 10;
@@ -59,13 +59,18 @@ pub(crate) async fn take_turn(
     }
     let _running = Running(&db.is_folding);
     let Some(above) = lock(&db.fold_rounds).begin(timeline, io.now(), db.settings.fold_every) else { return };
-    let Some(entries) = db.mirror().waiting_between(timeline, above, bound) else { return };
-    let mut round = FoldRound::new(above, bound);
+    let waiting = {
+        let mirror = db.mirror();
+        mirror.waiting(timeline).map(|examined| (examined, mirror.waiting_between(above, bound)))
+    };
+    let Some((examined, entries)) = waiting else { return };
+    let mut round = FoldRound::new(above, bound, examined);
     let mut commits = Vec::new();
     let counters = counters_to_fold(&entries, db.settings.fold_adds_min);
     drop(entries);
-    let folded = fold_promptly(db, io, &counters, bound, is_hurried, &mut commits).await;
-    let noted = note_folds(db, io, timeline, &commits, &mut round).await;
+    let rows = counters.iter().map(|counter| &counter.row[..]);
+    let folded = fold_promptly(db, io, rows, bound, is_hurried, &mut commits).await;
+    let noted = note_folds(db, io, timeline, (&counters, &commits), &mut round).await;
     let mut rounds = lock(&db.fold_rounds);
     rounds.end(timeline, round, io.now());
     if let Err(error) = folded.and(noted) {
@@ -74,20 +79,17 @@ pub(crate) async fn take_turn(
     }
 }
 
-/// The rows of the counters to which these entries add, in ascending order. There are none if the adds are too few.
-fn counters_to_fold(entries: &[Decoded], adds_min: usize) -> Vec<ShortRow> {
-    let mut counters = HashSet::default();
-    let mut add_count = 0;
-    for counter in entries.iter().flat_map(Decoded::writes).filter_map(|write| write.counter_of_add()) {
-        add_count += 1;
-        counters.insert(counter);
-    }
-    if add_count < adds_min {
+/// The counters to which these entries add, in ascending order. There are none if the adds are too few.
+fn counters_to_fold(entries: &[Decoded], adds_min: usize) -> Vec<ToFold> {
+    let writes = entries.iter().flat_map(Decoded::writes);
+    let adds = Vec::from_iter(writes.filter(|write| counter_prefix(write.row).is_some()).map(|add| (add.row, add.version)));
+    if adds.len() < adds_min {
         return Vec::new();
     }
-    let mut counters = Vec::from_iter(counters);
-    counters.sort_unstable();
-    counters
+    // The adds of a counter sort newest first.
+    let mut adds = Vec::from_iter(in_row_order(&adds, |(row, _)| row));
+    adds.dedup_by_key(|(row, _)| counter_prefix(row));
+    adds.into_iter().map(|&(row, newest)| ToFold { row: counter_of(row).expect("it is an add"), newest }).collect()
 }
 
 /// Tells `round` of its folds, as the feed has them on `timeline`.
@@ -95,12 +97,12 @@ async fn note_folds(
     db: &Replicator,
     io: &impl Io,
     timeline: Timeline,
-    commits: &[FoldCommit],
+    (counters, commits): (&[ToFold], &[FoldCommit]),
     round: &mut FoldRound,
 ) -> Result<(), Error> {
     let Some(read_at) = commits.iter().map(|commit| commit.read_at).min() else { return Ok(()) };
     db.refresh(io).await?;
     let since = db.mirror().entries_after(FeedPosition { timeline, csn: read_at }, usize::MAX);
-    round.note_folds(&since, |csn| commits.iter().any(|commit| commit.csn == csn), db.hooks());
+    round.note_folds(counters, &since, |csn| commits.iter().any(|commit| commit.csn == csn), db.hooks());
     Ok(())
 }

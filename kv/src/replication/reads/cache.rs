@@ -6,16 +6,18 @@
 //! are taken into account. If the mirror has dropped some of these entries, the result is not cached. So the cache
 //! never serves an outdated value, and processes need not send each other invalidations.
 //!
-//! Single rows are found by their hash, and so are the sums of counters (`sums.rs`). The rows that scans have read are kept in order, as *spans* (`spans.rs`). Each
-//! of the two parts may take half of the memory, and whatever the other part leaves unused.
+//! Single rows are found by their hash, and so are the sums of counters (`counters.rs`). No row is in both. The rows that scans have read
+//! are kept in order, as *spans* (`spans.rs`). The spans may take half of the memory, and whatever the rest leaves unused. Counters and
+//! single rows share that rest in the same way.
 
 use std::ops::Range;
 
 use foldhash::fast::RandomState;
 use quick_cache::Weighter;
 use quick_cache::unsync::{self, DefaultLifecycle};
-use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{CommitNumber, Snapshot};
 
+use super::counters::Counters;
 use super::spans::{Item, Spans};
 use super::sums::Sums;
 use crate::replication::feed::entry::{Decoded, Kind, VersionRef, Write};
@@ -43,22 +45,12 @@ pub(crate) struct Cached {
     pub version: Option<Version>,
 }
 
-/// What the cache has under the row of a key.
-enum Kept {
-    Row(Cached),
-    Counter(Sums),
-}
-
 #[derive(Clone)]
 struct WeightInBytes;
 
-impl Weighter<ShortRow, Kept> for WeightInBytes {
-    fn weight(&self, row: &ShortRow, kept: &Kept) -> u64 {
-        let bytes = match kept {
-            Kept::Row(cached) => size(row, cached.version.as_ref().and_then(|version| version.value.as_deref())),
-            Kept::Counter(sums) => size(row, None) + sums.bytes(),
-        };
-        bytes as u64
+impl Weighter<ShortRow, Cached> for WeightInBytes {
+    fn weight(&self, row: &ShortRow, cached: &Cached) -> u64 {
+        size(row, cached.version.as_ref().and_then(|version| version.value.as_deref())) as u64
     }
 }
 
@@ -67,7 +59,8 @@ fn size(row: &[u8], value: Option<&[u8]>) -> usize {
 }
 
 pub(crate) struct Cache {
-    rows: unsync::Cache<ShortRow, Kept, WeightInBytes, RandomState>,
+    rows: unsync::Cache<ShortRow, Cached, WeightInBytes, RandomState>,
+    pub counters: Counters,
     pub spans: Spans,
     bytes_max: usize,
     /// The cache refuses rows that were read at a snapshot before this commit number. The cache was cleared at this
@@ -86,7 +79,7 @@ impl Cache {
     pub fn new(bytes_max: usize, hooks: Hooks) -> Cache {
         let hasher = RandomState::default();
         let rows = unsync::Cache::with(bytes_max as u64, WeightInBytes, hasher, DefaultLifecycle::default());
-        Cache { rows, spans: Spans::default(), bytes_max, floor: CommitNumber(0), hooks }
+        Cache { rows, counters: Counters::default(), spans: Spans::default(), bytes_max, floor: CommitNumber(0), hooks }
     }
 
     pub fn bytes_max(&self) -> usize {
@@ -101,37 +94,26 @@ impl Cache {
     /// Drops all cached rows. From now on, the cache refuses rows that were read at a snapshot before `floor`.
     pub fn clear(&mut self, floor: CommitNumber) {
         self.rows.clear();
+        self.counters = Counters::default();
         self.spans = Spans::default();
         self.share_memory();
         self.floor = self.floor.max(floor);
     }
 
     pub fn get(&self, row: &[u8]) -> Option<&Cached> {
-        let Kept::Row(cached) = self.rows.get(row)? else { return None };
-        Some(cached)
-    }
-
-    /// The counter with this row at the commit number `csn`, as from [`Sums::at`]. The mirror must have all entries up to `csn`.
-    pub fn sum(&self, row: &[u8], csn: CommitNumber) -> Option<Option<Version>> {
-        let Kept::Counter(sums) = self.rows.get(row)? else { return None };
-        sums.at(csn)
-    }
-
-    /// The fold of the counter with this row, as from [`Sums::fold`]. A fold does not count as a use of the counter.
-    pub fn fold(&self, row: &[u8], up_to: WritePointer) -> Option<Version> {
-        let Kept::Counter(sums) = self.rows.peek(row)? else { return None };
-        sums.fold(up_to, self.hooks)
+        self.rows.get(row)
     }
 
     /// Whether the cache would take the sum of a counter that was read at the commit number `csn`.
     pub fn wants_sum(&self, row: &[u8], csn: CommitNumber) -> bool {
-        csn >= self.floor && self.fits(row, None) && !matches!(self.rows.peek(row), Some(Kept::Counter(_)))
+        csn >= self.floor && self.fits(row, None) && !self.counters.contains(row)
     }
 
     /// Caches a counter that the cache [wants](Cache::wants_sum). The arguments are those of [`Sums::from_read`].
     pub fn insert_sum(&mut self, row: &[u8], snapshot: &Snapshot, version: Option<&Version>, later: Vec<Found<'_>>) {
         if let Some(sums) = Sums::from_read(snapshot, version, later, self.bytes_max / SHARE_MAX, self.hooks) {
-            self.rows.insert(ShortRow::from(row), Kept::Counter(sums));
+            self.rows.remove(row);
+            self.counters.insert(row, sums);
             self.share_memory();
         }
     }
@@ -141,7 +123,8 @@ impl Cache {
     /// the feed) has no later version of the row, and has not dropped an entry that could have a later version.
     pub fn insert(&mut self, row: &[u8], since: CommitNumber, version: Option<&Version>) {
         if since >= self.floor && self.fits(row, version.and_then(|version| version.value.as_deref())) {
-            self.rows.insert(ShortRow::from(row), Kept::Row(Cached { since, version: version.cloned() }));
+            self.counters.remove(row);
+            self.rows.insert(ShortRow::from(row), Cached { since, version: version.cloned() });
             self.share_memory();
         }
     }
@@ -193,12 +176,16 @@ impl Cache {
         }
     }
 
-    /// Evicts spans and single rows until both together fit into the cache's memory.
+    /// Evicts spans, counters and single rows until all together fit into the cache's memory.
     fn share_memory(&mut self) {
-        let half = self.bytes_max / 2;
-        self.spans.shrink_to(half.max(self.bytes_max.saturating_sub(self.rows.weight() as usize)));
         let step = (self.bytes_max / LIMIT_STEPS).max(1);
-        let rows_max = (self.bytes_max - self.spans.memory().next_multiple_of(step).min(half)) as u64;
+        let share = |all: usize, others: usize| (all / 2).max(all.saturating_sub(others));
+        let rest = |all: usize, taken: usize| all - taken.next_multiple_of(step).min(all / 2);
+        let row_bytes = self.rows.weight() as usize;
+        self.spans.shrink_to(share(self.bytes_max, row_bytes + self.counters.memory()));
+        let beside_spans = rest(self.bytes_max, self.spans.memory());
+        self.counters.shrink_to(share(beside_spans, row_bytes));
+        let rows_max = rest(beside_spans, self.counters.memory()) as u64;
         if rows_max != self.rows.capacity() {
             self.rows.set_capacity(rows_max);
         }
@@ -207,27 +194,30 @@ impl Cache {
     /// Applies the writes of the feed's next entry to the rows that are cached. A row is evicted if its new state
     /// cannot be cached. A write does not count as a use of the row, so writes alone do not keep a row in the cache.
     pub fn update(&mut self, entry: &Decoded) {
+        let counter_bytes = self.counters.memory();
         self.update_rows(entry);
-        if self.spans.memory() > 0 {
-            for write in entry.writes() {
-                self.update_spans(entry.csn, write);
-            }
+        let has_spans = self.spans.memory() > 0;
+        if has_spans {
+            entry.writes().for_each(|write| self.update_spans(entry.csn, write));
+        }
+        if has_spans || self.counters.memory() > counter_bytes {
             self.share_memory();
         }
     }
 
     fn update_rows(&mut self, entry: &Decoded) {
-        for write @ Write { row, value, .. } in entry.writes() {
-            if let Some(counter) = write.counter_of_add() {
-                self.update_counter(&counter, entry.csn, write);
+        let has_counters = self.counters.memory() > 0;
+        for (hash, write @ Write { row, value, .. }) in entry.hashes().zip(entry.writes()) {
+            if has_counters && self.counters.follow(entry.csn, (hash, write), self.bytes_max / SHARE_MAX, self.hooks) {
+                continue;
+            }
+            if hash.is_add() {
+                // A key of a new table may have been read as a plain row, before the table got counters.
+                self.rows.remove(&write.counter_of_add().expect("the write is an add")[..]);
                 continue;
             }
             let Some(mut kept) = self.rows.peek_mut(row) else { continue };
-            let Kept::Row(cached) = &mut *kept else {
-                drop(kept);
-                self.update_counter(row, entry.csn, write);
-                continue;
-            };
+            let cached = &mut *kept;
             let is_newest =
                 write.kind == Kind::Plain && cached.version.as_ref().is_none_or(|old| old.pointer < write.version);
             // A new value of the same length overwrites the old value in place, which needs no allocation.
@@ -241,29 +231,12 @@ impl Cache {
             }
             drop(kept);
             if is_newest && self.fits(row, value) {
-                let updated = Kept::Row(Cached { since: entry.csn, version: Some(write.to_version()) });
+                let updated = Cached { since: entry.csn, version: Some(write.to_version()) };
                 let keeps_eviction_order = true;
                 let _ = self.rows.replace(ShortRow::from(row), updated, keeps_eviction_order);
             } else {
                 self.rows.remove(row);
             }
-        }
-    }
-
-    /// Applies a write of the commit `csn` to the counter with this row, if it is cached.
-    #[inline(never)]
-    fn update_counter(&mut self, row: &[u8], csn: CommitNumber, write: Write<'_>) {
-        let Some(mut kept) = self.rows.peek_mut(row) else { return };
-        let is_known = match &mut *kept {
-            Kept::Counter(sums) => sums.follow(csn, write, self.bytes_max / SHARE_MAX, self.hooks),
-            Kept::Row(_) => false,
-        };
-        drop(kept);
-        if !is_known {
-            self.rows.remove(row);
-        } else if self.rows.weight() > self.rows.capacity() {
-            // Growth in place evicts nothing by itself.
-            self.rows.set_capacity(self.rows.capacity());
         }
     }
 

@@ -553,6 +553,11 @@ impl<I: Io> Merged<'_, I> {
         if !self.uses_mirror || (self.accepts_overwrites && has_only_later_commits) {
             return pages;
         }
+        for read in reads.iter().skip(1) {
+            if let Query::Row { row, .. } = &read.query {
+                mirror.prefetch_row(row);
+            }
+        }
         for (read, page) in reads.iter().zip(&mut pages) {
             if let Query::Row { row, at_most, .. } = &read.query
                 && let Some(version) = mirror.version(row, *at_most, self.snapshot)

@@ -14,9 +14,8 @@
 //! A wrong first sum would stay wrong for every later snapshot. So it must not come from a read whose snapshot has lost adds to a
 //! fold. A store that has applied such a fold refuses the read (`overwritten.rs`), and [`Sums::from_read`] looks for one in the mirror.
 
-use std::collections::VecDeque;
-
 use seriatim_core::{CommitNumber, POINTERS_PER_MS, Snapshot, WritePointer};
+use smallvec::SmallVec;
 
 use crate::replication::feed::entry::{Kind, Write};
 use crate::replication::feed::recent::Found;
@@ -29,8 +28,8 @@ const KEPT_COMMITS: u64 = 8_192;
 /// Older sums are kept for a prompt fold, if there are no more than these and they are no older than this.
 const UNFOLDED_SUMS_MAX: usize = 16;
 const UNFOLDED_POINTERS_MAX: u64 = 3_000 * POINTERS_PER_MS;
-/// The room for sums with which a counter starts: its present sum, and the one before.
-const SUMS_MIN: usize = 2;
+/// This many sums need no allocation, and so no further miss of the processor's cache.
+const INLINE_SUMS: usize = 4;
 
 /// The state of a counter from one commit on.
 #[derive(Clone, Copy)]
@@ -38,26 +37,31 @@ struct Sum {
     since: CommitNumber,
     /// The greatest write pointer that has changed the counter, or [`ABSENT`].
     version: WritePointer,
-    value: i128,
+    value: i64,
 }
 
 /// The version of a counter that does not exist. No transaction has this pointer.
 const ABSENT: WritePointer = WritePointer(0);
 
 impl Sum {
-    /// The state that the value in a counter's own row stands for. `None` if the value is not a number.
+    /// The state that the value in a counter's own row stands for. `None` if the value is not a number of 64 bits.
     fn of_value(since: CommitNumber, version: WritePointer, value: &[u8]) -> Option<Sum> {
         match value {
             [] => Some(Sum { since, version: ABSENT, value: 0 }),
-            _ => range::decode(value).filter(|_| version != ABSENT).map(|value| Sum { since, version, value }),
+            _ if version == ABSENT => None,
+            _ => Some(Sum { since, version, value: range::decode(value)?.try_into().ok()? }),
         }
+    }
+
+    fn to_version(self) -> Version {
+        Version { pointer: self.version, value: Some(range::encode(self.value.into())) }
     }
 }
 
 /// The latest sums of a counter.
 pub(crate) struct Sums {
     /// Oldest first. There is always one.
-    list: VecDeque<Sum>,
+    list: SmallVec<Sum, INLINE_SUMS>,
     /// The counter's own row has no value with a higher version. So a sum above this version comes from an add that was followed.
     plain_max: WritePointer,
 }
@@ -74,8 +78,7 @@ impl Sums {
     ) -> Option<Sums> {
         let value = version.and_then(|version| version.value.as_deref()).unwrap_or_default();
         let pointer = version.map_or(ABSENT, |version| version.pointer);
-        let mut sums = Sums { list: VecDeque::with_capacity(SUMS_MIN), plain_max: pointer };
-        sums.list.push_back(Sum::of_value(snapshot.csn, pointer, value)?);
+        let mut sums = Sums { list: [Sum::of_value(snapshot.csn, pointer, value)?].into(), plain_max: pointer };
         for Found { csn, write } in later {
             let hides_adds = matches!(write.kind, Kind::Fold(newest) if newest > snapshot.settled());
             if hides_adds || !sums.follow(csn, write, bytes_max, hooks) {
@@ -89,7 +92,7 @@ impl Sums {
     /// and `None` says that the snapshot is too old for the cache.
     pub fn at(&self, csn: CommitNumber) -> Option<Option<Version>> {
         let sum = self.list[self.list.partition_point(|sum| sum.since <= csn).checked_sub(1)?];
-        Some((sum.version != ABSENT).then(|| Version { pointer: sum.version, value: Some(range::encode(sum.value)) }))
+        Some((sum.version != ABSENT).then(|| sum.to_version()))
     }
 
     /// The version with all adds up to the pointer `up_to`, whose transactions must all have ended within the followed entries. `None` if the sums
@@ -98,9 +101,9 @@ impl Sums {
         let place = self.list.iter().rposition(|sum| sum.version <= up_to)?;
         let sum = self.list[place];
         // An add that has not raised the version has committed after one with a higher pointer, and may belong to the fold.
-        let is_in_order = self.list.range(place..).is_sorted_by(|earlier, later| earlier.version < later.version);
+        let is_in_order = self.list[place..].is_sorted_by(|earlier, later| earlier.version < later.version);
         ((is_in_order || !hooks.sums_mind_late_adds()) && sum.version > self.plain_max)
-            .then(|| Version { pointer: sum.version, value: Some(range::encode(sum.value)) })
+            .then(|| sum.to_version())
     }
 
     /// Takes a write of the commit `csn` to the counter's own row, or an add to the counter. Returns false if the sums are no longer known.
@@ -111,7 +114,7 @@ impl Sums {
         if let Kind::Fold(_) = write.kind {
             return true;
         }
-        let newest = *self.list.back().expect("a counter has a sum");
+        let newest = *self.list.last().expect("a counter has a sum");
         let next = match write.kind {
             Kind::Counter if !hooks.sums_take_puts() => return true,
             Kind::Counter if write.version > newest.version => {
@@ -119,41 +122,43 @@ impl Sums {
             }
             // After a put in the same entry, the stores would hide the add.
             Kind::Plain if rows::counter_prefix(write.row).is_some() && newest.since < csn => {
-                let with = |amount| newest.value + i128::from(amount);
-                let version = newest.version.max(write.version);
-                counter::amount(write.value).ok().map(|amount| Sum { since: csn, version, value: with(amount) })
+                let value = counter::amount(write.value).ok().and_then(|amount| newest.value.checked_add(amount));
+                value.map(|value| Sum { since: csn, version: newest.version.max(write.version), value })
             }
             _ => None,
         };
         let Some(next) = next else { return false };
         assert!(newest.since <= csn, "a counter gets its changes out of order");
         self.forget_old(csn, write.version, bytes_max);
-        self.list.push_back(Sum { since: hooks.sum_since(csn, newest.since), ..next });
+        self.list.push(Sum { since: hooks.sum_since(csn, newest.since), ..next });
         true
     }
 
     /// Makes room for the sum of the commit `csn`, which the transaction `tx` has made.
     fn forget_old(&mut self, csn: CommitNumber, tx: WritePointer, bytes_max: usize) {
-        // The queue may have room for twice its sums.
-        let len_max = (bytes_max / 2 / size_of::<Sum>()).max(SUMS_MIN);
-        while let Some(next) = self.list.get(1) {
-            let oldest = self.list[0].version;
-            let awaits_fold = oldest > self.plain_max
-                && self.list.len() < UNFOLDED_SUMS_MAX
+        // The list may have twice the sums that it needs, and room for twice as many again.
+        let (len, len_max) = (self.list.len(), bytes_max / 4 / size_of::<Sum>());
+        let is_needed = |place: &usize| {
+            let Some(next) = self.list.get(place + 1) else { return true };
+            let awaits_fold = self.list[*place].version > self.plain_max
+                && len - place < UNFOLDED_SUMS_MAX
                 && tx.0.saturating_sub(next.version.0) < UNFOLDED_POINTERS_MAX;
-            if self.list.len() < len_max && (csn.0 <= next.since.0 + KEPT_COMMITS || awaits_fold) {
-                break;
-            }
-            self.list.pop_front();
+            len - place < len_max.max(INLINE_SUMS) && (csn.0 <= next.since.0 + KEPT_COMMITS || awaits_fold)
+        };
+        // Forgetting moves the remaining sums, so a long list waits until half of it can go.
+        if len < INLINE_SUMS && !self.list.spilled() || len > UNFOLDED_SUMS_MAX && is_needed(&(len / 2)) {
+            return;
         }
-        if self.list.capacity() > 4 * self.list.len() {
+        let first_needed = (0..len).find(is_needed).expect("the last sum is needed");
+        self.list.drain(..first_needed);
+        if self.list.len() < INLINE_SUMS - 1 || self.list.capacity() > 4 * self.list.len() {
             self.list.shrink_to(2 * self.list.len());
         }
     }
 
-    /// The memory that the sums take.
-    pub fn bytes(&self) -> usize {
-        self.list.capacity() * size_of::<Sum>()
+    /// The memory that the sums take outside this value.
+    pub fn heap_bytes(&self) -> usize {
+        if self.list.spilled() { self.list.capacity() * size_of::<Sum>() } else { 0 }
     }
 }
 
@@ -193,17 +198,25 @@ mod tests {
     #[test]
     fn each_snapshot_gets_the_sum_of_its_commits() {
         let mut sums = absent();
-        add(&mut sums, 2, 30, i64::MAX);
+        add(&mut sums, 2, 30, 5);
         add(&mut sums, 4, 20, 1);
         assert!(follow(&mut sums, 5, (Kind::Fold(WritePointer(20)), 20), (&row(), &1_i64.to_be_bytes())));
         assert!(follow(&mut sums, 6, (Kind::Counter, 40), (&row(), &7_i64.to_be_bytes())));
         assert!(follow(&mut sums, 7, (Kind::Counter, 50), (&row(), b"")));
         add(&mut sums, 8, 60, 0);
-        let (full, wide) = (Some((30, i64::MAX.into())), Some((30, 1 << 63)));
-        let expected = [None, full, full, wide, wide, Some((40, 7)), None, Some((60, 0))];
+        let (one_add, both) = (Some((30, 5)), Some((30, 6)));
+        let expected = [None, one_add, one_add, both, both, Some((40, 7)), None, Some((60, 0))];
         assert_eq!(Vec::from_iter((1..=8).map(|csn| at(&sums, csn).unwrap())), expected);
         assert_eq!(at(&sums, 0), None);
         assert!(!follow(&mut sums, 9, (Kind::Plain, 70), (&row(), b"no counter")));
+    }
+
+    #[test]
+    fn sum_beyond_64_bits_is_not_kept() {
+        let mut sums = absent();
+        add(&mut sums, 2, 30, i64::MAX);
+        let next = rows::of_add(&row(), WritePointer(40));
+        assert!(!follow(&mut sums, 3, (Kind::Plain, 40), (&next, &1_i64.to_be_bytes())));
     }
 
     /// The version and the value of the fold up to a pointer.
@@ -236,9 +249,9 @@ mod tests {
     fn counter_that_cools_down_frees_its_old_sums() {
         let mut sums = absent();
         (2..20_000).for_each(|csn| add(&mut sums, csn, csn, 1));
-        assert_eq!([at(&sums, 11_000), at(&sums, 12_000)], [None, Some(Some((12_000, 11_999)))]);
+        assert_eq!([at(&sums, 3_000), at(&sums, 12_000)], [None, Some(Some((12_000, 11_999)))]);
         add(&mut sums, 50_000, 50_000 + UNFOLDED_POINTERS_MAX, 1);
-        assert_eq!((at(&sums, 49_999), sums.bytes()), (Some(Some((19_999, 19_998))), SUMS_MIN * size_of::<Sum>()));
+        assert_eq!((at(&sums, 49_999), sums.heap_bytes()), (Some(Some((19_999, 19_998))), 0));
     }
 
     #[test]

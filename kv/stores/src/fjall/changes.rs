@@ -6,7 +6,6 @@
 //! A search for older versions takes an iterator over all of the tree's runs. Two facts spare most of these searches:
 //! the partition's exact number of older versions, and [`Newest::may_have_older`].
 
-use std::array;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
@@ -20,7 +19,7 @@ use super::rows::Rows;
 use super::tree::{KeyChange, Tree, Unchecked};
 use super::{doubtful, encode, key, split, value_in};
 use crate::StoreError;
-use crate::partitions::{APPLY, Partition, Put, StepRows};
+use crate::partitions::{APPLY, Partition, Put, StepRows, in_row_order};
 
 /// The maximum number of rows in one [`Floors`] cache. A full map is emptied before the next row is added.
 const FLOORS_MAX: usize = 256;
@@ -284,7 +283,7 @@ impl StepRows for Changes<'_> {
         self.overwritten.reserve(overwrites.len() + 2);
         // `get` needs the order for its binary search. The order also speeds up the write: the memtable is a
         // B-tree, in which neighbouring keys share most of their search path.
-        for put in in_row_order(overwrites) {
+        for put in in_row_order(overwrites, |put| put.row) {
             if put.value.is_some() {
                 let value = Some(self.encode_newest(put, self.older_versions > 0));
                 self.buffer.clear();
@@ -326,46 +325,6 @@ impl StepRows for Changes<'_> {
             true if self.older_versions == 0 => Ok(()),
             true => self.remove_older_in_table(row, WritePointer(0)..=newest),
             false => self.remove(row, WritePointer(0)..=newest),
-        }
-    }
-}
-
-/// Sorts writes by their rows. For speed, the eight bytes after the prefix that all rows share are compared as one
-/// number. Whole rows are compared only if these numbers are equal.
-fn in_row_order<'a, 'p>(puts: &'a [Put<'p>]) -> impl Iterator<Item = &'a Put<'p>> {
-    let mut shared = puts.first().map_or(&[][..], |first| first.row);
-    for put in puts {
-        while !put.row.starts_with(shared) {
-            shared = &shared[..shared.len() - 1];
-        }
-    }
-    let leading_bytes = |row: &[u8]| {
-        let rest = &row[shared.len()..];
-        let padded = rest.first_chunk().copied().unwrap_or_else(|| array::from_fn(|at| *rest.get(at).unwrap_or(&0)));
-        u64::from_be_bytes(padded)
-    };
-    let mut sorted = Vec::from_iter(puts.iter().map(|put| (leading_bytes(put.row), put)));
-    sorted.sort_unstable_by(|(left, first), (right, second)| left.cmp(right).then_with(|| first.row.cmp(second.row)));
-    sorted.into_iter().map(|(_, put)| put)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// [`Changes::get`] finds an overwrite by binary search, so a wrong order would make it read an outdated value.
-    #[test]
-    fn rows_are_ordered_also_where_their_numbers_are_equal() {
-        let ascending: [&[u8]; 9] =
-            [b"", b"\0", b"\0\0", b"\0\x01", b"1234567", b"12345678", b"12345678\0", b"12345678a", b"\xff"];
-        for shared in [&b""[..], b"table\0\x01"] {
-            let rows = ascending.map(|rest| [shared, rest].concat());
-            let mut puts = Vec::from_iter(rows.iter().map(|row| Put { row, version: WritePointer(1), value: None }));
-            puts.reverse();
-            for _ in 0..puts.len() {
-                puts.rotate_left(1);
-                assert_eq!(Vec::from_iter(in_row_order(&puts).map(|put| put.row.to_vec())), rows);
-            }
         }
     }
 }

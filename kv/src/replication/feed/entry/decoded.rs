@@ -1,12 +1,14 @@
 //! The form in which a process keeps an entry in memory, where each write is found without parsing.
 
 use std::sync::Arc;
+use std::{iter, slice};
 
 use seriatim_core::{CommitNumber, WritePointer};
 use smallvec::SmallVec;
 
 use super::{COUNTER, EXPIRING, FOLD, Item, Kind, NOTE_VERSION, Write, corrupt, items};
 use crate::error::Error;
+use crate::replication::feed::row_hash::RowHash;
 use crate::replication::setup::manifest::Manifest;
 use crate::store::is_reserved;
 
@@ -14,14 +16,14 @@ use crate::store::is_reserved;
 /// bookkeeping of its allocation.
 const ENTRY_OVERHEAD_BYTES: usize = 72;
 /// An estimate of the memory that each write takes in the mirror's index.
-const WRITE_OVERHEAD_BYTES: usize = 88;
+const WRITE_OVERHEAD_BYTES: usize = 56;
 
 /// The size of a write's *slot* in a [`Decoded`]. The numbers are in the processor's byte order.
 ///
 /// ```text
-/// start of the row u32 · end of the row u32 · end of the value u32 · partition u16 · tag u8 · flags u8
+/// start of the row u32 · end of the row u32 · end of the value u32 · partition u16 · tag u8 · flags u8 · hash of the row u32
 /// ```
-const SLOT_BYTES: usize = 16;
+const SLOT_BYTES: usize = 20;
 const HAS_VALUE: u8 = 1;
 const HAS_PARTITION: u8 = 2;
 
@@ -31,22 +33,25 @@ fn zeroed(size: usize) -> Arc<[u8]> {
     ZEROS.get(..size).map_or_else(|| vec![0; size].into(), Arc::from)
 }
 
-/// A decoded entry of the feed, without its messages. Clones share their bytes. A partition that has applied only a
-/// part of a large entry records its progress as a count of the entry's [writes](Decoded::writes).
-///
-/// The mirror holds seconds of entries, so an entry takes only one allocation.
-#[derive(Clone)]
-pub(crate) struct Decoded {
-    pub csn: CommitNumber,
-    pub tx: WritePointer,
-    write_count: usize,
-    /// A slot for each write, and then each write's row and value. The row of a fold is preceded by its version.
-    packed: Arc<[u8]>,
+/// The bytes that a write takes in a [`Decoded`], besides its slot.
+fn packed_bytes(write: &Write<'_>) -> usize {
+    let own_version = if matches!(write.kind, Kind::Fold(_)) { size_of::<u64>() } else { 0 };
+    own_version + write.bytes()
 }
 
-impl Decoded {
-    pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Decoded, Error> {
-        let mut writes = SmallVec::<Write<'_>, 8>::new();
+/// The writes of an entry, which still borrow its encoded bytes.
+pub(crate) struct Parsed<'a> {
+    csn: CommitNumber,
+    tx: WritePointer,
+    writes: SmallVec<Write<'a>, 4>,
+    /// The bytes that the entry takes in a block.
+    size: u32,
+}
+
+impl<'a> Parsed<'a> {
+    #[inline]
+    pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &'a [u8]) -> Result<Parsed<'a>, Error> {
+        let mut writes = SmallVec::new();
         for item in items(bytes)? {
             let Item { kind, row, value } = item?;
             let version = match kind {
@@ -58,18 +63,20 @@ impl Decoded {
             let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
             writes.push(Write { kind, row, version, value, partition });
         }
-        Decoded::of(csn, tx, &writes).ok_or_else(|| corrupt(bytes))
+        Parsed::of(csn, tx, writes).ok_or_else(|| corrupt(bytes))
     }
 
-    /// Packs the writes of the transaction `tx`. Returns `None` if they take 4 GiB, which no transaction may write.
-    pub fn of(csn: CommitNumber, tx: WritePointer, writes: &[Write<'_>]) -> Option<Decoded> {
-        let slots_end = SLOT_BYTES * writes.len();
-        let size = slots_end + writes.iter().map(|write| write.packed_bytes()).sum::<usize>();
-        u32::try_from(size).ok()?;
-        let mut packed = zeroed(size);
-        let out = Arc::get_mut(&mut packed).expect("it has no clone yet");
-        let mut end = slots_end;
-        for (place, write) in writes.iter().enumerate() {
+    /// Returns `None` if the writes take 4 GiB, which no transaction may write.
+    #[inline]
+    fn of(csn: CommitNumber, tx: WritePointer, writes: SmallVec<Write<'a>, 4>) -> Option<Parsed<'a>> {
+        let size = SLOT_BYTES * writes.len() + writes.iter().map(packed_bytes).sum::<usize>();
+        Some(Parsed { csn, tx, writes, size: size.try_into().ok()? })
+    }
+
+    /// Writes a slot for each write, and then each write's row and value. The row of a fold is preceded by its version.
+    fn pack(&self, out: &mut [u8]) {
+        let mut end = SLOT_BYTES * self.writes.len();
+        for (place, write) in self.writes.iter().enumerate() {
             let mut append = |bytes: &[u8]| {
                 out[end..end + bytes.len()].copy_from_slice(bytes);
                 end += bytes.len();
@@ -93,18 +100,83 @@ impl Decoded {
             slot[12..14].copy_from_slice(&write.partition.unwrap_or(0).to_ne_bytes());
             slot[14] = tag;
             slot[15] = write.value.map_or(0, |_| HAS_VALUE) | write.partition.map_or(0, |_| HAS_PARTITION);
+            slot[16..].copy_from_slice(&RowHash::of(write.row).0.to_ne_bytes());
         }
-        Some(Decoded { csn, tx, write_count: writes.len(), packed })
+    }
+}
+
+/// A decoded entry of the feed, without its messages. Clones share their bytes. A partition that has applied only a
+/// part of a large entry records its progress as a count of the entry's [writes](Decoded::writes).
+///
+/// The mirror holds seconds of entries, and passes over them several times. So the entries of a batch of commits share one
+/// allocation, their *block*, which the processor reads ahead by itself. The block is freed with its last entry.
+#[derive(Clone)]
+pub(crate) struct Decoded {
+    pub csn: CommitNumber,
+    pub tx: WritePointer,
+    block: Arc<[u8]>,
+    /// The entry's place in the block.
+    start: u32,
+    size: u32,
+    write_count: u32,
+    has_reserved_row: bool,
+}
+
+impl Decoded {
+    pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Decoded, Error> {
+        Ok(Decoded::alone(&Parsed::new(manifest, csn, tx, bytes)?))
+    }
+
+    #[cfg(test)]
+    pub fn of(csn: CommitNumber, tx: WritePointer, writes: &[Write<'_>]) -> Option<Decoded> {
+        Some(Decoded::alone(&Parsed::of(csn, tx, writes.into())?))
+    }
+
+    fn alone(parsed: &Parsed<'_>) -> Decoded {
+        Decoded::in_one_block(slice::from_ref(parsed)).next().expect("the block has one entry")
+    }
+
+    /// Packs entries that take less than 4 GiB together.
+    pub fn in_one_block(all: &[Parsed<'_>]) -> impl Iterator<Item = Decoded> {
+        let size = all.iter().try_fold(0, |size: u32, parsed| size.checked_add(parsed.size));
+        let mut block = zeroed(size.expect("the entries of a batch are small") as usize);
+        let mut unwritten = Arc::get_mut(&mut block).expect("it has no clone yet");
+        for parsed in all {
+            parsed.pack(unwritten.split_off_mut(..parsed.size as usize).expect("the block has room for all"));
+        }
+        let mut end = 0;
+        all.iter().zip(iter::repeat_n(block, all.len())).map(move |(&Parsed { csn, tx, ref writes, size }, block)| {
+            let has_reserved_row = writes.iter().any(|write| write.partition.is_none());
+            end += size;
+            Decoded { csn, tx, block, start: end - size, size, write_count: writes.len() as u32, has_reserved_row }
+        })
+    }
+
+    /// Whether the entry writes some of the database's own data.
+    pub fn has_reserved_row(&self) -> bool {
+        self.has_reserved_row
+    }
+
+    #[inline(always)]
+    fn packed(&self) -> &[u8] {
+        &self.block[self.start as usize..]
+    }
+
+    /// The hashes of the rows of the entry's [writes](Decoded::writes).
+    #[inline]
+    pub fn hashes(&self) -> impl Iterator<Item = RowHash> + Clone {
+        let (slots, _) = self.packed()[..SLOT_BYTES * self.write_count()].as_chunks::<SLOT_BYTES>();
+        slots.iter().map(|&[.., a, b, c, d]| RowHash(u32::from_ne_bytes([a, b, c, d])))
     }
 
     pub fn write_count(&self) -> usize {
-        self.write_count
+        self.write_count as usize
     }
 
     /// The write at this place among the entry's writes.
     #[inline(always)]
     pub fn write(&self, place: usize) -> Write<'_> {
-        let packed = &*self.packed;
+        let packed = self.packed();
         let slot: &[u8; SLOT_BYTES] = packed[SLOT_BYTES * place..].first_chunk().expect("each write has a slot");
         let offset = |at: usize| u32::from_ne_bytes([slot[at], slot[at + 1], slot[at + 2], slot[at + 3]]) as usize;
         let [row_start, row_end, value_end] = [offset(0), offset(4), offset(8)];
@@ -129,17 +201,17 @@ impl Decoded {
     }
 
     pub fn writes(&self) -> impl Iterator<Item = Write<'_>> + Clone {
-        (0..self.write_count).map(move |place| self.write(place))
+        (0..self.write_count()).map(move |place| self.write(place))
     }
 
     /// The bytes of all rows and values, and of the version of each fold.
     pub fn written_bytes(&self) -> usize {
-        self.packed.len() - SLOT_BYTES * self.write_count
+        self.size as usize - SLOT_BYTES * self.write_count()
     }
 
     /// An estimate of the memory that this entry takes in the mirror, the in-memory copy of the feed.
     pub fn bytes(&self) -> usize {
-        Decoded::bytes_of(self.packed.len(), self.write_count)
+        Decoded::bytes_of(self.size as usize, self.write_count())
     }
 
     /// The same estimate for an entry of this length, with this many writes.
@@ -165,8 +237,12 @@ mod tests {
             write(Kind::Counter, Some(&b"counter"[..]), Some(1)),
             write(Kind::Expiring, Some(&b"expiring"[..]), Some(2)),
         ];
-        let entry = Decoded::of(CommitNumber(1), TX, &writes).unwrap();
-        assert_eq!(Vec::from_iter(entry.writes()), writes);
+        let parts = [&writes[..], &[], &writes[2..4]];
+        let parsed = parts.map(|writes| Parsed::of(CommitNumber(1), TX, writes.into()).unwrap());
+        let entries = Vec::from_iter(Decoded::in_one_block(&parsed));
+        assert_eq!(Vec::from_iter(entries.iter().map(|entry| Vec::from_iter(entry.writes()))), parts);
+        assert_eq!(Vec::from_iter(entries.iter().map(Decoded::has_reserved_row)), [true, false, false]);
+        assert_eq!(Vec::from_iter(entries[2].hashes()), [RowHash::of(b"row"); 2]);
     }
 
     #[test]

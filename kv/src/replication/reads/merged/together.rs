@@ -2,6 +2,8 @@
 
 use super::Merged;
 use crate::error::Error;
+use crate::replication::feed::mirror::Mirror;
+use crate::replication::feed::row_hash::RowHash;
 use crate::replication::io::Io;
 use crate::replication::reads::rounds::Rounds;
 use crate::rows::Reader;
@@ -23,8 +25,11 @@ impl<I: Io> Merged<'_, I> {
         check: impl Fn() -> Result<(), Error>,
     ) -> Result<Vec<Option<Version>>, Error> {
         let mut found = vec![None; rows.len()];
-        let missing =
-            self.take_cached_by(rows, &mut found, |mirror, row| mirror.cache.sum(row, self.snapshot.csn)).await?;
+        if rows.len() > 1 {
+            self.replicator.mirror().cache.counters.prefetch(rows.iter().map(|row| RowHash::of_key(row)));
+        }
+        let cached = |mirror: &Mirror, row: &[u8]| mirror.cache.counters.sum(row, self.snapshot.csn);
+        let missing = self.take_cached_by(rows, &mut found, cached).await?;
         if missing.is_empty() {
             return check().map(|()| found);
         }
@@ -43,6 +48,19 @@ impl<I: Io> Merged<'_, I> {
 
     /// Sums these counters from their rows in the stores and in the mirror.
     async fn sum_stored(
+        &self,
+        rows: &[&[u8]],
+        check: impl Fn() -> Result<(), Error>,
+    ) -> Result<Vec<Option<Version>>, Error> {
+        let mut sums = self.sum_unstored(rows).await?;
+        let others = Vec::from_iter(rows.iter().zip(&sums).filter(|(_, sum)| sum.is_none()).map(|(row, _)| *row));
+        let of_others = self.sum_each(&others, check).await?;
+        sums.iter_mut().filter(|sum| sum.is_none()).zip(of_others).for_each(|(sum, found)| *sum = Some(found));
+        Ok(sums.into_iter().map(|sum| sum.expect("each counter was summed in one of the two ways")).collect())
+    }
+
+    /// Does the same with a search of the stores for the adds of each counter.
+    async fn sum_each(
         &self,
         rows: &[&[u8]],
         check: impl Fn() -> Result<(), Error>,

@@ -1,8 +1,8 @@
-//! Folds many counters whose adds are all in the mirror, without a search of the stores for each counter.
+//! Sums and folds many counters whose adds are all in the mirror, without a search of the stores for each counter.
 //!
-//! A cached counter usually has its fold among its sums (`sums.rs`). For the others, one scan of the stores shows which counters have stored adds. An add that a partition has applied, and that this scan
-//! lacks, is covered by a version that every open transaction sees. So all other adds above the counter's plain version are after
-//! the partition's position, where the mirror has them.
+//! A cached counter usually has its fold among its sums (`sums.rs`). For the others, one scan of the stores shows which counters have
+//! stored adds. An add that a partition has applied, and that this scan lacks, is covered by a version that the snapshot sees. So all
+//! other adds above the counter's plain version are after the partition's position, where the mirror has them.
 
 use foldhash::HashMap;
 use seriatim_core::WritePointer;
@@ -10,24 +10,34 @@ use seriatim_core::feed::FeedPosition;
 
 use super::Merged;
 use crate::error::Error;
+use crate::replication::feed::row_hash::RowHash;
 use crate::replication::io::Io;
 use crate::rows::Source;
 use crate::rows::counter::fold::{Folding, Summed};
 use crate::rows::counter::rows::{all_of, beside, key_row};
 use crate::rows::row::Table;
-use crate::store::PageLimits;
 use crate::store::partitions::Scanned;
+use crate::store::{PageLimits, Version};
 
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 1 };
 /// The scan reads one page for this many counters, so that it costs less than the searches that it spares.
 const COUNTERS_PER_PAGE: usize = 64;
 /// The mirror's lock, which all readers need, is given up after this many counters.
 const COUNTERS_PER_LOCK: usize = 128;
+/// A read of fewer counters than this searches for the adds of each.
+const READ_COUNTERS_MIN: usize = 8;
+/// So does the read of a counter with more adds than this, because that search leaves a running total for the next read.
+const READ_ADDS_MAX: usize = 4_096;
+
+/// A counter's plain version, and its sum with the adds above that version.
+type PlainAndSum = (Option<Version>, Folding);
 
 /// The result of scanning the stores for the adds of some counters.
 struct StoredAdds {
     /// Every partition had reached this position.
     reached: FeedPosition,
+    /// The highest bound in the partitions' headers.
+    bound: WritePointer,
     /// The pointer of the newest stored add, by the row of its counter.
     newest: HashMap<Vec<u8>, WritePointer>,
     /// The row at which the scan has stopped, if it is incomplete.
@@ -55,11 +65,38 @@ impl<I: Io> Merged<'_, I> {
         let mut results = self.fold_cached(rows, horizon, up_to);
         let uncached = rows.iter().zip(&results).filter(|(_, result)| result.is_none());
         let uncached = Vec::from_iter(uncached.map(|(row, _)| *row));
-        let of_uncached = self.fold_from_mirror(table, &uncached, horizon, up_to).await?;
+        let Some(stored) = self.scan_stored_adds(&uncached, up_to).await? else { return Ok(results) };
+        let of_uncached = self.sum_from_mirror(table, &uncached, &stored, horizon, (up_to, usize::MAX)).await?;
         for (result, summed) in results.iter_mut().filter(|result| result.is_none()).zip(of_uncached) {
-            *result = summed;
+            *result = summed.map(|(_, folding)| Summed::Complete(folding.finish()));
         }
         Ok(results)
+    }
+
+    /// The values of these counters of one table, each as from `Reader::sum_as_version`. The result is `None` for a counter that
+    /// has to be read in that way.
+    pub(super) async fn sum_unstored(&self, rows: &[&[u8]]) -> Result<Vec<Option<Option<Version>>>, Error> {
+        let Merged { replicator, io, snapshot, .. } = *self;
+        let mut sums = vec![None; rows.len()];
+        let are_adds_left_out = || replicator.members().into_iter().all(|store| io.folds_promptly(store));
+        if rows.len() < READ_COUNTERS_MIN || !self.uses_mirror || self.accepts_overwrites || !are_adds_left_out() {
+            return Ok(sums);
+        }
+        // The scan may fail for a lost partition that has none of these counters. If it has one, that counter's read fails.
+        let scanned = self.scan_stored_adds(rows, snapshot.read_pointer).await.ok().flatten();
+        // A partition with a higher bound may have left out adds for a fold that the snapshot lacks (`overwritten.rs`).
+        let is_seen = |stored: &StoredAdds| stored.bound <= snapshot.settled() || !replicator.hooks().minds_left_out_adds();
+        let Some(stored) = scanned.filter(is_seen) else { return Ok(sums) };
+        let table = Table::of_prefix(rows[0])?.with_adds();
+        assert!(rows.iter().all(|row| table.holds(row)), "each table has a horizon of its own");
+        let horizon = self.horizon(table.prefix()).await?;
+        let found = self.sum_from_mirror(&table, rows, &stored, horizon, (snapshot.read_pointer, READ_ADDS_MAX)).await?;
+        // A deleted counter has an empty value.
+        let has_number = |plain: &Version| plain.value.as_ref().is_some_and(|value| !value.is_empty());
+        for (sum, found) in sums.iter_mut().zip(found) {
+            *sum = found.map(|(plain, folding)| folding.finish().or(plain.filter(has_number)));
+        }
+        Ok(sums)
     }
 
     /// The folds that the cache has. It has followed every transaction up to `up_to`, because the mirror has the whole snapshot.
@@ -70,41 +107,46 @@ impl<I: Io> Merged<'_, I> {
             if mirror.covers(self.snapshot.id.boot, self.snapshot.csn).is_err() {
                 break;
             }
-            let folds = some.iter().map(|row| mirror.cache.fold(row, up_to).filter(|fold| fold.pointer > horizon));
+            let (counters, hooks) = (&mirror.cache.counters, self.replicator.hooks());
+            counters.prefetch(some.iter().map(|row| RowHash::of_key(row)));
+            let folds = some.iter().map(|row| counters.fold(row, up_to, hooks).filter(|fold| fold.pointer > horizon));
             results.extend(folds.map(|fold| Some(Summed::Complete(Some(fold?)))));
         }
         results.resize_with(rows.len(), || None);
         results
     }
 
-    /// Adds the adds in the mirror to the plain versions in the stores. The result may end before `rows` does.
-    async fn fold_from_mirror(
+    /// Adds the mirror's visible adds up to `up_to` to the plain versions in the stores. A counter gets `None` if it has stored adds
+    /// or more than `adds_max`. The result may end before `rows` does.
+    async fn sum_from_mirror(
         &self,
         table: &Table,
         rows: &[&[u8]],
+        stored: &StoredAdds,
         horizon: WritePointer,
-        up_to: WritePointer,
-    ) -> Result<Vec<Option<Summed>>, Error> {
+        (up_to, adds_max): (WritePointer, usize),
+    ) -> Result<Vec<Option<PlainAndSum>>, Error> {
         let mut plain_versions = self.read_visible(table, rows).await?.into_iter();
         let mut results = Vec::with_capacity(rows.len());
-        if let Some(stored) = self.scan_stored_adds(rows, up_to).await? {
-            for some in rows.chunks(COUNTERS_PER_LOCK) {
-                let mirror = self.replicator.mirror();
-                let timeline = mirror.covers(self.snapshot.id.boot, self.snapshot.csn);
-                if timeline != Ok(stored.reached.timeline) || mirror.start > stored.reached.csn {
-                    break;
+        for some in rows.chunks(COUNTERS_PER_LOCK) {
+            let mirror = self.replicator.mirror();
+            let timeline = mirror.covers(self.snapshot.id.boot, self.snapshot.csn);
+            if timeline != Ok(stored.reached.timeline) || mirror.start > stored.reached.csn {
+                break;
+            }
+            for (row, plain) in some.iter().zip(&mut plain_versions) {
+                let base = plain.as_ref().map_or(horizon, |plain| plain.pointer.max(horizon));
+                let value = plain.as_ref().and_then(|plain| plain.value.as_deref());
+                let Some(mut folding) = Folding::onto(row, base, value).filter(|_| !stored.may_be_above(row, base))
+                else {
+                    results.push(None);
+                    continue;
+                };
+                let mut adds = mirror.adds_between(row, base, up_to).filter(|add| self.snapshot.is_visible(add.version));
+                for add in adds.by_ref().take(adds_max) {
+                    folding.add(add.version, add.value)?;
                 }
-                for (row, plain) in some.iter().zip(&mut plain_versions) {
-                    let base = plain.as_ref().map_or(horizon, |plain| plain.pointer.max(horizon));
-                    let value = plain.as_ref().and_then(|plain| plain.value.as_deref());
-                    let mut folding = Folding::onto(row, base, value).filter(|_| !stored.may_be_above(row, base));
-                    if let Some(folding) = &mut folding {
-                        for add in mirror.adds_between(row, base, up_to) {
-                            folding.add(add.version, add.value)?;
-                        }
-                    }
-                    results.push(folding.map(|folding| Summed::Complete(folding.finish())));
-                }
+                results.push(adds.next().is_none().then_some((plain, folding)));
             }
         }
         Ok(results)
@@ -112,11 +154,11 @@ impl<I: Io> Merged<'_, I> {
 
     /// Returns `None` if a partition is missing, or the partitions are on different timelines.
     async fn scan_stored_adds(&self, rows: &[&[u8]], up_to: WritePointer) -> Result<Option<StoredAdds>, Error> {
-        let Some((first, last)) = rows.first().zip(rows.last()) else { return Ok(None) };
+        let Some((first, last)) = rows.iter().min().zip(rows.iter().max()) else { return Ok(None) };
         let end = all_of(last).end;
         let mut unread = Some(beside(first));
         let mut newest = HashMap::default();
-        let mut reached = None;
+        let (mut reached, mut bound) = (None, WritePointer(0));
         for _ in 0..rows.len().div_ceil(COUNTERS_PER_PAGE) {
             let Some(start) = &unread else { break };
             let Scanned { headers, page } = self.replicator.scan_stores(self.io, start, &end, up_to, PAGE).await?;
@@ -128,6 +170,7 @@ impl<I: Io> Merged<'_, I> {
                     return Ok(None);
                 }
                 lowest.csn = lowest.csn.min(header.position.csn);
+                bound = bound.max(header.bound);
             }
             // The adds of a counter sort newest first, so its first row is enough.
             let mut passed = Vec::new();
@@ -139,6 +182,6 @@ impl<I: Io> Merged<'_, I> {
             }
             unread = page.next.map(|next| next.max(passed)).filter(|next| *next < end);
         }
-        Ok(reached.map(|reached| StoredAdds { reached, newest, unread }))
+        Ok(reached.map(|reached| StoredAdds { reached, bound, newest, unread }))
     }
 }
