@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
-use seriatim_client::tables::{Done, Expected, RunOptions, Tables};
+use seriatim_client::tables::{Condition, Done, Expected, FailedCondition, RunOptions, Tables};
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, note, quoted, stdout_result};
 use seriatim_console::target::TargetArgs;
 use seriatim_core::text::{key_as_tuple, needs_escape, quote, quote_key};
@@ -269,17 +269,19 @@ impl TableArgs {
         self.report_with_total(result, |()| None)
     }
 
+    fn report_refusal(&self, failed: &FailedCondition) -> Outcome {
+        note!("{failed}");
+        let report = serde_json::json!({ "changed": false, "failed_condition": failed.condition.name() });
+        self.server.output.print(&report, |_, _| Ok(())).map(|()| ExitCode::from(EXIT_FAILED))
+    }
+
     fn report_with_total<T>(
         &self,
         result: Result<Done<T>, seriatim_client::Error>,
         total_of: impl FnOnce(T) -> Option<i64>,
     ) -> Outcome {
         let done = match result {
-            Err(ref error) if let Some(failed) = error.failed_condition() => {
-                note!("{failed}");
-                let report = serde_json::json!({ "changed": false, "failed_condition": failed.condition.name() });
-                return self.server.output.print(&report, |_, _| Ok(())).map(|()| ExitCode::from(EXIT_FAILED));
-            }
+            Err(ref error) if let Some(failed) = error.failed_condition() => return self.report_refusal(failed),
             result => result?,
         };
         let (tx, commit) = (done.tx.map(|tx| tx.0), done.csn.map(|csn| csn.0));
@@ -370,11 +372,18 @@ fn put(args: &PutArgs) -> Outcome {
     if *counter || table.has_counters(&db)? == Some(true) {
         let number = whole_number(name, read.as_deref().unwrap_or(given.as_encoded_bytes()))?;
         let old = if_value.as_ref().map(|old| whole_number(name, old.as_encoded_bytes())).transpose()?;
-        return table.report(db.run_with(RunOptions::default(), |tx| {
+        let result = db.run_with(RunOptions::default(), |tx| {
             existence.map_or(Ok(()), |expected| tx.expect(name, &key, expected))?;
             old.map_or(Ok(()), |old| tx.add_within(name, &key, 0, old..=old))?;
             tx.set_counter(name, &key, number)
-        }));
+        });
+        return match result.as_ref().err().and_then(seriatim_client::Error::failed_condition) {
+            // The user has given a value, and knows nothing of the bounds that test it.
+            Some(failed) if old.is_some() => {
+                table.report_refusal(&FailedCondition { condition: Condition::Value, ..failed.clone() })
+            }
+            _ => table.report(result),
+        };
     }
     let (value, old) = (read.unwrap_or_else(|| table.bytes(given)), if_value.as_ref().map(|old| table.bytes(old)));
     table.report(db.run_with(RunOptions::default(), |tx| match existence.or(old.as_deref().map(Expected::Value)) {

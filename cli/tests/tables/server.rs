@@ -259,6 +259,7 @@ fn put_and_add_write_only_if_their_conditions_hold() {
     assert_eq!(refused("add n k 1 --at-most 0"), "ceiling");
     served.run("tables add n k -1 --at-least 0").fails(3, "is 0, and would be below its floor");
     served.run("tables add n k 1 --at-least 1 --at-most 0").fails(2, "swap");
+    served.run("tables put n k 9 --if-value 1").fails(3, "has another value than expected");
     served.run("tables put n k 9 --if-value 0").prints(0, "committed");
     assert_eq!(["t k", "n k"].map(|at| served.run(&format!("tables get {at}")).out().to_owned()), ["2\n", "9\n"]);
     served.run("tables add n k 3").prints(0, "the total is 12");
