@@ -141,11 +141,13 @@ impl<'a> FeedRecord<'a> {
     pub fn encode(&self) -> EncodedRecord {
         let (FeedRecord::Entries { feed, .. } | FeedRecord::Piece { feed, .. } | FeedRecord::Change { feed, .. }) =
             self;
-        let mut payload = feed.0.to_le_bytes().to_vec();
+        let entries = if let FeedRecord::Entries { entries, .. } = self { &entries[..] } else { &[] };
+        let entry_bytes: usize = entries.iter().map(|entry| ENTRY_FIELDS_BYTES_MAX + entry.bytes.len()).sum();
+        let mut payload = Vec::with_capacity(size_of::<FeedId>() + entry_bytes);
+        payload.extend_from_slice(&feed.0.to_le_bytes());
         let out = &mut payload;
         let kind = match self {
             FeedRecord::Entries { entries, .. } => {
-                out.reserve(entries.iter().map(|entry| ENTRY_FIELDS_BYTES_MAX + entry.bytes.len()).sum());
                 let mut context = PointerContext::default();
                 for entry in entries {
                     context.put(out, entry.tx);

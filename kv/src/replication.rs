@@ -157,6 +157,8 @@ pub struct Settings {
     pub fold_every: Duration,
     /// Fewer adds than this in one such period are stored, which costs little. Default 50.
     pub fold_adds_min: usize,
+    /// A read of at least this many uncached counters scans such a store once for their adds, and not once for each. Default 8.
+    pub scan_counters_min: usize,
     /// If the process has not followed the feed for this long, it skips the entries that it has missed, and starts its
     /// mirror again at the end of the feed. Default 5 s.
     pub idle_after: Duration,
@@ -188,6 +190,7 @@ impl Default for Settings {
             hold_back_max: Duration::from_secs(2),
             fold_every: Duration::from_millis(200),
             fold_adds_min: 50,
+            scan_counters_min: 8,
             idle_after: Duration::from_secs(5),
             release_every: Duration::from_secs(1),
             collect_every: Duration::from_secs(2),

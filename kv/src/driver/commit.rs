@@ -268,7 +268,9 @@ impl Driver {
         open.may_linger = true;
         plan_reminders(touched);
         let mut new_kinds = Vec::new();
-        if !touched.tables.iter().map(Table::identity).eq(checked_tables.iter().map(Table::identity)) {
+        if touched.tables.len() != checked_tables.len()
+            || !touched.tables.iter().zip(&*checked_tables).all(|(table, checked)| table.is_same_as(checked))
+        {
             let are_unowned = self.check_owners(&touched.tables, &touched.writes, snapshot)?;
             new_kinds = self.new_kinds(touched, snapshot)?;
             if are_unowned && new_kinds.is_empty() {

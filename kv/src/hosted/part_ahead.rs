@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::replication::reads::catalog::Known;
 use crate::rows::ahead::{Ahead, Planned};
+use crate::rows::row::ShortRow;
 use crate::store::{Page, Version};
 
 /// The result that was read ahead for one part, if any. The parts with single keys of one table share a result.
@@ -16,7 +17,7 @@ pub(super) struct PartAhead(Option<Rc<TableAhead>>);
 struct TableAhead {
     known: Arc<Known>,
     /// The stored version of each single row.
-    versions: BTreeMap<Vec<u8>, Option<Version>>,
+    versions: BTreeMap<ShortRow, Option<Version>>,
     /// The first page of a scan, until the scan takes it.
     page: Cell<Option<Page>>,
 }
@@ -42,7 +43,7 @@ impl PartAhead {
 
     /// A copy of the stored version of a key, if the key was read ahead.
     pub fn version_of(&self, known: &Known, key: &[u8]) -> Option<Option<Version>> {
-        self.of(known)?.versions.get(&known.table.row(key).ok()?).cloned()
+        self.of(known)?.versions.get(&known.table.short_row(key).ok()?).cloned()
     }
 
     /// Takes the first page of the part's scan.

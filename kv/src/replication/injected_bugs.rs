@@ -132,6 +132,8 @@ pub enum LoggedBug {
     LeftOutUnrecorded,
     /// An old snapshot accepts the adds of a partition that has left some out for a later fold.
     ReaderIgnoresLeftOut,
+    /// The same, where one scan searches for the adds of many counters.
+    SharedScanIgnoresLeftOut,
     /// An old snapshot takes a fold from the feed, although it does not see all adds of that fold.
     OldSnapshotTakesFold,
     /// A prompt fold overwrites its row, even if a put has committed since the fold's snapshot.
@@ -360,6 +362,10 @@ impl Hooks {
 
     pub fn minds_left_out_adds(self) -> bool {
         !self.has(LoggedBug::ReaderIgnoresLeftOut)
+    }
+
+    pub fn shared_scan_minds_left_out_adds(self) -> bool {
+        !self.has(LoggedBug::SharedScanIgnoresLeftOut)
     }
 
     /// Returns the stamp by which a reader judges a write in the mirror. The bug hides that the write is a fold.

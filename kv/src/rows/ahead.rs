@@ -10,13 +10,14 @@ use super::row::Table;
 use super::{Buffer, Entry, Had, Reader, RowScan, Source};
 use crate::error::Error;
 use crate::rows::counter;
+use crate::rows::row::ShortRow;
 use crate::store::partitions::Order;
 use crate::store::{Page, Version};
 
 /// A read to make ahead of its turn.
 pub(crate) enum Planned {
     /// Single rows of a table.
-    Rows(Table, Vec<Vec<u8>>),
+    Rows(Table, Vec<ShortRow>),
     /// The beginning of a scan of a table.
     Scan(Table, Beginning),
 }
@@ -56,7 +57,7 @@ impl<S: Source> Reader<'_, S> {
     pub(crate) async fn read_planned(&self, planned: &Planned) -> Result<Ahead, Error> {
         match planned {
             Planned::Rows(table, rows) => {
-                let rows = Vec::from_iter(rows.iter().map(Vec::as_slice));
+                let rows = Vec::from_iter(rows.iter().map(ShortRow::as_slice));
                 let found = if table.has_adds()? {
                     Box::pin(self.source.sums(&rows)).await
                 } else {

@@ -50,9 +50,17 @@ pub(crate) type ShortRow = SmallVec<u8, 32>;
 /// A named table. The value is cheap to clone, holds no connection, and may be used with every [`Db`](crate::Db).
 #[derive(Clone, Debug)]
 pub struct Table {
-    name: Arc<str>,
+    /// Each transaction clones its tables several times, so a clone takes only one pointer.
+    shape: Arc<Shape>,
+    /// See [`Table::pinned`].
+    is_pinned: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Shape {
+    name: Box<str>,
     /// The generation, and the escaped name with its terminator. The row of every key starts with these bytes.
-    prefix: Arc<[u8]>,
+    prefix: ShortRow,
     time_to_live: Option<Duration>,
     has_adds: bool,
     /// A hash of the name and the table kind (whether the table has adds or a time to live). Each read or write fails
@@ -60,15 +68,15 @@ pub struct Table {
     fingerprint: u64,
     /// See [`Table::generation`].
     generation: u64,
-    /// See [`Table::pinned`].
-    is_pinned: bool,
     name_id: ChangeId,
 }
 
 /// Two tables are equal if they have the same name and kind. Their generations do not count.
 impl PartialEq for Table {
     fn eq(&self, other: &Table) -> bool {
-        self.name == other.name && self.time_to_live == other.time_to_live && self.has_adds == other.has_adds
+        self.shape.name == other.shape.name
+            && self.shape.time_to_live == other.shape.time_to_live
+            && self.shape.has_adds == other.shape.has_adds
     }
 }
 
@@ -76,7 +84,7 @@ impl Eq for Table {}
 
 impl Hash for Table {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.name, self.time_to_live, self.has_adds).hash(state);
+        (&self.shape.name, self.shape.time_to_live, self.shape.has_adds).hash(state);
     }
 }
 
@@ -91,20 +99,13 @@ impl Table {
             "a table name of {} bytes is over the limit of {TABLE_BYTES_MAX}",
             name.len()
         );
-        let mut prefix = Vec::with_capacity(name.len() + 2);
-        escape(name.as_bytes(), |piece| prefix.extend_from_slice(piece));
-        prefix.extend_from_slice(&END);
-        let name_id = ChangeId::of(&prefix);
-        Table {
-            name: name.into(),
-            prefix: prefix.into(),
-            time_to_live: None,
-            has_adds: false,
-            fingerprint: name_id.0,
-            generation: 0,
-            is_pinned: false,
-            name_id,
-        }
+        let mut prefix = ShortRow::new();
+        escape(name.as_bytes(), |piece| prefix.extend_from_slice_copy(piece));
+        prefix.extend_from_slice_copy(&END);
+        let (name, name_id) = (name.into(), ChangeId::of(&prefix));
+        let fingerprint = name_id.0;
+        let shape = Shape { name, prefix, time_to_live: None, has_adds: false, fingerprint, generation: 0, name_id };
+        Table { shape: Arc::new(shape), is_pinned: false }
     }
 
     /// Decodes the generation and the table name at the start of `prefix`, and returns that table without adds or a time
@@ -125,7 +126,7 @@ impl Table {
     /// A transaction or a view reads the values that had not expired at its begin, by the
     /// sequencer's clock. Expired values are then deleted in the background.
     pub fn with_time_to_live(self, time: Duration) -> Table {
-        Table { time_to_live: Some(time), ..self }.fingerprinted()
+        self.with_kind(|shape| shape.time_to_live = Some(time))
     }
 
     /// Makes the table's values counters, to which transactions can [add](crate::Tx::add) without conflicts. A counter
@@ -134,32 +135,35 @@ impl Table {
     /// A read that misses the cache then takes two calls to the store instead of one. A deleted counter leaves an empty
     /// row, which is removed after a few minutes. The table cannot have a time to live.
     pub fn with_adds(self) -> Table {
-        Table { has_adds: true, ..self }.fingerprinted()
+        self.with_kind(|shape| shape.has_adds = true)
     }
 
-    fn fingerprinted(self) -> Table {
-        Table { fingerprint: ChangeId::of(&self.prefix).0 ^ ChangeId::of(&self.encode_kind()).0, ..self }
+    fn with_kind(mut self, change: impl FnOnce(&mut Shape)) -> Table {
+        change(Arc::make_mut(&mut self.shape));
+        let fingerprint = ChangeId::of(&self.shape.prefix).0 ^ ChangeId::of(&self.encode_kind()).0;
+        Arc::make_mut(&mut self.shape).fingerprint = fingerprint;
+        self
     }
 
     pub(crate) fn fingerprint(&self) -> u64 {
-        self.fingerprint
+        self.shape.fingerprint
     }
 
     /// A value that is equal for equal tables only, and by which tables can be sorted cheaply.
     #[inline]
     pub(crate) fn identity(&self) -> (u64, &str, bool, Option<Duration>) {
-        (self.fingerprint, &self.name, self.has_adds, self.time_to_live)
+        (self.shape.fingerprint, &self.shape.name, self.shape.has_adds, self.shape.time_to_live)
     }
 
     pub(crate) fn prefix(&self) -> &[u8] {
-        &self.prefix
+        &self.shape.prefix
     }
 
     /// Encodes the table kind for storing. The first byte is 1 for a table with adds, and otherwise 0. If the table has
     /// a time to live, its seconds follow as a `u64` and its nanoseconds as a `u32`, both big-endian.
     pub(crate) fn encode_kind(&self) -> Vec<u8> {
-        let mut kind = vec![u8::from(self.has_adds)];
-        if let Some(time) = self.time_to_live {
+        let mut kind = vec![u8::from(self.shape.has_adds)];
+        if let Some(time) = self.shape.time_to_live {
             kind.extend_from_slice(&time.as_secs().to_be_bytes());
             kind.extend_from_slice(&time.subsec_nanos().to_be_bytes());
         }
@@ -184,53 +188,53 @@ impl Table {
 
     /// The table of the same name and generation, without adds or a time to live.
     pub(crate) fn without_kind(&self) -> Table {
-        Table::new(&self.name).in_generation(self.generation)
+        Table::new(&self.shape.name).in_generation(self.shape.generation)
     }
 
     /// Describes the table kind in words that can end a sentence about the table, such as "with adds".
     pub fn kind(&self) -> String {
-        match self.time_to_live {
+        match self.shape.time_to_live {
             Some(time) => format!("with a time to live of {time:?}"),
-            None if self.has_adds => "with adds".to_owned(),
+            None if self.shape.has_adds => "with adds".to_owned(),
             None => "without adds or a time to live".to_owned(),
         }
     }
 
     /// Whether the table's values are [counters](Table::with_adds).
     pub fn is_counters(&self) -> bool {
-        self.has_adds
+        self.shape.has_adds
     }
 
     /// The [time to live](Table::with_time_to_live) of the table's values, or `None` if they never expire.
     pub fn time_to_live(&self) -> Option<Duration> {
-        self.time_to_live
+        self.shape.time_to_live
     }
 
     /// Whether the table has a time to live.
     pub(crate) fn expires(&self) -> bool {
-        self.time_to_live.is_some()
+        self.shape.time_to_live.is_some()
     }
 
     /// The lowest write pointer whose values have not expired at `now`, or 0 if the table has no time to live.
     pub(crate) fn oldest_unexpired(&self, now: WritePointer) -> WritePointer {
-        self.time_to_live.map_or(WritePointer(0), |time| WritePointer(now.0.saturating_sub(pointers_in(time))))
+        self.shape.time_to_live.map_or(WritePointer(0), |time| WritePointer(now.0.saturating_sub(pointers_in(time))))
     }
 
     /// The last time at which a value is alive whose [life has started](super::envelope::start_of_life) at `start`, and
     /// which has this deadline of its own. `None` if it never expires.
     pub(crate) fn deadline_of(&self, start: WritePointer, own: Option<WritePointer>) -> Option<WritePointer> {
-        let of_table = self.time_to_live.map(|time| WritePointer(start.0.saturating_add(pointers_in(time))));
+        let of_table = self.shape.time_to_live.map(|time| WritePointer(start.0.saturating_add(pointers_in(time))));
         of_table.into_iter().chain(own).min()
     }
 
     /// Whether `row` is the row of a key of this table.
     pub(crate) fn holds(&self, row: &[u8]) -> bool {
-        row.starts_with(&self.prefix)
+        row.starts_with(&self.shape.prefix)
     }
 
     /// The table's name.
     pub fn name(&self) -> &str {
-        &self.name
+        &self.shape.name
     }
 
     pub(crate) fn compare_names(&self, other: &Table) -> std::cmp::Ordering {
@@ -240,14 +244,14 @@ impl Table {
     /// Decodes the key from a row of a store. Returns `None` if the row does not belong to this
     /// table.
     pub fn key_of(&self, row: &[u8]) -> Option<Vec<u8>> {
-        let mut key = Vec::with_capacity(row.len().saturating_sub(self.prefix.len()));
+        let mut key = Vec::with_capacity(row.len().saturating_sub(self.shape.prefix.len()));
         self.decode_key(row, &mut key).then_some(key)
     }
 
     /// Replaces the contents of `key` with the key of a row. Returns false if the row is not one of this table.
     pub(crate) fn decode_key(&self, row: &[u8], key: &mut Vec<u8>) -> bool {
         key.clear();
-        row.strip_prefix(&*self.prefix).and_then(|rest| unescape_into(rest, key)).is_some_and(<[u8]>::is_empty)
+        row.strip_prefix(&*self.shape.prefix).and_then(|rest| unescape_into(rest, key)).is_some_and(<[u8]>::is_empty)
     }
 
     /// Decodes the key from a row that lies within this table's range of rows. A row that cannot be decoded there is
@@ -258,7 +262,7 @@ impl Table {
 
     /// Like [`Table::key`], but turns the row into the key, which saves a scan an allocation for each row.
     pub(crate) fn key_in_place(&self, mut row: Vec<u8>) -> Result<Vec<u8>, StoreError> {
-        let escaped = row.strip_prefix(&*self.prefix).and_then(|rest| rest.strip_suffix(&END));
+        let escaped = row.strip_prefix(&*self.shape.prefix).and_then(|rest| rest.strip_suffix(&END));
         let is_valid = escaped.is_some_and(|escaped| {
             let mut after_zeros = escaped.split(|byte| *byte == 0).skip(1);
             after_zeros.all(|piece| piece.first() == Some(&ZERO[1]))
@@ -266,7 +270,7 @@ impl Table {
         if !is_valid {
             return Err(corrupt(&row));
         }
-        let mut from = self.prefix.len();
+        let mut from = self.shape.prefix.len();
         let mut key_len = 0;
         while from < row.len() - END.len() {
             let byte = row[from];

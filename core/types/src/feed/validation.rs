@@ -116,7 +116,10 @@ impl<'a> FeedWrites<'a> {
         let ranges = validation.ranges.encoded();
         let [ranges_to, ids_to] =
             [validation.ranges_validated_to, validation.ids_validated_to].map(|csn| csn.0.to_le_bytes());
-        *buffer = [self.bytes, ranges, &ranges_to, &ids_to, &(ranges.len() as u32).to_le_bytes()].concat();
+        let parts = [self.bytes, ranges, &ranges_to, &ids_to, &(ranges.len() as u32).to_le_bytes()];
+        let basis_bytes = BASIS_FIXED_BYTES + validation.basis.links.len() * LINK_BYTES;
+        *buffer = Vec::with_capacity(parts.iter().map(|part| part.len()).sum::<usize>() + basis_bytes);
+        parts.iter().for_each(|part| buffer.extend_from_slice(part));
         let mut staged = self.staged | FeedWrites::IS_VALIDATING | FeedWrites::HAS_VALIDATION;
         if !validation.basis.links.is_empty() {
             validation.basis.put(buffer);

@@ -101,7 +101,7 @@ impl Held<'_> {
         let table = self.tx.table_to_plan(&known.table)?;
         let planned = match part {
             Part::Values(keys) | Part::Counters(keys) => {
-                let rows = keys.keys.iter().map(|key| table.row(key)).collect::<Result<_, _>>()?;
+                let rows = keys.keys.iter().map(|key| table.short_row(key)).collect::<Result<_, _>>()?;
                 Planned::Rows(table, rows)
             }
             Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) | Part::Delete(selection) => {

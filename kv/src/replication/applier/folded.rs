@@ -31,6 +31,7 @@ use crate::rows::counter::rows::counter_prefix;
 use crate::rows::row::ShortRow;
 
 /// A counter that a round is to fold.
+#[derive(Clone)]
 pub(crate) struct ToFold {
     /// The counter's own row.
     pub row: ShortRow,
@@ -78,11 +79,11 @@ impl FoldRound {
                 assert_eq!(kind, Kind::Fold(version), "a round commits only folds");
                 // A long backlog of adds is folded in several portions.
                 if folded_to.replace(version).is_some() {
-                    self.rewritten.insert(RowHash::of_key(row));
+                    self.rewritten.insert(RowHash::of(row));
                 }
             }
             if folded_to < Some(*newest) {
-                self.unfolded.insert(RowHash::of_key(row));
+                self.unfolded.insert(RowHash::of(row));
             }
         }
         assert!(folds.next().is_none(), "a round folds only its counters, and in their order");
@@ -181,7 +182,7 @@ impl Folded {
     /// Whether a write of the entry `csn` is a fold that may be an overwrite.
     pub fn is_newest(&self, csn: CommitNumber, write: Write<'_>) -> bool {
         let round = self.0.iter().find(|round| csn <= round.last_csn());
-        round.is_some_and(|round| round.commits.contains(&csn) && !round.rewritten.contains(&RowHash::of_key(write.row)))
+        round.is_some_and(|round| round.commits.contains(&csn) && !round.rewritten.contains(&RowHash::of(write.row)))
     }
 
     /// The last of the folds. `None` if there is no round.

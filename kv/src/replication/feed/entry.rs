@@ -388,11 +388,6 @@ impl<'a> Write<'a> {
         rows::counter_of(self.row)
     }
 
-    /// Whether this is an add to the counter with this row.
-    pub fn adds_to(self, counter: &[u8]) -> bool {
-        self.counter_of_add().is_some_and(|own| *own == *counter)
-    }
-
     pub fn version(self) -> VersionRef<'a> {
         VersionRef { pointer: self.version, value: self.value }
     }

@@ -18,7 +18,7 @@ use seriatim_core::{CommitNumber, WritePointer};
 use super::entry::{Decoded, Stamp, Write};
 use super::hashed_queue::HashedQueue;
 use super::row_hash::RowHash;
-use crate::rows::counter::rows::counter_prefix;
+use crate::rows::counter::rows::{counter_prefix, is_of_counter};
 use crate::rows::row::ShortRow;
 use crate::store::is_reserved;
 
@@ -156,12 +156,12 @@ impl Recent {
     /// The adds to the counter with this row that have committed after `csn`, the latest first. `None` if the search would pass
     /// more than `count_max` writes.
     pub fn adds(&self, counter: &[u8], csn: CommitNumber, count_max: usize) -> Option<Vec<Found<'_>>> {
-        let later = self.chain_after(RowHash::of_key(counter).adds(), csn);
+        let later = self.chain_after(RowHash::of(counter).adds(), csn);
         let mut adds = Vec::from_iter(later.take(count_max + 1));
         if adds.len() > count_max {
             return None;
         }
-        adds.retain(|found| found.write.adds_to(counter));
+        adds.retain(|found| is_of_counter(found.write.row, counter));
         Some(adds)
     }
 
@@ -172,16 +172,16 @@ impl Recent {
         above: WritePointer,
         up_to: WritePointer,
     ) -> impl Iterator<Item = Write<'_>> {
-        let links = self.chain(RowHash::of_key(counter).adds());
+        let links = self.chain(RowHash::of(counter).adds());
         let links = links.take_while(move |link| link.version.max(link.earlier_max) > above);
         let wanted = links.filter(move |link| above < link.version && link.version <= up_to);
-        wanted.map(|link| self.found(link).write).filter(|write| write.adds_to(counter))
+        wanted.map(|link| self.found(link).write).filter(|write| is_of_counter(write.row, counter))
     }
 
     /// The [adds](Recent::adds) and the writes to the counter's own row after `csn`, in the order of their commits.
     pub fn counter_writes(&self, counter: &[u8], csn: CommitNumber, adds_max: usize) -> Option<Vec<Found<'_>>> {
         let mut writes = self.adds(counter, csn, adds_max)?;
-        let later = self.chain_after(RowHash::of_key(counter), csn);
+        let later = self.chain_after(RowHash::of(counter), csn);
         writes.extend(later.filter(|found| found.write.row == counter));
         writes.sort_by_key(|found| (found.csn, found.write.row));
         Some(writes)

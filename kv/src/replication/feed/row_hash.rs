@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use foldhash::quality::RandomState;
 
-use crate::rows::counter::rows::counter_of;
+use crate::replication::setup::manifest::Placement;
 
-/// The seed is random, so that no client can choose keys with one hash.
+/// The seed is random, because a client could easily find keys whose placements share 31 bits.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::default);
 
 const IS_ADD: u32 = 1;
@@ -18,19 +18,18 @@ const IS_ADD: u32 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RowHash(pub(super) u32);
 
+impl From<Placement> for RowHash {
+    #[inline]
+    fn from(Placement { hash, is_add }: Placement) -> RowHash {
+        let of_key = RowHash((HASHER.hash_one(hash) as u32).max(IS_ADD + 1) & !IS_ADD);
+        if is_add { of_key.adds() } else { of_key }
+    }
+}
+
 impl RowHash {
     #[inline]
     pub fn of(row: &[u8]) -> RowHash {
-        match counter_of(row) {
-            Some(counter) => RowHash::of_key(&counter).adds(),
-            None => RowHash::of_key(row),
-        }
-    }
-
-    /// The hash of a row that is no add.
-    #[inline]
-    pub fn of_key(row: &[u8]) -> RowHash {
-        RowHash((HASHER.hash_one(row) as u32).max(IS_ADD + 1) & !IS_ADD)
+        RowHash::from(Placement::of(row))
     }
 
     /// The hash of the adds to the counter with this hash.

@@ -29,7 +29,6 @@ use crate::replication::Replicator;
 use crate::replication::applier::folded::{FoldRound, ToFold};
 use crate::replication::feed::entry::Decoded;
 use crate::replication::io::Io;
-use crate::rows::counter::rows::{counter_of, counter_prefix};
 
 /// After a failure, this many rounds are skipped.
 const ROUNDS_OF_REST: u32 = 10;
@@ -81,15 +80,21 @@ pub(crate) async fn take_turn(
 
 /// The counters to which these entries add, in ascending order. There are none if the adds are too few.
 fn counters_to_fold(entries: &[Decoded], adds_min: usize) -> Vec<ToFold> {
-    let writes = entries.iter().flat_map(Decoded::writes);
-    let adds = Vec::from_iter(writes.filter(|write| counter_prefix(write.row).is_some()).map(|add| (add.row, add.version)));
+    let mut adds = Vec::with_capacity(entries.iter().map(Decoded::write_count).sum());
+    for write in entries.iter().flat_map(Decoded::writes) {
+        adds.extend(write.counter_of_add().map(|row| ToFold { row, newest: write.version }));
+    }
     if adds.len() < adds_min {
         return Vec::new();
     }
-    // The adds of a counter sort newest first.
-    let mut adds = Vec::from_iter(in_row_order(&adds, |(row, _)| row));
-    adds.dedup_by_key(|(row, _)| counter_prefix(row));
-    adds.into_iter().map(|&(row, newest)| ToFold { row: counter_of(row).expect("it is an add"), newest }).collect()
+    let mut counters = Vec::<ToFold>::with_capacity(adds.len());
+    for add in in_row_order(&adds, |add| &add.row) {
+        match counters.last_mut() {
+            Some(last) if last.row == add.row => last.newest = last.newest.max(add.newest),
+            _ => counters.push(add.clone()),
+        }
+    }
+    counters
 }
 
 /// Tells `round` of its folds, as the feed has them on `timeline`.

@@ -13,6 +13,7 @@ use crate::replication::feed::entry::Write;
 use crate::replication::feed::hashed_queue::HashedQueue;
 use crate::replication::feed::row_hash::RowHash;
 use crate::replication::injected_bugs::Hooks;
+use crate::rows::counter::rows::is_of_counter;
 use crate::rows::row::ShortRow;
 use crate::store::Version;
 
@@ -55,7 +56,7 @@ impl Counters {
     }
 
     fn find(&self, row: &[u8]) -> Option<(usize, &Counter)> {
-        let number = self.queue.newest(RowHash::of_key(row))?;
+        let number = self.queue.newest(RowHash::of(row))?;
         Some((number, self.queue.get(number)?.as_ref().filter(|counter| *counter.row == *row)?))
     }
 
@@ -76,7 +77,7 @@ impl Counters {
     }
 
     pub(super) fn insert(&mut self, row: &[u8], sums: Sums) {
-        let hash = RowHash::of_key(row);
+        let hash = RowHash::of(row);
         if let Some(displaced) = self.queue.newest(hash) {
             self.remove_at(displaced);
         }
@@ -107,7 +108,8 @@ impl Counters {
     ) -> bool {
         let Some(number) = self.queue.newest(hash.key()) else { return false };
         let Some(Some(Counter { row, sums, .. })) = self.queue.get_mut(number) else { return false };
-        if **row != *write.counter_of_add().as_deref().unwrap_or(write.row) {
+        let is_same = if hash.is_add() { is_of_counter(write.row, row) } else { *write.row == **row };
+        if !is_same {
             return false;
         }
         self.heap_bytes -= sums.heap_bytes();

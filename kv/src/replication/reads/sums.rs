@@ -102,8 +102,7 @@ impl Sums {
         let sum = self.list[place];
         // An add that has not raised the version has committed after one with a higher pointer, and may belong to the fold.
         let is_in_order = self.list[place..].is_sorted_by(|earlier, later| earlier.version < later.version);
-        ((is_in_order || !hooks.sums_mind_late_adds()) && sum.version > self.plain_max)
-            .then(|| sum.to_version())
+        ((is_in_order || !hooks.sums_mind_late_adds()) && sum.version > self.plain_max).then(|| sum.to_version())
     }
 
     /// Takes a write of the commit `csn` to the counter's own row, or an add to the counter. Returns false if the sums are no longer known.

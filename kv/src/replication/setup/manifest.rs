@@ -40,8 +40,18 @@ pub struct Manifest {
 
 /// The hash that decides where a row is stored. The row's partition is this hash modulo the number of partitions. The
 /// row of an add has the hash of its counter's row, so that a fold stays within one partition.
-fn placement(row: &[u8]) -> u64 {
-    ChangeId::of(counter_of(row).as_deref().unwrap_or(row)).0
+#[derive(Clone, Copy)]
+pub(crate) struct Placement {
+    pub hash: u64,
+    pub is_add: bool,
+}
+
+impl Placement {
+    #[inline]
+    pub fn of(row: &[u8]) -> Placement {
+        let counter = counter_of(row);
+        Placement { hash: ChangeId::of(counter.as_deref().unwrap_or(row)).0, is_add: counter.is_some() }
+    }
 }
 
 impl Manifest {
@@ -77,7 +87,12 @@ impl Manifest {
     /// partition has a copy.
     pub fn partition_of(&self, row: &[u8]) -> Partition {
         debug_assert!(!is_reserved(row), "a reserved row belongs to every partition");
-        (placement(row) % self.places.len() as u64) as Partition
+        self.partition_at(Placement::of(row))
+    }
+
+    #[inline]
+    pub(crate) fn partition_at(&self, placement: Placement) -> Partition {
+        (placement.hash % self.places.len() as u64) as Partition
     }
 
     /// The partitions that the store with this index gets when the database is created, in ascending order.

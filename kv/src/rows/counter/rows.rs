@@ -89,17 +89,30 @@ pub(crate) fn is_beside(row: &[u8]) -> bool {
 /// counter's key. Returns `None` for any other row.
 #[inline]
 pub(crate) fn counter_prefix(row: &[u8]) -> Option<&[u8]> {
-    let prefix = &row[..row.len().checked_sub(SUFFIX_BYTES)?];
-    // Most rows fail the first test, which needs no search.
-    (matches!(prefix, [.., 0, 1]) && is_beside(prefix)).then_some(prefix)
+    Some(prefix_and_shifted(row)?.0)
+}
+
+/// The [`counter_prefix`] of a row, and the place of its shifted byte.
+#[inline]
+fn prefix_and_shifted(row: &[u8]) -> Option<(&[u8], usize)> {
+    // Most other rows fail this test, which needs no search.
+    let prefix = row.get(..row.len().checked_sub(SUFFIX_BYTES)?).filter(|prefix| matches!(prefix, [.., 0, 1]))?;
+    table_end(prefix).filter(|at| prefix[*at] == 1 + SHIFT).map(|at| (prefix, at))
+}
+
+/// Whether `row` is that of an add or a running total of the counter whose key has the row `counter`.
+#[inline]
+pub(crate) fn is_of_counter(row: &[u8], counter: &[u8]) -> bool {
+    let Some(at) = table_end(counter).filter(|_| row.len() == counter.len() + SUFFIX_BYTES) else { return false };
+    row[at] == 1 + SHIFT && row[at + 1..counter.len()] == counter[at + 1..] && row[..at] == counter[..at]
 }
 
 /// As [`key_row`], for a row that is known to be well-formed. A short result needs no allocation.
 #[inline]
 pub(crate) fn counter_of(row: &[u8]) -> Option<ShortRow> {
-    let mut counter = ShortRow::from(counter_prefix(row)?);
-    let end = table_end(&counter).expect("a row of a table");
-    counter[end] -= SHIFT;
+    let (prefix, shifted) = prefix_and_shifted(row)?;
+    let mut counter = ShortRow::from(prefix);
+    counter[shifted] -= SHIFT;
     Some(counter)
 }
 
@@ -139,6 +152,8 @@ mod tests {
                 let add = of(&row, WritePointer(pointer), kind);
                 assert!(all_of(&row).contains(&add) && key_row(&add) == Some(row.clone()) && key_row(&row).is_none());
                 assert_eq!((counter_of(&add).as_deref(), counter_of(&row)), (Some(&row[..]), None));
+                assert!(is_of_counter(&add, &row) && !is_of_counter(&row, &row));
+                assert!(all.iter().all(|other: &Vec<u8>| is_of_counter(other, &row) == all_of(&row).contains(other)));
                 assert_eq!(*of_add(&row, WritePointer(pointer)) == *add, kind == Kind::Add);
                 assert_eq!((counter_prefix(&add), counter_prefix(&row)), (Some(&beside(&row)[..]), None));
                 assert!(

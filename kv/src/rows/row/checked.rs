@@ -12,10 +12,10 @@ use crate::rows::key_range::KeyRange;
 impl Table {
     /// Whether the table's values are counters. Fails if the table also has a time to live, which counters cannot have.
     pub(crate) fn has_adds(&self) -> Result<bool, Error> {
-        if self.has_adds && self.time_to_live.is_some() {
-            return Err(Error::AddsWithTimeToLive { table: self.name.to_string() });
+        if self.shape.has_adds && self.shape.time_to_live.is_some() {
+            return Err(Error::AddsWithTimeToLive { table: self.shape.name.to_string() });
         }
-        Ok(self.has_adds)
+        Ok(self.shape.has_adds)
     }
 
     /// The change ID of a key of this table: the hash by which the sequencer detects conflicts over the key.
@@ -42,7 +42,7 @@ impl Table {
     pub(crate) fn check_row(&self, key: &[u8], row: &[u8], row_bytes_max: usize) -> Result<(), Error> {
         if row.len() > row_bytes_max {
             let max = row_bytes_max.saturating_sub(row.len() - key.len());
-            return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max });
+            return Err(Error::KeyTooLong { table: self.shape.name.to_string(), len: key.len(), max });
         }
         Ok(())
     }
@@ -54,13 +54,13 @@ impl Table {
         let start = match start {
             Bound::Included(key) => self.key_ending(key, END)?,
             Bound::Excluded(key) => self.key_ending(key, AFTER)?,
-            Bound::Unbounded => self.prefix.to_vec(),
+            Bound::Unbounded => self.shape.prefix.to_vec(),
         };
         let end = match end {
             Bound::Included(key) => self.key_ending(key, AFTER)?,
             Bound::Excluded(key) => self.key_ending(key, END)?,
             Bound::Unbounded => {
-                let mut end = self.prefix.to_vec();
+                let mut end = self.shape.prefix.to_vec();
                 let at = end.len() - AFTER.len();
                 end[at..].copy_from_slice(&AFTER);
                 end
@@ -101,14 +101,14 @@ impl Table {
     #[inline]
     fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         if key.len() > KEY_BYTES_MAX {
-            return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
+            return Err(Error::KeyTooLong { table: self.shape.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
         }
         Ok(())
     }
 
     #[inline]
     fn encode_with(&self, key: &[u8], ending: [u8; 2], mut append: impl FnMut(&[u8])) {
-        append(&self.prefix);
+        append(&self.shape.prefix);
         escape(key, &mut append);
         append(&ending);
     }
@@ -116,6 +116,6 @@ impl Table {
     /// The bytes that the row of a key probably takes. Escaping turns each zero byte into two bytes. Keys that are
     /// numbers have many zeros, so the capacity includes up to 16 bytes for them.
     fn row_capacity(&self, key: &[u8]) -> usize {
-        self.prefix.len() + key.len() + key.len().min(16) + 2
+        self.shape.prefix.len() + key.len() + key.len().min(16) + 2
     }
 }

@@ -9,10 +9,12 @@
 //! No UTF-8 text starts with `F5` or with a digit, and neither is a zero byte. So the digits end where the name begins,
 //! and code that searches for the terminator of the name needs to know nothing of generations.
 
+use std::sync::Arc;
+
 use seriatim_core::ChangeId;
 use seriatim_core::feed::rows::GENERATION_MARK as MARK;
 
-use super::Table;
+use super::{Shape, Table};
 
 const DIGIT_BITS: u32 = 6;
 /// The two highest bits of each digit.
@@ -59,17 +61,24 @@ fn decode_digits(bytes: &[u8]) -> Option<(u64, &[u8])> {
 impl Table {
     /// The generation whose rows this value encodes. It is 0 for every table that a program holds.
     pub(crate) fn generation(&self) -> u64 {
-        self.generation
+        self.shape.generation
     }
 
     /// The table of the same name and kind, with the rows of another generation. The result is not pinned.
     pub(crate) fn in_generation(&self, generation: u64) -> Table {
-        if generation == self.generation {
+        if generation == self.shape.generation {
             return Table { is_pinned: false, ..self.clone() };
         }
-        let prefix = row_in_generation(split_generation(&self.prefix).1, generation);
-        let fingerprint = self.fingerprint ^ ChangeId::of(&self.prefix).0 ^ ChangeId::of(&prefix).0;
-        Table { prefix: prefix.into(), generation, fingerprint, is_pinned: false, ..self.clone() }
+        let prefix = row_in_generation(split_generation(&self.shape.prefix).1, generation);
+        let fingerprint = self.shape.fingerprint ^ ChangeId::of(&self.shape.prefix).0 ^ ChangeId::of(&prefix).0;
+        let shape = Shape { prefix: prefix[..].into(), generation, fingerprint, ..Shape::clone(&self.shape) };
+        Table { shape: shape.into(), is_pinned: false }
+    }
+
+    /// Whether both have one name, kind and generation.
+    #[inline]
+    pub(crate) fn is_same_as(&self, other: &Table) -> bool {
+        Arc::ptr_eq(&self.shape, &other.shape) || (self == other && self.generation() == other.generation())
     }
 
     /// The table as a program knows it: only a name and a kind.
@@ -91,7 +100,7 @@ impl Table {
     /// A hash of the name alone.
     #[inline]
     pub(crate) fn name_id(&self) -> ChangeId {
-        self.name_id
+        self.shape.name_id
     }
 }
 

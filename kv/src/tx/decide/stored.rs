@@ -19,7 +19,7 @@ use crate::driver::source::Stores;
 use crate::error::Error;
 use crate::replication::Hooks;
 use crate::rows::ahead::{Ahead, Planned};
-use crate::rows::row::Table;
+use crate::rows::row::{ShortRow, Table};
 use crate::rows::{Holder, Lifetime, NO_WRITES, Reader};
 use crate::store::{StoreError, Version};
 
@@ -29,8 +29,8 @@ const VALUES_PER_READ: usize = 64;
 const AHEAD_BYTES_MAX: usize = 8 << 20;
 
 /// The version that a snapshot sees of each row that was read.
-type Stored = FxHashMap<Vec<u8>, Option<Version>>;
-type StoredList = Vec<(Vec<u8>, Option<Version>)>;
+type Stored = FxHashMap<ShortRow, Option<Version>>;
+type StoredList = Vec<(ShortRow, Option<Version>)>;
 
 /// The transaction that will commit if its conditions hold.
 #[derive(Clone, Copy)]
@@ -85,7 +85,7 @@ impl<'a> Judge<'a> {
     pub fn check_tables(&self, tx: WritePointer, conditions: &[KeyCondition]) -> Result<(), Error> {
         let mut checked = self.checked_tables.borrow_mut();
         for KeyCondition { table, .. } in conditions {
-            if checked.iter().any(|known| known.prefix() == table.prefix() && known.identity() == table.identity()) {
+            if checked.iter().any(|known| known.is_same_as(table)) {
                 continue;
             }
             if self.driver.generation(table.name(), self.snapshot)? != table.generation() {
@@ -142,22 +142,22 @@ impl<'a> Judge<'a> {
         let mut keeps_absent_rows = false;
         for KeyCondition { table, row, test, .. } in conditions.filter(is_unread) {
             keeps_absent_rows |= matches!(test, Test::Absent);
-            let is_same = |known: &Table| known.holds(row) && known.identity() == table.identity();
-            match by_table.iter_mut().find(|(known, _)| is_same(known)) {
+            match by_table.iter_mut().find(|(known, _)| known.is_same_as(table)) {
                 Some((_, rows)) => rows.push(row),
                 None => by_table.push((table, vec![row])),
             }
         }
-        if by_table.is_empty() {
+        let count = by_table.iter().map(|(_, rows)| rows.len()).sum();
+        if count == 0 {
             return Ok(StoredList::new());
         }
         let planned = Vec::from_iter(by_table.into_iter().map(|(table, mut rows)| {
             rows.sort_unstable();
             rows.dedup();
-            Planned::Rows(table.clone(), rows.into_iter().map(<[u8]>::to_vec).collect())
+            Planned::Rows(table.clone(), rows.into_iter().map(ShortRow::from).collect())
         }));
         let found = Stores::read_together(self.driver, self.snapshot, self.lifetime, &planned, keeps_absent_rows)?;
-        let mut stored = StoredList::new();
+        let mut stored = StoredList::with_capacity(count);
         for read in planned.into_iter().zip(found) {
             let (Planned::Rows(_, rows), Ahead::Rows(versions)) = read else { unreachable!("no scan was planned") };
             assert_eq!(rows.len(), versions.len(), "each row needs its result");

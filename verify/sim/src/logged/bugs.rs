@@ -69,6 +69,8 @@ logged_bugs! {
         "a step leaves out adds for a later fold, and does not record that",
     ReaderIgnoresLeftOut, "reader-ignores-left-out", core = ReaderIgnoresLeftOut:
         "an old snapshot reads the adds of a partition that has left some out",
+    SharedScanIgnoresLeftOut, "shared-scan-ignores-left-out", core = SharedScanIgnoresLeftOut:
+        "an old snapshot finds no adds in one scan for many counters, because a partition has left them out",
     OldSnapshotTakesFold, "old-snapshot-takes-fold", core = OldSnapshotTakesFold:
         "an old snapshot takes a fold with adds that it does not see",
     FoldOverwritesPut, "fold-overwrites-put", core = FoldOverwritesPut:
@@ -215,6 +217,7 @@ impl LoggedBug {
             AddsLeftOutEarly
                 | LeftOutUnrecorded
                 | ReaderIgnoresLeftOut
+                | SharedScanIgnoresLeftOut
                 | OldSnapshotTakesFold
                 | FoldOverwritesPut
                 | FoldLacksLateAdd

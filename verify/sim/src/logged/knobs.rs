@@ -234,6 +234,11 @@ impl LoggedKnobs {
         self.settings.backlog_bytes = 1 << 20;
         self.settings.fold_every = Duration::from_micros(self.think_us << rng.u32(..3));
         self.settings.fold_adds_min = rng.usize(1..=2);
+        // The clients read one counter at a time.
+        let shares_scans = |bug| bug == LoggedBug::SharedScanIgnoresLeftOut;
+        if LoggedBug::injected().map_or(self.settings.fold_adds_min == 1, shares_scans) {
+            self.settings.scan_counters_min = 1;
+        }
         // Few calls fail, or most adds would be stored after all.
         self.unlucky_one_in = self.unlucky_one_in.max(40) * 4;
         if LoggedBug::injected().is_some() {

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::{COUNTER, EXPIRING, FOLD, Item, Kind, NOTE_VERSION, Write, corrupt, items};
 use crate::error::Error;
 use crate::replication::feed::row_hash::RowHash;
-use crate::replication::setup::manifest::Manifest;
+use crate::replication::setup::manifest::{Manifest, Placement};
 use crate::store::is_reserved;
 
 /// An estimate of the memory that an entry takes in the mirror besides its own bytes: its place in the queue, and the
@@ -39,11 +39,13 @@ fn packed_bytes(write: &Write<'_>) -> usize {
     own_version + write.bytes()
 }
 
+type HashedWrites<'a> = SmallVec<(Write<'a>, RowHash), 4>;
+
 /// The writes of an entry, which still borrow its encoded bytes.
 pub(crate) struct Parsed<'a> {
     csn: CommitNumber,
     tx: WritePointer,
-    writes: SmallVec<Write<'a>, 4>,
+    writes: HashedWrites<'a>,
     /// The bytes that the entry takes in a block.
     size: u32,
 }
@@ -60,23 +62,24 @@ impl<'a> Parsed<'a> {
                 Kind::Fold(version) => version,
                 _ => tx,
             };
-            let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
-            writes.push(Write { kind, row, version, value, partition });
+            let placement = Placement::of(row);
+            let partition = (!is_reserved(row)).then(|| manifest.partition_at(placement));
+            writes.push((Write { kind, row, version, value, partition }, placement.into()));
         }
         Parsed::of(csn, tx, writes).ok_or_else(|| corrupt(bytes))
     }
 
     /// Returns `None` if the writes take 4 GiB, which no transaction may write.
     #[inline]
-    fn of(csn: CommitNumber, tx: WritePointer, writes: SmallVec<Write<'a>, 4>) -> Option<Parsed<'a>> {
-        let size = SLOT_BYTES * writes.len() + writes.iter().map(packed_bytes).sum::<usize>();
+    fn of(csn: CommitNumber, tx: WritePointer, writes: HashedWrites<'a>) -> Option<Parsed<'a>> {
+        let size = SLOT_BYTES * writes.len() + writes.iter().map(|(write, _)| packed_bytes(write)).sum::<usize>();
         Some(Parsed { csn, tx, writes, size: size.try_into().ok()? })
     }
 
     /// Writes a slot for each write, and then each write's row and value. The row of a fold is preceded by its version.
     fn pack(&self, out: &mut [u8]) {
         let mut end = SLOT_BYTES * self.writes.len();
-        for (place, write) in self.writes.iter().enumerate() {
+        for (place, (write, hash)) in self.writes.iter().enumerate() {
             let mut append = |bytes: &[u8]| {
                 out[end..end + bytes.len()].copy_from_slice(bytes);
                 end += bytes.len();
@@ -100,7 +103,7 @@ impl<'a> Parsed<'a> {
             slot[12..14].copy_from_slice(&write.partition.unwrap_or(0).to_ne_bytes());
             slot[14] = tag;
             slot[15] = write.value.map_or(0, |_| HAS_VALUE) | write.partition.map_or(0, |_| HAS_PARTITION);
-            slot[16..].copy_from_slice(&RowHash::of(write.row).0.to_ne_bytes());
+            slot[16..].copy_from_slice(&hash.0.to_ne_bytes());
         }
     }
 }
@@ -127,11 +130,6 @@ impl Decoded {
         Ok(Decoded::alone(&Parsed::new(manifest, csn, tx, bytes)?))
     }
 
-    #[cfg(test)]
-    pub fn of(csn: CommitNumber, tx: WritePointer, writes: &[Write<'_>]) -> Option<Decoded> {
-        Some(Decoded::alone(&Parsed::of(csn, tx, writes.into())?))
-    }
-
     fn alone(parsed: &Parsed<'_>) -> Decoded {
         Decoded::in_one_block(slice::from_ref(parsed)).next().expect("the block has one entry")
     }
@@ -146,7 +144,7 @@ impl Decoded {
         }
         let mut end = 0;
         all.iter().zip(iter::repeat_n(block, all.len())).map(move |(&Parsed { csn, tx, ref writes, size }, block)| {
-            let has_reserved_row = writes.iter().any(|write| write.partition.is_none());
+            let has_reserved_row = writes.iter().any(|(write, _)| write.partition.is_none());
             end += size;
             Decoded { csn, tx, block, start: end - size, size, write_count: writes.len() as u32, has_reserved_row }
         })
@@ -226,6 +224,16 @@ mod tests {
 
     const TX: WritePointer = WritePointer(9);
 
+    fn hashed<'a>(writes: &[Write<'a>]) -> HashedWrites<'a> {
+        writes.iter().map(|write| (*write, RowHash::of(write.row))).collect()
+    }
+
+    impl Decoded {
+        pub fn of(csn: CommitNumber, tx: WritePointer, writes: &[Write<'_>]) -> Option<Decoded> {
+            Some(Decoded::alone(&Parsed::of(csn, tx, hashed(writes))?))
+        }
+    }
+
     #[test]
     fn decoded_entry_returns_the_writes_that_it_was_given() {
         let write = |kind, value, partition| Write { kind, row: b"row", version: TX, value, partition };
@@ -238,7 +246,7 @@ mod tests {
             write(Kind::Expiring, Some(&b"expiring"[..]), Some(2)),
         ];
         let parts = [&writes[..], &[], &writes[2..4]];
-        let parsed = parts.map(|writes| Parsed::of(CommitNumber(1), TX, writes.into()).unwrap());
+        let parsed = parts.map(|writes| Parsed::of(CommitNumber(1), TX, hashed(writes)).unwrap());
         let entries = Vec::from_iter(Decoded::in_one_block(&parsed));
         assert_eq!(Vec::from_iter(entries.iter().map(|entry| Vec::from_iter(entry.writes()))), parts);
         assert_eq!(Vec::from_iter(entries.iter().map(Decoded::has_reserved_row)), [true, false, false]);

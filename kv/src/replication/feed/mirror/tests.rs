@@ -82,6 +82,15 @@ fn memory_is_bounded_and_follows_the_answering_stores() {
 }
 
 #[test]
+fn mirror_is_nearly_full_only_beyond_three_quarters() {
+    let mut mirror = mirror(0, 8 * entry(1).bytes());
+    append(&mut mirror, 0, 6);
+    assert!(!mirror.is_nearly_full());
+    append(&mut mirror, 6, 7);
+    assert!(mirror.is_nearly_full());
+}
+
+#[test]
 fn long_trim_is_spread_over_new_entries_and_the_next_trim() {
     let mut mirror = mirror(0, 1 << 20);
     append(&mut mirror, 0, 200);

@@ -24,9 +24,7 @@ const PAGE: PageLimits = PageLimits { rows: 256, versions: 1 };
 const COUNTERS_PER_PAGE: usize = 64;
 /// The mirror's lock, which all readers need, is given up after this many counters.
 const COUNTERS_PER_LOCK: usize = 128;
-/// A read of fewer counters than this searches for the adds of each.
-const READ_COUNTERS_MIN: usize = 8;
-/// So does the read of a counter with more adds than this, because that search leaves a running total for the next read.
+/// A counter with more adds than this is read by itself, because that read leaves a running total for the next one.
 const READ_ADDS_MAX: usize = 4_096;
 
 /// A counter's plain version, and its sum with the adds above that version.
@@ -79,18 +77,22 @@ impl<I: Io> Merged<'_, I> {
         let Merged { replicator, io, snapshot, .. } = *self;
         let mut sums = vec![None; rows.len()];
         let are_adds_left_out = || replicator.members().into_iter().all(|store| io.folds_promptly(store));
-        if rows.len() < READ_COUNTERS_MIN || !self.uses_mirror || self.accepts_overwrites || !are_adds_left_out() {
+        let are_few = rows.len() < replicator.settings.scan_counters_min;
+        if are_few || !self.uses_mirror || self.accepts_overwrites || !are_adds_left_out() {
             return Ok(sums);
         }
         // The scan may fail for a lost partition that has none of these counters. If it has one, that counter's read fails.
         let scanned = self.scan_stored_adds(rows, snapshot.read_pointer).await.ok().flatten();
         // A partition with a higher bound may have left out adds for a fold that the snapshot lacks (`overwritten.rs`).
-        let is_seen = |stored: &StoredAdds| stored.bound <= snapshot.settled() || !replicator.hooks().minds_left_out_adds();
+        let is_seen = |stored: &StoredAdds| {
+            stored.bound <= snapshot.settled() || !replicator.hooks().shared_scan_minds_left_out_adds()
+        };
         let Some(stored) = scanned.filter(is_seen) else { return Ok(sums) };
         let table = Table::of_prefix(rows[0])?.with_adds();
         assert!(rows.iter().all(|row| table.holds(row)), "each table has a horizon of its own");
         let horizon = self.horizon(table.prefix()).await?;
-        let found = self.sum_from_mirror(&table, rows, &stored, horizon, (snapshot.read_pointer, READ_ADDS_MAX)).await?;
+        let found =
+            self.sum_from_mirror(&table, rows, &stored, horizon, (snapshot.read_pointer, READ_ADDS_MAX)).await?;
         // A deleted counter has an empty value.
         let has_number = |plain: &Version| plain.value.as_ref().is_some_and(|value| !value.is_empty());
         for (sum, found) in sums.iter_mut().zip(found) {
@@ -108,7 +110,7 @@ impl<I: Io> Merged<'_, I> {
                 break;
             }
             let (counters, hooks) = (&mirror.cache.counters, self.replicator.hooks());
-            counters.prefetch(some.iter().map(|row| RowHash::of_key(row)));
+            counters.prefetch(some.iter().map(|row| RowHash::of(row)));
             let folds = some.iter().map(|row| counters.fold(row, up_to, hooks).filter(|fold| fold.pointer > horizon));
             results.extend(folds.map(|fold| Some(Summed::Complete(Some(fold?)))));
         }
@@ -142,7 +144,8 @@ impl<I: Io> Merged<'_, I> {
                     results.push(None);
                     continue;
                 };
-                let mut adds = mirror.adds_between(row, base, up_to).filter(|add| self.snapshot.is_visible(add.version));
+                let mut adds =
+                    mirror.adds_between(row, base, up_to).filter(|add| self.snapshot.is_visible(add.version));
                 for add in adds.by_ref().take(adds_max) {
                     folding.add(add.version, add.value)?;
                 }
