@@ -1,6 +1,9 @@
 package seriatim;
 
+import java.lang.invoke.MethodHandles;
+import java.lang.invoke.VarHandle;
 import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
 import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 
@@ -9,6 +12,11 @@ import java.util.Arrays;
  * ByteBuffer} would be larger than most writes.
  */
 final class Encoder {
+    private static final VarHandle INT =
+            MethodHandles.byteArrayViewVarHandle(int[].class, ByteOrder.LITTLE_ENDIAN);
+    private static final VarHandle LONG =
+            MethodHandles.byteArrayViewVarHandle(long[].class, ByteOrder.LITTLE_ENDIAN);
+
     private byte[] bytes;
     private int size;
 
@@ -29,13 +37,6 @@ final class Encoder {
         return size - count;
     }
 
-    private void putInt(int at, int value) {
-        bytes[at] = (byte) value;
-        bytes[at + 1] = (byte) (value >> 8);
-        bytes[at + 2] = (byte) (value >> 16);
-        bytes[at + 3] = (byte) (value >> 24);
-    }
-
     private Encoder copy(byte[] source, int count) {
         int at = reserve(count);
         System.arraycopy(source, 0, bytes, at, count);
@@ -54,8 +55,7 @@ final class Encoder {
 
     Encoder u64(long value) {
         int at = reserve(8);
-        putInt(at, (int) value);
-        putInt(at + 4, (int) (value >> 32));
+        LONG.set(bytes, at, value);
         return this;
     }
 
@@ -100,7 +100,7 @@ final class Encoder {
     /** Fills in the length of the body, and returns it. */
     int endFrame(int start) {
         int length = size() - start - Frames.HEADER;
-        putInt(start, length);
+        INT.set(bytes, start, length);
         return length;
     }
 
