@@ -157,7 +157,7 @@ pub struct Settings {
     pub fold_every: Duration,
     /// Fewer adds than this in one such period are stored, which costs little. Default 50.
     pub fold_adds_min: usize,
-    /// A read of at least this many uncached counters scans such a store once for their adds, and not once for each. Default 8.
+    /// A read of at least this many uncached counters scans an embedded store once for their adds, and not once for each. Default 8.
     pub scan_counters_min: usize,
     /// If the process has not followed the feed for this long, it skips the entries that it has missed, and starts its
     /// mirror again at the end of the feed. Default 5 s.

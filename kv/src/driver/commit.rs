@@ -235,8 +235,9 @@ impl Driver {
             match &end {
                 Ok(End { csn: Some(csn), .. }) => {
                     committed = committed.with(prepared);
-                    let bytes = preparation.iter().flatten().map(|it| &it.entry[..]).next().expect("it was sent");
-                    own.push(OwnCommit { boot: snapshot.id.boot, tx, csn: *csn, bytes });
+                    // The borrow above cannot outlast this closure, because other paths take the preparation out.
+                    let Some(Ok(Prepared { entry, .. })) = &*preparation else { unreachable!("it was sent") };
+                    own.push(OwnCommit { boot: snapshot.id.boot, tx, csn: *csn, bytes: entry });
                 }
                 Ok(_) => {}
                 Err(_) => note(index, Setback::Lost(touched)),

@@ -364,8 +364,9 @@ impl Hooks {
         !self.has(LoggedBug::ReaderIgnoresLeftOut)
     }
 
-    pub fn shared_scan_minds_left_out_adds(self) -> bool {
-        !self.has(LoggedBug::SharedScanIgnoresLeftOut)
+    /// Returns the highest bound of a partition that a scan for the adds of many counters accepts, normally the `settled` pointer.
+    pub fn bound_of_shared_scan(self, settled: WritePointer) -> WritePointer {
+        if self.has(LoggedBug::SharedScanIgnoresLeftOut) { WritePointer::MAX } else { settled }
     }
 
     /// Returns the stamp by which a reader judges a write in the mirror. The bug hides that the write is a fold.

@@ -9,8 +9,9 @@
 //! - **A fold is an overwrite** if no other commit has written the counter's own row since the fold's snapshot. The fold is then
 //!   the row's newest version. No garbage record lists it, so the collector repeats the fold if it hides stored adds (`garbage/fold.rs`).
 //!
-//! Nearly all adds and folds of a round meet these conditions, so the round lists only the exceptions. It lists them by their hashes:
-//! a counter that is taken for an exception merely has its adds or its fold stored as versions.
+//! Nearly all adds and folds of a round meet these conditions, so the round lists only the exceptions. A counter that was folded only in part
+//! has all its adds stored, and one that was folded in several portions has its folds stored as versions. That is never wrong, so a hash
+//! is enough to list a counter.
 //!
 //! All of this is in the memory of one process. An applier without it stores the adds and the folds as versions.
 

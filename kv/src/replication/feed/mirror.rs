@@ -41,6 +41,8 @@ const BOOTS_MAX: usize = 16;
 const WAITING_MAX: usize = 256;
 /// New entries are [prefetched](Mirror::prefetch) and taken this many at a time.
 pub(crate) const ENTRIES_PER_BATCH: usize = 64;
+/// The memory of further writes would push that of the first ones out of the processor's cache.
+const PREFETCHED_WRITES_MAX: usize = 4096;
 /// The number of entries that [`Mirror::trim`] drops at once, of those that it has just found to be unneeded.
 const POPS_PER_TRIM: usize = 64;
 /// The number of unneeded entries that the mirror drops for each new entry that it takes.
@@ -230,7 +232,7 @@ impl Mirror {
 
     /// Starts to load the memory that taking these entries needs. Their misses of the processor's cache then overlap.
     pub fn prefetch(&self, entries: &[Decoded]) {
-        let hashes = entries.iter().flat_map(Decoded::hashes);
+        let hashes = entries.iter().flat_map(Decoded::hashes).take(PREFETCHED_WRITES_MAX);
         hashes.clone().for_each(|hash| self.recent.prefetch(hash));
         self.cache.counters.prefetch(hashes);
     }
@@ -453,13 +455,13 @@ impl Mirror {
     }
 
     /// The commit numbers of the entries that are held back. `None` if the mirror is on another timeline, or a store is failing.
-    pub fn waiting(&self, timeline: Timeline) -> Option<RangeInclusive<CommitNumber>> {
+    pub fn held_back(&self, timeline: Timeline) -> Option<RangeInclusive<CommitNumber>> {
         let is_sound = self.timeline == Some(timeline) && self.partitions.iter().all(|known| known.position.is_some());
         is_sound.then(|| CommitNumber(self.holdback.due().0 + 1)..=self.last())
     }
 
     /// The entries that are held back, and whose transactions are above `above` and up to `up_to`.
-    pub fn waiting_between(&self, above: WritePointer, up_to: WritePointer) -> Vec<Decoded> {
+    pub fn held_back_between(&self, above: WritePointer, up_to: WritePointer) -> Vec<Decoded> {
         let waiting = self.recent.after(self.holdback.due());
         waiting.filter(|entry| above < entry.tx && entry.tx <= up_to).cloned().collect()
     }

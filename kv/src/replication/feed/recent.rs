@@ -2,7 +2,7 @@
 //! these entries.
 //!
 //! Every read that misses the cache searches the entries, so each write is indexed as it arrives. The index (`hashed_queue.rs`)
-//! leads to the row's latest write, and each write links to the row's previous write. Dropping a write costs nothing. An index
+//! leads to the row's latest write, and each write links to the row's previous write. Dropping a write leaves that index alone. An index
 //! in the order of the rows costs ten times as much, and is brought up to date only when a range is read.
 //!
 //! Each add to a counter has a row of its own, but all adds to one counter share a chain of links. So they are found without

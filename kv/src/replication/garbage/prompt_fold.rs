@@ -60,7 +60,7 @@ pub(crate) async fn take_turn(
     let Some(above) = lock(&db.fold_rounds).begin(timeline, io.now(), db.settings.fold_every) else { return };
     let waiting = {
         let mirror = db.mirror();
-        mirror.waiting(timeline).map(|examined| (examined, mirror.waiting_between(above, bound)))
+        mirror.held_back(timeline).map(|examined| (examined, mirror.held_back_between(above, bound)))
     };
     let Some((examined, entries)) = waiting else { return };
     let mut round = FoldRound::new(above, bound, examined);

@@ -33,8 +33,8 @@ const OVERHEAD_BYTES: usize = 160;
 const SHARE_MAX: usize = 16;
 /// The places in a span have 32 bits, so even a huge cache puts no larger row into a span.
 const SPAN_ROW_BYTES_MAX: usize = 1 << 20;
-/// The memory limit of the single rows changes in steps of `1 / LIMIT_STEPS` of the cache's memory, as the spans grow
-/// and shrink.
+/// The memory limit of the single rows changes in steps of `1 / LIMIT_STEPS` of the cache's memory, as the spans and the
+/// counters grow and shrink.
 const LIMIT_STEPS: usize = 16;
 
 /// The cached state of one row.
@@ -122,8 +122,13 @@ impl Cache {
     /// cache was cleared at a commit after `since`. The caller must have checked that the mirror (the in-memory copy of
     /// the feed) has no later version of the row, and has not dropped an entry that could have a later version.
     pub fn insert(&mut self, row: &[u8], since: CommitNumber, version: Option<&Version>) {
-        if since >= self.floor && self.fits(row, version.and_then(|version| version.value.as_deref())) {
+        let value = version.and_then(|version| version.value.as_deref());
+        if since >= self.floor && self.fits(row, value) {
             self.counters.remove(row);
+            // Otherwise counters that nobody reads any more would keep their share for ever.
+            if self.rows.weight() + size(row, value) as u64 > self.rows.capacity() {
+                self.counters.age(size(row, value));
+            }
             self.rows.insert(ShortRow::from(row), Cached { since, version: version.cloned() });
             self.share_memory();
         }
@@ -246,5 +251,27 @@ impl Cache {
 
     fn fits_span(&self, row: &[u8], value: Option<&[u8]>) -> bool {
         self.fits(row, value) && size(row, value) <= SPAN_ROW_BYTES_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::row::Table;
+
+    #[test]
+    fn single_rows_win_the_memory_of_unread_counters() {
+        let [counters, plain] = ["counters", "plain"].map(Table::new);
+        let row = |table: &Table, key: u32| table.row(&key.to_be_bytes()).unwrap();
+        let (mut cache, snapshot) = (Cache::new(64 << 10, Hooks::default()), Snapshot::default());
+        (0..1_000).for_each(|key| cache.insert_sum(&row(&counters, key), &snapshot, None, Vec::new()));
+        assert!(cache.counters.memory() > 60 << 10);
+        let read = row(&counters, 999);
+        for key in 0..2_000 {
+            assert_eq!(cache.counters.sum(&read, snapshot.csn), Some(None));
+            cache.insert(&row(&plain, key), snapshot.csn, None);
+            assert!(cache.rows.weight() as usize + cache.counters.memory() <= cache.bytes_max());
+        }
+        assert!(cache.rows.weight() > 56 << 10, "{}", cache.rows.weight());
     }
 }

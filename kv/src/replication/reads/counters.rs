@@ -19,6 +19,7 @@ use crate::store::Version;
 
 /// One eviction spares at most this many counters, because all readers wait for it.
 const SPARED_MAX: usize = 32;
+const COUNTER_BYTES: usize = HashedQueue::<Option<Counter>>::ITEM_BYTES;
 
 struct Counter {
     row: ShortRow,
@@ -43,7 +44,7 @@ pub(crate) struct Counters {
 
 impl Counters {
     pub fn memory(&self) -> usize {
-        self.queue.len() * HashedQueue::<Option<Counter>>::ITEM_BYTES + self.heap_bytes
+        self.queue.len() * COUNTER_BYTES + self.heap_bytes
     }
 
     /// Starts to load the counters with these hashes, so that the misses of the processor's cache overlap.
@@ -125,14 +126,27 @@ impl Counters {
     pub(super) fn shrink_to(&mut self, bytes_max: usize) {
         let mut spared = 0;
         while self.memory() > bytes_max {
-            match self.queue.pop_front().expect("only counters take memory") {
-                Some(counter) if counter.was_read.take() && spared < SPARED_MAX => {
-                    spared += 1;
-                    self.queue.push_back(counter.hash, |_| Some(counter));
-                }
-                evicted => self.heap_bytes -= evicted.map_or(0, |counter| counter.heap_bytes()),
-            }
+            spared += usize::from(self.pass_oldest(spared < SPARED_MAX));
         }
+    }
+
+    /// Evicts the unread ones among the oldest counters that take about this memory.
+    pub(super) fn age(&mut self, bytes: usize) {
+        for _ in 0..bytes.div_ceil(COUNTER_BYTES).min(SPARED_MAX).min(self.queue.len()) {
+            self.pass_oldest(true);
+        }
+    }
+
+    /// Evicts the oldest counter, or spares it if it was read. Returns whether it was spared.
+    fn pass_oldest(&mut self, may_spare: bool) -> bool {
+        let Some(counter) = self.queue.pop_front().expect("the caller has found a counter") else { return false };
+        let is_spared = counter.was_read.take() && may_spare;
+        if is_spared {
+            self.queue.push_back(counter.hash, |_| Some(counter));
+        } else {
+            self.heap_bytes -= counter.heap_bytes();
+        }
+        is_spared
     }
 }
 

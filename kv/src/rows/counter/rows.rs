@@ -119,17 +119,7 @@ pub(crate) fn counter_of(row: &[u8]) -> Option<ShortRow> {
 /// Maps the row of an add or a running total to the row of its counter's key. Returns `None` for any other row.
 #[inline]
 pub fn key_row(row: &[u8]) -> Option<Vec<u8>> {
-    let at = table_end(row).filter(|at| row[*at] == 1 + SHIFT)?;
-    unshifted(row, at)
-}
-
-/// The rest of [`key_row`], for a row whose table's name ends with the shifted byte at `at`. Most rows are no such rows,
-/// and should not pay for this function's frame.
-#[inline(never)]
-fn unshifted(row: &[u8], at: usize) -> Option<Vec<u8>> {
-    let mut key_row = row.get(..row.len().checked_sub(SUFFIX_BYTES)?)?.to_vec();
-    *key_row.get_mut(at)? -= SHIFT;
-    row::is_well_formed(&key_row).then_some(key_row)
+    counter_of(row).filter(|counter| row::is_well_formed(counter)).map(|counter| counter.to_vec())
 }
 
 /// Whether a row is that of a key of `table`, or of an add or a running total of such a key.

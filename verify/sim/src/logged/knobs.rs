@@ -249,6 +249,10 @@ impl LoggedKnobs {
             // A step that has both the put and the fold writes them as versions.
             self.settings.step_rows = 1;
             self.work.push((Work::Set, 8));
+        } else if LoggedBug::SharedScanIgnoresLeftOut.is_injected() {
+            // The mirror must have dropped the adds before the partition passes the old snapshot.
+            self.settings.trim_after = Duration::ZERO;
+            self.work.push((Work::View, 8));
         } else if LoggedBug::FoldLacksLateAdd.is_injected() {
             // A put would hide the wrong sum.
             self.work.retain(|(work, _)| *work != Work::Set);

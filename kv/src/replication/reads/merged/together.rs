@@ -26,7 +26,8 @@ impl<I: Io> Merged<'_, I> {
     ) -> Result<Vec<Option<Version>>, Error> {
         let mut found = vec![None; rows.len()];
         if rows.len() > 1 {
-            self.replicator.mirror().cache.counters.prefetch(rows.iter().map(|row| RowHash::of(row)));
+            let hashes = Vec::from_iter(rows.iter().map(|row| RowHash::of(row)));
+            self.replicator.mirror().cache.counters.prefetch(hashes.iter().copied());
         }
         let cached = |mirror: &Mirror, row: &[u8]| mirror.cache.counters.sum(row, self.snapshot.csn);
         let missing = self.take_cached_by(rows, &mut found, cached).await?;

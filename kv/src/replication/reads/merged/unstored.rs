@@ -22,8 +22,9 @@ use crate::store::{PageLimits, Version};
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 1 };
 /// The scan reads one page for this many counters, so that it costs less than the searches that it spares.
 const COUNTERS_PER_PAGE: usize = 64;
-/// The mirror's lock, which all readers need, is given up after this many counters.
+/// The mirror's lock, which all readers need, is given up after this many counters, or once they have had this many adds.
 const COUNTERS_PER_LOCK: usize = 128;
+const ADDS_PER_LOCK: usize = 2_048;
 /// A counter with more adds than this is read by itself, because that read leaves a running total for the next one.
 const READ_ADDS_MAX: usize = 4_096;
 
@@ -34,8 +35,6 @@ type PlainAndSum = (Option<Version>, Folding);
 struct StoredAdds {
     /// Every partition had reached this position.
     reached: FeedPosition,
-    /// The highest bound in the partitions' headers.
-    bound: WritePointer,
     /// The pointer of the newest stored add, by the row of its counter.
     newest: HashMap<Vec<u8>, WritePointer>,
     /// The row at which the scan has stopped, if it is incomplete.
@@ -43,9 +42,13 @@ struct StoredAdds {
 }
 
 impl StoredAdds {
-    fn may_be_above(&self, counter: &[u8], pointer: WritePointer) -> bool {
+    /// Whether the scan has passed all adds of the counter with this row.
+    fn has_passed(&self, counter: &[u8]) -> bool {
+        self.unread.as_ref().is_none_or(|unread| all_of(counter).end <= *unread)
+    }
+
+    fn has_add_above(&self, counter: &[u8], pointer: WritePointer) -> bool {
         self.newest.get(counter).is_some_and(|newest| *newest > pointer)
-            || self.unread.as_ref().is_some_and(|unread| all_of(counter).end > *unread)
     }
 }
 
@@ -63,7 +66,9 @@ impl<I: Io> Merged<'_, I> {
         let mut results = self.fold_cached(rows, horizon, up_to);
         let uncached = rows.iter().zip(&results).filter(|(_, result)| result.is_none());
         let uncached = Vec::from_iter(uncached.map(|(row, _)| *row));
-        let Some(stored) = self.scan_stored_adds(&uncached, up_to).await? else { return Ok(results) };
+        let Some(stored) = self.scan_stored_adds(&uncached, up_to, WritePointer::MAX).await? else {
+            return Ok(results);
+        };
         let of_uncached = self.sum_from_mirror(table, &uncached, &stored, horizon, (up_to, usize::MAX)).await?;
         for (result, summed) in results.iter_mut().filter(|result| result.is_none()).zip(of_uncached) {
             *result = summed.map(|(_, folding)| Summed::Complete(folding.finish()));
@@ -81,13 +86,12 @@ impl<I: Io> Merged<'_, I> {
         if are_few || !self.uses_mirror || self.accepts_overwrites || !are_adds_left_out() {
             return Ok(sums);
         }
-        // The scan may fail for a lost partition that has none of these counters. If it has one, that counter's read fails.
-        let scanned = self.scan_stored_adds(rows, snapshot.read_pointer).await.ok().flatten();
         // A partition with a higher bound may have left out adds for a fold that the snapshot lacks (`overwritten.rs`).
-        let is_seen = |stored: &StoredAdds| {
-            stored.bound <= snapshot.settled() || !replicator.hooks().shared_scan_minds_left_out_adds()
+        let bound_max = replicator.hooks().bound_of_shared_scan(snapshot.settled());
+        // The scan may fail for a lost partition that has none of these counters. If it has one, that counter's read fails.
+        let Ok(Some(stored)) = self.scan_stored_adds(rows, snapshot.read_pointer, bound_max).await else {
+            return Ok(sums);
         };
-        let Some(stored) = scanned.filter(is_seen) else { return Ok(sums) };
         let table = Table::of_prefix(rows[0])?.with_adds();
         assert!(rows.iter().all(|row| table.holds(row)), "each table has a horizon of its own");
         let horizon = self.horizon(table.prefix()).await?;
@@ -105,12 +109,13 @@ impl<I: Io> Merged<'_, I> {
     fn fold_cached(&self, rows: &[&[u8]], horizon: WritePointer, up_to: WritePointer) -> Vec<Option<Summed>> {
         let mut results = Vec::with_capacity(rows.len());
         for some in rows.chunks(COUNTERS_PER_LOCK) {
+            let hashes = Vec::from_iter(some.iter().map(|row| RowHash::of(row)));
             let mirror = self.replicator.mirror();
             if mirror.covers(self.snapshot.id.boot, self.snapshot.csn).is_err() {
                 break;
             }
             let (counters, hooks) = (&mirror.cache.counters, self.replicator.hooks());
-            counters.prefetch(some.iter().map(|row| RowHash::of(row)));
+            counters.prefetch(hashes.iter().copied());
             let folds = some.iter().map(|row| counters.fold(row, up_to, hooks).filter(|fold| fold.pointer > horizon));
             results.extend(folds.map(|fold| Some(Summed::Complete(Some(fold?)))));
         }
@@ -118,8 +123,8 @@ impl<I: Io> Merged<'_, I> {
         results
     }
 
-    /// Adds the mirror's visible adds up to `up_to` to the plain versions in the stores. A counter gets `None` if it has stored adds
-    /// or more than `adds_max`. The result may end before `rows` does.
+    /// Adds the mirror's visible adds up to `up_to` to the plain versions in the stores. A counter gets `None` if it may have
+    /// stored adds, or has more than `adds_max`.
     async fn sum_from_mirror(
         &self,
         table: &Table,
@@ -128,52 +133,60 @@ impl<I: Io> Merged<'_, I> {
         horizon: WritePointer,
         (up_to, adds_max): (WritePointer, usize),
     ) -> Result<Vec<Option<PlainAndSum>>, Error> {
-        let mut plain_versions = self.read_visible(table, rows).await?.into_iter();
-        let mut results = Vec::with_capacity(rows.len());
-        for some in rows.chunks(COUNTERS_PER_LOCK) {
+        let mut results = Vec::from_iter(rows.iter().map(|_| None));
+        let (places, passed): (Vec<_>, Vec<_>) =
+            rows.iter().copied().enumerate().filter(|(_, row)| stored.has_passed(row)).unzip();
+        let mut unsummed = places.into_iter().zip(self.read_visible(table, &passed).await?);
+        while unsummed.len() > 0 {
             let mirror = self.replicator.mirror();
             let timeline = mirror.covers(self.snapshot.id.boot, self.snapshot.csn);
             if timeline != Ok(stored.reached.timeline) || mirror.start > stored.reached.csn {
                 break;
             }
-            for (row, plain) in some.iter().zip(&mut plain_versions) {
+            let mut add_count = 0;
+            for (place, plain) in unsummed.by_ref().take(COUNTERS_PER_LOCK) {
+                let row = rows[place];
                 let base = plain.as_ref().map_or(horizon, |plain| plain.pointer.max(horizon));
                 let value = plain.as_ref().and_then(|plain| plain.value.as_deref());
-                let Some(mut folding) = Folding::onto(row, base, value).filter(|_| !stored.may_be_above(row, base))
-                else {
-                    results.push(None);
-                    continue;
-                };
-                let mut adds =
-                    mirror.adds_between(row, base, up_to).filter(|add| self.snapshot.is_visible(add.version));
+                let folding = Folding::onto(row, base, value).filter(|_| !stored.has_add_above(row, base));
+                let Some(mut folding) = folding else { continue };
+                let adds = mirror.adds_between(row, base, up_to).inspect(|_| add_count += 1);
+                let mut adds = adds.filter(|add| self.snapshot.is_visible(add.version));
                 for add in adds.by_ref().take(adds_max) {
                     folding.add(add.version, add.value)?;
                 }
-                results.push(adds.next().is_none().then_some((plain, folding)));
+                results[place] = (adds.take(1).count() == 0).then_some((plain, folding));
+                if add_count >= ADDS_PER_LOCK {
+                    break;
+                }
             }
         }
         Ok(results)
     }
 
-    /// Returns `None` if a partition is missing, or the partitions are on different timelines.
-    async fn scan_stored_adds(&self, rows: &[&[u8]], up_to: WritePointer) -> Result<Option<StoredAdds>, Error> {
+    /// Returns `None` if a partition is missing or has a bound above `bound_max`, or if the partitions are on different timelines.
+    async fn scan_stored_adds(
+        &self,
+        rows: &[&[u8]],
+        up_to: WritePointer,
+        bound_max: WritePointer,
+    ) -> Result<Option<StoredAdds>, Error> {
         let Some((first, last)) = rows.iter().min().zip(rows.iter().max()) else { return Ok(None) };
         let end = all_of(last).end;
         let mut unread = Some(beside(first));
         let mut newest = HashMap::default();
-        let (mut reached, mut bound) = (None, WritePointer(0));
+        let mut reached = None;
         for _ in 0..rows.len().div_ceil(COUNTERS_PER_PAGE) {
             let Some(start) = &unread else { break };
             let Scanned { headers, page } = self.replicator.scan_stores(self.io, start, &end, up_to, PAGE).await?;
             for header in headers {
-                let Some(header) = header else { return Ok(None) };
+                let Some(header) = header.filter(|header| header.bound <= bound_max) else { return Ok(None) };
                 let lowest =
                     reached.get_or_insert(FeedPosition { timeline: header.timeline, csn: header.position.csn });
                 if lowest.timeline != header.timeline {
                     return Ok(None);
                 }
                 lowest.csn = lowest.csn.min(header.position.csn);
-                bound = bound.max(header.bound);
             }
             // The adds of a counter sort newest first, so its first row is enough.
             let mut passed = Vec::new();
@@ -185,6 +198,6 @@ impl<I: Io> Merged<'_, I> {
             }
             unread = page.next.map(|next| next.max(passed)).filter(|next| *next < end);
         }
-        Ok(reached.map(|reached| StoredAdds { reached, bound, newest, unread }))
+        Ok(reached.map(|reached| StoredAdds { reached, newest, unread }))
     }
 }
