@@ -179,6 +179,8 @@ class Servers(ABC):
 
     def clocks(self) -> Figures:
         """The seconds of CPU time of each kind of server process and of all of them, and the time."""
+        for process in self._all_processes():
+            process.check_running()  # Its error has the end of the log, which is deleted with the run's directory.
         cpu = {name: cpu_seconds(*processes) for name, processes in self._processes.items()}
         return cpu | {"servers": sum(cpu.values()), "time": time.monotonic()}
 
