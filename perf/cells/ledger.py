@@ -18,7 +18,7 @@ from perf.rounds import Figures, median_of, medians, memory_mib, print_table, ra
 from perf.runner.ledger_peers import LedgerPeer, Tarantool, TigerBeetle
 from perf.runner.loads import GoProgram
 from perf.runner.run import Run, common_flags, positive, progress
-from perf.runner.servers import InPostgres
+from perf.runner.servers import HELD_SECONDS, InPostgres
 from perf.runner.sustained import worst_second
 from perf.runner.turns import Load, Side
 
@@ -34,6 +34,8 @@ SETUPS = {
 OPTIONAL_PEERS: dict[str, type[LedgerPeer]] = {BEETLE: TigerBeetle, "Tarantool": Tarantool}
 PEERS = BEETLE, "Valkey", "Tarantool", "PostgreSQL"
 ROWS_WRITTEN = 3
+ADDS_HELD_SECONDS = 2 * HELD_SECONDS + 0.2
+"""An embedded server holds an add back until it may be folded, until the next round of folds, and until that fold may overwrite."""
 SUSTAINED = {"accounts": 10_000_000, "rounds": 1, "secs": 600, "cells": "1024", "systems": f"{OURS},{BEETLE}"}
 
 Turns = dict[str, list[Figures]]
@@ -92,6 +94,7 @@ def start(run: Run, go: GoProgram) -> dict[str, Side]:
             sides[name] = run.side(peer.kind, peer(run.stack, run.directory / peer.kind))
         else:
             progress(f"{name} is left out, because `{peer.kind}` is not on the PATH")
+    sides[OURS].servers.drain_seconds = ADDS_HELD_SECONDS
     for side in sides.values():
         go.on_ledger("open", side.servers.kind, side.servers.address, run.options.accounts)
         if isinstance(side.servers, InPostgres):
