@@ -292,7 +292,7 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "ranges": lambda run: run.benchmark("ranges"),
     "connections": lambda run: run.benchmark("connections"),
 }
-ONLY_PRINTED = {"ledger-sustained", "transfers", "table-server", "startup", "imports", "connections"}
+ONLY_PRINTED = {"transfers", "table-server", "startup", "imports", "connections"}
 """The sections for which the page has no table. To record a section, copy its tables into the page, and remove it here."""
 
 
