@@ -257,7 +257,6 @@ impl Mismatch {
 
     /// Returns this mismatch as an error. It returns `Ok` only if a test has injected the bug of ignoring the mismatch,
     /// through [`OVERLOOKED`].
-    #[expect(clippy::result_large_err, reason = "it is rare, and becomes an `Error` at once")]
     pub(crate) fn refuse(self) -> Result<(), Mismatch> {
         if OVERLOOKED.get().is_some_and(|is_overlooked| is_overlooked(&self)) { Ok(()) } else { Err(self) }
     }
